@@ -264,11 +264,13 @@ class Agent:
         # Prepared queries and DNS.
         self.coordinates = NodeCoordinates(view, moves=lan.moves)
         if self.coexistence is None:
-            self._failover = QueryFailover(remote, wan.places)
+            self._failover = QueryFailover(remote, wan.places, lambda: wan.knows_datacenters)
         else:
             from svcmesh.agent.coexistence import create_failover
 
-            self._failover = create_failover(remote, wan.places, self.coexistence)
+            self._failover = create_failover(
+                remote, wan.places, self.coexistence, lambda: wan.knows_datacenters
+            )
         engine = QueryEngine(view, self.coordinates, node_name=name, rng=Random())
         self.queries = queries = PreparedQueries(
             engine, catalog, store.service, self._failover, self.acl_resolver
@@ -333,7 +335,8 @@ class Agent:
         self._http = HttpApi(self, tls=tls.https, page=page, extra_routes=[cutover])
         names = RemoteDnsEndpoint(
             view,
-            is_ready=lambda: catalog.is_ready and not catalog.readiness.is_partial,
+            is_ready=lambda: catalog.is_ready,
+            is_partial=lambda: catalog.readiness.is_partial,
             rng=Random(),
             resolver=self.acl_resolver,
         )

@@ -71,7 +71,10 @@ def create_failover(
     remote: DatacenterRpc,
     places: Callable[[], Awaitable[Sequence[DcPlace]]],
     coexistence: Coexistence,
+    knows_datacenters: Callable[[], bool] = lambda: True,
 ) -> QueryFailover:
     """Create prepared query failover that also reaches datacenters that still run Consul."""
     calls = CoexistenceCalls(remote, coexistence.reads, query_methods(coexistence.reads))
-    return QueryFailover(calls, lambda: all_places(places, coexistence.datacenters))
+    return QueryFailover(
+        calls, lambda: all_places(places, coexistence.datacenters), knows_datacenters
+    )

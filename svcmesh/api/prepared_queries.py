@@ -23,6 +23,7 @@ from svcmesh.api.common.readiness import (
     contact_json,
     wait_for_catalog_sync,
 )
+from svcmesh.api.common.remote_cache import cache_policy, stale_headers
 from svcmesh.api.common.rows import selected_json
 from svcmesh.api.common.wan_addresses import prefer_wan
 from svcmesh.api.components import Call
@@ -42,8 +43,8 @@ from svcmesh.queries.definition import (
     uuid_problem,
 )
 from svcmesh.queries.execution import QueryNotFoundError, QuerySource
-from svcmesh.queries.failover import QueryResult
 from svcmesh.queries.prepared import BY_ACCESSOR, query_token_secret, with_token_accessor
+from svcmesh.queries.result_cache import QueryResult
 from svcmesh.queries.selection import NEAR_AGENT
 
 _EXECUTE: Final = "/execute"
@@ -166,7 +167,9 @@ def _query_source(call: Call) -> QuerySource:
     # In a forwarded request, `_agent` still means the agent that the client contacted.
     near = agent_name(call) if near == NEAR_AGENT else near
     authorizer = None if call.identity is None else authorizer_of(call)
-    return QuerySource(near=near, address=_client_address(call), authorizer=authorizer)
+    # The agent that forwarded a request would cache a stale result as a current one.
+    stale_s_max = cache_policy(call).stale_s_max if call.origin is None else 0.0
+    return QuerySource(near, _client_address(call), authorizer, stale_s_max)
 
 
 async def _result_response(call: Call, options: ReadOptions, outcome: QueryResult) -> Response:
@@ -186,7 +189,10 @@ async def _result_response(call: Call, options: ReadOptions, outcome: QueryResul
             **_query_meta(call, options),
         },
     )
-    return await _respond(call, options, value)
+    response = await _respond(call, options, value)
+    if outcome.stale_s is not None:
+        response.headers = {**response.headers, **stale_headers(outcome.stale_s)}
+    return response
 
 
 async def explain(call: Call) -> Response:

@@ -23,6 +23,7 @@ from dnsserver.directory import (
 from dnsserver.instances import CacheValidity, NodeAnswer, ServiceAnswer
 from dnsserver.pool import ServicePool
 from svcmesh.acl.authorizer import EVERYTHING, AccessLevel, Authorizer, RequiredAccess, Resource
+from svcmesh.acl.cache_key import permissions_key
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.catalog.view.health import has_tags, instance_status, is_passing
@@ -32,6 +33,7 @@ from svcmesh.catalog.view.view import CatalogView
 from svcmesh.dns.answers import health_weight, node_answer, weighted_answer
 from svcmesh.dns.queries import QueryNames
 from svcmesh.lib.loop.time_slicing import run_sliced
+from svcmesh.queries.failover import Requester
 from svcmesh.queries.prepared import PreparedQueries
 from svcmesh.queries.selection import Selection
 
@@ -106,6 +108,7 @@ class CatalogDirectory:
         others: RemoteDirectory | None = None,
         token: Callable[[], str] | None = None,
         prefers_wan: bool = False,
+        max_stale_s: float = 0.0,
         on_hidden: Callable[[RequiredAccess], None] = lambda _: None,
     ) -> None:
         """Create the directory and subscribe to changes in `view`.
@@ -122,6 +125,7 @@ class CatalogDirectory:
             others: Resolves names in other datacenters.
             token: Returns the ACL token for other datacenters. None if ACLs are disabled.
             prefers_wan: Use WAN addresses in prepared query results from other datacenters.
+            max_stale_s: The maximum age of such a result while its datacenter is unreachable.
             on_hidden: Called with the missing permission when ACLs hide a queried name.
         """
         self.others = others or NoRemoteDirectory()
@@ -130,6 +134,7 @@ class CatalogDirectory:
         self._only_passing, self._on_hidden = only_passing, on_hidden
         self._filter = ResultFilter(authorizer)
         self._may_read = self._filter.instances
+        self._requester = Requester(None, permissions_key(authorizer), max_stale_s)
         self.datacenter = view.datacenter.lower()
         self._pools: dict[str, dict[_Selector, _TrackedPool]] = {}
         """Cached pools by service name, then by selector in order of creation."""
@@ -147,12 +152,22 @@ class CatalogDirectory:
         """The suffixes after each dot in all node names. None if they must be recomputed."""
         self._queries: QueryNames | None = None
         if queries is not None:
-            self._queries = QueryNames(queries, self.selected, rng, token, prefers_wan=prefers_wan)
+            self._queries = QueryNames(
+                queries,
+                self.selected,
+                rng,
+                token,
+                prefers_wan=prefers_wan,
+                requester=lambda: self._requester,
+            )
             self._watch_queries()
         view.listen(self._on_change)
 
-    def reconfigure(self, *, only_passing: bool, authorizer: Authorizer = EVERYTHING) -> None:
-        """Change the health and ACL filters. The caller must discard cached responses."""
+    def reconfigure(
+        self, *, only_passing: bool, authorizer: Authorizer = EVERYTHING, max_stale_s: float = 0.0
+    ) -> None:
+        """Apply new settings and permissions. The caller must discard cached responses."""
+        self._requester = Requester(None, permissions_key(authorizer), max_stale_s)
         self._only_passing = only_passing
         self._filter = ResultFilter(authorizer)
         self._may_read = self._filter.instances

@@ -29,8 +29,9 @@ from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 from svcmesh.queries.definition import QueryError
 from svcmesh.queries.execution import QueryNotFoundError, QuerySource
-from svcmesh.queries.failover import QueryResult, has_failover
+from svcmesh.queries.failover import Requester, has_failover
 from svcmesh.queries.prepared import PreparedQueries
+from svcmesh.queries.result_cache import QueryResult, QueryUnavailableError
 from svcmesh.queries.selection import Selection, nearest_first
 from svcmesh.store.state.steps import run_to_completion
 
@@ -60,16 +61,17 @@ class QueryNames:
         token: Callable[[], str] | None,
         *,
         prefers_wan: bool,
+        requester: Callable[[], Requester],
     ) -> None:
         """Create the resolver for `NAME.query` lookups.
 
         `token` returns the ACL token for requests to other datacenters, and is None if ACLs are
         disabled. If `prefers_wan` is true, instances in other datacenters resolve to their WAN
-        addresses.
+        addresses. `requester` returns what determines the cached results that DNS may use.
         """
         self._queries, self._engine, self._failover = queries, queries.engine, queries.failover
         self._selected, self._rng, self._token = selected, rng, token
-        self._prefers_wan = prefers_wan
+        self._prefers_wan, self._requester = prefers_wan, requester
         self._datacenter = self._engine.view.datacenter.lower()
         self._sorted: BoundedDict[tuple[Selection, str], tuple[CacheValidity, int, ServicePool]]
         self._sorted = BoundedDict(SORTED_MAX)
@@ -87,7 +89,7 @@ class QueryNames:
         except QueryError:
             return InvalidQueryName()
         if query.token and self._token is not None:
-            return self._execute_with_query_token(query, name, QuerySource(address=client))
+            return self._execute_with_query_token(query, name, client)
         pool = self._selected(Selection.of(query))
         if isinstance(pool, PendingLookup):
             return RemoteQuery(lambda: self._fetched(query, pool, client))
@@ -150,15 +152,15 @@ class QueryNames:
             self._sorted[key] = stamp, coordinates_index, ordered
         return ordered
 
-    def _execute_with_query_token(
-        self, query: QueryRecord, name: str, source: QuerySource
-    ) -> RemoteQuery:
+    def _execute_with_query_token(self, query: QueryRecord, name: str, client: str) -> RemoteQuery:
         """Execute a query with its own stored ACL token instead of the agent's default token."""
 
         async def ask() -> QueryAnswer | None:
+            self._use_default_token()
+            source = QuerySource(address=client, stale_s_max=self._requester().stale_s_max)
             try:
                 outcome = await self._queries.execute(name, source)
-            except (QueryError, QueryNotFoundError):
+            except SvcmeshError:
                 return None
             return self._to_answer(query, outcome, rng=None)
 
@@ -167,9 +169,13 @@ class QueryNames:
     def _execute_failover(self, query: QueryRecord) -> RemoteQuery:
         async def ask() -> QueryAnswer | None:
             self._use_default_token()
-            outcome = await self._failover.execute(query, limit=INSTANCES_MAX)
-            if outcome is None:
-                return self._empty_answer(query.service)
+            try:
+                outcome = await self._failover.execute(
+                    query, limit=INSTANCES_MAX, requester=self._requester()
+                )
+            except QueryUnavailableError:
+                # Respond with SERVFAIL, because resolvers would cache NXDOMAIN.
+                return None
             return self._to_answer(query, outcome, rng=self._rng)
 
         return RemoteQuery(ask)
@@ -178,7 +184,9 @@ class QueryNames:
         async def ask() -> QueryAnswer | None:
             self._use_default_token()
             try:
-                outcome = await self._failover.execute_named(datacenter, name, client=client)
+                outcome = await self._failover.execute_named(
+                    datacenter, name, client=client, requester=self._requester()
+                )
             except (QueryNotFoundError, NoPathError):
                 return self._empty_answer()
             except SvcmeshError:
@@ -207,8 +215,8 @@ class QueryNames:
             is_kept=False,
         )
 
-    def _empty_answer(self, service: str = "") -> QueryAnswer:
-        return QueryAnswer(service, ServicePool(self._rng), self._datacenter, is_kept=False)
+    def _empty_answer(self) -> QueryAnswer:
+        return QueryAnswer("", ServicePool(self._rng), self._datacenter, is_kept=False)
 
 
 def ttl_s(given: str) -> int | None:

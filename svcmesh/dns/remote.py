@@ -5,14 +5,15 @@ the remote datacenter, so responses come from memory and lag only by the network
 stops when the name is no longer queried. Names without instances, and names beyond the watch limit,
 are cached for `FRESH_S` instead.
 
-If the remote datacenter is unreachable, watched names are served stale for up to
-`dns_config.max_stale`.
+The last result of a name with instances is kept even if the name is not watched. If the remote
+datacenter is unreachable, that result is served stale for up to `dns_config.max_stale`. An empty
+result is never served stale.
 """
 
 import asyncio
 import logging
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Hashable, Mapping
 from random import Random
 from typing import Any, Final, NamedTuple
 
@@ -23,8 +24,10 @@ from dnsserver.instances import CacheValidity
 from dnsserver.pool import ServicePool
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.cluster.wan.rpc import Calls
+from svcmesh.cluster.wan.stale_results import stale_after_s
 from svcmesh.dns.remote_codec import NODE, SERVICE, unpack_node_untrusted, unpack_service_untrusted
 from svcmesh.errors import DecodeError
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.tasks import SharedTasks, cancel_and_wait
 from svcmesh.net.rpc import RpcError
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
@@ -32,18 +35,19 @@ from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 logger = logging.getLogger("dns.wan")
 
 FETCH_S: Final = 3.0
-"""Timeout for fetching a name that is not cached."""
+"""Timeout for fetching a name that is not cached, in addition to the time the network needs."""
 FRESH_S: Final = 2.0
-"""How long the result for an unwatched name is cached."""
+"""How long the result for an unwatched name is served without fetching it again."""
 FAILURE_TTL_S: Final = 1.0
 """How long a failed lookup is cached."""
 WATCH_WAIT_S: Final = 30.0
-"""Wait time of one blocking query. A name that is not queried for twice this long is dropped."""
+"""Wait time of one blocking query. A watch ends if its name is not queried for twice as long."""
 RETRY_S: Final = 2.0
 """Retry interval while a remote datacenter is unreachable."""
 
 WATCHED_MAX: Final = 64
 CACHED_MAX: Final = 1024
+"""Maximum names with instances. The same limit applies separately to empty and failed lookups."""
 INSTANCES_MAX: Final = 65_536
 """Maximum total instances across all cached names."""
 FETCHING_MAX: Final = 256
@@ -63,30 +67,46 @@ class _Name(NamedTuple):
     method: str
     name: str
     tag: str | None
-    token: str = ""
-    """The ACL token for the lookup. Empty means the agent's default token."""
+    token: str
+    """The ACL token for the lookup. Empty means the agent's token for DNS."""
+    permissions: Hashable
+    """The `permissions_key` of `token`, if it is not empty."""
+    generation: int
+    """Changes when the cache is cleared, so that fetches in flight are not used afterwards."""
 
 
 RemoteResult = ServicePool | RemoteNode
 
 
 class _Entry(Struct):
-    result: RemoteResult | RemoteLookupFailure
+    """The last result of a name that has instances."""
+
+    result: RemoteResult
     version: str
-    expires_at: float
-    """Ignored while the name is watched and its datacenter is reachable."""
+    current_at: float
+    """When the result was last known to be current. Ignored while it `is_live`."""
     queried_at: float
     watch_task: "asyncio.Task[None] | None" = None
-    failed_at: float | None = None
+    expiry: asyncio.TimerHandle | None = None
+    """Drops the entry when it is too old to be served. Set while the name is not watched."""
+    is_stale: bool = False
+    """Whether the latest request for the name has failed."""
 
     @property
     def instances(self) -> int:
         return len(self.result) if isinstance(self.result, ServicePool) else 1
 
-    def is_valid(self, now: float) -> bool:
-        if self.watch_task is not None and self.failed_at is None:
-            return True
-        return now < self.expires_at
+    @property
+    def is_live(self) -> bool:
+        """Whether a watch is keeping the result up to date."""
+        return self.watch_task is not None and not self.is_stale
+
+
+class _Miss(NamedTuple):
+    """An empty result or a failure."""
+
+    result: RemoteResult | RemoteLookupFailure
+    expires_at: float
 
 
 class RemoteNames:
@@ -114,7 +134,9 @@ class RemoteNames:
         self._loop = asyncio.get_running_loop()
         self._cache: OrderedDict[_Name, _Entry] = OrderedDict()
         """In least recently used order."""
-        self._instances = 0
+        self._misses: BoundedDict[_Name, _Miss] = BoundedDict(CACHED_MAX)
+        """Separate from `_cache`, so that queries for nonexistent names cannot evict results."""
+        self._instances = self._generation = 0
         self._fetching = SharedTasks[_Name, RemoteResult | RemoteLookupFailure]()
         self._waiting: Counter[str] = Counter()
         """Number of waiting queries per datacenter."""
@@ -130,13 +152,15 @@ class RemoteNames:
 
     def clear(self) -> None:
         """Clear the cache and stop all watches, for example after an ACL change."""
+        self._generation += 1
+        self._misses.clear()
         for name in list(self._cache):
             self._drop(name)
 
     def counters(self) -> Mapping[str, int]:
         """Return the fetch counters and the numbers of cached, watched and stale names."""
         followed = sum(entry.watch_task is not None for entry in self._cache.values())
-        stale = sum(entry.failed_at is not None for entry in self._cache.values())
+        stale = sum(entry.is_stale for entry in self._cache.values())
         return {**self._counters, "kept": len(self._cache), "followed": followed, "stale": stale}
 
     async def close(self) -> None:
@@ -149,15 +173,23 @@ class RemoteNames:
     # -- for DNS --------------------------------------------------------------------------------
 
     def service(
-        self, datacenter: str, name: str, tag: str | None, token: str = ""
+        self,
+        datacenter: str,
+        name: str,
+        tag: str | None,
+        token: str = "",
+        permissions: Hashable = None,
     ) -> ServicePool | RemoteLookupFailure | PendingLookup[ServicePool]:
         """Return the healthy instances of a service in another datacenter, from the cache.
 
         If the result is not cached, return a `PendingLookup` that fetches it. A recent failure is
-        returned as a `RemoteLookupFailure`. `token` overrides the ACL token that DNS lookups use.
+        returned as a `RemoteLookupFailure`. `token` overrides the ACL token that DNS lookups use,
+        and `permissions` is that token's `permissions_key`.
         """
         tag = None if tag is None else tag.lower()
-        key = _Name(datacenter.lower(), SERVICE, name.lower(), tag, token)
+        key = _Name(
+            datacenter.lower(), SERVICE, name.lower(), tag, token, permissions, self._generation
+        )
         found: ServicePool | RemoteLookupFailure | PendingLookup[ServicePool] = self._find(key)
         return found
 
@@ -165,36 +197,60 @@ class RemoteNames:
         self, datacenter: str, name: str
     ) -> RemoteNode | RemoteLookupFailure | PendingLookup[RemoteNode]:
         """Look up a node in another datacenter, regardless of its health."""
-        key = _Name(datacenter.lower(), NODE, name.lower(), None)
+        key = _Name(datacenter.lower(), NODE, name.lower(), None, "", None, self._generation)
         found: RemoteNode | RemoteLookupFailure | PendingLookup[RemoteNode] = self._find(key)
         return found
 
     def _find(self, key: _Name) -> Any:  # noqa: ANN401 -- the type depends on `key.method`
         entry, now = self._cache.get(key), self._loop.time()
-        if entry is None:
-            return PendingLookup(lambda: self._fetch(key))
-        entry.queried_at = now
-        self._cache.move_to_end(key)
-        if not entry.is_valid(now):
-            return PendingLookup(lambda: self._fetch(key))
-        if entry.failed_at is not None:
-            self._counters["answered_stale"] += 1
+        if entry is not None:
+            entry.queried_at = now
+            self._cache.move_to_end(key)
+            if entry.is_live or (not entry.is_stale and now < entry.current_at + FRESH_S):
+                return entry.result
+            # The watch retries on its own, so another request would only delay the response.
+            if entry.watch_task is not None and (stale := self._stale(key)) is not None:
+                return stale
+        miss = self._misses.get(key)
+        if miss is not None and now < miss.expires_at:
+            return self._or_stale(key, miss.result)
+        return PendingLookup(lambda: self._fetch(key))
+
+    def _stale(self, key: _Name) -> RemoteResult | None:
+        """Return the name's last result, if `dns_config.max_stale` allows it, and count its use."""
+        entry = self._cache.get(key)
+        if entry is None or self._loop.time() >= entry.current_at + self._max_stale_s:
+            return None
+        self._counters["answered_stale"] += 1
         return entry.result
+
+    def _or_stale(
+        self, key: _Name, result: RemoteResult | RemoteLookupFailure
+    ) -> RemoteResult | RemoteLookupFailure:
+        """Return `result`, or the last result instead if the datacenter was unreachable."""
+        stale = self._stale(key) if result is RemoteLookupFailure.UNREACHABLE else None
+        return result if stale is None else stale
 
     # -- fetching -------------------------------------------------------------------------------
 
     async def _fetch(self, key: _Name) -> RemoteResult | RemoteLookupFailure:
+        """Fetch a name. Return its last result instead if the fetch fails or is overdue."""
         datacenter = key.datacenter
         in_flight = sum(name.datacenter == datacenter for name in self._fetching)
         is_full = key not in self._fetching and in_flight >= FETCHING_MAX
         if self._waiting[datacenter] >= WAITING_MAX or is_full:
             self._counters["refused"] += 1
-            return RemoteLookupFailure.UNREACHABLE
+            return self._or_stale(key, RemoteLookupFailure.UNREACHABLE)
         self._waiting[datacenter] += 1
         try:
-            return await asyncio.shield(
-                self._fetching.get_or_start(key, lambda: self._fetch_and_cache(key))
-            )
+            task = self._fetching.get_or_start(key, lambda: self._fetch_and_cache(key))
+            # A client agent learns the round-trip time only after it has first asked for it.
+            round_trip_s = self._remote.round_trip_s(datacenter)
+            if key in self._cache:
+                await asyncio.wait([task], timeout=stale_after_s(round_trip_s))
+                if not task.done() and (stale := self._stale(key)) is not None:
+                    return stale
+            return self._or_stale(key, await asyncio.shield(task))
         finally:
             self._waiting[datacenter] -= 1
             if not self._waiting[datacenter]:
@@ -202,26 +258,31 @@ class RemoteNames:
 
     async def _fetch_and_cache(self, key: _Name) -> RemoteResult | RemoteLookupFailure:
         self._counters["fetched"] += 1
-        now = self._loop.time()
         try:
             version, result = await self._request(key, "", 0.0, timeout_s=FETCH_S)
         except FAILURES as error:
             self._record_failure(key, error)
-            failure = (
-                RemoteLookupFailure.UNKNOWN
-                if isinstance(error, NoPathError)
-                else RemoteLookupFailure.UNREACHABLE
-            )
-            self._store(key, _Entry(failure, "", now + FAILURE_TTL_S, now))
+            failure = RemoteLookupFailure.UNREACHABLE
+            if isinstance(error, NoPathError):
+                failure = RemoteLookupFailure.UNKNOWN
+                self._drop(key)
+            elif (entry := self._cache.get(key)) is not None:
+                entry.is_stale = True
+            self._misses[key] = _Miss(failure, self._loop.time() + FAILURE_TTL_S)
             return failure
         self._record_success(key)
-        entry = _Entry(result, version, self._loop.time() + FRESH_S, now)
-        self._store(key, entry)
-        watched = sum(cached.watch_task is not None for cached in self._cache.values())
-        if _has_any(result) and watched < WATCHED_MAX:
+        self._drop(key)
+        now = self._loop.time()
+        if not _has_any(result):
+            self._misses[key] = _Miss(result, now + FRESH_S)
+            return result
+        entry = self._cache[key] = _Entry(result, version, now, now)
+        self._instances += entry.instances
+        self._evict()
+        if sum(cached.watch_task is not None for cached in self._cache.values()) < WATCHED_MAX:
             entry.watch_task = self._loop.create_task(self._watch(key, entry))
         else:
-            self._loop.call_later(FRESH_S, self._expire, key, entry)
+            self._schedule_expiry(key, entry)
         return result
 
     async def _request(
@@ -256,8 +317,8 @@ class RemoteNames:
 
     async def _watch(self, key: _Name, entry: _Entry) -> None:
         """Keep a cached name up to date until it is unused, empty or unreachable for too long."""
-        while True:
-            wait_s = WATCH_WAIT_S if entry.failed_at is None else 0.0
+        while self._loop.time() - entry.queried_at <= WATCH_WAIT_S * 2:
+            wait_s = 0.0 if entry.is_stale else WATCH_WAIT_S
             try:
                 version, result = await self._request(
                     key, entry.version, wait_s, timeout_s=wait_s + FETCH_S
@@ -265,37 +326,36 @@ class RemoteNames:
             except FAILURES as error:
                 now = self._loop.time()
                 self._record_failure(key, error)
-                if entry.failed_at is None:
-                    entry.failed_at = now
-                    entry.expires_at = now + self._max_stale_s
-                if now >= entry.expires_at or isinstance(error, NoPathError):
-                    break
+                if not entry.is_stale:
+                    entry.is_stale, entry.current_at = True, now
+                if now >= entry.current_at + self._max_stale_s or isinstance(error, NoPathError):
+                    self._drop(key)
+                    return
                 await asyncio.sleep(RETRY_S)
                 continue
             self._record_success(key)
-            entry.failed_at = None
+            entry.is_stale, entry.current_at = False, self._loop.time()
             self._update(entry, version, result)
-            is_idle = self._loop.time() - entry.queried_at > WATCH_WAIT_S * 2
-            if is_idle or not _has_any(result):
-                break
+            if not _has_any(result):
+                self._drop(key)
+            self._evict()
+            if self._cache.get(key) is not entry:
+                return
         entry.watch_task = None
-        if self._cache.get(key) is entry:
-            self._drop(key)
+        self._schedule_expiry(key, entry)
 
     def _update(self, entry: _Entry, version: str, result: RemoteResult) -> None:
-        if version == entry.version:
-            return
-        self._counters["changes"] += 1
+        if version != entry.version:
+            self._counters["changes"] += 1
+        # The version does not cover ACLs, so the result can change while the version does not.
         self._instances -= entry.instances
         entry.version, entry.result = version, result
         self._instances += entry.instances
 
     # -- caching --------------------------------------------------------------------------------
 
-    def _store(self, key: _Name, entry: _Entry) -> None:
-        self._drop(key)
-        self._cache[key] = entry
-        self._instances += entry.instances
+    def _evict(self) -> None:
+        """Drop the least recently used names until the cache is within its limits."""
         while len(self._cache) > CACHED_MAX or (
             self._instances > INSTANCES_MAX and len(self._cache) > 1
         ):
@@ -306,12 +366,13 @@ class RemoteNames:
         if entry is None:
             return
         self._instances -= entry.instances
-        if entry.watch_task is not None:
-            entry.watch_task.cancel()
+        for pending in entry.watch_task, entry.expiry:
+            if pending is not None:
+                pending.cancel()
 
-    def _expire(self, key: _Name, entry: _Entry) -> None:
-        if self._cache.get(key) is entry:
-            self._drop(key)
+    def _schedule_expiry(self, key: _Name, entry: _Entry) -> None:
+        expires_at = entry.current_at + max(FRESH_S, self._max_stale_s)
+        entry.expiry = self._loop.call_at(expires_at, self._drop, key)
 
     def _record_failure(self, key: _Name, error: Exception) -> None:
         self._counters["failed"] += 1

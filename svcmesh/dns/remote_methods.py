@@ -6,7 +6,9 @@ from functools import partial
 from random import Random
 from typing import Final
 
-from svcmesh.acl.resolver import AclResolver
+from svcmesh.acl.authorizer import Authorizer
+from svcmesh.acl.resolver import AclResolver, AclUnavailableError, UnknownTokenError
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.catalog.view.health import has_tags, instance_status, is_passing
 from svcmesh.catalog.view.topics import Topic, node_topic, service_checks_topic, service_topic
@@ -25,6 +27,7 @@ from svcmesh.dns.remote_codec import (
 from svcmesh.lib.loop.events import is_true_within
 from svcmesh.lib.loop.time_slicing import collect
 from svcmesh.net.rpc import Body, RpcError, seconds_untrusted
+from svcmesh.net.rpc.errors import NO_LEADER
 from svcmesh.net.rpc.token_context import TOKEN
 
 WAIT_S_MAX: Final = 600.0
@@ -41,8 +44,14 @@ class RemoteDnsEndpoint:
         is_ready: Callable[[], bool],
         rng: Random,
         resolver: AclResolver | None = None,
+        is_partial: Callable[[], bool] = lambda: False,
     ) -> None:
-        """Create the endpoint. `resolver` resolves callers' tokens; None if ACLs are disabled."""
+        """Create the endpoint. `resolver` resolves callers' tokens; None if ACLs are disabled.
+
+        Until `is_ready` reports a synced catalog, all lookups fail, so that callers try another
+        server. While `is_partial` reports an incomplete catalog, lookups that find nothing fail.
+        """
+        self._is_partial = is_partial
         self._view, self._is_ready, self._rng, self._resolver = view, is_ready, rng, resolver
         self._run_id = secrets.token_hex(6)
         """Version prefix, so that versions from other servers or earlier runs never match."""
@@ -65,7 +74,7 @@ class RemoteDnsEndpoint:
         await self._wait(topics, version, min(wait_s, timeout_s))
         row = self._view.node(name)
         if row is not None and self._resolver is not None:
-            row = row if (await self._resolver.caller_filter()).node(row.name) else None
+            row = row if (await _caller_filter(self._resolver)).node(row.name) else None
         self._check_ready(is_found=row is not None)
         return [
             self._version(topics),
@@ -76,7 +85,7 @@ class RemoteDnsEndpoint:
         wanted = () if tag is None else (tag.lower(),)
         may_read = None
         if self._resolver is not None:
-            result_filter = await self._resolver.caller_filter()
+            result_filter = await _caller_filter(self._resolver)
             may_read = result_filter.instances
             if missing := result_filter.missing_for_all(self._view.service_rows(name.lower())):
                 what = f"a lookup of {name} from another datacenter"
@@ -99,7 +108,7 @@ class RemoteDnsEndpoint:
         return packed
 
     def _check_ready(self, *, is_found: bool) -> None:
-        if not is_found and not self._is_ready():
+        if not self._is_ready() or (not is_found and self._is_partial()):
             # The caller can retry on another server, whose catalog may have the name.
             raise RpcError(UNREACHABLE, "the catalog is not in sync yet")
 
@@ -113,6 +122,20 @@ class RemoteDnsEndpoint:
             return partial(self._view.cancel_watch, self._view.watch(topics, on_change))
 
         await is_true_within(lambda: version != self._version(topics), wait_s, watch)
+
+
+async def _caller_filter(resolver: AclResolver) -> ResultFilter:
+    """Return the result filter for the current RPC's token. An unknown token may read nothing.
+
+    Raises:
+        RpcError: The token cannot be resolved now. An empty result would become NXDOMAIN.
+    """
+    try:
+        return ResultFilter((await resolver.find(TOKEN.get() or "")).authorizer)
+    except UnknownTokenError:
+        return ResultFilter(Authorizer(()))
+    except AclUnavailableError as error:
+        raise RpcError(NO_LEADER, str(error)) from error
 
 
 def _parse_request_untrusted(body: Body) -> tuple[str, str | None, str, float, bool]:

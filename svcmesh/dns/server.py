@@ -94,6 +94,7 @@ class DnsRuntime:
             authorizer=self._authorizer or Authorizer(()),
             token=token,
             prefers_wan=config.translate_wan_addrs,
+            max_stale_s=_max_stale_s(config),
             on_hidden=self._report_denial,
         )
         directory: Directory = self._directory
@@ -155,7 +156,9 @@ class DnsRuntime:
         """Apply reloaded settings and clear the response cache."""
         self._config = config
         self._directory.reconfigure(
-            only_passing=config.dns.only_passing, authorizer=self._authorizer or Authorizer(())
+            only_passing=config.dns.only_passing,
+            authorizer=self._authorizer or Authorizer(()),
+            max_stale_s=_max_stale_s(config),
         )
         self.others.reconfigure(
             only_passing=config.dns.only_passing, max_stale_s=_max_stale_s(config)

@@ -43,6 +43,8 @@ class QuerySource(Struct, frozen=True):
     """The client's address, for `_ip`."""
     authorizer: Authorizer | None = None
     """The client's permissions. None: use the request's token (`net/rpc/token_context.py`)."""
+    stale_s_max: float = 0.0
+    """The maximum age of a result that is served because another datacenter does not respond."""
 
 
 class QueryEngine:

@@ -5,27 +5,26 @@
 | `query.execute` | [query, limit] | instances (`codec.py`) |
 | `query.named` | [name, client, limit] | [query, datacenter, failovers, instances] |
 
-Datacenters are tried in order of preference. If one is slow, the next is queried in parallel after
-`HEDGE_DELAY_S`, and the first response with instances is used. Such responses are cached for
-`CACHE_TTL_S`, so identical queries from many clients cause about one RPC per second.
+Datacenters are tried in order of preference. If one is slow, the next is queried in parallel, and
+the first response with instances is used. Such responses are cached for `CACHE_TTL_S`, so identical
+queries from many clients cause about one RPC per second. A result is empty only if every datacenter
+has responded.
 """
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import Any, Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from dnsserver.names import CONNECT
 from svcmesh.catalog.records import QueryRecord
-from svcmesh.catalog.view.rows import ServiceRow
+from svcmesh.cluster.wan.errors import NoPathError
 from svcmesh.cluster.wan.rpc import Calls
 from svcmesh.cluster.wan.topology import DcPlace
 from svcmesh.errors import SvcmeshError
-from svcmesh.lib.loop.bounded_dict import BoundedDict
-from svcmesh.lib.loop.tasks import cancel_and_wait
+from svcmesh.lib.loop.callbacks import retrieve_exception
 from svcmesh.lib.loop.time_slicing import collect
 from svcmesh.net.rpc import RpcError
 from svcmesh.net.rpc.bodies import read_untrusted
@@ -33,44 +32,39 @@ from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.queries.codec import pack_query, unpack_query_untrusted, unpack_rows_untrusted
 from svcmesh.queries.definition import QueryError
 from svcmesh.queries.execution import QueryNotFoundError
+from svcmesh.queries.result_cache import QueryResult, QueryResultCache, QueryUnavailableError
 
 logger = logging.getLogger("agent.queries")
 
 EXECUTE, NAMED = "query.execute", "query.named"
 
 TIMEOUT_S: Final = 3.0
-"""Timeout of an RPC to one datacenter."""
+"""Timeout of an RPC to one datacenter, in addition to the time that the network needs."""
 HEDGE_DELAY_S: Final = 0.3
-"""How long to wait for a datacenter before also querying the next one."""
+"""How long to wait for a datacenter, beyond its round-trip time, before also querying the next."""
 CACHE_TTL_S: Final = 1.0
 """How long a failover result is reused."""
-CACHE_ENTRIES_MAX: Final = 256
-"""Maximum number of cached and in-flight failover results."""
-CACHED_ROWS_MAX: Final = 1000
-"""Results with more instances than this are not cached."""
 DATACENTER_ORDER_TTL_S: Final = 5.0
 """How long the list of datacenters, sorted by distance, is cached."""
 
 NOT_FOUND: Final = "query-not-found"
 REFUSED: Final = "refused"
+UNAVAILABLE: Final = "query-unavailable"
+"""The server could not query a failover datacenter. The server itself is reachable."""
 
 
-class QueryResult(Struct, frozen=True):
-    """The result of executing a prepared query."""
+class Requester(Struct, frozen=True):
+    """The properties of a client that determine which cached results it may get."""
 
-    query: QueryRecord
-    """The query that was executed, rendered if it is a template."""
-    datacenter: str
-    """The datacenter that the instances are in."""
-    rows: Sequence[ServiceRow]
-    """The matching instances, in response order."""
-    failovers: int = 0
-    """The number of other datacenters that were queried."""
+    token: str | None = None
+    """The ACL token that the remote datacenter filters by. None: that of the current request."""
+    permissions: Hashable = None
+    """The token's `permissions_key`, so that a change of permissions invalidates its results."""
+    stale_s_max: float = 0.0
+    """The maximum age of a result that is served because a datacenter does not respond."""
 
-    @property
-    def service(self) -> str:
-        """The name of the queried service, without the prefix that marks a mesh query."""
-        return self.query.service.removeprefix(CONNECT)
+
+CURRENT_REQUEST: Final = Requester()
 
 
 def has_failover(query: QueryRecord) -> bool:
@@ -100,86 +94,83 @@ def local_part(query: QueryRecord) -> QueryRecord:
     return replace(query, nearest_n=0, datacenters=None, near="", token="")
 
 
-_CacheKey = tuple[QueryRecord, int, str | None]
-"""The rendered query, the instance limit and the ACL token."""
-_FailoverTask = asyncio.Task[QueryResult | None]
-
-
 class QueryFailover:
-    """Executes prepared queries in other datacenters, and caches failover results briefly."""
+    """Executes prepared queries in other datacenters, and caches the results."""
 
     def __init__(
         self,
         remote: Calls,
         places: Callable[[], Awaitable[Sequence[DcPlace]]],
+        knows_datacenters: Callable[[], bool] = lambda: True,
     ) -> None:
-        """`places` returns the known datacenters: the local one first, then by distance."""
+        """`places` returns the known datacenters: the local one first, then by distance.
+
+        `knows_datacenters` returns False while that list may be incomplete.
+        """
         self._remote, self._all_places = remote, places
+        self._knows_datacenters = knows_datacenters
         self._loop = asyncio.get_running_loop()
         self._others: Sequence[str] = ()
-        self._others_at = -DATACENTER_ORDER_TTL_S
-        self._cache: BoundedDict[_CacheKey, tuple[float, _FailoverTask]] = BoundedDict(
-            CACHE_ENTRIES_MAX
-        )
-        """Finished and in-flight failovers with their start times, oldest first."""
+        self._others_at: float | None = None
+        """When `_others` was fetched. None if the list may be incomplete."""
+        self._cache = QueryResultCache(remote.round_trip_s)
 
     async def execute(
-        self, query: QueryRecord, *, limit: int, token: str | None = None
-    ) -> QueryResult | None:
+        self, query: QueryRecord, *, limit: int, requester: Requester = CURRENT_REQUEST
+    ) -> QueryResult:
         """Run `query` in its failover datacenters, and return the first result with instances.
 
-        Return an empty result if none has any, and None if no datacenter responds. The remote
-        datacenter filters the result by `token`, or else by the current request's token.
+        If none has any, return an empty result. Its `failovers` is 0 if no such datacenter exists.
+
+        Raises:
+            QueryUnavailableError: No instance was found, not every datacenter has responded, and
+                `requester` accepts no cached result.
         """
-        token = token or TOKEN.get()
-        key = (query, limit, token)
-        started_at, task = self._cache.get(key, (0.0, None))
-        if task is None or (task.done() and not self._is_reusable(task, started_at)):
-            task = self._loop.create_task(self._query_candidates(query, limit, token))
-            self._cache[key] = self._loop.time(), task
-            task.add_done_callback(lambda task: self._on_done(key, task))
-        # Other clients may share the task, so it must survive this client's cancellation.
-        return await asyncio.shield(task)
+        token = requester.token or TOKEN.get()
+        key = (query, limit, token, requester.permissions)
 
-    def _is_reusable(self, task: _FailoverTask, started_at: float) -> bool:
-        """Return whether a finished task's result is recent, non-empty and small enough."""
-        if task.cancelled() or self._loop.time() - started_at > CACHE_TTL_S:
-            return False
-        outcome = task.result()
-        return outcome is not None and 0 < len(outcome.rows) <= CACHED_ROWS_MAX
+        async def fetch() -> QueryResult:
+            TOKEN.set(token)
+            return await self._query_candidates(query, limit, key)
 
-    def _on_done(self, key: _CacheKey, task: _FailoverTask) -> None:
-        if not task.cancelled() and self._is_reusable(task, self._loop.time()):
-            self._loop.call_later(CACHE_TTL_S, self._evict, key, task)
-        else:
-            self._evict(key, task)
-
-    def _evict(self, key: _CacheKey, task: _FailoverTask) -> None:
-        if self._cache.get(key, (0.0, None))[1] is task:
-            del self._cache[key]
+        return await self._cache.get(
+            key, fetch, fresh_s=CACHE_TTL_S, stale_s_max=requester.stale_s_max
+        )
 
     async def close(self) -> None:
         """Cancel all in-flight failovers."""
-        await cancel_and_wait(task for _, task in self._cache.values())
+        await self._cache.close()
 
-    async def execute_named(self, datacenter: str, name: str, *, client: str) -> QueryResult:
+    async def execute_named(
+        self, datacenter: str, name: str, *, client: str, requester: Requester = CURRENT_REQUEST
+    ) -> QueryResult:
         """Execute the query stored as `name` in `datacenter`, for the IP address `client`.
 
         Raises:
+            NoPathError: The datacenter is unknown.
             QueryNotFoundError: The datacenter has no such query.
             QueryError: The datacenter cannot execute the query under this name.
-            NoPathError, UnreachableError, RpcError, DecodeError: The RPC failed.
+            QueryUnavailableError: The datacenter or one that it fails over to does not respond, and
+                `requester` accepts no cached result.
         """
-        try:
-            response = await self._remote.call(
-                datacenter, NAMED, [name, client, 0], timeout_s=TIMEOUT_S
-            )
-        except RpcError as error:
-            if error.code == NOT_FOUND:
-                raise QueryNotFoundError from error
-            if error.code == REFUSED:
-                raise QueryError(error.text) from error
-            raise
+        token = requester.token or TOKEN.get()
+        key = (datacenter, name, client, token, requester.permissions)
+
+        async def fetch() -> QueryResult:
+            TOKEN.set(token)
+            try:
+                return await self._call_named(datacenter, name, client)
+            except NoPathError:
+                raise
+            except SvcmeshError as error:
+                raise _named_query_error(error) from error
+
+        return await self._cache.get(key, fetch, fresh_s=0.0, stale_s_max=requester.stale_s_max)
+
+    async def _call_named(self, datacenter: str, name: str, client: str) -> QueryResult:
+        response = await self._remote.call(
+            datacenter, NAMED, [name, client, 0], timeout_s=TIMEOUT_S
+        )
         response_type = tuple[Any, str, int, Any]
         packed, result_datacenter, failovers, rows = read_untrusted(
             response, response_type, "query-malformed"
@@ -189,61 +180,73 @@ class QueryFailover:
             query, result_datacenter, await collect(unpack_rows_untrusted(rows)), failovers
         )
 
-    async def _query_candidates(
-        self, query: QueryRecord, limit: int, token: str | None
-    ) -> QueryResult | None:
+    async def _query_candidates(self, query: QueryRecord, limit: int, key: Hashable) -> QueryResult:
         """Query the failover datacenters in order, and return the first non-empty result.
 
-        If all results are empty, return the last one. Return None if no datacenter responds.
+        If all results are empty, return the last one. `key` is the result's cache key.
+
+        Raises:
+            QueryUnavailableError: No instance was found, and not every datacenter has responded.
         """
-        TOKEN.set(token)
         waiting = candidates(query, await self._remote_datacenters())
-        in_flight: dict[asyncio.Task[QueryResult | None], int] = {}
-        empty_result: QueryResult | None = None
-        count = 0
+        problem = "" if self._others_at is not None else "the other datacenters are not known yet"
+        in_flight: dict[asyncio.Task[QueryResult], tuple[int, str]] = {}
+        answered_by, count, hedge_after_s = "", 0, 0.0
         try:
             while waiting or in_flight:
                 if waiting:
-                    count += 1
-                    work = self._query_datacenter(waiting.pop(0), query, limit)
-                    in_flight[self._loop.create_task(work)] = count
+                    count, datacenter = count + 1, waiting.pop(0)
+                    work = self._query_datacenter(datacenter, query, limit)
+                    in_flight[self._loop.create_task(work)] = count, datacenter
+                    hedge_after_s = HEDGE_DELAY_S + self._remote.round_trip_s(datacenter)
                 done, _ = await asyncio.wait(
                     in_flight,
-                    timeout=HEDGE_DELAY_S if waiting else None,
+                    timeout=hedge_after_s if waiting else None,
                     return_when=asyncio.FIRST_COMPLETED,
                 )
                 for task in sorted(done, key=in_flight.__getitem__):
-                    number, outcome = in_flight.pop(task), task.result()
-                    if outcome is None:
+                    number, datacenter = in_flight.pop(task)
+                    try:
+                        outcome = task.result()
+                    except SvcmeshError as error:
+                        logger.warning(
+                            "Failed querying for service in datacenter %s: %s", datacenter, error
+                        )
+                        problem = f"datacenter {datacenter}: {error}"
                         continue
-                    outcome = QueryResult(query, outcome.datacenter, outcome.rows, number)
                     if outcome.rows:
-                        return outcome
-                    empty_result = outcome
+                        return replace(outcome, failovers=number)
+                    answered_by = datacenter
+                    self._cache.discard_from(datacenter, key)
         finally:
             for task in in_flight:
+                task.add_done_callback(retrieve_exception)
                 task.cancel()
-        return (
-            None if empty_result is None else QueryResult(query, empty_result.datacenter, (), count)
-        )
+        if problem:
+            raise QueryUnavailableError(f"prepared query failover failed: {problem}")
+        return QueryResult(query, answered_by, (), count)
 
     async def _query_datacenter(
         self, datacenter: str, query: QueryRecord, limit: int
-    ) -> QueryResult | None:
-        try:
-            response = await self._remote.call(
-                datacenter, EXECUTE, [pack_query(local_part(query)), limit], timeout_s=TIMEOUT_S
-            )
-            rows = await collect(unpack_rows_untrusted(response))
-        except SvcmeshError as error:
-            logger.warning("Failed querying for service in datacenter %s: %s", datacenter, error)
-            return None
-        return QueryResult(query, datacenter, rows)
+    ) -> QueryResult:
+        response = await self._remote.call(
+            datacenter, EXECUTE, [pack_query(local_part(query)), limit], timeout_s=TIMEOUT_S
+        )
+        return QueryResult(query, datacenter, await collect(unpack_rows_untrusted(response)))
 
     async def _remote_datacenters(self) -> Sequence[str]:
         """Return the names of the other datacenters, nearest first."""
         now = self._loop.time()
-        if now - self._others_at > DATACENTER_ORDER_TTL_S:
+        if self._others_at is None or now - self._others_at > DATACENTER_ORDER_TTL_S:
             self._others = [place.name for place in (await self._all_places())[1:]]
-            self._others_at = now
+            self._others_at = now if self._knows_datacenters() else None
         return self._others
+
+
+def _named_query_error(error: SvcmeshError) -> SvcmeshError:
+    """Convert the error of a `query.named` RPC to the one that `execute_named` raises."""
+    if isinstance(error, RpcError) and error.code == NOT_FOUND:
+        return QueryNotFoundError()
+    if isinstance(error, RpcError) and error.code == REFUSED:
+        return QueryError(error.text)
+    return QueryUnavailableError(error.text if isinstance(error, RpcError) else str(error))

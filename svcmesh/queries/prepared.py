@@ -12,6 +12,7 @@ from uuid import uuid4
 from msgspec.structs import replace
 
 from svcmesh.acl.authorizer import Authorizer, RequiredAccess
+from svcmesh.acl.cache_key import permissions_key
 from svcmesh.acl.resolver import (
     UNKNOWN,
     AclResolver,
@@ -24,7 +25,7 @@ from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.records import Kind, QueryRecord
 from svcmesh.catalog.view.queries import QueryRow
 from svcmesh.catalog.view.rows import ServiceRow
-from svcmesh.errors import SvcmeshError
+from svcmesh.cluster.wan.errors import NoPathError
 from svcmesh.lib.loop.time_slicing import collect
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.queries.definition import (
@@ -35,13 +36,15 @@ from svcmesh.queries.definition import (
     parse_query,
     uuid_problem,
 )
-from svcmesh.queries.execution import QueryEngine, QuerySource
-from svcmesh.queries.failover import QueryFailover, QueryResult, has_failover
+from svcmesh.queries.execution import QueryEngine, QueryNotFoundError, QuerySource
+from svcmesh.queries.failover import QueryFailover, Requester, has_failover
+from svcmesh.queries.result_cache import QueryResult, QueryUnavailableError
 from svcmesh.queries.selection import Selection, nearest_first
 from svcmesh.queries.templates import TemplateError, compiled
 from svcmesh.store.forwarding.client import StoreClient
 
 BY_ACCESSOR: Final = "accessor:"
+_OF_UNKNOWN_TOKEN: Final = Authorizer(())
 
 Admit = Callable[[QueryRecord], Awaitable[QueryRecord]]
 """Authorizes a submitted query and returns the record to use. Raises to deny it."""
@@ -183,6 +186,7 @@ class PreparedQueries:
             QueryNotFoundError: No query or template matches.
             QueryError: The query cannot be executed under this name, or the ACL token cannot be
                 resolved right now.
+            QueryUnavailableError: No instance was found, and a failover datacenter did not respond.
         """
         query, _ = self.engine.resolve(name)
         if is_connect:
@@ -227,20 +231,30 @@ class PreparedQueries:
         if outcome.rows or not has_failover(query):
             return outcome
         secret = query_token_secret(query, self._acl)
+        authorizer = await self._authorizer(query, source)
+        permissions = None if authorizer is None else permissions_key(authorizer)
+        requester = Requester(secret, permissions, source.stale_s_max)
         if secret is not None or not name:
-            return await self.failover.execute(query, limit=limit, token=secret) or outcome
+            remote = await self.failover.execute(query, limit=limit, requester=requester)
+            return remote if remote.failovers else outcome
+        if authorizer is _OF_UNKNOWN_TOKEN:
+            return outcome
         # Only servers know the secret ID of the query's token, so a local server must fail over.
-        with suppress(SvcmeshError):
-            client = source.address
-            return await self.failover.execute_named(outcome.datacenter, name, client=client)
-        return outcome
+        try:
+            return await self.failover.execute_named(
+                outcome.datacenter, name, client=source.address, requester=requester
+            )
+        except (NoPathError, QueryNotFoundError) as error:
+            text = "prepared query failover failed: the query or its token is not on the servers"
+            raise QueryUnavailableError(text) from error
 
     async def execute_local(
         self, query: QueryRecord, source: QuerySource, *, limit: int = 0
     ) -> QueryResult:
         """Execute a rendered query in the local datacenter, without failover."""
         engine, selection = self.engine, Selection.of(query)
-        acl_filter = await self._result_filter(query, source)
+        authorizer = await self._authorizer(query, source)
+        acl_filter = None if authorizer is None else ResultFilter(authorizer)
         can_read = None if acl_filter is None else acl_filter.instances
         rows = await collect(
             tuple(engine.view.service_rows(selection.service)),
@@ -259,10 +273,10 @@ class PreparedQueries:
             rows = rows[:limit]
         return QueryResult(query, engine.view.datacenter, rows)
 
-    async def _result_filter(self, query: QueryRecord, source: QuerySource) -> ResultFilter | None:
-        """Return the ACL filter for the query's token, or for the client's if the query has none.
+    async def _authorizer(self, query: QueryRecord, source: QuerySource) -> Authorizer | None:
+        """Return the permissions of the query's token, or of the client's if the query has none.
 
-        Return None if ACLs are disabled. The filter for an unknown token hides everything.
+        Return None if ACLs are disabled. An unknown token has no permissions.
 
         Raises:
             QueryError: The token cannot be resolved right now.
@@ -279,10 +293,10 @@ class PreparedQueries:
         except UnknownTokenError as error:
             what = f"found nothing for the prepared query {query.name or query.id}, by its token"
             acl.denial_log.record_unknown_token(query.id, what, str(error))
-            authorizer = Authorizer(())
+            authorizer = _OF_UNKNOWN_TOKEN
         except AclUnavailableError as error:
             raise QueryError(str(error)) from error
-        return ResultFilter(authorizer)
+        return authorizer
 
     async def _record_filtered(self, query: QueryRecord, missing: RequiredAccess) -> None:
         """Record in the ACL denial log that lacking `missing` hid all instances of the query."""

@@ -14,8 +14,9 @@ from svcmesh.net.rpc.bodies import read_call_untrusted
 from svcmesh.queries.codec import pack_query, pack_rows, unpack_query_untrusted
 from svcmesh.queries.definition import QueryError
 from svcmesh.queries.execution import QueryNotFoundError, QuerySource
-from svcmesh.queries.failover import EXECUTE, NAMED, NOT_FOUND, REFUSED
+from svcmesh.queries.failover import EXECUTE, NAMED, NOT_FOUND, REFUSED, UNAVAILABLE
 from svcmesh.queries.prepared import PreparedQueries
+from svcmesh.queries.result_cache import QueryUnavailableError
 
 ROWS_MAX: Final = 8192
 """Maximum number of instances in one RPC response."""
@@ -63,6 +64,8 @@ class QueryMethods:
             raise RpcError(NOT_FOUND, str(error)) from error
         except QueryError as error:
             raise RpcError(REFUSED, str(error)) from error
+        except QueryUnavailableError as error:
+            raise RpcError(UNAVAILABLE, str(error)) from error
         self._check_ready(is_empty=not outcome.rows)
         rows = await collect(pack_rows(outcome.rows))
         query = replace(outcome.query, token="")

@@ -3,7 +3,7 @@
 ACL filtering of endpoints also happens here.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from typing import Final, Protocol
 
 from msgspec import Struct
@@ -13,6 +13,7 @@ from dnsserver.directory import PendingLookup, RemoteLookupFailure
 from dnsserver.names import CONNECT, QueryName, ServiceName
 from dnsserver.pool import ServicePool
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer
+from svcmesh.acl.cache_key import permissions_key
 from svcmesh.acl.resolver import AclResolver, AclUnavailableError, UnknownTokenError
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.readiness import Readiness
@@ -56,7 +57,12 @@ class OtherDatacenters(Protocol):
     """Provides the services of remote datacenters, from the cache that DNS uses."""
 
     def service(
-        self, datacenter: str, name: str, tag: str | None, token: str = ""
+        self,
+        datacenter: str,
+        name: str,
+        tag: str | None,
+        token: str = "",
+        permissions: Hashable = None,
     ) -> ServicePool | RemoteLookupFailure | PendingLookup[ServicePool]:
         """Return the non-critical instances of a remote service that `token` may read."""
 
@@ -244,7 +250,11 @@ class Instances:
             RemoteLookupFailure.UNKNOWN
         )
         if self._others is not None:
-            found = self._others.service(datacenter, service.service, service.tag, token)
+            # Resolve the token first, so that a deleted token gets no cached result.
+            permissions = permissions_key(await self.authorizer(token)) if token else None
+            found = self._others.service(
+                datacenter, service.service, service.tag, token, permissions
+            )
         if isinstance(found, PendingLookup):
             found = await found.fetch()
         if isinstance(found, RemoteLookupFailure):
@@ -269,8 +279,9 @@ class Instances:
         wanted = replace(
             query, service=mesh_service(query.service), datacenters=(datacenter,), nearest_n=0
         )
-        if (found := await failover.execute(wanted, limit=0)) is None:
-            raise SvcmeshError(f"datacenter {datacenter} does not respond")
+        found = await failover.execute(wanted, limit=0)
+        if not found.failovers:
+            raise SvcmeshError(f"datacenter {datacenter} is unknown")
         return Found(datacenter, map(_instance, _sorted(found.rows)), again_s=REMOTE_S)
 
     def _use_token(self, token: str) -> None:

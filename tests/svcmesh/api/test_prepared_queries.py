@@ -14,7 +14,8 @@ from svcmesh.catalog.records import (
 )
 from svcmesh.catalog.replica.changes import ExternalNode
 from svcmesh.errors import NameReservedError, StorageError
-from svcmesh.queries.failover import QueryResult
+from svcmesh.queries.failover import Requester
+from svcmesh.queries.result_cache import QueryResult
 from svcmesh.store.results import NoLeaderError
 from tests.svcmesh.api.client import Client
 from tests.svcmesh.api.fakes import FakeAgent, config, member
@@ -368,8 +369,10 @@ async def test_failover_result_reports_the_remote_datacenter(
     add_instance(remote, 7, tagged_addresses={"wan": TaggedAddress("198.51.100.7", 80)})
 
     class FakeFailover:
-        async def execute(self, query: QueryRecord, *, limit: int, token: str) -> QueryResult:
-            assert (limit, token) == (3, "")
+        async def execute(
+            self, query: QueryRecord, *, limit: int, requester: Requester
+        ) -> QueryResult:
+            assert (limit, requester.token) == (3, "")
             return QueryResult(query, "dc2", remote.view.service("web"), 2)
 
         async def execute_named(self, *_: object, **__: object) -> QueryResult:

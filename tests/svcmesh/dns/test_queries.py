@@ -24,8 +24,9 @@ from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.dns.directory import SELECTIONS_MAX, CatalogDirectory
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.queries.execution import QueryEngine, QueryNotFoundError
-from svcmesh.queries.failover import QueryResult
+from svcmesh.queries.failover import Requester
 from svcmesh.queries.prepared import PreparedQueries
+from svcmesh.queries.result_cache import QueryResult, QueryUnavailableError
 from tests.dnsserver.fakes import Client
 from tests.svcmesh.queries.records import query_record
 
@@ -38,14 +39,16 @@ class FakeFailover:
         self.failure: Exception | None = None
         self.asked: list[object] = []
 
-    async def execute(
-        self, query: QueryRecord, *, limit: int, token: str | None = None
-    ) -> QueryResult | None:
+    async def execute(self, query: QueryRecord, *, limit: int, requester: Requester) -> QueryResult:
         assert TOKEN.get() == "default"
         self.asked.append(query)
+        if self.outcome is None:
+            raise QueryUnavailableError
         return self.outcome
 
-    async def execute_named(self, datacenter: str, name: str, *, client: str) -> QueryResult:
+    async def execute_named(
+        self, datacenter: str, name: str, *, client: str, requester: Requester
+    ) -> QueryResult:
         assert TOKEN.get() == "default"
         self.asked.append((datacenter, name, client))
         if self.failure is not None:
@@ -236,6 +239,8 @@ async def test_query_fails_over_without_local_instances() -> None:
     world.add(1, "critical")
     found = world.directory.prepared_query("q", None, "")
     assert isinstance(found, RemoteQuery)
+    assert await found.ask() is None
+    world.elsewhere.outcome = QueryResult(query_record(), "DC2", (), 1)
     empty = await found.ask()
     assert empty is not None
     assert (len(empty.pool), empty.is_kept) == (0, False)

@@ -41,10 +41,16 @@ class RemoteDatacenter:
         self.put(Kind.NODE, "", NodeRecord("n1", "10.0.0.1", "dc2", meta={"k": "v"}))
         self.view.apply(NodeBound(A, "n1", is_alive=True))
         self.service("web-1", tags=("Blue",))
-        self.is_ready = True
-        self.names = RemoteDnsEndpoint(self.view, is_ready=lambda: self.is_ready, rng=Random(1))
+        self.is_ready, self.is_partial = True, False
+        self.names = RemoteDnsEndpoint(
+            self.view,
+            is_ready=lambda: self.is_ready,
+            is_partial=lambda: self.is_partial,
+            rng=Random(1),
+        )
         self.failure: Exception | None = None
         self.silent = False
+        self.delay_s = 0.0
         self.calls: list[tuple[str, object]] = []
         self.waiting: set[asyncio.Task[object]] = set()
 
@@ -60,6 +66,9 @@ class RemoteDatacenter:
     def check(self, status: HealthStatus) -> None:
         record = CheckRecord(id="c", name="c", status=status, service_id="web-1")
         self.put(Kind.CHECK, "c", record)
+
+    def round_trip_s(self, datacenter: str) -> float:
+        return self.delay_s
 
     async def call(
         self,
@@ -78,6 +87,8 @@ class RemoteDatacenter:
             raise self.failure
         if self.silent:
             await asyncio.Event().wait()
+        if self.delay_s:
+            await asyncio.sleep(self.delay_s)
         task = asyncio.ensure_future(self.names.methods[method](body, timeout_s))
         self.waiting.add(task)
         try:
@@ -309,12 +320,12 @@ def test_removed_datacenter_evicts_its_names() -> None:
     run(scenario)
 
 
-def test_unused_name_is_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_watch_of_an_unused_name_ends(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(remote, "WATCH_WAIT_S", 0.01)
 
     async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
         await web(names)
-        await until(lambda: names.counters()["kept"] == 0)
+        await until(lambda: names.counters()["followed"] == 0)
         await until(lambda: not there.waiting)
 
     run(scenario)
@@ -378,9 +389,17 @@ def test_large_service_is_sampled(monkeypatch: pytest.MonkeyPatch) -> None:
     run(scenario)
 
 
-def test_unsynced_server_reports_unreachable_for_unknown_names() -> None:
+def test_unsynced_server_returns_no_instances() -> None:
     async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
         there.is_ready = False
+        assert await web(names) is RemoteLookupFailure.UNREACHABLE
+
+    run(scenario)
+
+
+def test_server_with_a_partial_catalog_reports_unreachable_for_unknown_names() -> None:
+    async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
+        there.is_partial = True
         with pytest.raises(RpcError) as refused:
             await there.call("dc2", SERVICE, ["nope", None, "", 0.0], timeout_s=1.0)
         assert refused.value.code == "unreachable"

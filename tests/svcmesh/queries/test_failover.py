@@ -18,8 +18,9 @@ from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.queries import failover
 from svcmesh.queries.codec import pack_query
 from svcmesh.queries.execution import QueryNotFoundError, QuerySource
-from svcmesh.queries.failover import EXECUTE, QueryFailover, QueryResult
+from svcmesh.queries.failover import EXECUTE, QueryFailover, Requester
 from svcmesh.queries.remote_methods import QueryMethods
+from svcmesh.queries.result_cache import QueryResult, QueryUnavailableError
 from tests.patience import until
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls
@@ -42,6 +43,7 @@ class Datacenters:
         self.agents: dict[str, FakeAgent] = {}
         self.failures: dict[str, Exception] = {}
         self.delays_s: dict[str, float] = {}
+        self.round_trips_s: dict[str, float] = {}
         self.order = ["dc1", "dc2", "dc3", "dc4"]
         self.calls: list[str] = []
         self.tokens: list[str | None] = []
@@ -51,6 +53,9 @@ class Datacenters:
     def with_instance(self, name: str, node: str) -> None:
         self.agents[name] = agent = FakeAgent()
         add(agent, node)
+
+    def round_trip_s(self, datacenter: str) -> float:
+        return self.round_trips_s.get(datacenter, 0.0)
 
     async def places(self) -> list[DcPlace]:
         self.order_lookups += 1
@@ -79,8 +84,7 @@ class Datacenters:
         return await methods[method](body, timeout_s)
 
 
-def found(outcome: QueryResult | None) -> tuple[str, int, list[str]]:
-    assert outcome is not None
+def found(outcome: QueryResult) -> tuple[str, int, list[str]]:
     return outcome.datacenter, outcome.failovers, [row.node.name for row in outcome.rows]
 
 
@@ -127,7 +131,7 @@ def test_cached_result_is_reused_only_for_the_same_token() -> None:
         for token in ("a", "b", "a"):
             TOKEN.set(token)
             await subject.execute(QUERY, limit=0)
-        await subject.execute(QUERY, limit=0, token="inside")
+        await subject.execute(QUERY, limit=0, requester=Requester("inside"))
         assert world.tokens == ["a", "b", "inside"]
 
     in_loop(work)
@@ -180,14 +184,15 @@ def test_failing_datacenter_is_skipped_and_counted() -> None:
     in_loop(work)
 
 
-def test_empty_result_reports_the_last_datacenter_that_responded() -> None:
+def test_result_is_empty_only_if_every_datacenter_responds() -> None:
     async def work() -> None:
         world = Datacenters()
-        world.failures = {"dc4": UnreachableError()}
         subject = QueryFailover(world, world.places)
-        assert found(await subject.execute(QUERY, limit=0)) == ("dc3", 3, [])
-        world.failures = dict.fromkeys(world.order, UnreachableError())
-        assert await subject.execute(QUERY, limit=0) is None
+        assert found(await subject.execute(QUERY, limit=0)) == ("dc4", 3, [])
+        for unreachable in ["dc2"], ["dc4"], world.order:
+            world.failures = dict.fromkeys(unreachable, UnreachableError())
+            with pytest.raises(QueryUnavailableError):
+                await subject.execute(QUERY, limit=0)
 
     in_loop(work)
 
@@ -328,6 +333,7 @@ def test_malformed_response_is_treated_as_no_response(answer: object) -> None:
                 return answer
 
         world = Odd()
-        assert await QueryFailover(world, world.places).execute(QUERY, limit=0) is None
+        with pytest.raises(QueryUnavailableError):
+            await QueryFailover(world, world.places).execute(QUERY, limit=0)
 
     in_loop(work)

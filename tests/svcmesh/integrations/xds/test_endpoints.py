@@ -39,6 +39,8 @@ from svcmesh.integrations.xds.instances import Instances
 from svcmesh.integrations.xds.messages import assignment, endpoint, locality
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.queries.execution import QuerySource
+from svcmesh.queries.failover import Requester
+from svcmesh.queries.result_cache import QueryResult, QueryUnavailableError
 from tests.patience import until
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls
@@ -191,7 +193,7 @@ def test_unreachable_remote_datacenter_is_retried_not_reported_as_empty() -> Non
         answers: ClassVar = [RemoteLookupFailure.UNREACHABLE, ServicePool.of(there, Random(1))]
 
         def service(self, *asked: str | None) -> Any:
-            assert asked == ("dc2", "db", None, "")
+            assert asked == ("dc2", "db", None, "", None)
             return self.answers.pop(0)
 
     expected = endpoint("10.2.0.1", 5432, 5)
@@ -262,7 +264,8 @@ def test_query_with_a_datacenter_is_executed_remotely() -> None:
 
         async def execute(query: QueryRecord, *, limit: int) -> Any:
             assert query.datacenters == ("dc2",)
-            return await there.queries.execute_local(query, QuerySource(), limit=limit)
+            found = await there.queries.execute_local(query, QuerySource(), limit=limit)
+            return QueryResult(query, "dc2", found.rows, 1)
 
         here = FakeAgent()
         await here.queries.create({"Name": "near", "Service": {"Service": "other"}})
@@ -284,12 +287,16 @@ def test_remote_lookups_use_the_sidecar_token() -> None:
         asked = list[str | None]()
 
         class Others:
-            def service(self, _: str, __: str, ___: str | None, token: str = "") -> Any:
+            def service(
+                self, _: str, __: str, ___: str | None, token: str, permissions: object
+            ) -> Any:
+                assert permissions is not None
                 asked.append(token)
                 return RemoteLookupFailure.UNREACHABLE
 
-        async def failover(*_: object, token: str | None, **__: object) -> None:
-            asked.append(token or TOKEN.get())
+        async def failover(*_: object, requester: Requester, **__: object) -> None:
+            asked.append(requester.token or TOKEN.get())
+            raise QueryUnavailableError
 
         agent = agent_with_acls(Tokens({"of-web": "service:r:*"}))
         agent.queries.failover = SimpleNamespace(execute=failover)
@@ -300,6 +307,7 @@ def test_remote_lookups_use_the_sidecar_token() -> None:
         )
         for name in "db.connect.dc2", "far.query":
             subject.follow(name, lambda _: None, "of-web")
+        subject.follow("db.connect.dc2", lambda _: None, "deleted")
         await asyncio.sleep(0.1)
         assert asked == ["of-web", "of-web"]
         await subject.close()

@@ -1,0 +1,245 @@
+"""Prepared query failover to datacenters that are distant or unreachable, over DNS and HTTP."""
+
+import asyncio
+from random import Random
+
+import pytest
+
+from dnsserver.directory import RemoteQuery
+from svcmesh.acl.authorizer import Authorizer
+from svcmesh.acl.resolver import ResolvedToken
+from svcmesh.api import HttpApi
+from svcmesh.cluster.wan.errors import UnreachableError
+from svcmesh.dns.directory import CatalogDirectory
+from svcmesh.net.rpc import RpcError
+from svcmesh.queries import result_cache
+from svcmesh.queries.execution import QuerySource
+from svcmesh.queries.failover import NAMED, QueryFailover, Requester
+from svcmesh.queries.remote_methods import QueryMethods
+from svcmesh.queries.result_cache import QueryUnavailableError
+from tests import virtual
+from tests.svcmesh.api.client import serving
+from tests.svcmesh.api.fakes import FakeAgent
+from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls
+from tests.svcmesh.queries.records import query_record
+from tests.svcmesh.queries.test_failover import Datacenters, add, found
+
+QUERY = query_record("q", datacenters=("dc2", "dc3"))
+STALE = Requester(stale_s_max=600.0)
+SERVFAIL = None
+
+
+class World(Datacenters):
+    """An agent whose query `q` fails over to `dc2`, which has an instance, and then to `dc3`."""
+
+    def __init__(self, agent: FakeAgent | None = None, token: str = "") -> None:
+        super().__init__()
+        self.with_instance("dc2", "near")
+        self.agent = agent or FakeAgent()
+        self.failover = self.agent.queries.failover = QueryFailover(self, self.places)
+        query = query_record("q", datacenters=QUERY.datacenters, token=token)
+        self.agent.catalog.put_external("", query)
+        self.directory = CatalogDirectory(
+            self.agent.view,
+            is_ready=lambda: True,
+            rng=Random(1),
+            queries=self.agent.queries,
+            token=None if agent is None else lambda: "anonymous",
+            max_stale_s=600.0,
+        )
+
+    def fail(self, *datacenters: str) -> None:
+        self.failures = dict.fromkeys(datacenters, UnreachableError())
+
+    async def dns(self, datacenter: str | None = None, *, after_s: float = 2.0) -> int | None:
+        """Wait for `after_s`, look up `q.query`, and return the number of instances."""
+        await asyncio.sleep(after_s)
+        pending = self.directory.prepared_query("q", datacenter, "")
+        assert isinstance(pending, RemoteQuery)
+        answer = await pending.ask()
+        return SERVFAIL if answer is None else len(answer.pool)
+
+
+@pytest.mark.parametrize("datacenter", [None, "dc2"])
+def test_dns_serves_the_last_result_until_max_stale_and_then_fails(datacenter: str | None) -> None:
+    async def scenario() -> None:
+        world = World()
+        world.agents["dc2"].catalog.put_external("", query_record("q"))
+        assert await world.dns(datacenter) == 1
+        world.fail("dc2")
+        assert await world.dns(datacenter, after_s=599) == 1
+        assert await world.dns(datacenter) is SERVFAIL
+
+    virtual.run(scenario())
+
+
+@pytest.mark.parametrize("change", [{"max_stale_s": 0.0}, {"authorizer": Authorizer(())}])
+def test_dns_serves_no_last_result_after_losing_the_setting_or_permission(change: dict) -> None:
+    async def scenario() -> None:
+        world = World()
+        await world.dns()
+        world.fail("dc2")
+        world.directory.reconfigure(only_passing=False, **{"max_stale_s": 600.0, **change})
+        assert await world.dns() is SERVFAIL
+
+    virtual.run(scenario())
+
+
+def test_last_result_is_dropped_once_its_datacenter_reports_no_instances() -> None:
+    async def scenario() -> None:
+        world = World()
+        await world.dns()
+        del world.agents["dc2"]
+        world.fail("dc3")
+        assert await world.dns() is SERVFAIL
+        world.fail()
+        assert await world.dns() == 0
+
+    virtual.run(scenario())
+
+
+@pytest.mark.parametrize("what", ["query", "instances"])
+def test_removed_result_of_a_remote_query_does_not_return_in_an_outage(what: str) -> None:
+    async def scenario() -> None:
+        world = World()
+        world.agents["dc2"].catalog.put_external("", query_record("q"))
+        assert await world.dns("dc2") == 1
+        world.agents["dc2"] = FakeAgent()
+        if what == "instances":
+            world.agents["dc2"].catalog.put_external("", query_record("q"))
+        assert await world.dns("dc2") == 0
+        world.fail("dc2")
+        assert await world.dns("dc2") is SERVFAIL
+
+    virtual.run(scenario())
+
+
+def test_last_result_is_served_without_waiting_for_a_silent_datacenter() -> None:
+    async def scenario() -> None:
+        world = World()
+        await world.dns()
+        world.delays_s["dc2"] = 3600.0
+        assert await asyncio.wait_for(world.dns(), 2.6) == 1
+        await world.failover.close()
+
+    virtual.run(scenario())
+
+
+def test_distant_datacenter_keeps_its_preference_and_gives_current_results() -> None:
+    async def scenario() -> None:
+        world = World()
+        world.with_instance("dc3", "second")
+        world.delays_s["dc2"] = world.round_trips_s["dc2"] = 0.7
+        assert found(await world.failover.execute(QUERY, limit=0, requester=STALE))[0] == "dc2"
+        add(world.agents["dc2"], "new")
+        await asyncio.sleep(2)
+        outcome = await world.failover.execute(QUERY, limit=0, requester=STALE)
+        assert (len(outcome.rows), outcome.stale_s) == (2, None)
+
+    virtual.run(scenario())
+
+
+def test_result_is_not_empty_while_the_other_datacenters_are_unknown() -> None:
+    async def scenario() -> None:
+        world, is_known = World(), False
+        world.order = ["dc1"]
+        subject = QueryFailover(world, world.places, lambda: is_known)
+        with pytest.raises(QueryUnavailableError):
+            await subject.execute(QUERY, limit=0)
+        is_known = True
+        assert (await subject.execute(QUERY, limit=0)).rows == ()
+
+    virtual.run(scenario())
+
+
+def test_failover_that_is_delegated_to_an_unreachable_server_is_not_empty() -> None:
+    async def scenario() -> None:
+        tokens = Tokens({"see": "node:r:* service:r:*", "anonymous": ""})
+        tokens.secret_of = lambda _: None
+        world = World(agent_with_acls(tokens, "enabled = true"), "accessor:of-see")
+        assert await world.dns() is SERVFAIL, "the server does not have the query yet"
+        world.fail("dc1")
+        assert await world.dns() is SERVFAIL
+        del tokens.by_secret["see"]
+        assert await world.dns() == 0
+
+    virtual.run(scenario())
+
+
+def test_last_result_is_not_served_after_the_query_token_loses_permissions() -> None:
+    async def scenario() -> None:
+        tokens = Tokens({"see": "node:r:* service:r:*", "anonymous": ""})
+        world = World(agent_with_acls(tokens), "accessor:of-see")
+        await world.dns()
+        world.fail("dc2")
+        assert await world.dns() == 1
+        tokens.by_secret["see"] = ResolvedToken("of-see", Authorizer(()))
+        assert await world.dns() is SERVFAIL
+
+    virtual.run(scenario())
+
+
+def test_server_reports_a_failed_failover_without_appearing_unreachable() -> None:
+    async def scenario() -> None:
+        world = World()
+        world.fail("dc2")
+        with pytest.raises(RpcError) as caught:
+            await QueryMethods(world.agent.queries, lambda: True).methods[NAMED](["q", "", 0], 1.0)
+        assert caught.value.code == "query-unavailable"
+
+    virtual.run(scenario())
+
+
+@pytest.mark.parametrize("limit", ["RESULTS_MAX", "ROWS_MAX"])
+def test_last_results_are_bounded(limit: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(result_cache, limit, 2)
+
+    async def scenario() -> None:
+        world, source = World(), QuerySource(stale_s_max=600.0)
+        for number in 1, 2, 3:
+            await world.agent.queries.execute("q", source, limit=number)
+        world.fail("dc2")
+        assert (await world.agent.queries.execute("q", source, limit=2)).rows
+        with pytest.raises(QueryUnavailableError):
+            await world.agent.queries.execute("q", source, limit=1)
+
+    virtual.run(scenario())
+
+
+async def test_http_fails_in_an_outage_unless_it_accepts_the_last_result(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("svcmesh.queries.failover.CACHE_TTL_S", 0.0)
+    world = World()
+    async with serving(world.agent) as client:
+        good = await client.get("/v1/query/q/execute?cached")
+        assert "Warning" not in good.headers
+        world.fail("dc2")
+        stale = await client.get("/v1/query/q/execute?cached")
+        assert stale.json["Nodes"] == good.json["Nodes"] != []
+        assert (stale.headers["Warning"][:3], "Age" in stale.headers) == ("111", True)
+        failed = await client.get("/v1/query/q/execute")
+        assert (failed.status, "datacenter dc2" in failed.text) == (500, True)
+        server = HttpApi(world.agent)
+        forwarded = ["GET", "/v1/query/q/execute?cached", {}, b"", "n2", ""]
+        assert (await server.serve_datacenter(forwarded, 1.0))[0] == 500, "the origin has the cache"
+        await server.close()
+
+
+def test_last_result_of_a_remote_query_is_only_for_the_same_token_and_permissions() -> None:
+    async def scenario() -> None:
+        world = World()
+        world.agents["dc2"].catalog.put_external("", query_record("q"))
+
+        async def execute(token: str, permissions: str) -> object:
+            requester = Requester(token, permissions, 600.0)
+            return await world.failover.execute_named("dc2", "q", client="", requester=requester)
+
+        await execute("a", "all")
+        world.fail("dc2")
+        await execute("a", "all")
+        for other in ("b", "all"), ("a", "fewer"):
+            with pytest.raises(QueryUnavailableError):
+                await execute(*other)
+
+    virtual.run(scenario())
