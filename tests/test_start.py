@@ -63,7 +63,7 @@ NEEDED_LATER = {
     # Used only by servers.
     *("svcmesh.store.log", "svcmesh.raft.machine", "svcmesh.store.server.server"),
     *("sortedcontainers", "svcmesh.store.state.machine", "svcmesh.store.state.acl_component"),
-    *("svcmesh.store.forwarding.authorized", "svcmesh.store.forwarding.tokens"),
+    *("svcmesh.store.forwarding.endpoint", "svcmesh.store.forwarding.tokens"),
     *("svcmesh.cluster.wan.wan", "svcmesh.cluster.wan.summaries.table"),
     *("svcmesh.agent.mesh_replication", "svcmesh.raft.messages"),
     # Used only if ACLs are enabled.

@@ -130,6 +130,10 @@ class Authorizer:
         allows = self.allows_tree if isinstance(need, RequiredPrefixAccess) else self.allows
         return None if allows(*need) else need
 
+    def first_missing(self, needs: Iterable[RequiredAccess]) -> RequiredAccess | None:
+        """Return the first permission in `needs` that is denied, or None if all are granted."""
+        return next(filter(None, map(self.missing, needs)), None)
+
     def matching_rule(self, resource: Resource, name: str = "") -> Rule | None:
         """Return the rule that applies to `name`, or None if the default policy applies."""
         default = self._default_access(resource)

@@ -4,7 +4,7 @@ Replacing or deleting a record also requires permission on the existing record, 
 names are case-insensitive and a write can reuse an existing ID.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 
 from msgspec.structs import replace
 
@@ -15,11 +15,6 @@ from svcmesh.catalog.view.rows import NodeRow
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.services.definitions.external import Deregistration, Registration
 from svcmesh.services.external_txn import Operation, node_name
-
-
-def first_missing(authorizer: Authorizer, needs: Iterable[RequiredAccess]) -> RequiredAccess | None:
-    """Return the first permission in `needs` that is denied, or None if all are granted."""
-    return next((need for need in needs if not authorizer.allows(*need)), None)
 
 
 def service_permissions(service: ServiceRecord) -> list[RequiredAccess]:

@@ -39,8 +39,8 @@ from svcmesh.net.rpc import Body, RpcError, seconds_untrusted
 from svcmesh.net.rpc.bodies import read_call_untrusted, read_untrusted
 from svcmesh.store.forwarding.acl import AclStore
 from svcmesh.store.forwarding.forwarder import for_rpc
-from svcmesh.store.state import CommandKind
 from svcmesh.store.state.acl_component import AclComponent
+from svcmesh.store.state.commands import AclDelete, AclSet
 from svcmesh.store.state.steps import Steps
 from svcmesh.store.store import ConsistentStore
 
@@ -262,7 +262,7 @@ class AclReplicator:
         deleted = [key for key in local if key not in remote and key != _READ_ONLY]
         for kind in KINDS:
             if ids := [id_ for record_kind, id_ in deleted if record_kind == kind]:
-                await self._store.service.write(CommandKind.ACCESS_DELETE, [kind, ids])
+                await self._store.service.write(AclDelete(kind, ids))
         changed = [key for key, digest in remote.items() if local.get(key) != digest]
         for start in range(0, len(changed), RECORDS_MAX):
             keys = [list(key) for key in changed[start : start + RECORDS_MAX]]
@@ -280,7 +280,7 @@ class AclReplicator:
                 await self._free_name(part, record)
             before = part.find(kind_of(record), record.id)
             seen = 0 if before is None else before.modify_index
-            await self._store.service.write(CommandKind.ACCESS_SET, [packed, seen])
+            await self._store.service.write(AclSet(packed, seen))
 
     async def _free_name(self, part: AclComponent, record: Policy | Role) -> None:
         """Resolve a name conflict before `record` is written.
@@ -296,8 +296,7 @@ class AclReplicator:
             holder = part.named(Role, record.name)
         if holder is not None and holder.id != record.id:
             renamed = encode_record(replace(holder, name=holder.id))
-            body = [renamed, holder.modify_index]
-            await self._store.service.write(CommandKind.ACCESS_SET, body)
+            await self._store.service.write(AclSet(renamed, holder.modify_index))
 
 
 async def fetch_replication_failure(store: ConsistentStore) -> tuple[str, float]:

@@ -6,7 +6,7 @@ from collections.abc import Generator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from operator import itemgetter
-from typing import Any, Final
+from typing import Final
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.api.common.authorization import authorizer_of, reauthorize, result_filter_of
@@ -30,6 +30,7 @@ from svcmesh.net.http.responses import json_response
 from svcmesh.store.results import ConsistencyMode, NoLeaderError, StoreError
 from svcmesh.store.state.intention_edits import IntentionEdit
 from svcmesh.store.state.key_edits import KeyEdit
+from svcmesh.store.state.reads import AnyQuery, IntentionEdits, KvRecentChanges
 from svcmesh.store.state.recent_keys import RecentKeys
 
 KEYS: Final = "keys"
@@ -84,7 +85,9 @@ async def history(reads: ReadService, call: Call) -> Response:
         index += max((edit.changed_at for edit in intentions), default=0)
         if index != known_index:
             break
-        indexes = {"kv.news": keys_index} | ({} if unlisted else {"intention.edits": mesh_index})
+        indexes: dict[AnyQuery, int] = {KvRecentChanges(NEVER_MS): keys_index}
+        if not unlisted:
+            indexes[IntentionEdits(NEVER_MS)] = mesh_index
         if not await _has_changed(reads, call, number, indexes, deadline_at):
             known_index = 0  # timed out: respond with the unchanged result
     max_lines, subjects = limit(call, LINES, maximum=LINES_MAX), _subjects(call)
@@ -147,7 +150,7 @@ def _last_readable_change(call: Call, until_utc: float) -> Generator[None, None,
 
 
 async def _has_changed(
-    reads: ReadService, call: Call, number: int, indexes: Mapping[str, int], deadline_at: float
+    reads: ReadService, call: Call, number: int, indexes: Mapping[AnyQuery, int], deadline_at: float
 ) -> bool:
     """Wait for a change to the catalog, keys or intentions. Return False on timeout or shutdown.
 
@@ -175,27 +178,21 @@ async def _has_changed(
     return True
 
 
-async def _change_in_store(call: Call, name: str, known_index: int) -> None:
-    while await _store_index(call, name, known_index) == known_index:
+async def _change_in_store(call: Call, query: AnyQuery, known_index: int) -> None:
+    while await _store_index(call, query, known_index) == known_index:
         if not known_index:
             await asyncio.sleep(POLL_INTERVAL_S)
 
 
-async def _store_index(call: Call, name: str, known_index: int) -> int:
-    """Return the index of the store query `name`, blocking on `known_index`, or 0 on failure."""
-    query = call.components.store.service.query
+async def _store_index(call: Call, query: AnyQuery, known_index: int) -> int:
+    """Return the index of a store query, blocking on `known_index`, or 0 on failure."""
     try:
-        return (
-            await query(
-                name,
-                NEVER_MS,
-                mode=ConsistencyMode.STALE,
-                index=known_index,
-                wait_s=KEYS_WAIT_S,
-            )
-        ).index
+        result = await call.components.store.service.query(
+            query, mode=ConsistencyMode.STALE, index=known_index, wait_s=KEYS_WAIT_S
+        )
     except (NoLeaderError, StoreError):
         return 0
+    return result.index
 
 
 def _at_utc(group: _Line) -> float:
@@ -230,14 +227,13 @@ async def _key_changes(
     """Return the keys changed in the time range, the KV index, and an error message or ""."""
     try:
         result = await call.components.store.service.query(
-            "kv.news", int(since_utc * 1000), mode=ConsistencyMode.STALE
+            KvRecentChanges(int(since_utc * 1000)), mode=ConsistencyMode.STALE
         )
     except NoLeaderError:
         return [], 0, NO_SERVER
     except StoreError as error:
         return [], 0, str(error)
-    rows: list[Any] = result.value
-    found = await collect(RecentKeys(*row) for row in rows if row[2] <= until_utc * 1000)
+    found = await collect(RecentKeys(*row) for row in result.value if row[2] <= until_utc * 1000)
     if call.components.config.acl.enable_key_list_policy:
         authorizer = authorizer_of(call)
         found = await collect(

@@ -32,7 +32,7 @@ from svcmesh.net.http.messages import ApiError, DeferredResponse, HandlerResult,
 from svcmesh.net.http.responses import encode_json_body, json_response
 from svcmesh.net.http.singleflight import SingleFlight
 from svcmesh.store.results import NoLeaderError, StoreError
-from svcmesh.store.state import CommandAnswer, CommandKind, KvEntry, folded
+from svcmesh.store.state import CommandAnswer, KvEntry, Row, commands, folded, reads
 
 RAW_HEADERS: Final = {
     **BASE_HEADERS,
@@ -140,7 +140,7 @@ async def _names(bodies: Bodies, call: Call) -> Response:
     key, separator = call.rest, call.param("separator") or ""
     # A prefix reveals the keys under it. If some may be unreadable, filter first and fold here.
     may_read_all = strict(authorizer_of(call)).allows_tree(Resource.KEY, AccessLevel.READ, key)
-    result, headers = await query_store(call, "kv.keys", key, separator if may_read_all else "")
+    result, headers = await query_store(call, reads.KvKeys(key, separator if may_read_all else ""))
     names = await _readable(call, result.value, str)
     if separator and not may_read_all:
         names = await run_sliced(_folded(names, key, separator))
@@ -156,13 +156,17 @@ async def _entries(bodies: Bodies, call: Call) -> Response:
     key, is_tree = call.rest, "recurse" in call.params
     if not key and not is_tree:
         raise ApiError(400, "Missing key name")
-    revision = uint_param(call, "revision")
-    if revision is not None:
-        result, headers = await query_store(call, "kv.at", key, revision, not is_tree)
-        entries = _unless_compacted(result.value, revision)
+    entries: Sequence[Row]
+    source: object
+    if (revision := uint_param(call, "revision")) is not None:
+        past, headers = await query_store(call, reads.KvAt(key, revision, not is_tree))
+        source, entries = past.value, _unless_compacted(past.value, revision)
+    elif is_tree:
+        listed, headers = await query_store(call, reads.KvList(key))
+        source = entries = listed.value
     else:
-        result, headers = await query_store(call, "kv.list" if is_tree else "kv.get", key)
-        entries = result.value if is_tree else [result.value] if result.value else []
+        found, headers = await query_store(call, reads.KvGet(key))
+        source, entries = found.value, [found.value] if found.value else []
     if is_tree:
         entries = await _readable(call, entries, itemgetter(0))
     if not entries:
@@ -173,7 +177,7 @@ async def _entries(bodies: Bodies, call: Call) -> Response:
     size_bytes = sum(len(row[1]) for row in entries)
     if len(entries) < SHARED_ROWS_MIN and size_bytes < SHARED_BYTES_MIN:
         return await json_response(call, value, headers)
-    return await _shared(bodies, call, result.value, value, headers)
+    return await _shared(bodies, call, source, value, headers)
 
 
 def _missing(headers: dict[str, str]) -> Response:
@@ -195,12 +199,12 @@ async def _shared(
 
 
 async def _locks(call: Call) -> Response:
-    result, headers = await query_store(call, "kv.locks", call.rest)
+    result, headers = await query_store(call, reads.KvLocks(call.rest))
     locks = await _readable(call, result.value, itemgetter(0))
     return await json_response(call, Rows(locks, _row_json), headers)
 
 
-def _folded(names: list[str], prefix: str, separator: str) -> Generator[None, None, list[str]]:
+def _folded(names: Sequence[str], prefix: str, separator: str) -> Generator[None, None, list[str]]:
     found: dict[str, None] = {}
     for start in range(0, len(names), NAMES_PER_STEP):
         found |= dict.fromkeys(folded(names[start : start + NAMES_PER_STEP], prefix, separator))
@@ -213,7 +217,7 @@ async def _changes(call: Call) -> Response:
     if not key and not is_tree:
         raise ApiError(400, "Missing key name")
     after, _ = wait_options(call)
-    result, headers = await query_store(call, "kv.changes", key, after, not is_tree)
+    result, headers = await query_store(call, reads.KvChanges(key, after, not is_tree))
     value = [
         {"Index": index, "Key": name, "Deleted": True}
         if packed is None
@@ -228,7 +232,7 @@ async def _changes(call: Call) -> Response:
 async def _history(call: Call) -> Response:
     if not call.rest:
         raise ApiError(400, "Missing key name")
-    result, headers = await query_store(call, "kv.revisions", call.rest)
+    result, headers = await query_store(call, reads.KvRevisions(call.rest))
     value = [
         {
             "Index": index,
@@ -250,13 +254,13 @@ _SPECIAL_READS: Final = {
 """Handlers for the parameters that select something other than entries or key names."""
 
 
-async def _readable(call: Call, found: list[Any], key_of: Callable[[Any], str]) -> list[Any]:
+async def _readable(call: Call, found: Sequence[T], key_of: Callable[[Any], str]) -> Sequence[T]:
     """Return the items whose key the request's token may read."""
     is_readable = result_filter_of(call).named(Resource.KEY, key_of)
     return found if is_readable is None else await collect(found, is_readable)
 
 
-def _unless_compacted(result: list[Any], index: int) -> list[Any]:
+def _unless_compacted(result: tuple[int, Sequence[T] | None], index: int) -> Sequence[T]:
     """Return the rows of a history query's result.
 
     Raises:
@@ -265,7 +269,7 @@ def _unless_compacted(result: list[Any], index: int) -> list[Any]:
     floor, found = result
     if found is None:
         raise ApiError(410, f"index {index} has been compacted: history begins at {floor}")
-    return list(found)
+    return found
 
 
 def put(written: Response, call: Call) -> Awaitable[HandlerResult]:
@@ -306,11 +310,10 @@ async def _put(call: Call) -> Response:
     key = call.rest
     if not key and "sequence" not in call.params:
         raise ApiError(400, "Missing key name")
-    kind, more = _write_of(call)
+    command_for = _write_command(call)
     flags = uint_param(call, "flags") or 0
-    value = await call.request.read()
-    body = [key, value, flags, *more]
-    return await json_response(call, await call.components.store.service.write(kind, body))
+    command = command_for(key, await call.request.read(), flags)
+    return await json_response(call, await call.components.store.service.write(command))
 
 
 async def delete(call: Call) -> Response:
@@ -324,15 +327,15 @@ async def delete(call: Call) -> Response:
         raise ApiError(400, f"Conflicting flags: {_query(call)}")
     write = call.components.store.service.write
     if is_tree:
-        answer = await write(CommandKind.DELETE_TREE, [key])
+        answer = await write(commands.KvDeleteTree(key))
     elif expected is not None:
-        answer = await write(CommandKind.DELETE_CAS, [key, expected])
+        answer = await write(commands.KvDeleteCas(key, expected))
     else:
-        answer = await write(CommandKind.DELETE, [key])
+        answer = await write(commands.KvDelete(key))
     return await json_response(call, answer)
 
 
-def _row_json(packed: Sequence[Any]) -> dict[str, object]:
+def _row_json(packed: Row) -> dict[str, object]:
     return entry_json(KvEntry(*packed))
 
 
@@ -351,24 +354,24 @@ def entry_json(entry: KvEntry, *, with_value: bool = True) -> dict[str, object]:
     return fields
 
 
-def _write_of(call: Call) -> tuple[CommandKind, list[object]]:
-    """Return the write command that the query parameters select, and its extra arguments."""
+def _write_command(call: Call) -> Callable[[str, bytes, int], commands.AnyCommand]:
+    """Return a function that builds the requested command from a key, a value and flags."""
     modes = [name for name in ("cas", "acquire", "release") if name in call.params]
     if len(modes) > 1:
         raise ApiError(400, f"Conflicting flags: {_query(call)}")
     if "sequence" in call.params:
         if "cas" in modes or "release" in modes:
             raise ApiError(400, f"Conflicting flags: {_query(call)}")
-        return CommandKind.SEQUENCE, [_session(call) if "acquire" in modes else ""]
+        return partial(commands.KvSequence, session=_session(call) if "acquire" in modes else "")
     if "cas" in modes:
-        return CommandKind.CAS, [uint_param(call, "cas") or 0]
+        return partial(commands.KvCas, expected_index=uint_param(call, "cas") or 0)
     if "acquire" in modes:
-        return CommandKind.LOCK, [_session(call)]
+        return partial(commands.KvLock, session=_session(call))
     if "release" in modes:
         if not (holder := call.param("release")):
             raise ApiError(500, NO_SESSION)
-        return CommandKind.UNLOCK, [holder]
-    return CommandKind.SET, []
+        return partial(commands.KvUnlock, session=holder)
+    return commands.KvSet
 
 
 def _session(call: Call) -> str:

@@ -12,7 +12,8 @@ from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields
 from svcmesh.net.http.bodies import read_json
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import empty_response, json_response
-from svcmesh.store.state import CommandKind
+from svcmesh.store.state.commands import AutopilotSet
+from svcmesh.store.state.reads import AutopilotGet
 
 PROTOCOL_VERSION: Final = "3"
 NEITHER: Final = (
@@ -99,7 +100,7 @@ async def recover(call: Call) -> Response:
 
 async def get_autopilot(call: Call) -> Response:
     """Return the autopilot configuration."""
-    result, _ = await query_store(call, "autopilot.get")
+    result, _ = await query_store(call, AutopilotGet())
     body: dict[str, Any] = {
         name: _go_duration(result.value[key]) if key in DURATIONS else result.value[key]
         for key, (name, _) in SETTINGS.items()
@@ -116,8 +117,7 @@ async def set_autopilot(call: Call) -> Response:
     except ValueError as error:
         raise ApiError(400, f"Bad request: Error parsing cas value: {error}") from None
     settings = _settings(await read_json(call.request, failed=NO_CONFIG))
-    write = call.components.store.service.write
-    done = await write(CommandKind.AUTOPILOT_SET, [settings, expected])
+    done = await call.components.store.service.write(AutopilotSet(settings, expected))
     return await json_response(call, done)
 
 

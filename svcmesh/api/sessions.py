@@ -2,7 +2,8 @@
 
 import secrets
 import time
-from typing import Any, Final
+from collections.abc import Sequence
+from typing import Final
 from uuid import UUID
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
@@ -20,7 +21,10 @@ from svcmesh.net.http.bodies import read_json
 from svcmesh.net.http.lists import Rows
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
-from svcmesh.store.state import CommandKind, Session
+from svcmesh.store.state import Session
+from svcmesh.store.state.commands import SessionCreate, SessionDestroy
+from svcmesh.store.state.reads import NodeSessions, SessionGet, SessionList
+from svcmesh.store.state.records import Packed
 
 TTL_S_MAX: Final = 86_400.0
 LOCK_DELAY_S_DEFAULT: Final = 15.0
@@ -55,8 +59,7 @@ async def create(call: Call) -> Response:
     # The request body is optional.
     body = await read_json(call.request) if await call.request.read() else None
     session = await _session(call, JsonFields(body))
-    write = call.components.store.service.write
-    session_id = await write(CommandKind.SESSION_CREATE, session.pack())
+    session_id = await call.components.store.service.write(SessionCreate(session))
     return await json_response(call, {"ID": session_id})
 
 
@@ -64,8 +67,7 @@ async def destroy(call: Call) -> Response:
     """Destroy a session. A missing session is not an error."""
     session_id = _id(call)
     await _require_write(call, session_id)
-    write = call.components.store.service.write
-    await write(CommandKind.SESSION_DESTROY, [session_id, True])
+    await call.components.store.service.write(SessionDestroy(session_id, starts_lock_delay=True))
     return await json_response(call, True)
 
 
@@ -83,19 +85,19 @@ async def renew(call: Call) -> Response:
 async def info(call: Call) -> Response:
     """Return a session as a one-element list, or an empty list if it does not exist."""
     session_id = _id(call)
-    result, headers = await query_store(call, "session.get", session_id)
+    result, headers = await query_store(call, SessionGet(session_id))
     return await _sessions_response(call, [result.value] if result.value else [], headers)
 
 
 async def node(call: Call) -> Response:
     """List the sessions of the node named in the path."""
-    result, headers = await query_store(call, "session.node", call.rest)
+    result, headers = await query_store(call, NodeSessions(call.rest))
     return await _sessions_response(call, result.value, headers)
 
 
 async def list_(call: Call) -> Response:
     """List all sessions."""
-    result, headers = await query_store(call, "session.list")
+    result, headers = await query_store(call, SessionList())
     return await _sessions_response(call, result.value, headers)
 
 
@@ -125,12 +127,14 @@ async def _require_write(call: Call, session_id: str) -> None:
     """
     if call.identity is None:
         return
-    result = await call.components.store.service.query("session.get", session_id)
+    result = await call.components.store.service.query(SessionGet(session_id))
     if result.value:
         require(call, Resource.SESSION, AccessLevel.WRITE, Session.unpack(result.value).node)
 
 
-async def _sessions_response(call: Call, packed: list[Any], headers: dict[str, str]) -> Response:
+async def _sessions_response(
+    call: Call, packed: Sequence[Packed], headers: dict[str, str]
+) -> Response:
     keep = result_filter_of(call).named(Resource.SESSION, lambda row: Session(*row).node)
     sessions = Rows(packed, lambda row: session_json(Session(*row)), keep=keep)
     return await json_response(call, sessions, headers)

@@ -20,9 +20,7 @@ from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.external import publish, withdraw
 from svcmesh.api.common.key_txn import (
     GET_OR_EMPTY,
-    KeyOperation,
     KvTxnResult,
-    Problems,
     result_count,
     run_keys,
 )
@@ -55,7 +53,8 @@ from svcmesh.services.external_txn import (
     Operation,
     parse_operation,
 )
-from svcmesh.store.state import WRITES, KvEntry
+from svcmesh.store.state import KvEntry
+from svcmesh.store.state.operations import KvOperation, Problems
 
 OPERATIONS_MAX: Final = 128
 NO_KEY: Final = "Must provide key"
@@ -67,7 +66,7 @@ _Unsigned = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 
 
 class _KeyFields(Struct, forbid_unknown_fields=True):
-    # In the order of `KeyOperation`.
+    # In the order of `KvOperation`.
     Verb: str = ""
     Key: str = ""
     Value: bytes = b""
@@ -76,7 +75,7 @@ class _KeyFields(Struct, forbid_unknown_fields=True):
     Session: str = ""
 
 
-class _KvOperation(Struct, forbid_unknown_fields=True):
+class _UsualOperation(Struct, forbid_unknown_fields=True):
     """The usual form of a KV operation. Other forms are valid, but decode ten times slower."""
 
     KV: _KeyFields
@@ -115,7 +114,7 @@ async def run(call: Call) -> Response:
         # The KV commit is atomic, but a client disconnect must not cancel the catalog writes.
         is_atomic = only_reads or not steps
         done, results = await (execution if is_atomic else asyncio.shield(execution))
-        numbers = [n for n, op in enumerate(operations) if isinstance(op, list)]
+        numbers = [n for n, op in enumerate(operations) if isinstance(op, KvOperation)]
         problems = sorted([*problems, *((numbers[n], message) for n, message in done.problems)])
     headers, query_meta = dict[str, str](), dict[str, object]()
     if only_reads:
@@ -132,7 +131,7 @@ async def run(call: Call) -> Response:
 
 
 def _draft(
-    operations: Sequence[KeyOperation | Operation], view: CatalogView
+    operations: Sequence[KvOperation | Operation], view: CatalogView
 ) -> tuple[dict[int, CatalogStep], Problems]:
     """Plan a transaction's catalog operations without applying them.
 
@@ -152,17 +151,16 @@ def _draft(
     return steps, problems
 
 
-def _key_problem(operation: KeyOperation) -> str | None:
+def _key_problem(operation: KvOperation) -> str | None:
     """Return the error of a KV operation that is invalid whatever is stored, or None."""
-    verb, key, *_, session_id = operation
-    if not key and verb != "delete-tree":
+    if not operation.key and operation.verb != "delete-tree":
         return NO_KEY
-    return session_problem(session_id) if verb == "lock" else None
+    return session_problem(operation.session) if operation.verb == "lock" else None
 
 
 async def _execute(
     call: Call,
-    operations: Sequence[KeyOperation | Operation],
+    operations: Sequence[KvOperation | Operation],
     steps: dict[int, CatalogStep],
     problems: Problems,
     done: KvTxnResult,
@@ -172,7 +170,7 @@ async def _execute(
     The KV operations are evaluated even after an earlier error, so that all errors are reported.
     """
     failed = {number for number, _ in problems}
-    keys = [(number, op) for number, op in enumerate(operations) if isinstance(op, list)]
+    keys = [(number, op) for number, op in enumerate(operations) if isinstance(op, KvOperation)]
     if keys or not operations:
         rejected = [place for place, (number, _) in enumerate(keys) if number in failed]
         key_operations = [op for _, op in keys]
@@ -186,17 +184,17 @@ async def _execute(
 
 async def _results(
     call: Call,
-    operations: Sequence[KeyOperation | Operation],
+    operations: Sequence[KvOperation | Operation],
     steps: dict[int, CatalogStep],
     done: KvTxnResult,
 ) -> list[object]:
     """Apply the catalog steps, and return all results in operation order for `_result_json`."""
     key_results = iter(done.results)
-    singles = sum(result_count(op) or 0 for op in operations if isinstance(op, list))
+    singles = sum(result_count(op) or 0 for op in operations if isinstance(op, KvOperation))
     results: list[object] = []
     with call.components.view.one_step():
         for number, operation in enumerate(operations):
-            if isinstance(operation, list):
+            if isinstance(operation, KvOperation):
                 count = result_count(operation)
                 # A `get-tree` gets all the results that the other operations do not account for.
                 count = len(done.results) - singles if count is None else count
@@ -241,14 +239,14 @@ def _record_json(view: CatalogView, node: str, kind: Kind, record_id: str) -> li
     return []
 
 
-def _is_read(operation: KeyOperation | Operation) -> bool:
+def _is_read(operation: KvOperation | Operation) -> bool:
     if isinstance(operation, Operation):
         return operation.verb == READ
-    return operation[0] not in WRITES
+    return not operation.is_write
 
 
-def _operations(body: object, value_bytes_max: int) -> list[KeyOperation | Operation]:
-    """Parse a transaction body, with KV operations in the state machine's format.
+def _operations(body: object, value_bytes_max: int) -> list[KvOperation | Operation]:
+    """Parse a transaction body.
 
     Raises:
         ApiError: 400 for invalid operations, or 413 for too many or for an oversized value.
@@ -268,9 +266,9 @@ def _operations(body: object, value_bytes_max: int) -> list[KeyOperation | Opera
         for number, item in enumerate(body)
         if (operation := _operation(number, item, value_bytes_max)) is not None
     ]
-    trees = [op for op in operations if isinstance(op, list) and op[0] == "get-tree"]
+    trees = [op for op in operations if isinstance(op, KvOperation) and op.verb == "get-tree"]
     if len(trees) > 1 and any(
-        isinstance(op, Operation) or op[0] == GET_OR_EMPTY for op in operations
+        isinstance(op, Operation) or op.verb == GET_OR_EMPTY for op in operations
     ):
         # KV results come back as one flat list, so the other operations' positions would be
         # unknown.
@@ -279,26 +277,26 @@ def _operations(body: object, value_bytes_max: int) -> list[KeyOperation | Opera
     return operations
 
 
-def _operation(number: int, item: object, value_bytes_max: int) -> KeyOperation | Operation | None:
+def _operation(number: int, item: object, value_bytes_max: int) -> KvOperation | Operation | None:
     """Parse one operation. Return None for an empty one, which Consul skips.
 
     Raises:
         ApiError: 400 if the operation is invalid, or 413 if its value is too large.
     """
     try:
-        keys = convert(item, _KvOperation).KV
+        keys = convert(item, _UsualOperation).KV
     except ValidationError:
         operation = _other_operation(number, item)
     else:
-        operation = list(astuple(keys))
-    if isinstance(operation, list) and len(operation[2]) > value_bytes_max:
-        size = len(operation[2])
-        text = f"Value for key {operation[1]!r:.100} is too large ({size} bytes)"
+        operation = KvOperation(*astuple(keys))
+    if isinstance(operation, KvOperation) and len(operation.value) > value_bytes_max:
+        size = len(operation.value)
+        text = f"Value for key {operation.key!r:.100} is too large ({size} bytes)"
         raise ApiError(413, text, bound="value")
     return operation
 
 
-def _other_operation(number: int, item: object) -> KeyOperation | Operation | None:
+def _other_operation(number: int, item: object) -> KvOperation | Operation | None:
     fields = JsonFields(item, _FORM)
     foreign = [fields.raw(name) for name in FOREIGN]
     records = [(kind, fields.raw(name)) for name, kind in KINDS.items()]
@@ -316,16 +314,16 @@ def _other_operation(number: int, item: object) -> KeyOperation | Operation | No
     return operation
 
 
-def _key_operation(fields: JsonFields) -> KeyOperation:
+def _key_operation(fields: JsonFields) -> KvOperation:
     text = fields.string("Value")
     try:
         value = decode_base64(text)
     except ValueError as error:
         raise FieldError(f"{PARSE_FAILED}: {error}") from error
-    operation = [
+    operation = KvOperation(
         fields.string("Verb"), fields.string("Key"), value, fields.unsigned("Flags"),
         fields.unsigned("Index"), fields.string("Session"),
-    ]  # fmt: skip
+    )  # fmt: skip
     for name in ("Namespace", "Partition"):
         if fields.string(name):
             raise FieldError(f"{PARSE_FAILED}: {name}: not supported")

@@ -42,6 +42,7 @@ from svcmesh.queries.result_cache import QueryResult, QueryUnavailableError
 from svcmesh.queries.selection import Selection, nearest_first
 from svcmesh.queries.templates import TemplateError, compiled
 from svcmesh.store.forwarding.client import StoreClient
+from svcmesh.store.state.reads import SessionGet
 
 BY_ACCESSOR: Final = "accessor:"
 _OF_UNKNOWN_TOKEN: Final = Authorizer(())
@@ -151,7 +152,7 @@ class PreparedQueries:
     async def _check_session(self, session_id: str) -> None:
         if problem := uuid_problem(session_id):
             raise QueryError(f"invalid session: index error: {problem}")
-        answer = await self._sessions.query("session.get", session_id)
+        answer = await self._sessions.query(SessionGet(session_id))
         if answer.value is None:
             raise QueryError(f'invalid session "{session_id}"')
 

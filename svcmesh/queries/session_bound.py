@@ -11,6 +11,7 @@ from svcmesh.catalog.view.view import CatalogView
 from svcmesh.errors import SvcmeshError
 from svcmesh.store.forwarding.client import StoreClient
 from svcmesh.store.state import SESSIONS
+from svcmesh.store.state.reads import SessionGet
 
 if TYPE_CHECKING:
     from svcmesh.store.server.server import StoreServer
@@ -78,7 +79,7 @@ class BoundQueries:
 
     async def _is_invalidated(self, session_id: str) -> bool:
         """Return whether the session is gone, using a store query because local state may lag."""
-        return (await self._service.query("session.get", session_id)).value is None
+        return (await self._service.query(SessionGet(session_id))).value is None
 
     def _bound(self) -> list[QueryRecord]:
         return [row.record for row in self._view.queries.bound()]

@@ -2,18 +2,22 @@
 
 from collections.abc import AsyncGenerator
 from enum import StrEnum
-from typing import Any, Final
+from typing import Final, Generic
 
 from msgspec import Struct
 
 from svcmesh.acl.resolver import DENIAL_PREFIXES
 from svcmesh.errors import SvcmeshError
 from svcmesh.raft.types import ServerId
+from svcmesh.store.state import CommandAnswer
+from svcmesh.store.state.commands import Command
+from svcmesh.store.state.request import Result
 
 NO_LEADER: Final = "No cluster leader"
 """Consul's error text, which clients match on."""
 MAY_HAPPEN: Final = "may have happened or may still happen"
 """Part of the text of every error about a write with an unknown outcome."""
+UNKNOWN_QUERY: Final = "unknown query"
 
 
 class NoLeaderError(SvcmeshError):
@@ -42,10 +46,27 @@ class NoLeaderError(SvcmeshError):
 class StoreError(SvcmeshError):
     """The store rejected a request, and nothing was changed. Uses Consul's text if any."""
 
-    def __init__(self, text: str) -> None:
-        super().__init__(text)
-        # A server may know that a token is revoked before this agent does.
-        self.http_status = 403 if text.startswith(DENIAL_PREFIXES) else 500
+    http_status = 500
+
+    @staticmethod
+    def from_message(text: str) -> "StoreError":
+        """Rebuild the error from the message with which a server rejected a request.
+
+        Servers of 1.0 send no code that tells these cases apart, so the text decides.
+        """
+        if text.startswith(DENIAL_PREFIXES):
+            return StoreDeniedError(text)
+        return UnknownQueryError(text) if text.startswith(UNKNOWN_QUERY) else StoreError(text)
+
+
+class StoreDeniedError(StoreError):
+    """A server denied the request's token. It may know of a revocation before this agent does."""
+
+    http_status = 403
+
+
+class UnknownQueryError(StoreError):
+    """The server runs a release that does not have the query."""
 
 
 class RateLimitedError(StoreError):
@@ -54,6 +75,19 @@ class RateLimitedError(StoreError):
     def __init__(self) -> None:
         super().__init__("RPC rate limit exceeded: see limits.rpc_rate")
         self.http_status, self.bound = 429, "rpc-rate"
+
+
+def result_of(_: Command[Result], answer: CommandAnswer) -> Result:
+    """Return the result in the state machine's response to a command.
+
+    Raises:
+        StoreError: The command was rejected.
+    """
+    verdict, value = answer
+    if verdict == "error":
+        raise StoreError.from_message(value)
+    result: Result = value
+    return result
 
 
 class ConsistencyMode(StrEnum):
@@ -70,11 +104,11 @@ class ConsistencyMode(StrEnum):
     """Served by any server from its local state."""
 
 
-class ReadResult(Struct, frozen=True):
+class ReadResult(Struct, Generic[Result], frozen=True):
     """The value and index that a read returned, with metadata about its staleness."""
 
     index: int
-    value: Any  # what msgpack carries
+    value: Result
     has_leader: bool = True
     last_contact_ms: int = 0
     """Time since the responding server last heard from the leader."""

@@ -22,7 +22,7 @@ from svcmesh.store.cutover.pause_tracker import PauseTracker
 from svcmesh.store.forwarding import snapshots
 from svcmesh.store.forwarding.acl import AclStore
 from svcmesh.store.forwarding.client import StoreClient
-from svcmesh.store.forwarding.forwarder import QUERY, RENEW, WRITES, Forwarder
+from svcmesh.store.forwarding.forwarder import Forwarder
 from svcmesh.store.forwarding.leader_wait import ELECTION_S
 from svcmesh.store.forwarding.operator import METHOD as OPERATE
 from svcmesh.store.forwarding.operator import RaftOperator, missing_to_operate
@@ -241,22 +241,15 @@ class ConsistentStore:
         """The store's RPC methods. Empty on a client agent."""
         if self.server is None:
             return {}
-        from svcmesh.store.forwarding.authorized import (
-            authorize_queries,
-            authorize_renewals,
-            authorize_writes,
-        )
+        from svcmesh.store.forwarding.endpoint import StoreEndpoint
         from svcmesh.store.server.duplicate_ids import METHOD as TWIN
         from svcmesh.store.server.transport import RAFT, SNAPSHOT
 
-        raft_methods, state, service = self.server.methods, self.server.state, self.service
+        raft_methods = self.server.methods
         assert self.tokens is not None
         assert self._token_sync is not None
-        writes, query, renew = service.handle_writes, service.handle_query, service.handle_renew
         return {
-            WRITES: RpcMethod(writes, authorize_writes(writes, state), service.begin_writes),
-            QUERY: RpcMethod(query, authorize_queries(query)),
-            RENEW: RpcMethod(renew, authorize_renewals(renew, state)),
+            **StoreEndpoint(self.service, self.server).methods,
             RAFT: RpcNotification(raft_methods.handle_raft, AllowedCallers.SERVERS),
             SNAPSHOT: RpcMethod(raft_methods.handle_snapshot, AllowedCallers.SERVERS),
             STATUS: RpcMethod(raft_methods.handle_status, AllowedCallers.ALL),

@@ -8,7 +8,8 @@ import pytest
 
 from svcmesh.raft.types import LogIndex, Membership, SnapshotMeta, Term
 from svcmesh.store.forwarding.archive import write_archive
-from svcmesh.store.state import CommandKind, encode_command
+from svcmesh.store.state import encode_command
+from svcmesh.store.state.commands import KvSet
 from svcmesh.store.state.machine import StoreState
 from tests.cli.conftest import Run, StubApi
 
@@ -18,7 +19,7 @@ TOKENS = (("a", ""), ("b", "ann"))
 
 def archive() -> bytes:
     store = StoreState()
-    store.apply(1, encode_command(CommandKind.SET, ["k", b"v", 0], wall_ms=0))
+    store.apply(1, encode_command(KvSet("k", b"v", 0), wall_ms=0))
     file = io.BytesIO()
     meta = SnapshotMeta(LogIndex(12), Term(2), Membership(()))
     write_archive(file, meta, store.freeze(), now_ms=5)

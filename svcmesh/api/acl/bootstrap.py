@@ -17,8 +17,8 @@ from svcmesh.lib.files import STATE_FILE, read_limited
 from svcmesh.lib.loop.threads import in_thread
 from svcmesh.lib.text_decoding import decode_text
 from svcmesh.net.http.messages import ApiError, Response
-from svcmesh.store.state import CommandKind
 from svcmesh.store.state.acl_component import AclComponent
+from svcmesh.store.state.commands import AclBootstrap
 
 logger = logging.getLogger("acl")
 
@@ -51,8 +51,7 @@ async def bootstrap(call: Call) -> Response:
         policies=(GLOBAL_MANAGEMENT,),
         created_ns_utc=time.time_ns(),
     )
-    body = [encode_record(token), reset_index]
-    if not await store.service.write(CommandKind.ACCESS_BOOTSTRAP, body):
+    if not await store.service.write(AclBootstrap(encode_record(token), reset_index)):
         raise ApiError(
             403,
             "Permission denied: ACL bootstrap no longer allowed: a concurrent request succeeded",

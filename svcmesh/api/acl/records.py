@@ -14,8 +14,8 @@ from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields
 from svcmesh.net.http.bodies import read_fields
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
-from svcmesh.store.state import CommandKind
 from svcmesh.store.state.acl_component import AclComponent
+from svcmesh.store.state.commands import AclDelete, AclSet
 
 TRIES_MAX: Final = 5
 """Limits check-and-set attempts when the same record is written concurrently."""
@@ -102,8 +102,7 @@ async def write(call: Call, compose: Callable[[AclComponent], R]) -> tuple[AclCo
     for _ in range(TRIES_MAX):
         acls = await store.access.read()
         record = compose(acls)
-        body = [encode_record(record), record.modify_index]
-        index = await store.service.write(CommandKind.ACCESS_SET, body)
+        index = await store.service.write(AclSet(encode_record(record), record.modify_index))
         if index:
             created = record.create_index or index
             return acls, replace(record, create_index=created, modify_index=index)
@@ -116,7 +115,7 @@ async def delete(call: Call, tag: str, id_: str, *, missing_ok: bool = False) ->
     Raises:
         NotFoundError: The record does not exist, and `missing_ok` is not set.
     """
-    existed = await call.components.store.service.write(CommandKind.ACCESS_DELETE, [tag, [id_]])
+    existed = await call.components.store.service.write(AclDelete(tag, [id_]))
     if not existed and not missing_ok:
         raise NotFoundError(tag.replace("-", " "))
     return await json_response(call, True)

@@ -7,49 +7,48 @@ safe, and this works with servers of every version.
 
 from collections.abc import Collection, Sequence
 from itertools import islice
-from typing import Any, Final
+from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from svcmesh.api.common.store_reads import query_store
 from svcmesh.api.components import Call
 from svcmesh.net.http.messages import ApiError
-from svcmesh.store.state import WRITES, CommandKind, KvEntry
+from svcmesh.store.state import KvEntry
+from svcmesh.store.state.commands import Transaction
+from svcmesh.store.state.operations import KvOperation, OperationResult
+from svcmesh.store.state.reads import ReadTransaction
 
 GET_OR_EMPTY: Final = "get-or-empty"
 TRIES_MAX: Final = 8
 """Limits retries when `get-or-empty` keys are created and deleted between attempts."""
 
-KeyOperation = list[Any]
-"""[verb, key, value, flags, index, session], in the state machine's format."""
-Problems = list[tuple[int, str]]
-"""The position and error message of each failed operation."""
-
-_FAILS: Final[KeyOperation] = ["none", "", b"", 0, 0, ""]
+_FAILS: Final = KvOperation("none", "", b"", 0, 0, "")
 """An operation with an invalid verb, which forces the whole transaction to fail."""
 
 
 class KvTxnResult(Struct, frozen=True):
     """The outcome of a transaction's KV operations."""
 
-    results: Sequence[tuple[Any, bool]] = ()
-    """Packed entries in operation order, each with a flag for whether to return its value."""
+    results: Sequence[OperationResult] = ()
+    """Entries in operation order, each with a flag for whether to return its value."""
     problems: Sequence[tuple[int, str]] = ()
     """The position and error message of each failed operation. Empty on success."""
     has_leader: bool = True
     last_contact_ms: int = 0
 
 
-def result_count(operation: KeyOperation) -> int | None:
+def result_count(operation: KvOperation) -> int | None:
     """Return how many entries an operation yields, or None for `get-tree` (any number)."""
-    verb = operation[0]
+    verb = operation.verb
     if verb == "get-tree":
         return None
-    return 0 if verb.startswith("delete") or verb in ("check-not-exists", _FAILS[0]) else 1
+    return 0 if verb.startswith("delete") or verb in ("check-not-exists", _FAILS.verb) else 1
 
 
 async def run_keys(
-    call: Call, operations: Sequence[KeyOperation], *, rejected: Collection[int] = (), fails: bool
+    call: Call, operations: Sequence[KvOperation], *, rejected: Collection[int] = (), fails: bool
 ) -> KvTxnResult:
     """Run KV operations atomically, and return their results or errors.
 
@@ -88,37 +87,36 @@ async def run_keys(
     raise ApiError(500, "the get-or-empty keys of this transaction change too fast: try again")
 
 
-def _translate_get_or_empty(operation: KeyOperation, *, is_missing: bool) -> KeyOperation:
-    if operation[0] != GET_OR_EMPTY:
+def _translate_get_or_empty(operation: KvOperation, *, is_missing: bool) -> KvOperation:
+    if operation.verb != GET_OR_EMPTY:
         return operation
-    return ["check-not-exists" if is_missing else "get", *operation[1:]]
+    return replace(operation, verb="check-not-exists" if is_missing else "get")
 
 
-def _is_optional(operations: Sequence[KeyOperation], number: int) -> bool:
-    return number < len(operations) and operations[number][0] == GET_OR_EMPTY
+def _is_optional(operations: Sequence[KvOperation], number: int) -> bool:
+    return number < len(operations) and operations[number].verb == GET_OR_EMPTY
 
 
-async def _run(call: Call, operations: list[KeyOperation]) -> KvTxnResult:
-    if not any(operation[0] in WRITES for operation in operations):
-        answer, _ = await query_store(call, "txn.read", operations)
+async def _run(call: Call, operations: list[KvOperation]) -> KvTxnResult:
+    if not any(operation.is_write for operation in operations):
+        answer, _ = await query_store(call, ReadTransaction(operations))
         results, problems = answer.value
         return KvTxnResult(results, problems, answer.has_leader, answer.last_contact_ms)
-    write = call.components.store.service.write
-    return KvTxnResult(*await write(CommandKind.TRANSACTION, operations))
+    return KvTxnResult(*await call.components.store.service.write(Transaction(operations)))
 
 
 def _with_empty(
-    operations: Sequence[KeyOperation],
-    attempt: Sequence[KeyOperation],
-    results: Sequence[tuple[Any, bool]],
-) -> list[tuple[Any, bool]]:
+    operations: Sequence[KvOperation],
+    attempt: Sequence[KvOperation],
+    results: Sequence[OperationResult],
+) -> list[OperationResult]:
     """Return `results` with an empty entry for each `get-or-empty` whose key is missing."""
     rest = iter(results)
     singles = sum(result_count(sent) or 0 for sent in attempt)
-    complete: list[tuple[Any, bool]] = []
+    complete: list[OperationResult] = []
     for operation, sent in zip(operations, attempt, strict=True):
-        if operation[0] == GET_OR_EMPTY and sent[0] != "get":
-            complete.append((KvEntry(operation[1], b"", operation[3]).pack(), True))
+        if operation.verb == GET_OR_EMPTY and sent.verb != "get":
+            complete.append((KvEntry(operation.key, b"", operation.flags), True))
             continue
         count = result_count(sent)
         count = len(results) - singles if count is None else count

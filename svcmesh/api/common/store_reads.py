@@ -15,6 +15,7 @@ from svcmesh.lib.golang.formats import parse_uint
 from svcmesh.net.http.encoding import JSON_HEADERS
 from svcmesh.net.http.messages import ApiError
 from svcmesh.store.results import ConsistencyMode, ReadResult
+from svcmesh.store.state.reads import Query
 
 T = TypeVar("T")
 
@@ -61,10 +62,8 @@ def leader_headers(index: int) -> dict[str, str]:
     return {**FROM_LEADER, "X-Consul-Index": str(max(1, index))}
 
 
-async def query_store(
-    call: Call, name: str, *arguments: object
-) -> tuple[ReadResult, dict[str, str]]:
-    """Run the store query `name` with the request's consistency and blocking options.
+async def query_store(call: Call, query: Query[T]) -> tuple[ReadResult[T], dict[str, str]]:
+    """Run a store query with the request's consistency and blocking options.
 
     Return the result and the response headers.
 
@@ -74,7 +73,7 @@ async def query_store(
     options = read_options(call)
     mode = read_mode(options)
     result = await call.components.store.service.query(
-        name, *arguments, mode=mode, index=options.index, wait_s=options.wait_s
+        query, mode=mode, index=options.index, wait_s=options.wait_s
     )
     if options.index:
         await reauthorize(call)

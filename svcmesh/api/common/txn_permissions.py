@@ -11,7 +11,6 @@ from svcmesh.acl.authorizer import (
     AccessLevel,
     Authorizer,
     RequiredAccess,
-    RequiredPrefixAccess,
     Resource,
 )
 from svcmesh.acl.result_filter import ResultFilter
@@ -21,16 +20,16 @@ from svcmesh.api.common.authorization import (
     record_hidden,
     result_filter_of,
 )
-from svcmesh.api.common.key_txn import GET_OR_EMPTY, KeyOperation
+from svcmesh.api.common.key_txn import GET_OR_EMPTY
 from svcmesh.api.components import Call
 from svcmesh.catalog.records import Kind
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.services.external_txn import READ, Operation, node_name
-from svcmesh.store.state import WRITES
+from svcmesh.store.state.operations import KvOperation
 
 
 def authorize_operations(
-    call: Call, operations: Sequence[KeyOperation | Operation]
+    call: Call, operations: Sequence[KvOperation | Operation]
 ) -> tuple[list[int], list[int]]:
     """Return the positions of the allowed and of the denied operations.
 
@@ -45,7 +44,7 @@ def authorize_operations(
             if is_readable:
                 allowed.append(number)
             elif not isinstance(operation, Operation):
-                record_hidden(call, RequiredAccess(Resource.KEY, AccessLevel.READ, operation[1]))
+                record_hidden(call, RequiredAccess(Resource.KEY, AccessLevel.READ, operation.key))
         elif (need := _missing(authorizer_of(call), operation, view)) is None:
             allowed.append(number)
         else:
@@ -61,31 +60,22 @@ def result_test(call: Call) -> Callable[[Any], bool] | None:
 
 
 def _missing(
-    authorizer: Authorizer, operation: KeyOperation | Operation, view: CatalogView
+    authorizer: Authorizer, operation: KvOperation | Operation, view: CatalogView
 ) -> RequiredAccess | None:
     """Return the permission that a write or check operation lacks, or None if it is allowed."""
     if isinstance(operation, Operation):
-        return catalog_permissions.first_missing(
-            authorizer, catalog_permissions.operation_permissions(operation, view)
-        )
-    verb, key, *_ = operation
-    if verb == "delete-tree":
-        tree = RequiredPrefixAccess(Resource.KEY, AccessLevel.WRITE, key)
-        return None if authorizer.allows_tree(*tree) else tree
-    # The remaining verbs are checks, which reveal the key's state and so require read access.
-    need = RequiredAccess(
-        Resource.KEY, AccessLevel.WRITE if verb in WRITES else AccessLevel.READ, key
-    )
-    return None if authorizer.allows(*need) else need
+        return authorizer.first_missing(catalog_permissions.operation_permissions(operation, view))
+    need = operation.needs()
+    return need and authorizer.missing(need)
 
 
 def _is_readable(
-    acl_filter: ResultFilter, operation: KeyOperation | Operation, view: CatalogView
+    acl_filter: ResultFilter, operation: KvOperation | Operation, view: CatalogView
 ) -> bool | None:
     """Return whether a read operation's target is readable, or None if it is not a pure read."""
     if isinstance(operation, Operation):
         return _is_row_readable(acl_filter, operation, view) if operation.verb == READ else None
-    verb, key, *_ = operation
+    verb, key = operation.verb, operation.key
     if verb == "get-tree":
         return True  # entries are filtered by `result_test`
     return acl_filter.may_read(Resource.KEY, key) if verb in ("get", GET_OR_EMPTY) else None

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable
 
 from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
-from svcmesh.acl.catalog_permissions import first_missing, service_permissions
+from svcmesh.acl.catalog_permissions import service_permissions
 from svcmesh.acl.records import ANONYMOUS
 from svcmesh.acl.resolver import AclResolver, AclUnavailableError, ResolvedToken, UnknownTokenError
 from svcmesh.cluster.remote_commands.command import (
@@ -48,7 +48,7 @@ class CommandExecutor:
         needs = [RequiredAccess(Resource.NODE, AccessLevel.WRITE, self._node_name)]
         if service is not None:
             needs = service_permissions(service.record)
-        if (need := first_missing(token.authorizer, needs)) is not None:
+        if (need := token.authorizer.first_missing(needs)) is not None:
             what = f"{command.action} of {command.service_id or 'the node'}, sent via another agent"
             raise RemoteCommandError(DENIED, resolver.deny(token, need, what))
 

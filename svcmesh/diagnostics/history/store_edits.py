@@ -6,11 +6,12 @@ from typing import TYPE_CHECKING, Final
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, Resource
 from svcmesh.cluster.lan.servers import ServerLiveness
 from svcmesh.lib.loop.time_slicing import collect
-from svcmesh.store.forwarding.permissions import may_read_intention
 from svcmesh.store.results import ConsistencyMode, ReadResult, StoreError
 from svcmesh.store.state.cluster_version import EDIT_HISTORY
 from svcmesh.store.state.intention_edits import IntentionEdit
 from svcmesh.store.state.key_edits import KeyEdit
+from svcmesh.store.state.reads import IntentionEdits, KvEdits, Query, may_read_intention
+from svcmesh.store.state.request import Result
 
 if TYPE_CHECKING:
     from svcmesh.store.store import ConsistentStore
@@ -45,7 +46,7 @@ class StoreEdits:
         A term is lowercase, and matches a whole key or one of its path segments.
         """
         period = int(since_utc * 1000), int(until_utc * 1000)
-        result = await self._query("kv.edits", *period, "\n".join(terms))
+        result = await self._query(KvEdits(*period, "\n".join(terms)))
         return await collect(
             (KeyEdit(*row) for row in result.value),
             lambda edit: self._authorizer.allows(Resource.KEY, self._key_access, edit.key),
@@ -53,14 +54,14 @@ class StoreEdits:
 
     async def intentions(self, since_utc: float) -> tuple[list[IntentionEdit], int]:
         """Return the changes to intentions, oldest first, and the index for a blocking query."""
-        result = await self._query("intention.edits", int(since_utc * 1000))
+        result = await self._query(IntentionEdits(int(since_utc * 1000)))
         found = await collect(
             (IntentionEdit(*row) for row in result.value),
             lambda edit: may_read_intention(self._authorizer, edit.source, edit.destination),
         )
         return found, result.index
 
-    async def _query(self, name: str, *arguments: object) -> ReadResult:
+    async def _query(self, query: Query[Result]) -> ReadResult[Result]:
         # An older server would record the unknown query as an ACL denial against the token.
         older = [
             server.name
@@ -69,4 +70,4 @@ class StoreEdits:
         ]
         if older:
             raise StoreError(f"not every server records them yet. Upgrade {', '.join(older)}")
-        return await self._store.service.query(name, *arguments, mode=ConsistencyMode.STALE)
+        return await self._store.service.query(query, mode=ConsistencyMode.STALE)

@@ -18,7 +18,7 @@ from typing import Final, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from svcmesh.acl.catalog_permissions import first_missing, service_permissions
+from svcmesh.acl.catalog_permissions import service_permissions
 from svcmesh.acl.resolver import UNKNOWN, AclResolver, AclUnavailableError
 from svcmesh.config import AgentConfig
 from svcmesh.errors import ConfigError, ScriptsDisabledError, SvcmeshError, UnknownServiceError
@@ -298,9 +298,9 @@ class ContainerFollower:
         needs = service_permissions(service.record)
         needs += [] if replaced is None else service_permissions(replaced.record)
         # The default token is also accepted, because earlier versions supported only that.
-        if any(one and first_missing(one.authorizer, needs) is None for one in (agent, default)):
+        if any(one and one.authorizer.first_missing(needs) is None for one in (agent, default)):
             return
-        if agent and agent is not UNKNOWN and (need := first_missing(agent.authorizer, needs)):
+        if agent and agent is not UNKNOWN and (need := agent.authorizer.first_missing(needs)):
             self._resolver.denials.record(agent.accessor, need)
             raise NotAllowedError(need.name)
         if replaced is None or replaced.name != service.name:

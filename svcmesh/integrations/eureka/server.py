@@ -16,7 +16,6 @@ from typing import Any, Final
 import orjson
 
 from svcmesh.acl.authorizer import EVERYTHING, AccessLevel, RequiredAccess, Resource
-from svcmesh.acl.catalog_permissions import first_missing
 from svcmesh.acl.resolver import AclResolver, ResolvedToken, UnknownTokenError
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.view.view import CatalogView
@@ -292,7 +291,7 @@ class EurekaServer:
 
     async def _check_write(self, call: ServerCall, identity: Identity) -> None:
         bearer = await self._resolve_token(call)
-        need = first_missing(bearer.authorizer, self._registry.write_permissions(identity))
+        need = bearer.authorizer.first_missing(self._registry.write_permissions(identity))
         if self._resolver is not None and need is not None:
             raise ApiError(403, self._resolver.deny(bearer, need, describe_request(call.request)))
 

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from typing import Any, Final
+from typing import Final
 from uuid import uuid4
 
 from msgspec import Struct, field
@@ -22,10 +22,11 @@ from svcmesh.store.cutover.attempt import Attempt
 from svcmesh.store.cutover.cutover_state import CutoverState
 from svcmesh.store.cutover.driver import Stores, run_attempt
 from svcmesh.store.cutover.pause_tracker import PauseTracker
-from svcmesh.store.results import NoLeaderError
+from svcmesh.store.results import NoLeaderError, result_of
 from svcmesh.store.server.server import StoreServer
-from svcmesh.store.state import CommandKind
+from svcmesh.store.state.commands import Command, CutoverSet
 from svcmesh.store.state.cutover_component import CutoverComponent, CutoverPhase
+from svcmesh.store.state.request import Result
 
 logger = logging.getLogger("store")
 
@@ -124,7 +125,7 @@ class CutoverLog:
 
     async def commit_phase(self, phase: CutoverPhase, *, seen: CutoverState) -> None:
         """Commit `phase` as the next cutover state, provided the current state is still `seen`."""
-        await self.propose(CommandKind.CUTOVER_SET, [seen.version, phase.value])
+        await self.propose(CutoverSet(seen.version, phase.value))
 
     async def switch(
         self, attempt: Attempt, stores: Stores, attempt_running: asyncio.Event
@@ -150,9 +151,6 @@ class CutoverLog:
         if not has_moved:
             raise SvcmeshError(f"{attempt.failure}. {attempt.direction.stays}")
 
-    async def propose(self, kind: CommandKind, body: Sequence[object]) -> Any:  # noqa: ANN401 -- the command's result
+    async def propose(self, command: Command[Result]) -> Result:
         """Commit a command on this server as leader, without forwarding, and return its result."""
-        outcome, value = await self._server.commands.propose(kind, body)
-        if outcome == "error":
-            raise SvcmeshError(value)
-        return value
+        return result_of(command, await self._server.commands.propose(command))

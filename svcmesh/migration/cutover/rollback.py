@@ -33,7 +33,7 @@ from svcmesh.raft.types import ServerId
 from svcmesh.store.cutover.attempt import PROGRESS_S, TO_CONSUL, Attempt, Step
 from svcmesh.store.cutover.cutover_state import CutoverState
 from svcmesh.store.results import NoLeaderError
-from svcmesh.store.state import CommandKind
+from svcmesh.store.state.commands import CutoverClose
 from svcmesh.store.state.cutover_component import CutoverComponent, CutoverPhase
 from svcmesh.store.state.mesh_component import MeshComponent
 
@@ -239,7 +239,7 @@ class StoreRollback:
 
     async def close(self) -> None:
         """Make svcmesh's store reject all further writes."""
-        await self._log.propose(CommandKind.CUTOVER_CLOSE, [self._active_store.version])
+        await self._log.propose(CutoverClose(self._active_store.version))
 
     async def read_last(self) -> None:
         """Export the remaining state and wait until every Consul server host has it on disk."""

@@ -34,7 +34,7 @@ from svcmesh.store.cutover.attempt import Attempt
 from svcmesh.store.cutover.cutover_state import CutoverState
 from svcmesh.store.cutover.pause_tracker import record_forced_rollback
 from svcmesh.store.forwarding.restore import SnapshotRestore
-from svcmesh.store.state import CommandKind
+from svcmesh.store.state.commands import RestoreMoved
 from svcmesh.store.state.cutover_component import CONSUL_PHASES, CutoverPhase
 
 PASSES_MAX: Final = 10
@@ -224,8 +224,7 @@ class StoreCutover:
             self._attempt.expect(agents, now=self._time())
             if not self._attempt.is_held:
                 return
-        body = [self._copy.restore.id, seen.version]
-        await self._log.propose(CommandKind.RESTORE_MOVED, body)
+        await self._log.propose(RestoreMoved(self._copy.restore.id, seen.version))
 
     @property
     def _is_single(self) -> bool:

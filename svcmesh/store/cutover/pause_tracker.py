@@ -13,7 +13,7 @@ from svcmesh.store.cutover.cutover_state import CutoverState, next_phase_after_f
 from svcmesh.store.forwarding.forwarder import REFUSED, Forwarder, for_rpc
 from svcmesh.store.forwarding.local_waits import wait_for_change, wait_until_current
 from svcmesh.store.results import ConsistencyMode
-from svcmesh.store.state import CommandKind
+from svcmesh.store.state.commands import CutoverSet
 from svcmesh.store.state.component import CUTOVER
 from svcmesh.store.state.cutover_component import (
     PAUSED_PHASES,
@@ -112,7 +112,7 @@ async def record_forced_rollback(server: "StoreServer", forced: CutoverState) ->
         if (phase := next_phase_after_force(logged, forced)) is None:
             return
         # A rejection means that a concurrent call has already taken this step.
-        await server.commands.propose(CommandKind.CUTOVER_SET, [logged.version, phase.value])
+        await server.commands.propose(CutoverSet(logged.version, phase.value))
 
 
 def _current_state(cutover: CutoverComponent) -> CutoverState:

@@ -9,16 +9,17 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from typing import Any, Final
 
-from svcmesh.errors import DecodeError, SvcmeshError
+from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.callbacks import Done, callback_to_future, invoke_callback
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.net.rpc import OutcomeUnknownError
 from svcmesh.net.rpc.errors import NO_LEADER
-from svcmesh.net.rpc.packing import pack, unpack_untrusted
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.store.forwarding.leader_wait import RETRY_S, LeaderWaitPolicy
 from svcmesh.store.results import MAY_HAPPEN, NoLeaderError
-from svcmesh.store.state import CommandAnswer, CommandKind
+from svcmesh.store.state import CommandAnswer
+from svcmesh.store.state.commands import AnyCommand
+from svcmesh.store.state.entries import encode_forwarded
 
 BATCH_WRITES_MAX: Final = 512
 BATCH_BYTES_MAX: Final = 1024 * 1024
@@ -30,29 +31,9 @@ UNKNOWN: Final = "outcome-unknown"
 The other results are `NO_LEADER` and the state machine's `ok` and `error`.
 """
 
-KINDS: Final = {kind.value: kind for kind in CommandKind}
-
 PackedWrite = bytes
 _Waiting = tuple[PackedWrite, Done, str | None]
 """A packed write, its callback and its token (`net/rpc/token_context.py`)."""
-
-
-def unpack_write_untrusted(packed: object) -> tuple[CommandKind, list[Any]]:
-    """Decode one write of a batch into its kind and body. The state machine validates the body.
-
-    Raises:
-        DecodeError: The write is malformed.
-    """
-    if not isinstance(packed, bytes):
-        raise DecodeError("write", "expected bytes")
-    try:
-        kind, body = unpack_untrusted(packed)
-        command = KINDS[kind]
-    except (ValueError, TypeError, KeyError, RecursionError) as error:
-        raise DecodeError("write", f"{error!r:.100}") from error
-    if not isinstance(body, list):
-        raise DecodeError("write", "expected a list of writes")
-    return command, body
 
 
 def malformed_response_error() -> OutcomeUnknownError:
@@ -96,16 +77,16 @@ class WriteBatches:
         self._waiting: list[_Waiting] = []
         self._tasks = BackgroundTasks()
 
-    def add(self, kind: CommandKind, body: Sequence[object]) -> "asyncio.Future[CommandAnswer]":
+    def add(self, command: AnyCommand) -> "asyncio.Future[CommandAnswer]":
         """Queue a write, and return a future for its result.
 
         The future may fail with `NoLeaderError`, `StoreError` or `OutcomeUnknownError`.
         """
-        return callback_to_future(partial(self.begin, kind, body))
+        return callback_to_future(partial(self.begin, command))
 
-    def begin(self, kind: CommandKind, body: Sequence[object], done: Done) -> None:
+    def begin(self, command: AnyCommand, done: Done) -> None:
         """Queue a write. `done` is called with its result or an error."""
-        self._enqueue((pack([kind, body]), done, TOKEN.get()))
+        self._enqueue((encode_forwarded(command), done, TOKEN.get()))
 
     def _enqueue(self, write: _Waiting) -> None:
         if not self._waiting:

@@ -5,47 +5,42 @@ consistency mode. `forwarder.py` chooses the server for other requests and inter
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
-from svcmesh.errors import DecodeError, SvcmeshError
+from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.callbacks import Done
-from svcmesh.net.rpc import Body, RpcError, seconds_untrusted
-from svcmesh.net.rpc.bodies import read_call_untrusted
-from svcmesh.net.rpc.errors import NO_LEADER
 from svcmesh.store.forwarding.batches import (
     PackedWrite,
     WriteBatches,
     malformed_response_error,
-    unpack_write_untrusted,
     verdict_of,
 )
 from svcmesh.store.forwarding.forwarder import (
     HOPS_MAX,
     QUERY,
-    REFUSED,
     RENEW,
     WRITE_TIMEOUT_S,
     WRITES,
     Forwarder,
-    for_rpc,
-    wait_limit_s,
 )
 from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
 from svcmesh.store.forwarding.local_waits import wait_until_current
-from svcmesh.store.results import ConsistencyMode, NoLeaderError, ReadResult, StoreError
-from svcmesh.store.state import CommandAnswer, CommandKind
+from svcmesh.store.results import ConsistencyMode, NoLeaderError, ReadResult, StoreError, result_of
+from svcmesh.store.state import CommandAnswer
+from svcmesh.store.state.commands import AnyCommand, Command, KvSet, SessionCreate
+from svcmesh.store.state.entries import decode_forwarded_untrusted, encode_forwarded
+from svcmesh.store.state.reads import Query
+from svcmesh.store.state.records import Packed
+from svcmesh.store.state.request import Result
 
 if TYPE_CHECKING:
     from svcmesh.store.server.consensus import Consensus
     from svcmesh.store.server.server import StoreServer
     from svcmesh.store.state.keys import KeySpace
-    from svcmesh.store.state.queries import StoreQuery
 
 READ_TIMEOUT_S: Final = 10.0
-QUERY_WAIT_S_MAX: Final = 3300.0
-"""Limit for forwarded queries: the largest `max_query_time` plus its jitter of one sixteenth."""
 LAG_S: Final = 1.0
 """How long a lagging server forwards reads to the leader."""
 
@@ -57,26 +52,21 @@ class StoreClient:
         """Create the client. `server` is None on a client agent, which forwards all requests."""
         self._forwarder, self._server = forwarder, server
         self._reads = None
-        self._queries: Mapping[str, StoreQuery] = {}
-        """The queries that this agent can run on its own state. Empty on a client agent."""
         if server is not None:
-            # Imported lazily: they load the state machine, which client agents do not need.
+            # Imported lazily: it loads the state machine, which client agents do not need.
             from svcmesh.store.forwarding.local_reads import LocalReads
-            from svcmesh.store.state.queries import QUERIES
 
-            self._reads, self._queries = LocalReads(server), QUERIES
+            self._reads = LocalReads(server)
         self._loop = asyncio.get_running_loop()
         self._lags_until = 0.0
         self._leader_wait = LeaderWaitPolicy(
             has_leader=lambda: server is not None and server.consensus.leader is not None
         )
-        self._batches = WriteBatches(
-            partial(self._serve_writes, hops=0), forwarder.begin_writes, self._leader_wait
-        )
+        self._batches = WriteBatches(self._serve_batch, forwarder.begin_writes, self._leader_wait)
 
     # -- for the API ----------------------------------------------------------------------------
 
-    async def write(self, kind: CommandKind, body: Sequence[object]) -> Any:  # noqa: ANN401 -- the command's answer
+    async def write(self, command: Command[Result]) -> Result:
         """Apply a command through the leader, and return the state machine's result.
 
         Raises:
@@ -86,27 +76,27 @@ class StoreClient:
         """
         if self._is_leader:
             try:
-                return _value(await self._propose_settled(kind, body))
+                return result_of(command, await self._propose_settled(command))
             except NoLeaderError:
                 # This server is losing leadership, so forward the write to the next leader.
                 self._leader_wait.record_leader()
-        if (reason := self._forwarder.rejection_reason(kind, body)) is not None:
+        if (reason := self._forwarder.rejection_reason(command)) is not None:
             raise StoreError(reason)
-        return _value(await self._batches.add(kind, body))
+        return result_of(command, await self._batches.add(command))
 
-    def rejection_reason(self, kind: CommandKind, body: Sequence[object]) -> str | None:
+    def rejection_reason(self, command: AnyCommand) -> str | None:
         """Return an error message if some server is too old to apply this command, else None."""
-        return self._forwarder.rejection_reason(kind, body)
+        return self._forwarder.rejection_reason(command)
 
     async def query(
         self,
-        name: str,
-        *arguments: object,
+        query: Query[Result],
+        *,
         mode: ConsistencyMode = ConsistencyMode.DEFAULT,
         index: int = 0,
         wait_s: float = 0.0,
-    ) -> ReadResult:
-        """Run the named query. With `index`, block up to `wait_s` for a change after that index.
+    ) -> ReadResult[Result]:
+        """Run a query. With `index`, block up to `wait_s` for a change after that index.
 
         During an election, this waits briefly for the new leader.
 
@@ -118,14 +108,14 @@ class StoreClient:
             if mode is ConsistencyMode.DEFAULT:
                 self._leader_wait.record_leader()
             try:
-                return await self._reads.answer_now(name, self._queries[name], arguments, mode)
+                return await self._reads.answer_now(query, mode)
             except NoLeaderError:
                 pass  # This server has stopped, but another one may respond.
         ends_at = self._loop.time() + wait_s
 
-        def attempt() -> Awaitable[ReadResult]:
+        def attempt() -> Awaitable[ReadResult[Result]]:
             left_s = max(0.0, ends_at - self._loop.time())
-            return self.serve_query(name, arguments, mode=mode, index=index, wait_s=left_s)
+            return self.serve_query(query, mode=mode, index=index, wait_s=left_s)
 
         return await self._leader_wait.retry(
             attempt, shows_leader=mode is not ConsistencyMode.STALE
@@ -147,7 +137,7 @@ class StoreClient:
             return self._is_loaded
         return mode is ConsistencyMode.DEFAULT and self.is_fresh
 
-    async def renew(self, session_id: str) -> list[Any] | None:
+    async def renew(self, session_id: str) -> Packed | None:
         """Reset a session's TTL, and return the packed session.
 
         Return None if the session does not exist or is being invalidated.
@@ -160,36 +150,40 @@ class StoreClient:
 
     # -- for the API and for other agents ---------------------------------------------------------
 
-    async def _propose_settled(self, kind: CommandKind, body: Sequence[object]) -> CommandAnswer:
+    async def _propose_settled(self, command: AnyCommand) -> CommandAnswer:
         server = self._server
         if server is None:
             raise NoLeaderError
         if server.consensus.is_leader:
             await server.session_invalidator.settle()
-        answer = await server.commands.propose(kind, body)
-        if kind is CommandKind.SESSION_CREATE:
+        answer = await server.commands.propose(command)
+        if isinstance(command, SessionCreate):
             server.session_invalidator.handle_created(answer[1])
         return answer
 
-    async def _serve_writes(self, writes: list[PackedWrite], *, hops: int) -> list[CommandAnswer]:
+    async def serve_writes(self, commands: list[AnyCommand], *, hops: int) -> list[CommandAnswer]:
         """Propose a batch of writes if this agent is the leader, and otherwise forward the batch.
 
         Return one [outcome, value] pair per write, in the wire format of `batches.py`.
 
         Raises:
             NoLeaderError, StoreError, OutcomeUnknownError: See `write`.
-            DecodeError: A write is malformed. None was applied.
         """
+        if not self._is_leader:
+            return await self._forward_writes(list(map(encode_forwarded, commands)), hops=hops)
+        # They start in order in one event loop iteration, so they are appended to the log together.
+        outcomes = await asyncio.gather(
+            *map(self._propose_settled, commands), return_exceptions=True
+        )
+        return [verdict_of(outcome) for outcome in outcomes]
+
+    async def _serve_batch(self, writes: list[PackedWrite]) -> list[CommandAnswer]:
+        """Send a batch of this agent's own writes, unless it has become the leader meanwhile."""
         if self._is_leader:
-            # Decode all writes first, so that a rejected batch has no effect.
-            unpacked = [unpack_write_untrusted(packed) for packed in writes]
-            # They start in order in one event loop iteration, so they are appended to the log
-            # together.
-            outcomes = await asyncio.gather(
-                *[self._propose_settled(kind, body) for kind, body in unpacked],
-                return_exceptions=True,
-            )
-            return [verdict_of(outcome) for outcome in outcomes]
+            return await self.serve_writes(list(map(decode_forwarded_untrusted, writes)), hops=0)
+        return await self._forward_writes(writes, hops=0)
+
+    async def _forward_writes(self, writes: list[PackedWrite], *, hops: int) -> list[CommandAnswer]:
         verdicts = await self._forwarder.call(
             WRITES, writes, hops=hops, timeout_s=WRITE_TIMEOUT_S, is_write=True
         )
@@ -205,7 +199,7 @@ class StoreClient:
     def _is_leader(self) -> bool:
         return self._server is not None and self._server.consensus.is_leader
 
-    # -- fast paths that need no task per request ---- --------------------------------------------
+    # -- fast paths that need no task per request -------------------------------------------------
 
     def fresh_soon(self) -> "asyncio.Future[None] | None":
         """Return a future that completes when this follower has caught up with the leader.
@@ -251,12 +245,12 @@ class StoreClient:
         Return False, without calling `done`, if the caller must use `write` instead. `write` costs
         servers a quarter to a third more CPU time.
         """
-        body = [key, value, 0]
+        command = KvSet(key, value, 0)
         server = self._server
         if server is None or not server.consensus.is_leader:
-            if self._forwarder.rejection_reason(CommandKind.SET, body) is not None:
+            if self._forwarder.rejection_reason(command) is not None:
                 return False
-            self._batches.begin(CommandKind.SET, body, done)
+            self._batches.begin(command, done)
             return True
         if not server.session_invalidator.is_settled:
             return False
@@ -267,21 +261,19 @@ class StoreClient:
                 self._leader_wait.record_leader()
             done(outcome)
 
-        server.commands.begin(CommandKind.SET, body, ended)
+        server.commands.begin(command, ended)
         return True
 
     async def serve_query(
-        self, name: str, arguments: Sequence[Any], *, mode: ConsistencyMode, index: int,
+        self, query: Query[Result], *, mode: ConsistencyMode, index: int,
         wait_s: float, hops: int = 0,
-    ) -> ReadResult:  # fmt: skip
+    ) -> ReadResult[Result]:  # fmt: skip
         """Run a query on the local state if possible, and otherwise forward it to a server.
 
         Raises:
             NoLeaderError, StoreError: See `query`.
         """
         server = self._server
-        if server is not None and name not in self._queries:
-            raise StoreError(f"unknown query {name!r:.50}")
         if (
             server is not None
             and self._reads is not None
@@ -292,20 +284,18 @@ class StoreClient:
         ):
             consensus = server.consensus
             try:
-                return await self._reads.answer(
-                    name, self._queries[name], arguments, mode=mode, index=index, wait_s=wait_s
-                )
+                return await self._reads.answer(query, mode=mode, index=index, wait_s=wait_s)
             except NoLeaderError:
                 if consensus.is_leader or consensus.leader is None or hops >= HOPS_MAX:
                     raise
                 # This server is lagging or is not a Raft member, so forward the query to the
                 # leader.
                 self._lags_until = self._loop.time() + LAG_S
-        if (reason := self._forwarder.rejection_reason(None, arguments)) is not None:
+        if (reason := self._forwarder.rejection_reason(query)) is not None:
             raise StoreError(reason)
         responder, packed = await self._forwarder.send(
             QUERY,
-            [name, list(arguments), mode.value, index, wait_s, hops + 1],
+            [query.KIND, query, mode.value, index, wait_s, hops + 1],
             hops=hops,
             timeout_s=READ_TIMEOUT_S + wait_s,
             is_blocking=index > 0 and wait_s > 0,
@@ -325,7 +315,7 @@ class StoreClient:
             return True
         return consensus.leader is not None and self._loop.time() >= self._lags_until
 
-    async def serve_renew(self, session_id: str, *, hops: int) -> list[Any] | None:
+    async def serve_renew(self, session_id: str, *, hops: int) -> Packed | None:
         """Renew a session if this agent is the leader, and otherwise forward the renewal.
 
         Raises:
@@ -336,83 +326,7 @@ class StoreClient:
             await wait_until_current(server, ConsistencyMode.DEFAULT)
             session = server.session_invalidator.renew(session_id)
             return None if session is None else session.pack()
-        packed: list[Any] | None = await self._forwarder.call(
+        packed: Packed | None = await self._forwarder.call(
             RENEW, session_id, hops=hops, timeout_s=READ_TIMEOUT_S
         )
         return packed
-
-    # -- methods that other agents call -----------------------------------------------------------
-
-    def begin_writes(self, body: Body, reply: Callable[[Any], None]) -> bool:
-        """Start handling the `store.writes` RPC without a task. `reply` receives the results.
-
-        Return False, having done nothing, if `handle_writes` must handle the call instead, for
-        example because this server is not the leader.
-        """
-        server = self._server
-        if (
-            server is None
-            or not server.consensus.is_leader
-            or not server.session_invalidator.is_settled
-        ):
-            return False
-        match body:
-            case [[_, *_] as packed, int()]:
-                try:
-                    writes = list(map(unpack_write_untrusted, packed))
-                except DecodeError:
-                    return False
-            case _:
-                return False
-        kinds, _ = zip(*writes, strict=True)
-        if CommandKind.SESSION_CREATE in kinds:
-            return False
-        verdicts: list[CommandAnswer] = [[]] * len(writes)
-        left = len(writes)
-
-        def on_result(position: int, outcome: CommandAnswer | SvcmeshError) -> None:
-            nonlocal left
-            verdicts[position] = outcome if isinstance(outcome, list) else verdict_of(outcome)
-            left -= 1
-            if not left:
-                reply(verdicts)
-
-        for position, (kind, body) in enumerate(writes):
-            server.commands.begin(kind, body, partial(on_result, position))
-        return True
-
-    async def handle_writes(self, body: Body, _: float) -> object:
-        """Handle the `store.writes` RPC, [packed writes, hops]. Return one result per write."""
-        writes, hops = read_call_untrusted(body, tuple[list[Any], int], WRITES)
-        if self._server is not None and not self._is_leader and self._server.consensus.is_resuming:
-            # The sender may have reported an unknown outcome long ago, and written newer values
-            # since. If it is still waiting, it retries.
-            raise RpcError(NO_LEADER, str(NoLeaderError()))
-        return await for_rpc(self._serve_writes(writes, hops=hops))
-
-    async def handle_query(self, body: Body, timeout_s: float) -> object:
-        """Handle the `store.query` RPC, [name, arguments, mode, index, wait seconds, hops]."""
-        name, arguments, mode, index, wait_s, hops = read_call_untrusted(body, _Query, QUERY)
-        query = self._queries.get(name)
-        if query is not None and not query.accepts_untrusted(arguments):
-            raise RpcError(REFUSED, f"{name}: invalid arguments")
-        wait_s = min(seconds_untrusted(wait_s, max_s=QUERY_WAIT_S_MAX), wait_limit_s(timeout_s))
-        answer = await for_rpc(
-            self.serve_query(name, arguments, mode=mode, index=index, wait_s=wait_s, hops=hops)
-        )
-        return [answer.index, answer.value, answer.has_leader, answer.last_contact_ms]
-
-    async def handle_renew(self, body: Body, _: float) -> object:
-        """Handle the `session.renew` RPC, [session ID, hops]."""
-        session_id, hops = read_call_untrusted(body, tuple[str, int], RENEW)
-        return await for_rpc(self.serve_renew(session_id, hops=hops))
-
-
-_Query: Final = tuple[str, list[Any], ConsistencyMode, int, float, int]
-
-
-def _value(answer: CommandAnswer) -> Any:  # noqa: ANN401 -- the command's answer
-    verdict, value = answer
-    if verdict == "error":
-        raise StoreError(value)
-    return value

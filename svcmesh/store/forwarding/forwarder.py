@@ -30,13 +30,12 @@ from svcmesh.store.forwarding.leader_tracker import LeaderTracker
 from svcmesh.store.forwarding.leader_wait import RETRY_S
 from svcmesh.store.forwarding.rate import CallRate
 from svcmesh.store.results import MAY_HAPPEN, NoLeaderError, RateLimitedError, StoreError
-from svcmesh.store.state import CommandKind
 from svcmesh.store.state.cluster_version import (
     LATEST,
-    features_in,
     rejection_reason,
     upgrade_needed,
 )
+from svcmesh.store.state.request import StoreRequest
 
 if TYPE_CHECKING:
     from svcmesh.store.server.consensus import Consensus
@@ -216,18 +215,16 @@ class Forwarder:
                 self._tracker.forget_target()
         raise NoLeaderError(cause=next(iter(causes), ""))
 
-    def rejection_reason(self, kind: CommandKind | None, body: object) -> str | None:
+    def rejection_reason(self, request: StoreRequest[Any]) -> str | None:
         """Return an error message if some server is too old for a request, otherwise None.
 
-        `kind` is the type of write, or None for a query. The sender has to check this, because an
-        older leader would neither reject such a write nor understand such a query.
+        The sender has to check this, because an older leader would neither reject such a write nor
+        understand such a query.
         """
         self._refresh_servers()
         if not self._has_older_servers:
             return None
-        return rejection_reason(
-            features_in(kind, body), version=None, reads=levels_read(self._known)
-        )
+        return rejection_reason(request.features(), version=None, reads=levels_read(self._known))
 
     def upgrade_needed(self, version: int) -> str | None:
         """Return a message that names the live servers too old for cluster `version`, or None."""
@@ -359,4 +356,8 @@ def _failure(error: SvcmeshError, server: KnownServer, *, is_write: bool) -> Svc
         return NoLeaderError.from_message(error.text)
     if error.code == "unknown-method":
         return StoreError(f"server {server.name} is too old for this request: upgrade it")
-    return OutcomeUnknownError(error.text) if error.code == UNKNOWN else StoreError(error.text)
+    return (
+        OutcomeUnknownError(error.text)
+        if error.code == UNKNOWN
+        else StoreError.from_message(error.text)
+    )

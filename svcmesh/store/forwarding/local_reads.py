@@ -6,7 +6,6 @@ batches.
 """
 
 import asyncio
-from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -22,7 +21,9 @@ from svcmesh.net.rpc.packing import pack
 from svcmesh.store.forwarding.local_waits import wait_until_current
 from svcmesh.store.results import ConsistencyMode, NoLeaderError, ReadResult, StoreError
 from svcmesh.store.state import CommandError, Topic
-from svcmesh.store.state.queries import StateQueryResult, StoreQuery
+from svcmesh.store.state.queries import RUNNERS
+from svcmesh.store.state.reads import AnyQuery, Found, Query
+from svcmesh.store.state.request import Result
 from svcmesh.store.state.steps import Steps
 
 if TYPE_CHECKING:
@@ -35,14 +36,12 @@ WAKEUPS_PER_PASS: Final = 20
 
 
 class _Read(Struct, frozen=True):
-    name: str
-    query: StoreQuery
-    arguments: Sequence[Any]
+    query: AnyQuery
     mode: ConsistencyMode
 
     def key(self) -> bytes:
         """Return a value that is equal for reads with the same query, arguments and mode."""
-        return pack([self.name, list(self.arguments), self.mode.value])
+        return pack([self.query.KIND, self.query, self.mode.value])
 
 
 class _WaiterGroup(Struct, eq=False):
@@ -50,7 +49,7 @@ class _WaiterGroup(Struct, eq=False):
 
     read: _Read
     key: bytes
-    waiting: dict["asyncio.Future[StateQueryResult]", None] = field(default_factory=dict)
+    waiting: dict["asyncio.Future[Found[Any]]", None] = field(default_factory=dict)
     watch: Watch[Topic] | None = None
 
 
@@ -60,21 +59,20 @@ class LocalReads:
     def __init__(self, server: "StoreServer") -> None:
         self._server = server
         self._groups: dict[bytes, _WaiterGroup] = {}
-        self._in_progress: dict[bytes, asyncio.Task[StateQueryResult]] = {}
+        self._in_progress: dict[bytes, asyncio.Task[Found[Any]]] = {}
         """Large results being computed, whose data has not changed since they were started."""
         self._tasks = BackgroundTasks()
 
     async def answer(
-        self, name: str, query: StoreQuery, arguments: Sequence[Any], *,
-        mode: ConsistencyMode, index: int, wait_s: float,
-    ) -> ReadResult:  # fmt: skip
+        self, query: Query[Result], *, mode: ConsistencyMode, index: int, wait_s: float
+    ) -> ReadResult[Result]:
         """Run a query. With `index`, block up to `wait_s` for a change after that index.
 
         Raises:
             NoLeaderError: The local state may be too stale for `mode`, or this server has stopped.
             StoreError: The query was rejected.
         """
-        read = _Read(name, query, arguments, mode)
+        read = _Read(query, mode)
         await wait_until_current(self._server, mode)
         if index > self._server.state.index:
             # The client has seen a later index on another server. Catch up, so that it never goes
@@ -87,18 +85,16 @@ class LocalReads:
             found = await self._find(read)
         return self._to_read_result(found, mode)
 
-    async def answer_now(
-        self, name: str, query: StoreQuery, arguments: Sequence[Any], mode: ConsistencyMode
-    ) -> ReadResult:
+    async def answer_now(self, query: Query[Result], mode: ConsistencyMode) -> ReadResult[Result]:
         """Run a query on the local state, which the caller knows to be current enough for `mode`.
 
         Raises:
             NoLeaderError: This server has stopped.
             StoreError: The query was rejected.
         """
-        return self._to_read_result(await self._find(_Read(name, query, arguments, mode)), mode)
+        return self._to_read_result(await self._find(_Read(query, mode)), mode)
 
-    def _to_read_result(self, found: StateQueryResult, mode: ConsistencyMode) -> ReadResult:
+    def _to_read_result(self, found: Found[Any], mode: ConsistencyMode) -> ReadResult[Any]:
         index, value, consensus = max(1, found.index), found.value, self._server.consensus
         if mode is not ConsistencyMode.STALE or consensus.is_leader:
             return ReadResult(index, value)
@@ -107,36 +103,32 @@ class LocalReads:
 
     # -- finding --------------------------------------------------------------------------------
 
-    async def _find(self, read: _Read) -> StateQueryResult:
+    async def _find(self, read: _Read) -> Found[Any]:
         await self._server.consensus.wait_until_readable()
         task = self._in_progress.get(read.key()) if self._in_progress else None
         if task is None:
-            found = self._begin(read.query, read.arguments)
-            if isinstance(found, StateQueryResult):
+            found = self._begin(read.query)
+            if isinstance(found, Found):
                 return found
             task = self._start_shared(read, found)
         # Other clients may still need the result if this one disconnects.
         return await asyncio.shield(task)
 
-    def _begin(
-        self, query: StoreQuery, arguments: Sequence[Any]
-    ) -> StateQueryResult | Steps[StateQueryResult]:
+    def _begin(self, query: AnyQuery) -> Found[Any] | Steps[Found[Any]]:
         """Start a query. Return the result if it finishes quickly, or else the remaining steps."""
         try:
-            found = query.begin(self._server.state, *arguments)
-            if not isinstance(found, StateQueryResult):
+            found = RUNNERS[type(query)].begin(self._server.state, query)
+            if not isinstance(found, Found):
                 for _ in range(SHORT_STEPS):
                     next(found)
         except CommandError as error:
             raise StoreError(str(error)) from error
         except StopIteration as end:
-            short: StateQueryResult = end.value
+            short: Found[Any] = end.value
             return short
         return found
 
-    def _start_shared(
-        self, read: _Read, steps: Steps[StateQueryResult]
-    ) -> "asyncio.Task[StateQueryResult]":
+    def _start_shared(self, read: _Read, steps: Steps[Found[Any]]) -> "asyncio.Task[Found[Any]]":
         key, store = read.key(), self._server.state
         task = self._in_progress[key] = asyncio.create_task(
             run_sliced(steps, before=self._server.consensus.wait_until_readable)
@@ -146,33 +138,33 @@ class LocalReads:
             if self._in_progress.get(key) is task:
                 del self._in_progress[key]
 
-        def end(_: "asyncio.Task[StateQueryResult]") -> None:
+        def end(_: "asyncio.Task[Found[Any]]") -> None:
             store.cancel_watch(watch)
             unshare()
 
         # A query that arrives after a change must not share a result started before it.
-        watch = store.watch(read.query.topics(*read.arguments), unshare)
+        watch = store.watch(read.query.topics(), unshare)
         task.add_done_callback(end)
         return task
 
     # -- waiting --------------------------------------------------------------------------------
 
-    async def _find_changed(self, read: _Read, index: int, wait_s: float) -> StateQueryResult:
+    async def _find_changed(self, read: _Read, index: int, wait_s: float) -> Found[Any]:
         """Return the query's result once it has changed since `index`, or after `wait_s`."""
         store = self._server.state
-        replaced_index = store.replaced_index
+        replaced_index, find_index = store.replaced_index, RUNNERS[type(read.query)].index
         try:
             async with asyncio.timeout(wait_s):
                 while True:
                     # Compute only the index if possible, because the result may be large.
-                    if read.query.index is None:
+                    if find_index is None:
                         found = await self._find(read)
                     else:
-                        steps = read.query.index(store, *read.arguments)
+                        steps = find_index(store, read.query)
                         at = await run_sliced(
                             steps, before=self._server.consensus.wait_until_readable
                         )
-                        found = StateQueryResult(at, None)
+                        found = Found(at, None)
                     if not self._is_known(found, index):
                         break
                     found = await self._next(read)
@@ -183,10 +175,10 @@ class LocalReads:
             await wait_until_current(self._server, read.mode)
         return await self._find(read)
 
-    def _is_known(self, found: StateQueryResult, index: int) -> bool:
+    def _is_known(self, found: Found[Any], index: int) -> bool:
         return self._server.state.is_unchanged(found.index, index)
 
-    async def _next(self, read: _Read) -> StateQueryResult:
+    async def _next(self, read: _Read) -> Found[Any]:
         """Wait for the next change, and return the query's result after it.
 
         The caller must not yield to the event loop between reading the state and calling this.
@@ -195,9 +187,9 @@ class LocalReads:
         group = self._groups.get(key)
         if group is None:
             group = self._groups[key] = _WaiterGroup(read, key)
-            topics = read.query.topics(*read.arguments)
+            topics = read.query.topics()
             group.watch = self._server.state.watch(topics, partial(self._on_change, group))
-        waiting: asyncio.Future[StateQueryResult] = asyncio.get_running_loop().create_future()
+        waiting: asyncio.Future[Found[Any]] = asyncio.get_running_loop().create_future()
         group.waiting[waiting] = None
         try:
             return await waiting
@@ -220,7 +212,7 @@ class LocalReads:
         self._tasks.spawn(self._wake(group))
 
     async def _wake(self, group: _WaiterGroup) -> None:
-        found: StateQueryResult | SvcmeshError
+        found: Found[Any] | SvcmeshError
         try:
             await wait_until_current(self._server, group.read.mode)
             found = await self._find(group.read)

@@ -11,7 +11,8 @@ from svcmesh.store.forwarding.client import StoreClient
 from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
 from svcmesh.store.forwarding.local_waits import wait_for_change, wait_until_current
 from svcmesh.store.results import ConsistencyMode, NoLeaderError
-from svcmesh.store.state import MESH, CommandKind
+from svcmesh.store.state import MESH
+from svcmesh.store.state.commands import MeshChange
 from svcmesh.store.state.mesh_component import MeshComponent
 
 if TYPE_CHECKING:
@@ -94,6 +95,6 @@ class StoredMesh:
         Raises:
             NoLeaderError, StoreError, OutcomeUnknownError: See `StoreClient.write`.
         """
-        expected = [[*key, index] for key, index in seen]
-        body = [pack_records([*written]), [*map(list, gone)], expected]
-        return bool(await self._client.write(CommandKind.MESH_CHANGE, body))
+        expected = [(*key, index) for key, index in seen]
+        command = MeshChange(pack_records([*written]), [*gone], expected)
+        return bool(await self._client.write(command))

@@ -4,11 +4,11 @@ from asyncio import ensure_future, gather
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from functools import partial
 from itertools import islice
-from typing import Any, Final
+from typing import Final
 from uuid import uuid4
 
 from svcmesh.lib.loop.threads import in_thread
-from svcmesh.store.state import CommandKind
+from svcmesh.store.state.commands import RestoreBegin, RestorePart
 
 PIECE_BYTES: Final = 64 * 1024
 """Bytes per log entry. Every server processes an entry without yielding."""
@@ -18,13 +18,13 @@ PIECES: Final = 15
 They fit in one batch, which preserves their order (`batches.py`).
 """
 
-Write = Callable[[CommandKind, list[object]], Awaitable[Any]]
+Write = Callable[[RestoreBegin | RestorePart], Awaitable[bool]]
 
 
 class SnapshotRestore:
     """Uploads one snapshot into the Raft log, without activating it.
 
-    Call `begin` and then `add`. To activate the snapshot, write a command such as `RESTORE_END`
+    Call `begin` and then `add`. To activate the snapshot, write a command such as `RestoreEnd`
     with this object's `id`.
     """
 
@@ -35,7 +35,7 @@ class SnapshotRestore:
 
     async def begin(self) -> None:
         """Start the upload, discarding any other in progress. Errors from `write` propagate."""
-        await self._write(CommandKind.RESTORE_BEGIN, [self.id])
+        await self._write(RestoreBegin(self.id))
 
     async def add(self, chunks: Iterable[bytes]) -> None:
         """Upload chunks, reading them in a worker thread. Read and write errors propagate."""
@@ -45,9 +45,7 @@ class SnapshotRestore:
             while batch := await following:
                 # Read the next batch while this one is written.
                 following = ensure_future(in_thread(read))
-                writes = (
-                    self._write(CommandKind.RESTORE_PART, [self.id, chunk]) for chunk in batch
-                )
+                writes = (self._write(RestorePart(self.id, chunk)) for chunk in batch)
                 for outcome in await gather(*writes, return_exceptions=True):
                     if isinstance(outcome, BaseException):
                         raise outcome

@@ -41,8 +41,8 @@ from svcmesh.store.forwarding.forwarder import REFUSED, for_rpc
 from svcmesh.store.forwarding.restore import PIECE_BYTES as RESTORED_PIECE_BYTES
 from svcmesh.store.forwarding.restore import SnapshotRestore
 from svcmesh.store.results import ConsistencyMode, NoLeaderError, SavedSnapshot, StoreError
-from svcmesh.store.state import CommandKind
-from svcmesh.store.state.commands import RESTORED_INDEX_MAX
+from svcmesh.store.state.commands import RESTORED_INDEX_MAX, RestoreAbove, RestoreEnd, RestorePart
+from svcmesh.store.state.reads import KvAt
 
 if TYPE_CHECKING:
     from svcmesh.store.forwarding.archive import Convert, SnapshotArchive
@@ -148,9 +148,7 @@ class SnapshotService:
             ending = await self._commit_command(head["index"])
             # Each chunk is checked for version-gated features too, but a header key may span two
             # chunks.
-            if reason := self._service.rejection_reason(
-                CommandKind.RESTORE_PART, ["", *map(pack, head)]
-            ):
+            if reason := self._service.rejection_reason(RestorePart("", pack([*head]))):
                 raise StoreError(reason)
             restore_id = await self._upload(archive)
         # Shield the commit, so that it completes even if the client disconnects.
@@ -171,29 +169,32 @@ class SnapshotService:
                 "try again later"
             )
 
-    async def _commit_command(self, index: int) -> CommandKind:
+    async def _commit_command(self, index: int) -> type[RestoreAbove | RestoreEnd]:
         """Choose the command that activates an uploaded snapshot, whose last index is `index`.
 
-        This is `RESTORE_ABOVE` if all servers support it. Otherwise it is `RESTORE_END`, which is
+        This is `RestoreAbove` if all servers support it. Otherwise it is `RestoreEnd`, which is
         safe only if the store's index already exceeds the snapshot's.
 
         Raises:
-            StoreError: `RESTORE_ABOVE` is required, but some server is too old for it.
+            StoreError: `RestoreAbove` is required, but some server is too old for it.
         """
-        reason = self._service.rejection_reason(CommandKind.RESTORE_ABOVE, [""])
+        reason = self._service.rejection_reason(RestoreAbove(""))
         if reason is None:
-            return CommandKind.RESTORE_ABOVE
-        result = await self._service.query("kv.at", "", RESTORED_INDEX_MAX, True)
+            return RestoreAbove
+        result = await self._service.query(KvAt("", RESTORED_INDEX_MAX, is_exact=True))
         if result.index <= index:
             raise StoreError(reason)
         # The next index is already above the snapshot's.
-        return CommandKind.RESTORE_END
+        return RestoreEnd
 
     async def _commit(
-        self, ending: CommandKind, restore_id: str, external: Mapping[RecordKey, Body] | None
+        self,
+        ending: type[RestoreAbove | RestoreEnd],
+        restore_id: str,
+        external: Mapping[RecordKey, Body] | None,
     ) -> None:
         with nullcontext() if self._server is None else self._server.consensus.restoring():
-            await self._service.write(ending, [restore_id])
+            await self._service.write(ending(restore_id))
             if external is not None:
                 await external_records.replace_all(self._catalog, external)
                 await self._catalog.saved()
@@ -355,7 +356,7 @@ class SnapshotService:
             return await self._pool.call(address, method, body, timeout_s=timeout_s)
         except RpcError as error:
             if error.code == REFUSED:
-                raise StoreError(error.text) from error
+                raise StoreError.from_message(error.text) from error
             raise NoLeaderError from error
         except (RpcRefusedError, RpcClosedError, RpcTimeoutError) as error:
             raise NoLeaderError from error

@@ -2,15 +2,15 @@
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final
 
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.golang.formats import format_duration, parse_duration
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.server.membership_rules import AutopilotSettings
-from svcmesh.store.state import CommandKind
 from svcmesh.store.state.autopilot_component import AUTOPILOT_UNSET, AutopilotComponent
+from svcmesh.store.state.commands import AutopilotSet
 from svcmesh.store.state.machine import StoreState
 
 logger = logging.getLogger("raft")
@@ -50,7 +50,7 @@ class InitialAutopilot:
         self,
         consensus: Consensus,
         store: StoreState,
-        propose: Callable[[CommandKind, Sequence[object]], Awaitable[object]],
+        propose: Callable[[AutopilotSet], Awaitable[object]],
         settings: AutopilotSettings,
     ) -> None:
         self._consensus, self._store, self._propose = consensus, store, propose
@@ -72,9 +72,8 @@ class InitialAutopilot:
                 await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _write(self) -> None:
-        body = [pack_settings(self._settings), AUTOPILOT_UNSET]
         try:
-            await self._propose(CommandKind.AUTOPILOT_SET, body)
+            await self._propose(AutopilotSet(pack_settings(self._settings), AUTOPILOT_UNSET))
         except SvcmeshError as error:
             logger.warning("failed to write the initial autopilot settings: %s", error)
             await asyncio.sleep(POLL_INTERVAL_S)

@@ -1,31 +1,22 @@
 """Timestamps and encodes state store commands, and proposes them to Raft on the leader."""
 
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final
 
 from svcmesh.cluster.lan.servers import KnownServer, levels_read
 from svcmesh.lib.loop.callbacks import Done, callback_to_future
 from svcmesh.store.server.consensus import Consensus
-from svcmesh.store.state import CommandAnswer, CommandKind, encode_command
+from svcmesh.store.state import CommandAnswer, encode_command
 from svcmesh.store.state.cluster_version import (
     KEY_AUDIT,
+    LATEST,
     SEQUENCE_PRUNING,
-    VERSIONED_FEATURES,
-    VersionedFeature,
-    features_in,
     rejection_reason,
 )
+from svcmesh.store.state.commands import AnyCommand, PruneSequences
 from svcmesh.store.state.machine import StoreState
-
-MEASURED: Final = {
-    **{kind: "kvs.apply" for kind in CommandKind if kind.startswith("kv.")},
-    CommandKind.TRANSACTION: "txn.apply",
-    CommandKind.SESSION_CREATE: "session.apply",
-    CommandKind.SESSION_DESTROY: "session.apply",
-}
-"""The Consul metric name under which each command's latency is reported."""
 
 AHEAD_MS_MAX: Final = 24 * 3600 * 1000
 """A previous timestamp further ahead of the clock than this is treated as wrong and ignored.
@@ -46,19 +37,16 @@ class Commands:
         consensus: Consensus,
         state: StoreState,
         servers: Callable[[], Iterable[KnownServer]],
-        features: Sequence[VersionedFeature] = VERSIONED_FEATURES,
     ) -> None:
         """Create the proposer. `servers` is used to name servers too old for a command."""
         self._consensus, self._state = consensus, state
-        self._servers, self._features = servers, features
-        self._latest = max((feature.version for feature in features), default=0)
-        """The cluster version at which all features are available."""
+        self._servers = servers
         self._last_wall_ms, self._last_stamped_at = 0.0, 0.0
         """The last command's timestamp, and the monotonic time at which it was assigned."""
         self.accessor: Callable[[], str] = str
         """Returns the accessor ID of the current request's token, or an empty string."""
 
-    async def propose(self, kind: CommandKind, body: Sequence[object]) -> CommandAnswer:
+    async def propose(self, command: AnyCommand) -> CommandAnswer:
         """Replicate and apply a command, and return ["ok", value] or ["error", text].
 
         Raises:
@@ -66,14 +54,14 @@ class Commands:
                 was not applied.
             OutcomeUnknownError: The command may or may not have been applied.
         """
-        answer = await callback_to_future(partial(self.begin, kind, body))
+        answer = await callback_to_future(partial(self.begin, command))
         assert isinstance(answer, list)
         return answer
 
-    def begin(self, kind: CommandKind, body: Sequence[object], done: Done) -> None:
+    def begin(self, command: AnyCommand, done: Done) -> None:
         """Like `propose`, but pass the result or exception to `done` instead of using a task."""
         cluster_version = self._consensus.raft.log.cluster_meta.version
-        new = features_in(kind, body, self._features) if cluster_version < self._latest else ()
+        new = command.features() if cluster_version < LATEST else ()
         if new and self._consensus.is_leader:
             reason = rejection_reason(
                 new, version=cluster_version, reads=levels_read(self._servers())
@@ -83,11 +71,11 @@ class Commands:
                 return
         if cluster_version >= SEQUENCE_PRUNING and self._state.sequences.needs_pruning_enabled:
             # The command is idempotent. If it is lost, the next write proposes it again.
-            prune = encode_command(CommandKind.PRUNE_SEQUENCES, [], wall_ms=self._wall_ms())
+            prune = encode_command(PruneSequences(), wall_ms=self._wall_ms())
             self._consensus.begin(prune, lambda _: None)
         accessor = self.accessor() if cluster_version >= KEY_AUDIT else None
-        command = encode_command(kind, body, wall_ms=self._wall_ms(), accessor=accessor)
-        self._consensus.begin(command, done, MEASURED.get(kind, ""))
+        entry = encode_command(command, wall_ms=self._wall_ms(), accessor=accessor)
+        self._consensus.begin(entry, done, command.METRIC)
 
     def _wall_ms(self) -> int:
         """Return the timestamp for the next command, in Unix milliseconds.

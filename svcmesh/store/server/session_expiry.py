@@ -21,7 +21,7 @@ from collections.abc import Awaitable, Callable, Collection
 from enum import Enum
 from functools import lru_cache
 from math import inf
-from typing import Any, Final
+from typing import Final
 
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.catalog.view.rows import SERF_CHECK_ID, NodeRow
@@ -30,7 +30,8 @@ from svcmesh.lib.golang.formats import parse_duration
 from svcmesh.lib.loop.time_slicing import TimeSlicer
 from svcmesh.raft.types import Term
 from svcmesh.store.server.consensus import Consensus
-from svcmesh.store.state import CommandKind, Session
+from svcmesh.store.state import Session
+from svcmesh.store.state.commands import SessionDestroy, SessionLose
 from svcmesh.store.state.machine import StoreState
 
 _NODE: Final = ""
@@ -169,7 +170,7 @@ class SessionInvalidator:
         *,
         health_checker: SessionHealthChecker,
         catalog_index: Callable[[], int],
-        propose: Callable[[CommandKind, list[Any]], Awaitable[object]],
+        propose: Callable[[SessionDestroy | SessionLose], Awaitable[object]],
     ) -> None:
         """Create the task. `propose` must raise `SvcmeshError` unless this server is leader."""
         self._consensus, self._store = consensus, store
@@ -395,9 +396,9 @@ class SessionInvalidator:
         is_lost = (
             session is not None and self._has_moved(session) and session_id in self._unseen_since
         )
-        kind = CommandKind.SESSION_LOSE if is_lost else CommandKind.SESSION_DESTROY
+        kind = SessionLose if is_lost else SessionDestroy
         try:
-            await self._propose(kind, [session_id, True])
+            await self._propose(kind(session_id, starts_lock_delay=True))
         except SvcmeshError as error:
             # The next scan retries, on this server or the new leader.
             logger.warning("failed to invalidate session %s: %s", session_id, error)

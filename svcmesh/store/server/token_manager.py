@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from heapq import heappop, heappush
 from typing import Final
 from uuid import uuid4
@@ -13,9 +13,16 @@ from svcmesh.acl.token_sync import NOTHING
 from svcmesh.errors import SvcmeshError
 from svcmesh.raft.types import Term
 from svcmesh.store.server.consensus import Consensus
-from svcmesh.store.state import CommandAnswer, CommandKind
+from svcmesh.store.state import CommandAnswer
 from svcmesh.store.state.acl_component import AclComponent
 from svcmesh.store.state.cluster_version import INITIAL_TOKENS
+from svcmesh.store.state.commands import (
+    AclBootstrap,
+    AclDelete,
+    AclSet,
+    AnyCommand,
+    InitialTokenCreated,
+)
 from svcmesh.store.state.initial_tokens_component import InitialTokensComponent, digest_of
 from svcmesh.store.state.machine import StoreState
 
@@ -38,7 +45,7 @@ class TokenManager:
         self,
         consensus: Consensus,
         store: StoreState,
-        propose: Callable[[CommandKind, Sequence[object]], Awaitable[CommandAnswer]],
+        propose: Callable[[AnyCommand], Awaitable[CommandAnswer]],
         *,
         management_secret: str,
     ) -> None:
@@ -91,7 +98,7 @@ class TokenManager:
             self._ensured_in_term = raft.term
         # During a rolling upgrade, older servers cannot store this record.
         if raft.cluster_meta.version >= INITIAL_TOKENS and not initial_tokens.has(self._secret):
-            await self._apply(CommandKind.ACCESS_TOKEN_CREATED, [digest_of(self._secret)])
+            await self._apply(InitialTokenCreated(digest_of(self._secret)))
 
     async def _create_token(self, part: AclComponent, *, was_created: bool) -> None:
         now_ns = time.time_ns()
@@ -110,8 +117,8 @@ class TokenManager:
             policies=(GLOBAL_MANAGEMENT,),
             created_ns_utc=now_ns,
         )
-        kind = CommandKind.ACCESS_SET if part.is_bootstrapped else CommandKind.ACCESS_BOOTSTRAP
-        await self._apply(kind, [encode_record(token), 0])
+        kind = AclSet if part.is_bootstrapped else AclBootstrap
+        await self._apply(kind(encode_record(token), 0))
         logger.info("created the configured management token: accessor=%s", token.id)
 
     async def _delete_expired(self) -> None:
@@ -137,10 +144,10 @@ class TokenManager:
         # If the deletion fails, the next scan rebuilds the heap from all tokens.
         seen, self._seen = part.revision, NOTHING
         if expired:
-            await self._apply(CommandKind.ACCESS_DELETE, ["token", sorted(expired)])
+            await self._apply(AclDelete("token", sorted(expired)))
         self._seen = seen
 
-    async def _apply(self, kind: CommandKind, body: Sequence[object]) -> None:
-        outcome, value = await self._propose(kind, body)
+    async def _apply(self, command: AnyCommand) -> None:
+        outcome, value = await self._propose(command)
         if outcome == "error":
             raise SvcmeshError(value)

@@ -4,7 +4,7 @@ Callers validate a record's content before they write it. This module enforces o
 between records: names and secret IDs are unique, and every write is a check-and-set.
 """
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable
 from itertools import takewhile
 from typing import Any, Final, TypeVar
 
@@ -33,8 +33,8 @@ from svcmesh.acl.templates import NODE_TEMPLATE, SERVICE_TEMPLATE, TEMPLATES
 from svcmesh.acl.token_sync import StateRevision
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.store.state.cluster_version import ACCESS_KEY, ACL_TEMPLATES_KEY
-from svcmesh.store.state.commands import CommandError, CommandKind, Decoded
-from svcmesh.store.state.component import ACCESS, Apply, Head, SharedState
+from svcmesh.store.state.commands import AclBootstrap, AclDelete, AclSet, CommandError, Handler
+from svcmesh.store.state.component import ACCESS, Head, SharedState
 from svcmesh.store.state.keys import KeySpace
 from svcmesh.store.state.sessions import SessionTable
 
@@ -335,13 +335,12 @@ class AclComponent:
     # -- StateComponent interface----------------------------------------------------------------
 
     @property
-    def commands(self) -> Mapping[CommandKind, Apply]:
-        """The handlers for ACL commands."""
-        return {
-            CommandKind.ACCESS_SET: self._set,
-            CommandKind.ACCESS_DELETE: self._delete,
-            CommandKind.ACCESS_BOOTSTRAP: self._bootstrap,
-        }
+    def handlers(self) -> Iterable[Handler]:
+        return [
+            AclSet.applied_by(self._set),
+            AclDelete.applied_by(self._delete),
+            AclBootstrap.applied_by(self._bootstrap),
+        ]
 
     def snapshot_header(self) -> dict[str, Any]:
         """Return the ACL fields for a snapshot header.
@@ -366,34 +365,33 @@ class AclComponent:
 
     # -- commands -------------------------------------------------------------------------------
 
-    def _set(self, body: Decoded, index: int, wall_ms: int) -> int:
+    def _set(self, command: AclSet, index: int, wall_ms: int) -> int:
         """Write a record. Return the new index, or 0 if the check-and-set failed."""
-        packed, expected = body
-        record = decode_record_untrusted(packed)
-        if not self._write(record, expected=expected, revision=(index, wall_ms)):
+        record = decode_record_untrusted(command.record)
+        if not self._write(record, expected=command.expected_index, revision=(index, wall_ms)):
             return 0
         return index
 
-    def _bootstrap(self, body: Decoded, index: int, wall_ms: int) -> int:
+    def _bootstrap(self, command: AclBootstrap, index: int, wall_ms: int) -> int:
         """Write the bootstrap token. Return its index, or 0 if bootstrapping is not allowed."""
-        packed, reset_index = body
-        record = decode_record_untrusted(packed)
-        if reset_index != self.bootstrap_index:
+        record = decode_record_untrusted(command.token)
+        if command.reset_index != self.bootstrap_index:
             return 0
         if not self._write(record, expected=0, revision=(index, wall_ms)):
             return 0
         self.bootstrap_index = index
         return index
 
-    def _delete(self, body: Decoded, index: int, wall_ms: int) -> bool:
+    def _delete(self, command: AclDelete, index: int, wall_ms: int) -> bool:
         """Delete ACL records by ID, except `builtin/global-read-only`. Return True if any was."""
-        kind_name, ids = body
-        kind = KINDS.get(kind_name)
+        kind = KINDS.get(command.record_type)
         if kind is None:
-            raise CommandError(f"unknown ACL record type: {kind_name}")
+            raise CommandError(f"unknown ACL record type: {command.record_type}")
         table = self._records[kind]
         # A leader of an earlier release deletes the built-in policy if its primary lacks it.
-        ids = [id_ for id_ in dict.fromkeys(ids) if (kind, id_) != (Policy, GLOBAL_READ_ONLY)]
+        ids = [
+            id_ for id_ in dict.fromkeys(command.ids) if (kind, id_) != (Policy, GLOBAL_READ_ONLY)
+        ]
         deleted = [record for id_ in ids if (record := table.get(id_)) is not None]
         for record in deleted:
             self._drop(record, revision=(index, wall_ms))

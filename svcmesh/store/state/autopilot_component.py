@@ -1,10 +1,10 @@
 """The state machine component that stores the autopilot configuration."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from svcmesh.store.state.commands import CommandKind, Decoded
-from svcmesh.store.state.component import Apply, Head, SharedState
+from svcmesh.store.state.commands import AutopilotSet, Handler
+from svcmesh.store.state.component import Head, SharedState
 
 AUTOPILOT_DEFAULTS: Final[dict[str, Any]] = {
     "cleanup_dead_servers": True,
@@ -33,9 +33,8 @@ class AutopilotComponent:
         self.index = AUTOPILOT_UNSET
 
     @property
-    def commands(self) -> Mapping[CommandKind, Apply]:
-        """The handler for the command that replaces the autopilot configuration."""
-        return {CommandKind.AUTOPILOT_SET: self._set_autopilot}
+    def handlers(self) -> Iterable[Handler]:
+        return [AutopilotSet.applied_by(self._set_autopilot)]
 
     def snapshot_header(self) -> dict[str, Any]:
         """Return the autopilot fields for a snapshot header."""
@@ -53,12 +52,11 @@ class AutopilotComponent:
         self.settings = {**AUTOPILOT_DEFAULTS, **head["autopilot"]}
         self.index = head["autopilot_index"]
 
-    def _set_autopilot(self, body: Decoded, index: int, _: int) -> bool:
-        settings, expected = body
-        _check_settings(settings)
-        if expected is not None and expected != self.index:
+    def _set_autopilot(self, command: AutopilotSet, index: int, _: int) -> bool:
+        _check_settings(command.settings)
+        if command.expected_index not in (None, self.index):
             return False
-        self.settings = {**AUTOPILOT_DEFAULTS, **settings}
+        self.settings = {**AUTOPILOT_DEFAULTS, **command.settings}
         self.index = index
         return True
 

@@ -4,23 +4,12 @@ A server that does not know a command returns an error and continues, so its sta
 Raft cluster therefore has a cluster version (`raft/cluster_meta.py`). The leader raises it once
 every server supports it, and until then commands that need it are rejected.
 
-When you add something to the log, snapshots or RPCs, raise `LATEST`. If it is a command, also add
-it to `VERSIONED_FEATURES`.
+When you add something to the log, snapshots or RPCs, raise `LATEST`. A command names the version in
+its `FEATURE`, and a key of the snapshot header is listed in `SNAPSHOT_FEATURES`.
 """
 
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final, NamedTuple
-
-from svcmesh.acl.records import (
-    GLOBAL_READ_ONLY,
-    Role,
-    Token,
-    decode_record_untrusted,
-    newer_field,
-)
-from svcmesh.errors import DecodeError
-from svcmesh.net.rpc.packing import has_raw_text, pack
-from svcmesh.store.state.commands import CommandKind
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final, NamedTuple
 
 IDENTITY: Final = 1
 """The cluster ID, in the log, snapshot metadata and messages between servers."""
@@ -65,18 +54,28 @@ LATEST: Final = SEQUENCE_PRUNING
 """The highest cluster version that this release supports."""
 
 
-FeatureTest = Callable[[CommandKind | None, Any], bool]
-"""Tests whether a command (kind and body) uses a feature. The kind is None for a query."""
-
-
 class VersionedFeature(NamedTuple):
     """A feature that requires a minimum cluster version."""
 
     version: int
     description: str
     """Names the feature in the error message, such as "a transaction with get-or-empty"."""
-    is_in: FeatureTest
 
+
+USES_ACLS: Final = VersionedFeature(ACCESS, "access control")
+USES_ACL_TEMPLATES: Final = VersionedFeature(
+    ACL_TEMPLATES,
+    "TemplatedPolicies, builtin/global-read-only, or a binding rule that grants a policy",
+)
+USES_INITIAL_TOKENS: Final = VersionedFeature(
+    INITIAL_TOKENS, "permanent deletion of tokens from the configuration"
+)
+USES_MESH: Final = VersionedFeature(MESH, "the service mesh")
+USES_CUTOVER: Final = VersionedFeature(CUTOVER, "store cutover from Consul")
+USES_RAW_NAMES: Final = VersionedFeature(RAW_NAMES, "a name that is not valid UTF-8")
+USES_SEQUENCE_PRUNING: Final = VersionedFeature(
+    SEQUENCE_PRUNING, "a high-water mark for sequential keys"
+)
 
 ACCESS_KEY: Final = "access-records"
 """Snapshot header key for the ACL state."""
@@ -95,124 +94,25 @@ RAW_NAMES_KEY: Final = "raw-names"
 SEQUENCE_FLOOR_KEY: Final = "sequence-floor"
 """Snapshot header key for the high-water mark of dropped sequence counters."""
 
+SNAPSHOT_FEATURES: Final = {
+    ACCESS_KEY: USES_ACLS,
+    ACL_TEMPLATES_KEY: USES_ACL_TEMPLATES,
+    INITIAL_TOKENS_KEY: USES_INITIAL_TOKENS,
+    KEY_AUDIT_KEY: VersionedFeature(KEY_AUDIT, "a snapshot with key modification times"),
+    MESH_KEY: USES_MESH,
+    RAW_NAMES_KEY: USES_RAW_NAMES,
+    SEQUENCE_FLOOR_KEY: USES_SEQUENCE_PRUNING,
+}
+"""The feature that restoring a snapshot uses if its header has the key."""
+
 SMALL_BYTES_MAX: Final = 512 * 1024
-_WITH_VALUE: Final = frozenset(
-    {CommandKind.SET, CommandKind.CAS, CommandKind.SEQUENCE, CommandKind.LOCK, CommandKind.UNLOCK}
-)
 
 
-def _has_large_value(kind: CommandKind | None, body: Any) -> bool:  # noqa: ANN401 -- as in `VersionedFeature`
-    if kind in _WITH_VALUE:
-        return any(map(_is_large, body[1:2]))
-    if kind is CommandKind.TRANSACTION:
-        return any(_is_large(field) for each in body if isinstance(each, list) for field in each)
-    return False
-
-
-def _is_large(value: object) -> bool:
-    return isinstance(value, bytes) and len(value) > SMALL_BYTES_MAX
-
-
-def _is(*kinds: CommandKind, restores: str = "") -> FeatureTest:
-    """Return a test for commands of `kinds`, and for restores that contain the key `restores`."""
-    packed = pack(restores) if restores else None
-
-    def is_in(kind: CommandKind | None, body: Any) -> bool:  # noqa: ANN401 -- as in `VersionedFeature`
-        if packed is not None and kind is CommandKind.RESTORE_PART:
-            return any(isinstance(field, bytes) and packed in field for field in body)
-        return kind in kinds
-
-    return is_in
-
-
-def _configures_ca_roots(kind: CommandKind | None, body: Any) -> bool:  # noqa: ANN401 -- as in `VersionedFeature`
-    if kind is not CommandKind.MESH_CHANGE:
-        return False
-    from svcmesh.mesh.ca_config import has_root_settings  # lazy: few agents need it
-
-    return has_root_settings(body[0])
-
-
-_restores_raw_names: Final = _is(restores=RAW_NAMES_KEY)
-_restores_acl_templates: Final = _is(restores=ACL_TEMPLATES_KEY)
-
-
-def _has_acl_templates(kind: CommandKind | None, body: Any) -> bool:  # noqa: ANN401 -- as in `VersionedFeature`
-    if kind is not CommandKind.ACCESS_SET:
-        return _restores_acl_templates(kind, body)
-    try:
-        record = decode_record_untrusted(body[0])
-    except (DecodeError, LookupError, TypeError):
-        # The state machine rejects a malformed command.
-        return False
-    is_read_only = isinstance(record, Token | Role) and GLOBAL_READ_ONLY in record.policies
-    return is_read_only or newer_field(record) is not None
-
-
-VERSIONED_FEATURES: Final[tuple[VersionedFeature, ...]] = (
-    VersionedFeature(LARGE_VALUES, "a value of more than 512 KiB", _has_large_value),
-    VersionedFeature(
-        ACCESS,
-        "access control",
-        _is(
-            CommandKind.ACCESS_SET,
-            CommandKind.ACCESS_DELETE,
-            CommandKind.ACCESS_BOOTSTRAP,
-            restores=ACCESS_KEY,
-        ),
-    ),
-    VersionedFeature(
-        ACL_TEMPLATES,
-        "TemplatedPolicies, builtin/global-read-only, or a binding rule that grants a policy",
-        _has_acl_templates,
-    ),
-    VersionedFeature(
-        INITIAL_TOKENS,
-        "permanent deletion of tokens from the configuration",
-        _is(CommandKind.ACCESS_TOKEN_CREATED, restores=INITIAL_TOKENS_KEY),
-    ),
-    VersionedFeature(
-        INDEX_OFFSET,
-        "a snapshot with higher indexes than this cluster's",
-        _is(CommandKind.RESTORE_ABOVE),
-    ),
-    VersionedFeature(
-        INDEX_OFFSET,
-        "invalidating a session restored from a snapshot",
-        _is(CommandKind.SESSION_LOSE),
-    ),
-    VersionedFeature(
-        KEY_AUDIT, "a snapshot with key modification times", _is(restores=KEY_AUDIT_KEY)
-    ),
-    VersionedFeature(MESH, "the service mesh", _is(CommandKind.MESH_CHANGE, restores=MESH_KEY)),
-    VersionedFeature(
-        CA_ROOT_SETTINGS, "RootCertTTL or a key type for the mesh CA", _configures_ca_roots
-    ),
-    VersionedFeature(
-        CUTOVER,
-        "store cutover from Consul",
-        _is(CommandKind.CUTOVER_SET, CommandKind.RESTORE_MOVED),
-    ),
-    VersionedFeature(
-        RAW_NAMES,
-        "a name that is not valid UTF-8",
-        lambda kind, body: _restores_raw_names(kind, body) or has_raw_text(body),
-    ),
-    VersionedFeature(
-        SEQUENCE_PRUNING,
-        "a high-water mark for sequential keys",
-        _is(CommandKind.PRUNE_SEQUENCES, restores=SEQUENCE_FLOOR_KEY),
-    ),
-)
-
-
-def features_in(
-    kind: CommandKind | None,
-    body: object,
-    features: Sequence[VersionedFeature] = VERSIONED_FEATURES,
-) -> list[VersionedFeature]:
-    """Return the version-gated features that a command uses. Usually there are none."""
-    return [feature for feature in features if feature.is_in(kind, body)]
+def value_features(values: Iterable[bytes]) -> list[VersionedFeature]:
+    """Return the features that writing these KV values uses."""
+    if any(len(value) > SMALL_BYTES_MAX for value in values):
+        return [VersionedFeature(LARGE_VALUES, "a value of more than 512 KiB")]
+    return []
 
 
 def rejection_reason(

@@ -1,196 +1,461 @@
-"""The commands in the Raft log, and the state machine's responses.
+"""The commands that change the state store, each with its result type and permissions.
 
-A command is the msgpack array `[kind, wall-clock milliseconds, body]`. From cluster version
-`KEY_AUDIT` on, it also has the accessor ID of the requesting token, or an empty string. The time
-comes from the proposer, because servers would diverge if the state machine read a clock. A response
-is `["ok", value]` or `["error", text]`. Both are sent between servers.
+A component of the state machine applies each command (`component.py`). `entries.py` encodes
+commands for the Raft log.
 """
 
-from collections.abc import Callable
-from enum import StrEnum
-from typing import Any, Final, NamedTuple, get_args
+from collections.abc import Callable, Iterable
+from typing import Any, ClassVar, Final, NamedTuple, Self
 
-import msgspec
+from svcmesh.acl.authorizer import (
+    AccessLevel,
+    Authorizer,
+    RequiredAccess,
+    RequiredPrefixAccess,
+    Resource,
+)
+from svcmesh.acl.records import GLOBAL_READ_ONLY, Role, Token, decode_record_untrusted, newer_field
+from svcmesh.errors import DecodeError, SvcmeshError
+from svcmesh.net.rpc.packing import Packed, pack, typed_decoder
+from svcmesh.store.state import cluster_version
+from svcmesh.store.state.cluster_version import VersionedFeature, value_features
+from svcmesh.store.state.operations import (
+    KvOperation,
+    TransactionResult,
+    filter_transaction,
+    operations_need,
+)
+from svcmesh.store.state.records import Session
+from svcmesh.store.state.request import Result, StoreRequest
+from svcmesh.store.state.sessions import SessionTable
+from svcmesh.store.state.steps import Steps
 
-from svcmesh.errors import SvcmeshError
-from svcmesh.net.rpc.packing import pack, typed_decoder
-
-CommandAnswer = list[Any]
-
-Decoded = Any
-"""A decoded msgpack value. The receiver must check its types unless `decode_command` has."""
+RESTORED_INDEX_MAX: Final = 2**62
+"""A higher index cannot result from real writes, and would leave too few indexes for new ones."""
 
 
 class CommandError(SvcmeshError):
     """The state machine rejected a command and nothing changed. Uses Consul's text if any."""
 
 
-class CommandKind(StrEnum):
-    """The command types in the Raft log. Each member's docstring lists the command's body."""
+Handler = tuple[type["AnyCommand"], Callable[[Any, int, int], object]]
+"""A command type and the function that applies it. `Command.applied_by` creates one."""
 
-    SET = "kv.set"
-    """key, value, flags"""
-    CAS = "kv.cas"
-    """key, value, flags, expected index (0: must not exist); returns whether it was written"""
-    SEQUENCE = "kv.sequence"
-    """prefix, value, flags, session or empty; returns the generated key"""
-    PRUNE_SEQUENCES = "sequences.prune"
-    """empty; from now on, counters of deleted keys are dropped (`sequences.py`)"""
-    LOCK = "kv.lock"
-    """key, value, flags, session; returns whether the session now holds the lock"""
-    UNLOCK = "kv.unlock"
-    """key, value, flags, session; returns whether the session held the lock"""
-    DELETE = "kv.delete"
-    """key"""
-    DELETE_CAS = "kv.delete-cas"
-    """key, expected index"""
-    DELETE_TREE = "kv.delete-tree"
-    """prefix"""
-    TRANSACTION = "txn"
-    """list of operations, see `transactions.py`"""
-    SESSION_CREATE = "session.create"
-    """a packed session"""
-    SESSION_DESTROY = "session.destroy"
-    """session ID, whether the lock delay applies"""
-    SESSION_LOSE = "session.lose"
-    """like `SESSION_DESTROY`, but never deletes keys, because the holder may be alive elsewhere"""
-    AUTOPILOT_SET = "autopilot.set"
-    """settings, expected index or None; returns whether they were written"""
-    ACCESS_SET = "access.set"
-    """a packed record (`svcmesh.acl.records`), its expected index (0: must not exist); returns the
-    new index, or 0 on a mismatch
+
+class Command(StoreRequest[Result], frozen=True):
+    """A change to the state store, which is replicated through the Raft log.
+
+    All releases in a cluster must reject the same malformed commands, or their states diverge. The
+    type of a released field therefore never changes.
     """
-    ACCESS_DELETE = "access.delete"
-    """record type, record IDs; returns whether any existed"""
-    ACCESS_BOOTSTRAP = "access.bootstrap"
-    """a packed token, the index of the previous bootstrap (0: none); returns like `ACCESS_SET`"""
-    ACCESS_TOKEN_CREATED = "access.made"  # noqa: S105 -- a command name, not a secret
-    """the digest of a configured token's secret ID; see `initial_tokens_component.py`"""
-    RESTORE_BEGIN = "restore.begin"
-    """restore ID"""
-    RESTORE_PART = "restore.part"
-    """restore ID, a chunk of the snapshot"""
-    RESTORE_END = "restore.end"
-    """restore ID; replaces the whole state"""
-    RESTORE_ABOVE = "restore.above"
-    """like `RESTORE_END`, and continues with an index above all restored indexes"""
-    RESTORE_MOVED = "restore.moved"
-    """restore ID, expected cutover version (`cutover_component.py`); like `RESTORE_ABOVE`, and
-    makes this store authoritative; returns the new cutover version
+
+    METRIC: ClassVar[str] = ""
+    """The Consul metric under which the command's latency is reported, if any."""
+    IS_ACCEPTED_WHEN_CLOSED: ClassVar[bool] = False
+    """Whether the command is applied after the store was closed for a rollback to Consul.
+
+    Such a change never reaches Consul, so no client may rely on it.
     """
-    MESH_CHANGE = "mesh.change"
-    """packed records (`svcmesh.mesh.records`), keys of records to delete, and keys with their
-    expected indexes (0: must not exist); returns the new index, or 0 on a mismatch
-    """
-    CUTOVER_SET = "counts.set"
-    """expected cutover version, next cutover phase; returns the new version"""
-    CUTOVER_CLOSE = "counts.close"
-    """expected cutover version; closes the store to writes"""
+
+    def body(self) -> object:
+        """Return the value that represents the command on the wire."""
+        return self
+
+    @classmethod
+    def decoder(cls) -> Callable[[Packed], Self]:
+        """Return a function that decodes the packed `body`, or raises ValueError."""
+        return typed_decoder(cls)
+
+    @classmethod
+    def applied_by(cls, apply: Callable[[Self, int, int], Result | Steps[Result]]) -> Handler:
+        """Pair this command type with the function that applies it.
+
+        `apply` receives the command, its index and its wall-clock time in milliseconds. If it
+        raises `CommandError`, it must have changed only KV entries, which are rolled back.
+        """
+        return cls, apply
 
 
-Operation = tuple[str, str, bytes, int, int, str]
-"""One operation of a transaction; see `transactions.py`."""
+AnyCommand = Command[Any]
 
-WRITES: Final = frozenset({"set", "cas", "lock", "unlock", "delete", "delete-cas", "delete-tree"})
-"""The verbs of the transaction operations that change the state."""
 
-RESTORED_INDEX_MAX: Final = 2**62
-"""A higher index cannot result from real writes, and would leave too few indexes for new ones."""
+# -- KV entries -----------------------------------------------------------------------------------
+
+
+class _KeyCommand(Command[Result], frozen=True):
+    METRIC = "kvs.apply"
+
+    key: str
+
+    def needs(self, sessions: SessionTable) -> Iterable[RequiredAccess]:
+        return (RequiredAccess(Resource.KEY, AccessLevel.WRITE, self.key),)
+
+
+class _KeyWrite(_KeyCommand[bool], frozen=True):
+    """Writes a value. The result is whether it was written."""
+
+    value: bytes
+    flags: int
+
+    def features(self) -> list[VersionedFeature]:
+        return value_features([self.value]) + super().features()
+
+
+class _PrefixCommand(Command[Result], frozen=True):
+    METRIC = "kvs.apply"
+
+    prefix: str
+
+    def needs(self, sessions: SessionTable) -> Iterable[RequiredAccess]:
+        return (RequiredPrefixAccess(Resource.KEY, AccessLevel.WRITE, self.prefix),)
+
+
+class KvSet(_KeyWrite, frozen=True):
+    KIND = "kv.set"
+
+
+class KvCas(_KeyWrite, frozen=True):
+    KIND = "kv.cas"
+
+    expected_index: int
+    """The key's modify index, or 0 if the key must not exist."""
+
+
+class KvLock(_KeyWrite, frozen=True):
+    """Writes the value if the session holds the key's lock or can acquire it."""
+
+    KIND = "kv.lock"
+
+    session: str
+
+
+class KvUnlock(_KeyWrite, frozen=True):
+    """Writes the value and releases the lock, if the session holds it."""
+
+    KIND = "kv.unlock"
+
+    session: str
+
+
+class KvDelete(_KeyCommand[bool], frozen=True):
+    KIND = "kv.delete"
+
+
+class KvDeleteCas(_KeyCommand[bool], frozen=True):
+    """Deletes a key. The result is False if the key exists with a different modify index."""
+
+    KIND = "kv.delete-cas"
+
+    expected_index: int
+
+
+class KvDeleteTree(_PrefixCommand[bool], frozen=True):
+    KIND = "kv.delete-tree"
+
+
+class KvSequence(_PrefixCommand[str], frozen=True):
+    """Creates the next numbered key under a prefix. The result is that key."""
+
+    KIND = "kv.sequence"
+
+    value: bytes
+    flags: int
+    session: str
+    """The session that locks the new key, or empty."""
+
+    def features(self) -> list[VersionedFeature]:
+        return value_features([self.value]) + super().features()
+
+
+class PruneSequences(Command[bool], frozen=True):
+    """From this command on, the counters of deleted sequential keys are dropped."""
+
+    KIND = "sequences.prune"
+    FEATURE = cluster_version.USES_SEQUENCE_PRUNING
+    IS_ACCEPTED_WHEN_CLOSED = True
+
+
+class Transaction(Command[TransactionResult], frozen=True):
+    """Applies all operations, or none if the result lists a problem."""
+
+    KIND = "txn"
+    METRIC = "txn.apply"
+
+    operations: list[KvOperation]
+
+    def needs(self, sessions: SessionTable) -> Iterable[RequiredAccess]:
+        return operations_need(self.operations)
+
+    def filter_result(
+        self, result: TransactionResult, authorizer: Authorizer
+    ) -> Steps[TransactionResult]:
+        return filter_transaction(result, authorizer)
+
+    def features(self) -> list[VersionedFeature]:
+        return value_features(each.value for each in self.operations) + super().features()
+
+    def body(self) -> object:
+        return self.operations
+
+    @classmethod
+    def decoder(cls) -> Callable[[Packed], Self]:
+        decode = typed_decoder(list[KvOperation])
+        return lambda packed: cls(decode(packed))
+
+
+# -- sessions -------------------------------------------------------------------------------------
 
 
 class _PackedSession(NamedTuple):
-    """The format that `Session.pack` produces."""
+    """The format that `Session.pack` produces. Unlike in `Session`, the indexes are required."""
 
     id: str
     name: str
     node: str
-    node_checks: list[str]
-    service_checks: list[tuple[str, str]]
+    node_checks: tuple[str, ...]
+    service_checks: tuple[tuple[str, str], ...]
     lock_delay_ns: int
     behavior: str
     ttl: str
     create_index: int
     modify_index: int
     older_checks: tuple[str, ...] = ()
-    """Absent in sessions from older releases."""
 
 
-_READERS: Final[dict[str, tuple[CommandKind, Callable[[msgspec.Raw], Decoded]]]] = {
-    kind.value: (kind, typed_decoder(body))
-    for kind, body in {
-        CommandKind.SET: tuple[str, bytes, int],
-        CommandKind.CAS: tuple[str, bytes, int, int],
-        CommandKind.SEQUENCE: tuple[str, bytes, int, str],
-        CommandKind.PRUNE_SEQUENCES: tuple[()],
-        CommandKind.LOCK: tuple[str, bytes, int, str],
-        CommandKind.UNLOCK: tuple[str, bytes, int, str],
-        CommandKind.DELETE: tuple[str],
-        CommandKind.DELETE_CAS: tuple[str, int],
-        CommandKind.DELETE_TREE: tuple[str],
-        CommandKind.TRANSACTION: list[Operation],
-        CommandKind.SESSION_CREATE: _PackedSession,
-        CommandKind.SESSION_DESTROY: tuple[str, bool],
-        CommandKind.SESSION_LOSE: tuple[str, bool],
-        CommandKind.AUTOPILOT_SET: tuple[dict[Any, Any], int | None],
-        CommandKind.ACCESS_SET: tuple[bytes, int],
-        CommandKind.ACCESS_DELETE: tuple[str, list[Any]],
-        CommandKind.ACCESS_BOOTSTRAP: tuple[bytes, int],
-        CommandKind.ACCESS_TOKEN_CREATED: tuple[str],
-        CommandKind.RESTORE_BEGIN: tuple[str],
-        CommandKind.RESTORE_PART: tuple[str, bytes],
-        CommandKind.RESTORE_END: tuple[str],
-        CommandKind.RESTORE_ABOVE: tuple[str],
-        CommandKind.RESTORE_MOVED: tuple[str, int],
-        CommandKind.CUTOVER_SET: tuple[int, str],
-        CommandKind.CUTOVER_CLOSE: tuple[int],
-        CommandKind.MESH_CHANGE: tuple[bytes, list[tuple[str, str]], list[tuple[str, str, int]]],
-    }.items()
-}
-"""The body type of each command.
+class SessionCreate(Command[str], frozen=True):
+    """Creates a session. The result is its ID."""
 
-Malformed input must stop here, because the state is replicated to every server. All releases in a
-cluster must reject the same bodies, or their states diverge.
-"""
+    KIND = "session.create"
+    METRIC = "session.apply"
+
+    session: Session
+
+    def needs(self, sessions: SessionTable) -> Iterable[RequiredAccess]:
+        return (RequiredAccess(Resource.SESSION, AccessLevel.WRITE, self.session.node),)
+
+    def body(self) -> object:
+        return self.session.pack()
+
+    @classmethod
+    def decoder(cls) -> Callable[[Packed], Self]:
+        decode = typed_decoder(_PackedSession)
+        return lambda packed: cls(Session._make(decode(packed)))
 
 
-class _Entry(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):
-    """The encoding of a command in the Raft log."""
+class _SessionEnd(Command[bool], frozen=True):
+    """Ends a session. The result is whether it existed."""
 
-    kind: str
-    wall_ms: Any
-    body: msgspec.Raw
-    accessor: str | None = None
+    # Sessions also expire in Consul.
+    IS_ACCEPTED_WHEN_CLOSED = True
 
-
-_read_entry: Final = msgspec.msgpack.Decoder(_Entry).decode
+    session_id: str
+    starts_lock_delay: bool
 
 
-def encode_command(
-    kind: CommandKind, body: object, *, wall_ms: int, accessor: str | None = None
-) -> bytes:
-    """Encode a command for the Raft log. `accessor` identifies the requesting token, if given."""
-    if accessor is None:
-        return pack([kind, wall_ms, body])
-    return pack([kind, wall_ms, body, accessor])
+class SessionDestroy(_SessionEnd, frozen=True):
+    KIND = "session.destroy"
+    METRIC = "session.apply"
+
+    def needs(self, sessions: SessionTable) -> Iterable[RequiredAccess]:
+        return session_write_needs(sessions, self.session_id)
 
 
-def decode_command(data: bytes) -> tuple[CommandKind, int, Decoded, str | None]:
-    """Decode a command from the Raft log into (kind, wall-clock ms, body, accessor ID).
+class SessionLose(_SessionEnd, frozen=True):
+    """Ends a session without deleting its keys, because its holder may use another cluster."""
 
-    Raises:
-        CommandError: The command is malformed or unknown to this version.
-    """
-    try:
-        entry = _read_entry(data)
-        kind, read = _READERS[entry.kind]
-        return kind, int(entry.wall_ms), read(entry.body), entry.accessor
-    except (ValueError, TypeError, KeyError, RecursionError) as error:
-        raise CommandError(f"this version cannot decode a Raft command: {error}") from error
-
-
-def is_transaction(body: Decoded) -> bool:
-    """Return whether `body` is a well-formed list of transaction operations."""
-    types = get_args(Operation)
-    return isinstance(body, list) and all(
-        isinstance(each, list) and tuple(map(type, each)) == types for each in body
+    KIND = "session.lose"
+    FEATURE = VersionedFeature(
+        cluster_version.INDEX_OFFSET, "invalidating a session restored from a snapshot"
     )
+
+
+def session_write_needs(sessions: SessionTable, session_id: str) -> Iterable[RequiredAccess]:
+    """Return the permission to destroy or renew a session. A missing session needs none."""
+    if (session := sessions.get(session_id)) is None:
+        return ()
+    return (RequiredAccess(Resource.SESSION, AccessLevel.WRITE, session.node),)
+
+
+# -- autopilot ------------------------------------------------------------------------------------
+
+
+class AutopilotSet(Command[bool], frozen=True):
+    """Replaces the autopilot configuration. The result is whether it was written."""
+
+    KIND = "autopilot.set"
+    IS_ACCEPTED_WHEN_CLOSED = True
+
+    settings: dict[Any, Any]
+    """The state machine checks the names and values."""
+    expected_index: int | None
+
+    def needs(self, sessions: SessionTable) -> Iterable[RequiredAccess]:
+        return (RequiredAccess(Resource.OPERATOR, AccessLevel.WRITE),)
+
+
+# -- ACLs -----------------------------------------------------------------------------------------
+
+
+class AclSet(Command[int], frozen=True):
+    """Writes an ACL record. The result is its new index, or 0 if `expected_index` differs."""
+
+    KIND = "access.set"
+    FEATURE = cluster_version.USES_ACLS
+
+    record: bytes
+    """The result of `svcmesh.acl.records.encode_record`."""
+    expected_index: int
+    """The record's modify index, or 0 if the record must not exist."""
+
+    def features(self) -> list[VersionedFeature]:
+        found = super().features()
+        try:
+            record = decode_record_untrusted(self.record)
+        except DecodeError:
+            # The state machine rejects the command.
+            return found
+        is_read_only = isinstance(record, Token | Role) and GLOBAL_READ_ONLY in record.policies
+        if is_read_only or newer_field(record) is not None:
+            found.append(cluster_version.USES_ACL_TEMPLATES)
+        return found
+
+
+class AclDelete(Command[bool], frozen=True):
+    """Deletes ACL records of one type. The result is whether any existed."""
+
+    KIND = "access.delete"
+    FEATURE = cluster_version.USES_ACLS
+
+    record_type: str
+    ids: list[Any]
+    """Strings. The type is wider because earlier releases do not check it."""
+
+
+class AclBootstrap(Command[int], frozen=True):
+    """Writes the bootstrap token. The result is its index, or 0 if `reset_index` differs."""
+
+    KIND = "access.bootstrap"
+    FEATURE = cluster_version.USES_ACLS
+
+    token: bytes
+    """The result of `svcmesh.acl.records.encode_record`."""
+    reset_index: int
+    """The index of the previous bootstrap, or 0 if there was none."""
+
+
+class InitialTokenCreated(Command[bool], frozen=True):
+    """Records that a token from the configuration was created, so that it is not created again."""
+
+    KIND = "access.made"
+    FEATURE = cluster_version.USES_INITIAL_TOKENS
+    IS_ACCEPTED_WHEN_CLOSED = True
+
+    digest: str
+    """The digest of the token's secret ID."""
+
+
+# -- the service mesh -----------------------------------------------------------------------------
+
+
+class MeshChange(Command[int], frozen=True):
+    """Writes and deletes mesh records. The result is the new index, or 0 if `expected` differs."""
+
+    KIND = "mesh.change"
+    FEATURE = cluster_version.USES_MESH
+
+    written: bytes
+    """The result of `svcmesh.mesh.records.pack_records`."""
+    deleted: list[tuple[str, str]]
+    """The type and ID of each record to delete."""
+    expected: list[tuple[str, str, int]]
+    """Record types and IDs, each with its modify index, or 0 if the record must not exist."""
+
+    def features(self) -> list[VersionedFeature]:
+        from svcmesh.mesh.ca_config import has_root_settings  # lazy: few agents need it
+
+        found = super().features()
+        if has_root_settings(self.written):
+            description = "RootCertTTL or a key type for the mesh CA"
+            found.append(VersionedFeature(cluster_version.CA_ROOT_SETTINGS, description))
+        return found
+
+
+# -- restoring a snapshot -------------------------------------------------------------------------
+
+
+class RestoreBegin(Command[bool], frozen=True):
+    """Starts the upload of a snapshot, and discards any other upload."""
+
+    KIND = "restore.begin"
+    IS_ACCEPTED_WHEN_CLOSED = True
+
+    restore_id: str
+
+
+class RestorePart(Command[bool], frozen=True):
+    """Adds the next chunk to the snapshot that is being uploaded."""
+
+    KIND = "restore.part"
+    IS_ACCEPTED_WHEN_CLOSED = True
+
+    restore_id: str
+    chunk: bytes
+
+    def features(self) -> list[VersionedFeature]:
+        in_header = cluster_version.SNAPSHOT_FEATURES.items()
+        return [
+            feature for key, feature in in_header if pack(key) in self.chunk
+        ] + super().features()
+
+
+class RestoreEnd(Command[bool], frozen=True):
+    """Replaces the whole state with the uploaded snapshot."""
+
+    KIND = "restore.end"
+
+    restore_id: str
+
+
+class RestoreAbove(Command[bool], frozen=True):
+    """Like `RestoreEnd`, and continues with an index above all indexes in the snapshot."""
+
+    KIND = "restore.above"
+    FEATURE = VersionedFeature(
+        cluster_version.INDEX_OFFSET, "a snapshot with higher indexes than this cluster's"
+    )
+
+    restore_id: str
+
+
+# -- the store cutover from Consul (`cutover_component.py`) ---------------------------------------
+
+
+class RestoreMoved(Command[int], frozen=True):
+    """Like `RestoreAbove`, and completes the cutover. The result is the new cutover version."""
+
+    KIND = "restore.moved"
+    FEATURE = cluster_version.USES_CUTOVER
+    IS_ACCEPTED_WHEN_CLOSED = True
+
+    restore_id: str
+    expected_version: int
+
+
+class CutoverSet(Command[int], frozen=True):
+    """Enters the next cutover phase. The result is the new cutover version."""
+
+    KIND = "counts.set"
+    FEATURE = cluster_version.USES_CUTOVER
+    IS_ACCEPTED_WHEN_CLOSED = True
+
+    expected_version: int
+    phase: str
+
+
+class CutoverClose(Command[bool], frozen=True):
+    """Closes the store to writes, before a rollback to Consul."""
+
+    KIND = "counts.close"
+    IS_ACCEPTED_WHEN_CLOSED = True
+
+    expected_version: int

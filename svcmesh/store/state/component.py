@@ -9,18 +9,12 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from msgspec import Struct, field
 
-from svcmesh.store.state.commands import CommandKind, Decoded
+from svcmesh.store.state.commands import Handler
 from svcmesh.store.state.key_audit import KeyAudit
 from svcmesh.store.state.sessions import SessionTable
 
 if TYPE_CHECKING:
     from svcmesh.store.state.keys import KeySpace
-
-Apply = Callable[[Decoded, int, int], Any]
-"""Applies a command's body at an index and a wall-clock time (ms). Returns a value or `Steps`.
-
-If it raises `CommandError`, it must have changed only KV entries, which are rolled back.
-"""
 
 Head = Mapping[str, Any]
 
@@ -65,7 +59,7 @@ class StateComponent(Protocol):
     def __init__(self, shared: SharedState) -> None: ...
 
     @property
-    def commands(self) -> Mapping[CommandKind, Apply]:
+    def handlers(self) -> Iterable[Handler]:
         """The handler for each of the component's command types."""
 
     def snapshot_header(self) -> dict[str, Any]:

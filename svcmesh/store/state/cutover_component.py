@@ -4,16 +4,16 @@ This is the source of truth. `svcmesh/migration/coexistence/` holds each agent's
 phase change increments `version`, so that agents can ignore outdated information. An operator's
 snapshot restore does not change the cutover state.
 
-Before a rollback to Consul's store, this store is closed. From that log entry on, `WRITES` are
+Before a rollback to Consul's store, this store is closed. From that log entry on, writes are
 rejected, even from agents with an outdated view.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from enum import StrEnum
 from typing import Any, Final
 
-from svcmesh.store.state.commands import CommandError, CommandKind, Decoded
-from svcmesh.store.state.component import CUTOVER, Apply, Head, SharedState
+from svcmesh.store.state.commands import CommandError, CutoverClose, CutoverSet, Handler
+from svcmesh.store.state.component import CUTOVER, Head, SharedState
 
 CUTOVER_KEY: Final = "counts"
 """Snapshot header key for [version, phase, whether the store is closed]."""
@@ -71,20 +71,6 @@ NEXT: Final[Mapping[CutoverPhase, frozenset[CutoverPhase]]] = {
 Consul's servers may never have continued from it.
 """
 
-WRITES: Final = frozenset(
-    {
-        CommandKind.SET, CommandKind.CAS, CommandKind.SEQUENCE, CommandKind.LOCK,
-        CommandKind.UNLOCK, CommandKind.DELETE, CommandKind.DELETE_CAS, CommandKind.DELETE_TREE,
-        CommandKind.TRANSACTION, CommandKind.SESSION_CREATE, CommandKind.ACCESS_SET,
-        CommandKind.ACCESS_DELETE, CommandKind.ACCESS_BOOTSTRAP, CommandKind.MESH_CHANGE,
-        CommandKind.RESTORE_END, CommandKind.RESTORE_ABOVE,
-    }
-)  # fmt: skip
-"""The commands that a closed store rejects, because clients rely on them once acknowledged.
-
-Session invalidation is not included, because sessions also expire in Consul.
-"""
-
 
 class CutoverComponent:
     """The store cutover's current phase and its version, which counts the phase changes."""
@@ -93,7 +79,7 @@ class CutoverComponent:
         self._fire = shared.fire
         self.version, self.phase = 0, CutoverPhase.NOT_STARTED
         self.is_closed = False
-        """Whether `WRITES` are rejected.
+        """Whether commands are rejected, except those that set `IS_ACCEPTED_WHEN_CLOSED`.
 
         Once this store has been authoritative, it must be closed before Consul's store is used
         again.
@@ -102,9 +88,8 @@ class CutoverComponent:
         """Consul-only records kept for rollback; see `svcmesh/migration/cutover/`."""
 
     @property
-    def commands(self) -> Mapping[CommandKind, Apply]:
-        """The handlers for changing the cutover phase and closing the store."""
-        return {CommandKind.CUTOVER_SET: self._set, CommandKind.CUTOVER_CLOSE: self._close}
+    def handlers(self) -> Iterable[Handler]:
+        return [CutoverSet.applied_by(self._set), CutoverClose.applied_by(self._close)]
 
     def check(self, version: int, phase: CutoverPhase) -> None:
         """Check that `version` is the current version and that `phase` may come next.
@@ -133,10 +118,9 @@ class CutoverComponent:
         self._fire((CUTOVER,))
         return self.version
 
-    def _set(self, body: Decoded, _: int, __: int) -> int:
-        version, name = body
-        phase = CutoverPhase(name)
-        self.check(version, phase)
+    def _set(self, command: CutoverSet, _: int, __: int) -> int:
+        phase = CutoverPhase(command.phase)
+        self.check(command.expected_version, phase)
         if phase is CutoverPhase.SVCMESH and self.phase is CutoverPhase.MIGRATING:
             raise CommandError("the cutover can complete only by importing Consul's data")
         if phase is CutoverPhase.ROLLED_BACK and not self.is_closed:
@@ -145,9 +129,8 @@ class CutoverComponent:
             )
         return self.advance(phase)
 
-    def _close(self, body: Decoded, _: int, __: int) -> bool:
-        (version,) = body
-        if version != self.version or self.phase is not CutoverPhase.ROLLING_BACK:
+    def _close(self, command: CutoverClose, _: int, __: int) -> bool:
+        if command.expected_version != self.version or self.phase is not CutoverPhase.ROLLING_BACK:
             raise CommandError("the store can be closed only during a rollback to Consul")
         self.is_closed = True
         return True

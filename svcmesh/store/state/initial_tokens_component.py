@@ -3,13 +3,13 @@
 If such a token no longer exists, it was deleted, and a restart must not recreate it.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable
 from hashlib import sha256
 from typing import Any, Final
 
 from svcmesh.store.state.cluster_version import INITIAL_TOKENS_KEY
-from svcmesh.store.state.commands import CommandKind, Decoded
-from svcmesh.store.state.component import Apply, Head, SharedState
+from svcmesh.store.state.commands import Handler, InitialTokenCreated
+from svcmesh.store.state.component import Head, SharedState
 
 DIGESTS_MAX: Final = 100
 """Only the most recent digests are retained."""
@@ -31,14 +31,12 @@ class InitialTokensComponent:
         return digest_of(secret) in self._digests
 
     @property
-    def commands(self) -> Mapping[CommandKind, Apply]:
-        """The handler that records the creation of a configured token."""
-        return {CommandKind.ACCESS_TOKEN_CREATED: self._remember}
+    def handlers(self) -> Iterable[Handler]:
+        return [InitialTokenCreated.applied_by(self._remember)]
 
-    def _remember(self, body: Decoded, _: int, __: int) -> bool:
-        (digest,) = body
-        others = [known for known in self._digests if known != digest]
-        self._digests = (*others, digest)[-DIGESTS_MAX:]
+    def _remember(self, command: InitialTokenCreated, _: int, __: int) -> bool:
+        others = [known for known in self._digests if known != command.digest]
+        self._digests = (*others, command.digest)[-DIGESTS_MAX:]
         return True
 
     def snapshot_header(self) -> dict[str, Any]:

@@ -1,11 +1,24 @@
 """KV commands: set, check-and-set, delete, locks, sequential keys and transactions."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable
 from typing import Any
 
-from svcmesh.store.state.commands import CommandKind, Decoded
-from svcmesh.store.state.component import Apply, Head, SharedState
+from svcmesh.store.state.commands import (
+    Handler,
+    KvCas,
+    KvDelete,
+    KvDeleteCas,
+    KvDeleteTree,
+    KvLock,
+    KvSequence,
+    KvSet,
+    KvUnlock,
+    PruneSequences,
+    Transaction,
+)
+from svcmesh.store.state.component import Head, SharedState
 from svcmesh.store.state.locking import KeyWriter
+from svcmesh.store.state.operations import TransactionResult
 from svcmesh.store.state.sequences import SequenceCounters, sequence_key
 from svcmesh.store.state.steps import Steps
 from svcmesh.store.state.transactions import run_transaction
@@ -19,20 +32,19 @@ class KeyComponent:
         self.sequences = SequenceCounters()
 
     @property
-    def commands(self) -> Mapping[CommandKind, Apply]:
-        """The handlers for KV commands."""
-        return {
-            CommandKind.SET: self._set,
-            CommandKind.CAS: self._cas,
-            CommandKind.SEQUENCE: self._sequence,
-            CommandKind.PRUNE_SEQUENCES: self._prune_sequences,
-            CommandKind.LOCK: self._lock,
-            CommandKind.UNLOCK: self._unlock,
-            CommandKind.DELETE: self._delete,
-            CommandKind.DELETE_CAS: self._delete_cas,
-            CommandKind.DELETE_TREE: self._delete_tree,
-            CommandKind.TRANSACTION: self._transaction,
-        }
+    def handlers(self) -> Iterable[Handler]:
+        return [
+            KvSet.applied_by(self._set),
+            KvCas.applied_by(self._cas),
+            KvSequence.applied_by(self._sequence),
+            PruneSequences.applied_by(self._prune_sequences),
+            KvLock.applied_by(self._lock),
+            KvUnlock.applied_by(self._unlock),
+            KvDelete.applied_by(self._delete),
+            KvDeleteCas.applied_by(self._delete_cas),
+            KvDeleteTree.applied_by(self._delete_tree),
+            Transaction.applied_by(self._transaction),
+        ]
 
     def snapshot_header(self) -> dict[str, Any]:
         """Return the KV metadata for a snapshot header. The entries follow the header."""
@@ -57,18 +69,18 @@ class KeyComponent:
         """Load the sequential key counters from a snapshot header."""
         self.sequences.restore(head)
 
-    def _set(self, body: Decoded, index: int, wall_ms: int) -> bool:
-        key, value, flags = body
-        self._writer(index, wall_ms).put(key, value, flags)
+    def _set(self, command: KvSet, index: int, wall_ms: int) -> bool:
+        self._writer(index, wall_ms).put(command.key, command.value, command.flags)
         return True
 
-    def _cas(self, body: Decoded, index: int, wall_ms: int) -> bool:
-        key, value, flags, expected = body
-        writer = self._writer(index, wall_ms)
-        return writer.compare_and_put(key, value, flags, expected) is not None
+    def _cas(self, command: KvCas, index: int, wall_ms: int) -> bool:
+        written = self._writer(index, wall_ms).compare_and_put(
+            command.key, command.value, command.flags, command.expected_index
+        )
+        return written is not None
 
-    def _sequence(self, body: Decoded, index: int, wall_ms: int) -> str:
-        prefix, value, flags, session = body
+    def _sequence(self, command: KvSequence, index: int, wall_ms: int) -> str:
+        prefix, session = command.prefix, command.session
         number = self.sequences.next_number(prefix)
         # A client may have written such a key directly. Do not overwrite it.
         while self._shared.keys.get(key := sequence_key(prefix, number)) is not None or (
@@ -77,51 +89,54 @@ class KeyComponent:
             number += 1
         writer = self._writer(index, wall_ms)
         if session:
-            writer.lock(key, value, flags, session)
+            writer.lock(key, command.value, command.flags, session)
         else:
-            writer.put(key, value, flags)
+            writer.put(key, command.value, command.flags)
         self.sequences.record(prefix, number)
         return key
 
-    def _prune_sequences(self, _: Decoded, __: int, ___: int) -> bool:
+    def _prune_sequences(self, _: PruneSequences, __: int, ___: int) -> bool:
         self.sequences.enable_pruning(self._shared.keys)
         return True
 
-    def _lock(self, body: Decoded, index: int, wall_ms: int) -> bool:
-        key, value, flags, session = body
-        return self._writer(index, wall_ms).lock(key, value, flags, session) is not None
+    def _lock(self, command: KvLock, index: int, wall_ms: int) -> bool:
+        writer = self._writer(index, wall_ms)
+        return writer.lock(command.key, command.value, command.flags, command.session) is not None
 
-    def _unlock(self, body: Decoded, index: int, wall_ms: int) -> bool:
-        key, value, flags, session = body
-        return self._writer(index, wall_ms).unlock(key, value, flags, session) is not None
+    def _unlock(self, command: KvUnlock, index: int, wall_ms: int) -> bool:
+        writer = self._writer(index, wall_ms)
+        return writer.unlock(command.key, command.value, command.flags, command.session) is not None
 
-    def _delete(self, body: Decoded, index: int, _: int) -> bool:
-        (key,) = body
-        self._shared.keys.delete(key, index=index)
+    def _delete(self, command: KvDelete, index: int, _: int) -> bool:
+        self._shared.keys.delete(command.key, index=index)
         return True
 
-    def _delete_cas(self, body: Decoded, index: int, _: int) -> bool:
-        key, expected = body
-        entry = self._shared.keys.get(key)
+    def _delete_cas(self, command: KvDeleteCas, index: int, _: int) -> bool:
+        entry = self._shared.keys.get(command.key)
         # Deleting a key that does not exist succeeds.
-        if entry is not None and entry.modify_index != expected:
+        if entry is not None and entry.modify_index != command.expected_index:
             return False
-        self._shared.keys.delete(key, index=index)
+        self._shared.keys.delete(command.key, index=index)
         return True
 
-    def _delete_tree(self, body: Decoded, index: int, _: int) -> Steps[bool]:
-        (prefix,) = body
-        yield from self._shared.keys.drop_below(prefix, index=index)
+    def _delete_tree(self, command: KvDeleteTree, index: int, _: int) -> Steps[bool]:
+        yield from self._shared.keys.drop_below(command.prefix, index=index)
         return True
 
-    def _transaction(self, body: Decoded, index: int, wall_ms: int) -> Steps[list[Any]]:
+    def _transaction(
+        self, command: Transaction, index: int, wall_ms: int
+    ) -> Steps[TransactionResult]:
         results, problems = yield from run_transaction(
-            body, self._shared.keys, self._shared.sessions, index=index, wall_ms=wall_ms
+            command.operations,
+            self._shared.keys,
+            self._shared.sessions,
+            index=index,
+            wall_ms=wall_ms,
         )
         if problems:
             yield from self._shared.keys.undo()
             self._shared.keys.begin()
-        return [results, problems]
+        return results, problems
 
     def _writer(self, index: int, wall_ms: int) -> KeyWriter:
         return KeyWriter(self._shared.keys, self._shared.sessions, index=index, wall_ms=wall_ms)

@@ -15,22 +15,23 @@ from svcmesh.lib.loop.watches import Watch, WatchRegistry
 from svcmesh.store.state.cluster_version import KEY_AUDIT_KEY
 from svcmesh.store.state.commands import (
     RESTORED_INDEX_MAX,
-    CommandAnswer,
     CommandError,
-    CommandKind,
-    Decoded,
-    decode_command,
+    RestoreAbove,
+    RestoreBegin,
+    RestoreEnd,
+    RestoreMoved,
+    RestorePart,
 )
-from svcmesh.store.state.component import Apply, SharedState, Topic
+from svcmesh.store.state.component import SharedState, Topic
 from svcmesh.store.state.components import COMPONENTS
 from svcmesh.store.state.cutover_component import (
     CLOSED,
     LEFT_KEY,
     OWN_KEYS,
-    WRITES,
     CutoverComponent,
     CutoverPhase,
 )
+from svcmesh.store.state.entries import CommandAnswer, decode_command
 from svcmesh.store.state.key_audit import KeyAudit
 from svcmesh.store.state.key_component import KeyComponent
 from svcmesh.store.state.keys import KeySpace
@@ -87,15 +88,16 @@ class StoreState:
         self._restoring: _PendingRestore | None = None
         self._replaced: list[object] = []
         """The shards of replaced key spaces, which `clean_up` frees incrementally."""
-        self._commands: dict[CommandKind, Apply] = {
-            CommandKind.RESTORE_BEGIN: self._begin_restore,
-            CommandKind.RESTORE_PART: self._restore_part,
-            CommandKind.RESTORE_END: self._end_restore,
-            CommandKind.RESTORE_ABOVE: self._restore_above,
-            CommandKind.RESTORE_MOVED: self._restore_moved,
-        }
-        for part in self._components:
-            self._commands |= part.commands
+        self._handlers = dict(
+            [
+                RestoreBegin.applied_by(self._begin_restore),
+                RestorePart.applied_by(self._restore_part),
+                RestoreEnd.applied_by(self._end_restore),
+                RestoreAbove.applied_by(self._restore_above),
+                RestoreMoved.applied_by(self._restore_moved),
+                *(handler for part in self._components for handler in part.handlers),
+            ]
+        )
 
     @property
     def keys(self) -> KeySpace:
@@ -132,15 +134,15 @@ class StoreState:
 
     # -- Raft's state machine ---------------------------------------------------------------------
 
-    def apply(self, index: int, command: bytes) -> CommandAnswer:
+    def apply(self, index: int, entry: bytes) -> CommandAnswer:
         """Apply a command to completion, and return ["ok", value] or ["error", text].
 
         A rejected command changes no stored data, but still advances `index`.
         """
-        begun = self.begin(index, command)
+        begun = self.begin(index, entry)
         return begun if isinstance(begun, list) else run_to_completion(begun)
 
-    def begin(self, index: int, command: bytes) -> CommandAnswer | Steps[CommandAnswer]:
+    def begin(self, index: int, entry: bytes) -> CommandAnswer | Steps[CommandAnswer]:
         """Start applying a command. Return its response, or the remaining steps if it is slow.
 
         The state must not be read or changed until the last step has run.
@@ -148,14 +150,14 @@ class StoreState:
         self.index = index = index + self._ahead
         self._shared.keys.begin()
         try:
-            kind, wall_ms, body, accessor = decode_command(command)
+            command, wall_ms, accessor = decode_command(entry)
             self.wall_ms = wall_ms
             self._shared.accessor = accessor
             if self._restoring is not None and wall_ms > self._restoring.ends_at_ms:
                 self._restoring = None
-            if self._cutover.is_closed and kind in WRITES:
+            if self._cutover.is_closed and not command.IS_ACCEPTED_WHEN_CLOSED:
                 raise CommandError(CLOSED)
-            value = self._commands[kind](body, index, wall_ms)
+            value = self._handlers[type(command)](command, index, wall_ms)
         except _REJECTIONS as error:
             return self._reject(error)
         if isinstance(value, GeneratorType):
@@ -309,38 +311,33 @@ class StoreState:
 
     # -- restoring a snapshot -------------------------------------------------------------------
 
-    def _begin_restore(self, body: Decoded, _: int, wall_ms: int) -> bool:
-        (restore_id,) = body
-        self._restoring = _PendingRestore(restore_id, wall_ms + RESTORE_IDLE_MS)
+    def _begin_restore(self, command: RestoreBegin, _: int, wall_ms: int) -> bool:
+        self._restoring = _PendingRestore(command.restore_id, wall_ms + RESTORE_IDLE_MS)
         return True
 
-    def _restore_part(self, body: Decoded, _: int, wall_ms: int) -> bool:
-        restore_id, part = body
-        restoring = self._pending_restore(restore_id)
+    def _restore_part(self, command: RestorePart, _: int, wall_ms: int) -> bool:
+        restoring = self._pending_restore(command.restore_id)
         try:
-            restoring.add(part)
+            restoring.add(command.chunk)
         except DecodeError as error:
             self._restoring = None
             raise CommandError(f"snapshot: {error}") from error
         restoring.ends_at_ms = wall_ms + RESTORE_IDLE_MS
         return True
 
-    def _end_restore(self, body: Decoded, index: int, _: int) -> bool:
-        (restore_id,) = body
-        self._replace(self._finish_restore(restore_id), index=index)
+    def _end_restore(self, command: RestoreEnd, index: int, _: int) -> bool:
+        self._replace(self._finish_restore(command.restore_id), index=index)
         return True
 
-    def _restore_above(self, body: Decoded, index: int, _: int) -> bool:
-        (restore_id,) = body
-        self._replace_above(restore_id, index)
+    def _restore_above(self, command: RestoreAbove, index: int, _: int) -> bool:
+        self._replace_above(command.restore_id, index)
         return True
 
-    def _restore_moved(self, body: Decoded, index: int, _: int) -> int:
-        restore_id, version = body
+    def _restore_moved(self, command: RestoreMoved, index: int, _: int) -> int:
         if self._cutover.phase is not CutoverPhase.MIGRATING:
             raise CommandError("Consul's data can be imported only during a store cutover")
-        self._cutover.check(version, CutoverPhase.SVCMESH)
-        state = self._replace_above(restore_id, index)
+        self._cutover.check(command.expected_version, CutoverPhase.SVCMESH)
+        state = self._replace_above(command.restore_id, index)
         self._cutover.left = state.head.get(LEFT_KEY, b"")
         return self._cutover.advance(CutoverPhase.SVCMESH)
 

@@ -1,7 +1,7 @@
 """The service mesh component of the state machine. Callers validate records before writing."""
 
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Iterable
 from typing import Any, Final
 
 import msgspec
@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from svcmesh.mesh.records import Intention, Record, key_of, pack_records, unpack_records_untrusted
 from svcmesh.mesh.table import MeshTable
 from svcmesh.store.state.cluster_version import INTENTION_EDITS_KEY, MESH_KEY
-from svcmesh.store.state.commands import CommandError, CommandKind, Decoded
-from svcmesh.store.state.component import MESH, Apply, Head, SharedState
+from svcmesh.store.state.commands import CommandError, Handler, MeshChange
+from svcmesh.store.state.component import MESH, Head, SharedState
 from svcmesh.store.state.intention_edits import EDITS_MAX, IntentionEdit, intention_edits
 
 _FROZEN: Final = msgspec.msgpack.Decoder(tuple[int, int, bytes])
@@ -34,9 +34,8 @@ class MeshComponent:
         return self.table.index
 
     @property
-    def commands(self) -> Mapping[CommandKind, Apply]:
-        """The handler that writes and deletes several mesh records atomically."""
-        return {CommandKind.MESH_CHANGE: self._change}
+    def handlers(self) -> Iterable[Handler]:
+        return [MeshChange.applied_by(self._change)]
 
     def snapshot_header(self) -> dict[str, Any]:
         """Return the mesh records as snapshot header fields.
@@ -63,14 +62,16 @@ class MeshComponent:
         self.table = _table(head)
         self.edits = deque(_edits(head), maxlen=EDITS_MAX)
 
-    def _change(self, body: Decoded, index: int, wall_ms: int) -> int:
+    def _change(self, command: MeshChange, index: int, wall_ms: int) -> int:
         """Write and delete records. Return the new index, or 0 if a check-and-set failed."""
-        packed, deleted, expected = body
-        for tag, id_, seen in expected:
+        deleted = command.deleted
+        for tag, id_, seen in command.expected:
             before = self.table.get((tag, id_))
             if (0 if before is None else before.modify_index) != seen:
                 return 0
-        written = [self._stamped(record, index) for record in unpack_records_untrusted(packed)]
+        written = [
+            self._stamped(record, index) for record in unpack_records_untrusted(command.written)
+        ]
         deleted_keys = set(deleted)
         for record in written:
             if isinstance(record, Intention):

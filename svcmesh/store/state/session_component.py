@@ -1,11 +1,16 @@
 """Session commands: create a session, or destroy it and release or delete its locked keys."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable
 from typing import Any
 
-from svcmesh.store.state.commands import CommandError, CommandKind, Decoded
-from svcmesh.store.state.component import SESSIONS, Apply, Head, SharedState, Topic
-from svcmesh.store.state.records import Session
+from svcmesh.store.state.commands import (
+    CommandError,
+    Handler,
+    SessionCreate,
+    SessionDestroy,
+    SessionLose,
+)
+from svcmesh.store.state.component import SESSIONS, Head, SharedState, Topic
 from svcmesh.store.state.spans import MANY
 from svcmesh.store.state.steps import Steps
 
@@ -17,13 +22,12 @@ class SessionComponent:
         self._shared = shared
 
     @property
-    def commands(self) -> Mapping[CommandKind, Apply]:
-        """The handlers for session commands."""
-        return {
-            CommandKind.SESSION_CREATE: self._create_session,
-            CommandKind.SESSION_DESTROY: self._destroy_session,
-            CommandKind.SESSION_LOSE: self._lose_session,
-        }
+    def handlers(self) -> Iterable[Handler]:
+        return [
+            SessionCreate.applied_by(self._create_session),
+            SessionDestroy.applied_by(self._end_session),
+            SessionLose.applied_by(self._end_session),
+        ]
 
     def snapshot_header(self) -> dict[str, Any]:
         """Return the sessions and lock delays for a snapshot header."""
@@ -45,26 +49,23 @@ class SessionComponent:
     def restore(self, _: Head) -> None:
         """Do nothing, because the state machine restores the shared session table."""
 
-    def _create_session(self, body: Decoded, index: int, _: int) -> str:
-        session = Session.unpack(body)._replace(create_index=index, modify_index=index)
+    def _create_session(self, command: SessionCreate, index: int, _: int) -> str:
+        session = command.session._replace(create_index=index, modify_index=index)
         if self._shared.sessions.get(session.id) is not None:
             raise CommandError(f"session {session.id} exists")
         self._shared.sessions.add(session)
         self._shared.fire((SESSIONS, Topic("session", session.id)))
         return session.id
 
-    def _lose_session(self, body: Decoded, index: int, wall_ms: int) -> Steps[bool]:
-        return self._destroy_session(body, index, wall_ms, keeps_keys=True)
-
-    def _destroy_session(
-        self, body: Decoded, index: int, wall_ms: int, *, keeps_keys: bool = False
+    def _end_session(
+        self, command: SessionDestroy | SessionLose, index: int, wall_ms: int
     ) -> Steps[bool]:
-        session_id, is_delayed = body
+        session_id = command.session_id
         session = self._shared.sessions.get(session_id)
         if session is None:
             return False
         keys = self._shared.keys
-        if session.behavior == "delete" and not keeps_keys:
+        if session.behavior == "delete" and isinstance(command, SessionDestroy):
             held = yield from keys.held_by(session_id)
             yield from keys.delete_all(held, index=index)
         else:
@@ -72,7 +73,7 @@ class SessionComponent:
         # Some readers of sessions do not wait for the last step, so sessions change in a single
         # step.
         self._shared.sessions.remove(session_id, index=index)
-        if held and is_delayed and session.lock_delay_ns:
+        if held and command.starts_lock_delay and session.lock_delay_ns:
             until_ms = wall_ms + session.lock_delay_ns // 1_000_000
             self._shared.sessions.delay(held, until_ms=until_ms, wall_ms=wall_ms)
         if len(held) > MANY:

@@ -20,7 +20,6 @@ from svcmesh.net.rpc.bodies import read_untrusted
 from svcmesh.net.rpc.packing import has_raw_text, pack, read_extension
 from svcmesh.store.state.acl_component import AclSnapshot, LoadedAcls, Records, highest_acl_index
 from svcmesh.store.state.cluster_version import ACCESS_KEY, RAW_NAMES_KEY
-from svcmesh.store.state.commands import Decoded
 from svcmesh.store.state.components import check_head_untrusted
 from svcmesh.store.state.key_audit import AuditRow, KeyAudit
 from svcmesh.store.state.keys import Change, KeySpace
@@ -292,7 +291,7 @@ class StateLoader:
         )
         return LoadedState(head, sessions, self._keys, self._key_audit, self._restoring, highest)
 
-    def _load_rows(self, kind: Decoded, rows: Decoded) -> None:
+    def _load_rows(self, kind: object, rows: Any) -> None:  # noqa: ANN401 -- unchecked msgpack
         match kind:
             case "k":
                 entries = read_untrusted(rows, list[Row], "store-state")

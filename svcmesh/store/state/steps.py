@@ -4,7 +4,7 @@ A generator yields after each step, which takes a fraction of a millisecond, and
 The state may change between steps, but the result still reflects a single point in time.
 """
 
-from collections.abc import Generator, Iterable
+from collections.abc import Callable, Generator, Iterable, Sequence
 from heapq import merge
 from itertools import islice
 from typing import Final, TypeVar
@@ -15,6 +15,7 @@ Steps = Generator[None, None, T]
 
 SORTED_PER_STEP: Final = 2000
 MERGED_PER_STEP: Final = 500
+FILTERED_PER_STEP: Final = 100
 
 
 def run_to_completion(steps: "Steps[T]") -> T:
@@ -36,5 +37,14 @@ def sort_in_steps(texts: Iterable[str]) -> Steps[list[str]]:
     merged, found = merge(*runs), list[str]()
     while part := list(islice(merged, MERGED_PER_STEP)):
         found += part
+        yield
+    return found
+
+
+def filter_in_steps(rows: Sequence[T], keep: Callable[[T], bool]) -> Steps[list[T]]:
+    """Return the rows that `keep` accepts, incrementally."""
+    found: list[T] = []
+    for start in range(0, len(rows), FILTERED_PER_STEP):
+        found += filter(keep, rows[start : start + FILTERED_PER_STEP])
         yield
     return found

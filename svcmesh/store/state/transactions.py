@@ -1,37 +1,38 @@
 """Atomic KV transactions (Consul's `/v1/txn`).
 
-An operation is `[verb, key, value, flags, index, session]`. A result is a packed entry and whether
-to return its value. Each operation sees the effects of the earlier ones.
+Each operation (`operations.py`) sees the effects of the earlier ones.
 """
 
 from collections.abc import Sequence
-from typing import Any
 
 from svcmesh.store.state.commands import CommandError
 from svcmesh.store.state.iterator import SnapshotIterator
 from svcmesh.store.state.keys import KeySpace
 from svcmesh.store.state.locking import KeyWriter
+from svcmesh.store.state.operations import KvOperation, OperationResult, Problems, TransactionResult
 from svcmesh.store.state.records import KvEntry
 from svcmesh.store.state.sessions import SessionTable
 from svcmesh.store.state.steps import Steps
 
-Result = tuple[Sequence[Any], bool]
-Problems = list[tuple[int, str]]
-"""The position of each failed operation, and its error message."""
-
 
 def run_transaction(
-    operations: list[Any], keys: KeySpace, sessions: SessionTable, *, index: int, wall_ms: int
-) -> Steps[tuple[list[Result], Problems]]:
+    operations: Sequence[KvOperation],
+    keys: KeySpace,
+    sessions: SessionTable,
+    *,
+    index: int,
+    wall_ms: int,
+) -> Steps[TransactionResult]:
     """Run a KV transaction's operations, and return the results and errors.
 
     If there are errors, the caller must undo the changes. A read-only transaction ignores `index`.
     Its results reflect the state at its first step, even if the state changes afterward.
     """
     run = _Run(keys, sessions, KeyWriter(keys, sessions, index=index, wall_ms=wall_ms), index)
-    found: list[Result | SnapshotIterator] = []
+    found: list[OperationResult | SnapshotIterator] = []
     problems: Problems = []
-    for number, (verb, key, value, flags, expected, session) in enumerate(operations):
+    for number, operation in enumerate(operations):
+        verb, key = operation.verb, operation.key
         if verb == "delete-tree":
             if number == len(operations) - 1 and not problems:
                 # This is the last operation, so the keys can be removed lazily.
@@ -44,13 +45,13 @@ def run_transaction(
             found.append(keys.walk(key))
             continue
         try:
-            entry = run.apply(verb, key, value, flags, expected, session)
+            entry = run.apply(operation)
         except CommandError as error:
             problems.append((number, str(error)))
             continue
         if entry is not None:
-            found.append((entry.pack(), verb == "get"))
-    results: list[Result] = []
+            found.append((entry, verb == "get"))
+    results: list[OperationResult] = []
     for item in found:
         if not isinstance(item, SnapshotIterator):
             results.append(item)
@@ -67,11 +68,11 @@ class _Run:
     ) -> None:
         self._keys, self._sessions, self._writer, self._index = keys, sessions, writer, index
 
-    def apply(
-        self, verb: str, key: str, value: bytes, flags: int, expected: int, session: str
-    ) -> KvEntry | None:
+    def apply(self, operation: KvOperation) -> KvEntry | None:
         """Apply one operation, and return the resulting entry, if any."""
         keys, writer = self._keys, self._writer
+        verb, key, value, flags = operation.verb, operation.key, operation.value, operation.flags
+        expected, session = operation.index, operation.session
         entry: KvEntry | None
         match verb:
             case "set":

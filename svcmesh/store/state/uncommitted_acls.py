@@ -8,11 +8,9 @@ from collections.abc import Iterable
 from typing import Final
 
 from svcmesh.store.state.acl_component import AclComponent
-from svcmesh.store.state.commands import CommandError, CommandKind, decode_command
+from svcmesh.store.state.commands import CommandError, RestoreAbove, RestoreEnd, RestoreMoved
+from svcmesh.store.state.entries import decode_command
 
-RESTORES: Final = frozenset(
-    {CommandKind.RESTORE_END, CommandKind.RESTORE_ABOVE, CommandKind.RESTORE_MOVED}
-)
 _KIND_BYTES: Final = 32
 """An encoded command has its kind within this many leading bytes (`encode_command`)."""
 
@@ -24,15 +22,16 @@ def access_ahead(part: AclComponent, commands: Iterable[tuple[int, bytes]]) -> A
     restores a snapshot, which may replace everything.
     """
     ahead = part.copy()
-    for index, command in commands:
-        if not any(prefix in command[:_KIND_BYTES] for prefix in (b"access.", b"restore.")):
+    handlers = dict(ahead.handlers)
+    for index, entry in commands:
+        if not any(prefix in entry[:_KIND_BYTES] for prefix in (b"access.", b"restore.")):
             continue
         try:
-            kind, wall_ms, body, _ = decode_command(command)
-            if kind in RESTORES:
+            command, wall_ms, _ = decode_command(entry)
+            if isinstance(command, RestoreEnd | RestoreAbove | RestoreMoved):
                 return None
-            if (apply := ahead.commands.get(kind)) is not None:
-                apply(body, index, wall_ms)
+            if (apply := handlers.get(type(command))) is not None:
+                apply(command, index, wall_ms)
         except (CommandError, ValueError, TypeError):
             # As in `StoreState.apply`, a rejected command changes nothing.
             continue

@@ -16,7 +16,7 @@ from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc import RpcError
 from svcmesh.store.forwarding import tokens as stored_tokens
-from svcmesh.store.state import CommandKind
+from svcmesh.store.state.commands import AclSet
 from tests.svcmesh.acl.test_token_replica import SECRET, Server, may_read, new_replica, own_tokens
 from tests.svcmesh.agent.test_acl_replication import Datacenter
 from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls
@@ -44,7 +44,7 @@ def test_token_that_a_server_has_cached_expires(monkeypatch: pytest.MonkeyPatch)
     server, expires_ns = Restarted(), time.time_ns() + HOUR_S * 10**9
     server.consensus.has_caught_up = True
     token = Token("a", SECRET, expires_ns_utc=expires_ns)
-    server.state.apply(2, command(CommandKind.ACCESS_SET, [encode_record(token), 0]))
+    server.state.apply(2, command(AclSet(encode_record(token), 0)))
     tokens = server.tokens()
     assert tokens.known(SECRET) is not None
     monkeypatch.setattr(stored_tokens, "time", SimpleNamespace(time_ns=lambda: expires_ns + 10**9))

@@ -28,8 +28,9 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc import RpcError, RpcPool
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.store.forwarding.token_sync_endpoint import TokenSyncEndpoint
-from svcmesh.store.state import CommandKind, encode_command
+from svcmesh.store.state import encode_command
 from svcmesh.store.state.acl_component import AclComponent
+from svcmesh.store.state.commands import AclDelete, AclSet, AnyCommand
 from svcmesh.store.state.machine import StoreState
 from tests import virtual
 from tests.patience import until
@@ -57,14 +58,14 @@ class Server:
         self.write(Policy("p", "p", text='key "k" { policy = "read" }'))
 
     def write(self, record: Policy | Token, expected: int = 0) -> None:
-        self._apply(CommandKind.ACCESS_SET, encode_record(record), expected)
+        self._apply(AclSet(encode_record(record), expected))
 
     def delete(self, accessor: str) -> None:
-        self._apply(CommandKind.ACCESS_DELETE, "token", [accessor])
+        self._apply(AclDelete("token", [accessor]))
 
-    def _apply(self, kind: CommandKind, *body: object) -> None:
-        command = encode_command(kind, body, wall_ms=next(TICKS))
-        verdict, value = self.state.apply(self.state.index + 1, command)
+    def _apply(self, command: AnyCommand) -> None:
+        entry = encode_command(command, wall_ms=next(TICKS))
+        verdict, value = self.state.apply(self.state.index + 1, entry)
         assert verdict == "ok"
         assert value
 
@@ -151,7 +152,7 @@ class Log:
 
     def write(self) -> None:
         """Append a random ACL change."""
-        rng, kind = self.rng, CommandKind.ACCESS_SET
+        rng = self.rng
         name, text = rng.choice("ab"), rng.choice(["", 'key "k" { policy = "read" }'])
         policies = tuple(rng.sample("ab", rng.randrange(3)))
         record: Policy | Role | Token = rng.choice([
@@ -161,10 +162,10 @@ class Log:
             Token(name, rng.choice([SECRET, OTHER]), roles=policies),
         ])  # fmt: skip
         before = self.servers[0].catch_up().get(type(record), name)
-        body: list[Any] = [encode_record(record), before.modify_index if before else 0]
+        command = AclSet(encode_record(record), before.modify_index if before else 0)
         if rng.random() < 0.1:
-            kind, body = CommandKind.ACCESS_DELETE, [type(record).__name__.lower(), [name]]
-        self.commands.append(encode_command(kind, body, wall_ms=len(self.commands)))
+            command = AclDelete(type(record).__name__.lower(), [name])
+        self.commands.append(encode_command(command, wall_ms=len(self.commands)))
 
 
 class LaggingServer:

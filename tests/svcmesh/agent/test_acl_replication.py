@@ -18,8 +18,9 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc import RpcError
 from svcmesh.net.rpc.errors import NO_LEADER
 from svcmesh.store.results import NoLeaderError
-from svcmesh.store.state import ACCESS, CommandKind
+from svcmesh.store.state import ACCESS
 from svcmesh.store.state.acl_component import AclComponent
+from svcmesh.store.state.commands import AclDelete, AclSet
 from tests.patience import until
 from tests.svcmesh.api.fake_store import FakeStoreParts
 from tests.svcmesh.api.fakes import config
@@ -39,7 +40,7 @@ class Datacenter(FakeStoreParts):
         for record in records:
             before = self.part.find(type(record).__name__.lower(), record.id)
             seen = 0 if before is None else before.modify_index
-            await self.write(CommandKind.ACCESS_SET, [encode_record(record), seen])
+            await self.write(AclSet(encode_record(record), seen))
 
     async def wait(
         self, has_changed: Callable[[AclComponent], bool], *, wait_s: float
@@ -108,7 +109,7 @@ def test_global_records_are_replicated_and_local_tokens_are_kept() -> None:
         await primary.put(Policy("p1", "free"), Policy("p2", "renamed"), Policy("p1", "other"))
         await until(lambda: secondary.part.get(Policy, "p2").name == "renamed")
         assert secondary.part.get(Policy, "p1").name == "other"
-        await primary.write(CommandKind.ACCESS_DELETE, ["token", ["t1"]])
+        await primary.write(AclDelete("token", ["t1"]))
         await until(lambda: secondary.part.token("s1", wall_ms=0) is None)
         assert replicator.status.index == primary.part.global_index
 

@@ -1,8 +1,8 @@
 """ACL enforcement on the RPC port: every method is authorized, and responses are filtered."""
 
 import asyncio
-from contextlib import suppress
 from contextvars import copy_context
+from types import SimpleNamespace
 from typing import Any
 
 import msgpack
@@ -20,24 +20,17 @@ from svcmesh.cluster.wan.wan_client import SERVICES
 from svcmesh.config import load_config
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from svcmesh.mesh.records import Intention, pack_records
 from svcmesh.net.rpc import RpcError
 from svcmesh.net.rpc.serving import Reply
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.store.forwarding import forwarder, operator, search, token_sync_endpoint
-from svcmesh.store.forwarding.authorized import (
-    authorize_queries,
-    authorize_renewals,
-    authorize_writes,
-)
-from svcmesh.store.state import CommandKind, Session, encode_command
+from svcmesh.store.forwarding.endpoint import StoreEndpoint
+from svcmesh.store.results import ReadResult
+from svcmesh.store.state import encode_command
+from svcmesh.store.state.commands import KvSet
 from svcmesh.store.state.machine import StoreState
-from svcmesh.store.state.queries import QUERIES
-from tests.svcmesh.api.test_permissions import CountingAuthorizer, Tokens
-
-UUID = "40e4a748-2192-161a-0510-9bf59fe950b5"
-SESSION = Session(UUID, "", "n1", (), (), 0, "release", "")
-INTENTION = Intention(UUID, "web", "db", "deny", "secret-value")
+from tests.svcmesh.api.test_permissions import Tokens
+from tests.svcmesh.store.state.logs import run_query
 
 
 class Server:
@@ -45,27 +38,19 @@ class Server:
 
     def __init__(self, permissions: dict[str, str], *, is_lenient: bool = False) -> None:
         self.state, self.written = StoreState(), list[Any]()
-        for kind, body in (
-            (CommandKind.SET, ["a/1", b"x", 0]),
-            (CommandKind.SET, ["b/1", b"secret-value", 0]),
-            (CommandKind.SESSION_CREATE, SESSION.pack()),
-            (CommandKind.LOCK, ["b/1", b"secret-value", 0, UUID]),
-            (CommandKind.MESH_CHANGE, [pack_records([INTENTION]), [], []]),
-        ):
+        for command in (KvSet("a/1", b"x", 0), KvSet("b/1", b"y", 0)):
             index = self.state.index + 1
-            command = encode_command(kind, body, wall_ms=1, accessor="")
-            assert self.state.apply(index, command)[0] == "ok"
+            entry = encode_command(command, wall_ms=1, accessor="")
+            assert self.state.apply(index, entry)[0] == "ok"
         self.tokens = Tokens(permissions)
         config = load_config({"dev": True}, [])
         own = AgentTokenStore(config.acl, GroupCommitter(DataDir(None)))
         self.resolver = AclResolver(own, self.tokens, node_name="n1", is_lenient=lambda: is_lenient)
+        leader = SimpleNamespace(state=self.state, consensus=SimpleNamespace(is_leader=True))
+        self.endpoint = StoreEndpoint(self, leader)
         self.methods = authorized_methods(
             {
-                forwarder.QUERY: RpcMethod(self.query, authorize_queries(self.query)),
-                forwarder.WRITES: RpcMethod(self.write, authorize_writes(self.write, self.state)),
-                forwarder.RENEW: RpcMethod(
-                    self.answer, authorize_renewals(self.answer, self.state)
-                ),
+                **self.endpoint.methods,
                 operator.METHOD: RpcMethod(self.answer, operator.missing_to_operate),
                 reports.METHOD: RpcMethod(self.answer, reports.missing_to_report),
                 token_sync.METHOD: RpcMethod(
@@ -79,13 +64,13 @@ class Server:
         self.written.append(body)
         return []
 
-    async def query(self, body: Any, _: float) -> Any:
-        found = QUERIES[body[0]].find(self.state, *body[1])
-        return [found.index, found.value, True, 0]
+    async def serve_query(self, query: Any, **_: object) -> ReadResult:
+        found = run_query(self.state, query)
+        return ReadResult(found.index, found.value)
 
-    async def write(self, body: Any, _: float) -> Any:
-        self.written += [msgpack.unpackb(packed) for packed in body[0]]
-        return [["ok", True]] * len(body[0])
+    async def serve_writes(self, commands: list[Any], *, hops: int) -> Any:
+        self.written += commands
+        return [["ok", True]] * len(commands)
 
     def call(self, token: str | None, method: str, body: Any) -> Any:
         async def work() -> Any:
@@ -103,25 +88,6 @@ def writes(*commands: tuple[str, list[object]]) -> list[object]:
     return [[msgpack.packb(list(command)) for command in commands], 1]
 
 
-OPERATIONS = [["get", "b/1", b"", 0, 0, ""]]
-BODIES: dict[str, list[Any]] = {
-    "store.query": [
-        query("kv.get", "b/1"), query("kv.list", ""), query("kv.keys", "", ""),
-        query("kv.locks", ""), query("kv.at", "", 9, False), query("kv.changes", "", 1, False),
-        query("kv.listed", "", True), query("kv.listed", "", False), query("kv.revisions", "b/1"),
-        query("kv.news", 0), query("kv.edits", 0, 1 << 53, "a\nb"), query("intention.edits", 0),
-        query("txn.read", OPERATIONS), query("session.get", UUID), query("session.list"),
-        query("session.node", "n1"), query("autopilot.get"),
-    ],
-    "store.writes": [writes((kind, ["k", b"", 0, 0])) for kind in ("kv.set", "kv.delete-tree")],
-    "session.renew": [[UUID, 1]],
-}  # fmt: skip
-
-
-def test_every_store_query_is_covered() -> None:
-    assert {body[0] for body in BODIES["store.query"]} == set(QUERIES)
-
-
 async def offered() -> RpcMethods:
     """Return the RPC methods of a server with ACLs enabled."""
     config = load_config({"dev": True, "hcl": ["acl { enabled = true }"]}, [])
@@ -137,22 +103,14 @@ async def test_every_restricted_method_checks_the_token() -> None:
             self_authorizing.add(name)
         elif not isinstance(offer.requires, AllowedCallers):
             assert offer.requires(Authorizer(()), []) is not None, name
-    # The last two are covered by the tests of their responses.
-    assert self_authorizing == {*BODIES, SERVICES, search.FIND}
-
-
-@pytest.mark.parametrize("method", BODIES)
-def test_self_authorizing_methods_check_every_request(method: str) -> None:
-    server = Server({})
-    server.tokens.by_secret["nobody"] = ResolvedToken("nobody", CountingAuthorizer(()))
-    for body in BODIES[method]:
-        before = CountingAuthorizer.asked
-        answer = None
-        with suppress(RpcError):
-            answer = server.call("nobody", method, body)
-        assert b"secret-value" not in msgpack.packb(answer)
-        assert CountingAuthorizer.asked > before, (body, answer)
-    assert not server.written
+    # They are covered by the tests of their responses.
+    assert self_authorizing == {
+        "store.query",
+        "store.writes",
+        "session.renew",
+        SERVICES,
+        search.FIND,
+    }
 
 
 async def test_remote_services_are_filtered_by_read_permission() -> None:
@@ -173,7 +131,7 @@ def test_reads_are_filtered_and_writes_are_authorized_individually() -> None:
     one, other = ("kv.set", ["a/2", b"", 0]), ("kv.set", ["b/2", b"", 0])
     verdicts = server.call("a", "store.writes", writes(one, other, one))
     assert [verdict for verdict, _ in verdicts] == ["ok", "error", "ok"]
-    assert server.written == [list(one), list(one)]
+    assert server.written == [KvSet("a/2", b"", 0)] * 2
     with pytest.raises(RpcError, match="ACL not found"):
         server.call("unknown", "store.writes", writes(one))
 
@@ -205,9 +163,7 @@ def test_token_revoked_during_a_blocking_call_is_denied() -> None:
         token_sync.METHOD: RpcMethod(
             server.answer, token_sync_endpoint.missing_sync_permission, begin
         ),
-        forwarder.WRITES: RpcMethod(
-            server.answer, authorize_writes(server.answer, server.state), begin
-        ),
+        forwarder.WRITES: RpcMethod(server.answer, SelfAuthorizing(server.answer), begin),
     }
     direct = authorized_methods(offers, server.resolver).direct
 
@@ -234,15 +190,13 @@ def test_calls_from_servers_skip_authorization() -> None:
 
 def test_permission_lost_during_a_blocking_query_denies_the_response() -> None:
     server = Server({"a": "key:r:*"})
-    find = server.query
+    find = server.serve_query
 
-    async def wait(body: Any, timeout_s: float) -> Any:
+    async def wait(query: Any, **_: object) -> Any:
         server.tokens.by_secret["a"] = ResolvedToken("a", Authorizer(()))
-        return await find(body, timeout_s)
+        return await find(query)
 
-    server.methods = authorized_methods(
-        {forwarder.QUERY: RpcMethod(wait, authorize_queries(wait))}, server.resolver
-    )
+    server.serve_query = wait
     with pytest.raises(RpcError, match="Permission denied"):
         server.call("a", "store.query", query("kv.get", "a/1"))
 
@@ -257,3 +211,26 @@ def test_follower_catches_up_before_it_denies_a_write() -> None:
 
     server.tokens.find = find
     assert server.call("t", forwarder.WRITES, writes(("kv.set", ["k", b"", 0]))) == [["ok", True]]
+
+
+@pytest.mark.parametrize("token", [None, "a"])
+def test_malformed_write_is_rejected_before_the_log_and_the_rest_is_applied(token) -> None:
+    server, good = Server({"a": "key:w:*"}), ("kv.set", ["k", b"", 0])
+    batch = writes(("kv.set", ["k"]), good, ("kind of a later release", []))
+    assert [verdict for verdict, _ in server.call(token, "store.writes", batch)] == [
+        "error", "ok", "error",
+    ]  # fmt: skip
+    assert server.written == [KvSet("k", b"", 0)]
+
+
+@pytest.mark.parametrize(
+    ("body", "text"),
+    [
+        (query("kv.later"), "unknown query"),
+        (query("kv.get", 7), "invalid arguments"),
+        (query("kv.get", "k", "appended"), "invalid arguments"),
+    ],
+)
+def test_malformed_query_is_rejected(body, text) -> None:
+    with pytest.raises(RpcError, match=text):
+        Server({}).call(None, "store.query", body)

@@ -22,12 +22,14 @@ from svcmesh.store.results import (
     SavedSnapshot,
     StoreError,
 )
-from svcmesh.store.state import MESH, CommandAnswer, CommandKind, encode_command
+from svcmesh.store.state import MESH, CommandAnswer, encode_command
 from svcmesh.store.state.acl_component import AclComponent
+from svcmesh.store.state.commands import AnyCommand, KvSet, MeshChange
 from svcmesh.store.state.keys import KeySpace
 from svcmesh.store.state.machine import StoreState
 from svcmesh.store.state.mesh_component import MeshComponent
-from svcmesh.store.state.queries import QUERIES
+from svcmesh.store.state.reads import AnyQuery
+from tests.svcmesh.store.state.logs import run_query
 
 
 class FakeOperator:
@@ -156,23 +158,23 @@ class FakeStoreParts:
     def gauges(self) -> dict[str, float]:
         return {"server.isLeader": 1} if self.is_server else {}
 
-    async def write(self, kind: CommandKind, body: Sequence[object]) -> Any:  # the command's result
+    async def write(self, command: AnyCommand) -> Any:  # the command's result
         if self.failure is not None:
             raise self.failure
         index = self.state.index + 1
-        verdict, value = self.state.apply(index, encode_command(kind, list(body), wall_ms=index))
+        verdict, value = self.state.apply(index, encode_command(command, wall_ms=index))
         if verdict == "error":
             raise StoreError(value)
         return value
 
     async def write_key(self, key: str, value: bytes) -> None:
         """Write a key directly, as another client would."""
-        await self.write(CommandKind.SET, [key, value, 0])
+        await self.write(KvSet(key, value, 0))
 
     async def query(
         self,
-        name: str,
-        *arguments: object,
+        query: AnyQuery,
+        *,
         mode: ConsistencyMode = ConsistencyMode.DEFAULT,
         index: int = 0,
         wait_s: float = 0.0,
@@ -180,15 +182,15 @@ class FakeStoreParts:
         if self.failure is not None:
             raise self.failure
         self.modes.append(mode)
-        found = QUERIES[name].find(self.state, *arguments)
+        found = run_query(self.state, query)
         if index and max(1, found.index) == index:
             changed = asyncio.Event()
-            watch = self.state.watch(QUERIES[name].topics(*arguments), changed.set)
+            watch = self.state.watch(query.topics(), changed.set)
             try:
                 await is_set_within(changed, wait_s)
             finally:
                 self.state.cancel_watch(watch)
-            found = QUERIES[name].find(self.state, *arguments)
+            found = run_query(self.state, query)
         return ReadResult(max(1, found.index), found.value)
 
     async def wait_until_current(self, mode: ConsistencyMode) -> None:
@@ -222,7 +224,7 @@ class FakeStoreParts:
                 done(self.failure)
                 return
             index = self.state.index + 1
-            command = encode_command(CommandKind.SET, [key, value, 0], wall_ms=index)
+            command = encode_command(KvSet(key, value, 0), wall_ms=index)
             done(self.state.apply(index, command))
 
         self._soon(apply)
@@ -274,4 +276,4 @@ class FakeMeshStore:
     async def change(self, written: Any = (), gone: Any = (), seen: Any = ()) -> bool:
         expected = [[*key, index] for key, index in seen]
         body = [pack_records([*written]), [*gone], expected]
-        return bool(await self._store.write(CommandKind.MESH_CHANGE, body))
+        return bool(await self._store.write(MeshChange(*body)))

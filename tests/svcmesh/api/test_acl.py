@@ -26,8 +26,8 @@ from svcmesh.api.acl.issuers import IssuerKeys
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.store.results import NoLeaderError
-from svcmesh.store.state import CommandKind
 from svcmesh.store.state.acl_component import AclComponent
+from svcmesh.store.state.commands import AclBootstrap
 from tests.svcmesh.api.client import Answer, Client, run, serving
 from tests.svcmesh.api.fake_store import FakeStoreParts
 from tests.svcmesh.api.fakes import FakeAgent
@@ -76,7 +76,7 @@ class Caller:
 
 async def with_tokens(agent: FakeAgent) -> None:
     token = Token("a1", ROOT, policies=(GLOBAL_MANAGEMENT,))
-    await agent.store.write(CommandKind.ACCESS_BOOTSTRAP, [encode_record(token), 0])
+    await agent.store.write(AclBootstrap(encode_record(token), 0))
 
 
 def run_as_root(

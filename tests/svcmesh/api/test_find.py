@@ -8,7 +8,8 @@ from svcmesh.acl.records import AuthMethod, BindingRule, encode_record
 from svcmesh.catalog.records import CheckRecord, NodeId, NodeRecord, QueryRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode, OwnNode
 from svcmesh.store.results import NoLeaderError
-from svcmesh.store.state import CommandKind, Session
+from svcmesh.store.state import Session
+from svcmesh.store.state.commands import AclSet, SessionCreate
 from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls, call_as
@@ -29,9 +30,9 @@ async def fill(agent: FakeAgent) -> None:
     agent.change(ExternalNode(""), query)
     await agent.store.write_key("config/production/web/feature/dark-mode", b"Enabled for 7%")
     for record in (AuthMethod("people", "jwt"), BindingRule("r", "people", "role", "admins")):
-        await agent.store.write(CommandKind.ACCESS_SET, [encode_record(record), 0])
+        await agent.store.write(AclSet(encode_record(record), 0))
     session = Session("bbbb2222-0000", "leader of jobs", "db-host", (), (), 0, "release", "")
-    await agent.store.write(CommandKind.SESSION_CREATE, session.pack())
+    await agent.store.write(SessionCreate(session))
 
 
 async def found(client: Client, text: str, more: str = "") -> list[str]:

@@ -16,10 +16,11 @@ from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
 from svcmesh.api import HttpApi, unsupported
-from svcmesh.store.state.queries import QUERIES
+from svcmesh.store.state.reads import AutopilotGet, KvList, SessionList
 from tests.svcmesh.api import test_fuzz as seeds
 from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.fakes import FakeAgent, config
+from tests.svcmesh.store.state.logs import run_query
 
 UUID = "40e4a748-2192-161a-0510-9bf59fe950b5"
 KV_OPERATION = {
@@ -165,9 +166,9 @@ def state_of(agent: FakeAgent) -> object:
         [row.record for row in view.queries],
         dict(agent.local.running.services),
         set(agent.local.running.table),
-        repr(QUERIES["kv.list"].find(state, "").value),
-        repr(QUERIES["session.list"].find(state).value),
-        repr(QUERIES["autopilot.get"].find(state).value),
+        repr(run_query(state, KvList("")).value),
+        repr(run_query(state, SessionList()).value),
+        repr(run_query(state, AutopilotGet()).value),
         len(agent.events.recent()),
         list(agent.store.snapshots.restored),
         (list(agent.joined), agent.has_left, agent.reloading.reloads),

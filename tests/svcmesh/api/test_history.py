@@ -12,7 +12,8 @@ from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.lib.golang.formats import format_rfc3339
 from svcmesh.mesh.records import Intention, key_of, pack_records
 from svcmesh.store.results import NoLeaderError, StoreError
-from svcmesh.store.state import CommandKind, encode_command
+from svcmesh.store.state import encode_command
+from svcmesh.store.state.commands import KvSet, MeshChange
 from tests.svcmesh.api.client import Client, serving, waiting
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls, call_as
@@ -41,7 +42,7 @@ def fill(agent: FakeAgent) -> None:
 
 def write(agent: FakeAgent, key: str, *, ago_s: float = 0.0, accessor: str = "ci") -> None:
     state, wall_ms = agent.store.state, int((time.time() - ago_s) * 1000)
-    command = encode_command(CommandKind.SET, [key, b"", 0], wall_ms=wall_ms, accessor=accessor)
+    command = encode_command(KvSet(key, b"", 0), wall_ms=wall_ms, accessor=accessor)
     state.apply(state.index + 1, command)
 
 
@@ -197,7 +198,7 @@ def set_intention(agent: FakeAgent, action: str, source: str = "web", target: st
     intention = Intention(f"{source}-{target}", source, target, action, "audit")
     body = [pack_records([intention] if action else []), [] if action else [key_of(intention)], []]
     state, wall_ms = agent.store.state, int(time.time() * 1000)
-    command = encode_command(CommandKind.MESH_CHANGE, body, wall_ms=wall_ms, accessor="ci")
+    command = encode_command(MeshChange(*body), wall_ms=wall_ms, accessor="ci")
     assert state.apply(state.index + 1, command)[0] == "ok"
 
 
@@ -241,7 +242,7 @@ async def test_single_key_has_its_last_old_and_new_value(client: Client, agent: 
     state, wall_ms = agent.store.state, int(time.time() * 1000) - 10
     for index, value in enumerate((b"5s", b"8s"), 1):
         body = ["config/timeout", value, 0]
-        state.apply(index, encode_command(CommandKind.SET, body, wall_ms=wall_ms, accessor=""))
+        state.apply(index, encode_command(KvSet(*body), wall_ms=wall_ms, accessor=""))
     (line,) = (await client.get(HISTORY)).json["Changes"]
     assert describe_change(line) == "config/timeout changed (value 5s → 8s)"
 

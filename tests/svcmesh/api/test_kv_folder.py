@@ -5,7 +5,8 @@ import base64
 import pytest
 
 from svcmesh.store.results import StoreError
-from svcmesh.store.state import CommandKind, encode_command, folders
+from svcmesh.store.state import encode_command, folders
+from svcmesh.store.state.commands import KvSet
 from tests.svcmesh.api.client import Client
 from tests.svcmesh.api.fakes import FakeAgent
 
@@ -14,7 +15,7 @@ def write(agent: FakeAgent, key: str, value: bytes) -> None:
     """Write a key with a timestamp and token accessor ID, as a current leader does."""
     state = agent.store.state
     index = state.index + 1
-    command = encode_command(CommandKind.SET, [key, value, 7], wall_ms=1000 * index, accessor="ci")
+    command = encode_command(KvSet(key, value, 7), wall_ms=1000 * index, accessor="ci")
     state.apply(index, command)
 
 

@@ -11,7 +11,8 @@ from svcmesh.catalog.records import Body, CheckRecord, Kind, NodeRecord, Service
 from svcmesh.catalog.replica.bodies import body_key
 from svcmesh.catalog.replica.changes import ExternalNode, RecordChanged
 from svcmesh.store.results import NoLeaderError
-from svcmesh.store.state import CommandKind, encode_command
+from svcmesh.store.state import encode_command
+from svcmesh.store.state.commands import KvSet
 from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.api.test_history import set_intention
@@ -52,7 +53,7 @@ class Story:
     def write(self, ago_s: float, key: str, value: str) -> None:
         state, wall_ms = self._agent.store.state, int((self._now_utc - ago_s) * 1000)
         body = [key, value.encode(), 0]
-        command = encode_command(CommandKind.SET, body, wall_ms=wall_ms, accessor="ci")
+        command = encode_command(KvSet(*body), wall_ms=wall_ms, accessor="ci")
         state.apply(state.index + 1, command)
 
 

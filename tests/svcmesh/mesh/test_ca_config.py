@@ -3,8 +3,8 @@
 import pytest
 
 from svcmesh.mesh.records import CertificateAuthority, pack_records
-from svcmesh.store.state import CommandKind
-from svcmesh.store.state.cluster_version import CA_ROOT_SETTINGS, MESH, features_in
+from svcmesh.store.state.cluster_version import CA_ROOT_SETTINGS, MESH
+from svcmesh.store.state.commands import MeshChange
 
 
 @pytest.mark.parametrize(
@@ -18,4 +18,4 @@ from svcmesh.store.state.cluster_version import CA_ROOT_SETTINGS, MESH, features
 )
 def test_only_root_settings_need_a_later_cluster_version(config: str, version: int) -> None:
     body = [pack_records([CertificateAuthority("id", (), config=config)]), [], []]
-    assert max(one.version for one in features_in(CommandKind.MESH_CHANGE, body)) == version
+    assert max(one.version for one in MeshChange(*body).features()) == version

@@ -12,8 +12,10 @@ from svcmesh.catalog.view.view import CatalogView
 from svcmesh.queries import session_bound
 from svcmesh.queries.session_bound import BoundQueries
 from svcmesh.store.results import NoLeaderError, ReadResult
-from svcmesh.store.state import CommandKind, Session, encode_command
+from svcmesh.store.state import Session, encode_command
+from svcmesh.store.state.commands import AnyCommand, SessionCreate, SessionDestroy
 from svcmesh.store.state.machine import StoreState
+from svcmesh.store.state.reads import SessionGet
 from tests.svcmesh.api.fakes import FakeRecords
 from tests.svcmesh.queries.records import query_record
 
@@ -34,24 +36,24 @@ class FakeService:
     knows: set[str] = field(default_factory=set)
     failure: Exception | None = None
 
-    async def query(self, name: str, session_id: str) -> ReadResult:
-        assert name == "session.get"
+    async def query(self, query: SessionGet) -> ReadResult:
+        session_id = query.session_id
         if self.failure is not None:
             raise self.failure
         has = session_id in self.knows or self.state.sessions.get(session_id) is not None
         return ReadResult(1, [session_id] if has else None)
 
-    def apply(self, kind: CommandKind, body: list[Any]) -> None:
+    def apply(self, command: AnyCommand) -> None:
         index = self.state.index + 1
-        verdict, value = self.state.apply(index, encode_command(kind, body, wall_ms=index))
+        verdict, value = self.state.apply(index, encode_command(command, wall_ms=index))
         assert verdict != "error", value
 
     def begin_session(self) -> None:
         session = Session(SESSION, "", "n1", (), (), 0, "release", "")
-        self.apply(CommandKind.SESSION_CREATE, session.pack())
+        self.apply(SessionCreate(session))
 
     def end_session(self) -> None:
-        self.apply(CommandKind.SESSION_DESTROY, [SESSION, True])
+        self.apply(SessionDestroy(SESSION, True))
 
 
 def run(work: Callable[[FakeService, FakeRecords], Awaitable[None]]) -> None:

@@ -13,7 +13,7 @@ from svcmesh.net.rpc import RpcPool
 from svcmesh.raft.types import Membership, ServerId
 from svcmesh.store.server.membership_rules import AutopilotSettings
 from svcmesh.store.server.server import ServerSettings
-from svcmesh.store.state import CommandKind
+from svcmesh.store.state.commands import KvSet
 from svcmesh.store.state.machine import StoreState
 from svcmesh.store.store import ConsistentStore
 from tests.svcmesh.store.server.test_consensus import IDS, Network
@@ -82,7 +82,7 @@ async def cluster() -> AsyncIterator[Cluster]:
 
 
 async def put(store: Any, value: bytes) -> None:
-    await store.service.write(CommandKind.SET, ["k", value, 0])
+    await store.service.write(KvSet("k", value, 0))
 
 
 async def spin_until(condition: Callable[[], object]) -> bool:

@@ -10,12 +10,15 @@ import pytest
 from svcmesh.api.common.kv_cache import KvResponseCache
 from svcmesh.net.http.messages import Response
 from svcmesh.net.rpc import OutcomeUnknownError, RpcError
-from svcmesh.net.rpc.packing import pack
 from svcmesh.raft.messages import Heartbeat
 from svcmesh.raft.types import LogIndex, Term
 from svcmesh.store.results import ConsistencyMode, NoLeaderError, StoreError
 from svcmesh.store.server import applying
-from svcmesh.store.state import CommandKind, encode_command
+from svcmesh.store.state import encode_command
+from svcmesh.store.state.commands import KvSet
+from svcmesh.store.state.entries import encode_forwarded
+from svcmesh.store.state.operations import KvOperation
+from svcmesh.store.state.reads import KvChanges, KvGet, KvList, ReadTransaction, SessionList
 from tests import virtual
 from tests.svcmesh.store.server.test_consensus import IDS
 from tests.svcmesh.store.servers import Cluster, cluster, put, spin_until
@@ -23,14 +26,14 @@ from tests.svcmesh.store.servers import Cluster, cluster, put, spin_until
 CONSISTENT, STALE = ConsistencyMode.CONSISTENT, ConsistencyMode.STALE
 Read = Callable[[Any], Awaitable[object]]
 
-GET = ["get", "k", b"", 0, 0, ""]
+GET = KvOperation("get", "k", b"", 0, 0, "")
 READS: dict[str, Read] = {
-    "key": lambda store: store.service.query("kv.get", "k"),
-    "consistent": lambda store: store.service.query("kv.get", "k", mode=CONSISTENT),
-    "blocking": lambda store: store.service.query("kv.list", "", index=1, wait_s=60.0),
-    "changes": lambda store: store.service.query("kv.changes", "k", 1, True),
-    "transaction": lambda store: store.service.query("txn.read", [GET]),
-    "session": lambda store: store.service.query("session.list"),
+    "key": lambda store: store.service.query(KvGet("k")),
+    "consistent": lambda store: store.service.query(KvGet("k"), mode=CONSISTENT),
+    "blocking": lambda store: store.service.query(KvList(""), index=1, wait_s=60.0),
+    "changes": lambda store: store.service.query(KvChanges("k", 1, True)),
+    "transaction": lambda store: store.service.query(ReadTransaction([GET])),
+    "session": lambda store: store.service.query(SessionList()),
     "acl": lambda store: store.access.read(),
     "mesh": lambda store: store.mesh.read(),
 }
@@ -45,7 +48,7 @@ ALL_READS: dict[str, Read] = {
 
 
 async def value_of(store: Any, mode: ConsistencyMode = ConsistencyMode.DEFAULT) -> object:
-    return (await store.service.query("kv.get", "k", mode=mode)).value[1]
+    return (await store.service.query(KvGet("k"), mode=mode)).value[1]
 
 
 async def write_while_leader_is_slow(servers: Cluster) -> "asyncio.Task[None]":
@@ -158,7 +161,7 @@ def test_stale_read_needs_no_leader_and_reports_its_age() -> None:
             servers.isolate(servers.follower)
             await put(servers.leader, b"new")
             await asyncio.sleep(5)
-            found = await servers.follower.service.query("kv.get", "k", mode=STALE)
+            found = await servers.follower.service.query(KvGet("k"), mode=STALE)
             assert (found.value[1], found.has_leader) == (b"old", False)
             assert 4900 <= found.last_contact_ms <= 5200
             with pytest.raises(NoLeaderError):
@@ -176,7 +179,7 @@ def test_blocking_query_confirms_the_leader_again_before_it_returns(kind: str, e
             state = store.server.state
             read = asyncio.create_task(
                 store.service.serve_query(
-                    "kv.get", ["k"], mode=CONSISTENT, index=state.index, wait_s=5.0
+                    KvGet("k"), mode=CONSISTENT, index=state.index, wait_s=5.0
                 )
                 if kind == "key"
                 else store.access.wait(lambda _: has_changed, wait_s=5.0)
@@ -186,7 +189,7 @@ def test_blocking_query_confirms_the_leader_again_before_it_returns(kind: str, e
             if ending == "change":
                 # Like an entry that arrived just before the partition.
                 has_changed = True
-                state.apply(99, encode_command(CommandKind.SET, ["k", b"new", 0], wall_ms=1))
+                state.apply(99, encode_command(KvSet("k", b"new", 0), wall_ms=1))
             with pytest.raises(NoLeaderError):
                 await read
 
@@ -199,7 +202,7 @@ def test_stale_read_catches_up_with_the_index_that_the_client_has_seen() -> None
             servers.slow.add(servers.follower.server.state)
             await put(servers.leader, b"new")
             seen = servers.leader.server.state.index
-            read = servers.follower.service.query("kv.get", "k", mode=STALE, index=seen)
+            read = servers.follower.service.query(KvGet("k"), mode=STALE, index=seen)
             await assert_waits_until_applied(servers, read)
 
     virtual.run(main())
@@ -277,13 +280,13 @@ def test_server_does_not_forward_writes_that_waited_while_it_was_paused() -> Non
     async def main() -> None:
         async with cluster() as servers:
             loop: Any = asyncio.get_running_loop()
-            body = [[pack([CommandKind.SET, ["k", b"late", 0]])], 1]
+            body = [[encode_forwarded(KvSet("k", b"late", 0))], 1]
             follower = servers.follower
 
             async def is_forwarded() -> bool:
                 before = follower.forwarder.counters["rpc"]
                 with pytest.raises(RpcError, match="No cluster leader"):
-                    await follower.service.handle_writes(body, 10.0)
+                    await follower.methods["store.writes"].handler(body, 10.0)
                 return bool(follower.forwarder.counters["rpc"] > before)
 
             assert await is_forwarded()

@@ -8,7 +8,7 @@ from svcmesh.store.log.disk import MemoryDisk
 from svcmesh.store.server.commands import Commands
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.server.transport import PeerTransport
-from svcmesh.store.state import CommandKind
+from svcmesh.store.state.commands import KvSet
 from svcmesh.store.state.machine import StoreState
 from svcmesh.store.store import raft_gauges, raft_stats
 from tests.patience import until
@@ -33,7 +33,7 @@ def test_leader_reports_log_stats_and_timings() -> None:
         assert raft_gauges(consensus)["server.isLeader"] == 0
         await consensus.bootstrap()
         await until(lambda: consensus.is_leader)
-        await Commands(consensus, state, servers=tuple).propose(CommandKind.SET, ["a", b"1", 0])
+        await Commands(consensus, state, servers=tuple).propose(KvSet("a", b"1", 0))
         stats, gauges = raft_stats(consensus), raft_gauges(consensus)
         assert (stats["state"], stats["last_contact"], stats["num_peers"]) == ("Leader", 0, 0)
         assert stats["applied_index"] == stats["commit_index"] == stats["last_log_index"]

@@ -22,11 +22,21 @@ from svcmesh.store.log.disk import MemoryDisk
 from svcmesh.store.results import ConsistencyMode, ReadResult
 from svcmesh.store.server.consensus import Consensus, Transport
 from svcmesh.store.server.server import StoreServer
-from svcmesh.store.state import CommandKind, encode_command
+from svcmesh.store.state import encode_command
 from svcmesh.store.state.acl_component import AclComponent, pack_acls
 from svcmesh.store.state.cluster_version import ACCESS_KEY
+from svcmesh.store.state.commands import (
+    AnyCommand,
+    KvDeleteTree,
+    KvSet,
+    RestoreBegin,
+    RestoreEnd,
+    RestorePart,
+    Transaction,
+)
 from svcmesh.store.state.machine import StoreState
-from svcmesh.store.state.queries import QUERIES
+from svcmesh.store.state.operations import KvOperation
+from svcmesh.store.state.reads import AnyQuery, KvGet, KvKeys, KvList, ReadTransaction
 from tests.stalls import max_lines_per_iteration
 
 KEYS = 30_000
@@ -61,13 +71,11 @@ class Server:
             )
         )
 
-    async def query(self, name: str, *arguments: object, index: int = 0) -> ReadResult:
-        return await self.reads.answer(
-            name, QUERIES[name], arguments, mode=ConsistencyMode.STALE, index=index, wait_s=60.0
-        )
+    async def query(self, query: AnyQuery, *, index: int = 0) -> ReadResult:
+        return await self.reads.answer(query, mode=ConsistencyMode.STALE, index=index, wait_s=60.0)
 
-    async def do(self, kind: CommandKind, *body: object) -> Any:
-        return await self.consensus.propose(encode_command(kind, list(body), wall_ms=1))
+    async def do(self, command: AnyCommand) -> Any:
+        return await self.consensus.propose(encode_command(command, wall_ms=1))
 
 
 @asynccontextmanager
@@ -82,49 +90,47 @@ async def a_server() -> AsyncIterator[Server]:
 
 
 async def read_all(server: Server) -> None:
-    assert len((await server.query("kv.list", "t/")).value) == KEYS
+    assert len((await server.query(KvList("t/"))).value) == KEYS
 
 
 async def list_folders(server: Server) -> None:
-    assert len((await server.query("kv.keys", "t/", "/")).value) == 100
+    assert len((await server.query(KvKeys("t/", "/"))).value) == 100
 
 
 async def delete_all(server: Server) -> None:
-    await server.do(CommandKind.DELETE_TREE, "t/")
-    assert (await server.query("kv.list", "t/")).value == []
+    await server.do(KvDeleteTree("t/"))
+    assert (await server.query(KvList("t/"))).value == []
     # This write waits for the deferred cleanup.
-    await server.do(CommandKind.SET, "t/new", b"", 0)
-    assert [row[0] for row in (await server.query("kv.list", "t/")).value] == ["t/new"]
+    await server.do(KvSet("t/new", b"", 0))
+    assert [row[0] for row in (await server.query(KvList("t/"))).value] == ["t/new"]
 
 
 async def read_all_in_a_transaction(server: Server) -> None:
     get_tree, write = (["get-tree", "t/", b"", 0, 0, ""], ["set", "new", b"", 0, 0, ""])
-    results, _ = (await server.query("txn.read", [get_tree])).value
+    results, _ = (await server.query(ReadTransaction([KvOperation(*get_tree)]))).value
     assert len(results) == KEYS
-    _, (results, _) = await server.do(CommandKind.TRANSACTION, get_tree, write)
+    _, (results, _) = await server.do(Transaction([get_tree, write]))
     assert len(results) == KEYS + 1
 
 
 async def follow_all(server: Server) -> None:
-    index = (await server.query("kv.list", "t/")).index
-    following = [
-        asyncio.create_task(server.query("kv.list", "t/", index=index)) for _ in range(100)
-    ]
+    index = (await server.query(KvList("t/"))).index
+    following = [asyncio.create_task(server.query(KvList("t/"), index=index)) for _ in range(100)]
     await asyncio.sleep(0.01)
-    await server.do(CommandKind.SET, "t/0/0", b"new", 0)
+    await server.do(KvSet("t/0/0", b"new", 0))
     answers = await asyncio.gather(*following)
     assert len({id(answer.value) for answer in answers}) == 1
 
 
 async def follow_one_key(server: Server) -> None:
-    await server.do(CommandKind.SET, "k", b"", 0)
-    index = (await server.query("kv.get", "k")).index
+    await server.do(KvSet("k", b"", 0))
+    index = (await server.query(KvGet("k"))).index
     following = []
     for number in range(2000):
-        following.append(asyncio.create_task(server.query("kv.get", "k", index=index)))
+        following.append(asyncio.create_task(server.query(KvGet("k"), index=index)))
         if number % 20 == 0:
             await asyncio.sleep(0)
-    await server.do(CommandKind.SET, "k", b"new", 0)
+    await server.do(KvSet("k", b"new", 0))
     assert {answer.value[1] for answer in await asyncio.gather(*following)} == {b"new"}
 
 
@@ -136,10 +142,10 @@ def with_many_tokens() -> bytes:
 
 async def restore_many_tokens(server: Server) -> None:
     state = await asyncio.to_thread(with_many_tokens)
-    await server.do(CommandKind.RESTORE_BEGIN, "r")
+    await server.do(RestoreBegin("r"))
     for start in range(0, len(state), PIECE_BYTES):
-        await server.do(CommandKind.RESTORE_PART, "r", state[start : start + PIECE_BYTES])
-    await server.do(CommandKind.RESTORE_END, "r")
+        await server.do(RestorePart("r", state[start : start + PIECE_BYTES]))
+    await server.do(RestoreEnd("r"))
     assert server.store.part(AclComponent).token("secret-7", wall_ms=0) is not None
 
 

@@ -24,7 +24,9 @@ from svcmesh.store.forwarding.search import SearchRequest
 from svcmesh.store.results import ConsistencyMode
 from svcmesh.store.server.membership_rules import AutopilotSettings
 from svcmesh.store.server.server import ServerSettings
-from svcmesh.store.state import CommandKind, encode_command
+from svcmesh.store.state import encode_command
+from svcmesh.store.state.commands import KvSet
+from svcmesh.store.state.reads import AnyQuery, KvGet, KvList, ReadTransaction, SessionGet
 from svcmesh.store.store import ConsistentStore
 from tests.svcmesh.api.fakes import member
 
@@ -76,20 +78,20 @@ def test_rpc_methods_respond_to_or_reject_arbitrary_bodies(bodies: list[object])
     asyncio.run(scenario())
 
 
-@pytest.mark.parametrize("question", [("kv.get", "app/color"), ("kv.list", "app/")])
+@pytest.mark.parametrize("question", [KvGet("app/color"), KvList("app/")])
 def test_blocking_query_on_an_empty_store_waits_for_the_first_write(
-    question: tuple[str, str],
+    question: AnyQuery,
 ) -> None:
     async def scenario() -> None:
         store = server_store()
         assert store.server is not None
         await store.server.consensus.bootstrap()
-        query = partial(store.service.query, *question, mode=ConsistencyMode.STALE)
+        query = partial(store.service.query, question, mode=ConsistencyMode.STALE)
         first = await query()
         watching = asyncio.ensure_future(query(index=first.index, wait_s=60.0))
         await asyncio.sleep(0.01)
         assert not watching.done()
-        command = encode_command(CommandKind.SET, ["app/color", b"red", 0], wall_ms=1)
+        command = encode_command(KvSet("app/color", b"red", 0), wall_ms=1)
         store.server.state.apply(5, command)
         assert (await watching).index == 5
         await store.close()
@@ -98,12 +100,14 @@ def test_blocking_query_on_an_empty_store_waits_for_the_first_write(
 
 
 UNLOADED_READS: dict[str, Callable[[Any], Awaitable[object]]] = {
-    "key": lambda store: store.service.query("kv.get", "k", mode=ConsistencyMode.STALE),
+    "key": lambda store: store.service.query(KvGet("k"), mode=ConsistencyMode.STALE),
     "blocking": lambda store: store.service.query(
-        "kv.list", "", mode=ConsistencyMode.STALE, index=9, wait_s=1.0
+        KvList(""), mode=ConsistencyMode.STALE, index=9, wait_s=1.0
     ),
-    "session": lambda store: store.service.query("session.get", "id", mode=ConsistencyMode.STALE),
-    "transaction": lambda store: store.service.query("txn.read", [], mode=ConsistencyMode.STALE),
+    "session": lambda store: store.service.query(SessionGet("id"), mode=ConsistencyMode.STALE),
+    "transaction": lambda store: store.service.query(
+        ReadTransaction([]), mode=ConsistencyMode.STALE
+    ),
     "snapshot": lambda store: store.snapshots.save(ConsistencyMode.STALE),
     "snapshot-rpc": lambda store: store.snapshots.handle_open("stale", 1.0),
     "search": lambda store: store.search.find(SearchRequest(("k",), 5), EVERYTHING),

@@ -17,7 +17,8 @@ from svcmesh.migration.cutover.export import KeyPreExport, Span, export_rest
 from svcmesh.migration.cutover.rollback_records import RollbackRecords, Voter
 from svcmesh.migration.snapshot import writing
 from svcmesh.migration.snapshot.stream import read_untrusted
-from svcmesh.store.state import CommandKind, Row, encode_command
+from svcmesh.store.state import Row, encode_command
+from svcmesh.store.state.commands import AclSet
 from svcmesh.store.state.machine import StoreState
 
 KEYS = st.dictionaries(st.text("ab", max_size=3), st.tuples(st.binary(max_size=3), st.just(0)))
@@ -56,7 +57,7 @@ async def test_token_that_cannot_read_everything_is_rejected() -> None:
     )
     for index, record in enumerate(records, start=1):
         body = [encode_record(record), 0]
-        store.apply(index, encode_command(CommandKind.ACCESS_SET, body, wall_ms=1))
+        store.apply(index, encode_command(AclSet(*body), wall_ms=1))
     config = load_config({"dev": True, "hcl": ["acl { enabled = true }"]}, [])
     agent: Any = SimpleNamespace(
         server=SimpleNamespace(state=store), config=lambda: config, read=None

@@ -1,6 +1,5 @@
 """Recording a forced rollback on servers that did not take part in it."""
 
-from collections.abc import Sequence
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -8,7 +7,7 @@ import pytest
 
 from svcmesh.store.cutover.cutover_state import CutoverState
 from svcmesh.store.cutover.pause_tracker import FORCED_ENTRIES_MAX, record_forced_rollback
-from svcmesh.store.state import CommandKind
+from svcmesh.store.state.commands import AnyCommand
 from svcmesh.store.state.cutover_component import CutoverComponent, CutoverPhase
 from svcmesh.store.state.machine import StoreState
 
@@ -17,8 +16,8 @@ async def report(state: StoreState, version: int) -> CutoverState:
     """Report a forced rollback to a leader with `state`, and return its cutover state."""
     cutover = state.part(CutoverComponent)
 
-    async def propose(kind: CommandKind, body: Sequence[object]) -> None:
-        cutover.commands[kind](cast("Any", body), 0, 0)
+    async def propose(command: AnyCommand) -> None:
+        dict(cutover.handlers)[type(command)](command, 0, 0)
 
     server = SimpleNamespace(state=state, commands=SimpleNamespace(propose=propose))
     await record_forced_rollback(cast("Any", server), CutoverState(version, CutoverPhase.FORCED))

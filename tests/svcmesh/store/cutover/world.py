@@ -20,7 +20,17 @@ from svcmesh.store.cutover.attempt import TO_CONSUL, TO_SVCMESH, Attempt, Direct
 from svcmesh.store.cutover.cutover_state import INITIAL_STATE, CutoverState, next_phase_after_force
 from svcmesh.store.cutover.driver import Stores, abort_abandoned_attempts, run_attempt
 from svcmesh.store.results import NoLeaderError
-from svcmesh.store.state import CommandKind, encode_command
+from svcmesh.store.state import encode_command
+from svcmesh.store.state.commands import (
+    AnyCommand,
+    CutoverClose,
+    CutoverSet,
+    KvCas,
+    KvSet,
+    RestoreBegin,
+    RestoreMoved,
+    RestorePart,
+)
 from svcmesh.store.state.component import CUTOVER
 from svcmesh.store.state.cutover_component import (
     CONSUL_PHASES,
@@ -82,16 +92,14 @@ class SvcmeshServers:
         self.leader: int | None = 0
         self.held: Callable[[str, int], None] = lambda _guest, _edition: None
 
-    def apply(self, kind: CommandKind, *body: object) -> Any:
+    def apply(self, command: AnyCommand) -> Any:
         self._index += 1
-        status, value = self.store.apply(
-            self._index, encode_command(kind, list(body), wall_ms=1_000_000)
-        )
+        status, value = self.store.apply(self._index, encode_command(command, wall_ms=1_000_000))
         if status == "error":
             raise SvcmeshError(value)
         return value
 
-    async def propose(self, by: int | None, kind: CommandKind, *body: object) -> Any:
+    async def propose(self, by: int | None, command: AnyCommand) -> Any:
         """Propose a command as server `by`, which may lose leadership before it commits."""
         if by is None or by != self.leader:
             raise NoLeaderError
@@ -99,9 +107,9 @@ class SvcmeshServers:
         if by != self.leader:
             if self._rng.random() < 0.5:
                 with suppress(SvcmeshError):
-                    self.apply(kind, *body)
+                    self.apply(command)
             raise OutcomeUnknownError("it may have happened")
-        value = self.apply(kind, *body)
+        value = self.apply(command)
         await asyncio.sleep(self._rng.uniform(0.001, 0.02))
         return value
 
@@ -113,11 +121,11 @@ class SvcmeshServers:
         """Write a key, with the same semantics as `Consul.write`."""
         row = self.store.keys.get(key)
         if before is None:
-            return bool(await self.propose(self.leader, CommandKind.SET, key, value, 0))
+            return bool(await self.propose(self.leader, KvSet(key, value, 0)))
         if (b"" if row is None else row.value) != before:
             return False
         index = 0 if row is None else row.modify_index
-        return bool(await self.propose(self.leader, CommandKind.CAS, key, value, 0, index))
+        return bool(await self.propose(self.leader, KvCas(key, value, 0, index)))
 
     async def attend(self, agent: str, known: CutoverState, is_held: bool) -> CutoverState:
         """Simulate `PauseTracker.poll` with network delays."""
@@ -127,7 +135,7 @@ class SvcmeshServers:
             raise NoLeaderError
         word = self.word()
         if known.phase is CutoverPhase.FORCED and (phase := next_phase_after_force(word, known)):
-            await self.propose(leader, CommandKind.CUTOVER_SET, word.version, phase.value)
+            await self.propose(leader, CutoverSet(word.version, phase.value))
         if is_held:
             self.held(agent, known.version)
         if self.word() == known and (is_held or known.phase not in PAUSED_PHASES):
@@ -165,11 +173,10 @@ class Leader:
 
     async def commit_phase(self, phase: CutoverPhase, *, seen: CutoverState) -> None:
         body = (seen.version, phase.value)
-        await self._world.group.propose(self.number, CommandKind.CUTOVER_SET, *body)
+        await self._world.group.propose(self.number, CutoverSet(*body))
 
     async def take_over(self, *, seen: CutoverState) -> None:
-        kind = CommandKind.RESTORE_MOVED
-        await self._world.group.propose(self.number, kind, self._restoration, seen.version)
+        await self._world.group.propose(self.number, RestoreMoved(self._restoration, seen.version))
 
     # The `Stores` protocol, together with `take_over` above.
 
@@ -201,8 +208,7 @@ class Leader:
         await self._put(data)
 
     async def _put(self, data: bytes) -> None:
-        kind = CommandKind.RESTORE_PART
-        await self._world.group.propose(self.number, kind, self._restoration, data)
+        await self._world.group.propose(self.number, RestorePart(self._restoration, data))
 
     async def move(self) -> bool:
         """Copy Consul's data and run a cutover attempt. Return True on success."""
@@ -211,8 +217,7 @@ class Leader:
         self._running.set()
         try:
             self._restoration, self._known = f"{self.number}-{self._world.rng.random()}", {}
-            begin = CommandKind.RESTORE_BEGIN
-            await self._world.group.propose(self.number, begin, self._restoration)
+            await self._world.group.propose(self.number, RestoreBegin(self._restoration))
             await self.read_last()
             await asyncio.sleep(self._world.rng.uniform(0.0, 1.0))
             return await self._attempt(TO_SVCMESH, self)
@@ -255,7 +260,7 @@ class _Back:
 
     async def close(self) -> None:
         version = self._world.group.word().version
-        await self._world.group.propose(self._leader.number, CommandKind.CUTOVER_CLOSE, version)
+        await self._world.group.propose(self._leader.number, CutoverClose(version))
 
     async def read_last(self) -> None:
         store = self._world.group.store

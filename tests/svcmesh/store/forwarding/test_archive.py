@@ -19,7 +19,8 @@ from svcmesh.store.forwarding.archive import (
     read_archive_untrusted,
     write_archive,
 )
-from svcmesh.store.state import CommandKind, encode_command
+from svcmesh.store.state import encode_command
+from svcmesh.store.state.commands import KvDelete, KvSet
 from svcmesh.store.state.machine import StoreState
 
 META = SnapshotMeta(LogIndex(12), Term(2), Membership.of({ServerId("a")}, {ServerId("b")}))
@@ -198,7 +199,7 @@ def test_state_contents_are_counted() -> None:
     for index, body in enumerate(
         (["a\udcff", b"1", 0], ["b", b"2", 0], ["a\udcff", b"3", 0]), start=1
     ):
-        store.apply(index, encode_command(CommandKind.SET, body, wall_ms=0))
-    store.apply(4, encode_command(CommandKind.DELETE, ["b"], wall_ms=0))
+        store.apply(index, encode_command(KvSet(*body), wall_ms=0))
+    store.apply(4, encode_command(KvDelete("b"), wall_ms=0))
     counts = {kind: count for kind, count, _ in count_state(store.freeze())}
     assert (counts["Keys"], counts["Deleted keys"], counts["Sessions"]) == (1, 1, 0)

@@ -7,18 +7,17 @@ from typing import Any
 import msgpack
 import pytest
 
-from svcmesh.errors import DecodeError
 from svcmesh.net.rpc import OutcomeUnknownError
 from svcmesh.store.forwarding.batches import (
     BATCH_BYTES_MAX,
     PackedWrite,
     WriteBatches,
-    unpack_write_untrusted,
     verdict_of,
 )
 from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
 from svcmesh.store.results import NoLeaderError
-from svcmesh.store.state import CommandKind
+from svcmesh.store.state.commands import CommandError, KvSet
+from svcmesh.store.state.entries import decode_forwarded_untrusted
 
 
 class Leader:
@@ -31,7 +30,7 @@ class Leader:
     async def handle(self, writes: list[PackedWrite]) -> list[Any]:
         self.batches.append(len(writes))
         await asyncio.sleep(0)
-        keys = [unpack_write_untrusted(packed)[1][0] for packed in writes]
+        keys = [decode_forwarded_untrusted(packed).key for packed in writes]
         return [answer for key in keys if (answer := self._answer(key)) is not None]
 
     def batches_of(self, lasts_s: float = 0.0) -> WriteBatches:
@@ -43,7 +42,7 @@ def run(scenario: Callable[[], Coroutine[Any, Any, None]]) -> None:
 
 
 def add(batches: WriteBatches, key: str, value: bytes = b"v") -> "asyncio.Future[list[Any]]":
-    return batches.add(CommandKind.SET, [key, value, 0])
+    return batches.add(KvSet(key, value, 0))
 
 
 def test_writes_in_one_loop_iteration_share_a_batch_and_get_their_own_results() -> None:
@@ -157,7 +156,7 @@ def test_failing_callback_does_not_affect_other_writes() -> None:
 
     async def scenario() -> None:
         batches = Leader().batches_of()
-        batches.begin(CommandKind.SET, ["a", b"v", 0], fail)
+        batches.begin(KvSet("a", b"v", 0), fail)
         async with asyncio.timeout(10):
             assert await add(batches, "b") == ["ok", "b"]
 
@@ -176,7 +175,7 @@ def test_fast_path_sends_a_batch_without_a_task() -> None:
         batches = WriteBatches(leader.handle, begin, LeaderWaitPolicy(0.0))
         answers: list[Any] = []
         for key in "ab":
-            batches.begin(CommandKind.SET, [key, b"", 0], answers.append)
+            batches.begin(KvSet(key, b"", 0), answers.append)
         await asyncio.sleep(0)
         assert not answers
         begun[0]([["ok", True], ["no-leader", ""]])
@@ -215,8 +214,8 @@ def test_batch_falls_back_to_other_servers_if_the_first_knows_no_leader() -> Non
     ],
 )
 def test_malformed_write_is_rejected(packed: object) -> None:
-    with pytest.raises(DecodeError):
-        unpack_write_untrusted(packed)
+    with pytest.raises(CommandError):
+        decode_forwarded_untrusted(packed)
 
 
 def test_outcomes_are_converted_to_wire_format() -> None:

@@ -6,21 +6,22 @@ from random import Random
 from types import SimpleNamespace
 from typing import Any, cast
 
-import msgpack
 import pytest
 
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.net.rpc import RpcError, RpcPool
 from svcmesh.store.forwarding.client import StoreClient
+from svcmesh.store.forwarding.endpoint import StoreEndpoint
 from svcmesh.store.forwarding.forwarder import Forwarder
 from svcmesh.store.forwarding.local_reads import SHORT_STEPS
 from svcmesh.store.results import NoLeaderError, ReadResult, StoreError
 from svcmesh.store.server.server import StoreServer
-from svcmesh.store.state import CommandKind
 from svcmesh.store.state.cluster_version import ACCESS, MESH, SMALL_BYTES_MAX
+from svcmesh.store.state.commands import KvSet
 from svcmesh.store.state.machine import StoreState
-from svcmesh.store.state.queries import QUERIES, StateQueryResult, StoreQuery
+from svcmesh.store.state.queries import RUNNERS
+from svcmesh.store.state.reads import Found, KvGet, KvList, Runner
 from svcmesh.store.state.steps import Steps
 
 
@@ -50,7 +51,7 @@ def run(scenario: Callable[[StoreClient, list[float]], Coroutine[Any, Any, None]
 
 def test_query_waits_for_the_next_leader() -> None:
     async def scenario(service: StoreClient, waits: list[float]) -> None:
-        answer = await service.query("kv.get", "k", index=5, wait_s=60.0)
+        answer = await service.query(KvGet("k"), index=5, wait_s=60.0)
         assert answer.index == 7
         assert len(waits) == 3
         # Retries do not extend the total wait time.
@@ -64,8 +65,10 @@ def test_forwarded_query_stops_waiting_before_its_rpc_times_out(
     timeout_s: float, wait_s: float
 ) -> None:
     async def scenario(service: StoreClient, waits: list[float]) -> None:
+        endpoint = StoreEndpoint(service, SimpleNamespace(state=StoreState()))
+        body = ["kv.get", ["k"], "default", 5, 60.0, 1]
         with pytest.raises(RpcError, match="No cluster leader"):
-            await service.handle_query(["kv.get", ["k"], "default", 5, 60.0, 1], timeout_s)
+            await endpoint.methods["store.query"].handler(body, timeout_s)
         assert waits == [wait_s]
 
     run(scenario)
@@ -74,15 +77,15 @@ def test_forwarded_query_stops_waiting_before_its_rpc_times_out(
 def test_large_query_on_the_leader_starts_only_once(monkeypatch: pytest.MonkeyPatch) -> None:
     starts: list[str] = []
 
-    def begin(_: StoreState, prefix: str) -> Steps[StateQueryResult]:
-        starts.append(prefix)
+    def begin(_: StoreState, query: KvList) -> Steps[Found]:
+        starts.append(query.prefix)
         yield from [None] * (SHORT_STEPS + 1)
-        return StateQueryResult(7, ["a"])
+        return Found(7, ["a"])
 
     async def succeed() -> None:
         pass
 
-    monkeypatch.setitem(QUERIES, "kv.list", StoreQuery((str,), lambda _: (), begin))
+    monkeypatch.setitem(RUNNERS, KvList, Runner(begin, None))
     leader = SimpleNamespace(
         state=StoreState(),
         consensus=SimpleNamespace(
@@ -93,29 +96,10 @@ def test_large_query_on_the_leader_starts_only_once(monkeypatch: pytest.MonkeyPa
 
     async def main() -> ReadResult:
         service = StoreClient(forwarder_without_servers(), cast("StoreServer", leader))
-        return await service.query("kv.list", "t/")
+        return await service.query(KvList("t/"))
 
     assert asyncio.run(main()) == ReadResult(7, ["a"])
     assert starts == ["t/"]
-
-
-def test_batch_with_a_malformed_write_is_rejected_entirely() -> None:
-    async def main() -> None:
-        proposed: list[object] = []
-        # A minimal fake leader.
-        leader = SimpleNamespace(
-            consensus=SimpleNamespace(is_leader=True),
-            session_invalidator=SimpleNamespace(is_settled=True),
-            commands=SimpleNamespace(begin=lambda *write: proposed.append(write)),
-        )
-        service = StoreClient(forwarder_without_servers(), cast("StoreServer", leader))
-        good = msgpack.packb([CommandKind.SET.value, ["k", b"v", 0]])
-        unknown = msgpack.packb(["kind of a later release", []])
-        with pytest.raises(RpcError):
-            await service.handle_writes([[good, unknown], 0], 1.0)
-        assert proposed == []
-
-    asyncio.run(main())
 
 
 def test_malformed_response_raises_store_error() -> None:
@@ -128,7 +112,7 @@ def test_malformed_response_raises_store_error() -> None:
 
         forwarder.send = answer  # instead of a server
         with pytest.raises(StoreError):
-            await service.query("kv.get", "k")
+            await service.query(KvGet("k"))
 
     asyncio.run(main())
 
@@ -144,7 +128,7 @@ def test_large_value_is_not_forwarded_to_older_servers() -> None:
         value = bytes(SMALL_BYTES_MAX + 1)
         assert not service.begin_set("k", value, lambda _: None)
         with pytest.raises(StoreError, match="Upgrade s1"):
-            await service.write(CommandKind.SET, ["k", value, 0])
+            await service.write(KvSet("k", value, 0))
 
     asyncio.run(main())
 
@@ -155,6 +139,6 @@ def test_query_for_a_non_utf_8_name_is_not_forwarded_to_older_servers() -> None:
         old = KnownServer("id", "s1", address, 0, ServerLiveness.ALIVE, store=StoreTag(reads=MESH))
         service = StoreClient(Forwarder(RpcPool(), lambda: [old], None, Random(1)), None)
         with pytest.raises(StoreError, match=r"a name that is not valid UTF-8: .* Upgrade s1"):
-            await service.query("kv.get", "caf\udce9")
+            await service.query(KvGet("caf\udce9"))
 
     asyncio.run(main())

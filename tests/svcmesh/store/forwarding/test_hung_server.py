@@ -13,12 +13,13 @@ from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.errors import SvcmeshError
 from svcmesh.net.rpc import OutcomeUnknownError, RpcError, RpcPool
 from svcmesh.net.rpc.errors import NO_LEADER
-from svcmesh.store.forwarding.batches import unpack_write_untrusted
 from svcmesh.store.forwarding.client import StoreClient
 from svcmesh.store.forwarding.forwarder import QUERY, WRITES, Forwarder
 from svcmesh.store.server.status import STATUS
-from svcmesh.store.state import CommandKind
 from svcmesh.store.state.cluster_version import LATEST
+from svcmesh.store.state.commands import KvSet
+from svcmesh.store.state.entries import decode_forwarded_untrusted
+from svcmesh.store.state.reads import KvGet
 from tests import virtual
 from tests.svcmesh.net.rpc.simulated_pool import SimulatedPool, outcome_of
 
@@ -40,10 +41,10 @@ class Cluster:
         self.client = StoreClient(Forwarder(pool, lambda: SERVERS[:size], None, Random(seed)), None)
 
     def write(self, key: str = "k") -> Awaitable[object]:
-        return self.client.write(CommandKind.SET, [key, b"", 0])
+        return self.client.write(KvSet(key, b"", 0))
 
     def read(self, _: str = "") -> Awaitable[object]:
-        return self.client.query("kv.get", "k")
+        return self.client.query(KvGet("k"))
 
     def hang(self, name: str, *, for_s: float = 1000.0) -> None:
         self.pool.hung.add(name)
@@ -85,7 +86,7 @@ class Cluster:
         if method == QUERY:
             await asyncio.sleep(body[4])
             return [1, host, True, 0]
-        self.applied += [unpack_write_untrusted(packed)[1][0] for packed in body[0]]
+        self.applied += [decode_forwarded_untrusted(packed).key for packed in body[0]]
         return [["ok", True]] * len(body[0])
 
 
@@ -108,7 +109,7 @@ def test_idle_agent_with_a_blocking_query_sends_nothing_else() -> None:
         cluster = Cluster()
         await cluster.write()
         cluster.pool.sent.clear()
-        await cluster.client.query("kv.get", "k", index=1, wait_s=300.0)
+        await cluster.client.query(KvGet("k"), index=1, wait_s=300.0)
         assert [method for _, method in cluster.pool.sent] == [QUERY]
 
     virtual.run(main())

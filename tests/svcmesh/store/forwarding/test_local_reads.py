@@ -12,9 +12,25 @@ from svcmesh.lib.loop import time_slicing
 from svcmesh.store.forwarding.local_reads import LocalReads
 from svcmesh.store.results import ConsistencyMode, ReadResult
 from svcmesh.store.server.server import StoreServer
-from svcmesh.store.state import CommandKind, encode_command
+from svcmesh.store.state import encode_command
+from svcmesh.store.state.commands import AnyCommand, KvSet, RestoreBegin, RestoreEnd, RestorePart
 from svcmesh.store.state.machine import StoreState
-from svcmesh.store.state.queries import QUERIES, StateQueryResult, StoreQuery
+from svcmesh.store.state.operations import KvOperation
+from svcmesh.store.state.queries import RUNNERS
+from svcmesh.store.state.reads import (
+    QUERIES,
+    AnyQuery,
+    Found,
+    KvAt,
+    KvChanges,
+    KvEdits,
+    KvFolder,
+    KvKeys,
+    KvLocks,
+    KvRecentChanges,
+    ReadTransaction,
+    Runner,
+)
 from svcmesh.store.state.steps import Steps
 
 KEYS = 3000
@@ -44,15 +60,14 @@ class Local:
 
     def write(self, key: str, value: bytes) -> None:
         index = max(1, self.store.index) + 1
-        self.store.apply(index, encode_command(CommandKind.SET, [key, value, 0], wall_ms=1))
+        self.store.apply(index, encode_command(KvSet(key, value, 0), wall_ms=1))
 
     def query(
         self, prefix: str, index: int = 0, wait_s: float = 60.0, *, name: str = "kv.list"
     ) -> "asyncio.Task[ReadResult]":
         return asyncio.create_task(
             self.reads.answer(
-                name, QUERIES[name], [prefix],
-                mode=ConsistencyMode.STALE, index=index, wait_s=wait_s,
+                QUERIES[name](prefix), mode=ConsistencyMode.STALE, index=index, wait_s=wait_s,
             )
         )  # fmt: skip
 
@@ -89,29 +104,29 @@ def test_query_after_a_change_does_not_share_an_older_result() -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "arguments"),
+    "query",
     [
-        ("kv.at", ["t/", 99, False]),
-        ("kv.changes", ["t/", 1, False]),
-        ("kv.edits", [0, 99, ""]),
-        ("kv.keys", ["t/", ""]),
-        ("kv.listed", ["t/", False]),
-        ("kv.locks", ["t/"]),
-        ("kv.news", [0]),
-        ("txn.read", [[["get-tree", "t/", b"", 0, 0, ""]]]),
+        KvAt("t/", 99, False),
+        KvChanges("t/", 1, False),
+        KvEdits(0, 99, ""),
+        KvKeys("t/", ""),
+        KvFolder("t/", False),
+        KvLocks("t/"),
+        KvRecentChanges(0),
+        ReadTransaction([KvOperation("get-tree", "t/", b"", 0, 0, "")]),
     ],
 )
 def test_no_query_shares_a_result_that_was_started_before_a_change(
-    name: str, arguments: list[object]
+    query: AnyQuery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def begin(store: StoreState, *_: object) -> Steps[StateQueryResult]:
+    def begin(store: StoreState, *_: object) -> Steps[Found]:
         index = store.index
         yield from [None] * 10
-        return StateQueryResult(index, index)
+        return Found(index, index)
 
     async def scenario(local: Local) -> None:
-        query = StoreQuery((), QUERIES[name].topics, begin)
-        read = partial(local.reads.answer_now, name, query, arguments, ConsistencyMode.DEFAULT)
+        monkeypatch.setitem(RUNNERS, type(query), Runner(begin, None))
+        read = partial(local.reads.answer_now, query, ConsistencyMode.DEFAULT)
         before = asyncio.create_task(read())
         await asyncio.sleep(0)
         local.write("t/0000", b"new")
@@ -181,8 +196,8 @@ def test_blocking_query_returns_current_state_on_timeout() -> None:
 
 def test_blocking_query_returns_after_a_restore_to_a_lower_index() -> None:
     async def scenario(local: Local) -> None:
-        def apply(kind: CommandKind, *body: object) -> None:
-            local.store.apply(local.store.index + 1, encode_command(kind, [*body], wall_ms=1))
+        def apply(command: AnyCommand) -> None:
+            local.store.apply(local.store.index + 1, encode_command(command, wall_ms=1))
 
         local.write("app/a", b"good")
         snapshot = [*local.store.freeze()]
@@ -190,10 +205,10 @@ def test_blocking_query_returns_after_a_restore_to_a_lower_index() -> None:
         seen = (await local.query("app/")).index
         blocked = local.query("app/", seen, 3600)
         await asyncio.sleep(0)
-        apply(CommandKind.RESTORE_BEGIN, "id")
+        apply(RestoreBegin("id"))
         for part in snapshot:
-            apply(CommandKind.RESTORE_PART, "id", part)
-        apply(CommandKind.RESTORE_END, "id")
+            apply(RestorePart("id", part))
+        apply(RestoreEnd("id"))
         restored = (await blocked).index
         assert restored < seen
         assert (await local.query("app/", seen, 3600)).index == restored

@@ -7,7 +7,9 @@ import pytest
 
 from svcmesh.store.forwarding.client import StoreClient
 from svcmesh.store.results import StoreError
-from svcmesh.store.state import CommandKind
+from svcmesh.store.state.commands import KvDeleteTree, Transaction
+from svcmesh.store.state.operations import KvOperation
+from svcmesh.store.state.reads import KvLocks
 from tests.svcmesh.agent.acl_server import AclServer, acl_server
 
 WRITE_VERBS = ("set", "cas", "lock", "unlock", "delete", "delete-cas", "delete-tree")
@@ -19,17 +21,17 @@ def server() -> AbstractAsyncContextManager[AclServer]:
 
 
 def delete_tree(store: StoreClient, prefix: str) -> Awaitable[object]:
-    return store.write(CommandKind.DELETE_TREE, [prefix])
+    return store.write(KvDeleteTree(prefix))
 
 
 def transact(store: StoreClient, *operations: tuple[str, str]) -> Awaitable[object]:
     """Run a transaction of (verb, key) operations."""
-    body = [[verb, key, b"", 0, 0, ""] for verb, key in operations]
-    return store.write(CommandKind.TRANSACTION, body)
+    body = [KvOperation(verb, key, b"", 0, 0, "") for verb, key in operations]
+    return store.write(Transaction(body))
 
 
 async def locked_keys(store: StoreClient) -> list[str]:
-    return [row[0] for row in (await store.query("kv.locks", "")).value]
+    return [row[0] for row in (await store.query(KvLocks(""))).value]
 
 
 async def assert_denied(request: Awaitable[object]) -> None:

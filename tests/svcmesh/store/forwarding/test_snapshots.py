@@ -2,7 +2,6 @@
 
 import asyncio
 import tempfile
-from collections.abc import Sequence
 from contextlib import nullcontext, suppress
 from functools import partial
 from types import SimpleNamespace
@@ -18,8 +17,16 @@ from svcmesh.store.forwarding.client import StoreClient
 from svcmesh.store.forwarding.snapshots import SnapshotService
 from svcmesh.store.results import ConsistencyMode, ReadResult, StoreError
 from svcmesh.store.server.server import StoreServer
-from svcmesh.store.state import CommandKind, encode_command
-from svcmesh.store.state.cluster_version import IDENTITY, LATEST, features_in, rejection_reason
+from svcmesh.store.state import encode_command
+from svcmesh.store.state.cluster_version import IDENTITY, LATEST, rejection_reason
+from svcmesh.store.state.commands import (
+    AnyCommand,
+    KvSet,
+    RestoreAbove,
+    RestoreBegin,
+    RestoreEnd,
+    RestorePart,
+)
 from svcmesh.store.state.machine import StoreState
 from tests.patience import until
 from tests.svcmesh.store.forwarding.test_external_records import META, SAVED, saved_file
@@ -40,8 +47,8 @@ def test_restore_completes_if_the_client_disconnects_during_the_commit() -> None
         def rejection_reason(self, *_: object) -> None:
             return None
 
-        async def write(self, kind: CommandKind, _: object) -> None:
-            if kind is CommandKind.RESTORE_ABOVE:
+        async def write(self, command: AnyCommand) -> None:
+            if isinstance(command, RestoreAbove):
                 restoring.cancel()
             await asyncio.sleep(0)
 
@@ -64,16 +71,16 @@ def test_restore_completes_if_the_client_disconnects_during_the_commit() -> None
 
 def test_restore_restarts_with_the_next_leader() -> None:
     store = StoreState()
-    store.apply(1, encode_command(CommandKind.SET, ["k", b"value", 0], wall_ms=0))
-    file, written = saved_file(store), dict[str, list[CommandKind]]()
+    store.apply(1, encode_command(KvSet("k", b"value", 0), wall_ms=0))
+    file, written = saved_file(store), dict[str, list[type]]()
 
     class Service:
         def rejection_reason(self, *_: object) -> None:
             return None
 
-        async def write(self, kind: CommandKind, body: Sequence[object]) -> None:
-            written.setdefault(str(body[0]), []).append(kind)
-            if len(written) == 1 and kind is CommandKind.RESTORE_PART:
+        async def write(self, command: AnyCommand) -> None:
+            written.setdefault(command.restore_id, []).append(type(command))
+            if len(written) == 1 and isinstance(command, RestorePart):
                 raise OutcomeUnknownError("leadership was lost")
 
     async def main() -> None:
@@ -86,27 +93,27 @@ def test_restore_restarts_with_the_next_leader() -> None:
 
     asyncio.run(main())
     begun, whole = written.values()
-    assert begun == [CommandKind.RESTORE_BEGIN, CommandKind.RESTORE_PART]
-    assert whole == [*begun, CommandKind.RESTORE_ABOVE]
+    assert begun == [RestoreBegin, RestorePart]
+    assert whole == [*begun, RestoreAbove]
 
 
-@pytest.mark.parametrize(("here", "ending"), [(7, CommandKind.RESTORE_END), (3, None)])
+@pytest.mark.parametrize(("here", "ending"), [(7, RestoreEnd), (3, None)])
 def test_older_cluster_restores_only_snapshots_below_its_index(
-    here: int, ending: CommandKind | None
+    here: int, ending: type | None
 ) -> None:
-    store, written = StoreState(), list[CommandKind]()
-    store.apply(5, encode_command(CommandKind.SET, ["k", b"", 0], wall_ms=0))
+    store, written = StoreState(), list[type]()
+    store.apply(5, encode_command(KvSet("k", b"", 0), wall_ms=0))
     file = saved_file(store)
 
     class Service:
-        def rejection_reason(self, kind: CommandKind, _: object) -> str | None:
-            return "Upgrade s2" if kind is CommandKind.RESTORE_ABOVE else None
+        def rejection_reason(self, command: AnyCommand) -> str | None:
+            return "Upgrade s2" if isinstance(command, RestoreAbove) else None
 
         async def query(self, *_: object) -> ReadResult:
             return ReadResult(here, None)
 
-        async def write(self, kind: CommandKind, _: object) -> None:
-            written.append(kind)
+        async def write(self, command: AnyCommand) -> None:
+            written.append(type(command))
 
     async def main() -> None:
         node = LocalNode("n1", "00000000-0000-4000-8000-000000000001", "dc1", 1, 1, False)
@@ -123,13 +130,13 @@ def test_older_cluster_restores_only_snapshots_below_its_index(
 
 def test_snapshot_that_an_older_server_cannot_read_is_not_uploaded() -> None:
     store = StoreState()
-    store.apply(1, encode_command(CommandKind.SET, ["k\udcff", b"", 0], wall_ms=0))
+    store.apply(1, encode_command(KvSet("k\udcff", b"", 0), wall_ms=0))
     file = saved_file(store)
 
     class Service:
-        def rejection_reason(self, kind: CommandKind, body: object) -> str | None:
+        def rejection_reason(self, command: AnyCommand) -> str | None:
             return rejection_reason(
-                features_in(kind, body), version=None, reads={"s1": LATEST, "s2": IDENTITY}
+                command.features(), version=None, reads={"s1": LATEST, "s2": IDENTITY}
             )
 
         async def query(self, *_: object) -> ReadResult:

@@ -17,18 +17,19 @@ from svcmesh.store.results import NoLeaderError
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.server.server import StoreServer
 from svcmesh.store.server.token_manager import TokenManager
-from svcmesh.store.state import CommandAnswer, CommandKind, encode_command
+from svcmesh.store.state import CommandAnswer, encode_command
 from svcmesh.store.state.cluster_version import LATEST
+from svcmesh.store.state.commands import AclDelete, AclSet, AnyCommand
 from svcmesh.store.state.machine import StoreState
 
 
-def command(kind: CommandKind, body: list[object]) -> bytes:
-    return encode_command(kind, body, wall_ms=1)
+def command(command: AnyCommand) -> bytes:
+    return encode_command(command, wall_ms=1)
 
 
 def create_token(name: str) -> bytes:
     token = Token(f"of-{name}", name, policies=(GLOBAL_MANAGEMENT,))
-    return command(CommandKind.ACCESS_SET, [encode_record(token), 0])
+    return command(AclSet(encode_record(token), 0))
 
 
 class Restarted:
@@ -58,7 +59,7 @@ class Restarted:
 
 
 def test_without_a_leader_tokens_resolve_as_of_the_end_of_the_log() -> None:
-    deleted = command(CommandKind.ACCESS_DELETE, ["token", ["of-revoked"]])
+    deleted = command(AclDelete("token", ["of-revoked"]))
     server = Restarted(create_token("root"), deleted)
     tokens = server.tokens()
     root = tokens.recall("root")
@@ -72,7 +73,7 @@ def test_without_a_leader_tokens_resolve_as_of_the_end_of_the_log() -> None:
 
 
 def test_token_from_snapshot_is_used_only_while_the_unapplied_log_confirms_it() -> None:
-    deleted = command(CommandKind.ACCESS_DELETE, ["token", ["of-revoked"]])
+    deleted = command(AclDelete("token", ["of-revoked"]))
     assert Restarted(deleted).tokens().known("revoked") is None
     server = Restarted(create_token("other"))
     assert server.tokens().known("revoked") is not None
@@ -98,8 +99,8 @@ def test_lookup_of_the_configured_token_waits_until_a_new_cluster_creates_it() -
     async def main() -> None:
         state = StoreState()
 
-        async def propose(kind: CommandKind, body: object) -> CommandAnswer:
-            return state.apply(state.index + 1, encode_command(kind, body, wall_ms=1))
+        async def propose(command: AnyCommand) -> CommandAnswer:
+            return state.apply(state.index + 1, encode_command(command, wall_ms=1))
 
         raft = SimpleNamespace(term=1, cluster_meta=ClusterMeta(ClusterId("g"), LATEST))
         leader = SimpleNamespace(is_leader=True, has_lease=True, has_caught_up=True, raft=raft)

@@ -1,7 +1,7 @@
 """The first leader writes its autopilot settings once, and later leaders keep them."""
 
 import asyncio
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine
 from typing import Any, cast
 
 import pytest
@@ -15,12 +15,13 @@ from svcmesh.store.server.autopilot import (
 )
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.server.membership_rules import AutopilotSettings
-from svcmesh.store.state import CommandKind, encode_command
+from svcmesh.store.state import encode_command
 from svcmesh.store.state.autopilot_component import (
     AUTOPILOT_DEFAULTS,
     AUTOPILOT_UNSET,
     AutopilotComponent,
 )
+from svcmesh.store.state.commands import AnyCommand, AutopilotSet
 from svcmesh.store.state.machine import StoreState
 
 OWN = AutopilotSettings(
@@ -40,12 +41,12 @@ class Leader:
         self.has_lease, self.refusals = False, 0
         self.store = StoreState()
 
-    async def propose(self, kind: CommandKind, body: Sequence[object]) -> object:
+    async def propose(self, command: AnyCommand) -> object:
         if self.refusals:
             self.refusals -= 1
             raise NoLeaderError
         index = self.store.index + 1 if self.store.index else 10
-        return self.store.apply(index, encode_command(kind, list(body), wall_ms=0))
+        return self.store.apply(index, encode_command(command, wall_ms=0))
 
     def initial(self, settings: AutopilotSettings) -> InitialAutopilot:
         return InitialAutopilot(cast("Consensus", self), self.store, self.propose, settings)
@@ -98,9 +99,9 @@ def test_concurrent_operator_write_takes_precedence() -> None:
     async def scenario(leader: Leader) -> None:
         propose, leader.has_lease = leader.propose, True
 
-        async def propose_late(kind: CommandKind, body: Sequence[object]) -> object:
-            await propose(CommandKind.AUTOPILOT_SET, [pack_settings(LATER), None])
-            return await propose(kind, body)
+        async def propose_late(command: AnyCommand) -> object:
+            await propose(AutopilotSet(pack_settings(LATER), None))
+            return await propose(command)
 
         initial = InitialAutopilot(cast("Consensus", leader), leader.store, propose_late, OWN)
         await initial.run()

@@ -9,7 +9,15 @@ import pytest
 from svcmesh.store.server import commands as commands_module
 from svcmesh.store.server.commands import Commands
 from svcmesh.store.server.consensus import Consensus
-from svcmesh.store.state import CommandKind, Session
+from svcmesh.store.state import Session
+from svcmesh.store.state.commands import (
+    AnyCommand,
+    KvDeleteTree,
+    KvLock,
+    KvSequence,
+    SessionCreate,
+    SessionDestroy,
+)
 from svcmesh.store.state.machine import StoreState
 
 HOUR_S = 3600.0
@@ -30,9 +38,9 @@ class Server:
     def begin(self, command: bytes, done: Callable[[object], None], _: str = "") -> None:
         done(self.store.apply(self.store.index + 1, command))
 
-    def do(self, kind: CommandKind, *body: object) -> object:
+    def do(self, command: AnyCommand) -> object:
         answers: list[object] = []
-        self._commands.begin(kind, body, answers.append)
+        self._commands.begin(command, answers.append)
         [[status, value]] = answers
         assert status == "ok", value
         return value
@@ -40,12 +48,12 @@ class Server:
     def lose_a_lock(self) -> None:
         for id_ in ("former", "next"):
             session = Session(id_, "", "n", (), (), int(DELAY_S * 1e9), "release", "")
-            self.do(CommandKind.SESSION_CREATE, *session.pack())
-        assert self.do(CommandKind.LOCK, "k", b"", 0, "former")
-        self.do(CommandKind.SESSION_DESTROY, "former", True)
+            self.do(SessionCreate(session))
+        assert self.do(KvLock("k", b"", 0, "former"))
+        self.do(SessionDestroy("former", True))
 
     def may_lock(self) -> object:
-        return self.do(CommandKind.LOCK, "k", b"", 0, "next")
+        return self.do(KvLock("k", b"", 0, "next"))
 
     def wait(self, seconds: float) -> None:
         self.wall_s += seconds
@@ -79,6 +87,6 @@ def test_leader_enables_sequence_pruning_only_at_level_7(
 ) -> None:
     leader = Server(monkeypatch, StoreState(), wall_s=HOUR_S)
     leader.raft.log.cluster_meta.version = level
-    leader.do(CommandKind.SEQUENCE, "job/", b"", 0, "")
-    leader.do(CommandKind.DELETE_TREE, "job/")
+    leader.do(KvSequence("job/", b"", 0, ""))
+    leader.do(KvDeleteTree("job/"))
     assert leader.store.sequences.head()["sequences"] == counters

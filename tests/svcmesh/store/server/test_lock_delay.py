@@ -1,30 +1,29 @@
 """A session that the leader invalidates starts its lock delay, because the holder may still run."""
 
-from typing import Any
-
 import pytest
 
-from svcmesh.store.state import CommandKind, Session, encode_command
+from svcmesh.store.state import Session, encode_command
+from svcmesh.store.state.commands import AnyCommand, KvLock, SessionCreate
 from tests.svcmesh.store.server.test_session_expiry import Checked, Leader, run
 
 DELAY_MS = 15_000
 
 
-def apply(leader: Leader, kind: CommandKind, body: list[Any], wall_ms: int = 0) -> object:
+def apply(leader: Leader, command: AnyCommand, wall_ms: int = 0) -> object:
     store = leader.store
-    return store.apply(store.index + 1, encode_command(kind, body, wall_ms=wall_ms))[1]
+    return store.apply(store.index + 1, encode_command(command, wall_ms=wall_ms))[1]
 
 
 def create_session(
     leader: Leader, id_: str, *, ttl: str = "", checks: tuple[str, ...] = ()
 ) -> None:
     session = Session(id_, "", "n1", checks, (), DELAY_MS * 1_000_000, "release", ttl)
-    apply(leader, CommandKind.SESSION_CREATE, session.pack())
+    apply(leader, SessionCreate(session))
     leader.invalidator.handle_created(id_)
 
 
 def acquire(leader: Leader, session: str, *, wall_ms: int) -> object:
-    return apply(leader, CommandKind.LOCK, ["lock", b"", 0, session], wall_ms)
+    return apply(leader, KvLock("lock", b"", 0, session), wall_ms)
 
 
 @pytest.mark.parametrize("cause", ["TTL expires", "check fails", "node fails"])

@@ -13,7 +13,15 @@ from svcmesh.store.results import NoLeaderError
 from svcmesh.store.server import session_expiry as sessions_module
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.server.session_expiry import SessionHealthChecker, SessionInvalidator
-from svcmesh.store.state import CommandKind, Session, encode_command
+from svcmesh.store.state import Session, encode_command
+from svcmesh.store.state.commands import (
+    AnyCommand,
+    KvLock,
+    RestoreAbove,
+    RestoreBegin,
+    RestorePart,
+    SessionCreate,
+)
 from svcmesh.store.state.machine import StoreState
 
 
@@ -59,19 +67,19 @@ class Leader:
     def _stamp(self, _: str) -> int:
         return self.catalog_index
 
-    async def _propose(self, kind: CommandKind, body: list[Any]) -> object:
+    async def _propose(self, command: AnyCommand) -> object:
         if self.meanwhile is not None:
             await self.meanwhile()
         if not self.is_leader:
             raise NoLeaderError
-        return self._apply(kind, body)
+        return self._apply(command)
 
-    def _apply(self, kind: CommandKind, body: list[Any]) -> object:
-        return self.store.apply(self.store.index + 1, encode_command(kind, body, wall_ms=0))
+    def _apply(self, command: AnyCommand) -> object:
+        return self.store.apply(self.store.index + 1, encode_command(command, wall_ms=0))
 
     def create(self, id_: str, *, ttl: str = "", checks: tuple[str, ...] = ()) -> None:
         session = Session(id_, "", "n1", checks, (), 0, "release", ttl)
-        self._apply(CommandKind.SESSION_CREATE, session.pack())
+        self._apply(SessionCreate(session))
         self.invalidator.handle_created(id_)
 
     async def scan(self) -> None:
@@ -332,17 +340,17 @@ def test_imported_session_waits_for_its_node_and_keeps_its_keys(
     async def scenario() -> None:
         leader, other = Leader(monkeypatch), StoreState()
         session = Session("moved", "", "n1", (), (), 0, "delete", "")
-        for index, (kind, body) in enumerate(
+        for index, (command) in enumerate(
             (
-                (CommandKind.SESSION_CREATE, session.pack()),
-                (CommandKind.LOCK, ["k", b"v", 0, "moved"]),
+                SessionCreate(session),
+                KvLock("k", b"v", 0, "moved"),
             ),
             start=1,
         ):
-            other.apply(index, encode_command(kind, body, wall_ms=0))
-        leader._apply(CommandKind.RESTORE_BEGIN, ["r"])
-        leader._apply(CommandKind.RESTORE_PART, ["r", b"".join(other.freeze())])
-        leader._apply(CommandKind.RESTORE_ABOVE, ["r"])
+            other.apply(index, encode_command(command, wall_ms=0))
+        leader._apply(RestoreBegin("r"))
+        leader._apply(RestorePart("r", b"".join(other.freeze())))
+        leader._apply(RestoreAbove("r"))
         await leader.scan()
         leader.now += sessions_module.MOVED_UNSEEN_S - 1
         await leader.scan()
@@ -365,10 +373,10 @@ def test_imported_session_survives_agent_replacement(
         leader = Leader(monkeypatch)
         other = StoreState()
         session = Session("moved", "", "n1", ("serfHealth",), (), 0, "release", "")
-        other.apply(1, encode_command(CommandKind.SESSION_CREATE, session.pack(), wall_ms=0))
-        leader._apply(CommandKind.RESTORE_BEGIN, ["r"])
-        leader._apply(CommandKind.RESTORE_PART, ["r", b"".join(other.freeze())])
-        leader._apply(CommandKind.RESTORE_ABOVE, ["r"])
+        other.apply(1, encode_command(SessionCreate(session), wall_ms=0))
+        leader._apply(RestoreBegin("r"))
+        leader._apply(RestorePart("r", b"".join(other.freeze())))
+        leader._apply(RestoreAbove("r"))
         healthy = Checked({"serfHealth": "passing"})
         for node, later_s in ((healthy, 0.0), (between, 1.0), (healthy, 11.0), (between, 20.0)):
             leader.nodes = {} if node is None else {"n1": node}

@@ -12,9 +12,10 @@ from svcmesh.acl.records import Token, encode_record
 from svcmesh.raft.cluster_meta import ClusterId, ClusterMeta
 from svcmesh.store.server import token_manager
 from svcmesh.store.server.token_manager import TokenManager
-from svcmesh.store.state import CommandAnswer, CommandKind, encode_command
+from svcmesh.store.state import CommandAnswer, encode_command
 from svcmesh.store.state.acl_component import AclComponent
 from svcmesh.store.state.cluster_version import LARGE_VALUES, LATEST
+from svcmesh.store.state.commands import AclBootstrap, AclDelete, AclSet, AnyCommand
 from svcmesh.store.state.initial_tokens_component import InitialTokensComponent
 from svcmesh.store.state.machine import StoreState
 from tests.patience import until
@@ -29,15 +30,15 @@ class World:
     """A state store and a fake leader that applies proposals immediately."""
 
     def __init__(self, secret: str = "", version: int = LATEST) -> None:
-        self.store, self.proposed = StoreState(), list[CommandKind]()
+        self.store, self.proposed = StoreState(), list[type]()
         raft = SimpleNamespace(term=1, cluster_meta=ClusterMeta(ClusterId("g"), version))
         self.leader = SimpleNamespace(has_lease=True, raft=raft)
         self.part = self.store.part(AclComponent)
         self.manager = TokenManager(self.leader, self.store, self.propose, management_secret=secret)
 
-    async def propose(self, kind: CommandKind, body: object) -> CommandAnswer:
-        self.proposed.append(kind)
-        return self.store.apply(self.store.index + 1, encode_command(kind, body, wall_ms=1))
+    async def propose(self, command: AnyCommand) -> CommandAnswer:
+        self.proposed.append(type(command))
+        return self.store.apply(self.store.index + 1, encode_command(command, wall_ms=1))
 
     def run_until(self, is_done: Callable[[], bool]) -> None:
         async def main() -> None:
@@ -54,7 +55,7 @@ class World:
 
     def delete_configured(self) -> None:
         (made,) = (one for one in self.part.all(Token) if one.secret == "root")
-        deleted = encode_command(CommandKind.ACCESS_DELETE, ["token", [made.id]], wall_ms=1)
+        deleted = encode_command(AclDelete("token", [made.id]), wall_ms=1)
         self.store.apply(self.store.index + 1, deleted)
 
 
@@ -83,7 +84,7 @@ def test_token_is_recreated_each_term_at_old_cluster_version() -> None:
     world.run_briefly()
     world.leader.raft.term = 2
     world.run_until(lambda: world.part.token("root", wall_ms=0) is not None)
-    assert world.proposed == [CommandKind.ACCESS_BOOTSTRAP, CommandKind.ACCESS_SET]
+    assert world.proposed == [AclBootstrap, AclSet]
 
 
 def test_leader_deletes_expired_tokens() -> None:
@@ -91,10 +92,8 @@ def test_leader_deletes_expired_tokens() -> None:
     now_ns = time.time_ns()
     for name, expires_ns in (("late", now_ns - 1), ("soon", now_ns + 10**9), ("never", 0)):
         token = encode_record(Token(name, name, expires_ns_utc=expires_ns))
-        world.store.apply(
-            world.store.index + 1, encode_command(CommandKind.ACCESS_SET, [token, 0], wall_ms=1)
-        )
+        world.store.apply(world.store.index + 1, encode_command(AclSet(token, 0), wall_ms=1))
     world.run_until(lambda: world.part.get(Token, "soon") is None)
     assert world.part.get(Token, "late") is None
     assert world.part.get(Token, "never") is not None
-    assert world.proposed == [CommandKind.ACCESS_DELETE] * 2
+    assert world.proposed == [AclDelete] * 2

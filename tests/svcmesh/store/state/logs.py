@@ -2,11 +2,29 @@
 
 import sys
 from collections.abc import Callable
+from itertools import starmap
 from types import FrameType
 from typing import Any
 
-from svcmesh.store.state import CommandKind, KvEntry, Session, Topic, encode_command
+from svcmesh.store.state import KvEntry, Session, Topic, encode_command
+from svcmesh.store.state.commands import (
+    AnyCommand,
+    AutopilotSet,
+    KvLock,
+    KvSequence,
+    KvSet,
+    RestoreAbove,
+    RestoreBegin,
+    RestorePart,
+    SessionCreate,
+    SessionDestroy,
+    Transaction,
+)
 from svcmesh.store.state.machine import StoreState
+from svcmesh.store.state.operations import KvOperation
+from svcmesh.store.state.queries import RUNNERS
+from svcmesh.store.state.reads import AnyQuery, Found
+from svcmesh.store.state.steps import run_to_completion
 
 DELAY_MS = 15_000
 
@@ -17,22 +35,22 @@ class Log:
     def __init__(self) -> None:
         self.store, self.index, self.wall_ms = StoreState(), 0, 1_000_000
 
-    def answer(self, kind: CommandKind, *body: object) -> list[object]:
+    def answer(self, command: AnyCommand) -> list[object]:
         self.index += 1
-        command = encode_command(kind, list(body), wall_ms=self.wall_ms)
-        return self.store.apply(self.index, command)
+        entry = encode_command(command, wall_ms=self.wall_ms)
+        return self.store.apply(self.index, entry)
 
-    def do(self, kind: CommandKind, *body: object) -> object:
-        status, value = self.answer(kind, *body)
+    def do(self, command: AnyCommand) -> object:
+        status, value = self.answer(command)
         assert status == "ok", value
         return value
 
     def txn(self, *operations: tuple[object, ...]) -> Any:
-        return self.do(CommandKind.TRANSACTION, *map(list, operations))
+        return self.do(Transaction([*starmap(KvOperation, operations)]))
 
     def session(self, id_: str = "s", *, behavior: str = "release", node: str = "n") -> None:
         new = Session(id_, "", node, (), (), DELAY_MS * 1_000_000, behavior, "")
-        assert self.do(CommandKind.SESSION_CREATE, *new.pack()) == id_
+        assert self.do(SessionCreate(new)) == id_
 
     def entry(self, key: str) -> KvEntry:
         entry = self.store.keys.get(key)
@@ -51,11 +69,11 @@ def fired(log: Log, *topics: Topic) -> list[Topic]:
 def rich(log: Log) -> Log:
     log.session("s", node="N")
     log.session("gone")
-    log.do(CommandKind.LOCK, "k", b"\xff", 2**64 - 1, "s")
-    log.do(CommandKind.LOCK, "d", b"", 0, "gone")
-    log.do(CommandKind.SESSION_DESTROY, "gone", True)
-    log.do(CommandKind.SEQUENCE, "q", b"", 0, "")
-    log.do(CommandKind.AUTOPILOT_SET, {"min_quorum": 3}, None)
+    log.do(KvLock("k", b"\xff", 2**64 - 1, "s"))
+    log.do(KvLock("d", b"", 0, "gone"))
+    log.do(SessionDestroy("gone", True))
+    log.do(KvSequence("q", b"", 0, ""))
+    log.do(AutopilotSet({"min_quorum": 3}, None))
     return log
 
 
@@ -67,15 +85,15 @@ def restored(state: bytes) -> StoreState:
 
 
 def restore_above(log: Log, state: bytes) -> list[object]:
-    log.do(CommandKind.RESTORE_BEGIN, "r")
-    log.do(CommandKind.RESTORE_PART, "r", state)
-    return log.answer(CommandKind.RESTORE_ABOVE, "r")
+    log.do(RestoreBegin("r"))
+    log.do(RestorePart("r", state))
+    return log.answer(RestoreAbove("r"))
 
 
 def far(log: Log) -> Log:
     """Write the key "k" at index 1000, and return `log`."""
     log.index = 999
-    log.do(CommandKind.SET, "k", b"before", 0)
+    log.do(KvSet("k", b"before", 0))
     return log
 
 
@@ -95,3 +113,13 @@ def lines_run(call: Callable[[], object]) -> int:
     finally:
         sys.settrace(earlier)
     return count
+
+
+def begin_query(store: StoreState, query: AnyQuery) -> Any:
+    """Return the query's result, or the steps that compute it."""
+    return RUNNERS[type(query)].begin(store, query)
+
+
+def run_query(store: StoreState, query: AnyQuery) -> Found[Any]:
+    found = begin_query(store, query)
+    return found if isinstance(found, Found) else run_to_completion(found)

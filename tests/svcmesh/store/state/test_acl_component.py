@@ -20,9 +20,10 @@ from svcmesh.acl.records import (
     Token,
     encode_record,
 )
-from svcmesh.store.state import ACCESS, CommandKind, encode_command
+from svcmesh.store.state import ACCESS, encode_command
 from svcmesh.store.state.acl_component import AclComponent, pack_acls
-from svcmesh.store.state.cluster_version import ACCESS_KEY, features_in, rejection_reason
+from svcmesh.store.state.cluster_version import ACCESS_KEY, rejection_reason
+from svcmesh.store.state.commands import AclBootstrap, AclDelete, AclSet, AnyCommand
 from svcmesh.store.state.machine import StoreState
 
 NOW_MS = 1_000_000
@@ -37,15 +38,15 @@ class World:
         self.part = self.store.part(AclComponent)
         self.part.configure("dc1", AccessLevel.DENY)
 
-    def run(self, kind: CommandKind, *body: object) -> Any:
-        command = encode_command(kind, body, wall_ms=NOW_MS)
-        return self.store.apply(self.store.index + 1, command)
+    def run(self, command: AnyCommand) -> Any:
+        entry = encode_command(command, wall_ms=NOW_MS)
+        return self.store.apply(self.store.index + 1, entry)
 
     def put(self, record: Record, *, seen: int = 0) -> Any:
-        return self.run(CommandKind.ACCESS_SET, encode_record(record), seen)
+        return self.run(AclSet(encode_record(record), seen))
 
     def drop(self, kind: str, *ids: str) -> Any:
-        return self.run(CommandKind.ACCESS_DELETE, kind, ids)
+        return self.run(AclDelete(kind, ids))
 
     def may(
         self, secret: str, resource: Resource, access: AccessLevel, name: str = ""
@@ -128,7 +129,7 @@ def test_deleting_an_auth_method_deletes_its_binding_rules_and_tokens(world: Wor
 def test_second_bootstrap_requires_the_reset_index(world: World) -> None:
     def first(accessor: str, reset_index: int) -> Any:
         token = encode_record(Token(accessor, f"s-{accessor}"))
-        return world.run(CommandKind.ACCESS_BOOTSTRAP, token, reset_index)
+        return world.run(AclBootstrap(token, reset_index))
 
     made_at = first("t1", 0)[1]
     assert world.part.bootstrap_index == made_at > 0
@@ -161,7 +162,7 @@ NESTED = b"\x9f" + encode_record(Token("t1", "s1"))[1:] + b"\x91" * 100_000 + b"
 
 @pytest.mark.parametrize("record", [b"", b"\x91\xa5token", b"\xc1", b"\x92\xa5token\x01", NESTED])
 def test_malformed_record_is_rejected(world: World, record: bytes) -> None:
-    assert world.run(CommandKind.ACCESS_SET, record, 0)[0] == "error"
+    assert world.run(AclSet(record, 0))[0] == "error"
 
 
 def test_restored_tokens_with_the_same_secret_can_be_updated_and_deleted(world: World) -> None:
@@ -185,6 +186,6 @@ def test_restored_tokens_with_the_same_secret_can_be_updated_and_deleted(world: 
     ],
 )
 def test_records_that_older_servers_misread_need_an_upgrade(record: Record, is_new: bool) -> None:
-    features = features_in(CommandKind.ACCESS_SET, [encode_record(record), 0])
+    features = AclSet(encode_record(record), 0).features()
     reason = rejection_reason(features, version=None, reads={"s1": 7, "s2": 6})
     assert (reason or "").endswith("Upgrade s2") == is_new

@@ -3,8 +3,8 @@
 import msgpack
 import pytest
 
-from svcmesh.store.state import CommandError, CommandKind
-from svcmesh.store.state.commands import decode_command
+from svcmesh.store.state import CommandError
+from svcmesh.store.state.entries import decode_command
 
 SESSION = ["id", "name", "node", ["serfHealth"], [["web", ""]], 15, "release", "", 0, 0]
 
@@ -20,7 +20,8 @@ SESSION = ["id", "name", "node", ["serfHealth"], [["web", ""]], 15, "release", "
     ],
 )
 def test_commands_from_every_release_are_decoded(kind: str, body: list[object]) -> None:
-    assert decode_command(msgpack.packb([kind, 5, body]))[:2] == (CommandKind(kind), 5)
+    command, wall_ms, _ = decode_command(msgpack.packb([kind, 5, body]))
+    assert (command.KIND, wall_ms) == (kind, 5)
 
 
 @pytest.mark.parametrize(

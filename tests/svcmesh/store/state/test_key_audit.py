@@ -2,27 +2,27 @@
 
 import pytest
 
-from svcmesh.store.state import CommandKind, encode_command, key_audit
-from svcmesh.store.state.cluster_version import LARGE_VALUES, LATEST, features_in, rejection_reason
+from svcmesh.store.state import encode_command, key_audit
+from svcmesh.store.state.cluster_version import LARGE_VALUES, LATEST, rejection_reason
+from svcmesh.store.state.commands import AnyCommand, KvDelete, KvDeleteTree, KvSet, RestorePart
 from svcmesh.store.state.keys import DROPPED_MIN
 from svcmesh.store.state.machine import StoreState
-from svcmesh.store.state.queries import QUERIES
+from svcmesh.store.state.reads import KvRecentChanges, KvRevisions
 from svcmesh.store.state.steps import run_to_completion
+from tests.svcmesh.store.state.logs import begin_query, run_query
 
 
-def change(
-    store: StoreState, kind: CommandKind, *body: object, accessor: str | None = "ci"
-) -> None:
+def change(store: StoreState, command: AnyCommand, accessor: str | None = "ci") -> None:
     index = store.index + 1
-    command = encode_command(kind, list(body), wall_ms=1000 * index, accessor=accessor)
-    assert store.apply(index, command)[0] == "ok"
+    entry = encode_command(command, wall_ms=1000 * index, accessor=accessor)
+    assert store.apply(index, entry)[0] == "ok"
 
 
 def test_each_revision_has_its_own_time_and_token() -> None:
     store = StoreState()
-    change(store, CommandKind.SET, "k", b"1", 0)
-    change(store, CommandKind.SET, "k", b"2", 0, accessor="ann")
-    change(store, CommandKind.DELETE_TREE, "", accessor="")
+    change(store, KvSet("k", b"1", 0))
+    change(store, KvSet("k", b"2", 0), accessor="ann")
+    change(store, KvDeleteTree(""), accessor="")
     assert [store.key_audit.find("k", index) for index in (1, 2, 3)] == [
         (1000, "ci"), (2000, "ann"), (3000, ""),
     ]  # fmt: skip
@@ -30,17 +30,17 @@ def test_each_revision_has_its_own_time_and_token() -> None:
 
 def test_write_from_an_older_leader_has_no_metadata() -> None:
     store = StoreState()
-    change(store, CommandKind.SET, "k", b"1", 0, accessor=None)
+    change(store, KvSet("k", b"1", 0), accessor=None)
     assert store.key_audit.find("k", 1) == (0, "")
 
 
 def test_metadata_is_in_snapshots_and_requires_upgraded_servers() -> None:
     store, other = StoreState(), StoreState()
-    change(store, CommandKind.SET, "k", b"1", 0)
+    change(store, KvSet("k", b"1", 0))
     frozen = b"".join(store.freeze())
     other.restore(other.load([frozen]))
     assert other.key_audit.find("k", 1) == (1000, "ci")
-    new = features_in(CommandKind.RESTORE_PART, ["id", frozen])
+    new = RestorePart("id", frozen).features()
     why = rejection_reason(new, version=LARGE_VALUES, reads={"s1": LATEST, "s2": LARGE_VALUES})
     assert why == (
         "a snapshot with key modification times: not every server can read that yet. Upgrade s2"
@@ -48,7 +48,7 @@ def test_metadata_is_in_snapshots_and_requires_upgraded_servers() -> None:
 
 
 def recent_changes(store: StoreState, since_ms: int) -> list[tuple[object, ...]]:
-    found = QUERIES["kv.news"].find(store, since_ms).value
+    found = run_query(store, KvRecentChanges(since_ms)).value
     assert all(changed_ms == 1000 * index for _, _, changed_ms, _, index in found)
     return [(key, what, index, accessor) for key, what, _, accessor, index in found]
 
@@ -56,8 +56,8 @@ def recent_changes(store: StoreState, since_ms: int) -> list[tuple[object, ...]]
 def test_recent_changes_list_each_key_once() -> None:
     store = StoreState()
     for value, key in enumerate(("old", "gone", "old", "new", "new", "new")):
-        change(store, CommandKind.SET, key, b"%d" % value, 0)
-    change(store, CommandKind.DELETE, "gone", accessor="ann")
+        change(store, KvSet(key, b"%d" % value, 0))
+    change(store, KvDelete("gone"), accessor="ann")
     assert recent_changes(store, 3000) == [
         ("gone", "deleted", 7, "ann"), ("new", "created", 6, "ci"), ("old", "changed", 3, "ci"),
     ]  # fmt: skip
@@ -67,18 +67,18 @@ def test_recent_changes_list_each_key_once() -> None:
 def test_change_during_a_recent_changes_query_is_after_its_index() -> None:
     store = StoreState()
     for key in ("a", "b"):
-        change(store, CommandKind.SET, key, b"1", 0)
-    steps = QUERIES["kv.news"].begin(store, 0)
+        change(store, KvSet(key, b"1", 0))
+    steps = begin_query(store, KvRecentChanges(0))
     next(steps)
-    change(store, CommandKind.SET, "c", b"1", 0)
+    change(store, KvSet("c", b"1", 0))
     assert run_to_completion(steps).index == 2
 
 
 def test_recent_changes_include_keys_from_a_large_recursive_delete() -> None:
     store = StoreState()
     for number in range(DROPPED_MIN):
-        change(store, CommandKind.SET, f"a/{number}", b"", 0)
-    change(store, CommandKind.DELETE_TREE, "a/")
+        change(store, KvSet(f"a/{number}", b"", 0))
+    change(store, KvDeleteTree("a/"))
     found = recent_changes(store, 1000 * store.index)
     assert len(found) == DROPPED_MIN
     assert {what for _, what, *_ in found} == {"deleted"}
@@ -89,7 +89,7 @@ def test_only_the_most_recent_metadata_is_retained(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(key_audit, "REVISIONS_MAX", 1)
     store = StoreState()
     for key, value in (("quiet", b""), ("a", b""), ("b", b"1"), ("b", b"2")):
-        change(store, CommandKind.SET, key, value, 0)
+        change(store, KvSet(key, value, 0))
     assert [store.key_audit.find(*each)[0] for each in (("quiet", 1), ("a", 2), ("b", 4))] == [
         0, 2000, 4000,
     ]  # fmt: skip
@@ -97,7 +97,7 @@ def test_only_the_most_recent_metadata_is_retained(monkeypatch: pytest.MonkeyPat
 
 def test_revision_index_of_a_deleted_key_ignores_other_keys() -> None:
     store = StoreState()
-    change(store, CommandKind.SET, "gone", b"1", 0)
-    change(store, CommandKind.DELETE, "gone")
-    change(store, CommandKind.SET, "other", b"1", 0)
-    assert QUERIES["kv.revisions"].find(store, "gone").index == 2
+    change(store, KvSet("gone", b"1", 0))
+    change(store, KvDelete("gone"))
+    change(store, KvSet("other", b"1", 0))
+    assert run_query(store, KvRevisions("gone")).index == 2

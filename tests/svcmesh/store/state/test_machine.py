@@ -1,33 +1,39 @@
 """Every command gets a response, large ones run in steps, and rejected ones change nothing."""
 
-from typing import Any
-
 import msgpack
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from svcmesh.store.state import VALUE_BYTES_MAX, CommandKind, encode_command
+from svcmesh.store.state import VALUE_BYTES_MAX, encode_command
+from svcmesh.store.state.commands import (
+    AnyCommand,
+    KvLock,
+    KvSequence,
+    KvSet,
+    RestoreEnd,
+    SessionDestroy,
+    Transaction,
+)
+from svcmesh.store.state.entries import COMMANDS
 from svcmesh.store.state.machine import StoreState
+from svcmesh.store.state.operations import KvOperation
 from tests.svcmesh.store.state.logs import Log, lines_run, restored
 
 
 @pytest.mark.parametrize(
-    ("kind", "body"),
+    "command",
     [
-        (CommandKind.LOCK, ("k", b"", 0, "nobody")),
-        (CommandKind.SEQUENCE, ("k", b"", 0, "nobody")),
-        (CommandKind.SET, ("k", bytes(VALUE_BYTES_MAX + 1), 0)),
-        (CommandKind.SET, ("k",)),
-        (CommandKind.RESTORE_END, ("none",)),
+        KvLock("k", b"", 0, "nobody"),
+        KvSequence("k", b"", 0, "nobody"),
+        KvSet("k", bytes(VALUE_BYTES_MAX + 1), 0),
+        RestoreEnd("none"),
     ],
 )
-def test_rejected_command_changes_nothing(
-    log: Log, kind: CommandKind, body: tuple[object, ...]
-) -> None:
-    log.do(CommandKind.SET, "k", b"old", 0)
+def test_rejected_command_changes_nothing(log: Log, command: AnyCommand) -> None:
+    log.do(KvSet("k", b"old", 0))
     before = (list(log.store.keys.below("")), log.store.keys.index)
-    assert log.answer(kind, *body)[0] == "error"
+    assert log.answer(command)[0] == "error"
     assert (list(log.store.keys.below("")), log.store.keys.index) == before
 
 
@@ -45,41 +51,42 @@ ANYTHING = st.recursive(
 )
 
 
-@given(st.sampled_from(CommandKind), ANYTHING)
+@given(st.sampled_from(sorted(COMMANDS)), ANYTHING)
 def test_arbitrary_body_gets_a_response_and_leaves_a_restorable_state(
-    kind: CommandKind, body: object
+    kind: str, body: object
 ) -> None:
     store = StoreState()
-    command = encode_command(kind, body, wall_ms=1)
-    assert store.apply(1, command)[0] in ("ok", "error")
+    entry = msgpack.packb([kind, 1, body])
+    assert store.apply(1, entry)[0] in ("ok", "error")
     restored(b"".join(store.freeze()))
 
 
 @pytest.mark.parametrize(
     "command",
     [
-        (CommandKind.SESSION_DESTROY, "s", True),
-        (CommandKind.SESSION_DESTROY, "d", True),
-        (
-            CommandKind.TRANSACTION,
-            ["delete-tree", "", b"", 0, 0, ""],
-            ["set", "s/7", b"new", 0, 0, ""],
+        SessionDestroy("s", True),
+        SessionDestroy("d", True),
+        Transaction(
+            [
+                KvOperation("delete-tree", "", b"", 0, 0, ""),
+                KvOperation("set", "s/7", b"new", 0, 0, ""),
+            ]
         ),
-        (
-            CommandKind.TRANSACTION,
-            ["delete-tree", "", b"", 0, 0, ""],
-            ["get", "nothing", b"", 0, 0, ""],
+        Transaction(
+            [
+                KvOperation("delete-tree", "", b"", 0, 0, ""),
+                KvOperation("get", "nothing", b"", 0, 0, ""),
+            ]
         ),
     ],
 )
 def test_a_command_on_thousands_of_keys_is_applied_in_short_steps(
-    log: Log, command: tuple[Any, ...]
+    log: Log, command: AnyCommand
 ) -> None:
     log.session("s")
     log.session("d", behavior="delete")
     for number in range(3000):
-        log.do(CommandKind.LOCK, f"s/{number}", b"v", 0, "s")
-        log.do(CommandKind.LOCK, f"d/{number}", b"v", 0, "d")
-    kind, *body = command
-    steps = log.store.begin(log.index + 1, encode_command(kind, list(body), wall_ms=log.wall_ms))
+        log.do(KvLock(f"s/{number}", b"v", 0, "s"))
+        log.do(KvLock(f"d/{number}", b"v", 0, "d"))
+    steps = log.store.begin(log.index + 1, encode_command(command, wall_ms=log.wall_ms))
     assert max(lines_run(lambda: next(steps)) for _ in range(14)) < 200 * 100

@@ -4,7 +4,8 @@ import msgpack
 import pytest
 
 from svcmesh.mesh.records import ConfigEntry, Intention, pack_records
-from svcmesh.store.state import CommandKind, encode_command
+from svcmesh.store.state import encode_command
+from svcmesh.store.state.commands import MeshChange
 from svcmesh.store.state.machine import StoreState
 from svcmesh.store.state.mesh_component import MESH_KEY, MeshComponent
 
@@ -16,7 +17,7 @@ class Log:
     def change(self, *written, gone=(), seen=()):
         self.index += 1
         body = [pack_records([*written]), [*gone], [*seen]]
-        command = encode_command(CommandKind.MESH_CHANGE, body, wall_ms=self.index)
+        command = encode_command(MeshChange(*body), wall_ms=self.index)
         return self.store.apply(self.index, command)
 
     @property

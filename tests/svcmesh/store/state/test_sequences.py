@@ -4,13 +4,20 @@ from collections.abc import Callable
 
 import pytest
 
-from svcmesh.store.state import CommandKind
 from svcmesh.store.state.cluster_version import (
     LATEST,
     RAW_NAMES,
     SEQUENCE_FLOOR_KEY,
-    features_in,
     rejection_reason,
+)
+from svcmesh.store.state.commands import (
+    KvDelete,
+    KvDeleteTree,
+    KvSequence,
+    KvSet,
+    PruneSequences,
+    RestorePart,
+    SessionDestroy,
 )
 from svcmesh.store.state.keys import DROPPED_MIN
 from svcmesh.store.state.machine import StoreState
@@ -18,7 +25,7 @@ from tests.svcmesh.store.state.logs import Log, restored
 
 
 def append(log: Log, prefix: str, session: str = "") -> object:
-    return log.do(CommandKind.SEQUENCE, prefix, b"", 0, session)
+    return log.do(KvSequence(prefix, b"", 0, session))
 
 
 def counters(store: StoreState) -> object:
@@ -27,16 +34,16 @@ def counters(store: StoreState) -> object:
 
 def delete_large_tree(log: Log) -> None:
     for number in range(DROPPED_MIN):
-        log.do(CommandKind.SET, f"job/other-{number}", b"", 0)
-    log.do(CommandKind.DELETE_TREE, "job/")
+        log.do(KvSet(f"job/other-{number}", b"", 0))
+    log.do(KvDeleteTree("job/"))
 
 
 DELETIONS: dict[str, Callable[[Log], object]] = {
-    "key": lambda log: log.do(CommandKind.DELETE, "job/0000000001"),
-    "tree": lambda log: log.do(CommandKind.DELETE_TREE, "job/"),
+    "key": lambda log: log.do(KvDelete("job/0000000001")),
+    "tree": lambda log: log.do(KvDeleteTree("job/")),
     "large tree": delete_large_tree,
     "transaction": lambda log: log.txn(("delete-tree", "job/", b"", 0, 0, "")),
-    "session": lambda log: log.do(CommandKind.SESSION_DESTROY, "s", False),
+    "session": lambda log: log.do(SessionDestroy("s", False)),
 }
 
 
@@ -44,7 +51,7 @@ DELETIONS: dict[str, Callable[[Log], object]] = {
 def test_counter_is_dropped_with_its_last_key_and_numbers_keep_rising(
     log: Log, deletion: str
 ) -> None:
-    log.do(CommandKind.PRUNE_SEQUENCES)
+    log.do(PruneSequences())
     log.session("s", behavior="delete")
     append(log, "live/")
     append(log, "job/")
@@ -58,16 +65,16 @@ def test_counter_is_dropped_with_its_last_key_and_numbers_keep_rising(
 
 def test_counters_are_kept_as_on_older_servers_until_pruning_is_enabled(log: Log) -> None:
     append(log, "job/")
-    log.do(CommandKind.DELETE_TREE, "job/")
+    log.do(KvDeleteTree("job/"))
     assert log.store.sequences.head() == {"sequences": {"job/": 1}}
     assert append(log, "live/") == "live/0000000000"
-    log.do(CommandKind.PRUNE_SEQUENCES)
+    log.do(PruneSequences())
     assert log.store.sequences.head() == {"sequences": {"live/": 1}, SEQUENCE_FLOOR_KEY: 1}
 
 
 def test_snapshot_with_high_water_mark_is_rejected_while_a_server_is_older(log: Log) -> None:
-    log.do(CommandKind.PRUNE_SEQUENCES)
-    new = features_in(CommandKind.RESTORE_PART, ["r", b"".join(log.store.freeze())])
+    log.do(PruneSequences())
+    new = RestorePart("r", b"".join(log.store.freeze())).features()
     assert "Upgrade s2" in str(
         rejection_reason(new, version=RAW_NAMES, reads={"s1": LATEST, "s2": RAW_NAMES})
     )

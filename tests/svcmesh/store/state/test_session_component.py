@@ -5,9 +5,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from svcmesh.store.state import (
-    CommandKind,
     Session,
 )
+from svcmesh.store.state.commands import KvLock, SessionCreate, SessionDestroy
 from svcmesh.store.state.sessions import SessionTable
 from tests.svcmesh.store.state.logs import DELAY_MS, Log, lines_run, restored
 
@@ -18,51 +18,51 @@ def test_destroyed_session_frees_its_keys_after_the_lock_delay(
 ) -> None:
     log.session("s", behavior=behavior)
     log.session("t")
-    log.do(CommandKind.LOCK, "k", b"v", 0, "s")
-    assert log.do(CommandKind.SESSION_DESTROY, "s", True) is True
+    log.do(KvLock("k", b"v", 0, "s"))
+    assert log.do(SessionDestroy("s", True)) is True
     assert [entry.session for entry in log.store.keys.below("")] == left
-    assert log.do(CommandKind.LOCK, "k", b"", 0, "t") is False
+    assert log.do(KvLock("k", b"", 0, "t")) is False
     log.wall_ms += DELAY_MS
-    assert log.do(CommandKind.LOCK, "k", b"", 0, "t") is True
-    assert log.do(CommandKind.SESSION_DESTROY, "s", True) is False
+    assert log.do(KvLock("k", b"", 0, "t")) is True
+    assert log.do(SessionDestroy("s", True)) is False
 
 
 def test_lock_delay_is_checked_before_the_session_is_validated(log: Log) -> None:
     log.session("s")
-    log.do(CommandKind.LOCK, "k", b"v", 0, "s")
-    log.do(CommandKind.SESSION_DESTROY, "s", True)
-    assert log.do(CommandKind.LOCK, "k", b"", 0, "s") is False
+    log.do(KvLock("k", b"v", 0, "s"))
+    log.do(SessionDestroy("s", True))
+    assert log.do(KvLock("k", b"", 0, "s")) is False
     log.wall_ms += DELAY_MS
-    assert log.answer(CommandKind.LOCK, "k", b"", 0, "s") == ["error", 'invalid session "s"']
+    assert log.answer(KvLock("k", b"", 0, "s")) == ["error", 'invalid session "s"']
 
 
 def test_legacy_checks_survive_a_snapshot(log: Log) -> None:
     new = Session("s", "", "n", ("a",), (("b", ""),), 0, "release", "", older_checks=("c",))
-    log.do(CommandKind.SESSION_CREATE, *new.pack())
+    log.do(SessionCreate(new))
     (session,) = restored(b"".join(log.store.freeze())).sessions.all()
     assert (session.older_checks, session.check_ids) == (("c",), ("a", "c", "b"))
 
 
 def test_malformed_legacy_checks_are_rejected(log: Log) -> None:
     new = Session("s", "", "n", (), (), 0, "release", "").pack()
-    assert log.answer(CommandKind.SESSION_CREATE, *new, [1])[0] == "error"
-    assert log.answer(CommandKind.SESSION_CREATE, *new, "c")[0] == "error"
+    assert log.answer(SessionCreate(Session(*new, [1])))[0] == "error"
+    assert log.answer(SessionCreate(Session(*new, "c")))[0] == "error"
 
 
 def test_destroy_without_lock_delay_frees_keys_immediately(log: Log) -> None:
     log.session("s")
     log.session("t")
-    log.do(CommandKind.LOCK, "k", b"", 0, "s")
-    log.do(CommandKind.SESSION_DESTROY, "s", False)
-    assert log.do(CommandKind.LOCK, "k", b"", 0, "t") is True
+    log.do(KvLock("k", b"", 0, "s"))
+    log.do(SessionDestroy("s", False))
+    assert log.do(KvLock("k", b"", 0, "t")) is True
 
 
 def test_destroying_a_session_with_thousands_of_locks_is_cheap(log: Log) -> None:
     log.session()
     for number in range(3000):
-        log.do(CommandKind.LOCK, f"k{number:04}", b"v", 0, "s")
+        log.do(KvLock(f"k{number:04}", b"v", 0, "s"))
     # Scanning all other delays for each lock would cost thousands of lines per lock.
-    assert lines_run(lambda: log.do(CommandKind.SESSION_DESTROY, "s", True)) < 3000 * 100
+    assert lines_run(lambda: log.do(SessionDestroy("s", True))) < 3000 * 100
     assert {log.entry(f"k{number:04}").session for number in range(3000)} == {""}
     assert log.store.sessions.is_delayed("k0000", wall_ms=log.wall_ms)
 

@@ -6,8 +6,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from svcmesh.errors import DecodeError
-from svcmesh.store.state import CommandKind
 from svcmesh.store.state.autopilot_component import AutopilotComponent
+from svcmesh.store.state.commands import KvDelete, KvLock, KvSequence, KvSet
 from svcmesh.store.state.machine import StoreState
 from svcmesh.store.state.snapshot import PART_BYTES, ROWS_PER_PART, StateReader
 from svcmesh.store.state.steps import run_to_completion
@@ -17,7 +17,7 @@ from tests.svcmesh.store.state.logs import Log, restored, rich
 def test_state_with_large_values_is_encoded_in_small_chunks(log: Log) -> None:
     value = bytes(PART_BYTES // 4)
     for number in range(20):
-        log.do(CommandKind.SET, f"k{number % 10}", value, 0)
+        log.do(KvSet(f"k{number % 10}", value, 0))
     parts = [*log.store.freeze()]
     assert max(map(len, parts)) < PART_BYTES * 3 // 2
     store = StoreState()
@@ -37,11 +37,11 @@ def test_many_sessions_are_encoded_and_decoded_incrementally(log: Log) -> None:
 
 
 def test_snapshot_restores_the_state_as_of_its_creation(log: Log) -> None:
-    log.do(CommandKind.SET, "k", b"before", 0)
+    log.do(KvSet("k", b"before", 0))
     revision = log.index
     parts = rich(log).store.freeze()
-    log.do(CommandKind.SET, "a-later", b"", 0)
-    log.do(CommandKind.DELETE, "k")
+    log.do(KvSet("a-later", b"", 0))
+    log.do(KvDelete("k"))
     state = b"".join(parts)
     copy = Log()
     copy.store = restored(state)
@@ -52,15 +52,15 @@ def test_snapshot_restores_the_state_as_of_its_creation(log: Log) -> None:
         run_to_completion(copy.store.keys.find_at(revision, "k", is_exact=True))[0][1] == b"before"
     )
     assert copy.store.sessions.of_node("n")[0].id == "s"
-    assert copy.do(CommandKind.LOCK, "d", b"", 0, "s") is False
-    assert copy.do(CommandKind.SEQUENCE, "q", b"", 0, "") == "q0000000001"
+    assert copy.do(KvLock("d", b"", 0, "s")) is False
+    assert copy.do(KvSequence("q", b"", 0, "")) == "q0000000001"
 
 
 def test_prefix_index_survives_a_restart(log: Log) -> None:
-    log.do(CommandKind.SET, "a/1", b"", 0)
-    log.do(CommandKind.SET, "a/2", b"", 0)
-    log.do(CommandKind.DELETE, "a/2")
-    log.do(CommandKind.SET, "b", b"", 0)
+    log.do(KvSet("a/1", b"", 0))
+    log.do(KvSet("a/2", b"", 0))
+    log.do(KvDelete("a/2"))
+    log.do(KvSet("b", b"", 0))
     again = restored(b"".join(log.store.freeze()))
     assert (
         run_to_completion(again.keys.find_prefix_index("a/"))

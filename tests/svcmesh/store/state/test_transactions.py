@@ -1,17 +1,18 @@
 """KV transactions."""
 
 from svcmesh.store.state import (
-    CommandKind,
     KvEntry,
     Topic,
 )
-from svcmesh.store.state.queries import QUERIES, StateQueryResult
+from svcmesh.store.state.commands import KvDeleteTree, KvSet
+from svcmesh.store.state.operations import KvOperation
+from svcmesh.store.state.reads import Found, ReadTransaction
 from svcmesh.store.state.steps import run_to_completion
-from tests.svcmesh.store.state.logs import Log
+from tests.svcmesh.store.state.logs import Log, begin_query
 
 
 def test_a_transaction_is_all_or_nothing(log: Log) -> None:
-    log.do(CommandKind.SET, "a", b"old", 0)
+    log.do(KvSet("a", b"old", 0))
     results, problems = log.txn(
         ("set", "a", b"new", 0, 0, ""), ("get", "a", b"", 0, 0, ""), ("delete", "b", b"", 0, 0, "")
     )
@@ -31,13 +32,13 @@ def test_a_transaction_is_all_or_nothing(log: Log) -> None:
 
 def test_read_transaction_sees_all_trees_at_one_point_in_time(log: Log) -> None:
     for number in range(1200):
-        log.do(CommandKind.SET, f"t/{number:04}", b"old", 0)
-    trees = [["get-tree", prefix, b"", 0, 0, ""] for prefix in ("t/", "")]
-    steps = QUERIES["txn.read"].begin(log.store, trees)
-    assert not isinstance(steps, StateQueryResult)
+        log.do(KvSet(f"t/{number:04}", b"old", 0))
+    trees = [KvOperation("get-tree", prefix, b"", 0, 0, "") for prefix in ("t/", "")]
+    steps = begin_query(log.store, ReadTransaction(trees))
+    assert not isinstance(steps, Found)
     next(steps)
-    log.do(CommandKind.SET, "t/1199", b"new", 0)
-    log.do(CommandKind.DELETE_TREE, "t/0")
+    log.do(KvSet("t/1199", b"new", 0))
+    log.do(KvDeleteTree("t/0"))
     found = run_to_completion(steps)
     assert found.index == 1200
     assert [row[1] for row, _ in found.value[0]] == [b"old"] * 2400
@@ -45,7 +46,7 @@ def test_read_transaction_sees_all_trees_at_one_point_in_time(log: Log) -> None:
 
 def test_final_delete_tree_is_atomic_with_the_rest_of_the_transaction(log: Log) -> None:
     for number in range(2000):
-        log.do(CommandKind.SET, f"old/{number:04}", b"", 0)
+        log.do(KvSet(f"old/{number:04}", b"", 0))
     woken: list[str] = []
     for topic in (Topic("key", "new"), Topic("key", "old/0007"), Topic("prefix", "old/")):
         log.store.watch([topic], lambda name=topic.name: woken.append(name))

@@ -3,18 +3,26 @@
 import pytest
 
 from svcmesh.acl.records import Token, encode_record
-from svcmesh.store.state import CommandKind, encode_command
+from svcmesh.store.state import encode_command
 from svcmesh.store.state.acl_component import AclComponent
+from svcmesh.store.state.commands import (
+    AclDelete,
+    AclSet,
+    AnyCommand,
+    KvSet,
+    RestoreAbove,
+    RestoreEnd,
+)
 from svcmesh.store.state.machine import StoreState
 from svcmesh.store.state.uncommitted_acls import access_ahead
 
 
-def entry(index: int, kind: CommandKind, body: list[object]) -> tuple[int, bytes]:
-    return index, encode_command(kind, body, wall_ms=1)
+def entry(index: int, command: AnyCommand) -> tuple[int, bytes]:
+    return index, encode_command(command, wall_ms=1)
 
 
 def create_token(index: int, name: str) -> tuple[int, bytes]:
-    return entry(index, CommandKind.ACCESS_SET, [encode_record(Token(name, name)), 0])
+    return entry(index, AclSet(encode_record(Token(name, name)), 0))
 
 
 def test_token_revoked_in_the_unapplied_log_is_invalid() -> None:
@@ -25,8 +33,8 @@ def test_token_revoked_in_the_unapplied_log_is_invalid() -> None:
     ahead = access_ahead(
         part,
         [
-            entry(3, CommandKind.SET, ["access.key", b"value", 0]),
-            entry(4, CommandKind.ACCESS_DELETE, ["token", ["revoked"]]),
+            entry(3, KvSet("access.key", b"value", 0)),
+            entry(4, AclDelete("token", ["revoked"])),
             # Not applied, because this token already exists.
             create_token(5, "kept"),
             create_token(6, "new"),
@@ -38,7 +46,7 @@ def test_token_revoked_in_the_unapplied_log_is_invalid() -> None:
     assert part.token("revoked", wall_ms=0) is not None
 
 
-@pytest.mark.parametrize("kind", [CommandKind.RESTORE_END, CommandKind.RESTORE_ABOVE])
-def test_acl_state_is_unknown_after_a_restore_in_the_log(kind: CommandKind) -> None:
-    end = entry(1, kind, ["id"])
+@pytest.mark.parametrize("kind", [RestoreEnd, RestoreAbove])
+def test_acl_state_is_unknown_after_a_restore_in_the_log(kind: type) -> None:
+    end = entry(1, kind("id"))
     assert access_ahead(StoreState().part(AclComponent), [end]) is None
