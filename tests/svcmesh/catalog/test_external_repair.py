@@ -14,6 +14,7 @@ from svcmesh.catalog.records import Body, CheckRecord, Kind, NodeRecord, Service
 from svcmesh.catalog.replica import external
 from svcmesh.services.definitions.external import Deregistration
 from svcmesh.services.external import plan_deregistration
+from svcmesh.store.forwarding.external_records import replace_all
 from tests import virtual
 
 NODE = NodeRecord("db1", "192.0.2.9", "dc1")
@@ -127,6 +128,14 @@ async def test_registration_after_a_deregistration_survives(pool: Pool) -> None:
 async def test_registration_that_looks_unchanged_wins(pool: Pool) -> None:
     register(pool.a, MOVED)
     register(pool.b, NODE)
+    await pool.heal()
+    pool.assert_everywhere(NODE)
+
+
+@with_b_isolated
+async def test_restored_record_that_looks_unchanged_wins(pool: Pool) -> None:
+    register(pool.a, MOVED)
+    await replace_all(pool.b, dict(pool.b.external_records()))
     await pool.heal()
     pool.assert_everywhere(NODE)
 
