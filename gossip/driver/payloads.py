@@ -39,7 +39,7 @@ class _InFlight:
     def __init__(self) -> None:
         self._tickets = count()
         self._started_at: dict[Address, dict[int, float]] = {}
-        """For each address, the start times by ticket, oldest first."""
+        """The start times of each address's connections, by ticket and oldest first."""
         self._count = self._bytes = 0
 
     def admit(self, to: Address, size_bytes: int, *, now: float) -> int | None:

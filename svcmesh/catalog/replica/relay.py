@@ -47,7 +47,7 @@ DIRECT_ATTEMPTS: Final = 2
 BYPASSES_MAX: Final = 3
 """The most levels of descendants that one agent bypasses. Limits an isolated agent's work."""
 SILENT_PEERS_MAX: Final = 8
-"""If this many peers are silent and no other is heard, the fault is assumed to be local."""
+"""If this many peers time out and no packet arrives, the fault is assumed to be local."""
 
 ACK_TIMEOUT_MAX_S: Final = 1.0
 ECHO_TIMEOUT_S: Final = 1.0

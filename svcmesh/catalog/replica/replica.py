@@ -158,7 +158,7 @@ class Replica:
         )
         self._requests = Requests(self._send)
         self._stream_sender: str | None = None
-        """The sender of the message being handled, if replies to it can go on its connection."""
+        """The sender of the message being handled, if its connection can carry replies."""
         self._anti_entropy = AntiEntropy(
             config, self._state, requests=self._requests, progress=self._sync, rng=rng
         )

@@ -46,7 +46,7 @@ class _Request(Struct):
 
 
 class _Link(Struct):
-    """What recent requests have shown about the path to one peer."""
+    """The timeout and transport for requests to one peer."""
 
     used_at: float
     timeout_s: float = TIMEOUT_MIN_S

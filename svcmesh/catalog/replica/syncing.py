@@ -73,7 +73,7 @@ class SyncState:
         self._sources: set[str] = set()
         """Peers, alive or failed, that may have the complete catalog during the first sync.
 
-        They have reported that they are ready, or were asked and have not replied.
+        They have reported that they are ready, or have not replied to a comparison.
         """
         self._asked: set[str] = set()
         """Peers with which a comparison was started during this sync."""
@@ -262,7 +262,7 @@ class SyncState:
     def _outstanding(self) -> list[str]:
         """Return the alive peers that have not been compared and may have missing records.
 
-        They were asked without result, or are ready, or their own records have not arrived.
+        Their comparison is unfinished, or they are ready, or their own records have not arrived.
         """
         return [
             peer
