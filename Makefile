@@ -86,7 +86,7 @@ types: $(INSTALLED)
 docs: $(INSTALLED)  ## Regenerate the reference pages from the code.
 	$(BIN)/python -m svcmesh.config.reference > docs/configuration.md
 	$(BIN)/python -m svcmesh.agent.limits_reference > docs/limits.md
-	$(BIN)/python -m cli.reference > docs/cli.md
+	$(BIN)/python -m svcmesh_cli.reference > docs/cli.md
 
 .PHONY: deb
 deb: $(PROGRAM)  ## Build a Debian package of the last commit in dist/.

@@ -1,11 +1,14 @@
-"""Record the Git revision and the date in every build. All other settings are in pyproject.toml."""
+"""List the packages, and record the Git revision and the date in every build.
+
+All other settings are in pyproject.toml.
+"""
 
 import os
 import time
 from pathlib import Path
 from runpy import run_path
 
-from setuptools import setup
+from setuptools import find_packages, setup
 from setuptools.command.build_py import build_py
 from setuptools.command.sdist import sdist
 
@@ -34,4 +37,12 @@ class Sdist(sdist):
         write_revision(base_dir)
 
 
-setup(cmdclass={"build_py": BuildPy, "sdist": Sdist})
+setup(
+    packages=[
+        *find_packages(include=["gossip*", "dnsserver*", "svcmesh", "svcmesh.*"]),
+        # `cli` is installed under a name that cannot collide with a module of the user's.
+        *(f"svcmesh_{name}" for name in find_packages(include=["cli", "cli.*"])),
+    ],
+    package_dir={"svcmesh_cli": "cli"},
+    cmdclass={"build_py": BuildPy, "sdist": Sdist},
+)

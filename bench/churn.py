@@ -141,7 +141,7 @@ async def via_haproxy(directory: Path) -> AsyncIterator[SendRequest]:
     source, file = directory / "haproxy.cfg.j2", directory / "haproxy.cfg"
     text = TEMPLATE.read_text().replace("127.0.0.2", ADDRESS).replace("/tmp", str(directory))
     source.write_text(text)
-    command = [sys.executable, "-m", "cli", "template", f"-http-addr={ADDRESS}:8500"]
+    command = [sys.executable, "-m", "svcmesh_cli", "template", f"-http-addr={ADDRESS}:8500"]
     command += [f"-template={source}:{file}"]
     await asyncio.to_thread(subprocess.run, [*command, "-once"], check=True)
     haproxy = Child(["haproxy", "-db", "-f", str(file)], directory / "haproxy.log")

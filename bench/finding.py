@@ -60,7 +60,7 @@ class InstrumentedAgent(Svcmesh):
 
     def begin(self) -> None:
         self.passes = self.log.with_suffix(".passes")
-        at = self._command.index("cli") - 1  # after the interpreter
+        at = self._command.index("svcmesh_cli") - 1  # after the interpreter
         self._command[at : at + 2] = [__file__, "--as-agent", str(self.passes)]
         super().begin()
 

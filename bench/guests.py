@@ -42,7 +42,7 @@ def consul(name: str, address: str, folder: Path, *flags: str) -> Child:
 def certificates(folder: Path) -> str:
     """Create a CA and a server certificate, and return the `-hcl` flag that configures them."""
     for what in (["ca", "create"], ["cert", "create", "-server", "-dc", "dc1"]):
-        subprocess.run([sys.executable, "-m", "cli", "tls", *what], cwd=folder, check=True)
+        subprocess.run([sys.executable, "-m", "svcmesh_cli", "tls", *what], cwd=folder, check=True)
     files = {"ca_file": CA, "cert_file": "dc1-server-consul-0.pem"}
     files["key_file"] = "dc1-server-consul-0-key.pem"
     lines = "".join(f'{name} = "{folder}/{file}"\n' for name, file in files.items())
@@ -51,7 +51,7 @@ def certificates(folder: Path) -> str:
 
 def coexisting_agent(name: str, address: str, folder: Path, *flags: str) -> Child:
     """Start a svcmesh agent in coexistence mode."""
-    command = [sys.executable, "-m", "cli", "agent", "-node", name, "-bind", address]
+    command = [sys.executable, "-m", "svcmesh_cli", "agent", "-node", name, "-bind", address]
     block = f'-hcl=consul {{ servers = ["{SERVER}:8500"] }}'
     if (folder / CA).exists():
         block = f'-hcl=ca_file = "{folder}/{CA}" consul {{ servers = ["https://{SERVER}:8501"] }}'

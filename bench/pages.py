@@ -149,7 +149,7 @@ def main() -> None:
     options = parser.parse_args()
     first = None
     for program in options.program or [None]:
-        result = run([program] if program else [sys.executable, "-m", "cli"], options)
+        result = run([program] if program else [sys.executable, "-m", "svcmesh_cli"], options)
         first = first or result
         print(
             f"{program or 'this checkout'}: {options.services} services, {PROBLEMS} problems\n"

@@ -82,7 +82,7 @@ def move(*flags: str) -> None:
     command = [
         sys.executable,
         "-m",
-        "cli",
+        "svcmesh_cli",
         "migrate",
         "store",
         f"-http-addr={SVCMESH_ADDRESS}:8500",
@@ -113,7 +113,7 @@ def measure(keys: int, writes: int, servers: int, folder: Path) -> None:
     server_list = json.dumps([f"{address}:8500" for address in CONSUL_ADDRESSES[:servers]])
     more = ("-server", "-bootstrap-expect=1", f"-hcl=consul {{ servers = {server_list} }}")
     agent = Svcmesh("ours", SVCMESH_ADDRESS, folder, f"-retry-join={CONSUL_ADDRESSES[0]}", *more)
-    command = [sys.executable, "-m", "cli", "agent", "-config-file"]
+    command = [sys.executable, "-m", "svcmesh_cli", "agent", "-config-file"]
     successors = [
         Child([*command, str(one.svcmesh)], one.svcmesh.with_suffix(".log")) for one in hosts
     ]

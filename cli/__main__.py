@@ -1,8 +1,8 @@
-"""Entry point for `python -m cli`, equivalent to the `svcmesh` console script."""
+"""Entry point for `python -m svcmesh_cli`, equivalent to the `svcmesh` console script."""
 
 import sys
 
-from cli.main import main
+from .main import main
 
 if __name__ == "__main__":
     sys.exit(main())

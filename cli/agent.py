@@ -2,8 +2,6 @@
 
 from typing import Final
 
-from cli.errors import CommandError
-from cli.flags import HIDDEN, Flag, FlagKind, GoCommand
 from svcmesh.config import AgentConfig, load_config
 from svcmesh.config.net_settings import http_listeners
 from svcmesh.config.settings.agent import SETTINGS
@@ -12,6 +10,9 @@ from svcmesh.config.values import Kind
 from svcmesh.errors import ConfigError
 from svcmesh.lib.loop.gc_tuning import freezing_new_objects
 from svcmesh.net.http.listeners import listen_early
+
+from .errors import CommandError
+from .flags import HIDDEN, Flag, FlagKind, GoCommand
 
 _KINDS: Final[dict[Kind, FlagKind]] = {
     Kind.BOOLEAN: "bool",

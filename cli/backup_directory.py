@@ -21,10 +21,11 @@ from typing import Annotated, Final, NamedTuple
 import msgspec
 from msgspec import Meta, Struct
 
-from cli.snapshot import UNVERIFIED
 from svcmesh.lib.disk.durable import fsync_directory, replace_file
 from svcmesh.lib.files import STATE_FILE, read_limited
 from svcmesh.store.forwarding.archive import ArchiveMeta, read_meta_untrusted
+
+from .snapshot import UNVERIFIED
 
 NAME_PATTERN: Final = r"^svcmesh-\d{4}-\d\d-\d\dT\d{6}Z\.snap"
 

@@ -3,13 +3,14 @@
 from collections.abc import Mapping
 from typing import Final
 
-from cli.client import READER, Client, Json, NotFoundError, Parameters, failing
-from cli.errors import CommandError
-from cli.flags import flag, key_value_pairs
-from cli.groups import LazyGroup
-from cli.output import echo
-from cli.tables import FORMAT, print_json, print_table, show
 from svcmesh.lib.golang.urls import path_segment
+
+from .client import READER, Client, Json, NotFoundError, Parameters, failing
+from .errors import CommandError
+from .flags import flag, key_value_pairs
+from .groups import LazyGroup
+from .output import echo
+from .tables import FORMAT, print_json, print_table, show
 
 SHORT_ID_LETTERS: Final = 8
 TAGS_GAP: Final = 6

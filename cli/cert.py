@@ -9,14 +9,15 @@ from typing import Final
 
 from cryptography.hazmat.primitives import serialization
 
-from cli.client import Client, Json
-from cli.errors import ApiError, CommandError
-from cli.grpc_address import grpc_addresses
-from cli.output import echo
-from cli.subprocesses import describe_exit, start_failure
 from svcmesh.lib.disk.durable import publish_file
 from svcmesh.lib.golang.formats import os_reason
 from svcmesh.lib.golang.urls import path_segment
+
+from .client import Client, Json
+from .errors import ApiError, CommandError
+from .grpc_address import grpc_addresses
+from .output import echo
+from .subprocesses import describe_exit, start_failure
 
 WAIT_S: Final = 10
 """Timeout of the blocking query for the leaf certificate. CA roots are polled at this interval."""

@@ -3,12 +3,12 @@
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
-from cli.client import READER, Client, Json, failing
-from cli.edits import author_names, by_author, describe_edit, describe_edits
-from cli.flags import command, flag
-from cli.output import echo
-from cli.tables import FORMAT, print_json
-from cli.times import parse_timestamp
+from .client import READER, Client, Json, failing
+from .edits import author_names, by_author, describe_edit, describe_edits
+from .flags import command, flag
+from .output import echo
+from .tables import FORMAT, print_json
+from .times import parse_timestamp
 
 NAMED_MAX: Final = 5
 KEYS_NAMED_MAX: Final = 2

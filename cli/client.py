@@ -16,9 +16,6 @@ from types import MappingProxyType
 from typing import IO, Any, Final, TypeAlias
 from urllib.parse import urlencode
 
-from cli.errors import ApiError, CommandError
-from cli.flags import HTTP_OPTIONS, NO_PARTITIONS, Flag, FlagGroup
-from cli.response_schemas import Shape, fits, shape_of
 from svcmesh.lib.golang.formats import join_host_port, os_reason, parse_uint
 from svcmesh.lib.golang.urls import escaped_query
 from svcmesh.net.api_connection import (
@@ -29,6 +26,10 @@ from svcmesh.net.api_connection import (
     TlsFiles,
     resolve_api_connection,
 )
+
+from .errors import ApiError, CommandError
+from .flags import HTTP_OPTIONS, NO_PARTITIONS, Flag, FlagGroup
+from .response_schemas import Shape, fits, shape_of
 
 Json: TypeAlias = Any  # a decoded API response; the caller knows its shape
 

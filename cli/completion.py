@@ -13,12 +13,13 @@ from typing import Final
 
 import click
 
-from cli.errors import CommandError
-from cli.flags import Flag
-from cli.groups import LazyGroup
-from cli.output import echo
 from svcmesh.lib.files import SYSTEM_FILE, read_limited
 from svcmesh.lib.text_decoding import with_line_feeds
+
+from .errors import CommandError
+from .flags import Flag
+from .groups import LazyGroup
+from .output import echo
 
 SHELL_FILES: Final = {
     ".bashrc": "complete -o default -C {program} svcmesh",

@@ -2,16 +2,17 @@
 
 from typing import Final
 
-from cli.client import READER, Client, failing
-from cli.errors import CommandError, FlagError
-from cli.flags import flag
-from cli.groups import LazyGroup
-from cli.inputs import read_file, read_stdin
-from cli.output import echo
-from cli.tables import print_json
 from svcmesh.errors import ConfigError
 from svcmesh.lib.golang.urls import path_segment
 from svcmesh.lib.text_decoding import decode_text
+
+from .client import READER, Client, failing
+from .errors import CommandError, FlagError
+from .flags import flag
+from .groups import LazyGroup
+from .inputs import read_file, read_stdin
+from .output import echo
+from .tables import print_json
 
 PATH: Final = "/v1/config"
 

@@ -4,16 +4,17 @@ import os
 from pathlib import Path
 from typing import Final
 
-from cli.client import ACCESS, READER, Client, Json, NotFoundError, failing
-from cli.errors import ApiError, CommandError
-from cli.flags import flag
-from cli.groups import Lazy, LazyGroup
-from cli.inputs import read_file
-from cli.output import echo
-from cli.tables import print_json
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.json_text import parse_json
 from svcmesh.net.api_connection import ApiConnection, PrefixedEnvironment
+
+from .client import ACCESS, READER, Client, Json, NotFoundError, failing
+from .errors import ApiError, CommandError
+from .flags import flag
+from .groups import Lazy, LazyGroup
+from .inputs import read_file
+from .output import echo
+from .tables import print_json
 
 PATH: Final = "/v1/connect/ca/configuration"
 PROXY_KIND: Final = "connect-proxy"
@@ -36,7 +37,7 @@ ca: Final = LazyGroup("ca", purpose="Manage the service mesh certificate authori
 
 connect: Final = LazyGroup(
     "connect",
-    {"ca": Lazy("cli.connect", "ca", "Manage the certificate authority (CA)")},
+    {"ca": Lazy(".connect", "ca", "Manage the certificate authority (CA)")},
     purpose="Manage the service mesh.",
     unsupported={
         "expose": "svcmesh has no ingress gateways",
@@ -109,10 +110,10 @@ def envoy(
 
     Arguments after `--` are passed to Envoy, for example `-- -l debug`.
     """
-    from cli.envoy import bootstrap_of, envoy_address, static_listener
-    from cli.envoy_process import check_version, run_envoy
-    from cli.envoy_settings import EnvoySettings
-    from cli.grpc_tls import agent_endpoint, transport_socket
+    from .envoy import bootstrap_of, envoy_address, static_listener
+    from .envoy_process import check_version, run_envoy
+    from .envoy_settings import EnvoySettings
+    from .grpc_tls import agent_endpoint, transport_socket
 
     if gateway:
         raise CommandError("-gateway is not supported: svcmesh has no gateways")
@@ -187,7 +188,7 @@ def cert(
 
     A renewal keeps the owner, group and permissions of each file. A failed COMMAND is retried.
     """
-    from cli.cert import sync_certificate_files
+    from .cert import sync_certificate_files
 
     sync_certificate_files(client, service or "", Path(dir or ""), args, is_once=once)
 

@@ -2,12 +2,13 @@
 
 from typing import Final
 
-from cli.client import CLIENT, Client, Json, failing
-from cli.flags import command
-from cli.output import echo
-from cli.tables import FORMAT, print_table, show
-from cli.times import age, age_s, since
 from svcmesh.lib.phrases import format_count
+
+from .client import CLIENT, Client, Json, failing
+from .flags import command
+from .output import echo
+from .tables import FORMAT, print_table, show
+from .times import age, age_s, since
 
 DISAGREES_STATUS: Final = 2
 PROPAGATION_S: Final = 10.0

@@ -10,10 +10,11 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from cli.errors import CommandError
-from cli.flags import command, flag, reject_empty
-from cli.output import echo
 from svcmesh.lib.golang.formats import os_reason
+
+from .errors import CommandError
+from .flags import command, flag, reject_empty
+from .output import echo
 
 PROGRAM: Final = "svcmesh"
 LINK: Final = "consul"

@@ -19,12 +19,13 @@ from http.client import HTTPException
 from pathlib import Path
 from typing import Final
 
-from cli.client import CLIENT, Client, Json, Stream
-from cli.errors import ApiError, CommandError
-from cli.flags import command, flag
-from cli.output import echo
 from svcmesh import __version__
 from svcmesh.lib.golang.formats import duration_string
+
+from .client import CLIENT, Client, Json, Stream
+from .errors import ApiError, CommandError
+from .flags import command, flag
+from .output import echo
 
 TARGETS: Final = ("metrics", "logs", "host", "agent", "cluster")
 UNSUPPORTED_TARGETS: Final = {"pprof": "Go profiles are not available from a svcmesh agent"}

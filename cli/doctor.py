@@ -3,14 +3,15 @@
 from functools import partial
 from typing import Final
 
-from cli.client import CLIENT, Client, Json
-from cli.errors import ApiError, CommandError
-from cli.flags import command
-from cli.preceding import authors_of
-from cli.problems import problem_lines
-from cli.tables import FORMAT, print_table, show
-from cli.terminal import Line, print_lines
 from svcmesh.lib.phrases import format_count
+
+from .client import CLIENT, Client, Json
+from .errors import ApiError, CommandError
+from .flags import command
+from .preceding import authors_of
+from .problems import problem_lines
+from .tables import FORMAT, print_table, show
+from .terminal import Line, print_lines
 
 UNHEALTHY_STATUS: Final = 2
 """Exit code if problems were found. Exit code 1 means that the agent could not be queried."""

@@ -5,8 +5,8 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Final
 
-from cli.client import Client, Json
-from cli.errors import ApiError
+from .client import Client, Json
+from .errors import ApiError
 
 _ANONYMOUS: Final = "00000000-0000-0000-0000-000000000002"
 

@@ -7,10 +7,11 @@ import socket
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from cli.client import Json
-from cli.errors import CommandError
 from svcmesh.lib.golang.formats import PORT_MAX
 from svcmesh.services.probes.localnet import is_port_in_use
+
+from .client import Json
+from .errors import CommandError
 
 AGENT: Final = "local_agent"
 ADMIN: Final = "self_admin"

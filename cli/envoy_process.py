@@ -10,11 +10,12 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NoReturn
 
-from cli.client import Json
-from cli.errors import CommandError
-from cli.output import echo
 from svcmesh.lib.files import CONFIG_FILE, read_limited
 from svcmesh.lib.golang.formats import os_reason
+
+from .client import Json
+from .errors import CommandError
+from .output import echo
 
 TESTED_MINORS: Final = range(36, 41)
 POLL_S: Final = 0.01

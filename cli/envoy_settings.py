@@ -7,11 +7,12 @@ import json
 from collections.abc import Mapping
 from typing import Final
 
-from cli.client import Json
-from cli.envoy import ADMIN, METRICS_BACKEND, envoy_address, is_in_use, static_listener
-from cli.errors import CommandError
-from cli.output import echo
 from svcmesh.lib.golang.formats import parse_duration
+
+from .client import Json
+from .envoy import ADMIN, METRICS_BACKEND, envoy_address, is_in_use, static_listener
+from .errors import CommandError
+from .output import echo
 
 FLUSH_S_MIN, FLUSH_S_MAX = 0.001, 300.0
 """The range that Envoy accepts for its stats flush interval; the maximum is exclusive."""

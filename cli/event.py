@@ -1,11 +1,12 @@
 """`svcmesh event`."""
 
-from cli.client import CLIENT, Client, failing, get_agent_self
-from cli.errors import CommandError, FlagError
-from cli.flags import HTTP_OPTIONS, command, flag, reject_empty
-from cli.output import echo
 from svcmesh.lib.golang.regex import compile_go_regex
 from svcmesh.lib.golang.urls import path_segment
+
+from .client import CLIENT, Client, failing, get_agent_self
+from .errors import CommandError, FlagError
+from .flags import HTTP_OPTIONS, command, flag, reject_empty
+from .output import echo
 
 
 @command(arguments="[payload]")

@@ -3,11 +3,11 @@
 import shlex
 from typing import Final
 
-from cli.client import READER, Client, Json, failing
-from cli.errors import CommandError
-from cli.flags import command, flag
-from cli.output import echo
-from cli.tables import FORMAT, print_json, print_table
+from .client import READER, Client, Json, failing
+from .errors import CommandError
+from .flags import command, flag
+from .output import echo
+from .tables import FORMAT, print_json, print_table
 
 NO_MATCH_STATUS: Final = 1
 _HEADER: Final = ("Kind", "Name", "Node", "Address", "Status", "Why")

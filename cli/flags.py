@@ -12,10 +12,11 @@ from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
 import click
 
-from cli.errors import CommandError, FlagError, did_you_mean
-from cli.manual import expand_manual_paths
-from cli.output import echo
 from svcmesh.lib.golang.formats import parse_bool, parse_duration
+
+from .errors import CommandError, FlagError, did_you_mean
+from .manual import expand_manual_paths
+from .output import echo
 
 FlagKind: TypeAlias = Literal["text", "bool", "list"]
 

@@ -7,10 +7,11 @@ from types import MappingProxyType
 
 import click
 
-from cli.errors import CommandError, did_you_mean
-from cli.flags import HELP_FLAGS, Flag, GoCommand, command
-from cli.output import echo
 from svcmesh.lib.loop.gc_tuning import freezing_new_objects
+
+from .errors import CommandError, did_you_mean
+from .flags import HELP_FLAGS, Flag, GoCommand, command
+from .output import echo
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,6 +19,7 @@ class Lazy:
     """The location of a command that is not imported yet, and its summary for the help."""
 
     module: str
+    """The module's name, relative to this package if it starts with a dot."""
     attribute: str
     """Name of the command in `module`. If `about` is set, a factory that is called with `about`."""
     summary: str
@@ -56,7 +58,7 @@ class LazyGroup(click.Group):
         failure_status: int = 1,
         unsupported: Mapping[str, str] = MappingProxyType({}),
     ) -> Callable[[Callable[..., int | None]], GoCommand]:
-        """Return a decorator like `cli.flags.command` that also adds the command to this group."""
+        """Return a decorator like `flags.command` that also adds the command to this group."""
 
         def add(callback: Callable[..., int | None]) -> GoCommand:
             subcommand = command(
@@ -84,7 +86,7 @@ class LazyGroup(click.Group):
         # Imports create long-lived objects, so garbage collection would only add about 10% to the
         # time.
         with freezing_new_objects():
-            found = getattr(import_module(entry.module), entry.attribute)
+            found = getattr(import_module(entry.module, __package__), entry.attribute)
             if entry.about is not None:
                 found = found(entry.about)
         assert isinstance(found, click.Command)

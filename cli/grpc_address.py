@@ -2,10 +2,11 @@
 
 from typing import Final, NamedTuple
 
-from cli.client import Client, ForbiddenError, HttpStatusError, Json
-from cli.output import echo
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.golang.urls import path_segment
+
+from .client import Client, ForbiddenError, HttpStatusError, Json
+from .output import echo
 
 DEFAULT_PORT: Final = 8502
 SHAPE: Final = {"Addresses": [str], "Port": int}

@@ -4,10 +4,10 @@ import re
 from pathlib import Path
 from typing import Final
 
-from cli.client import Client, Json
-from cli.errors import ApiError, CommandError
-from cli.grpc_address import GrpcAddresses, grpc_addresses
-from cli.inputs import read_file
+from .client import Client, Json
+from .errors import ApiError, CommandError
+from .grpc_address import GrpcAddresses, grpc_addresses
+from .inputs import read_file
 
 HTTPS: Final = "https://"
 _CERTIFICATE: Final = re.compile(

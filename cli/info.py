@@ -2,11 +2,11 @@
 
 from contextlib import suppress
 
-from cli.client import CLIENT, Client, Json, failing
-from cli.errors import ApiError
-from cli.flags import command
-from cli.output import echo
-from cli.tables import FORMAT, show
+from .client import CLIENT, Client, Json, failing
+from .errors import ApiError
+from .flags import command
+from .output import echo
+from .tables import FORMAT, show
 
 
 @command()

@@ -3,9 +3,10 @@
 import sys
 from pathlib import Path
 
-from cli.errors import CommandError
 from svcmesh.lib.files import CONFIG_FILE, FileLimit, read_limited, read_stream
 from svcmesh.lib.golang.formats import os_reason
+
+from .errors import CommandError
 
 
 def read_input(text: str, *, failure: str, limit: FileLimit = CONFIG_FILE) -> bytes:

@@ -3,14 +3,15 @@
 from typing import Final
 from uuid import UUID
 
-from cli.client import READER, Client, Json, failing
-from cli.errors import CommandError
-from cli.flags import flag, key_value_pairs
-from cli.groups import LazyGroup
-from cli.output import echo
-from cli.tables import FORMAT, print_table, show
-from cli.times import age
 from svcmesh.lib.phrases import format_count
+
+from .client import READER, Client, Json, failing
+from .errors import CommandError
+from .flags import flag, key_value_pairs
+from .groups import LazyGroup
+from .output import echo
+from .tables import FORMAT, print_table, show
+from .times import age
 
 PATH: Final = "/v1/connect/intentions"
 

@@ -2,11 +2,12 @@
 
 import click
 
-from cli.client import CLIENT, Client, failing
-from cli.errors import ApiError, CommandError, FlagError
-from cli.flags import command, flag
-from cli.output import echo
 from svcmesh.lib.golang.urls import path_segment
+
+from .client import CLIENT, Client, failing
+from .errors import ApiError, CommandError, FlagError
+from .flags import command, flag
+from .output import echo
 
 
 @command(arguments="address ...")

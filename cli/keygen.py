@@ -6,7 +6,7 @@ from typing import Final
 
 import click
 
-from cli.flags import command
+from .flags import command
 
 KEY_BYTES: Final = 32
 

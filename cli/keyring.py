@@ -4,10 +4,10 @@ from typing import Final
 
 import click
 
-from cli.client import CLIENT, Client, Json, failing
-from cli.errors import CommandError, FlagError
-from cli.flags import command, flag
-from cli.output import echo
+from .client import CLIENT, Client, Json, failing
+from .errors import CommandError, FlagError
+from .flags import command, flag
+from .output import echo
 
 PATH: Final = "/v1/operator/keyring"
 RELAY_FACTOR_MAX: Final = 5

@@ -6,17 +6,18 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final, TypeVar
 
-from cli.client import READER, Client, Json, NotFoundError, failing
-from cli.errors import ApiError, CommandError, FlagError
-from cli.flags import check_arguments, flag
-from cli.groups import LazyGroup
-from cli.inputs import read_input
-from cli.output import echo, print_raw
-from cli.response_schemas import NAMES
-from cli.tables import print_json
 from svcmesh.lib.files import KV_EXPORT, KV_VALUE
 from svcmesh.lib.golang.urls import key_path
 from svcmesh.lib.json_text import parse_json
+
+from .client import READER, Client, Json, NotFoundError, failing
+from .errors import ApiError, CommandError, FlagError
+from .flags import check_arguments, flag
+from .groups import LazyGroup
+from .inputs import read_input
+from .output import echo, print_raw
+from .response_schemas import NAMES
+from .tables import print_json
 
 F = TypeVar("F", bound=Callable[..., object])
 

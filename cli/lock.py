@@ -9,23 +9,24 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
-from cli.client import ACCESS, Client, get_agent_self
-from cli.errors import CommandError
-from cli.flags import command, flag
-from cli.output import echo
-from cli.subprocesses import (
-    GRACE_S,
-    TERMINATING_SIGNALS,
-    child_command,
-    describe_exit,
-    start_failure,
-)
 from svcmesh.client.asynchronous import AsyncClient
 from svcmesh.client.errors import ClientError, DeadlineExceededError, LockLostError
 from svcmesh.client.lock_lease import LockConfig
 from svcmesh.client.locks import Lock
 from svcmesh.lib.loop.child_reaper import register_child, unregister_child
 from svcmesh.net.api_connection import ApiConnection
+
+from .client import ACCESS, Client, get_agent_self
+from .errors import CommandError
+from .flags import command, flag
+from .output import echo
+from .subprocesses import (
+    GRACE_S,
+    TERMINATING_SIGNALS,
+    child_command,
+    describe_exit,
+    start_failure,
+)
 
 CHILD_FAILED_STATUS: Final = 2
 

@@ -3,14 +3,15 @@
 from pathlib import Path
 from typing import Final
 
-from cli.client import READER, Client, failing
-from cli.errors import CommandError
-from cli.flags import command, flag, key_value_pairs
-from cli.inputs import read_file
 from svcmesh.lib.disk.durable import publish_file
 from svcmesh.lib.files import CREDENTIAL_FILE
 from svcmesh.lib.golang.formats import os_reason
 from svcmesh.lib.text_decoding import decode_text
+
+from .client import READER, Client, failing
+from .errors import CommandError
+from .flags import command, flag, key_value_pairs
+from .inputs import read_file
 
 AWS_FLAGS: Final = (
     "aws-access-key-id", "aws-auto-bearer-token", "aws-include-entity", "aws-region",

@@ -8,10 +8,10 @@ from typing import Final
 
 import click
 
-from cli.errors import CommandError
-from cli.flags import NO_PARTITIONS
-from cli.groups import Lazy, LazyGroup
-from cli.output import echo
+from .errors import CommandError
+from .flags import NO_PARTITIONS
+from .groups import Lazy, LazyGroup
+from .output import echo
 
 UNKNOWN_COMMAND_STATUS: Final = 127
 INTERRUPTED_STATUS: Final = 130
@@ -24,52 +24,50 @@ AUTOCOMPLETE_FLAGS: Final = (
 )
 
 COMMANDS: Final = {
-    "acl": Lazy("cli.acl", "acl", "Manage ACL tokens, policies and roles"),
-    "agent": Lazy("cli.agent", "agent", "Run an agent"),
-    "catalog": Lazy("cli.catalog", "catalog", "List nodes, services and datacenters"),
-    "changes": Lazy("cli.changes", "changes", "Show recent changes in the cluster"),
-    "config": Lazy("cli.config", "config", "Manage service mesh configuration entries"),
-    "connect": Lazy("cli.connect", "connect", "Manage the service mesh"),
+    "acl": Lazy(".acl", "acl", "Manage ACL tokens, policies and roles"),
+    "agent": Lazy(".agent", "agent", "Run an agent"),
+    "catalog": Lazy(".catalog", "catalog", "List nodes, services and datacenters"),
+    "changes": Lazy(".changes", "changes", "Show recent changes in the cluster"),
+    "config": Lazy(".config", "config", "Manage service mesh configuration entries"),
+    "connect": Lazy(".connect", "connect", "Manage the service mesh"),
     "consistency": Lazy(
-        "cli.consistency", "consistency", "Show whether the agents agree on the catalog"
+        ".consistency", "consistency", "Show whether the agents agree on the catalog"
     ),
-    "consul-link": Lazy(
-        "cli.consul_link", "consul_link", "Install svcmesh under the name consul too"
-    ),
-    "debug": Lazy("cli.debug", "debug", "Record a debugging archive for operators"),
-    "doctor": Lazy("cli.doctor", "doctor", "Diagnose problems in the cluster"),
-    "event": Lazy("cli.event", "event", "Send a user event"),
-    "find": Lazy("cli.find", "find", "Search nodes, services and keys"),
-    "force-leave": Lazy("cli.join_leave", "force_leave", "Mark a failed member as left"),
-    "info": Lazy("cli.info", "info", "Print debugging information for operators"),
-    "intention": Lazy("cli.intention", "intention", "Manage service mesh intentions"),
-    "join": Lazy("cli.join_leave", "join", "Join the agent to a cluster"),
-    "keygen": Lazy("cli.keygen", "keygen", "Generate a gossip encryption key"),
-    "keyring": Lazy("cli.keyring", "keyring", "Manage gossip encryption keys"),
-    "kv": Lazy("cli.kv", "kv", "Read and write the KV store"),
-    "leave": Lazy("cli.join_leave", "leave", "Leave the cluster gracefully and shut down"),
-    "lock": Lazy("cli.lock", "lock", "Run a command while holding a lock"),
-    "login": Lazy("cli.login", "login", "Exchange a JWT for an ACL token"),
-    "logout": Lazy("cli.login", "logout", "Destroy an ACL token created by login"),
-    "maint": Lazy("cli.maint", "maint", "Control node or service maintenance mode"),
-    "members": Lazy("cli.members", "members", "List the members of the cluster"),
-    "migrate": Lazy("cli.migrate", "migrate", "Migrate a running Consul cluster to svcmesh"),
-    "monitor": Lazy("cli.monitor", "monitor", "Stream logs from a running agent"),
-    "operator": Lazy("cli.operator", "operator", "Manage Raft peers and autopilot"),
-    "peering": Lazy("cli.peering", "peering", "List cluster peerings"),
-    "reload": Lazy("cli.reload", "reload", "Reload the agent's configuration"),
-    "resolve": Lazy("cli.resolve", "resolve", "Query the agent's DNS and explain the answer"),
-    "rtt": Lazy("cli.rtt", "rtt", "Estimate the round-trip time between two nodes"),
-    "services": Lazy("cli.services", "services", "Register and deregister services"),
-    "session": Lazy("cli.session", "session", "Manage sessions"),
-    "simulate": Lazy("cli.simulate", "simulate", "Simulate a cluster under faults"),
-    "snapshot": Lazy("cli.snapshot", "snapshot", "Save, restore and inspect server snapshots"),
-    "template": Lazy("cli.template", "template", "Render files from services and keys"),
-    "tls": Lazy("cli.tls", "tls", "Create certificate authorities and certificates"),
-    "validate": Lazy("cli.validate", "validate", "Validate configuration files"),
-    "version": Lazy("cli.version", "version", "Print the version"),
-    "why": Lazy("cli.why", "why", "Explain the state of a node or service"),
-    "watch": Lazy("cli.watch", "watch", "Watch for changes and run a command"),
+    "consul-link": Lazy(".consul_link", "consul_link", "Install svcmesh under the name consul too"),
+    "debug": Lazy(".debug", "debug", "Record a debugging archive for operators"),
+    "doctor": Lazy(".doctor", "doctor", "Diagnose problems in the cluster"),
+    "event": Lazy(".event", "event", "Send a user event"),
+    "find": Lazy(".find", "find", "Search nodes, services and keys"),
+    "force-leave": Lazy(".join_leave", "force_leave", "Mark a failed member as left"),
+    "info": Lazy(".info", "info", "Print debugging information for operators"),
+    "intention": Lazy(".intention", "intention", "Manage service mesh intentions"),
+    "join": Lazy(".join_leave", "join", "Join the agent to a cluster"),
+    "keygen": Lazy(".keygen", "keygen", "Generate a gossip encryption key"),
+    "keyring": Lazy(".keyring", "keyring", "Manage gossip encryption keys"),
+    "kv": Lazy(".kv", "kv", "Read and write the KV store"),
+    "leave": Lazy(".join_leave", "leave", "Leave the cluster gracefully and shut down"),
+    "lock": Lazy(".lock", "lock", "Run a command while holding a lock"),
+    "login": Lazy(".login", "login", "Exchange a JWT for an ACL token"),
+    "logout": Lazy(".login", "logout", "Destroy an ACL token created by login"),
+    "maint": Lazy(".maint", "maint", "Control node or service maintenance mode"),
+    "members": Lazy(".members", "members", "List the members of the cluster"),
+    "migrate": Lazy(".migrate", "migrate", "Migrate a running Consul cluster to svcmesh"),
+    "monitor": Lazy(".monitor", "monitor", "Stream logs from a running agent"),
+    "operator": Lazy(".operator", "operator", "Manage Raft peers and autopilot"),
+    "peering": Lazy(".peering", "peering", "List cluster peerings"),
+    "reload": Lazy(".reload", "reload", "Reload the agent's configuration"),
+    "resolve": Lazy(".resolve", "resolve", "Query the agent's DNS and explain the answer"),
+    "rtt": Lazy(".rtt", "rtt", "Estimate the round-trip time between two nodes"),
+    "services": Lazy(".services", "services", "Register and deregister services"),
+    "session": Lazy(".session", "session", "Manage sessions"),
+    "simulate": Lazy(".simulate", "simulate", "Simulate a cluster under faults"),
+    "snapshot": Lazy(".snapshot", "snapshot", "Save, restore and inspect server snapshots"),
+    "template": Lazy(".template", "template", "Render files from services and keys"),
+    "tls": Lazy(".tls", "tls", "Create certificate authorities and certificates"),
+    "validate": Lazy(".validate", "validate", "Validate configuration files"),
+    "version": Lazy(".version", "version", "Print the version"),
+    "why": Lazy(".why", "why", "Explain the state of a node or service"),
+    "watch": Lazy(".watch", "watch", "Watch for changes and run a command"),
 }
 
 UNSUPPORTED_COMMANDS: Final = {
@@ -101,7 +99,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     args = list(sys.argv[1:] if argv is None else argv)
     if "COMP_LINE" in os.environ:
         # The shell is requesting completions.
-        from cli.completion import print_completions
+        from .completion import print_completions
 
         print_completions(ROOT, os.environ)
         return 0
@@ -109,7 +107,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         args = ["version"]
     try:
         if args and args[0] in AUTOCOMPLETE_FLAGS:
-            from cli.completion import install, uninstall
+            from .completion import install, uninstall
 
             (uninstall if "uninstall" in args[0] else install)(Path.home())
             return 0

@@ -2,12 +2,13 @@
 
 from typing import Final
 
-from cli.client import CLIENT, Client, Json, failing, get_agent_self
-from cli.errors import CommandError
-from cli.flags import command, flag, reject_empty
-from cli.output import echo
-from cli.tables import FORMAT, print_json
 from svcmesh.lib.golang.urls import path_segment
+
+from .client import CLIENT, Client, Json, failing, get_agent_self
+from .errors import CommandError
+from .flags import command, flag, reject_empty
+from .output import echo
+from .tables import FORMAT, print_json
 
 NODE_CHECK_ID: Final = "_node_maintenance"
 SERVICE_CHECK_PREFIX: Final = "_service_maintenance:"

@@ -2,12 +2,13 @@
 
 from typing import Final
 
-from cli.client import CLIENT, Client, Json, failing
-from cli.errors import CommandError
-from cli.flags import command, flag
-from cli.tables import FORMAT, print_json, print_table
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.golang.regex import compile_go_regex
+
+from .client import CLIENT, Client, Json, failing
+from .errors import CommandError
+from .flags import command, flag
+from .tables import FORMAT, print_json, print_table
 
 NO_MEMBERS_STATUS: Final = 2
 _STATUSES: Final = ("none", "alive", "leaving", "left", "failed")

@@ -3,9 +3,9 @@
 import sys
 from typing import Final
 
-from cli.client import CLIENT, Client
-from cli.errors import ApiError, CommandError
-from cli.flags import command, flag
+from .client import CLIENT, Client
+from .errors import ApiError, CommandError
+from .flags import command, flag
 
 CHUNK_BYTES: Final = 65_536
 SILENCE_S_MAX: Final = 365.0 * 86_400

@@ -3,13 +3,14 @@
 from collections.abc import Callable
 from typing import Final
 
-from cli.client import CLIENT, READER, Client, Json, NotFoundError, failing
-from cli.errors import ApiError, CommandError, FlagError
-from cli.flags import Flag, flag
-from cli.groups import Lazy, LazyGroup
-from cli.output import echo
-from cli.tables import FORMAT, show, table
 from svcmesh.lib.golang.formats import parse_bool, parse_duration, parse_uint
+
+from .client import CLIENT, READER, Client, Json, NotFoundError, failing
+from .errors import ApiError, CommandError, FlagError
+from .flags import Flag, flag
+from .groups import Lazy, LazyGroup
+from .output import echo
+from .tables import FORMAT, show, table
 
 AUTOPILOT: Final = "/v1/operator/autopilot/configuration"
 NO_LEADER: Final = "No cluster leader"
@@ -77,9 +78,9 @@ SETTINGS: Final = {
 operator: Final = LazyGroup(
     "operator",
     {
-        "autopilot": Lazy("cli.operator", "autopilot", "Show and configure autopilot"),
-        "raft": Lazy("cli.operator", "raft", "Manage Raft peers"),
-        "usage": Lazy("cli.operator_usage", "usage", "Count services and their instances"),
+        "autopilot": Lazy(".operator", "autopilot", "Show and configure autopilot"),
+        "raft": Lazy(".operator", "raft", "Manage Raft peers"),
+        "usage": Lazy(".operator_usage", "usage", "Count services and their instances"),
     },
     purpose="Manage the servers of the Raft cluster.",
     unsupported={

@@ -2,12 +2,12 @@
 
 from typing import Final
 
-from cli.client import READER, Client, Json, failing
-from cli.errors import CommandError
-from cli.flags import flag
-from cli.groups import LazyGroup
-from cli.output import echo
-from cli.tables import table
+from .client import READER, Client, Json, failing
+from .errors import CommandError
+from .flags import flag
+from .groups import LazyGroup
+from .output import echo
+from .tables import table
 
 usage: Final = LazyGroup("usage", purpose="Count services and their instances.")
 

@@ -2,10 +2,10 @@
 
 from typing import Final
 
-from cli.client import READER, Client, failing
-from cli.groups import LazyGroup
-from cli.output import echo
-from cli.tables import FORMAT, print_json, table
+from .client import READER, Client, failing
+from .groups import LazyGroup
+from .output import echo
+from .tables import FORMAT, print_json, table
 
 NO_PEERING: Final = "svcmesh has no cluster peering; join datacenters with `svcmesh join -wan`"
 

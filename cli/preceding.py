@@ -3,12 +3,13 @@
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from cli.changes import describe_change
-from cli.client import Client, Json
-from cli.edits import author_names, by_author, describe_edit, describe_edits
-from cli.errors import ApiError
-from cli.times import age
 from svcmesh.lib.phrases import format_count
+
+from .changes import describe_change
+from .client import Client, Json
+from .edits import author_names, by_author, describe_edit, describe_edits
+from .errors import ApiError
+from .times import age
 
 SHOWN: Final = 2
 NAMES_MAX: Final = 3

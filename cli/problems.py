@@ -4,12 +4,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Final
 
-from cli.client import Json
-from cli.preceding import SHOWN, describe_preceding, lead_time, preceding_changes
-from cli.terminal import Line
-from cli.times import parse_timestamp
 from svcmesh.diagnostics.problems import subject_label
 from svcmesh.lib.phrases import format_count
+
+from .client import Json
+from .preceding import SHOWN, describe_preceding, lead_time, preceding_changes
+from .terminal import Line
+from .times import parse_timestamp
 
 SEVERITY_COLUMNS: Final = 12
 MARGIN: Final = " " * 22

@@ -1,4 +1,4 @@
-"""Generates `docs/cli.md` from the help of the commands: `python -m cli.reference`.
+"""Generates `docs/cli.md` from the help of the commands: `python -m svcmesh_cli.reference`.
 
 The man page generator in `packaging/` uses the same helpers.
 """
@@ -12,9 +12,9 @@ from typing import Final
 
 import click
 
-from cli.flags import COMMAND_OPTIONS, HTTP_OPTIONS, Flag, GoCommand
-from cli.groups import LazyGroup
-from cli.main import ROOT
+from .flags import COMMAND_OPTIONS, HTTP_OPTIONS, Flag, GoCommand
+from .groups import LazyGroup
+from .main import ROOT
 
 INTRODUCTION: Final = """\
 # CLI reference

@@ -2,9 +2,9 @@
 
 from typing import Final
 
-from cli.client import CLIENT, Client, failing
-from cli.flags import command
-from cli.output import echo
+from .client import CLIENT, Client, failing
+from .flags import command
+from .output import echo
 
 _SECTIONS: Final = (
     ("Changed:", "Applied"),

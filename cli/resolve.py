@@ -7,11 +7,6 @@ from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
-from cli.client import CLIENT, Client, Json, failing, get_agent_self
-from cli.errors import CommandError
-from cli.flags import command
-from cli.output import echo
-from cli.tables import FORMAT, show, table
 from dnsserver import DnsConfig, NodeAnswer, ServiceAnswer
 from dnsserver.labels import encode_name, split_labels
 from dnsserver.names import CONNECT, Name, NodeName, QueryName, ServiceName, parse_name
@@ -22,6 +17,12 @@ from svcmesh.catalog.records import NODE_MAINTENANCE, SERVICE_MAINTENANCE_PREFIX
 from svcmesh.catalog.view.rows import SERF_CHECK_ID
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.golang.urls import path_segment
+
+from .client import CLIENT, Client, Json, failing, get_agent_self
+from .errors import CommandError
+from .flags import command
+from .output import echo
+from .tables import FORMAT, show, table
 
 if TYPE_CHECKING:
     from dnslib import DNSRecord

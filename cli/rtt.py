@@ -1,11 +1,12 @@
 """`svcmesh rtt`."""
 
-from cli.client import CLIENT, Client, Json, failing
-from cli.errors import CommandError, FlagError
-from cli.flags import command, flag
-from cli.output import echo
 from gossip.serf.vivaldi import distance_s
 from gossip.wire.messages import Coordinate
+
+from .client import CLIENT, Client, Json, failing
+from .errors import CommandError, FlagError
+from .flags import command, flag
+from .output import echo
 
 
 @command(arguments="node1 [node2]")

@@ -5,15 +5,16 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from cli.client import READER, Client, failing, require_local_datacenter
-from cli.errors import ApiError, CommandError
-from cli.flags import flag, key_value_pairs, reject_empty
-from cli.groups import LazyGroup
-from cli.inputs import read_stdin
-from cli.output import echo
-from cli.peering import NO_PEERING
-from cli.tables import FORMAT, print_json
 from svcmesh.lib.golang.urls import path_segment
+
+from .client import READER, Client, failing, require_local_datacenter
+from .errors import ApiError, CommandError
+from .flags import flag, key_value_pairs, reject_empty
+from .groups import LazyGroup
+from .inputs import read_stdin
+from .output import echo
+from .peering import NO_PEERING
+from .tables import FORMAT, print_json
 
 if TYPE_CHECKING:
     from svcmesh.services.definitions.services import ServiceDefinition

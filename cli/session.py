@@ -5,14 +5,15 @@ Consul has no such command. The flags are named after the fields of its session 
 
 from typing import Final
 
-from cli.client import READER, Client, Json, failing
-from cli.errors import CommandError
-from cli.flags import flag, only_argument
-from cli.groups import LazyGroup
-from cli.output import echo
-from cli.tables import FORMAT, print_table, show
 from svcmesh.lib.golang.formats import duration_string
 from svcmesh.lib.golang.urls import path_segment
+
+from .client import READER, Client, Json, failing
+from .errors import CommandError
+from .flags import flag, only_argument
+from .groups import LazyGroup
+from .output import echo
+from .tables import FORMAT, print_table, show
 
 NONE: Final = "-"
 

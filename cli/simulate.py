@@ -8,11 +8,12 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from cli.errors import CommandError
-from cli.flags import command, flag
-from cli.output import echo
-from cli.tables import FORMAT, pretty_json, print_json, print_table
 from svcmesh.lib.phrases import format_count
+
+from .errors import CommandError
+from .flags import command, flag
+from .output import echo
+from .tables import FORMAT, pretty_json, print_json, print_table
 
 if TYPE_CHECKING:
     from svcmesh.simulate.results import RunSummary

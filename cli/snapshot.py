@@ -6,13 +6,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from cli.client import READER, Client
-from cli.errors import ApiError, CommandError, FlagError
-from cli.flags import flag, only_argument
-from cli.groups import Lazy, LazyGroup
-from cli.output import echo
-from cli.tables import FORMAT, print_json
 from svcmesh.lib.golang.formats import os_reason
+
+from .client import READER, Client
+from .errors import ApiError, CommandError, FlagError
+from .flags import flag, only_argument
+from .groups import Lazy, LazyGroup
+from .output import echo
+from .tables import FORMAT, print_json
 
 PATH: Final = "/v1/snapshot"
 UNVERIFIED: Final = ".unverified"
@@ -20,7 +21,7 @@ UNVERIFIED: Final = ".unverified"
 
 snapshot: Final = LazyGroup(
     "snapshot",
-    {"agent": Lazy("cli.snapshot_agent", "agent", "Save snapshots periodically")},
+    {"agent": Lazy(".snapshot_agent", "agent", "Save snapshots periodically")},
     purpose="Save, restore and inspect snapshots of the servers' state.",
     unsupported={"decode": "use `svcmesh snapshot inspect` to see what a snapshot contains"},
 )

@@ -13,13 +13,6 @@ from typing import Final
 
 from msgspec import Struct
 
-from cli.backup_directory import BackupDirectory
-from cli.client import ACCESS, Client
-from cli.errors import CommandError, FlagError
-from cli.flags import command, flag
-from cli.output import echo
-from cli.snapshot import save_archive
-from cli.subprocesses import GRACE_S, TERMINATING_SIGNALS, describe_exit
 from svcmesh.client.asynchronous import AsyncClient
 from svcmesh.client.errors import ClientError
 from svcmesh.client.instances import HealthStatus
@@ -29,6 +22,14 @@ from svcmesh.diagnostics.detectors.backups import SERVICE
 from svcmesh.lib.golang.formats import os_reason
 from svcmesh.lib.loop.children import managed_child
 from svcmesh.net.api_connection import ApiConnection
+
+from .backup_directory import BackupDirectory
+from .client import ACCESS, Client
+from .errors import CommandError, FlagError
+from .flags import command, flag
+from .output import echo
+from .snapshot import save_archive
+from .subprocesses import GRACE_S, TERMINATING_SIGNALS, describe_exit
 
 LOCK_KEY: Final = "svcmesh-snapshot/lock"
 RETRY_S: Final = 10.0

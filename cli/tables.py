@@ -6,10 +6,11 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from cli.errors import CommandError
-from cli.flags import Flag
-from cli.output import echo, print_raw
 from svcmesh.lib.phrases import replace_unprintable
+
+from .errors import CommandError
+from .flags import Flag
+from .output import echo, print_raw
 
 FORMATS: Final = ("pretty", "json")
 

@@ -4,12 +4,13 @@ import asyncio
 import logging
 from pathlib import Path
 
-from cli.client import ACCESS
-from cli.errors import CommandError, FlagError
-from cli.flags import command, flag
-from cli.subprocesses import TERMINATING_SIGNALS
 from svcmesh.errors import SvcmeshError
 from svcmesh.net.api_connection import ApiConnection
+
+from .client import ACCESS
+from .errors import CommandError, FlagError
+from .flags import command, flag
+from .subprocesses import TERMINATING_SIGNALS
 
 INSTALL = "Templates require Jinja2: pip install Jinja2"
 

@@ -7,12 +7,13 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from cli.errors import CommandError
-from cli.flags import flag
-from cli.groups import Lazy, LazyGroup
-from cli.inputs import read_file
-from cli.output import echo
 from svcmesh.lib.files import CREDENTIAL_FILE
+
+from .errors import CommandError
+from .flags import flag
+from .groups import Lazy, LazyGroup
+from .inputs import read_file
+from .output import echo
 
 if TYPE_CHECKING:
     from svcmesh.net.tls.certificates import CertificatePair, Purpose
@@ -32,8 +33,8 @@ SERVER_WARNING: Final = """\
 tls: Final = LazyGroup(
     "tls",
     {
-        "ca": Lazy("cli.tls", "ca", "Create certificate authorities"),
-        "cert": Lazy("cli.tls", "cert", "Create certificates"),
+        "ca": Lazy(".tls", "ca", "Create certificate authorities"),
+        "cert": Lazy(".tls", "cert", "Create certificates"),
     },
     purpose="Create certificates for TLS between agents and for HTTPS.",
 )

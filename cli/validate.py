@@ -3,9 +3,9 @@
 from datetime import UTC, datetime
 from typing import Final
 
-from cli.errors import CommandError
-from cli.flags import command, flag
-from cli.output import echo
+from .errors import CommandError
+from .flags import command, flag
+from .output import echo
 
 EXPIRED_STATUS: Final = 2
 

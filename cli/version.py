@@ -1,10 +1,11 @@
 """`svcmesh version`."""
 
-from cli.errors import CommandError
-from cli.flags import command, flag
-from cli.output import echo
 from svcmesh import __version__
 from svcmesh.revision import revision
+
+from .errors import CommandError
+from .flags import command, flag
+from .output import echo
 
 
 @command()

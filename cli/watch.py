@@ -10,18 +10,6 @@ from datetime import UTC, datetime
 from types import FrameType
 from typing import Final, NoReturn
 
-from cli.client import READER, Client, Json, NotFoundError, UnsupportedError, get_agent_self
-from cli.errors import ApiError, CommandError, FlagError
-from cli.flags import command, flag
-from cli.output import echo
-from cli.subprocesses import (
-    GRACE_S,
-    TERMINATING_SIGNALS,
-    child_command,
-    describe_exit,
-    start_failure,
-)
-from cli.tables import compact_json, print_json
 from svcmesh.errors import ConfigError
 from svcmesh.lib.golang.formats import duration_string, parse_bool
 from svcmesh.lib.loop.child_reaper import register_child, unregister_child
@@ -31,6 +19,19 @@ from svcmesh.services.definitions.watches import (
     events_after,
     watch_request,
 )
+
+from .client import READER, Client, Json, NotFoundError, UnsupportedError, get_agent_self
+from .errors import ApiError, CommandError, FlagError
+from .flags import command, flag
+from .output import echo
+from .subprocesses import (
+    GRACE_S,
+    TERMINATING_SIGNALS,
+    child_command,
+    describe_exit,
+    start_failure,
+)
+from .tables import compact_json, print_json
 
 RETRY_S: Final = 5.0
 RETRY_S_MAX: Final = 180.0

@@ -4,18 +4,19 @@ import textwrap
 from collections.abc import Iterator
 from typing import Final
 
-from cli.client import CLIENT, Client, Json, NotFoundError, failing
-from cli.errors import CommandError
-from cli.flags import command, flag
-from cli.output import echo
-from cli.preceding import authors_of, last_intention_change
-from cli.problems import problem_lines
-from cli.tables import FORMAT, print_json, show
-from cli.terminal import Line, print_lines
-from cli.times import age, age_s, parse_timestamp, since
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.golang.urls import path_segment
 from svcmesh.lib.phrases import join_truncated
+
+from .client import CLIENT, Client, Json, NotFoundError, failing
+from .errors import CommandError
+from .flags import command, flag
+from .output import echo
+from .preceding import authors_of, last_intention_change
+from .problems import problem_lines
+from .tables import FORMAT, print_json, show
+from .terminal import Line, print_lines
+from .times import age, age_s, parse_timestamp, since
 
 OUTPUT_LINES_MAX: Final = 4
 NODES_SHOWN: Final = 10
@@ -72,7 +73,7 @@ def why(
 
 def _explain_connection(client: Client, source: str, destination: str, *, as_json: bool) -> int:
     """Print whether `source` may connect to `destination` and why. Return the exit code."""
-    from cli.intention import PATH, describe_denial
+    from .intention import PATH, describe_denial
 
     with failing("Error retrieving the explanation"):
         query = [("source", source), ("destination", destination)]

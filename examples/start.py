@@ -74,7 +74,7 @@ def wait_until_up(
 
 def run(directory: Path, data: Path) -> None:
     """Start the agents, print the commands to try, and wait for Ctrl-C."""
-    program = [sys.executable, "-m", "cli"]
+    program = [sys.executable, "-m", "svcmesh_cli"]
     executable = Path(sys.executable).with_name("svcmesh")
     files = {path.stem: path for path in sorted(directory.glob("*.json"))}
     configs = {name: json.loads(path.read_text()) for name, path in files.items()}

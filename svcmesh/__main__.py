@@ -1,5 +1,5 @@
-"""Entry point for `python -m svcmesh`. Runs `cli` by name, as this package cannot import it."""
+"""Entry point for `python -m svcmesh`. It runs the command line, which is a separate package."""
 
 from runpy import run_module
 
-run_module("cli", run_name="__main__")
+run_module("svcmesh_cli", run_name="__main__")

@@ -22,7 +22,8 @@ MAY_IMPORT = {
     "gossip": {"gossip"},
     "dnsserver": {"dnsserver"},
     "svcmesh": {"svcmesh", "gossip", "dnsserver"},
-    "cli": {"cli", "svcmesh", "gossip", "dnsserver"},
+    # `cli` is installed under another name, so it imports its own modules relatively.
+    "cli": {"svcmesh", "gossip", "dnsserver"},
 }
 
 
@@ -32,7 +33,9 @@ def imported_modules(path: Path) -> Iterator[tuple[str, str]]:
         if isinstance(node, ast.Import):
             yield from ((alias.name, "") for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
-            assert node.level == 0, f"{path}: imports are absolute"
+            if node.level:
+                assert path.is_relative_to(ROOT / "cli"), f"{path}: imports are absolute"
+                continue
             yield from ((node.module or "", alias.name) for alias in node.names)
 
 

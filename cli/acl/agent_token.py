@@ -2,10 +2,10 @@
 
 from typing import Final
 
-from cli.client import CLIENT, Client, failing
-from cli.errors import CommandError
-from cli.flags import check_arguments, command
-from cli.output import echo
+from ..client import CLIENT, Client, failing
+from ..errors import CommandError
+from ..flags import check_arguments, command
+from ..output import echo
 
 KINDS: Final = {
     "default": "default",

@@ -5,12 +5,13 @@ from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
-from cli.client import CLIENT, Client, Json, failing
-from cli.errors import CommandError
-from cli.flags import command, flag
-from cli.output import echo
-from cli.tables import FORMAT, show
 from svcmesh.lib.phrases import format_count, join_truncated
+
+from ..client import CLIENT, Client, Json, failing
+from ..errors import CommandError
+from ..flags import command, flag
+from ..output import echo
+from ..tables import FORMAT, show
 
 NAMES_MAX: Final = 10
 """Maximum number of node names to print in a list."""

@@ -6,22 +6,23 @@ from typing import Final
 
 import click
 
-from cli.acl.grants import (
+from svcmesh.acl.rules import RulesError, parse_policy, translate_rules
+from svcmesh.lib.json_text import parse_json
+from svcmesh.lib.text_decoding import decode_text, with_line_feeds
+
+from ..client import Json, NotFoundError, failing
+from ..errors import CommandError, FlagError
+from ..flags import GoCommand, command, key_value_pairs, only_argument
+from ..inputs import read_input
+from ..output import echo, print_raw
+from .grants import (
     check_template_flags,
     grants_from_flags,
     updated_role_grants,
     updated_token_grants,
 )
-from cli.acl.kinds import POLICY, ROLE, RULE, TOKEN, Flags, RecordKind
-from cli.acl.records import RECORDS, RECORDS_WITH_OUTPUT, Records
-from cli.client import Json, NotFoundError, failing
-from cli.errors import CommandError, FlagError
-from cli.flags import GoCommand, command, key_value_pairs, only_argument
-from cli.inputs import read_input
-from cli.output import echo, print_raw
-from svcmesh.acl.rules import RulesError, parse_policy, translate_rules
-from svcmesh.lib.json_text import parse_json
-from svcmesh.lib.text_decoding import decode_text, with_line_feeds
+from .kinds import POLICY, ROLE, RULE, TOKEN, Flags, RecordKind
+from .records import RECORDS, RECORDS_WITH_OUTPUT, Records
 
 FIELDS: Final = {
     "accessor": "AccessorID",

@@ -3,11 +3,11 @@
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from cli.acl.kinds import GRANT_FIELDS, POLICY, ROLE, RecordKind
-from cli.acl.records import Records
-from cli.acl.templates import templates_from_flags
-from cli.client import Json
-from cli.errors import FlagError
+from ..client import Json
+from ..errors import FlagError
+from .kinds import GRANT_FIELDS, POLICY, ROLE, RecordKind
+from .records import Records
+from .templates import templates_from_flags
 
 TEMPLATES: Final = "TemplatedPolicies"
 _FLAGS: Final = {

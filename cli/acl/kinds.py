@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from cli.client import Json
-from cli.flags import HIDDEN, Flag, FlagKind
-from cli.groups import Lazy, LazyGroup
+from ..client import Json
+from ..flags import HIDDEN, Flag, FlagKind
+from ..groups import Lazy, LazyGroup
 
 Lines = Iterable[tuple[str, str]]
 """Output lines as (label, value) pairs."""
@@ -75,7 +75,7 @@ class RecordKind:
     def group(self, **others: Lazy) -> LazyGroup:
         """Return the command group for this kind. `others` adds or replaces subcommands."""
         common = {
-            name: Lazy("cli.acl.commands", f"{name}_command", self.summary(name), about=self)
+            name: Lazy(".acl.commands", f"{name}_command", self.summary(name), about=self)
             for name in ("create", "delete", "list", "read", "update")
         }
         return LazyGroup(self.path, common | others, purpose=f"Manage {self.purpose}")
@@ -361,10 +361,10 @@ METHOD: Final = RecordKind(
 
 policy: Final = POLICY.group()
 role: Final = ROLE.group(
-    read=Lazy("cli.acl.commands", "read_role_command", ROLE.summary("read"), ROLE)
+    read=Lazy(".acl.commands", "read_role_command", ROLE.summary("read"), ROLE)
 )
 token: Final = TOKEN.group(
-    clone=Lazy("cli.acl.token", "clone", "Create a token with the same permissions")
+    clone=Lazy(".acl.token", "clone", "Create a token with the same permissions")
 )
 binding_rule: Final = RULE.group()
 auth_method: Final = METHOD.group()

@@ -6,13 +6,14 @@ from base64 import b64decode
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from cli.acl.kinds import GRANT_FIELDS, POLICY, ROLE, TOKEN, Lines, RecordKind
-from cli.client import READ_FLAGS, Json, client_from_flags, failing
-from cli.errors import ApiError, CommandError
-from cli.flags import Flag, FlagGroup
-from cli.output import echo
-from cli.tables import FORMAT, print_json
 from svcmesh.lib.golang.urls import path_segment
+
+from ..client import READ_FLAGS, Json, client_from_flags, failing
+from ..errors import ApiError, CommandError
+from ..flags import Flag, FlagGroup
+from ..output import echo
+from ..tables import FORMAT, print_json
+from .kinds import GRANT_FIELDS, POLICY, ROLE, TOKEN, Lines, RecordKind
 
 ANONYMOUS: Final = "00000000-0000-0000-0000-000000000002"
 GLOBAL_READ_ONLY: Final = "00000000-0000-0000-0000-000000000002"

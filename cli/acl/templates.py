@@ -3,18 +3,19 @@
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
-from cli.acl.kinds import POLICY, VAR
-from cli.acl.records import RECORDS_WITH_OUTPUT, Records
-from cli.client import Json, failing
-from cli.errors import CommandError, FlagError
-from cli.flags import command, flag
-from cli.groups import Lazy, LazyGroup
-from cli.inputs import read_file
-from cli.output import echo
-from cli.tables import print_json
 from svcmesh.lib.golang.hcl import HclError, parse_hcl
 from svcmesh.lib.json_text import parse_json
 from svcmesh.lib.text_decoding import decode_text
+
+from ..client import Json, failing
+from ..errors import CommandError, FlagError
+from ..flags import command, flag
+from ..groups import Lazy, LazyGroup
+from ..inputs import read_file
+from ..output import echo
+from ..tables import print_json
+from .kinds import POLICY, VAR
+from .records import RECORDS_WITH_OUTPUT, Records
 
 templated_policy: Final = LazyGroup(
     "templated-policy",

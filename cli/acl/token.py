@@ -2,14 +2,15 @@
 
 import re
 
-from cli.acl.kinds import TOKEN, TOKEN_ID
-from cli.acl.records import RECORDS_WITH_OUTPUT, Records
-from cli.client import failing
-from cli.errors import ApiError, CommandError
-from cli.flags import check_arguments, command, flag
-from cli.inputs import read_file, read_stdin
 from svcmesh.lib.files import CREDENTIAL_FILE
 from svcmesh.lib.text_decoding import decode_text
+
+from ..client import failing
+from ..errors import ApiError, CommandError
+from ..flags import check_arguments, command, flag
+from ..inputs import read_file, read_stdin
+from .kinds import TOKEN, TOKEN_ID
+from .records import RECORDS_WITH_OUTPUT, Records
 
 
 @command(arguments="[FILE]")

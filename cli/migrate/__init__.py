@@ -2,15 +2,15 @@
 
 from typing import Final
 
-from cli.groups import Lazy, LazyGroup
+from ..groups import Lazy, LazyGroup
 
 migrate: Final = LazyGroup(
     "migrate",
     {
-        "check": Lazy("cli.migrate.check", "check", "Check whether this host can be migrated"),
-        "host": Lazy("cli.migrate.host", "host", "Replace this host's Consul agent with svcmesh"),
-        "status": Lazy("cli.migrate.status", "status", "Show the progress of the migration"),
-        "store": Lazy("cli.migrate.store", "store", "Cut over from Consul's store to svcmesh's"),
+        "check": Lazy(".migrate.check", "check", "Check whether this host can be migrated"),
+        "host": Lazy(".migrate.host", "host", "Replace this host's Consul agent with svcmesh"),
+        "status": Lazy(".migrate.status", "status", "Show the progress of the migration"),
+        "store": Lazy(".migrate.store", "store", "Cut over from Consul's store to svcmesh's"),
     },
     purpose="Migrate a running Consul cluster to svcmesh.",
 )

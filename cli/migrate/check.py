@@ -8,18 +8,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from cli.client import HTTP_FLAGS, Client, Json, NotFoundError, access_from_flags
-from cli.errors import ApiError, CommandError
-from cli.flags import command, flag
-from cli.migrate.host_context import (
-    SERVER_TIMEOUT_S,
-    agent_address,
-    chains_of,
-    probe_server,
-    storage_failure,
-    tls_files,
-)
-from cli.output import echo
 from svcmesh.config import AgentConfig
 from svcmesh.config.net_settings import tls_settings
 from svcmesh.config.validation import ValidationReport, validate_files
@@ -44,6 +32,19 @@ from svcmesh.net.api_connection import TlsFiles
 from svcmesh.net.tls.contexts import TlsMaterial
 from svcmesh.services.definitions.config_entries import UNSUPPORTED_KINDS
 from svcmesh.services.definitions.services import definition_to_json
+
+from ..client import HTTP_FLAGS, Client, Json, NotFoundError, access_from_flags
+from ..errors import ApiError, CommandError
+from ..flags import command, flag
+from ..output import echo
+from .host_context import (
+    SERVER_TIMEOUT_S,
+    agent_address,
+    chains_of,
+    probe_server,
+    storage_failure,
+    tls_files,
+)
 
 _NO_FEATURE: Final = re.compile("ACL support disabled|invalid config entry kind")
 _IGNORED: Final = re.compile("is ignored|has no effect")

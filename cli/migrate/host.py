@@ -1,10 +1,16 @@
 """`svcmesh migrate host`: replaces one host's Consul agent with svcmesh, or rolls that back."""
 
-from cli.client import HTTP_FLAGS
-from cli.errors import CommandError
-from cli.flags import command, flag
-from cli.migrate.host_context import HostContext, context_from_flags, storage_failure
-from cli.migrate.migrate_host import (
+from svcmesh.errors import StorageError
+from svcmesh.migration.host.ports import PortError
+from svcmesh.migration.host.raft_dir import RaftDir
+from svcmesh.store.state.cutover_component import CONSUL_PHASES, CutoverPhase
+
+from ..client import HTTP_FLAGS
+from ..errors import CommandError
+from ..flags import command, flag
+from ..output import echo
+from .host_context import HostContext, context_from_flags, storage_failure
+from .migrate_host import (
     await_svcmesh_agent,
     check_preconditions,
     finalize_migration,
@@ -13,15 +19,10 @@ from cli.migrate.migrate_host import (
     verify_migration,
     warn_of_sandbox,
 )
-from cli.migrate.migrate_server import migrate_with_cutover
-from cli.migrate.process_control import ConsulProgram, SystemdUnit, consul_program
-from cli.migrate.rollback_host import check_rollback, roll_back_host
-from cli.migrate.rollback_server import roll_back_with_store
-from cli.output import echo
-from svcmesh.errors import StorageError
-from svcmesh.migration.host.ports import PortError
-from svcmesh.migration.host.raft_dir import RaftDir
-from svcmesh.store.state.cutover_component import CONSUL_PHASES, CutoverPhase
+from .migrate_server import migrate_with_cutover
+from .process_control import ConsulProgram, SystemdUnit, consul_program
+from .rollback_host import check_rollback, roll_back_host
+from .rollback_server import roll_back_with_store
 
 
 @command(flags=HTTP_FLAGS)

@@ -8,15 +8,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from cli.client import (
-    Client,
-    ForbiddenError,
-    HttpStatusError,
-    Json,
-    NotFoundError,
-    access_from_flags,
-)
-from cli.errors import ApiError, CommandError
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.config import AgentConfig, load_config
 from svcmesh.config.net_settings import http_listeners
@@ -38,6 +29,16 @@ from svcmesh.store.cutover.cutover_state import (
     INITIAL_STATE,
     CutoverState,
 )
+
+from ..client import (
+    Client,
+    ForbiddenError,
+    HttpStatusError,
+    Json,
+    NotFoundError,
+    access_from_flags,
+)
+from ..errors import ApiError, CommandError
 
 DEFAULT_FILES: Final = ("/etc/svcmesh.d",)
 

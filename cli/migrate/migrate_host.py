@@ -4,11 +4,6 @@ import time
 from contextlib import suppress
 from typing import Final, NoReturn
 
-from cli.errors import ApiError, CommandError
-from cli.migrate.host_context import HostContext, NodeState, node_state_from_api
-from cli.migrate.process_control import SVCMESH_UNIT, ConsulProgram, SystemdUnit, uninterruptible
-from cli.migrate.rollback_host import roll_back_host
-from cli.output import echo
 from svcmesh.catalog.records import PROXY_KIND, HealthStatus
 from svcmesh.config.net_settings import tls_settings
 from svcmesh.errors import ConfigError, StorageError
@@ -20,6 +15,12 @@ from svcmesh.migration.host.raft_dir import RaftDir
 from svcmesh.migration.host.sandbox import sandbox_risks
 from svcmesh.migration.host.sidecars import restart_advice
 from svcmesh.net.tls.contexts import TlsMaterial
+
+from ..errors import ApiError, CommandError
+from ..output import echo
+from .host_context import HostContext, NodeState, node_state_from_api
+from .process_control import SVCMESH_UNIT, ConsulProgram, SystemdUnit, uninterruptible
+from .rollback_host import roll_back_host
 
 START_TIMEOUT_S: Final = 10.0
 """How long a starting svcmesh agent may take to lock its data directory."""

@@ -8,12 +8,6 @@ import time
 from collections.abc import Iterator
 from typing import Final
 
-from cli.errors import ApiError, CommandError
-from cli.migrate.host_context import HostContext
-from cli.migrate.migrate_host import switch_agents, verify_migration
-from cli.migrate.process_control import ConsulProgram, SystemdUnit
-from cli.migrate.rollback_host import roll_back_host
-from cli.output import echo
 from svcmesh.errors import DecodeError
 from svcmesh.migration.host.events import (
     HOST_EVENT,
@@ -26,6 +20,13 @@ from svcmesh.migration.host.events import (
     unpack_untrusted,
 )
 from svcmesh.store.state.cutover_component import PAUSED_PHASES, CutoverPhase
+
+from ..errors import ApiError, CommandError
+from ..output import echo
+from .host_context import HostContext
+from .migrate_host import switch_agents, verify_migration
+from .process_control import ConsulProgram, SystemdUnit
+from .rollback_host import roll_back_host
 
 WAIT_S: Final = 60
 """Timeout of the blocking query for user events."""

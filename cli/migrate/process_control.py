@@ -14,10 +14,11 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, Protocol
 
-from cli.errors import CommandError
-from cli.subprocesses import describe_exit
 from svcmesh.lib.disk.data_dir import lock_holder
 from svcmesh.lib.loop.sandbox import SANDBOX_VARIABLE
+
+from ..errors import CommandError
+from ..subprocesses import describe_exit
 
 RUNTIME_UNITS: Final = Path("/run/systemd/system")
 """Directory for runtime unit files. It exists only if systemd manages this host."""

@@ -6,17 +6,18 @@ import time
 from pathlib import Path
 from typing import Final
 
-from cli.client import Client, ForbiddenError, HttpStatusError
-from cli.errors import ApiError, CommandError
-from cli.migrate.host_context import HostContext
-from cli.migrate.process_control import ConsulProgram, svcmesh_killed, uninterruptible
-from cli.output import echo
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.data_dir import JOURNAL, DataDir
 from svcmesh.migration.host.handover import as_owner_of
 from svcmesh.migration.host.raft_dir import SERVER_METADATA
 from svcmesh.migration.host.rollback import ReplayRequest, changes_since, rollback_blockers
 from svcmesh.services.persistence import REGISTRATIONS, PersistedState, load_persisted
+
+from ..client import Client, ForbiddenError, HttpStatusError
+from ..errors import ApiError, CommandError
+from ..output import echo
+from .host_context import HostContext
+from .process_control import ConsulProgram, svcmesh_killed, uninterruptible
 
 START_TIMEOUT_S: Final = 60.0
 POLL_S: Final = 0.05

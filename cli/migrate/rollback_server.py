@@ -8,15 +8,16 @@ from collections.abc import Iterator
 from io import BytesIO
 from typing import Final
 
-from cli.errors import ApiError, CommandError
-from cli.migrate.host_context import HostContext
-from cli.migrate.process_control import ConsulProgram
-from cli.migrate.rollback_host import roll_back_host
-from cli.output import echo
 from svcmesh.cluster.lan.tags import SERVER_ROLE
 from svcmesh.migration.host.raft_dir import RaftDir, RaftState
 from svcmesh.store.cutover.cutover_state import CutoverState
 from svcmesh.store.state.cutover_component import CONSUL_PHASES, CutoverPhase
+
+from ..errors import ApiError, CommandError
+from ..output import echo
+from .host_context import HostContext
+from .process_control import ConsulProgram
+from .rollback_host import roll_back_host
 
 PATH: Final = "/v1/agent/store-return"
 REQUEST_TIMEOUT_S: Final = 10.0

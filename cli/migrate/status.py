@@ -5,11 +5,6 @@ import time
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
-from cli.client import CLIENT, Client, Json, failing
-from cli.errors import ApiError
-from cli.flags import command
-from cli.output import echo
-from cli.tables import print_table
 from gossip.serf.events import Member, MemberStatus
 from gossip.types import Address, Incarnation, MemberName
 from svcmesh.cluster.lan.tags import is_consul_server, is_server
@@ -30,6 +25,12 @@ from svcmesh.migration.host.events import (
 )
 from svcmesh.store.cutover.cutover_state import CUTOVER_TAG, CutoverState
 from svcmesh.store.state.cutover_component import CONSUL_PHASES, PAUSED_PHASES, CutoverPhase
+
+from ..client import CLIENT, Client, Json, failing
+from ..errors import ApiError
+from ..flags import command
+from ..output import echo
+from ..tables import print_table
 
 REPLY_TIMEOUT_S: Final = 3.0
 POLL_S: Final = 0.1

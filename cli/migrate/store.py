@@ -4,10 +4,10 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
-from cli.client import CLIENT, Client, Json, NotFoundError
-from cli.errors import ApiError, CommandError, FlagError
-from cli.flags import command, flag
-from cli.output import echo
+from ..client import CLIENT, Client, Json, NotFoundError
+from ..errors import ApiError, CommandError, FlagError
+from ..flags import command, flag
+from ..output import echo
 
 PATH: Final = "/v1/agent/store-move"
 BACK_PATH: Final = "/v1/agent/store-return"

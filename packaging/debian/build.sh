@@ -41,7 +41,7 @@ find "$site" \( -name '*.pyi' -o -name '*.pyx' -o -name '*.pxd' -o -name '*.[ch]
 cat >"$root$home/bin/svcmesh" <<END
 #!$home/bin/python
 import sys
-from cli.main import main
+from svcmesh_cli.main import main
 sys.exit(main())
 END
 chmod 755 "$root$home/bin/svcmesh"

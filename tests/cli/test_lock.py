@@ -34,7 +34,7 @@ def agent(monkeypatch: pytest.MonkeyPatch) -> Iterator[AgentThread]:
 def started(*args: str) -> subprocess.Popen[str]:
     """Start `svcmesh lock` in a subprocess."""
     return subprocess.Popen(
-        [sys.executable, "-m", "cli", "lock", *args], text=True,
+        [sys.executable, "-m", "svcmesh_cli", "lock", *args], text=True,
         stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
     )  # fmt: skip
 

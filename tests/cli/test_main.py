@@ -188,7 +188,7 @@ def test_simple_commands_avoid_slow_imports(args: list[str]) -> None:
 )
 def test_closed_or_full_standard_streams_cause_no_traceback(redirected: str, says: str) -> None:
     ended = subprocess.run(
-        f"{shlex.quote(sys.executable)} -m cli {redirected}",
+        f"{shlex.quote(sys.executable)} -m svcmesh_cli {redirected}",
         shell=True,
         capture_output=True,
         text=True,
@@ -312,7 +312,7 @@ def test_line_breaks_and_unicode_spaces_are_preserved(run: Run, api: StubApi) ->
 def test_tables_are_colored_on_a_terminal_and_plain_in_a_pipe(api: StubApi) -> None:
     member = {"Name": "n1", "Addr": "::1", "Port": 8301, "Status": 1, "Tags": {"role": "node"}}
     api.answer("/v1/agent/members", [member])
-    command = [sys.executable, "-m", "cli", "members", f"-http-addr={api.address}"]
+    command = [sys.executable, "-m", "svcmesh_cli", "members", f"-http-addr={api.address}"]
     checkout = Path(__file__).parents[2]
     piped = subprocess.run(command, capture_output=True, check=True, cwd=checkout)
     assert b"\x1b" not in piped.stdout

@@ -202,7 +202,14 @@ def test_signal_terminates_the_child_and_exits_with_0(
     api: StubApi, number: signal.Signals, tmp_path: Path
 ) -> None:
     api.answer(NODES, [], index=5)
-    command = [sys.executable, "-m", "cli", "watch", f"-http-addr={api.address}", "-type=nodes"]
+    command = [
+        sys.executable,
+        "-m",
+        "svcmesh_cli",
+        "watch",
+        f"-http-addr={api.address}",
+        "-type=nodes",
+    ]
     with LivenessPipe(tmp_path / "pipe") as pipe:
         child = f"sleep 600 >'{pipe.path}' & wait"
         watch = subprocess.Popen([*command, child], cwd=Path(__file__).parents[2])

@@ -118,10 +118,12 @@ class Svcmesh(Child):
         folder: Path,
         *flags: str,
         tree: Path | None = None,
-        program: str = "cli",
+        program: str = "svcmesh_cli",
     ) -> None:
         """Start the agent. `tree` is the source tree of a different release to run, if any."""
         self.name, self.address, self.folder = name, address, folder
+        if tree is not None and program == "svcmesh_cli":
+            program = "cli"  # the name of its directory in that tree
         super().__init__(
             [
                 *(sys.executable, "-m", program, "agent"),

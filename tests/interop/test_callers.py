@@ -82,7 +82,13 @@ def test_nginx(agent: Svcmesh, instances: list[Instance], tmp_path: Path) -> Non
     command = command.replace("/etc/nginx/conf.d", str(tmp_path)).replace(
         "nginx -s", program + " -s"
     )
-    words = [sys.executable, "-m", "cli", *shlex.split(command)[1:], f"-http-addr={ADDRESS}:8500"]
+    words = [
+        sys.executable,
+        "-m",
+        "svcmesh_cli",
+        *shlex.split(command)[1:],
+        f"-http-addr={ADDRESS}:8500",
+    ]
     renderer = Child(words, tmp_path / "template.log", cwd=tmp_path)
     with killed_on_exit(renderer):
         wait_until((tmp_path / "upstream.conf").exists, what=renderer.output)

@@ -38,7 +38,7 @@ def agents(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Svcmesh, 
 
 def svcmesh(agent: Svcmesh, *arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
-        [sys.executable, "-m", "cli", arguments[0], f"-http-addr={agent.address}:8500",
+        [sys.executable, "-m", "svcmesh_cli", arguments[0], f"-http-addr={agent.address}:8500",
          *arguments[1:]],
         capture_output=True, text=True, timeout=PATIENCE_S, check=False,
     )  # fmt: skip
@@ -91,7 +91,7 @@ def test_watch_runs_its_handler_for_every_change(
     first, second = agents
     watch = Child(
         [
-            *(sys.executable, "-m", "cli", "watch", f"-http-addr={first.address}:8500"),
+            *(sys.executable, "-m", "svcmesh_cli", "watch", f"-http-addr={first.address}:8500"),
             *("-type=service", "-service=seen", "cat"),
         ],
         tmp_path / "watch.log",

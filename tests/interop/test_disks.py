@@ -54,7 +54,7 @@ def start_and_wait(address: str, data_dir: Path, *, as_user: str = "") -> tuple[
     """Run an agent that should fail to start, and return its exit status and stderr."""
     command = [
         *(["setpriv", f"--reuid={as_user}", "--clear-groups"] if as_user else []),
-        *(sys.executable, "-m", "cli", "agent", "-node", "n1", "-bind", address),
+        *(sys.executable, "-m", "svcmesh_cli", "agent", "-node", "n1", "-bind", address),
         *("-client", address, "-data-dir", str(data_dir)),
     ]
     done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S)
@@ -108,7 +108,7 @@ def test_error_identifies_a_data_dir_without_write_permission(tmp_path: Path) ->
         pytest.skip("needs root to switch users")
     nobody = [require_program("setpriv"), "--reuid=65534", "--clear-groups"]
     if subprocess.run(
-        [*nobody, sys.executable, "-c", "import cli"], capture_output=True
+        [*nobody, sys.executable, "-c", "import svcmesh_cli"], capture_output=True
     ).returncode:
         pytest.skip("user nobody cannot read this checkout")
     folder = Path("/tmp") / f"svcmesh-of-root-{os.getpid()}"

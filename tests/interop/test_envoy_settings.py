@@ -41,7 +41,7 @@ def sidecar(agent: Svcmesh, log: Path, proxy: dict[str, object]) -> Iterator[Chi
     service = {"Name": "web", "Port": 1, "Connect": connect}
     agent.http("/v1/agent/service/register", method="PUT", body=service)
     command = [
-        *(sys.executable, "-m", "cli", "connect", "envoy", "-sidecar-for=web"),
+        *(sys.executable, "-m", "svcmesh_cli", "connect", "envoy", "-sidecar-for=web"),
         *(f"-http-addr={ADDRESS}:8500", f"-admin-bind={ADDRESS}:{ADMIN}"),
         *(f"-admin-access-log-path={log}.admin", "--", "-l", "info", "--concurrency", "1"),
     ]

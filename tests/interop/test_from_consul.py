@@ -63,7 +63,7 @@ class Host:
     def migrate(self, *flags: str) -> subprocess.CompletedProcess[str]:
         lines = [f"-stop={self.stop}", f"-start={self.start}", f"-config-file={self.svcmesh}"]
         return subprocess.run(
-            [sys.executable, "-m", "cli", "migrate", "host", *lines, *flags],
+            [sys.executable, "-m", "svcmesh_cli", "migrate", "host", *lines, *flags],
             capture_output=True,
             text=True,
             timeout=2 * PATIENCE_S,
@@ -109,7 +109,7 @@ def test_host_migration_and_rollback_preserve_registrations(host: Host, tmp_path
     change("service/register", {"Name": "worker", "Port": 81, "Check": {"TTL": "600s"}})
     change("check/pass/service:worker")
     before = node_id()
-    command = [sys.executable, "-m", "cli", "agent", "-config-file", str(host.svcmesh)]
+    command = [sys.executable, "-m", "svcmesh_cli", "agent", "-config-file", str(host.svcmesh)]
     agent = Child(command, tmp_path / "svcmesh.log")
     with killed_on_exit(agent):
         wait_until(lambda: " ready: " in agent.output(), what=agent.output)
@@ -151,7 +151,7 @@ def test_script_check_that_fails_only_under_svcmesh_rolls_the_host_back(
     host.end()
     subprocess.run(["/bin/sh", "-c", f"sleep 0.5; {host.start}"], check=True)
     wait_until(lambda: is_passing("shop"), what="the check passes under Consul")
-    command = [sys.executable, "-m", "cli", "agent", "-config-file", str(host.svcmesh)]
+    command = [sys.executable, "-m", "svcmesh_cli", "agent", "-config-file", str(host.svcmesh)]
     agent = Child(["env", "SVCMESH_SANDBOX=/drop-in.conf", *command], tmp_path / "svcmesh.log")
     with killed_on_exit(agent):
         wait_until(lambda: " ready: " in agent.output(), what=agent.output)

@@ -94,7 +94,7 @@ def test_hung_follower_fails_no_request(agents: list[Svcmesh]) -> None:
     assert errors_while_hung(hung, [client, follower]) == ([], [])
 
 
-@pytest.mark.parametrize("program", ["cli"])
+@pytest.mark.parametrize("program", ["svcmesh_cli"])
 def test_hung_leader_fails_no_read_and_few_writes(agents: list[Svcmesh]) -> None:
     leader, follower, _, client = agents
     reads, writes = errors_while_hung(leader, [client, follower])

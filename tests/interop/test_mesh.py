@@ -73,7 +73,7 @@ def test_sidecar_reaches_an_upstream_until_an_intention_denies_it(
             service = {"Name": name, "Port": echo, "Connect": {"SidecarService": sidecar}}
             agent.http("/v1/agent/service/register", method="PUT", body=service)
             command = [
-                *(sys.executable, "-m", "cli", "connect", "envoy", f"-sidecar-for={name}"),
+                *(sys.executable, "-m", "svcmesh_cli", "connect", "envoy", f"-sidecar-for={name}"),
                 *(f"-http-addr={ADDRESS}:8500", f"-admin-bind={ADDRESS}:{19000 + number}"),
             ]
             sidecars.enter_context(killed_on_exit(Child(command, tmp_path / f"{name}.log")))

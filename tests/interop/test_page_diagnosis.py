@@ -31,7 +31,9 @@ class Cluster(NamedTuple):
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     directory = tmp_path_factory.mktemp("agents")
     for command in (("ca", "create"), ("cert", "create", "-client", "-days=3")):
-        subprocess.run([sys.executable, "-m", "cli", "tls", *command], cwd=directory, check=True)
+        subprocess.run(
+            [sys.executable, "-m", "svcmesh_cli", "tls", *command], cwd=directory, check=True
+        )
     (certificate,) = directory.glob("dc1-client-*-0.pem")
     key = certificate.with_name(f"{certificate.stem}-key.pem")
     server = ("-server", "-bootstrap-expect=1", "-hcl=connect { enabled = true }")

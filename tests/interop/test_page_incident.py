@@ -65,7 +65,7 @@ class Incident:
     def run(self, *arguments: str) -> str:
         """Run a CLI command against app-2, and return its output."""
         environment = {**os.environ, "CONSUL_HTTP_ADDR": f"{self.app2.address}:8500"}
-        command = [sys.executable, "-m", "cli", *arguments]
+        command = [sys.executable, "-m", "svcmesh_cli", *arguments]
         return subprocess.run(
             command, capture_output=True, text=True, env=environment, timeout=PATIENCE_S
         ).stdout

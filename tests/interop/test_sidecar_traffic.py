@@ -158,7 +158,14 @@ def status(port: int, path: str, method: str = "GET", **headers: str) -> int:
 
 
 def command(*arguments: str) -> list[str]:
-    return [sys.executable, "-m", "cli", "connect", *arguments, f"-http-addr={ADDRESS}:8500"]
+    return [
+        sys.executable,
+        "-m",
+        "svcmesh_cli",
+        "connect",
+        *arguments,
+        f"-http-addr={ADDRESS}:8500",
+    ]
 
 
 @pytest.fixture(scope="module")

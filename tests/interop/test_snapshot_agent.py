@@ -11,7 +11,7 @@ from tests.interop.processes import Child, Svcmesh, fetch, killed_on_exit, runni
 pytestmark = pytest.mark.interop
 
 ADDRESS = "127.0.46.2"
-COMMAND = [sys.executable, "-m", "cli", "snapshot"]
+COMMAND = [sys.executable, "-m", "svcmesh_cli", "snapshot"]
 WHERE = f"-http-addr={ADDRESS}:8500"
 
 
@@ -48,7 +48,7 @@ def test_only_one_snapshot_agent_saves_and_its_snapshots_restore(tmp_path: Path)
 def test_doctor_reports_a_snapshot_agent_without_a_token(tmp_path: Path) -> None:
     acl = 'acl { enabled = true default_policy = "deny" tokens { master = "m" agent = "m" } }'
     server = Svcmesh("n1", ADDRESS, tmp_path, "-server", "-bootstrap-expect=1", f"-hcl={acl}")
-    doctor = [sys.executable, "-m", "cli", "doctor", WHERE, "-token=m"]
+    doctor = [sys.executable, "-m", "svcmesh_cli", "doctor", WHERE, "-token=m"]
 
     def is_reported() -> bool:
         report = subprocess.run(doctor, capture_output=True, text=True, check=False).stdout

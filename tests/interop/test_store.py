@@ -16,7 +16,7 @@ ROOT = Path(__file__).parents[2]
 def test_killing_the_leader_keeps_all_guarantees_and_only_delays_writes(
     tmp_path: Path,
 ) -> None:
-    program = f"{shlex.quote(sys.executable)} -m cli"
+    program = f"{shlex.quote(sys.executable)} -m svcmesh_cli"
     done = subprocess.run(
         [
             *(sys.executable, "bench/raft_chaos.py", "--bin", program, "--seconds", "15"),

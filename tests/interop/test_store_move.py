@@ -34,7 +34,7 @@ def agent(name: str, address: str, folder: Path, **settings: object) -> Svcmesh:
 
 
 def move(target: Svcmesh) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "cli", "migrate", "store", "-yes"]
+    command = [sys.executable, "-m", "svcmesh_cli", "migrate", "store", "-yes"]
     address = f"-http-addr={target.address}:8500"
     return subprocess.run([*command, address], capture_output=True, text=True)
 
@@ -85,7 +85,7 @@ def test_dry_run_reports_missing_verify_incoming_and_an_unwritable_disk(
 ) -> None:
     if CONSUL is None:
         pytest.skip("consul is not installed")
-    cli = [sys.executable, "-m", "cli"]
+    cli = [sys.executable, "-m", "svcmesh_cli"]
     for words in ("ca", "create"), ("cert", "create", "-server"):
         subprocess.run([*cli, "tls", *words], cwd=tmp_path, check=True, capture_output=True)
     tls = {

@@ -26,7 +26,7 @@ WAIT_S = 120
 class Trio:
     """The servers `s1` to `s3` and the client agent `c`, on addresses that start with `net`."""
 
-    def __init__(self, folder: Path, net: str, *, program: str = "cli") -> None:
+    def __init__(self, folder: Path, net: str, *, program: str = "svcmesh_cli") -> None:
         self.folder, self._program = folder, program
         self._join = ("-retry-join", f"{net}.1", "-retry-interval=1s")
         self.servers = [self.start(f"s{n}", f"{net}.{n}") for n in (1, 2, 3)]
@@ -68,7 +68,7 @@ class Trio:
         """Run a command against the client agent. Return its output lines, or [] on failure."""
         environment = {**os.environ, "SVCMESH_HTTP_ADDR": f"{self.client.address}:8500"}
         done = subprocess.run(
-            [sys.executable, "-m", "cli", *arguments],
+            [sys.executable, "-m", "svcmesh_cli", *arguments],
             capture_output=True,
             text=True,
             timeout=PATIENCE_S,

@@ -23,7 +23,7 @@ def store(*flags: str) -> subprocess.CompletedProcess[str]:
     command = [
         sys.executable,
         "-m",
-        "cli",
+        "svcmesh_cli",
         "migrate",
         "store",
         f"-http-addr={SVCMESH_ADDRESS}:8500",
@@ -67,7 +67,7 @@ def test_rollback_preserves_writes_made_after_the_cutover(
         "-bootstrap-expect=1",
         flags,
     )
-    command = [sys.executable, "-m", "cli", "agent", "-config-file", str(host.svcmesh)]
+    command = [sys.executable, "-m", "svcmesh_cli", "agent", "-config-file", str(host.svcmesh)]
     successor = Child(command, tmp_path / "successor.log")
     with killed_on_exit(agent, successor), ThreadPoolExecutor() as others:
         wait_until(

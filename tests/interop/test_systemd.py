@@ -63,7 +63,7 @@ def write_files(folder: Path) -> None:
     """Write the files that the packages would install and an operator would configure."""
     units = {"consul.service": CONSUL_UNIT}
     units["svcmesh.service"] = (ROOT / "packaging/debian/svcmesh.service").read_text()
-    run = shlex.join([sys.executable, "-m", "cli"])
+    run = shlex.join([sys.executable, "-m", "svcmesh_cli"])
     files = {
         "etc/passwd": Path("/etc/passwd").read_text() + USERS,
         "etc/group": Path("/etc/group").read_text() + GROUPS,

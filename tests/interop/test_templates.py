@@ -47,7 +47,7 @@ def example(name: str, folder: Path) -> Path:
 
 
 def template(*flags: str) -> list[str]:
-    return [sys.executable, "-m", "cli", "template", f"-http-addr={ADDRESS}:8500", *flags]
+    return [sys.executable, "-m", "svcmesh_cli", "template", f"-http-addr={ADDRESS}:8500", *flags]
 
 
 def reached(port: int) -> set[int]:

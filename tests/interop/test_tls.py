@@ -20,7 +20,7 @@ SERVERS = ("127.0.70.2", "127.0.70.3", "127.0.70.4")
 CLIENT = "127.0.70.5"
 UNTRUSTED = "127.0.70.6"
 CONSUL = os.environ.get("CONSUL_BINARY") or shutil.which("consul")
-SVCMESH = [sys.executable, "-m", "cli"]
+SVCMESH = [sys.executable, "-m", "svcmesh_cli"]
 
 CERTIFICATES = """
 ca_file = "{folder}/consul-agent-ca.pem"

@@ -46,7 +46,7 @@ def command(agent: Svcmesh, *arguments: str) -> str:
         [
             sys.executable,
             "-m",
-            "cli",
+            "svcmesh_cli",
             arguments[0],
             f"-http-addr={agent.address}:8500",
             *list(arguments[1:]),
