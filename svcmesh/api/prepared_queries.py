@@ -8,10 +8,16 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
+from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, RequiredPrefixAccess, Resource
 from svcmesh.acl.denials import strict
 from svcmesh.acl.resolver import AclUnavailableError, UnknownTokenError
-from svcmesh.api.common.authorization import authorizer_of, record_hidden, require, result_filter_of
+from svcmesh.api.common.authorization import (
+    authorizer_of,
+    record_denial,
+    record_hidden,
+    require,
+    result_filter_of,
+)
 from svcmesh.api.common.blocking import Read, read_headers
 from svcmesh.api.common.catalog_version import require_readable
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
@@ -241,6 +247,11 @@ async def _admit(call: Call, record: QueryRecord) -> QueryRecord:
         ApiError: 403 if write access is denied or the query's token does not exist.
     """
     _require_access(call, record, AccessLevel.WRITE)
+    if record.template_type:
+        # A template responds to every name that starts with its own.
+        need = RequiredPrefixAccess(Resource.QUERY, AccessLevel.WRITE, record.name)
+        if authorizer_of(call).missing(need) is not None:
+            raise ApiError(403, record_denial(call, need))
     require_readable(call, [record])
     return await _with_named_token(call, record)
 

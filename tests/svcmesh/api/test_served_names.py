@@ -95,6 +95,19 @@ async def test_name_of_the_proxy_index_requires_write_access_to_the_service() ->
         assert (await call_as(client, "a", "PUT", REGISTER, body)).status == 403
 
 
+@pytest.mark.parametrize(
+    ("rules", "status"),
+    [("query:w:geo*", 200), ("query:w:geo", 403), ("query:w:* query:-:GEO-db", 403)],
+)
+async def test_query_template_requires_write_access_to_every_name_it_matches(
+    rules: str, status: int
+) -> None:
+    async with serving(agent_with_acls(Tokens({"a": rules}))) as client:
+        query = {"Name": "geo", "Service": {"Service": "web"}}
+        body = {**query, "Template": {"Type": "name_prefix_match"}}
+        assert (await call_as(client, "a", "POST", "/v1/query", body)).status == status
+
+
 def test_eureka_instance_requires_write_access_to_the_holder_of_its_id(tmp_path: Path) -> None:
     async def story(registry: InstanceRegistry, *_: object) -> None:
         instance = Instance(id="1", host="h", address="10.0.0.1", port=Port(80, True))
