@@ -71,7 +71,7 @@ class ResultFilter:
     def change(self, change: Change) -> bool:
         """Return whether the token can read both the node and the service of a catalog change."""
         if change.what is ChangeKind.TALLY and change.service:
-            # It counts the service's instances on all nodes.
+            # A tally includes the service's instances on all nodes.
             return self._all_nodes() and self.service(change.service)
         return self.node(change.node) and self.service(change.service)
 

@@ -1,4 +1,4 @@
-"""Rules restrict every spelling of a name, and cache keys follow what a token can read."""
+"""Rules restrict every spelling of a name, and cache keys reflect read permissions."""
 
 import sys
 

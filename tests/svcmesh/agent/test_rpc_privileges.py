@@ -1,4 +1,4 @@
-"""Which peers an agent's RPC server treats as servers, for each security setting."""
+"""Authentication of servers on the RPC port, for each security setting."""
 
 import time
 from collections.abc import AsyncIterator
