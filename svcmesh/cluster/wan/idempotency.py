@@ -7,7 +7,7 @@ has no effect, and the caller can send the write again.
 A copy can be delayed for longer than any memory lasts, so each write carries a ticket that this
 process issued before the write was sent. Every record of a write is newer than its ticket. If no
 record that new has been evicted, the absence of a record therefore proves that the write was
-neither applied nor voided. A write with an older ticket, or another process's, is rejected.
+neither applied nor voided. A write whose ticket is older, or is from another process, is rejected.
 """
 
 import asyncio

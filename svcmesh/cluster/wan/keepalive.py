@@ -116,7 +116,7 @@ class KeepaliveMonitor:
         return Link(min(round_trip_s, ROUND_TRIP_S_MAX), min(idle_s, SECONDS_MAX))
 
     async def use(self, to: ServerAddress, method: str, body: Body, *, timeout_s: float) -> Body:
-        """Call an RPC method like `call`, and ping the server meanwhile and for `IN_USE_S` after.
+        """Call an RPC method like `call`, and ping the server until `IN_USE_S` after it ends.
 
         A local server may take longer than `timeout_s` as long as it responds to pings. It enforces
         the timeout itself, because only it sees the link to the remote datacenter.

@@ -40,7 +40,7 @@ class Router:
 
         Raises:
             NoPathError: On a server, the datacenter is unknown or is the local one.
-            UnreachableError: No local server is known, or this server has yet to join the others.
+            UnreachableError: No local server is known, or the WAN join is still pending.
         """
         if self._topology is None:
             addresses = sorted(self._own_servers(), key=self._preference)

@@ -124,7 +124,7 @@ class DatacenterRpc:
         self._keepalive = KeepaliveMonitor(pool, self._router, self.counters)
         self.writer: Final = Writer(self._router, self._keepalive, self.counters)
         self._reported: BoundedDict[str, tuple[float, float]] = BoundedDict(DATACENTERS_MAX)
-        """On client agents: when each datacenter's round-trip time was asked for, and its value."""
+        """On client agents: each datacenter's time of the last query, and round-trip time."""
         self._link_queries: SharedTasks[str, Link] = SharedTasks()
 
     async def call(
@@ -170,7 +170,7 @@ class DatacenterRpc:
     def round_trip_s(self, datacenter: str) -> float:
         """Return the round-trip time to a datacenter, or 0 if it is not known.
 
-        A client agent returns what a local server last reported, and updates it in the background.
+        A client agent returns the last value from a local server, and updates it in the background.
         """
         if not self._router.is_client:
             return self.link(datacenter).round_trip_s

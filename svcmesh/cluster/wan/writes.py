@@ -275,7 +275,7 @@ class Writer:
         try:
             return Outcome(await self._keepalive.use(to, SETTLE, body, timeout_s=timeout_s))
         except RpcError as error:
-            # The error may be the write's or the query's.
+            # Either the write or the query may have caused the error.
             raise RpcError(UNKNOWN, error.text) from error
 
     async def find_result(

@@ -158,7 +158,7 @@ class Connection(asyncio.Protocol):
         self._outgoing_parts: PartSender | None = None
         """None unless the peer accepts frames in parts."""
         self._incoming_parts: PartAssembler | None = None
-        """None unless this side has asked for frames in parts."""
+        """None unless this side accepts frames in parts."""
         self._waiting = PendingCalls(
             limits.waiting_max, self._counters, self.progress, on_ended=self._close_when_idle
         )

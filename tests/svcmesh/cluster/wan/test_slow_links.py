@@ -39,6 +39,7 @@ def test_read_from_a_distant_server_is_not_hedged(agent: str) -> None:
         world.distance_s = 1.0
         await asyncio.sleep(10)
         await world.read(agent)
+        await asyncio.sleep(10)
         assert [world.agents[name].counters["served"] for name in "xy"] == [1, 0]
 
     run(scenario, Wire(1.8))

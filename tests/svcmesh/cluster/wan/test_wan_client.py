@@ -11,7 +11,7 @@ from svcmesh.cluster.wan.topology import DcPlace
 from svcmesh.cluster.wan.wan_client import PLACES, WanViaServers, offered
 
 
-async def test_list_is_not_taken_from_a_server_that_has_not_reached_the_others() -> None:
+async def test_list_is_not_taken_from_a_server_whose_wan_join_is_pending() -> None:
     server = MagicMock(knows_datacenters=False, places=AsyncMock(return_value=[DcPlace("dc1", ())]))
     method = offered(server)[PLACES]
     assert isinstance(method, RpcMethod)

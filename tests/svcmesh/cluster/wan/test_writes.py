@@ -11,7 +11,7 @@ from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.cluster.wan.messages import Request, Write
 from svcmesh.cluster.wan.serving import Method
 from svcmesh.net.rpc import OutcomeUnknownError, RpcError
-from tests.svcmesh.cluster.wan.virtual_datacenters import Datacenters, address, now, run
+from tests.svcmesh.cluster.wan.virtual_datacenters import SERVERS, Datacenters, address, now, run
 
 from_both = pytest.mark.parametrize("agent", ["a", "client"])
 
@@ -127,14 +127,39 @@ def test_write_survives_an_outage_of_six_seconds(agent: str, cut_after_s: float)
     run(scenario)
 
 
-@from_both
-def test_write_is_not_repeated_after_its_server_restarted(agent: str) -> None:
+def test_voided_write_is_repeated_once_even_after_its_deadline() -> None:
     async def scenario(world: Datacenters) -> None:
-        async def apply_and_restart(body: object, _: float) -> None:
-            world.applied.append(body)
-            world.start("x")
+        hang_after_route(world)
+        assert await world.client.call("dc2", "write", 1, timeout_s=1, is_write=True) == "done"
 
-        world.methods["write"] = apply_and_restart
+    run(scenario)
+
+
+def test_write_has_an_unknown_outcome_if_all_local_servers_are_gone(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def scenario(world: Datacenters) -> None:
+        async def lose_the_local_servers(_: object, __: float) -> None:
+            monkeypatch.setitem(SERVERS, "dc1", "")
+            world.host(world.relay).kill()
+
+        world.methods["write"] = lose_the_local_servers
+        await assert_unknown(world.write("client", 1))
+
+    run(scenario)
+
+
+@from_both
+@pytest.mark.parametrize("event", [restart_the_remote_server, stop_the_remote_server])
+def test_write_is_not_repeated_after_its_server_ended(
+    agent: str, event: Callable[[Datacenters], Awaitable[None]]
+) -> None:
+    async def scenario(world: Datacenters) -> None:
+        async def apply_and_end(body: object, _: float) -> None:
+            world.applied.append(body)
+            await event(world)
+
+        world.methods["write"] = apply_and_end
         await assert_unknown(world.write(agent, 1))
         assert world.applied == [1]
         assert now() < 1
@@ -150,6 +175,7 @@ def test_write_with_a_ticket_from_before_a_restart_is_sent_again(agent: str) -> 
         await asyncio.sleep(0.1)
         assert await world.write(agent, 1) == "done"
         assert world.applied == [1]
+        assert world.agents["x"].counters["served"] == 2
 
     run(scenario)
 
@@ -183,12 +209,13 @@ def test_write_that_fails_after_it_started_has_an_unknown_outcome(
         world.start("x", is_1_0=is_1_0)
         world.methods["write"] = failing(error)
         await assert_unknown(world.write(agent, 1))
+        assert [world.agents[name].counters["served"] for name in "xy"] == [1, 0]
 
     run(scenario)
 
 
 @pytest.mark.parametrize("is_1_0", [False, True])
-def test_rejected_query_for_the_outcome_is_not_taken_for_the_outcome(is_1_0: bool) -> None:
+def test_rejected_query_for_the_outcome_gives_an_unknown_outcome(is_1_0: bool) -> None:
     async def scenario(world: Datacenters) -> None:
         overloaded = failing(RpcError(messages.OVERLOADED, "too many concurrent RPC calls"))
         world.start("x", is_1_0=is_1_0, outcome=overloaded, settle=overloaded)
@@ -282,7 +309,7 @@ def test_unreliable_verdict_of_a_local_server_of_1_0_is_an_unknown_outcome(code:
 
 
 @pytest.mark.parametrize(("server", "code"), [("a", messages.UNKNOWN), ("x", messages.FORGOTTEN)])
-def test_agent_of_1_0_is_never_told_to_repeat_a_write(server: str, code: str) -> None:
+def test_settle_never_lets_an_agent_of_1_0_repeat_a_write(server: str, code: str) -> None:
     async def scenario(world: Datacenters) -> None:
         await asyncio.sleep(30)
         with pytest.raises(RpcError) as settled:

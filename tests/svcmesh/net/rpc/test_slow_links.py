@@ -130,6 +130,20 @@ def test_peer_that_takes_no_parts_is_disconnected() -> None:
     run(scenario, Wire(0.01, MB / 2))
 
 
+@pytest.mark.parametrize(
+    ("datacenter", "event"), [("dc2", Connection.leave), ("", Connection.pause_writing)]
+)
+def test_response_that_advances_outlasts_the_limits_for_leaving_and_stalling(
+    datacenter: str, event: Callable[[Connection], None]
+) -> None:
+    async def scenario(pool: RpcPool, host: Host) -> None:
+        call = pool.call(SERVER, "repeat", 2 * MB, timeout_s=5, datacenter=datacenter)
+        asyncio.get_running_loop().call_later(1, lambda: event(host.sockets[0].protocol))
+        assert len(await call) == 2 * MB
+
+    run(scenario, Wire(0.01, 50_000))
+
+
 FULL_PART = bytes(PART_BYTES)
 
 

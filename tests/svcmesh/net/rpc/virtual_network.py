@@ -34,7 +34,6 @@ class Host:
         self.methods: Methods | None = methods
         self.wire = wire
         self.sockets: list[Socket] = []
-
         self.is_hung = False
         """While True, the host acknowledges data, but the process does not read it."""
 
@@ -55,7 +54,7 @@ class Socket(asyncio.Transport):
     def __init__(self, protocol: Connection, host: Host, *, is_dialer: bool) -> None:
         super().__init__({"socket": self})
         self._loop = asyncio.get_running_loop()
-        self._protocol, self._host, self._is_dialer = protocol, host, is_dialer
+        self.protocol, self._host, self._is_dialer = protocol, host, is_dialer
         self.peer = self
         self._unsent = bytearray()
         self._in_flight: deque[bytes] = deque()
@@ -104,7 +103,7 @@ class Socket(asyncio.Transport):
     def read(self) -> None:
         while self._unread and not self._is_closed and (self._is_dialer or not self._host.is_hung):
             if segment := self._unread.popleft():
-                self._protocol.data_received(segment)
+                self.protocol.data_received(segment)
             else:
                 # Let the process work on what it has read before it notices the end of the stream.
                 self._loop.call_later(0.01, self.abort)
@@ -112,13 +111,17 @@ class Socket(asyncio.Transport):
     def abort(self) -> None:
         if not self._is_closed:
             self._is_closed = True
-            self._loop.call_soon(self._protocol.connection_lost, None)
+            self._loop.call_soon(self.protocol.connection_lost, None)
             self._in_flight.append(b"")
             wire = self._host.wire
             delay_s = max(0.0, wire.down_until - self._loop.time()) + wire.round_trip_s
             self._loop.call_later(delay_s, self._arrive)
 
-    close = abort
+    def close(self) -> None:
+        if self._unsent and not self._is_closed:
+            self._loop.call_later(0.1, self.close)
+        else:
+            self.abort()
 
     def is_closing(self) -> bool:
         return self._is_closed
@@ -128,6 +131,9 @@ class Socket(asyncio.Transport):
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
         """Do nothing, because the buffer belongs to the simulated kernel."""
+
+    def pause_reading(self) -> None:
+        """Do nothing."""
 
     def setsockopt(self, *_: int) -> None:
         """Do nothing."""
