@@ -5,7 +5,7 @@ datacenter.
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import ClassVar, Final, Protocol, TypeVar
 
@@ -187,22 +187,25 @@ class DatacenterSource(Protocol):
 def offered(server: DatacenterSource) -> RpcMethods:
     """Return the RPC methods that a server offers to agents outside the WAN pool."""
 
-    async def handle_places(_: Body, __: float) -> Body:
-        found = await server.places()
+    async def complete(listing: Awaitable[T]) -> T:
+        found = await listing
         if not server.knows_datacenters:
-            # The client agent keeps its earlier list, instead of concluding that there are none.
+            # The client agent must not conclude that there are no other datacenters.
             raise RpcError(UNREACHABLE, "this server has not reached the other datacenters yet")
         return found
 
+    async def handle_places(_: Body, __: float) -> Body:
+        return await complete(server.places())
+
     async def handle_services(_: Body, __: float) -> Body:
-        return await server.services()
+        return await complete(server.services())
 
     async def handle_keys(body: Body, _: float) -> Body:
         return await serve(server.change_keys, body)
 
     async def readable_services(caller: Caller, _: Body, __: float) -> Body:
         authorizer = await caller.authorizer()
-        found = await server.services()
+        found = await complete(server.services())
         return [
             one for one in found if authorizer.allows(Resource.SERVICE, AccessLevel.READ, one[0])
         ]

@@ -5,10 +5,12 @@ from typing import Any
 from unittest.mock import AsyncMock, MagicMock
 
 import msgspec
+import pytest
 
 from svcmesh.acl.rpc_methods import RpcMethod
 from svcmesh.cluster.wan.topology import DcPlace
-from svcmesh.cluster.wan.wan_client import PLACES, WanViaServers, offered
+from svcmesh.cluster.wan.wan_client import PLACES, SERVICES, WanViaServers, offered
+from svcmesh.net.rpc import RpcError
 
 
 async def test_list_is_not_taken_from_a_server_whose_wan_join_is_pending() -> None:
@@ -26,3 +28,10 @@ async def test_list_is_not_taken_from_a_server_whose_wan_join_is_pending() -> No
     server.knows_datacenters = True
     await wan.places()
     assert (is_known_at_first, wan.knows_datacenters) == (False, True)
+
+
+async def test_server_whose_wan_join_is_pending_lists_no_global_services() -> None:
+    method = offered(MagicMock(knows_datacenters=False, services=AsyncMock()))[SERVICES]
+    assert isinstance(method, RpcMethod)
+    with pytest.raises(RpcError, match="has not reached"):
+        await method.handler(None, 1.0)

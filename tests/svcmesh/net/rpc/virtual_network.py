@@ -60,7 +60,7 @@ class Socket(asyncio.Transport):
         self._in_flight: deque[bytes] = deque()
         self._unread: deque[bytes] = deque()
         self._written_bytes = self._acknowledged_bytes = 0
-        self._is_sending = self._is_closed = False
+        self._is_sending = self._is_draining = self._is_closed = False
 
     def send_state(self) -> sockets.SendState:
         undelivered = self._written_bytes - self._acknowledged_bytes
@@ -118,13 +118,14 @@ class Socket(asyncio.Transport):
             self._loop.call_later(delay_s, self._arrive)
 
     def close(self) -> None:
+        self._is_draining = True
         if self._unsent and not self._is_closed:
             self._loop.call_later(0.1, self.close)
         else:
             self.abort()
 
     def is_closing(self) -> bool:
-        return self._is_closed
+        return self._is_draining or self._is_closed
 
     def get_write_buffer_size(self) -> int:
         return 0
