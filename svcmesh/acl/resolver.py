@@ -19,9 +19,8 @@ from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Reso
 from svcmesh.acl.denial_log import DenialLog
 from svcmesh.acl.denials import Denials, PermissiveAuthorizer, strict
 from svcmesh.acl.records import ANONYMOUS as ANONYMOUS_ACCESSOR
-from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.errors import SvcmeshError
-from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
+from svcmesh.net.rpc.token_context import ANONYMOUS
 
 REFRESH_S: Final = 0.5
 """Interval between refreshes of the agent tokens' permissions."""
@@ -346,17 +345,6 @@ class AclResolver:
             )
         except AclUnavailableError:
             pass  # It is not known which token to attribute this to.
-
-    async def caller_filter(self) -> ResultFilter:
-        """Return the result filter for the token of the current RPC.
-
-        While ACLs are enforced, an unresolvable token gets a filter that hides everything. Servers
-        of other datacenters are filtered by their token too.
-        """
-        try:
-            return ResultFilter((await self.find(TOKEN.get() or "")).authorizer)
-        except (UnknownTokenError, AclUnavailableError):
-            return ResultFilter(Authorizer(()))
 
     def secret_of(self, accessor: str) -> str | None:
         """Return the token's secret ID if it is available locally (on servers), else None."""
