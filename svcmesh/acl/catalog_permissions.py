@@ -101,7 +101,7 @@ def _node(name: str, view: CatalogView) -> NodeRow | None:
 
 
 def _node_write(name: str, existing: NodeRow | None) -> Iterator[RequiredAccess]:
-    for spelling in dict.fromkeys((name, name if existing is None else _name_of(existing))):
+    for spelling in dict.fromkeys((name, name if existing is None else _name_of(existing) or name)):
         yield RequiredAccess(Resource.NODE, AccessLevel.WRITE, spelling)
 
 
