@@ -115,6 +115,8 @@ async def test_every_restricted_method_checks_the_token() -> None:
 
 async def test_remote_services_are_filtered_by_read_permission() -> None:
     class Wan:
+        knows_datacenters = True
+
         async def services(self) -> object:
             return [["web", []], ["db", []]]
 
