@@ -6,6 +6,8 @@ import json
 import threading
 import time
 from collections.abc import Callable, Iterable
+from math import inf
+from pathlib import Path
 from random import Random
 from typing import Any, NamedTuple
 
@@ -39,8 +41,10 @@ class Route(NamedTuple):
 class Workload:
     """Client threads that run while this context manager is entered."""
 
-    def __init__(self, cluster: Cluster, rng: Random) -> None:
-        self.history: list[Operation] = []
+    def __init__(self, cluster: Cluster, rng: Random, *, log: Path) -> None:
+        """Create the clients. The history is written to `log` when they have stopped."""
+        self._log = log
+        self._operations: dict[int, Operation] = {}
         self.routes = [Route(agent, dc) for agent in cluster.agents for dc in DATACENTERS]
         self._cluster, self._numbers = cluster, itertools.count()
         self._last_success_at: dict[tuple[Route, str], float] = {}
@@ -68,8 +72,13 @@ class Workload:
         self._is_over.set()
         for thread in self._threads:
             thread.join()
+        self._log.write_text("".join(f"{operation}\n" for operation in self.history()))
         if self._exceptions:
             raise self._exceptions[0]
+
+    def history(self) -> list[Operation]:
+        """Return the operations so far. A write that is in progress has an unknown outcome."""
+        return list(self._operations.copy().values())
 
     def wait_for_progress(self, routes: Iterable[Route]) -> None:
         """Wait until each kind of operation has started and succeeded on each of `routes`."""
@@ -90,7 +99,9 @@ class Workload:
 
     def write(self, route: Route, key: str) -> Write:
         """Write a value that no other write has."""
-        value, started_at = f"v{next(self._numbers)}", time.monotonic()
+        number, started_at = next(self._numbers), time.monotonic()
+        value = f"v{number}"
+        self._operations[number] = Write(key, value, started_at, inf, Outcome.UNKNOWN)
         status, text = route.agent.request("PUT", f"/v1/kv/{key}?dc={route.datacenter}", value)
         ended_at = time.monotonic()
         if status == 200:
@@ -102,7 +113,7 @@ class Workload:
             outcome = Outcome.UNKNOWN if is_unknown else Outcome.REJECTED
             self._last_error[route] = f"{status} {text.strip()}"
         note = f"{route.agent.name}: {status} {text.strip()}"
-        self.history.append(write := Write(key, value, started_at, ended_at, outcome, note))
+        write = self._operations[number] = Write(key, value, started_at, ended_at, outcome, note)
         return write
 
     def read(self, route: Route, key: str, *, consistent: bool = False) -> Read | None:
@@ -120,7 +131,7 @@ class Workload:
 
     def read_all_keys(self) -> None:
         """Read every key of the history, to reveal lost writes and late duplicates."""
-        keys = sorted({operation.key for operation in list(self.history)})
+        keys = sorted({operation.key for operation in self.history()})
         started_at, entries = time.monotonic(), {}
         for dc in DATACENTERS:
             found = self._cluster.client(dc).retry("GET", f"/v1/kv/{PREFIX}?recurse&consistent")
@@ -131,7 +142,8 @@ class Workload:
     def _record_read(self, key: str, entry: Any, started_at: float, note: str) -> Read:
         value = base64.b64decode(entry["Value"]).decode() if entry else None
         index = entry["ModifyIndex"] if entry else 0
-        self.history.append(read := Read(key, value, started_at, time.monotonic(), index, note))
+        read = Read(key, value, started_at, time.monotonic(), index, note)
+        self._operations[next(self._numbers)] = read
         return read
 
     def _run(self, client: Callable[[Route, Random], None], route: Route, rng: Random) -> None:
