@@ -58,7 +58,7 @@ slow: $(INSTALLED)  ## Run the tests that take several seconds or more each.
 INTEROP_WORKERS := $(shell unshare --net true 2>/dev/null && echo 4 || echo 0)
 
 # Debian installs servers in /usr/sbin, which is not in an ordinary user's PATH.
-interop programs: export PATH := $(abspath $(BIN)):$(PATH):/usr/sbin
+interop programs nightly: export PATH := $(abspath $(BIN)):$(PATH):/usr/sbin
 # Turn off the update checks of HashiCorp's programs.
 interop: export CHECKPOINT_DISABLE := 1
 
@@ -71,6 +71,9 @@ simulations: $(INSTALLED)  ## Simulate pools of up to 5,000 members. Needs over 
 
 nightly: $(INSTALLED)  ## Run thousands of seeds and examples. Takes hours; storms.py resumes if interrupted.
 	$(BIN)/pytest -n 2 --hypothesis-profile=nightly
+	-@$(MAKE) --no-print-directory debian-programs
+	for seed in $$(shuf -i 1-1000000 -n 10); do \
+		SVCMESH_SEED=$$seed SVCMESH_FAULTS=12 $(PYTEST) -m interop tests/interop/test_bad_network.py || exit; done
 	$(BIN)/python bench/storms.py --seeds 10000 --done .nightly-seeds
 	rm -f .nightly-seeds
 
@@ -123,8 +126,8 @@ programs: $(INSTALLED)
 
 # Each entry is a program and the packages to install if it is missing.
 DEBIAN_PROGRAMS := chromium:chromium,chromium-sandbox,fonts-liberation curl:curl dig:bind9-dnsutils dnsmasq:dnsmasq-base \
-	haproxy:haproxy host:bind9-host ip:iproute2 iptables:iptables kdig:knot-dnsutils named:bind9 nginx:nginx-light npm:npm \
-	openssl:openssl promtool:prometheus serf:serf systemd-analyze:systemd unbound:unbound
+	haproxy:haproxy host:bind9-host ip:iproute2 iptables:iptables kdig:knot-dnsutils named:bind9 nft:nftables \
+	nginx:nginx-light npm:npm openssl:openssl promtool:prometheus serf:serf systemd-analyze:systemd unbound:unbound
 
 debian-programs:
 	@packages=$$(for entry in $(DEBIAN_PROGRAMS); do \

@@ -19,8 +19,8 @@ PREFIX = "history/"
 SHARED_KEY_S = 2.0
 """How long the clients share a key. Changing keys keeps each key's history short."""
 PAUSE_S_MAX = 0.25
-UNKNOWN_OUTCOME_TEXTS = ("may have happened", "may still be applied")
-"""An error without one of these texts promises that nothing was written."""
+UNKNOWN_OUTCOME = "may have happened"
+"""An error without this text promises that nothing was written."""
 KINDS = ("write", "default read", "consistent read")
 
 
@@ -109,7 +109,7 @@ class Workload:
             outcome = Outcome.ACKNOWLEDGED
             self._last_success_at[route, "write"] = started_at
         else:
-            is_unknown = not status or any(part in text for part in UNKNOWN_OUTCOME_TEXTS)
+            is_unknown = not status or UNKNOWN_OUTCOME in text
             outcome = Outcome.UNKNOWN if is_unknown else Outcome.REJECTED
             self._last_error[route] = f"{status} {text.strip()}"
         note = f"{route.agent.name}: {status} {text.strip()}"
