@@ -1,18 +1,20 @@
 """The `Agent`, which creates all components, starts them and stops them.
 
-This is the only module that knows all of them. The banner, signal handling and exit code are in
-`process.py`.
+This is the only module that knows all of them. To add one, create it in the `_create_...` method
+for its area, and pass what it offers to `Components.add` there. The banner, signal handling and
+exit code are in `process.py`.
 """
 
 import asyncio
 import logging
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Coroutine, Iterator, Mapping
 from contextlib import AsyncExitStack
 from functools import cached_property, partial
 from itertools import chain
+from operator import attrgetter
 from random import Random
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
@@ -26,6 +28,7 @@ from svcmesh.agent.address_change import wait_for_address_change
 from svcmesh.agent.api_extensions import convert_consul_snapshot, cutover_routes
 from svcmesh.agent.auto_reload import reload_on_change
 from svcmesh.agent.backups import DeniedBackups
+from svcmesh.agent.components import Components, Counters
 from svcmesh.agent.diagnostics import DiagnosticsCollector, hardening_facts, pool_facts
 from svcmesh.agent.integrations import integrations
 from svcmesh.agent.joining import Joining
@@ -70,7 +73,6 @@ from svcmesh.dns.server import DnsRuntime
 from svcmesh.errors import JoinError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.lib.loop.ticks import next_tick
 from svcmesh.net.http.listeners import TcpAddress
 from svcmesh.net.http.messages import Response
@@ -92,7 +94,6 @@ from svcmesh.telemetry.metrics import Metrics, MetricsRuntime
 from svcmesh.ui import Page
 
 if TYPE_CHECKING:
-    from svcmesh.agent.auto_encrypt import CertificateIssuer, CertificateRenewer
     from svcmesh.agent.cutover import Cutover
     from svcmesh.api.extensions import Upstream
     from svcmesh.cluster.wan.wan import WanPool
@@ -106,13 +107,8 @@ logger = logging.getLogger("agent")
 
 DRAIN_S: Final = 1.0
 """How long shutdown waits for in-flight RPCs from other agents."""
-
-
-class Closable(Protocol):
-    """A component that holds resources which must be released."""
-
-    async def close(self) -> None:
-        """Release the resources. Safe to call even if the component was never started."""
+OPTIONAL_SUBSYSTEMS: Final = ("acl", "client", "dns", "gossip_wan", "guest")
+"""The sections of `svcmesh info` that are shown even if their component is disabled."""
 
 
 class Agent:
@@ -137,118 +133,227 @@ class Agent:
         self.should_restart = False
         """Whether the agent stopped in order to be restarted."""
         self._leaving: asyncio.Task[None] | None = None
-        self._tasks = BackgroundTasks()
         self._current, self._data_dir = CurrentConfig(config), data_dir
-        name, datacenter = config.node_name, config.datacenter
-
         self.metrics = Metrics(self.counters, now_utc=time.time())
         declare_initial_series(self.metrics, is_server=config.server)
+        self._tls = TlsMaterial(tls_settings(config))
+        self._disk = GroupCommitter(data_dir)
+        self._tokens = AgentTokenStore(config.acl, self._disk)
+        self._components = Components()
 
-        # Node identity and LAN gossip.
-        tls = TlsMaterial(tls_settings(config))
-        disk = GroupCommitter(data_dir)
+        # Each step uses the components of the steps before it.
+        self._create_catalog(config)
+        self._create_network(config)
+        self._create_store(config)
+        self._create_coexistence(config)
+        self._create_acls()
+        self._create_cutover(config)
+        self._create_mesh(config)
+        self._create_remote_commands(config)
+        self._create_queries(config)
+        self._create_dns(config)
+        self._create_diagnostics(config)
+        self._create_apis(config)
+        self._create_reloading(config)
+        self._create_rpc_server()
+
+    # -- creating the components -------------------------------------------------------------
+
+    def _create_catalog(self, config: AgentConfig) -> None:
+        """Create the node's identity, the LAN pool, the catalog, and local services and checks."""
+        add, disk = self._components.add, self._disk
         self._own = own = OwnState(config, disk)
         self.node_id = own.node_id
+        add(failures=self._data_losses)
+        add(
+            start=lambda: own.start(lambda: self.view.index),
+            starts_after_join=True,
+            close=own.close,
+        )
         self.lan = lan = LanPool(config, disk, own.node_id, own.lan)
-
-        # The catalog, and this agent's services and checks.
         self.catalog = catalog = Catalog(
             local_node(config, own), send=lan.pool.send_payload, raise_epoch=own.raise_epoch
         )
-        self.view = view = catalog.view
-        self.readiness = catalog.readiness
+        self.view, self.readiness = catalog.view, catalog.readiness
+        add(
+            start=catalog.start,
+            close=catalog.close,
+            counters=lambda: {"catalog": catalog.replica.metrics},
+        )
         self.local = local = LocalState(disk, catalog, local_settings(config), rng=Random())
+        # Publish before gossip starts: loading thousands of definitions would delay probe acks.
+        add(start=self._publish, close=local.close, failures=lambda: local.running.failures)
+        self._created_on_demand = AsyncExitStack()
+        add(close=self._created_on_demand.aclose)
         self.events = UserEvents(
-            node=name, services=local.running.service_records, send=lan.send_user_event
+            node=config.node_name, services=local.running.service_records, send=lan.send_user_event
+        )
+        add(
+            start=self._start_gossip,
+            close=lan.close,
+            counters=lambda: {"gossip": lan.pool.gossip.counters},
         )
 
-        # RPC and the WAN pool.
-        self._calls = AgentRpc(
-            self._current, tls, lan.pool, known_servers=lambda: self.store.known_servers()
+    def _create_network(self, config: AgentConfig) -> None:
+        """Create the RPC client, the WAN pool, and what finds peers and servers."""
+        add, lan = self._components.add, self.lan
+        self._calls = calls = AgentRpc(
+            self._current, self._tls, lan.pool, known_servers=lambda: self.store.known_servers()
         )
-        calls = self._calls.pool
-        self.wan = wan = _wan(config, disk, own, lan, catalog, calls)
-        self._wan_pool = None if isinstance(wan, WanDisabled | WanViaServers) else wan
-        self._joining = Joining(config, lan, self._wan_pool, give_up=self._stop)
-        self._watches = Watches()
-
-        # The local servers, the Raft state store, and forwarding to other datacenters.
-        servers = Servers(
+        add(close=calls.pool.close)
+        self.wan = wan = _wan(config, self._disk, self._own, lan, self.catalog, calls.pool)
+        add(methods=wan.methods)
+        self._wan_pool = pool = None if isinstance(wan, WanDisabled | WanViaServers) else wan
+        if pool is not None:
+            # In coexistence mode, `_set_wan_membership` starts it.
+            start = None if config.consul.is_coexisting else pool.start
+            add(start=start, close=pool.close, counters=lambda: {"gossip_wan": pool.counters()})
+        # The RPC server is created last, but must close after the store, so that blocked callers
+        # get a response.
+        add(
+            start=self._start_rpc_server,
+            close=lambda: calls.server.close(),
+            counters=lambda: {"rpc": calls.pool.counters + calls.server.counters},
+        )
+        self._joining = Joining(config, lan, pool, give_up=self._stop)
+        add(
+            tasks=lambda: [
+                notify_service_manager(self._is_ready),
+                self._restart_on_address_change(),
+            ],
+            starts_after_join=True,
+        )
+        self._servers = Servers(
             lambda: lan.servers,
             lan.members,
             is_server=config.server,
-            selection=own.selected_cluster,
+            selection=self._own.selected_cluster,
         )
-        self._failed = FailedServers(servers, calls)
-        lan.listen(self._failed.note_members)
+        failed = FailedServers(self._servers, calls.pool)
+        lan.listen(failed.note_members)
+        add(close=failed.close)
+
+    def _create_store(self, config: AgentConfig) -> None:
+        """Create the Raft state store, and forwarding to servers and to other datacenters."""
+        add, catalog, servers, calls = (
+            self._components.add,
+            self.catalog,
+            self._servers,
+            self._calls.pool,
+        )
         settings = server_settings(config, self._joining, self.metrics.sample)
         rate = None
         if not config.server:
             rate = CallRate(lambda: self.config.limits, now=time.monotonic())
-        self.store = store = ConsistentStore(own.node_id, catalog, servers, calls, settings, rate)
-        self._confirmation = confirmation.WriteConfirmation(
+            add(counters=lambda: {"client": self.store.forwarder.counters})
+        self.store = store = ConsistentStore(self.node_id, catalog, servers, calls, settings, rate)
+        add(
+            start=store.start,
+            close=store.close,
+            methods=store.methods,
+            counters=lambda: {"raft": store.counters()},
+        )
+        writes = confirmation.WriteConfirmation(
             catalog,
             calls,
-            lambda: ((one.name, one.address) for one in servers.alive() if one.name != name),
+            lambda: (
+                (one.name, one.address) for one in servers.alive() if one.name != config.node_name
+            ),
         )
-        catalog.wait_for_servers = self._confirmation.wait
+        catalog.wait_for_servers = writes.wait
+        confirm = RpcMethod(writes.handle, AllowedCallers.ALL)
+        add(close=writes.close, methods={confirmation.METHOD: confirm})
         self.remote = remote = DatacenterRpc(
             calls,
-            datacenter=datacenter,
-            node_name=name,
+            datacenter=config.datacenter,
+            node_name=config.node_name,
             own_servers=servers.addresses,
-            topology=wan if config.server else None,
+            topology=self.wan if config.server else None,
         )
+        add(tasks=lambda: [remote.run()], counters=lambda: {"wan_calls": remote.counters})
+        # `_create_rpc_server` creates it, once all components have offered their methods.
+        add(close=lambda: self._remote_serving.close())
 
-        # ACLs and coexistence mode.
-        tokens = AgentTokenStore(config.acl, disk)
+    def _create_coexistence(self, config: AgentConfig) -> None:
+        """Connect to the Consul cluster that this agent is migrating from, if any."""
         self.coexistence: Coexistence | None = None
         self.upstream: Upstream | None = None
-        if config.consul.is_coexisting or config.consul.datacenters:
-            # Imported lazily, like all migration code.
-            from svcmesh.agent.coexistence import create_coexistence
-            from svcmesh.migration.coexistence.api_upstream import ConsulUpstream
+        if not (config.consul.is_coexisting or config.consul.datacenters):
+            return
+        # Imported lazily, like all migration code.
+        from svcmesh.agent.coexistence import create_coexistence
+        from svcmesh.migration.coexistence.api_upstream import ConsulUpstream
 
-            self.coexistence = create_coexistence(
-                lambda: self.config, tokens, tls, lan, catalog, local.running
-            )
-            self.upstream = ConsulUpstream(self.coexistence, config.consul)
+        self.coexistence = coexistence = create_coexistence(
+            lambda: self.config, self._tokens, self._tls, self.lan, self.catalog, self.local.running
+        )
+        self.upstream = ConsulUpstream(coexistence, config.consul)
+        self._components.add(
+            start=lambda: coexistence.start(self._set_wan_membership),
+            close=coexistence.close,
+            failures=lambda: coexistence.failures,
+            counters=lambda: {"guest": coexistence.counters()},
+        )
+
+    def _create_acls(self) -> None:
         self._access = access = AccessControl(
             lambda: self.config,
-            disk,
-            store,
-            servers,
-            calls,
-            remote,
-            tokens,
-            catalog.readiness,
+            self._disk,
+            self.store,
+            self._servers,
+            self._calls.pool,
+            self.remote,
+            self._tokens,
+            self.readiness,
             self.coexistence,
         )
-        self.acl_resolver, self.denied, self.acl_replication = (
-            access.resolver,
-            access.denied,
-            access.replication_status,
+        self.acl_resolver = resolver = access.resolver
+        self.denied, self.acl_replication = access.denied, access.replication_status
+        self._components.add(
+            start=self._log_acl_problems,
+            tasks=access.work,
+            methods=access.methods,
+            remote_methods=access.primary_methods,
+            counters=lambda: {} if resolver is None else {"acl": resolver.denial_log.counted},
         )
+
+    def _create_cutover(self, config: AgentConfig) -> None:
         self.cutover: Cutover | None = None
-        if self.coexistence is not None and config.consul.is_coexisting:
-            from svcmesh.agent import cutover as cutover_setup
+        if self.coexistence is None or not config.consul.is_coexisting:
+            return
+        from svcmesh.agent import cutover as cutover_setup
 
-            self.cutover = cutover_setup.Cutover(
-                lambda: self.config,
-                self.coexistence.active_store,
-                data_dir,
-                disk,
-                lan,
-                catalog,
-                self.events,
-                store,
-                tls,
-                self._read_locally,
-            )
-        self.mesh = create_mesh(config, store, access.to_servers, disk, tls, self.coexistence)
+        self.cutover = cutover = cutover_setup.Cutover(
+            lambda: self.config,
+            self.coexistence.active_store,
+            self._data_dir,
+            self._disk,
+            self.lan,
+            self.catalog,
+            self.events,
+            self.store,
+            self._tls,
+            self._read_locally,
+        )
+        self._components.add(start=cutover.start, close=cutover.close, methods=cutover.methods)
 
-        # Remote commands, sent and received.
-        executor = CommandExecutor(local, self.acl_resolver, node_name=name)
+    def _create_mesh(self, config: AgentConfig) -> None:
+        store, resolver = self.store, self.acl_resolver
+        self.mesh = mesh = create_mesh(
+            config, store, self._access.to_servers, self._disk, self._tls, self.coexistence
+        )
+        self._components.add(
+            tasks=lambda: chain(
+                mesh.work(), mesh_record_tasks(config, store, self.remote, resolver)
+            ),
+            methods=mesh.methods,
+            remote_methods=primary_methods(store, mesh, resolver),
+        )
+
+    def _create_remote_commands(self, config: AgentConfig) -> None:
+        """Create what sends and receives maintenance and deregistration commands."""
+        name, calls, servers = config.node_name, self._calls.pool, self._servers
+        executor = CommandExecutor(self.local, self.acl_resolver, node_name=name)
         self.remote_commands = Delivery(
             executor,
             calls,
@@ -257,122 +362,152 @@ class Agent:
             node_name=name,
             is_server=config.server,
         )
-        self._command_poller = CommandPoller(
-            executor, calls, servers.addresses, access.act_as_agent, Random(), node_name=name
-        )
+        self._components.add(methods=self.remote_commands.methods)
+        if not config.server:
+            poller = CommandPoller(
+                executor,
+                calls,
+                servers.addresses,
+                self._access.act_as_agent,
+                Random(),
+                node_name=name,
+            )
+            self._components.add(tasks=lambda: [poller.run()])
 
-        # Prepared queries and DNS.
-        self.coordinates = NodeCoordinates(view, moves=lan.moves)
+    def _create_queries(self, config: AgentConfig) -> None:
+        """Create the network coordinates and the prepared queries."""
+        add, catalog, wan = self._components.add, self.catalog, self.wan
+        self.coordinates = NodeCoordinates(self.view, moves=self.lan.moves)
+        add(tasks=lambda: [self._refresh_coordinates()], starts_after_join=True)
         if self.coexistence is None:
-            self._failover = QueryFailover(remote, wan.places, lambda: wan.knows_datacenters)
+            failover = QueryFailover(self.remote, wan.places, lambda: wan.knows_datacenters)
         else:
             from svcmesh.agent.coexistence import create_failover
 
-            self._failover = create_failover(
-                remote, wan.places, self.coexistence, lambda: wan.knows_datacenters
+            failover = create_failover(
+                self.remote, wan.places, self.coexistence, lambda: wan.knows_datacenters
             )
-        engine = QueryEngine(view, self.coordinates, node_name=name, rng=Random())
-        self.queries = queries = PreparedQueries(
-            engine, catalog, store.service, self._failover, self.acl_resolver
+        engine = QueryEngine(self.view, self.coordinates, node_name=config.node_name, rng=Random())
+        self.queries = PreparedQueries(
+            engine, catalog, self.store.service, failover, self.acl_resolver
         )
-        has_dns = config.ports.dns > 0
-        self._dns = None
-        if has_dns:
-            external = None
-            if self.coexistence is not None:
-                from svcmesh.migration.coexistence.dns_source import ConsulDnsSource
+        offered = QueryMethods(
+            self.queries, lambda: catalog.is_ready, lambda: catalog.readiness.is_partial
+        )
+        add(tasks=self._query_maintenance, close=failover.close, remote_methods=offered.methods)
 
-                external = ConsulDnsSource(self.coexistence)
-            self._dns = DnsRuntime(config, catalog, queries, remote, self.acl_resolver, external)
-        others = None if self._dns is None else self._dns.others
-        self._integrations = tuple(integrations(self, others, tls.grpc, self.coexistence))
+    def _create_dns(self, config: AgentConfig) -> None:
+        add, catalog = self._components.add, self.catalog
+        names = RemoteDnsEndpoint(
+            self.view,
+            is_ready=lambda: catalog.is_ready,
+            is_partial=lambda: catalog.readiness.is_partial,
+            rng=Random(),
+            resolver=self.acl_resolver,
+        )
+        add(remote_methods=names.methods)
+        self._dns: DnsRuntime | None = None
+        if config.ports.dns <= 0:
+            return
+        external = None
+        if self.coexistence is not None:
+            from svcmesh.migration.coexistence.dns_source import ConsulDnsSource
 
-        # History, diagnostics and telemetry.
+            external = ConsulDnsSource(self.coexistence)
+        self._dns = dns = DnsRuntime(
+            config, catalog, self.queries, self.remote, self.acl_resolver, external
+        )
+        add(start=dns.start, close=dns.close, counters=lambda: {"dns": dns.counters()})
+
+    def _create_diagnostics(self, config: AgentConfig) -> None:
+        """Create the change history, and what collects the facts for `svcmesh doctor`."""
+        add, lan, catalog, calls = self._components.add, self.lan, self.catalog, self._calls.pool
         self.changes = catalog.change_log
-        self._history = HistoryRecorder(
-            self.changes, view, self.readiness, node=name, data_dir=data_dir.root
+        history = HistoryRecorder(
+            self.changes,
+            self.view,
+            self.readiness,
+            node=config.node_name,
+            data_dir=self._data_dir.root,
         )
-        self.consistency = CatalogConsistency(catalog.replica, view, clock=time.monotonic)
-        server_addresses = None if config.server else servers.addresses
-        dc_health = DcHealthTable(wan, calls, datacenter=datacenter, asked=server_addresses)
+        add(start=history.start, starts_after_join=True, close=history.close)
+        self.consistency = CatalogConsistency(catalog.replica, self.view, clock=time.monotonic)
+        asked = None if config.server else self._servers.addresses
+        dc_health = DcHealthTable(self.wan, calls, datacenter=config.datacenter, asked=asked)
+        add(methods=dc_health.methods)
         self._facts = DiagnosticsCollector(
-            node=name,
-            data_dir=data_dir.root,
+            node=config.node_name,
+            data_dir=self._data_dir.root,
             bind_addr=config.bind_addr,
             encrypt_verify_incoming=config.encrypt_verify_incoming,
             lan=lan,
-            tls=tls,
-            store=store,
-            access=access,
+            tls=self._tls,
+            store=self.store,
+            access=self._access,
             coexistence=self.coexistence,
             consistency=self.consistency,
             reloading=lambda: self.reloading.facts,
-            hardening=lambda: hardening_facts(self.config, lan, local.running.table),
-            failures=self._failures,
+            hardening=lambda: hardening_facts(self.config, lan, self.local.running.table),
+            failures=self._components.failures,
             calls=calls,
             clock_drift_s=lambda: catalog.replica.clock_drift_s,
             pool=lambda: pool_facts(lan, self._wan_pool, catalog),
             dns=lambda: None if self._dns is None else self._dns.facts(),
             mesh=lambda: mesh_facts(self.mesh, has_access_control=self.acl_resolver is not None),
             datacenters=dc_health.all,
-            services=local.running.service_records,
+            services=self.local.running.service_records,
         )
-        self._denied_backups = DeniedBackups(lan.pool.set_tag)
-        self._connectivity = ConnectivityMonitor(
+        connectivity = ConnectivityMonitor(
             calls,
-            store.servers_to_probe,
+            self.store.servers_to_probe,
             announce=lambda reason: lan.pool.set_tag(CUT_OFF_TAG, reason),
             agents=lan.pool.present_count,
             rng=Random(),
         )
+        add(tasks=lambda: [self._facts.sample_health(), connectivity.run()], starts_after_join=True)
+        self._denied_backups = DeniedBackups(lan.pool.set_tag)
+        add(close=self._denied_backups.close)
         self.logs = LogStreams()
-        self._metrics_runtime = MetricsRuntime(self.metrics)
+        add(failures=log_failures)
 
-        # The HTTP API and the RPC methods.
+    def _create_apis(self, config: AgentConfig) -> None:
+        """Create the HTTP API with the web UI, the integrations, and the metrics."""
+        add = self._components.add
         page = Page().answer if config.ui_config.enabled else None
         self.convert_snapshot = convert_consul_snapshot
         cutover = cutover_routes(None if self.cutover is None else self.cutover.calls)
-        self._http = HttpApi(self, tls=tls.https, page=page, extra_routes=[cutover])
-        names = RemoteDnsEndpoint(
-            view,
-            is_ready=lambda: catalog.is_ready,
-            is_partial=lambda: catalog.readiness.is_partial,
-            rng=Random(),
-            resolver=self.acl_resolver,
+        self._http = http = HttpApi(self, tls=self._tls.https, page=page, extra_routes=[cutover])
+        add(
+            start=self._start_http,
+            close=http.close,
+            methods={leader.METHOD: RpcMethod(http.serve_agent, AllowedCallers.ALL)},
+            remote_methods={
+                forwarding.METHOD: http.serve_datacenter,
+                leader.PRIMARY: http.serve_secondary,
+            },
+            counters=lambda: {"http": http.counters()},
         )
-        remote_methods = {
-            forwarding.METHOD: self._http.serve_datacenter,
-            leader.PRIMARY: self._http.serve_secondary,
-            **access.primary_methods,
-            **primary_methods(store, self.mesh, self.acl_resolver),
-            **QueryMethods(
-                queries, lambda: catalog.is_ready, lambda: catalog.readiness.is_partial
-            ).methods,
-            **names.methods,
-        }
-        self._serving = RemoteServing(remote, remote_methods)
-        self.offers: RpcMethods = {
-            **store.methods,
-            **wan.methods,
-            **dc_health.methods,
-            **self._serving.methods,
-            leader.METHOD: RpcMethod(self._http.serve_agent, AllowedCallers.ALL),
-            confirmation.METHOD: RpcMethod(self._confirmation.handle, AllowedCallers.ALL),
-            **access.methods,
-            **({} if self.cutover is None else self.cutover.methods),
-            **self.remote_commands.methods,
-            **self.mesh.methods,
-        }
-        self._auto_encrypt: CertificateIssuer | CertificateRenewer | None = None
-        enrollment = self._create_auto_encrypt(servers, tokens)
-        self._calls.create_server(self.offers, enrollment, self.acl_resolver)
-        self.calls = RpcStatus(tls, self._calls.server.callers)
+        others = None if self._dns is None else self._dns.others
+        self._integrations = tuple(integrations(self, others, self._tls.grpc, self.coexistence))
+        for one in self._integrations:
+            add(start=one.start, close=one.close, failures=partial(attrgetter("failures"), one))
+        metrics = MetricsRuntime(self.metrics)
+        add(start=metrics.start, close=metrics.close)
 
+    def _create_reloading(self, config: AgentConfig) -> None:
+        """Create the watches, and what applies a reloaded configuration."""
+        add, watches = self._components.add, Watches()
+        add(
+            start=lambda: watches.run(self.config),
+            starts_after_join=True,
+            close=watches.close,
+            failures=lambda: watches.failures,
+        )
         appliers = ReloadHandlers(
             self,
             self._joining,
-            access.tokens,
-            self._watches,
+            self._access.tokens,
+            watches,
             self._calls,
             self._dns,
             self._integrations,
@@ -384,6 +519,18 @@ class Agent:
             read=partial(reload_config, installed_keys=self._installed_keys),
             installed_keys=self._installed_keys,
         )
+        if config.auto_reload_config:
+            add(
+                tasks=lambda: [reload_on_change(self._current, self.reloading)],
+                starts_after_join=True,
+            )
+
+    def _create_rpc_server(self) -> None:
+        """Create the RPC server for the methods that all components offer."""
+        self._remote_serving = RemoteServing(self.remote, self._components.remote_methods())
+        self.offers: RpcMethods = {**self._components.methods(), **self._remote_serving.methods}
+        self._calls.create_server(self.offers, self._create_auto_encrypt(), self.acl_resolver)
+        self.calls = RpcStatus(self._tls, self._calls.server.callers)
 
     def _installed_keys(self, setting: str) -> tuple[bytes, ...]:
         """Return the keys in the LAN keyring if `setting` is "encrypt", else in the WAN keyring."""
@@ -391,7 +538,7 @@ class Agent:
         keyring = None if owner is None else owner.pool.keys
         return () if keyring is None else keyring.keys
 
-    def _create_auto_encrypt(self, servers: Servers, tokens: AgentTokenStore) -> RpcMethods:
+    def _create_auto_encrypt(self) -> RpcMethods:
         """Create this agent's side of `auto_encrypt`, if any. Return the enrollment methods."""
         config, coexistence = self.config, self.coexistence
         if not (config.tls.requests_certificate or config.tls.issues_certificates):
@@ -399,23 +546,25 @@ class Agent:
         from svcmesh.agent.auto_encrypt import CertificateIssuer, CertificateRenewer
 
         if config.tls.requests_certificate:
-            self._auto_encrypt = CertificateRenewer(
+            renewer = CertificateRenewer(
                 self._calls,
-                servers.addresses,
-                lambda: tokens.agent,
+                self._servers.addresses,
+                lambda: self._tokens.agent,
                 node_name=config.node_name,
                 is_enabled=lambda: coexistence is None or coexistence.active_store.is_svcmesh,
                 rng=Random(),
             )
+            self._components.add(tasks=lambda: [renewer.run()], failures=lambda: renewer.failures)
         elif self.store.mesh is not None and self.mesh.offer is not None:
-            self._auto_encrypt = CertificateIssuer(
+            issuer = CertificateIssuer(
                 self._calls,
                 self.store.mesh,
                 self.mesh.offer,
                 datacenter=config.datacenter,
                 requires_gossip_key=config.encrypt_verify_incoming,
             )
-            return self._auto_encrypt.methods
+            self._components.add(tasks=lambda: [issuer.run()], failures=lambda: issuer.failures)
+            return issuer.methods
         return {}
 
     # -- starting and stopping --------------------------------------------------------------
@@ -427,73 +576,48 @@ class Agent:
             GossipError, DnsServerError, OSError: An address cannot be bound.
             StorageError: The data directory cannot be read or written.
         """
-        config, catalog = self.config, self.catalog
-        catalog.start()
-        # Publish before gossip starts: loading thousands of definitions would delay probe acks.
-        self._publish()
-        catalog.has_published = True
-        self.lan.listen_for_duplicate_ids(self.store.report_duplicate_id)
-        await self.lan.start(catalog, self.events)
-        self.coordinates.refresh()
-        if self._wan_pool is not None and not config.consul.is_coexisting:
-            await self._wan_pool.start()
-        if config.server:
-            await self._calls.server.start(config.bind_addr, config.ports.server)
-        self.store.start()
-        if self.cutover is not None:
-            self.cutover.start()
-        if self.store.server is not None:
-            # Imported lazily: only servers need them.
-            from svcmesh.queries.session_bound import BoundQueries
-            from svcmesh.queries.token_accessors import TokenAccessorRewriter
-
-            bound = BoundQueries(self.view, catalog, self.store.service, self.store.server)
-            self._tasks.spawn(bound.run())
-            if self.acl_resolver is not None:
-                consensus = self.store.server.consensus
-                names = TokenAccessorRewriter(
-                    catalog, self.acl_resolver, lambda: consensus.is_leader
-                )
-                self._tasks.spawn(names.run())
-        shared = mesh_record_tasks(config, self.store, self.remote, self.acl_resolver)
-        for work in chain(self._access.work(), self.mesh.work(), shared):
-            self._tasks.spawn(work)
-        if (acl_facts := self._facts.local_acl_facts()) is not None:
-            from svcmesh.diagnostics.detectors.acl import access_problems
-            from svcmesh.diagnostics.problems import format_problem
-
-            # The agent has not joined yet, so it is normal that no server can resolve tokens.
-            acl_facts = replace(acl_facts, token_errors=())
-            for problem in access_problems(acl_facts, ResultFilter(EVERYTHING), config.node_name):
-                logger.warning("%s", format_problem(problem))
-        self._tasks.spawn(self.remote.run())
-        if self._auto_encrypt is not None:
-            self._tasks.spawn(self._auto_encrypt.run())
-        if not config.server:
-            self._tasks.spawn(self._command_poller.run())
-        if self._dns is not None:
-            await self._dns.start()
-        if self.coexistence is not None:
-            self.coexistence.start(self._set_wan_membership)
-        await self._start_http()
-        for integration in self._integrations:
-            await integration.start()
-        self._metrics_runtime.start()
+        config = self.config
+        await self._components.start(after_join=False)
         try:
             await self._joining.join_at_start(config)
         except JoinError as error:
             self._stop(f"joining failed: {error}")
         self._joining.retry_join(config)
-        self._tasks.spawn(notify_service_manager(self._is_ready))
-        self._watches.run(config)
-        if config.auto_reload_config:
-            self._tasks.spawn(reload_on_change(self._current, self.reloading))
-        self._own.start(lambda: self.view.index)
-        self._history.start()
-        self._tasks.spawn(self._restart_on_address_change())
-        self._tasks.spawn(self._refresh_coordinates())
-        self._tasks.spawn(self._facts.sample_health())
-        self._tasks.spawn(self._connectivity.run())
+        await self._components.start(after_join=True)
+
+    async def _start_gossip(self) -> None:
+        self.lan.listen_for_duplicate_ids(self.store.report_duplicate_id)
+        await self.lan.start(self.catalog, self.events)
+        self.coordinates.refresh()
+
+    async def _start_rpc_server(self) -> None:
+        if self.config.server:
+            await self._calls.server.start(self.config.bind_addr, self.config.ports.server)
+
+    def _query_maintenance(self) -> Iterator[Coroutine[Any, Any, None]]:
+        """Yield the work with which a server keeps the stored prepared queries up to date."""
+        if (server := self.store.server) is None:
+            return
+        # Imported lazily: only servers need them.
+        from svcmesh.queries.session_bound import BoundQueries
+        from svcmesh.queries.token_accessors import TokenAccessorRewriter
+
+        yield BoundQueries(self.view, self.catalog, self.store.service, server).run()
+        if self.acl_resolver is not None:
+            yield TokenAccessorRewriter(
+                self.catalog, self.acl_resolver, lambda: server.consensus.is_leader
+            ).run()
+
+    def _log_acl_problems(self) -> None:
+        if (acl_facts := self._facts.local_acl_facts()) is None:
+            return
+        from svcmesh.diagnostics.detectors.acl import access_problems
+        from svcmesh.diagnostics.problems import format_problem
+
+        # The agent has not joined yet, so it is normal that no server can resolve tokens.
+        acl_facts = replace(acl_facts, token_errors=())
+        for problem in access_problems(acl_facts, ResultFilter(EVERYTHING), self.config.node_name):
+            logger.warning("%s", format_problem(problem))
 
     def _is_ready(self) -> bool:
         """Return True once the agent has found its peers and can answer DNS queries.
@@ -509,10 +633,7 @@ class Agent:
         async with AsyncExitStack() as ending:
             # Runs in reverse order, and continues if a component raises.
             ending.callback(self._data_dir.close)
-            ending.callback(self._denied_backups.close)
-            for part in self._components():
-                ending.push_async_callback(part.close)
-            ending.push_async_callback(self._tasks.cancel_all)
+            ending.push_async_callback(self._components.close)
             ending.push_async_callback(self._drain)
 
     async def _drain(self) -> None:
@@ -520,25 +641,6 @@ class Agent:
         await self.store.transfer_leadership()
         self.remote_commands.close()
         await self._calls.server.drain(within_s=DRAIN_S)
-
-    def _components(self) -> Iterator[Closable]:
-        """Yield the components to close. They are closed in reverse order."""
-        yield from (self._own, self.catalog, self.local)
-        yield from (part for name, part in vars(self).items() if name in ("findings", "doctor"))
-        yield from (self.lan, self._calls.pool)
-        # Close the store before the RPC server, so that blocked callers get a response.
-        yield from (self._calls.server, self._failed, self.store)
-        if self._wan_pool is not None:
-            yield self._wan_pool
-        yield from (self._serving, self._failover, self._confirmation)
-        if self.coexistence is not None:
-            yield self.coexistence
-        if self._dns is not None:
-            yield self._dns
-        yield from self._integrations
-        if self.cutover is not None:
-            yield self.cutover
-        yield from (self._http, self._metrics_runtime, self._watches, self._history)
 
     def _publish(self) -> None:
         """Publish this node, with its persisted and configured services and checks."""
@@ -551,6 +653,7 @@ class Agent:
         for warning in self._data_dir.warnings:
             logger.error("data_dir: %s", warning)
         self.local.load(persisted, config.services, config.checks)
+        catalog.has_published = True
 
     async def _start_http(self) -> None:
         addresses = http_listeners(self.config)
@@ -641,52 +744,35 @@ class Agent:
         """Diagnoses the health of the gossip pool."""
         from svcmesh.diagnostics.doctor import Doctor
 
-        return Doctor(self.lan.pool, gossip_config(self.config), self._facts.agent_facts)
+        doctor = Doctor(self.lan.pool, gossip_config(self.config), self._facts.agent_facts)
+        self._created_on_demand.push_async_callback(doctor.close)
+        return doctor
 
     @cached_property
     def findings(self) -> "Findings":
         """The list of current problems."""
         from svcmesh.diagnostics.findings import Findings
 
-        return Findings(self.explainer, self.doctor.verdict, self._facts.gather)
+        findings = Findings(self.explainer, self.doctor.verdict, self._facts.gather)
+        self._created_on_demand.push_async_callback(findings.close)
+        return findings
 
     @property
     def config(self) -> AgentConfig:
         """The current configuration. A reload replaces it."""
         return self._current.config
 
-    def _failures(self) -> Mapping[str, str]:
-        """Return the configured features that are currently failing, each with its error."""
-        found = self.local.running.failures | self._watches.failures | log_failures()
-        for integration in self._integrations:
-            found |= integration.failures
-        if self.coexistence is not None:
-            found |= self.coexistence.failures
-        if self._auto_encrypt is not None:
-            found |= self._auto_encrypt.failures
-        if self._data_dir.losses:
-            found["data_dir"] = "; ".join(self._data_dir.losses)
-        return found
+    def _data_losses(self) -> Mapping[str, str]:
+        return {"data_dir": "; ".join(self._data_dir.losses)} if self._data_dir.losses else {}
 
     def record_denied_backup(self) -> None:
         """Record that ACLs denied a request of the snapshot agent."""
         self._denied_backups.record()
 
-    def counters(self) -> Mapping[str, Mapping[str, int]]:
-        """Return the counters of each subsystem since startup, grouped by subsystem."""
-        return {
-            "acl": {} if self.acl_resolver is None else self.acl_resolver.denial_log.counted,
-            "catalog": self.catalog.replica.metrics,
-            "client": {} if self.config.server else self.store.forwarder.counters,
-            "dns": {} if self._dns is None else self._dns.counters(),
-            "gossip": self.lan.pool.gossip.counters,
-            "guest": {} if self.coexistence is None else self.coexistence.counters(),
-            "gossip_wan": {} if self._wan_pool is None else self._wan_pool.counters(),
-            "http": self._http.counters(),
-            "raft": self.store.counters(),
-            "rpc": self._calls.pool.counters + self._calls.server.counters,
-            "wan_calls": self.remote.counters,
-        }
+    def counters(self) -> Counters:
+        """Return the counters of each subsystem since startup. A disabled subsystem has none."""
+        found = {**{name: {} for name in OPTIONAL_SUBSYSTEMS}, **self._components.counters()}
+        return dict(sorted(found.items()))
 
 
 def _wan(
