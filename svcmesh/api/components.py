@@ -31,6 +31,7 @@ from svcmesh.telemetry.log_streams import LogStreams
 from svcmesh.telemetry.metrics import Metrics
 
 if TYPE_CHECKING:
+    from svcmesh.api.common.authorization import RequestAuth  # noqa: F401 -- used in `Call`
     from svcmesh.cluster.wan.wan import WanPool
     from svcmesh.diagnostics.doctor import Doctor
     from svcmesh.diagnostics.findings import Findings
@@ -134,5 +135,5 @@ class AgentComponents(Protocol):
         """Leave the cluster gracefully and wait until that is done. The agent then stops."""
 
 
-Call = routing.RequestContext[AgentComponents]
-Handler = routing.Handler[AgentComponents]
+Call = routing.RequestContext[AgentComponents, "RequestAuth"]
+Handler = routing.Handler[AgentComponents, "RequestAuth"]

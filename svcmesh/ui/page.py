@@ -54,7 +54,7 @@ class Page:
         self._version = ""
         self._responses: dict[tuple[str, str, bool], Response] = {}
 
-    def answer(self, call: RequestContext[Any]) -> Response:
+    def answer(self, call: RequestContext[Any, Any]) -> Response:
         """Return the requested asset, or `index.html` for any path outside `assets/`.
 
         Raises:

@@ -90,7 +90,7 @@ def _with_filtered_header(
     call: Call, answer: HandlerResult | Awaitable[HandlerResult]
 ) -> HandlerResult | Awaitable[HandlerResult]:
     """Add the filtered-by-ACLs header to `answer`, once it is ready, if results were hidden."""
-    if not call.identity.gives_token:
+    if call.identity is None or not call.identity.gives_token:
         return answer
     if isinstance(answer, DeferredResponse):
         return answer.then(partial(_add_filtered_header, call))

@@ -262,8 +262,10 @@ def denied(call: Call, resource: Resource, access: AccessLevel, name: str = "") 
 
 def record_denial(call: Call, need: RequiredAccess) -> str:
     """Record that the request's token lacks `need`, and return the error message."""
-    text: str = call.identity.resolver.deny(
-        call.identity.token, need, describe_request(call.request, origin=call.origin or "")
+    auth = call.identity
+    assert auth is not None  # Nothing is denied if ACLs are disabled.
+    text = auth.resolver.deny(
+        auth.token, need, describe_request(call.request, origin=call.origin or "")
     )
     _record_if_backup(call)
     return text
@@ -276,6 +278,6 @@ def _record_if_backup(call: Call) -> None:
 
 def record_hidden(call: Call, need: RequiredAccess) -> None:
     """Record that an object was reported as not existing because the token lacks `need`."""
-    call.identity.resolver.hide(
-        call.identity.token, need, describe_request(call.request, origin=call.origin or "")
-    )
+    auth = call.identity
+    assert auth is not None  # Nothing is hidden if ACLs are disabled.
+    auth.resolver.hide(auth.token, need, describe_request(call.request, origin=call.origin or ""))

@@ -56,7 +56,7 @@ JSON: Final = "application/json"
 XML: Final = "application/xml"
 
 Json = dict[str, Any]
-ServerCall = RequestContext["EurekaServer"]
+ServerCall = RequestContext["EurekaServer", None]
 
 
 class EurekaServer:
@@ -108,8 +108,8 @@ class EurekaServer:
     def reconfigure(self, config: AgentConfig) -> None:
         """Do nothing, because the Eureka settings are not reloadable."""
 
-    def _routes(self) -> Router["EurekaServer"]:
-        router = Router["EurekaServer"]()
+    def _routes(self) -> Router["EurekaServer", None]:
+        router = Router["EurekaServer", None]()
         for tree in TREES:
             router.add("GET", f"{tree}/apps", self._get)
             router.add("GET", f"{tree}/apps/", self._get)

@@ -24,6 +24,7 @@ from svcmesh.net.http.messages import (
     redact_target,
 )
 from svcmesh.net.http.routing import (
+    Identity,
     Parts,
     RequestContext,
     Route,
@@ -60,13 +61,13 @@ by calling the handler that it is passed.
 """
 
 
-class Dispatcher(Generic[Parts]):
+class Dispatcher(Generic[Parts, Identity]):
     """Runs the route handler for each HTTP request that `guard` allows, and records metrics."""
 
     def __init__(
         self,
         components: Parts,
-        router: Router[Parts],
+        router: Router[Parts, Identity],
         guard: RequestGuard,
         meter: Meter,
         forward: ForwardHook | None = None,
@@ -94,7 +95,7 @@ class Dispatcher(Generic[Parts]):
 
     def _dispatch(self, request: Request) -> HandlerResult | Awaitable[HandlerResult]:
         started_at = perf_counter()
-        route: Route[Parts] | None = None
+        route: Route[Parts, Identity] | None = None
         method = request.method
         answer: HandlerResult | Awaitable[HandlerResult] | Exception
         try:
@@ -133,7 +134,7 @@ class Dispatcher(Generic[Parts]):
     def _finish(
         self,
         request: Request,
-        route: Route[Parts] | None,
+        route: Route[Parts, Identity] | None,
         started_at: float,
         outcome: HandlerResult | Exception,
     ) -> HandlerResult:

@@ -21,7 +21,7 @@ _GZIP: Final = {"Content-Encoding": "gzip"}
 
 
 async def json_response(
-    call: RequestContext[Any],
+    call: RequestContext[Any, Any],
     value: object,
     headers: Mapping[str, str] | None = None,
     status: int = 200,
@@ -37,7 +37,7 @@ def empty_response() -> Response:
 
 
 async def encode_json_body(
-    call: RequestContext[Any], value: object, headers: dict[str, str]
+    call: RequestContext[Any, Any], value: object, headers: dict[str, str]
 ) -> tuple[bytes, dict[str, str]]:
     """Encode `value` as JSON, honoring `?pretty`, `?exact` and gzip. Return body and headers."""
     pretty, is_exact = "pretty" in call.params, "exact" in call.params
@@ -49,7 +49,7 @@ async def encode_json_body(
     return body, {**headers, **more}
 
 
-def maybe_compress(call: RequestContext[Any], body: bytes) -> tuple[bytes, Mapping[str, str]]:
+def maybe_compress(call: RequestContext[Any, Any], body: bytes) -> tuple[bytes, Mapping[str, str]]:
     """Gzip a body if it is large enough and the client accepts it. Return it and extra headers."""
     if len(body) < COMPRESS_BYTES_MIN or not call.request.accepts_gzip:
         return body, {}
@@ -57,7 +57,7 @@ def maybe_compress(call: RequestContext[Any], body: bytes) -> tuple[bytes, Mappi
 
 
 async def maybe_compress_async(
-    call: RequestContext[Any], body: bytes
+    call: RequestContext[Any, Any], body: bytes
 ) -> tuple[bytes, Mapping[str, str]]:
     """Gzip a body like `maybe_compress`, using a worker thread if the body is large."""
     if len(body) <= COMPRESS_INLINE_BYTES_MAX or not call.request.accepts_gzip:

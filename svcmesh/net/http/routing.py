@@ -10,7 +10,7 @@ import re
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, Generic, NoReturn, TypeVar
+from typing import Final, Generic, NoReturn, TypeVar
 from urllib.parse import quote, unquote, unquote_plus
 
 from msgspec import Struct
@@ -29,20 +29,22 @@ _BAD_ESCAPE: Final = re.compile(r"%(?![0-9A-Fa-f]{2})")
 
 Parts = TypeVar("Parts")
 """The application components that are passed to handlers. The router treats them as opaque."""
+Identity = TypeVar("Identity")
+"""What the application knows about the caller of a request."""
 
 
-class RequestContext(Struct, Generic[Parts], eq=False):
+class RequestContext(Struct, Generic[Parts, Identity], eq=False):
     """Everything that a route handler receives: the request, its route and its parameters."""
 
     components: Parts
     request: Request
-    route: "Route[Parts]"
+    route: "Route[Parts, Identity]"
     rest: str
     """The decoded part of the path after the route's prefix."""
     params: Mapping[str, list[str]]
     origin: str | None = None
     """The node in another datacenter that forwarded the request. None for a direct request."""
-    identity: Any = None
+    identity: Identity | None = None
     """The caller's identity, as resolved by the authorization layer in front of the handlers."""
 
     def param(self, name: str) -> str | None:
@@ -51,14 +53,14 @@ class RequestContext(Struct, Generic[Parts], eq=False):
         return values[0] if values else None
 
 
-Handler = Callable[[RequestContext[Parts]], HandlerResult | Awaitable[HandlerResult]]
+Handler = Callable[[RequestContext[Parts, Identity]], HandlerResult | Awaitable[HandlerResult]]
 
 
-class Route(Struct, Generic[Parts], frozen=True):
+class Route(Struct, Generic[Parts, Identity], frozen=True):
     """The handler and settings for one HTTP method on one path."""
 
-    handler: Handler[Parts]
-    plain_handler: Handler[Parts]
+    handler: Handler[Parts, Identity]
+    plain_handler: Handler[Parts, Identity]
     """The handler for requests without query parameters or special headers."""
     path: str
     metric: str
@@ -77,14 +79,14 @@ class RoutesNotLoadedError(SvcmeshError):
         self.add = add
 
 
-class Router(Generic[Parts]):
+class Router(Generic[Parts, Identity]):
     """Maps HTTP methods and paths to routes. Rarely used routes can be loaded on first use."""
 
     def __init__(self, not_found: str = "") -> None:
         """`not_found` is the body of the 404 response to an unknown path."""
         self._not_found = not_found
-        self._exact: dict[str, dict[str, Route[Parts]]] = {}
-        self._prefixes: dict[str, dict[str, Route[Parts]]] = {}
+        self._exact: dict[str, dict[str, Route[Parts, Identity]]] = {}
+        self._prefixes: dict[str, dict[str, Route[Parts, Identity]]] = {}
         self._method_errors: dict[str, Callable[[str, str], ApiError]] = {}
         """By prefix: builds the error for a method without a route, from the method and subpath."""
         self._lazy: dict[tuple[str, ...], tuple[str, Callable[[], object]]] = {}
@@ -94,9 +96,9 @@ class Router(Generic[Parts]):
         self,
         method: str,
         path: str,
-        handler: Handler[Parts],
+        handler: Handler[Parts, Identity],
         *,
-        plain: Handler[Parts] | None = None,
+        plain: Handler[Parts, Identity] | None = None,
         body_max: Callable[[Parts], int] = lambda _: BODY_BYTES_MAX,
         argument: str = "",
     ) -> None:
@@ -137,7 +139,9 @@ class Router(Generic[Parts]):
             self._lazy[prefixes][1]()
             del self._lazy[prefixes]
 
-    async def find(self, method: str, path: str, query: str = "") -> tuple[Route[Parts], str]:
+    async def find(
+        self, method: str, path: str, query: str = ""
+    ) -> tuple[Route[Parts, Identity], str]:
         """Return the route and the rest of the path, like `resolve`, loading lazy routes first.
 
         Raises:
@@ -149,7 +153,9 @@ class Router(Generic[Parts]):
             await error.add()
             return self.resolve(method, path, query)
 
-    def resolve(self, method: str, path: str, query: str = "") -> tuple[Route[Parts], str]:
+    def resolve(
+        self, method: str, path: str, query: str = ""
+    ) -> tuple[Route[Parts, Identity], str]:
         """Return the route for a method and decoded path, and the rest of the path after it.
 
         Raises:
@@ -240,7 +246,7 @@ def split_target(target: str) -> tuple[str, str, dict[str, list[str]]]:
     return decoded, query, params
 
 
-def _reject_method(routes: Mapping[str, Route[Parts]], method: str) -> NoReturn:
+def _reject_method(routes: Mapping[str, Route[Parts, Identity]], method: str) -> NoReturn:
     allow = {**BASE_HEADERS, "Allow": ",".join(["OPTIONS", *routes])}
     if method == "OPTIONS":
         raise ApiError(200, "", allow)
