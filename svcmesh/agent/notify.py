@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final
 
+from svcmesh.lib.loop.backoff import retry_delays_s
 from svcmesh.lib.loop.children import start_child
 
 VARIABLE: Final = "NOTIFY_SOCKET"
@@ -73,7 +74,7 @@ async def _notify(message: str) -> None:
     address = os.environ[VARIABLE]
     # An abstract address is written with an @.
     path = "\0" + address[1:] if address.startswith("@") else address
-    last_error, pause_s = "", POLL_S
+    last_error, delays_s = "", retry_delays_s(POLL_S, RETRY_S_MAX)
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
         sock.setblocking(False)
         while True:
@@ -91,5 +92,4 @@ async def _notify(message: str) -> None:
                     last_error = reason
             else:
                 return
-            await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, RETRY_S_MAX)
+            await asyncio.sleep(next(delays_s))

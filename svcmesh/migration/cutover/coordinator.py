@@ -10,6 +10,7 @@ from typing import Final
 from uuid import uuid4
 
 from svcmesh.errors import SvcmeshError
+from svcmesh.lib.loop.backoff import retry_delays_s
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.migration.cutover.hosts import RESEND_S, announce_cutover
@@ -59,10 +60,9 @@ class CutoverCoordinator:
         The event makes `svcmesh migrate host` stop them, so that they cannot accept writes. The
         server that ran the cutover sends it too, but may crash first. Runs until cancelled.
         """
-        pause_s = RESEND_S
+        delays_s = retry_delays_s(RESEND_S, ANNOUNCE_INTERVAL_S_MAX)
         while True:
-            await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, ANNOUNCE_INTERVAL_S_MAX)
+            await asyncio.sleep(next(delays_s))
             try:
                 has_moved = CutoverLog(self._agent).committed_state().phase is CutoverPhase.SVCMESH
             except NoLeaderError:
@@ -70,7 +70,7 @@ class CutoverCoordinator:
             if has_moved and consul_servers(self._agent.members()):
                 announce_cutover(self._agent.events)
             else:
-                pause_s = RESEND_S
+                delays_s = retry_delays_s(RESEND_S, ANNOUNCE_INTERVAL_S_MAX)
 
     async def close(self) -> None:
         """Cancel all tasks. The next leader aborts any attempt that is in progress."""

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable
 from math import inf
 from typing import Final, TypeVar
 
+from svcmesh.lib.loop.backoff import retry_delays_s
 from svcmesh.store.results import NoLeaderError
 
 T = TypeVar("T")
@@ -64,7 +65,8 @@ class LeaderWaitPolicy:
         Raises:
             NoLeaderError: No leader was found in time.
         """
-        pause_s = RETRY_S
+        # Back off, because thousands of requests may be waiting.
+        delays_s = retry_delays_s(RETRY_S, RETRY_S_MAX)
         while True:
             try:
                 answer = await attempt()
@@ -75,6 +77,4 @@ class LeaderWaitPolicy:
                 if shows_leader:
                     self.record_leader()
                 return answer
-            await asyncio.sleep(pause_s)
-            # Back off, because thousands of requests may be waiting.
-            pause_s = min(2 * pause_s, RETRY_S_MAX)
+            await asyncio.sleep(next(delays_s))
