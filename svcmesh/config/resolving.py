@@ -36,7 +36,7 @@ from svcmesh.errors import ConfigError
 from svcmesh.lib.golang.formats import decode_base64, error_list, join_host_port
 from svcmesh.lib.golang.strings import valid_utf8
 from svcmesh.services.definitions.checks import CheckDefinition
-from svcmesh.services.definitions.config_entries import EntryDefinition
+from svcmesh.services.definitions.entry_definition import EntryDefinition
 from svcmesh.services.definitions.services import ServiceDefinition, check_metadata, dns_warnings
 from svcmesh.services.definitions.watches import ScriptHandler, WatchDefinition
 

@@ -25,7 +25,8 @@ from svcmesh.lib.golang.formats import error_list
 from svcmesh.lib.golang.json_fields import DecodeOptions, FieldError, JsonFields, json_kind
 from svcmesh.services.definitions.check_parsing import parse_check_definition
 from svcmesh.services.definitions.checks import CheckDefinition
-from svcmesh.services.definitions.config_entries import EntryDefinition, parse_entry
+from svcmesh.services.definitions.config_entries import parse_entry
+from svcmesh.services.definitions.entry_definition import EntryDefinition
 from svcmesh.services.definitions.services import (
     ServiceDefinition,
     definition_warnings,

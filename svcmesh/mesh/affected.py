@@ -7,7 +7,7 @@ from svcmesh.acl.token_sync import NOTHING
 from svcmesh.lib.loop.watches import WatchRegistry
 from svcmesh.mesh.records import Intention, Key
 from svcmesh.mesh.state import MeshState
-from svcmesh.services.definitions.config_entries import ALL, INTENTIONS
+from svcmesh.services.definitions.config_entries import ALL, ServiceIntentions
 
 _ALL_SERVICES: Final = ALL
 
@@ -50,7 +50,7 @@ class AffectedServices:
             if isinstance(record, Intention):
                 self._destinations[key] = record.destination
                 affected[record.destination] = None
-            elif before is None and not key[1].startswith(f"{INTENTIONS}/"):
+            elif before is None and not key[1].startswith(f"{ServiceIntentions.KIND}/"):
                 # The CA or a configuration entry changed, which can affect any service.
                 affected[_ALL_SERVICES] = None
             if before is not None:

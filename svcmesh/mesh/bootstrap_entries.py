@@ -10,7 +10,7 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.mesh.entries import entry_changes, entry_json
 from svcmesh.mesh.records import Record, key_of
 from svcmesh.mesh.serving import MeshStore
-from svcmesh.services.definitions.config_entries import EntryDefinition
+from svcmesh.services.definitions.entry_definition import EntryDefinition
 
 logger = logging.getLogger("mesh")
 
@@ -40,7 +40,7 @@ async def write_missing(store: MeshStore, entries: Sequence[EntryDefinition]) ->
 async def _write(store: MeshStore, entries: Sequence[EntryDefinition]) -> None:
     table, missing = await store.read(), list[Record]()
     for entry in entries:
-        if entry_json(table, entry.kind, entry.name) is None:
+        if entry_json(table, entry.KIND, entry.name) is None:
             missing += entry_changes(entry, table, now_ns=time.time_ns())[0]
     if missing:
         stored = {key: table.get(key) for key in map(key_of, missing)}

@@ -6,65 +6,101 @@ its `Meta` and the order of its sources. Intentions that were never written as a
 until one of them is removed.
 """
 
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 from uuid import uuid4
 
+import msgspec
 from msgspec.structs import replace
 
 from svcmesh.mesh.records import ConfigEntry, Intention, Key, Record, key_of
 from svcmesh.mesh.table import MeshTable
 from svcmesh.services.definitions.config_entries import (
-    DEFAULTS,
     GLOBAL,
-    INTENTIONS,
-    PROXY,
-    EntryDefinition,
+    KINDS,
+    ProxyDefaults,
+    ServiceDefaults,
+    ServiceIntentions,
 )
+from svcmesh.services.definitions.entry_definition import EntryDefinition
 
+INTENTIONS: Final = ServiceIntentions.KIND
 ORDER: Final = "Order"
 """The field of a header that lists the lowercase source names."""
 
-_ALWAYS_PRESENT: Final[dict[str, Any]] = {"TransparentProxy": {}, "MeshGateway": {}, "Expose": {}}
-"""Consul returns these fields even if they are empty, and Terraform depends on them."""
+_Entry = TypeVar("_Entry", bound=EntryDefinition)
+
+
+def find_entry(table: MeshTable, kind: type[_Entry], name: str) -> _Entry | None:
+    """Return the stored entry of `kind` for `name`. For intentions, use `intentions_to`.
+
+    Fields that this version does not know are ignored. Return None if there is no such entry, or if
+    a field has the wrong type, which the API never stores.
+    """
+    stored = table.entry(kind.KIND, name)
+    if stored is None:
+        return None
+    try:
+        return msgspec.convert(stored.fields | {"Name": stored.name}, kind)
+    except msgspec.ValidationError:
+        return None
 
 
 def entry_changes(
     entry: EntryDefinition, table: MeshTable, *, now_ns: int
 ) -> tuple[list[Record], list[Key]]:
     """Return the records to write and the keys to delete in order to store `entry`."""
-    fields, written = entry.fields, list[Record]()
-    retained = set[Key]()
-    if entry.kind == INTENTIONS:
-        order = [source["Name"].lower() for source in fields["Sources"]]
-        fields = {ORDER: order, "Meta": fields.get("Meta", {})}
-        for source in entry.fields["Sources"]:
-            before = table.between(source["Name"], entry.name)
-            intention = Intention(
-                str(uuid4()) if before is None else before.id,
-                source["Name"],
-                entry.name,
-                source["Action"],
-                source["Description"],
-                fields["Meta"],
-                created_ns_utc=now_ns if before is None else before.created_ns_utc,
-                updated_ns_utc=now_ns,
-            )
-            retained.add(key_of(intention))
-            if before is None or intention != replace(
-                before, updated_ns_utc=now_ns, create_index=0, modify_index=0
-            ):
-                written.append(intention)
-    written.append(ConfigEntry(entry.kind, entry.name, fields))
-    retained.add(key_of(written[-1]))
-    return written, [
-        key for key in entry_keys(table, entry.kind, entry.name) if key not in retained
-    ]
+    if isinstance(entry, ServiceIntentions):
+        written, retained = _intention_changes(entry, table, now_ns=now_ns)
+    else:
+        written = [ConfigEntry(entry.KIND, entry.name, entry.stored_fields())]
+        retained = {key_of(written[0])}
+    stored = entry_keys(table, entry.KIND, entry.name)
+    return written, [key for key in stored if key not in retained]
+
+
+def _intention_changes(
+    entry: ServiceIntentions, table: MeshTable, *, now_ns: int
+) -> tuple[list[Record], set[Key]]:
+    """Return the header and the changed intentions, and the keys of all records of `entry`."""
+    order = [source.name.lower() for source in entry.sources]
+    header = ConfigEntry(INTENTIONS, entry.name, {ORDER: order, "Meta": entry.meta})
+    changed, keys = list[Record](), {key_of(header)}
+    for source in entry.sources:
+        before = table.between(source.name, entry.name)
+        intention = Intention(
+            str(uuid4()) if before is None else before.id,
+            source.name,
+            entry.name,
+            source.action,
+            source.description,
+            entry.meta,
+            created_ns_utc=now_ns if before is None else before.created_ns_utc,
+            updated_ns_utc=now_ns,
+        )
+        keys.add(key_of(intention))
+        if before is None or intention != replace(
+            before, updated_ns_utc=now_ns, create_index=0, modify_index=0
+        ):
+            changed.append(intention)
+    return [*changed, header], keys
 
 
 def entry_keys(table: MeshTable, kind: str, name: str) -> list[Key]:
     """Return the keys to delete in order to remove a configuration entry."""
+    return [*map(key_of, _records(table, kind, name))]
+
+
+def stored_spellings(table: MeshTable, kind: str, name: str) -> set[str]:
+    """Return the names, equal to `name` except for case, under which an entry is stored."""
+    return {
+        record.destination if isinstance(record, Intention) else record.name
+        for record in _records(table, kind, name)
+    }
+
+
+def _records(table: MeshTable, kind: str, name: str) -> list[Intention | ConfigEntry]:
     intentions = intentions_to(table, name) if kind == INTENTIONS else []
-    return [*map(key_of, intentions), *map(key_of, table.entry_spellings(kind, name))]
+    return [*intentions, *table.entry_spellings(kind, name)]
 
 
 def source_removal(table: MeshTable, intention: Intention) -> tuple[list[Record], list[Key]]:
@@ -104,9 +140,9 @@ def entry_json(table: MeshTable, kind: str, name: str) -> dict[str, Any] | None:
         return _intentions_json(intentions_to(table, name), entry)
     if entry is None:
         return None
-    empty: dict[str, Any] = _ALWAYS_PRESENT | ({"AccessLogs": {}} if kind == PROXY else {})
+    empty = KINDS[kind].SHOWN_IF_EMPTY
     indexes = {"CreateIndex": entry.create_index, "ModifyIndex": entry.modify_index}
-    return {"Kind": kind, "Name": entry.name, **entry.fields} | empty | entry.fields | indexes
+    return {"Kind": kind, "Name": entry.name, **entry.fields, **empty} | entry.fields | indexes
 
 
 def _intentions_json(
@@ -179,7 +215,8 @@ def _merged_upstream(table: MeshTable, upstream: dict[str, Any]) -> dict[str, An
 def _defaults_of(table: MeshTable, service: str) -> dict[str, Any]:
     """Return the proxy fields that `service-defaults`, or else `proxy-defaults`, set."""
     fields: dict[str, Any] = {}
-    for entry in filter(None, (table.entry(PROXY, GLOBAL), table.entry(DEFAULTS, service))):
+    entries = table.entry(ProxyDefaults.KIND, GLOBAL), table.entry(ServiceDefaults.KIND, service)
+    for entry in filter(None, entries):
         fields |= {name: value for name, value in entry.fields.items() if value and name != "Meta"}
     if protocol := fields.pop("Protocol", ""):
         fields["Config"] = fields.get("Config", {}) | {"protocol": protocol}

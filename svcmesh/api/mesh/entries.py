@@ -2,7 +2,7 @@
 
 import time
 from functools import partial
-from typing import Final
+from typing import Final, assert_never
 
 from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
 from svcmesh.api.common.authorization import authorizer_of, require
@@ -11,17 +11,23 @@ from svcmesh.api.common.parameters import row_filter
 from svcmesh.api.common.permissions import checked_by_handler
 from svcmesh.api.components import Call
 from svcmesh.api.mesh import records
-from svcmesh.api.mesh.entry_selectors import SELECTORS
 from svcmesh.lib.golang.formats import parse_uint
 from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields
 from svcmesh.lib.loop.time_slicing import collect
-from svcmesh.mesh.entries import entry_changes, entry_json, entry_keys, entry_names, intentions_to
+from svcmesh.mesh.entries import (
+    entry_changes,
+    entry_json,
+    entry_keys,
+    entry_names,
+    stored_spellings,
+)
 from svcmesh.mesh.records import key_of
 from svcmesh.mesh.table import MeshTable
 from svcmesh.net.http.bodies import read_json
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
-from svcmesh.services.definitions.config_entries import INTENTIONS, PROXY, kind_problem, parse_entry
+from svcmesh.services.definitions.config_entries import KINDS, kind_problem, parse_entry
+from svcmesh.services.definitions.entry_definition import COMMON_SELECTORS, EntryAccess
 
 PATH: Final = "/v1/config"
 FAILED: Final = "Bad request: Request decoding failed"
@@ -41,10 +47,10 @@ async def put(call: Call) -> Response:
     form = DecodeOptions(failed=FAILED, accepts_snake_case=True)
     fields = JsonFields(await read_json(call.request, failed=FAILED), form)
     entry = parse_entry(fields)
-    require(call, *_to_write(entry.kind, entry.name))
+    require(call, *_to_write(entry.KIND, entry.name))
     table = await records.read(call)
-    _require_stored_write(call, table, entry.kind, entry.name)
-    if cas is not None and _number(cas) != _modify_index(table, entry.kind, entry.name):
+    _require_stored_write(call, table, entry.KIND, entry.name)
+    if cas is not None and _number(cas) != _modify_index(table, entry.KIND, entry.name):
         return await json_response(call, False)
     written, deleted = entry_changes(entry, table, now_ns=time.time_ns())
     guarded = {*deleted, *map(key_of, written)}
@@ -68,7 +74,8 @@ async def get(call: Call) -> Response:
             text = f'Config entry not found for "{kind}" / "{name}"'
             raise ApiError(404, text, records.headers(call, table))
         return await json_response(call, found, records.headers(call, table))
-    matches, names = row_filter(call, SELECTORS[kind], status=400), entry_names(table, kind)
+    selectors = {**COMMON_SELECTORS, **KINDS[kind].SELECTORS}
+    matches, names = row_filter(call, selectors, status=400), entry_names(table, kind)
     authorizer = authorizer_of(call)
     readable = filter(lambda name: authorizer.allows(*_to_read(kind, name)), names)
     listed = await collect(map(partial(entry_json, table, kind), readable))
@@ -109,17 +116,26 @@ def _modify_index(table: MeshTable, kind: str, name: str) -> int:
 
 
 def _to_read(kind: str, name: str) -> RequiredAccess:
-    if kind == PROXY:
-        return RequiredAccess(Resource.SERVICE, AccessLevel.DENY)
-    resource = Resource.INTENTION if kind == INTENTIONS else Resource.SERVICE
-    return RequiredAccess(resource, AccessLevel.READ, name)
+    return _required(kind, name, AccessLevel.READ)
 
 
 def _to_write(kind: str, name: str) -> RequiredAccess:
-    if kind == PROXY:
-        return RequiredAccess(Resource.MESH, AccessLevel.WRITE)
-    resource = Resource.INTENTION if kind == INTENTIONS else Resource.SERVICE
-    return RequiredAccess(resource, AccessLevel.WRITE, name)
+    return _required(kind, name, AccessLevel.WRITE)
+
+
+def _required(kind: str, name: str, level: AccessLevel) -> RequiredAccess:
+    match access := KINDS[kind].ACCESS:
+        case EntryAccess.SERVICE:
+            return RequiredAccess(Resource.SERVICE, level, name)
+        case EntryAccess.INTENTIONS:
+            return RequiredAccess(Resource.INTENTION, level, name)
+        case EntryAccess.MESH:
+            if level is AccessLevel.READ:
+                # Every token has at least the level "deny".
+                return RequiredAccess(Resource.SERVICE, AccessLevel.DENY)
+            return RequiredAccess(Resource.MESH, level)
+        case _:
+            assert_never(access)
 
 
 def _require_stored_write(call: Call, table: MeshTable, kind: str, name: str) -> None:
@@ -127,10 +143,7 @@ def _require_stored_write(call: Call, table: MeshTable, kind: str, name: str) ->
 
     Config entry names are case-insensitive, but ACL rules are case-sensitive.
     """
-    stored = {entry.name for entry in table.entry_spellings(kind, name)}
-    if kind == INTENTIONS:
-        stored |= {intention.destination for intention in intentions_to(table, name)}
-    for spelling in sorted(stored - {name}):
+    for spelling in sorted(stored_spellings(table, kind, name) - {name}):
         require(call, *_to_write(kind, spelling))
 
 

@@ -41,7 +41,7 @@ from svcmesh.config.stamps import Stamps
 from svcmesh.config.values import Kind, Value
 from svcmesh.errors import ConfigError
 from svcmesh.services.definitions.checks import OUTPUT_BYTES_MAX, CheckDefinition
-from svcmesh.services.definitions.config_entries import EntryDefinition
+from svcmesh.services.definitions.entry_definition import EntryDefinition
 from svcmesh.services.definitions.services import ServiceDefinition
 from svcmesh.services.definitions.watches import WatchDefinition
 

@@ -42,10 +42,10 @@ _EJECTION_S_MAX: Final = 300.0
 
 def clusters(sidecar: Sidecar) -> Mapping[str, bytes]:
     """Encode all clusters of a sidecar, by name."""
-    found = [_local(sidecar, APP, sidecar.proxy.get("LocalServicePort", 0), sidecar.protocol)]
+    found = [_local(sidecar, APP, sidecar.proxy.local_service_port, sidecar.protocol)]
     found += [
-        _local(sidecar, exposed_cluster(path), path["LocalPathPort"], path["Protocol"])
-        for path in sidecar.proxy["Expose"].get("Paths", ())
+        _local(sidecar, exposed_cluster(path), path.local_path_port, path.protocol)
+        for path in sidecar.proxy.expose.paths
     ]
     found += [_upstream(sidecar, one) for one in sidecar.upstreams]
     return {one["name"]: encode(CLUSTER.removeprefix(TYPE), one) for one in found}
@@ -58,7 +58,7 @@ def upstream_stat_name(upstream: Upstream) -> str:
 
 
 def _local(sidecar: Sidecar, name: str, port: int, protocol: str) -> Json:
-    host = sidecar.proxy.get("LocalServiceAddress", LOOPBACK)
+    host = sidecar.proxy.local_service_address or LOOPBACK
     endpoints = [{"lb_endpoints": [{"endpoint": {"address": socket_address(host, port)}}]}]
     # Like an ordinary client, LOGICAL_DNS tries all addresses of a name. STRICT_DNS would balance
     # over them, although a service on "localhost" rarely listens on both ::1 and 127.0.0.1.

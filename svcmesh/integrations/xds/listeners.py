@@ -182,9 +182,9 @@ def _outbound(upstream: Upstream, tracing: Json) -> Json:
 
 def _exposed(sidecar: Sidecar) -> Iterator[Json]:
     routes_by_port: dict[int, list[Json]] = {}
-    for path in sidecar.proxy["Expose"].get("Paths", ()):
-        route = {"match": {"path": path["Path"]}, "route": _forward_to(exposed_cluster(path))}
-        routes_by_port.setdefault(path["ListenerPort"], []).append(route)
+    for path in sidecar.proxy.expose.paths:
+        route = {"match": {"path": path.path}, "route": _forward_to(exposed_cluster(path))}
+        routes_by_port.setdefault(path.listener_port, []).append(route)
     for port, routes in routes_by_port.items():
         chain = {"filters": [_static_http(f"exposed-{port}", routes)]}
         yield _listener(f"paths-{port}", sidecar.bind_host, port, [chain])

@@ -53,12 +53,13 @@ from svcmesh.lib.loop.events import is_set_within
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.mesh.affected import AffectedServices
 from svcmesh.mesh.drains import Generations
+from svcmesh.mesh.entries import find_entry
 from svcmesh.mesh.leaf_certs import ServiceLeaf
 from svcmesh.mesh.mesh import Mesh
 from svcmesh.mesh.records import CertificateAuthority
 from svcmesh.mesh.table import MeshTable
 from svcmesh.services.active import ActiveServices
-from svcmesh.services.definitions.config_entries import DEFAULTS, GLOBAL, PROXY
+from svcmesh.services.definitions.config_entries import GLOBAL, ProxyDefaults, ServiceDefaults
 from svcmesh.services.probes.localnet import is_local_address
 
 logger = logging.getLogger("agent.xds")
@@ -382,15 +383,15 @@ def _listen_address(registered: str) -> str:
 
 def _protocol(table: MeshTable, service: str) -> str:
     """Return a service's protocol from `service-defaults`, else `proxy-defaults`, else "tcp"."""
-    entry = table.entry(DEFAULTS, service)
-    own = None if entry is None else entry.fields.get("Protocol")
+    entry = find_entry(table, ServiceDefaults, service)
+    own = None if entry is None else entry.protocol
     return str(own or _defaults(table).get("protocol") or "tcp")
 
 
 def _defaults(table: MeshTable) -> Mapping[str, object]:
     """Return `Config` of the global `proxy-defaults` entry."""
-    entry = table.entry(PROXY, GLOBAL)
-    return {} if entry is None else entry.fields.get("Config", {})
+    entry = find_entry(table, ProxyDefaults, GLOBAL)
+    return {} if entry is None else entry.config
 
 
 class MeshStream:

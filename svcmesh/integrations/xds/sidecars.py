@@ -6,10 +6,8 @@ forwards the service's own connections from local ports to its upstreams. `clust
 client (`endpoints.py`), under names such as `db.connect`.
 """
 
-import json
 from collections import Counter
 from collections.abc import Iterator, Mapping
-from functools import lru_cache
 from typing import Any, Final
 
 from msgspec import Struct
@@ -19,10 +17,17 @@ from svcmesh.catalog.records import MeshServiceRecord
 from svcmesh.integrations.xds.encoding import Json
 from svcmesh.integrations.xds.proxy_settings import OF_PROXY, OF_UPSTREAM, parse_settings
 from svcmesh.mesh.records import CertificateAuthority
+from svcmesh.services.definitions.proxy import (
+    PREPARED_QUERY,
+    SERVICE,
+    ExposedPath,
+    ProxyDefinition,
+    UpstreamDefinition,
+    decode_proxy,
+)
 
 APP: Final = "app"
 """The name of the cluster for the local service."""
-QUERY: Final = "prepared_query"
 HTTP2_PROTOCOLS: Final = ("http2", "grpc")
 HTTP_PROTOCOLS: Final = ("http", *HTTP2_PROTOCOLS)
 ANY_ADDRESS: Final = "0.0.0.0"  # noqa: S104 -- as Consul's sidecars
@@ -63,9 +68,9 @@ class Sidecar(Struct, frozen=True):
     """The IP address to listen on, unless `bind_address` overrides it."""
 
     @property
-    def proxy(self) -> Json:
+    def proxy(self) -> ProxyDefinition:
         """`Proxy` of the registration."""
-        return _read(self.record.proxy)
+        return decode_proxy(self.record.proxy)
 
     @property
     def config(self) -> Json:
@@ -80,18 +85,19 @@ class Sidecar(Struct, frozen=True):
     @property
     def protocol(self) -> str:
         """The protocol of the local service."""
-        return self._protocol(self.proxy, self.record.stands_for)
+        return self._protocol(self.proxy.config, self.record.stands_for)
 
     @property
     def upstreams(self) -> list[Upstream]:
         """The usable upstreams. Of several with the same local address, the last one is used."""
         found, uses = [], Counter[str]()
         for (host, port), definition in self._by_local_address().items():
-            name, is_query = definition["DestinationName"], definition["DestinationType"] == QUERY
+            name = definition.destination_name
+            is_query = definition.destination_type == PREPARED_QUERY
             service = self.queries[name] if is_query else name
             if not service:
                 continue
-            datacenter = definition.get("Datacenter")
+            datacenter = definition.datacenter
             labels = (name, "query") if is_query else (name, "connect", datacenter)
             endpoints = ".".join(filter(None, labels))
             uses[endpoints] += 1
@@ -103,8 +109,8 @@ class Sidecar(Struct, frozen=True):
                     endpoints if uses[endpoints] == 1 else f"{endpoints}~{uses[endpoints]}",
                     host,
                     port,
-                    self._protocol(definition, service),
-                    parse_settings(definition.get("Config", {}), OF_UPSTREAM)[0],
+                    self._protocol(definition.config, service),
+                    parse_settings(definition.config, OF_UPSTREAM)[0],
                 )
             )
         return found
@@ -116,36 +122,35 @@ class Sidecar(Struct, frozen=True):
         if (address := self.config.get("bind_address")) and bind_ip(address) is None:
             found.append("Config.bind_address (expected an IP address)")
         used = self._by_local_address()
-        for one in self.proxy.get("Upstreams", ()):
+        for one in self.proxy.upstreams:
             found += self._ignored_in_upstream(one, used)
-        return found + (["Expose.Checks"] if self.proxy["Expose"].get("Checks") else [])
+        return found + (["Expose.Checks"] if self.proxy.expose.checks else [])
 
     def _ignored_in_upstream(
-        self, definition: Json, used: Mapping[tuple[str, int], Json]
+        self, definition: UpstreamDefinition, used: Mapping[tuple[str, int], UpstreamDefinition]
     ) -> Iterator[str]:
-        upstream = f"the upstream {definition['DestinationName']}"
-        for name in parse_settings(definition.get("Config", {}), OF_UPSTREAM)[1]:
+        upstream = f"the upstream {definition.destination_name}"
+        for name in parse_settings(definition.config, OF_UPSTREAM)[1]:
             yield f"Config.{name} of {upstream}"
         if (address := _local_address(definition)) is None:
             yield f"{upstream}, because its LocalBindAddress is not an IP address"
         elif used[address] is not definition:
             yield f"{upstream}, because a later upstream has the same local address and port"
-        if definition["DestinationType"] == QUERY:
-            if not self.queries[definition["DestinationName"]]:
+        if definition.destination_type == PREPARED_QUERY:
+            if not self.queries[definition.destination_name]:
                 yield f"{upstream}, as there is no such prepared query"
-            if definition.get("Datacenter"):
+            if definition.datacenter:
                 yield f"Datacenter of {upstream}, a prepared query"
 
     def _settings(self) -> tuple[Json, list[str]]:
-        return parse_settings({**self.defaults, **self.proxy.get("Config", {})}, OF_PROXY)
+        return parse_settings({**self.defaults, **self.proxy.config}, OF_PROXY)
 
-    def _by_local_address(self) -> dict[tuple[str, int], Json]:
-        given = self.proxy.get("Upstreams", ())
+    def _by_local_address(self) -> dict[tuple[str, int], UpstreamDefinition]:
+        given = self.proxy.upstreams
         return {address: one for one in given if (address := _local_address(one))}
 
-    def _protocol(self, proxy_or_upstream: Json, service: str) -> str:
-        own = proxy_or_upstream.get("Config", {}).get("protocol")
-        return str(own or self.protocols[service]).lower()
+    def _protocol(self, config: Json, service: str) -> str:
+        return str(config.get("protocol") or self.protocols[service]).lower()
 
 
 def bind_ip(address: str) -> str | None:
@@ -153,33 +158,27 @@ def bind_ip(address: str) -> str | None:
     return LOOPBACK if address.lower() == "localhost" else normalize_address(address)
 
 
-def exposed_cluster(path: Json) -> str:
+def exposed_cluster(path: ExposedPath) -> str:
     """Return the name of the cluster for an entry of `Expose.Paths`."""
-    suffix = "-http2" if path["Protocol"] in HTTP2_PROTOCOLS else ""
-    return f"exposed-{path['LocalPathPort']}{suffix}"
+    suffix = "-http2" if path.protocol in HTTP2_PROTOCOLS else ""
+    return f"exposed-{path.local_path_port}{suffix}"
 
 
 def names(record: MeshServiceRecord) -> list[str]:
     """Return the sidecar's own service and the services that it calls."""
-    return [record.stands_for, *_destinations(record, "service")]
+    return [record.stands_for, *_destinations(record, SERVICE)]
 
 
 def query_names(record: MeshServiceRecord) -> list[str]:
     """Return the prepared queries among the sidecar's upstreams."""
-    return _destinations(record, QUERY)
+    return _destinations(record, PREPARED_QUERY)
 
 
 def _destinations(record: MeshServiceRecord, kind: str) -> list[str]:
-    found = _read(record.proxy).get("Upstreams", ())
-    return [one["DestinationName"] for one in found if one["DestinationType"] == kind]
+    found = decode_proxy(record.proxy).upstreams
+    return [one.destination_name for one in found if one.destination_type == kind]
 
 
-def _local_address(upstream: Json) -> tuple[str, int] | None:
-    host = bind_ip(upstream.get("LocalBindAddress", LOOPBACK))
-    return None if host is None else (host, upstream["LocalBindPort"])
-
-
-@lru_cache(maxsize=1000)
-def _read(proxy: str) -> Json:
-    found: Json = json.loads(proxy)
-    return found
+def _local_address(upstream: UpstreamDefinition) -> tuple[str, int] | None:
+    host = bind_ip(upstream.local_bind_address or LOOPBACK)
+    return None if host is None else (host, upstream.local_bind_port)

@@ -43,7 +43,7 @@ from svcmesh.migration.coexistence.mesh_responses import (
 )
 from svcmesh.migration.coexistence.reads import ConsulReads
 from svcmesh.net.rpc.token_context import TOKEN
-from svcmesh.services.definitions.config_entries import ALL, DEFAULTS, PROXY
+from svcmesh.services.definitions.config_entries import ALL, ProxyDefaults, ServiceDefaults
 
 logger = logging.getLogger("mesh")
 
@@ -164,7 +164,7 @@ class ConsulMesh:
         await self._used.wait()
         async with asyncio.TaskGroup() as watches:
             watches.create_task(self._watch_path(ROOTS, self._handle_roots))
-            for kind in DEFAULTS, PROXY:
+            for kind in ServiceDefaults.KIND, ProxyDefaults.KIND:
                 watches.create_task(
                     self._watch_path(f"/v1/config/{kind}", self._entry_handler(kind))
                 )

@@ -14,7 +14,7 @@ from svcmesh.mesh.table import MeshTable
 from svcmesh.migration.snapshot.builder import MESH, StateBuilder, UnsupportedRecordError
 from svcmesh.migration.snapshot.kinds import RecordType
 from svcmesh.migration.snapshot.stream import Fields, RawRecord, decode_strings, go_time_ns
-from svcmesh.services.definitions.config_entries import KINDS, PROXY, parse_entry
+from svcmesh.services.definitions.config_entries import KINDS, ProxyDefaults, parse_entry
 
 FREE_FORM: Final = ("Config", "Meta")
 """Fields of a config entry in which an empty value is significant."""
@@ -48,7 +48,7 @@ class Reader:
         if kind not in KINDS:
             return
         fields = decode_strings(msgpack.unpackb(raw, raw=True) if isinstance(raw, bytes) else raw)
-        if kind == PROXY:
+        if kind == ProxyDefaults.KIND:
             fields.pop("Protocol", None)  # Consul derives it from `Config`.
         try:
             entry = parse_entry(JsonFields(_in_use(fields)))

@@ -1,19 +1,29 @@
 """Parses and validates config entries and intentions from HTTP, files and Consul snapshots."""
 
-from typing import Any, Final
+from collections.abc import Mapping
+from typing import Any, ClassVar, Final, Self
 
-from msgspec import Struct
+from msgspec import Struct, field
+from msgspec.structs import replace
 
 from svcmesh.errors import IntentionError
+from svcmesh.lib.filters.schema import Group, GroupList, Number, Schema, Text, ValueMap
 from svcmesh.lib.golang.json_fields import FieldError, JsonFields
-from svcmesh.services.definitions.mesh_modes import read_mesh_gateway, read_mode, read_proxy_mode
+from svcmesh.services.definitions.entry_definition import (
+    EntryAccess,
+    EntryDefinition,
+    field_getter,
+    text_selectors,
+)
+from svcmesh.services.definitions.mesh_modes import (
+    MeshGateway,
+    read_mesh_gateway,
+    read_mode,
+    read_proxy_mode,
+)
 
-DEFAULTS: Final = "service-defaults"
-PROXY: Final = "proxy-defaults"
-INTENTIONS: Final = "service-intentions"
 RESOLVER: Final = "service-resolver"
 GLOBAL: Final = "global"
-KINDS: Final = (DEFAULTS, PROXY, INTENTIONS)
 UNSUPPORTED_KINDS: Final = (
     "service-router", "service-splitter", RESOLVER, "ingress-gateway",
     "terminating-gateway", "mesh", "exported-services", "sameness-group", "api-gateway",
@@ -27,14 +37,113 @@ ALL: Final = "*"
 ALLOW: Final = "allow"
 DENY: Final = "deny"
 
+_MODE_SELECTORS: Final[Schema] = {
+    **text_selectors("Mode", "MutualTLSMode"),
+    "MeshGateway": Group(text_selectors("Mode"), field_getter("MeshGateway", {})),
+}
+_EMPTY_BLOCKS: Final[Mapping[str, object]] = {
+    "TransparentProxy": {},
+    "MeshGateway": {},
+    "Expose": {},
+}
 
-class EntryDefinition(Struct, frozen=True):
-    """A validated configuration entry, such as `service-defaults`."""
 
-    kind: str
+class _Defaults(EntryDefinition, frozen=True):
+    """The mode fields that `service-defaults` and `proxy-defaults` share."""
+
+    mode: str = ""
+    mutual_tls_mode: str = field(default="", name="MutualTLSMode")
+    mesh_gateway: MeshGateway | None = None
+
+    def _with_modes(self, fields: JsonFields) -> Self:
+        gateway = read_mesh_gateway(fields)
+        return replace(
+            self,
+            mode=read_proxy_mode(fields),
+            mutual_tls_mode=read_mode(fields, "MutualTLSMode", "strict", "other mutual TLS modes"),
+            mesh_gateway=gateway if gateway.mode else None,
+        )
+
+
+class ServiceDefaults(_Defaults, frozen=True):
+    """The protocol of one service."""
+
+    KIND: ClassVar = "service-defaults"
+    ACCESS: ClassVar = EntryAccess.SERVICE
+    SELECTORS: ClassVar = {**_MODE_SELECTORS, **text_selectors("Protocol")}
+    STORED_IF_EMPTY: ClassVar[Mapping[str, object]] = {"Protocol": ""}
+    SHOWN_IF_EMPTY: ClassVar = _EMPTY_BLOCKS
+
+    protocol: str = ""
+
+    @classmethod
+    def parse(cls, fields: JsonFields) -> Self:
+        protocol = fields.string("Protocol").lower()
+        if protocol not in PROTOCOLS:
+            raise FieldError(f"Protocol: expected one of {', '.join(filter(None, PROTOCOLS))}")
+        return cls(protocol=protocol)._with_modes(fields)
+
+
+def _config_as_text(entry: Mapping[str, Any]) -> dict[str, str]:
+    return {
+        name: str(value).lower() if isinstance(value, bool) else str(value)
+        for name, value in entry.get("Config", {}).items()
+    }
+
+
+class ProxyDefaults(_Defaults, frozen=True):
+    """The default settings of all proxies."""
+
+    KIND: ClassVar = "proxy-defaults"
+    ACCESS: ClassVar = EntryAccess.MESH
+    SELECTORS: ClassVar = {**_MODE_SELECTORS, "Config": ValueMap(_config_as_text, Text())}
+    FIXED_NAME: ClassVar = GLOBAL
+    STORED_IF_EMPTY: ClassVar[Mapping[str, object]] = {"Config": {}}
+    SHOWN_IF_EMPTY: ClassVar = {**_EMPTY_BLOCKS, "AccessLogs": {}}
+
+    config: dict[str, Any] = field(default_factory=dict)
+
+    @classmethod
+    def parse(cls, fields: JsonFields) -> Self:
+        return cls(config=fields.mapping("Config"))._with_modes(fields)
+
+
+class Source(Struct, frozen=True, rename="pascal"):
+    """One intention of a `service-intentions` entry."""
+
     name: str
-    fields: dict[str, Any]
-    """The remaining fields, in the JSON form of the HTTP API."""
+    action: str
+    description: str = ""
+
+
+_SOURCE_SELECTORS: Final[Schema] = {
+    **text_selectors("Name", "Action", "Description", "Type"),
+    "Precedence": Number(field_getter("Precedence", 0)),
+}
+
+
+class ServiceIntentions(EntryDefinition, frozen=True):
+    """The intentions of one destination. `svcmesh/mesh/entries.py` stores them individually."""
+
+    KIND: ClassVar = "service-intentions"
+    ACCESS: ClassVar = EntryAccess.INTENTIONS
+    SELECTORS: ClassVar = {"Sources": GroupList(field_getter("Sources", ()), _SOURCE_SELECTORS)}
+
+    sources: tuple[Source, ...] = ()
+
+    @classmethod
+    def parse(cls, fields: JsonFields) -> Self:
+        sources = tuple(_source(one) for one in fields.nested_list("Sources") if one is not None)
+        names = [source.name.lower() for source in sources]
+        if duplicate := next((name for name in names if names.count(name) > 1), None):
+            raise FieldError(f"Sources: {duplicate!r} is listed more than once")
+        return cls(sources)
+
+
+KINDS: Final[Mapping[str, type[EntryDefinition]]] = {
+    kind.KIND: kind for kind in (ServiceDefaults, ProxyDefaults, ServiceIntentions)
+}
+"""The supported kinds. Each class declares how its entries are parsed, shown and authorized."""
 
 
 def parse_entry(fields: JsonFields) -> EntryDefinition:
@@ -47,23 +156,11 @@ def parse_entry(fields: JsonFields) -> EntryDefinition:
     if problem := kind_problem(kind):
         raise FieldError(problem)
     require_default_tenant(fields, "Namespace", "Partition")
-    parsed: dict[str, Any] = {}
-    if kind == PROXY:
-        name = GLOBAL
-        parsed["Config"] = fields.mapping("Config")
-    elif kind == DEFAULTS:
-        parsed["Protocol"] = fields.string("Protocol").lower()
-        if parsed["Protocol"] not in PROTOCOLS:
-            expected = ", ".join(filter(None, PROTOCOLS))
-            raise FieldError(f"Protocol: expected one of {expected}")
-    else:
-        parsed["Sources"] = _sources(fields)
-    if kind != INTENTIONS:
-        parsed |= _modes(fields)
+    entry = KINDS[kind].parse(fields)
+    name = entry.FIXED_NAME or name
     if not name:
         raise FieldError("Bad request: Name: a config entry requires a name")
-    if meta := fields.strings_map("Meta"):
-        parsed["Meta"] = meta
+    meta = fields.strings_map("Meta")
     fields.reject_unsupported(
         {
             "exposed paths in config entries": ("Expose",),
@@ -81,46 +178,22 @@ def parse_entry(fields: JsonFields) -> EntryDefinition:
     )
     fields.skip("CreateIndex", "ModifyIndex", "Hash", "Status")
     fields.finish()
-    return EntryDefinition(kind, name, parsed)
+    return replace(entry, name=name, meta=meta)
 
 
-def _modes(fields: JsonFields) -> dict[str, Any]:
-    """Read those of `Mode`, `MutualTLSMode` and `MeshGateway` that are set."""
-    gateway = read_mesh_gateway(fields)
-    return {
-        **read_proxy_mode(fields),
-        **read_mode(fields, "MutualTLSMode", "strict", "other mutual TLS modes"),
-        **({"MeshGateway": gateway} if gateway else {}),
-    }
-
-
-def _sources(fields: JsonFields) -> list[dict[str, Any]]:
-    sources = []
-    for source_fields in fields.nested_list("Sources"):
-        if source_fields is None:
-            continue
-        if source_fields.nested_list("Permissions"):
-            raise FieldError(
-                "Sources.Permissions: L7 intentions (paths and methods) are not supported"
-            )
-        source = {
-            "Name": source_fields.string("Name"),
-            "Action": source_fields.string("Action").lower(),
-            "Description": source_fields.string("Description"),
-        }
-        kind = source_fields.string("Type") or "consul"
-        source_fields.skip(
-            "Precedence", "LegacyID", "LegacyMeta", "LegacyCreateTime", "LegacyUpdateTime"
-        )
-        require_default_tenant(source_fields, "Namespace", "Partition")
-        source_fields.reject_unsupported({"cluster peerings": ("Peer", "SamenessGroup")})
-        source_fields.finish()
-        check_intention(source["Name"], "any", source["Action"], kind)
-        sources.append(source)
-    names = [source["Name"].lower() for source in sources]
-    if duplicate := next((name for name in names if names.count(name) > 1), None):
-        raise FieldError(f"Sources: {duplicate!r} is listed more than once")
-    return sources
+def _source(fields: JsonFields) -> Source:
+    if fields.nested_list("Permissions"):
+        raise FieldError("Sources.Permissions: L7 intentions (paths and methods) are not supported")
+    source = Source(
+        fields.string("Name"), fields.string("Action").lower(), fields.string("Description")
+    )
+    kind = fields.string("Type") or "consul"
+    fields.skip("Precedence", "LegacyID", "LegacyMeta", "LegacyCreateTime", "LegacyUpdateTime")
+    require_default_tenant(fields, "Namespace", "Partition")
+    fields.reject_unsupported({"cluster peerings": ("Peer", "SamenessGroup")})
+    fields.finish()
+    check_intention(source.name, "any", source.action, kind)
+    return source
 
 
 def require_default_tenant(fields: JsonFields, *names: str) -> None:

@@ -6,22 +6,20 @@ A sidecar is registered as a separate service, with defaults taken from its pare
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-import orjson
 from msgspec.structs import asdict, replace
 
 from dnsserver.addresses import normalize_address
 from svcmesh.catalog.records import PROXY_KIND, MeshServiceRecord, ServiceRecord
-from svcmesh.lib.golang.formats import PORT_MAX, join_host_port
+from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields
 from svcmesh.services.definitions.checks import CheckDefinition
-from svcmesh.services.definitions.mesh_modes import read_mesh_gateway, read_mode, read_proxy_mode
+from svcmesh.services.definitions.proxy import decode_proxy, encode_proxy, read_proxy
 from svcmesh.services.probes.tcp import SidecarProbe, TcpProbe
 
 ORDINARY: Final = ("", "typical")
 GATEWAYS: Final = ("mesh-gateway", "terminating-gateway", "ingress-gateway", "api-gateway")
 SIDECAR: Final = "-sidecar-proxy"
 LOOPBACK: Final = "127.0.0.1"
-UPSTREAM_KINDS: Final = ("service", "prepared_query")
 LISTENING: Final = "Connect Sidecar Listening"
 LISTENING_RETRY_S: Final = 1.0
 """Retry interval of a failing sidecar check, so that clients find the proxy soon after it starts.
@@ -56,23 +54,22 @@ def with_role(record: ServiceRecord, fields: JsonFields, *, is_native: bool) -> 
     Raises:
         FieldError: The proxy definition is invalid, or `Kind` is unsupported.
     """
-    kind, proxy = fields.string("Kind"), fields.nested("Proxy")
+    kind, given = fields.string("Kind"), fields.nested("Proxy")
     if kind in GATEWAYS:
         raise fields.error(f"Kind: {kind}: gateways are not supported")
     if kind not in (*ORDINARY, PROXY_KIND):
         raise fields.error(f"Kind: expected {PROXY_KIND!r} or nothing, got {kind!r}")
-    proxy_json = {} if proxy is None else _read_proxy(proxy)
+    proxy = None if given is None else read_proxy(given)
     base = asdict(record)
     if kind == PROXY_KIND:
-        if not proxy_json.get("DestinationServiceName"):
+        if proxy is None or not proxy.destination_service_name:
             raise fields.error("Proxy.DestinationServiceName must be non-empty for Connect proxy")
         if record.port == 0:
             raise fields.error("Port must be set for a Connect proxy")
         if is_native:
             raise fields.error("A Proxy cannot also be Connect Native, only typical services")
-        text = orjson.dumps(proxy_json)
         return MeshServiceRecord(
-            **base, kind=kind, stands_for=proxy_json["DestinationServiceName"], proxy=text.decode()
+            **base, kind=kind, stands_for=proxy.destination_service_name, proxy=encode_proxy(proxy)
         )
     if is_native:
         return MeshServiceRecord(**base, stands_for=record.name, is_native=True)
@@ -83,7 +80,7 @@ def exposes_checks(record: ServiceRecord) -> bool:
     """Return whether `record` is a proxy that sets `Expose.Checks`."""
     if not isinstance(record, MeshServiceRecord) or not record.proxy:
         return False
-    return bool(orjson.loads(record.proxy)["Expose"].get("Checks"))
+    return decode_proxy(record.proxy).expose.checks
 
 
 def sidecar_body(record: ServiceRecord, given: Mapping[str, Any], *, port: int) -> dict[str, Any]:
@@ -175,93 +172,3 @@ def _with_defaults(given: object, defaults: Mapping[str, Any]) -> dict[str, Any]
     return given | {
         name: default for name, default in defaults.items() if not fields.first_nonempty(name)
     }
-
-
-def _read_proxy(fields: JsonFields) -> dict[str, Any]:
-    """Parse a service's `Proxy` block into the JSON form of the HTTP API."""
-    parsed: dict[str, Any] = {"DestinationServiceName": fields.string("DestinationServiceName")}
-    for name in "DestinationServiceID", "LocalServiceAddress":
-        if text := fields.string(name):
-            parsed[name] = text
-    if port := _read_port(fields, "LocalServicePort", "Proxy"):
-        parsed["LocalServicePort"] = port
-    if config := fields.mapping("Config"):
-        parsed["Config"] = config
-    if upstreams := [
-        _read_upstream(upstream) for upstream in fields.nested_list("Upstreams") if upstream
-    ]:
-        parsed["Upstreams"] = upstreams
-    parsed |= read_proxy_mode(fields)
-    parsed["MeshGateway"] = read_mesh_gateway(fields)
-    expose = fields.nested("Expose")
-    parsed["Expose"] = {} if expose is None else _read_expose(expose)
-    fields.reject_unsupported(
-        {
-            "Unix sockets of services": ("LocalServiceSocketPath",),
-            "transparent proxies": ("TransparentProxy",),
-            "Envoy extensions": ("EnvoyExtensions",),
-            "proxy access logs": ("AccessLogs",),
-        }
-    )
-    fields.finish()
-    return parsed
-
-
-def _read_port(fields: JsonFields, name: str, of: str) -> int:
-    port = fields.integer(name)
-    if not 0 <= port <= PORT_MAX:
-        raise fields.error(f"{of}.{name}: must be between 0 and {PORT_MAX}, got {port}")
-    return port
-
-
-def _read_upstream(fields: JsonFields) -> dict[str, Any]:
-    kind = fields.string("DestinationType") or UPSTREAM_KINDS[0]
-    if kind not in UPSTREAM_KINDS:
-        raise fields.error(f"Upstreams.DestinationType: expected {' or '.join(UPSTREAM_KINDS)}")
-    parsed: dict[str, Any] = {
-        "DestinationType": kind,
-        "DestinationName": fields.string("DestinationName"),
-    }
-    if not parsed["DestinationName"]:
-        raise fields.error("Upstreams.DestinationName: an upstream requires a destination name")
-    for name in "Datacenter", "LocalBindAddress":
-        if text := fields.string(name):
-            parsed[name] = text
-    parsed["LocalBindPort"] = _read_port(fields, "LocalBindPort", "Upstreams")
-    if not parsed["LocalBindPort"]:
-        raise fields.error("Upstreams.LocalBindPort: an upstream requires a local port")
-    if config := fields.mapping("Config"):
-        parsed["Config"] = config
-    parsed |= read_mode(fields, "DestinationNamespace", "default", "namespaces")
-    parsed |= read_mode(fields, "DestinationPartition", "default", "admin partitions")
-    parsed["MeshGateway"] = read_mesh_gateway(fields)
-    fields.reject_unsupported(
-        {
-            "cluster peerings": ("DestinationPeer",),
-            "named ports in the service mesh": ("DestinationPort",),
-            "Unix sockets of upstreams": ("LocalBindSocketPath", "LocalBindSocketMode"),
-        }
-    )
-    fields.skip("CentrallyConfigured")
-    fields.finish()
-    return parsed
-
-
-def _read_expose(fields: JsonFields) -> dict[str, Any]:
-    paths = []
-    for path in fields.nested_list("Paths"):
-        if path is None:
-            continue
-        paths.append(
-            {
-                "ListenerPort": _read_port(path, "ListenerPort", "Expose.Paths"),
-                "Path": path.string("Path"),
-                "LocalPathPort": _read_port(path, "LocalPathPort", "Expose.Paths"),
-                "Protocol": path.string("Protocol") or "http",
-            }
-        )
-        path.skip("ParsedFromCheck")
-        path.finish()
-    checks = fields.boolean("Checks")
-    fields.finish()
-    return {**({"Checks": True} if checks else {}), **({"Paths": paths} if paths else {})}

@@ -4,11 +4,17 @@ Each field selects an unsupported feature, except for the one value that describ
 always does. That value is accepted, and returned to clients as it was written.
 """
 
+from msgspec import Struct
+
 from svcmesh.lib.golang.json_fields import JsonFields
 
 
-def read_mode(fields: JsonFields, name: str, supported: str, feature: str) -> dict[str, str]:
-    """Return `{name: supported}` if the field has that value, or `{}` if it is empty.
+class MeshGateway(Struct, frozen=True, rename="pascal", omit_defaults=True):
+    mode: str = ""
+
+
+def read_mode(fields: JsonFields, name: str, supported: str, feature: str) -> str:
+    """Return the value of the field `name`, which is `supported` or empty.
 
     Raises:
         FieldError: The field has a different value, which requires `feature`.
@@ -16,21 +22,21 @@ def read_mode(fields: JsonFields, name: str, supported: str, feature: str) -> di
     mode = fields.string(name)
     if mode not in ("", supported):
         raise fields.error(f"{name}: {feature} are not supported: expected {supported!r}")
-    return {name: mode} if mode else {}
+    return mode
 
 
-def read_proxy_mode(fields: JsonFields) -> dict[str, str]:
+def read_proxy_mode(fields: JsonFields) -> str:
     """Read the `Mode` field of a proxy or config entry, which must be empty or `direct`."""
     return read_mode(fields, "Mode", "direct", "transparent proxies")
 
 
-def read_mesh_gateway(fields: JsonFields) -> dict[str, str]:
+def read_mesh_gateway(fields: JsonFields) -> MeshGateway:
     """Return the value of `MeshGateway`. Raise `FieldError` if it requires a gateway."""
     gateway = fields.nested("MeshGateway")
     if gateway is None:
-        return {}
+        return MeshGateway()
     mode = gateway.string("Mode")
     gateway.finish()
     if mode not in ("", "none"):
         raise fields.error("MeshGateway: mesh gateways are not supported: expected the mode 'none'")
-    return {"Mode": mode} if mode else {}
+    return MeshGateway(mode)

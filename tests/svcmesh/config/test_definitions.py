@@ -177,11 +177,11 @@ def test_config_entries_load_and_unsupported_kinds_warn(write: Write) -> None:
         }
     """
     config = load(write("entries.hcl", text))
-    assert [(one.kind, one.name) for one in config.entries] == [
+    assert [(one.KIND, one.name) for one in config.entries] == [
         ("proxy-defaults", "global"),
         ("service-intentions", "db"),
     ]
-    assert config.entries[0].fields == {"Config": {"protocol": "http"}}
+    assert config.entries[0].stored_fields() == {"Config": {"protocol": "http"}}
     assert any("config_entries.bootstrap[2] is ignored" in one for one in config.warnings)
 
 

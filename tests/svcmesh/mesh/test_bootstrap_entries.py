@@ -3,18 +3,18 @@ from contextlib import suppress
 
 from svcmesh.mesh.bootstrap_entries import write_missing
 from svcmesh.mesh.records import Intention
-from svcmesh.services.definitions.config_entries import EntryDefinition
+from svcmesh.services.definitions.config_entries import ServiceDefaults, ServiceIntentions, Source
 from tests.svcmesh.api.fake_store import FakeMeshStore, FakeStoreParts
 
 
 async def test_missing_entries_are_written_and_existing_ones_kept() -> None:
     store = FakeMeshStore(FakeStoreParts())
     await store.change([Intention("1", "web", "db", "deny")])
-    allowed = {"Name": "web", "Action": "allow", "Description": ""}
+    allowed = (Source("web", "allow"),)
     entries = [
-        EntryDefinition("service-defaults", "db", {"Protocol": "http"}),
-        EntryDefinition("service-intentions", "db", {"Sources": [allowed]}),
-        EntryDefinition("service-intentions", "queue", {"Sources": [allowed]}),
+        ServiceDefaults(name="db", protocol="http"),
+        ServiceIntentions(allowed, name="db"),
+        ServiceIntentions(allowed, name="queue"),
     ]
     with suppress(TimeoutError):
         async with asyncio.timeout(0.1):
