@@ -8,5 +8,5 @@
 | `workload` | KV clients that record their operations |
 | `history` | The checker for those operations |
 | `catalog` | Service registrations, and the check that they converge |
-| `scenario` | The faults, and what must work during each |
+| `scenario` | The faults, and the liveness checks during each |
 """

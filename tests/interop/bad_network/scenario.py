@@ -1,4 +1,4 @@
-"""The faults, and what must keep working during each.
+"""The faults, and the liveness checks during each.
 
 Each fault first shows that it is in effect, and then waits for successful requests and catalog
 changes. No fault requires that a particular request succeeds, or that it succeeds quickly.
