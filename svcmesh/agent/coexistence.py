@@ -21,7 +21,7 @@ from svcmesh.net.tls.contexts import TlsMaterial
 from svcmesh.queries.failover import QueryFailover
 from svcmesh.services.active import ActiveServices
 from svcmesh.services.checks.alias import CatalogNodes
-from svcmesh.services.definitions.placement import locality_json
+from svcmesh.services.definitions.optional_fields import locality_json
 
 
 def create_coexistence(

@@ -1,8 +1,8 @@
 """The catalog's record types: nodes, services, checks and prepared queries.
 
 Records are immutable and always replaced as a whole. Field names follow Consul's HTTP API, in snake
-case. Field order is the wire format, so add new fields last. `replica/` handles versioning and
-replication.
+case. Field order is the wire format, so add new fields last, with a default. A new service field
+goes at the end of `OptionalServiceFields`. `replica/` handles versioning and replication.
 """
 
 from enum import StrEnum
@@ -95,10 +95,11 @@ class NamedPort(Struct, frozen=True, gc=False, array_like=True):
     is_default: bool
 
 
-class _Placement(Struct, frozen=True, gc=False, array_like=True, kw_only=True):
-    """The service fields that were added in catalog version 2.
+class OptionalServiceFields(Struct, frozen=True, gc=False, array_like=True, kw_only=True):
+    """The service fields that were added after the first release. Append new ones here.
 
     Keyword-only fields are encoded after those of all subclasses, where older agents ignore them.
+    The subclasses cannot grow, because that would move these fields.
     """
 
     ports: Annotated[tuple[NamedPort, ...], Meta(max_length=ELEMENTS_MAX)] = ()
@@ -108,7 +109,7 @@ class _Placement(Struct, frozen=True, gc=False, array_like=True, kw_only=True):
     locality: Locality | None = None
 
 
-class ServiceRecord(_Placement, frozen=True, gc=False, array_like=True):
+class ServiceRecord(OptionalServiceFields, frozen=True, gc=False, array_like=True):
     """One service instance. `id` is unique within its node.
 
     Services and checks are not tracked by the garbage collector, because there can be hundreds of
@@ -131,11 +132,6 @@ class ServiceRecord(_Placement, frozen=True, gc=False, array_like=True):
     given_empty: Texts | None = None
     """As in `NodeRecord`."""
 
-    @property
-    def has_placement(self) -> bool:
-        """Whether `ports`, `socket_path` or `locality` is set."""
-        return bool(self.ports or self.socket_path or self.locality)
-
 
 PROXY_KIND: Final = "connect-proxy"
 
@@ -148,7 +144,10 @@ class MeshServiceRecord(ServiceRecord, frozen=True, gc=False, array_like=True):
     stands_for: str = ""
     """Name of the service for which it accepts mesh connections, as used in certificates."""
     proxy: str = ""
-    """The proxy configuration, as a JSON object in the format of Consul's API."""
+    """The proxy configuration, as a JSON object in the format of Consul's API.
+
+    `svcmesh/services/definitions/proxy.py` has its types.
+    """
     is_native: bool = False
     """Whether the service is Connect-native, that is, handles mTLS without a proxy."""
 

@@ -22,7 +22,7 @@ from svcmesh.services.definitions.external import (
     parse_service,
     read_empty_maps,
 )
-from svcmesh.services.definitions.placement import read_locality
+from svcmesh.services.definitions.optional_fields import read_locality
 from svcmesh.services.external import require_external_node
 from svcmesh.services.external_draft import ItemKey, NodeDraft, WrittenRecord
 

@@ -16,7 +16,7 @@ from svcmesh.cluster.lan.tags import has_older_catalog, is_consul_server
 from svcmesh.lib.phrases import join_truncated
 from svcmesh.net.http.messages import ApiError
 from svcmesh.services.definitions.consul_versions import too_new_for
-from svcmesh.services.definitions.placement import placement_json
+from svcmesh.services.definitions.optional_fields import optional_json
 
 NAMED_MAX: Final = 10
 """How many agents the error message lists."""
@@ -51,7 +51,7 @@ def require_readable(call: Call, records: Iterable[Body]) -> None:
 
 def _new_fields(record: Body) -> Iterable[str]:
     if isinstance(record, ServiceRecord):
-        return placement_json(record)
+        return optional_json(record)
     if isinstance(record, QueryRecord):
         return ("Connect",) if record.service.startswith(CONNECT) else ()
     return ("Locality",) if isinstance(record, NodeRecord) and record.locality else ()

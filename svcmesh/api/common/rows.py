@@ -12,7 +12,7 @@ import orjson
 from svcmesh.catalog.records import CheckRecord, MeshServiceRecord, NodeRecord, ServiceRecord
 from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
 from svcmesh.config import AgentConfig
-from svcmesh.services.definitions.placement import locality_json, placement_json
+from svcmesh.services.definitions.optional_fields import locality_json, optional_json
 from svcmesh.services.definitions.services import ServiceDefinition, with_default_locality
 
 Json = dict[str, object]
@@ -65,8 +65,7 @@ def catalog_service_json(row: ServiceRow) -> Json:
     value["ServiceWeights"] = _weights(record)
     value["ServiceMeta"] = record.meta
     value["ServicePort"] = record.port
-    if record.has_placement:
-        value |= placement_json(record, "Service")
+    value |= optional_json(record, "Service")
     value["ServiceEnableTagOverride"] = record.enable_tag_override
     value["ServiceProxy"], value["ServiceConnect"] = _proxy_and_connect(record)
     value["CreateIndex"] = row.create_index
@@ -88,8 +87,7 @@ def node_service_json(row: ServiceRow) -> Json:
         value["TaggedAddresses"] = tagged
     value["Meta"] = _or_null(record, "meta", record.meta)
     value["Port"] = record.port
-    if record.has_placement:
-        value |= placement_json(record)
+    value |= optional_json(record)
     value["Weights"] = _weights(record)
     value["EnableTagOverride"] = record.enable_tag_override
     value["Proxy"], value["Connect"] = _proxy_and_connect(record)
@@ -138,7 +136,7 @@ def local_check_json(node: str, record: CheckRecord) -> Json:
 
 def local_service_json(config: AgentConfig, definition: ServiceDefinition) -> Json:
     """Render a local service as in `/v1/agent/services`, with what it inherits from the agent."""
-    inherited = placement_json(with_default_locality(definition.record, config.locality))
+    inherited = optional_json(with_default_locality(definition.record, config.locality))
     return definition_json(definition) | inherited | {"Datacenter": config.datacenter}
 
 
@@ -153,7 +151,7 @@ def definition_json(definition: ServiceDefinition) -> Json:
         "Meta": record.meta,
         "Port": record.port,
         "Address": record.address,
-        **placement_json(record),
+        **optional_json(record),
     }
     if tagged := agent_addresses(record):
         value["TaggedAddresses"] = tagged

@@ -2,6 +2,19 @@
 
 Fields have fixed positions and unknown trailing elements are ignored, so newer versions can add
 fields. A body that this agent cannot decode is still stored and replicated.
+
+A service consists of up to four groups of fields. The length of the array tells which are present:
+
+    length  basic (11)  mesh (4)  version 2 (3)  later fields
+    11      yes
+    14      yes                   yes
+    15      yes         yes
+    18      yes         yes       yes
+    19+     yes         yes       yes            up to the last one that is set
+
+The last two groups are `OptionalServiceFields`. The shortest possible form is used, so a record has
+the same bytes in every release that knows its fields. A service outside the mesh that has a later
+field gets empty mesh fields, because 1.0 reads any array of 15 or more as a mesh instance.
 """
 
 from collections.abc import Callable, Mapping
@@ -21,6 +34,7 @@ from svcmesh.catalog.records import (
     Kind,
     MeshServiceRecord,
     NodeRecord,
+    OptionalServiceFields,
     QueryRecord,
     ServiceRecord,
     TaggedAddress,
@@ -33,13 +47,17 @@ from svcmesh.errors import DecodeError
 T = TypeVar("T")
 
 _MESH_HEAD: Final = b"\x9f"
-"""The smallest msgpack array header of a mesh instance, which has at least 15 fields.
-
-Other instances have up to 14. One that needs a further field must use the mesh layout, with empty
-mesh fields.
-"""
-_PLACEMENT_FIELDS: Final = 3
-"""Number of trailing service fields that are omitted unless one of them is set."""
+"""The msgpack header of an array of 15 elements. Longer arrays have greater headers."""
+_LATER_HEAD: Final = b"\xdc\x00\x13"
+"""The msgpack header of an array of 19 elements."""
+_NO_MESH: Final = ("", "", "", False)
+"""The mesh fields of a service outside the mesh."""
+_UNSET: Final = astuple(OptionalServiceFields())
+_VERSION_2_FIELDS: Final = 3
+"""Number of optional service fields in catalog version 2. They are encoded or omitted together."""
+_NODE_FIELDS: Final = 8
+"""Number of fields of a node in the first release. The others are omitted unless one is set."""
+_NODE_UNSET: Final = astuple(NodeRecord("", "", ""))[_NODE_FIELDS:]
 _QUERY_FIELDS: Final = 19
 """Number of fields of a prepared query in the first release."""
 
@@ -90,8 +108,23 @@ def _canonical(body: ServiceRecord | NodeRecord) -> object:
     if (len(tagged) > 1 or len(meta) > 1) and not (_is_sorted(tagged) and _is_sorted(meta)):
         body = replace(body, tagged_addresses=_sorted(tagged), meta=_sorted(meta))
     if isinstance(body, ServiceRecord):
-        return body if body.has_placement else astuple(body)[:-_PLACEMENT_FIELDS]
-    return body if body.locality else astuple(body)[:-1]
+        return _service_fields(body)
+    fields = astuple(body)
+    return fields[:_NODE_FIELDS] if fields[_NODE_FIELDS:] == _NODE_UNSET else fields
+
+
+def _service_fields(service: ServiceRecord) -> tuple[object, ...]:
+    """Return the shortest of the layouts in the module docstring that can hold `service`."""
+    fields = astuple(service)
+    required, optional = fields[: -len(_UNSET)], fields[-len(_UNSET) :]
+    if optional == _UNSET:
+        return required
+    count = len(optional)
+    while count > _VERSION_2_FIELDS and optional[count - 1] == _UNSET[count - 1]:
+        count -= 1
+    if count > _VERSION_2_FIELDS and not isinstance(service, MeshServiceRecord):
+        required += _NO_MESH
+    return required + optional[:count]
 
 
 def _is_sorted(values: Mapping[str, object]) -> bool:
@@ -153,26 +186,28 @@ def _decode_node(raw: bytes) -> NodeRecord:
 
 
 def _decode_service(raw: bytes) -> ServiceRecord:
-    if raw >= _MESH_HEAD:
-        return _read_mesh_service(raw)
-    read = _read_service(raw)
+    if raw < _MESH_HEAD:
+        read = _read_service(raw)
+    else:
+        mesh = _read_mesh_service(raw)
+        if (
+            raw < _LATER_HEAD
+            or (mesh.kind, mesh.stands_for, mesh.proxy, mesh.is_native) != _NO_MESH
+        ):
+            return mesh
+        read = ServiceRecord(
+            **{name: getattr(mesh, name) for name in ServiceRecord.__struct_fields__}
+        )
     if len(raw) > SHARED_BYTES_MAX:
         return read
-    return ServiceRecord(
-        shared_text(read.id),
-        shared_text(read.name),
-        shared_texts(read.tags),
-        read.port,
-        shared_text(read.address),
-        read.tagged_addresses or NO_ADDRESSES,
-        shared_map(tuple(read.meta.items())),
-        read.weight_passing,
-        read.weight_warning,
-        read.enable_tag_override,
-        read.given_empty,
-        ports=read.ports,
-        socket_path=read.socket_path,
-        locality=read.locality,
+    return replace(
+        read,
+        id=shared_text(read.id),
+        name=shared_text(read.name),
+        tags=shared_texts(read.tags),
+        address=shared_text(read.address),
+        tagged_addresses=read.tagged_addresses or NO_ADDRESSES,
+        meta=shared_map(tuple(read.meta.items())),
     )
 
 
@@ -180,19 +215,19 @@ def _decode_check(raw: bytes) -> CheckRecord:
     read = _read_check(raw)
     if len(raw) > SHARED_BYTES_MAX:
         return read
-    return CheckRecord(
-        read.id,
-        shared_text(read.name),
-        shared_text(read.status),
-        shared_text(read.output),
-        shared_text(read.notes),
-        shared_text(read.service_id),
-        shared_text(read.service_name),
-        shared_texts(read.service_tags),
-        shared_text(read.type),
-        shared_text(read.definition),
-        shared_text(read.interval),
-        shared_text(read.timeout),
+    return replace(
+        read,
+        name=shared_text(read.name),
+        status=shared_text(read.status),
+        output=shared_text(read.output),
+        notes=shared_text(read.notes),
+        service_id=shared_text(read.service_id),
+        service_name=shared_text(read.service_name),
+        service_tags=shared_texts(read.service_tags),
+        type=shared_text(read.type),
+        definition=shared_text(read.definition),
+        interval=shared_text(read.interval),
+        timeout=shared_text(read.timeout),
     )
 
 

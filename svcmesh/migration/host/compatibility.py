@@ -10,7 +10,7 @@ from svcmesh.config import AgentConfig
 from svcmesh.migration.host.consul_dir import ConsulState
 from svcmesh.migration.host.protections import consul_protections, protections
 from svcmesh.migration.host.sidecars import sidecar_losses
-from svcmesh.services.definitions.placement import default_port
+from svcmesh.services.definitions.optional_fields import default_port
 from svcmesh.services.definitions.services import (
     META_RESERVED_PREFIX,
     ServiceDefinition,

@@ -17,7 +17,7 @@ from svcmesh.lib.golang.formats import duration_string
 from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields, is_empty
 from svcmesh.services.definitions.check_parsing import CHECKS_MAX
 from svcmesh.services.definitions.mesh import read_connect
-from svcmesh.services.definitions.placement import read_locality
+from svcmesh.services.definitions.optional_fields import read_locality
 from svcmesh.services.definitions.services import (
     UNSUPPORTED,
     check_metadata,

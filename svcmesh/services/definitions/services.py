@@ -32,7 +32,7 @@ from svcmesh.services.definitions.mesh import (
     with_listening_defaults,
     with_role,
 )
-from svcmesh.services.definitions.placement import placement_json, read_locality, read_ports
+from svcmesh.services.definitions.optional_fields import optional_json, read_locality, read_ports
 
 META_PAIRS_MAX: Final = 64
 META_KEY_BYTES_MAX: Final = 128
@@ -269,7 +269,7 @@ def definition_to_json(definition: ServiceDefinition) -> dict[str, object]:
         "Meta": dict(record.meta),
         "Weights": {"Passing": record.weight_passing, "Warning": record.weight_warning},
         "EnableTagOverride": record.enable_tag_override,
-        **placement_json(record),
+        **optional_json(record),
     }
     if isinstance(record, MeshServiceRecord):
         if record.proxy:

@@ -4,7 +4,7 @@ import msgpack
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from msgspec.structs import asdict, replace
+from msgspec.structs import asdict, astuple, replace
 
 from gossip import Coordinate
 from svcmesh.catalog.records import (
@@ -206,11 +206,11 @@ def test_bodies_round_trip(body: Body) -> None:
 def test_unknown_trailing_body_fields_are_ignored(body: Body, added: list[object]) -> None:
     # Only a record that uses the newest fields is encoded with all of them.
     if isinstance(body, ServiceRecord):
-        body = MeshServiceRecord(**asdict(body))
+        body = MeshServiceRecord(**asdict(body) | {"is_native": True})
     if isinstance(body, ServiceRecord | NodeRecord):
         body = replace(body, locality=Locality("eu"))
-    key = body_key(body)
-    raw = msgpack.packb([*msgpack.unpackb(encode_body(body)), *added])
+    key, fields = body_key(body), msgpack.unpackb(encode_body(body))
+    raw = msgpack.packb([*fields, *astuple(body)[len(fields) :], *added])
     assert decode_body_untrusted(key.kind, key.id, raw) == body
 
 

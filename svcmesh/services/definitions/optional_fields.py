@@ -1,4 +1,4 @@
-"""Parses and renders the fields that say where an instance runs: named ports, socket and locality.
+"""Parses and renders a service's optional fields, such as named ports, socket path and locality.
 
 Definitions and API responses use the same JSON form. Unset fields are omitted.
 """
@@ -74,10 +74,11 @@ def locality_json(locality: Locality) -> dict[str, str]:
     return {"Region": locality.region, "Zone": locality.zone}
 
 
-def placement_json(record: ServiceRecord, prefix: str = "") -> dict[str, object]:
-    """Return a service's `Ports`, `SocketPath` and `Locality` as JSON fields, if they are set.
+def optional_json(record: ServiceRecord, prefix: str = "") -> dict[str, object]:
+    """Return those of a service's `OptionalServiceFields` that are set, as JSON fields.
 
-    `prefix` is prepended to each field name.
+    API responses and persisted definitions all include this result. `prefix` is prepended to each
+    field name.
     """
     value: dict[str, object] = {}
     if record.ports:
