@@ -67,7 +67,7 @@ _TOKEN_NAMES: Final[Mapping[int, str]] = {
 """Fields that are dropped with a note, because they do not affect permissions."""
 
 
-class Reader:
+class AclReader:
     """Converts the ACL records of a Consul snapshot.
 
     `finish` removes unsupported auth methods, together with their binding rules and tokens.

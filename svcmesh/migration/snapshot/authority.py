@@ -29,7 +29,7 @@ WITHOUT_KEY: Final = (
 )
 
 
-class Reader:
+class CaReader:
     """Collects the roots, provider states and CA configuration, which `finish` assembles."""
 
     def __init__(self, builder: StateBuilder) -> None:

@@ -21,7 +21,7 @@ DURATIONS: Final = {
 }
 
 
-class Reader:
+class AutopilotReader:
     """Converts the snapshot's single autopilot record."""
 
     def __init__(self, builder: StateBuilder) -> None:

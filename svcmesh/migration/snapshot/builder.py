@@ -101,7 +101,7 @@ class StateBuilder:
 
 
 class RecordReader(Protocol):
-    """Converts one group of record types. Each reader module implements it as `Reader`."""
+    """Converts one group of record types. `CONVERTED` in `kinds.py` lists the implementations."""
 
     def __init__(self, builder: StateBuilder) -> None: ...
 

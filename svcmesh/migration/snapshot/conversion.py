@@ -2,7 +2,7 @@
 
 import tempfile
 from collections.abc import Callable, Collection, Iterable
-from importlib import import_module
+from pkgutil import resolve_name
 from typing import Any, Final
 
 import msgpack
@@ -133,9 +133,7 @@ def _collect(records: Iterable[RawRecord], builder: StateBuilder) -> int:
                 _check_owner(record)
                 name, _ = CONVERTED[kind]
                 if name not in readers:
-                    readers[name] = import_module(f"svcmesh.migration.snapshot.{name}").Reader(
-                        builder
-                    )
+                    readers[name] = resolve_name(f"svcmesh.migration.snapshot.{name}")(builder)
                 readers[name].add(record)
             elif kind == HEADER:
                 index = int(record.value[b"LastIndex"])
@@ -146,12 +144,12 @@ def _collect(records: Iterable[RawRecord], builder: StateBuilder) -> int:
             builder.reject(error)
         except MALFORMED_ERRORS as error:
             raise _malformed(f"a record of type {kind}", error) from error
-    for name in dict.fromkeys(module for module, _ in CONVERTED.values()):
+    for name in dict.fromkeys(reader for reader, _ in CONVERTED.values()):
         try:
             if name in readers:
                 readers[name].finish()
         except MALFORMED_ERRORS as error:
-            raise _malformed(name, error) from error
+            raise _malformed(name.partition(".")[0], error) from error
     return index
 
 

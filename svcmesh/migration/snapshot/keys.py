@@ -10,7 +10,7 @@ from svcmesh.store.state.records import VALUE_BYTES_MAX, Row
 from svcmesh.store.state.snapshot import ENTRIES, PART_BYTES, ROWS_PER_PART
 
 
-class Reader:
+class KvReader:
     """Writes KV rows in the snapshot's order, which is sorted by key."""
 
     def __init__(self, builder: StateBuilder) -> None:

@@ -35,24 +35,24 @@ class RecordType(IntEnum):
 
 
 CONVERTED: Final[Mapping[int, tuple[str, str | None]]] = {
-    RecordType.KEY: ("keys", "Keys"),
-    RecordType.SESSION: ("sessions", "Sessions"),
-    RecordType.NODE: ("nodes", "Nodes, services and checks"),
-    RecordType.INDEX: ("acl", None),
-    RecordType.TOKEN: ("acl", "Tokens"),
-    RecordType.POLICY: ("acl", "Policies"),
-    RecordType.ROLE: ("acl", "Roles"),
-    RecordType.BINDING_RULE: ("acl", "Binding rules"),
-    RecordType.AUTH_METHOD: ("acl", "Auth methods"),
-    RecordType.QUERY: ("queries", "Prepared queries"),
-    RecordType.AUTOPILOT: ("autopilot", "Autopilot's settings"),
-    RecordType.INTENTION: ("mesh", "Intentions"),
-    RecordType.CA_ROOT: ("authority", "Mesh CA: roots"),
-    RecordType.CA_KEY: ("authority", "Mesh CA: keys"),
-    RecordType.CA_SETTINGS: ("authority", "Mesh CA: settings"),
-    RecordType.CONFIG_ENTRY: ("mesh", None),
+    RecordType.KEY: ("keys.KvReader", "Keys"),
+    RecordType.SESSION: ("sessions.SessionReader", "Sessions"),
+    RecordType.NODE: ("nodes.CatalogReader", "Nodes, services and checks"),
+    RecordType.INDEX: ("acl.AclReader", None),
+    RecordType.TOKEN: ("acl.AclReader", "Tokens"),
+    RecordType.POLICY: ("acl.AclReader", "Policies"),
+    RecordType.ROLE: ("acl.AclReader", "Roles"),
+    RecordType.BINDING_RULE: ("acl.AclReader", "Binding rules"),
+    RecordType.AUTH_METHOD: ("acl.AclReader", "Auth methods"),
+    RecordType.QUERY: ("queries.QueryReader", "Prepared queries"),
+    RecordType.AUTOPILOT: ("autopilot.AutopilotReader", "Autopilot's settings"),
+    RecordType.INTENTION: ("mesh.MeshReader", "Intentions"),
+    RecordType.CA_ROOT: ("authority.CaReader", "Mesh CA: roots"),
+    RecordType.CA_KEY: ("authority.CaReader", "Mesh CA: keys"),
+    RecordType.CA_SETTINGS: ("authority.CaReader", "Mesh CA: settings"),
+    RecordType.CONFIG_ENTRY: ("mesh.MeshReader", None),
 }
-"""The reader module and display name of each converted type.
+"""The reader class (imported on first use) and display name of each converted type.
 
 Readers finish in this order, because prepared queries refer to tokens.
 """

@@ -20,7 +20,7 @@ FREE_FORM: Final = ("Config", "Meta")
 """Fields of a config entry in which an empty value is significant."""
 
 
-class Reader:
+class MeshReader:
     def __init__(self, builder: StateBuilder) -> None:
         self._builder = builder
 

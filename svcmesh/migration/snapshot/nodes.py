@@ -37,7 +37,7 @@ LOSSLESS: Final = DecodeOptions(failed="invalid record", is_strict=False, is_los
 DURATIONS: Final = ("Interval", "Timeout", "TTL", "DeregisterCriticalServiceAfter")
 
 
-class Reader:
+class CatalogReader:
     """Converts the external nodes of a Consul snapshot, with their services and checks.
 
     Records are collected by node until `finish`, because a `serfHealth` check, which shows that a

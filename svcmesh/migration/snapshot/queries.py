@@ -14,7 +14,7 @@ from svcmesh.queries.prepared import BY_ACCESSOR
 FIELDS = ("Name", "Session", "Token", "DNS", "Template", "Service")
 
 
-class Reader:
+class QueryReader:
     """Converts prepared queries, and resolves their tokens after all tokens have been read."""
 
     def __init__(self, builder: StateBuilder) -> None:

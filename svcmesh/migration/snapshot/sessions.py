@@ -5,7 +5,7 @@ from svcmesh.migration.snapshot.stream import RawRecord, decode_strings
 from svcmesh.store.state.records import Session
 
 
-class Reader:
+class SessionReader:
     def __init__(self, builder: StateBuilder) -> None:
         self._sessions = builder.sessions
 
