@@ -84,9 +84,10 @@ class MeshTable:
         return found if isinstance(found, Intention) else None
 
     def between(self, source: str, destination: str) -> Intention | None:
-        """Return the intention for two names, preferring their exact spelling.
+        """Return the intention from the service `source` to `destination`, or None.
 
-        `*` matches only itself.
+        Names are compared ignoring case. If several intentions differ only in case, the one that
+        is spelled like the arguments is returned. `*` is an ordinary name here, not a wildcard.
         """
         found = self._by_pair.get(destination.lower(), {}).get(source.lower(), ())
         exact = (one for one in found if (one.source, one.destination) == (source, destination))

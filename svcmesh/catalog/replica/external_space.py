@@ -52,7 +52,11 @@ class ExternalSpace:
         return self._table.find(key) is not None
 
     def log(self, origin: Origin, *, floor: int = 0) -> Log:
-        """Return the external records of the writer `origin`, as a new empty `Log` if unknown."""
+        """Return the log of the external records that the agent `origin` wrote.
+
+        If there is none yet, add an empty one. `floor` applies only to that new log: it is the
+        sequence number up to which tombstones may have been purged.
+        """
         log = self.logs.get(origin)
         if log is None:
             log = self.logs[origin] = Log(origin, floor=floor, table=self._table)

@@ -20,8 +20,9 @@ SNAPSHOT_INTERVAL_S: Final = 5.0
 class NodeCoordinates:
     """Network coordinates by node name.
 
-    `moves` returns the agents whose coordinates may have changed since its last call, with None for
-    an unknown coordinate.
+    Agents' coordinates are copied from gossip by `refresh`. It calls the constructor's `moves`
+    argument, which returns the name and coordinate of each agent that may have moved since the
+    previous call. The coordinate is None if it is unknown.
 
     Invariant: between calls to `refresh`, results change only if the catalog changes.
     """

@@ -50,12 +50,16 @@ def closed_connections(token: str) -> list[Json]:
 
 
 def open_connections(token: str) -> list[Json]:
-    """Build the access log of the inbound TCP proxy."""
+    """Return the Envoy access log through which a sidecar reports open incoming connections."""
     return [_log("Tcp", token) | {"filter": _still_open("TcpPeriodic")}]
 
 
 def requests(token: str) -> list[Json]:
-    """Build the access log of the inbound HTTP connection manager."""
+    """Return the Envoy access log through which a sidecar reports incoming HTTP requests.
+
+    It reports long-running requests, and finished requests that `REQUEST_MARKER` selected. Envoy
+    sends the reports to the local agent, with the ACL token `token`.
+    """
     marked = {"filter": _NAMESPACE, "path": [{"key": "report"}], "value": {"bool_match": True}}
     is_marked = {"metadata_filter": {"matcher": marked, "match_if_key_not_found": False}}
     finished = _all(_of_type("DownstreamEnd"), is_marked)

@@ -34,7 +34,10 @@ class SnapshotRestore:
         self.id = str(uuid4())
 
     async def begin(self) -> None:
-        """Start the upload, discarding any other in progress. Errors from `write` propagate."""
+        """Start this upload. The store discards any other snapshot upload that is in progress.
+
+        If the command cannot be written to the Raft log, the store's error is raised.
+        """
         await self._write(RestoreBegin(self.id))
 
     async def add(self, chunks: Iterable[bytes]) -> None:

@@ -36,7 +36,11 @@ class SnapshotIterator:
         self._sees_hidden = False
 
     def record_hide(self) -> None:
-        """Note that the table is about to hide a deleted range, which this view still includes."""
+        """Note that a recursive delete is about to run, whose keys this iterator must still return.
+
+        A recursive delete hides its keys from readers at once, and removes them from the table
+        later. `record_change` must then save their rows.
+        """
         self._sees_hidden = True
 
     def record_change(self, key: str, before: Row | None, *, is_hidden: bool = False) -> None:
