@@ -14,7 +14,7 @@ def get(path: str, **headers: str) -> Response:
     fields = {name.replace("_", "-"): value for name, value in headers.items()}
     page = Page()
     request = Request("GET", f"/ui/{path}", fields)
-    router = Router[None]()
+    router = Router[None, None]()
     router.add("GET", "/ui/", page.answer)
     return page.answer(RequestContext(None, request, *router.resolve("GET", f"/ui/{path}"), {}))
 
