@@ -1,11 +1,16 @@
 """Conversion of IP addresses between text, packed bytes, hex labels and reverse DNS names."""
 
 import ipaddress
+import re
 from socket import AF_INET, AF_INET6, inet_pton  # noqa: TID251  # no I/O
 
 from dnsserver.records import AAAA, A
 
 _V4_MAPPED = b"\0" * 10 + b"\xff\xff"
+_OCTET = re.compile(rb"25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9]")
+_NIBBLE = re.compile(rb"[0-9a-f]")
+
+REVERSE_ZONES = frozenset({(b"in-addr", b"arpa"), (b"ip6", b"arpa")})
 
 
 def pack_address(text: str) -> bytes | None:
@@ -54,6 +59,12 @@ def preferred_address(default: str, ipv4: str, ipv6: str, type_: int) -> str:
     return ipv6 or ipv4 or default
 
 
+def host_addresses(default: str, ipv4: str, ipv6: str) -> list[bytes]:
+    """Return the packed addresses for a host's A and AAAA records, at most one of each."""
+    found = (pack_address(ipv4 or default), 4), (pack_address(ipv6 or default), 16)
+    return [packed for packed, size in found if packed is not None and len(packed) == size]
+
+
 def hex_label(packed: bytes) -> bytes:
     """Return a packed IP address as the wire-format hex label of a `HEX.addr` name."""
     digits = packed.hex().encode("ascii")
@@ -73,6 +84,17 @@ def address_of_hex(label: str) -> bytes | None:
     except ValueError:
         return None
     return packed if len(packed) == len(label) / 2 else None
+
+
+def is_reverse_prefix(labels: tuple[bytes, ...]) -> bool:
+    """Return True for the reverse name of a network, such as `1.10.in-addr.arpa`."""
+    match labels:
+        case (*octets, b"in-addr", b"arpa"):
+            return len(octets) < 4 and all(map(_OCTET.fullmatch, octets))
+        case (*nibbles, b"ip6", b"arpa"):
+            return len(nibbles) < 32 and all(map(_NIBBLE.fullmatch, nibbles))
+        case _:
+            return False
 
 
 def address_of_reverse(labels: tuple[bytes, ...]) -> str | None:

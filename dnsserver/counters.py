@@ -19,7 +19,7 @@ class DnsCounters:
     """Queries sent to recursors, counted once however many recursors were tried."""
     rejected: Counter[str] = field(default_factory=Counter)
     """Invalid or unsupported messages, by reason: short, response, opcode, count, oversized,
-    question, record, option.
+    question, record, option, version.
     """
     dropped: Counter[str] = field(default_factory=Counter)
     """Dropped packets, connections and queries, by reason: udp_send, udp_receive, tcp_limit,

@@ -37,7 +37,13 @@ class DeferredResolver:
                     return reply
                 case Resolve():
                     resolved = await self._recursors.resolve(outcome)
-                    outcome = self._responder.resume(outcome, resolved, now_utc=time.time())
+                    outcome = self._responder.resume(
+                        outcome,
+                        resolved.records,
+                        now_utc=time.time(),
+                        rcode=resolved.rcode,
+                        authority=resolved.authority,
+                    )
                 case LookUp():
                     result = await outcome.awaited.plan()
                     outcome = self._responder.finish_look_up(outcome, result)

@@ -22,6 +22,9 @@ class ServerAnswer:
 
     node: str
     address: str
+    lan_ipv4: str = ""
+    lan_ipv6: str = ""
+    """The tagged addresses, as in `NodeAnswer`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,6 +116,14 @@ class DottedNames(Protocol):
     def has_node_below(self, name: str) -> bool: ...
 
     def has_tag_below(self, service: str, tag: str) -> bool: ...
+
+
+@runtime_checkable
+class DottedQueries(Protocol):
+    """Optional `Directory` method for prepared query names that contain dots (RFC 8020)."""
+
+    def has_query_below(self, name: str) -> bool:
+        """Return True if a local prepared query matches a name that ends in `.name`."""
 
 
 @dataclass(frozen=True, slots=True)

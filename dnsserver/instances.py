@@ -27,9 +27,9 @@ class NodeAnswer:
     meta: dict[str, str] = field(default_factory=dict)
     """Node metadata, returned as TXT records in RFC 1464 format."""
     lan_ipv4: str = ""
-    """The `lan_ipv4` tagged address, or empty. All but AAAA queries prefer it to `address`."""
+    """The `lan_ipv4` tagged address, or empty. A records prefer it to `address`."""
     lan_ipv6: str = ""
-    """The `lan_ipv6` tagged address, or empty. Preferred for every query type except A."""
+    """The `lan_ipv6` tagged address, or empty. AAAA records prefer it to `address`."""
 
 
 # The fields are `Final` instead of the class being frozen, because a frozen dataclass takes four

@@ -1,11 +1,14 @@
-"""Resolves a DNS question to resource records from the directory, following Consul's rules.
+"""Resolves a DNS question to resource records from the directory.
 
+Names are Consul's, and responses follow the RFCs: whether a name exists does not depend on the
+query type, the answer section has only that type and CNAMEs, and a negative response has an SOA.
 `message.py` encodes the records and drops those that do not fit.
 """
 
-from collections.abc import Awaitable, Callable, Hashable
+from collections.abc import Awaitable, Callable, Hashable, Iterable
 from contextlib import suppress
 from functools import lru_cache, partial
+from itertools import chain, zip_longest
 from random import Random
 from typing import Any, Final, TypeVar, assert_never
 
@@ -13,13 +16,20 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from dnsserver import records
-from dnsserver.addresses import address_of_reverse, pack_address, preferred_address
+from dnsserver.addresses import (
+    REVERSE_ZONES,
+    address_of_reverse,
+    host_addresses,
+    is_reverse_prefix,
+    pack_address,
+)
 from dnsserver.config import DnsConfig, ServiceTtls
 from dnsserver.directory import (
     SERVER_SERVICE,
     DelegatingDirectory,
     Directory,
     DottedNames,
+    DottedQueries,
     PartialDirectory,
     PendingLookup,
     QueryAnswer,
@@ -35,14 +45,16 @@ from dnsserver.names import (
     CONNECT,
     AddressName,
     EmptyNonTerminal,
+    NameserverName,
     NodeName,
     QueryName,
     ServiceName,
     UnsupportedName,
+    is_srv_name,
     parse_name,
 )
 from dnsserver.node_records import meta_records, nameserver_records
-from dnsserver.pool import Encoding, Row, ServicePool, address_encoding, host_encoding
+from dnsserver.pool import HOST_ENCODING, Encoding, Row, ServicePool, address_encoding
 from dnsserver.records import HEADER_BYTES, QNAME_POINTER, Record, address_record, record
 from dnsserver.service_records import Target, target_encoding, without_host
 from dnsserver.zones import Zone, Zones
@@ -54,9 +66,10 @@ CNAME_CHAIN_MAX: Final = 16
 FETCHES_MAX: Final = 16
 """Maximum number of deferred fetches for one query."""
 
-_ADDRESS_TYPES: Final = frozenset({records.A, records.AAAA, records.ANY, records.TXT})
-_AUTHORITY_TYPES: Final = frozenset({records.SOA, records.NS, records.AXFR})
-_CNAME_CHAIN_TYPES: Final = frozenset({records.CNAME, records.A, records.AAAA})
+_ADDRESS_TYPES: Final = frozenset({records.A, records.AAAA, records.ANY})
+_APEX_TYPES: Final = frozenset({records.SOA, records.NS, records.ANY})
+_TRANSFER_TYPES: Final = frozenset({records.AXFR, records.IXFR})
+_CLASSES: Final = frozenset({records.CLASS_IN, records.CLASS_ANY})
 
 _EMPTY_ANSWERS: Final = {rcode: DnsAnswer(rcode) for rcode in (records.NOERROR, records.NXDOMAIN)}
 _ALWAYS_VALID: Final = CacheValidity()
@@ -74,6 +87,7 @@ class LookupRequest(Struct):
     """The serial number for SOA records."""
     client: str = ""
     """The EDNS client subnet address if the query has one, otherwise the client's IP address."""
+    class_: int = records.CLASS_IN
     is_ready: bool = False
     """Whether the directory has already been found ready."""
     cname_chain: tuple[bytes, ...] = ()
@@ -122,6 +136,7 @@ class Lookup:
         self._zones = Zones(config)
         self._ttls = ServiceTtls(config.service_ttl_s)
         self._dotted = directory if isinstance(directory, DottedNames) else None
+        self._dotted_queries = directory if isinstance(directory, DottedQueries) else None
         self._syncing = directory if isinstance(directory, SyncingDirectory) else None
         self._partial = directory if isinstance(directory, PartialDirectory) else None
         self._delegating = directory if isinstance(directory, DelegatingDirectory) else None
@@ -134,21 +149,22 @@ class Lookup:
         """
         name = request.name
         zone = self._zones.by_service_suffix.get(name[1 + name[0] :])
+        is_served = request.class_ in _CLASSES
         try:
-            if zone is not None and request.type not in _AUTHORITY_TYPES:
+            if zone is not None and is_served and request.type not in _TRANSFER_TYPES:
                 # Fast path for `NAME.service.DOMAIN`, by far the most common query.
                 return self._service(request, zone, label_text(name[1 : 1 + name[0]]))
             labels = split_labels(name)
             zone = self._zones.find(labels)
-            if zone is not None:
+            if zone is not None and is_served:
                 return self._look_up(request, zone, labels)
-            if labels[-1:] == (b"arpa",):
+            if labels[-2:] in REVERSE_ZONES and is_served:
                 return self._reverse(request, labels)
         except _UnavailableError:
             return LookupResult(DnsAnswer(records.SERVFAIL))
-        if self._config.has_recursors:
+        if zone is None and self._config.has_recursors:
             return OutOfZone()
-        return LookupResult(DnsAnswer(records.REFUSED, is_authoritative=False, has_edns=False))
+        return LookupResult(DnsAnswer(records.REFUSED, is_authoritative=False))
 
     async def fetch(
         self, request: LookupRequest, missing: FetchRequiredError
@@ -165,10 +181,10 @@ class Lookup:
     def _look_up(
         self, request: LookupRequest, zone: Zone, labels: tuple[bytes, ...]
     ) -> LookupResult:
-        if request.type == records.AXFR:
+        if request.type in _TRANSFER_TYPES:
             return LookupResult(DnsAnswer(records.NOTIMP))
-        if request.type in _AUTHORITY_TYPES:
-            return self._authority(request, zone)
+        if labels == zone.labels and request.type in _APEX_TYPES:
+            return self._apex(request, zone)
         name = parse_name(labels[: -len(zone.labels)], request.type)
         match name:
             case None:
@@ -177,10 +193,11 @@ class Lookup:
                 return self._service(request, zone, service, tag, datacenter)
             case NodeName():
                 return self._node(request, zone, name)
-            case AddressName(packed):
-                ttl_s = self._config.node_ttl_s
-                found = [address_record(QNAME_POINTER, packed, ttl_s)] if packed else []
-                return LookupResult(DnsAnswer(answers=found), _ALWAYS_VALID)
+            case AddressName(packed, second):
+                found = self._address_records(request, filter(None, (packed, second)))
+                return _records_or_nodata(request, zone, found, _ALWAYS_VALID)
+            case NameserverName():
+                return self._nameserver(request, zone)
             case QueryName():
                 return self._query(request, zone, name)
             case UnsupportedName():
@@ -206,7 +223,7 @@ class Lookup:
         uses_zone_soa = service.startswith(CONNECT)
         if pool is None:
             return self._absent(request, zone, uses_zone_soa=uses_zone_soa)
-        stamp = pool.stamp if pool.is_complete else None
+        stamp = pool.stamp if pool.is_complete and pool.is_cacheable else None
         if len(pool):
             ttl_s = self._ttls.ttl_s(service)
             return self._instances(request, zone, pool, datacenter, ttl_s, stamp)
@@ -251,15 +268,15 @@ class Lookup:
         else:
             found = self._directory.prepared_query(name.query, name.datacenter, request.client)
             if found is None:
-                return self._absent(request, zone)
+                return self._absent_query(request, zone, name)
             if isinstance(found, RemoteQuery):
                 raise FetchRequiredError(key, found.ask)
         if not isinstance(found, QueryAnswer):
             raise _UnavailableError
         pool = found.pool
-        stamp = pool.stamp if found.is_kept and pool.is_complete else None
+        stamp = pool.stamp if found.is_kept and pool.is_complete and pool.is_cacheable else None
         if not len(pool):
-            return self._absent(request, zone)
+            return self._absent_query(request, zone, name)
         service = found.service.removeprefix(CONNECT).lower()
         ttl_s = self._ttls.ttl_s(service) if found.ttl_s is None else found.ttl_s
         result = self._instances(request, zone, pool, found.datacenter, ttl_s, stamp)
@@ -268,9 +285,17 @@ class Lookup:
             result.answer.is_for_subnet = True
         return result
 
+    def _absent_query(self, request: LookupRequest, zone: Zone, name: QueryName) -> LookupResult:
+        """Return the response for a prepared query that is unknown or selects no instances."""
+        if (
+            name.datacenter in (None, self._directory.datacenter)
+            and self._dotted_queries is not None
+            and self._dotted_queries.has_query_below(name.query)
+        ):
+            return _negative(request, zone, records.NOERROR, None)
+        return self._absent(request, zone)
+
     def _node(self, request: LookupRequest, zone: Zone, name: NodeName) -> LookupResult:
-        if request.type not in _ADDRESS_TYPES:
-            return LookupResult(DnsAnswer(), _ALWAYS_VALID)
         datacenter = name.datacenter or self._directory.datacenter
         if not self._is_local(datacenter):
             key = "node", datacenter, name.node
@@ -286,31 +311,43 @@ class Lookup:
         if node is None:
             # Do not cache unknown node names, because their number is unbounded.
             return self._absent(request, zone, None, datacenter)
-        return self._node_answer(request, node, stamp)
+        return self._node_answer(request, zone, node, stamp)
 
     def _node_answer(
-        self, request: LookupRequest, node: NodeAnswer, stamp: CacheValidity | None
+        self, request: LookupRequest, zone: Zone, node: NodeAnswer, stamp: CacheValidity | None
     ) -> LookupResult:
-        type_, ttl_s = request.type, self._config.node_ttl_s
-        result = LookupResult(DnsAnswer(), stamp)
-        if type_ != records.TXT:
-            address = preferred_address(node.address, node.lan_ipv4, node.lan_ipv6, type_)
-            packed = pack_address(address)
-            host = encode_name(node.address) if packed is None and node.address else None
-            if host is not None:
-                self._add_cname(request, result, host, ttl_s)
-            elif packed and type_ in (records.ANY, records.A if len(packed) == 4 else records.AAAA):
-                result.answer.answers = [address_record(QNAME_POINTER, packed, ttl_s)]
-        if type_ in (records.TXT, records.ANY):
-            result.answer.answers = [
-                *result.answer.answers,
-                *meta_records(node, QNAME_POINTER, ttl_s),
-            ]
-        elif self._config.enable_additional_node_meta_txt:
-            result.answer.additional = meta_records(node, QNAME_POINTER, ttl_s)
-        return result
+        ttl_s = self._config.node_ttl_s
+        addresses = host_addresses(node.address, node.lan_ipv4, node.lan_ipv6)
+        is_alias = not addresses and node.address and pack_address(node.address) is None
+        if is_alias and (host := encode_name(node.address)) is not None:
+            return self._alias(request, LookupResult(DnsAnswer()), host, ttl_s)
+        found = self._address_records(request, addresses)
+        if request.type in (records.TXT, records.ANY):
+            found += meta_records(node, QNAME_POINTER, ttl_s)
+        elif found and self._config.enable_additional_node_meta_txt:
+            metadata = meta_records(node, QNAME_POINTER, ttl_s)
+            return LookupResult(DnsAnswer(answers=found, additional=metadata), stamp)
+        return _records_or_nodata(request, zone, found, stamp)
 
-    def _authority(self, request: LookupRequest, zone: Zone) -> LookupResult:
+    def _address_records(self, request: LookupRequest, addresses: Iterable[bytes]) -> list[Record]:
+        """Return records for those packed addresses that match the query type."""
+        return [
+            address_record(QNAME_POINTER, packed, self._config.node_ttl_s)
+            for packed in addresses
+            if request.type in (records.ANY, records.A if len(packed) == 4 else records.AAAA)
+        ]
+
+    def _nameserver(self, request: LookupRequest, zone: Zone) -> LookupResult:
+        self._require_ready(request)
+        addresses = dict.fromkeys(
+            packed
+            for server in self._directory.servers()
+            for packed in host_addresses(server.address, server.lan_ipv4, server.lan_ipv6)
+        )
+        return _records_or_nodata(request, zone, self._address_records(request, addresses), None)
+
+    def _apex(self, request: LookupRequest, zone: Zone) -> LookupResult:
+        """Return the SOA and NS records of the domain itself."""
         self._require_ready(request)
         nameservers, glue = nameserver_records(
             self._directory.servers(),
@@ -319,10 +356,13 @@ class Lookup:
             self._config.node_ttl_s,
             self._rng,
         )
-        if request.type == records.NS:
-            return LookupResult(DnsAnswer(answers=nameservers, additional=glue))
         soa = Record(zone.name, zone.soa_data(request.serial, len(request.name)))
-        return LookupResult(DnsAnswer(answers=[soa], authority=nameservers, additional=glue))
+        if request.type == records.SOA:
+            return LookupResult(DnsAnswer(answers=[soa], authority=nameservers, additional=glue))
+        answers = nameservers if request.type == records.NS else [soa, *nameservers]
+        if not answers:
+            return _negative(request, zone, records.NOERROR, None)
+        return LookupResult(DnsAnswer(answers=answers, additional=glue))
 
     def _reverse(
         self, request: LookupRequest, labels: tuple[bytes, ...]
@@ -337,18 +377,22 @@ class Lookup:
             elif owner.service:
                 target = zone.service_name(owner.service, datacenter)
                 ttl_s = self._ttls.ttl_s(owner.service.lower())
-        if target is None:
-            if self._config.has_recursors:
-                return OutOfZone()
-            # Without recursors, Consul responds with SERVFAIL and RA set.
-            return LookupResult(
-                DnsAnswer(records.SERVFAIL, is_authoritative=False, has_recursion=True)
-            )
-        answer = DnsAnswer(answers=[record(QNAME_POINTER, records.PTR, ttl_s, b"", target)])
-        if request.type == records.SOA:
-            answer.authority = [Record(zone.name, zone.soa_data(request.serial))]
-            stamp = None
-        return LookupResult(answer, stamp)
+        if target is None and self._config.has_recursors:
+            return OutOfZone()
+        if request.type in _TRANSFER_TYPES:
+            return LookupResult(DnsAnswer(records.NOTIMP))
+        if target is not None and request.type in (records.PTR, records.ANY):
+            pointer = record(QNAME_POINTER, records.PTR, ttl_s, b"", target)
+            return LookupResult(DnsAnswer(answers=[pointer]), stamp)
+        # The name of a network must exist, because addresses are below it (RFC 8020).
+        if target is not None or is_reverse_prefix(labels):
+            rcode, soa_owner = records.NOERROR, request.name
+        else:
+            if address is not None:
+                self._require_complete(request)
+            rcode, soa_owner = records.NXDOMAIN, request.name[1 + request.name[0] :]
+        soa = Record(soa_owner, zone.soa_data(request.serial))
+        return LookupResult(DnsAnswer(rcode, authority=[soa]))
 
     def _owner(
         self, request: LookupRequest, address: str
@@ -380,12 +424,14 @@ class Lookup:
             return _negative(request, zone, records.NOERROR, stamp)
         type_ = request.type
         result = LookupResult(DnsAnswer(is_service=True), stamp, cname_ttl_s=ttl_s)
-        if type_ in _ADDRESS_TYPES:
+        if type_ in (records.A, records.AAAA):
             result.addresses = _row(pool, address_encoding(type_, ttl_s))
             if len(result.addresses):
                 return result
             result.addresses = None
-        hosts = _row(pool, host_encoding(type_))
+        elif type_ == records.ANY and (rows := _address_rows(pool, ttl_s)):
+            return self._all_addresses(request, result, rows)
+        hosts = _row(pool, HOST_ENCODING)
         if len(hosts) and request.name in map(bytes.lower, hosts):
             # An instance's address is the queried name itself, so use its node's address. Differs
             # from Consul, which compares case-sensitively and can return a CNAME loop.
@@ -399,21 +445,47 @@ class Lookup:
                 self._follow_targets(request, result, result.targets)
             if result.targets is None or len(result.targets):
                 return result
-        elif len(hosts):
-            self._add_cname(request, result, hosts.draw(1, self._rng)[0], ttl_s)
-            return result
+        elif len(hosts) and not _address_rows(pool, ttl_s) and not is_srv_name(request.name):
+            # A CNAME applies to every type, so a name with any IP address must not have one. The
+            # name still has SRV records, so TTL 0 keeps a cached CNAME from hiding them.
+            return self._alias(request, result, hosts.draw(1, self._rng)[0], 0)
         return _negative(request, zone, records.NOERROR, stamp)
+
+    def _all_addresses(
+        self, request: LookupRequest, result: LookupResult, rows: list[Row[bytes]]
+    ) -> LookupResult:
+        """Complete the result of an ANY query with the addresses of each family in `rows`."""
+        if len(rows) == 1:
+            result.addresses = rows[0]
+            return result
+        # Alternate between the families, so that a truncated response has both.
+        drawn = zip_longest(*(self._draw(request, row) for row in rows))
+        found = [one for one in chain.from_iterable(drawn) if one is not None]
+        result.answer.answers, result.stamp = found[: self._config.a_record_limit or None], None
+        return result
+
+    def _draw(self, request: LookupRequest, addresses: Row[bytes]) -> list[Record]:
+        selected = addresses.draw(request.size_limit.addresses_needed, self._rng)
+        return [Record(QNAME_POINTER, entry[len(QNAME_POINTER) :]) for entry in selected]
 
     # -- CNAMEs  ---------------------------------------------------------------------------------
 
-    def _add_cname(
+    def _alias(
         self, request: LookupRequest, result: LookupResult, host: bytes, ttl_s: int
-    ) -> None:
-        """Set the answer section to a CNAME for `host`, followed by the target's records."""
-        cname = record(QNAME_POINTER, records.CNAME, ttl_s, b"", host)
-        result.answer.answers = [cname, *self._follow(request, result, host)]
+    ) -> LookupResult:
+        """Complete `result` with a CNAME for `host`, followed by the target's records.
+
+        The response code is that of the last name in the chain (RFC 6604).
+        """
+        answer = result.answer
+        answer.answers = [record(QNAME_POINTER, records.CNAME, ttl_s, b"", host)]
+        if request.type != records.CNAME:
+            target = self._follow(request, result, host, request.type)
+            answer.answers = [*answer.answers, *target.answers]
+            answer.rcode, answer.authority = target.rcode, target.authority
         # Do not cache: the target's records can change independently.
         result.stamp = None
+        return result
 
     def _follow_targets(
         self, request: LookupRequest, result: LookupResult, targets: Row[Target]
@@ -423,47 +495,60 @@ class Lookup:
         additional: list[Record] = []
         for target in selected:
             if target.address is not None:
-                additional.append(target.address)
+                additional += filter(None, (target.address, target.second_address))
                 continue
             # Skip targets that need a fetch. The client can resolve them itself.
             with suppress(FetchRequiredError):
-                additional += self._follow(request, result, target.srv.target)
+                additional += self._follow(request, result, target.srv.target, records.ANY).answers
+        # HAProxy uses the first address that it finds for a target.
+        additional.sort(key=lambda one: one.type == records.AAAA)
         result.answer.answers = [one.srv for one in selected]
         result.answer.additional = additional + [text for one in selected for text in one.metadata]
         result.stamp = result.targets = None
 
-    def _follow(self, request: LookupRequest, result: LookupResult, host: bytes) -> list[Record]:
-        """Return the CNAME and address records of a hostname in the served zones.
+    def _follow(
+        self, request: LookupRequest, result: LookupResult, host: bytes, type_: int
+    ) -> DnsAnswer:
+        """Look up a hostname in the served zones. With ANY, return only CNAMEs and addresses.
 
-        A hostname outside them yields no records, and is added to `result.unresolved` if there are
-        recursors.
+        A hostname outside them yields no records. It is added to `result.unresolved` if there are
+        recursors and `type_` asks for addresses.
         """
         name = host.lower()
         labels = split_labels(name)
         zone = self._zones.find(labels)
         if zone is None:
-            if self._config.has_recursors and host not in result.unresolved:
+            is_wanted = self._config.has_recursors and type_ in _ADDRESS_TYPES
+            if is_wanted and host not in result.unresolved:
                 result.unresolved += (host,)
-            return []
+            return DnsAnswer()
         if name in request.cname_chain or len(request.cname_chain) >= CNAME_CHAIN_MAX:
-            return []
-        aliases = (*request.cname_chain, name)
-        inner = replace(request, name=name, type=records.ANY, cname_chain=aliases)
+            return DnsAnswer()
+        inner = replace(request, name=name, type=type_, cname_chain=(*request.cname_chain, name))
         try:
             found = self._look_up(inner, zone, labels)
         except _UnavailableError:
-            # One unavailable target must not fail the response for the others.
-            return []
+            return DnsAnswer(records.SERVFAIL)
+        soa = Record(zone.name, zone.soa_data(request.serial))
+        if found.soa:
+            return DnsAnswer(found.answer.rcode, authority=[soa])
         result.unresolved += found.unresolved
         answers = found.answer.answers
         if found.addresses is not None:
-            selected = found.addresses.draw(request.size_limit.addresses_needed, self._rng)
-            answers = [Record(QNAME_POINTER, entry[len(QNAME_POINTER) :]) for entry in selected]
-        return [
+            answers = self._draw(request, found.addresses)
+        elif found.targets is not None:
+            selected = found.targets.draw(request.size_limit.targets_needed, self._rng)
+            answers = [one.srv for one in selected]
+        wanted = _ADDRESS_TYPES if type_ == records.ANY else (type_,)
+        answers = [
             one.with_owner(host if one.owner == QNAME_POINTER else one.owner, result.cname_ttl_s)
+            # The SOA record of the apex is compressed against the inner query's name.
+            if one.type != records.SOA
+            else soa
             for one in answers
-            if one.type in _CNAME_CHAIN_TYPES
+            if one.type in wanted or one.type == records.CNAME
         ]
+        return DnsAnswer(found.answer.rcode, answers, found.answer.authority)
 
     # -- data that needs a fetch -----------------------------------------------------------------
 
@@ -525,6 +610,13 @@ class Lookup:
             raise FetchRequiredError("ready", self._syncing.ready)
         raise _UnavailableError
 
+    def _require_complete(self, request: LookupRequest) -> None:
+        """Raise `_UnavailableError` if a name that the local directory lacks may still exist."""
+        if not request.is_ready and not self._directory.is_ready:
+            raise _UnavailableError
+        if self._partial is not None and self._partial.is_partial:
+            raise _UnavailableError
+
     def _absent(
         self,
         request: LookupRequest,
@@ -543,11 +635,8 @@ class Lookup:
                 is incomplete.
         """
         # A result from a remote datacenter does not depend on the local sync state.
-        is_local_datacenter = datacenter is None or datacenter == self._directory.datacenter
-        if is_local_datacenter and not request.is_ready and not self._directory.is_ready:
-            raise _UnavailableError
-        if is_local_datacenter and self._partial is not None and self._partial.is_partial:
-            raise _UnavailableError
+        if datacenter is None or datacenter == self._directory.datacenter:
+            self._require_complete(request)
         if uses_zone_soa:
             owner_offset = len(request.name) - len(zone.name)
             soa = _soa(zone, request.serial, len(request.name), owner_offset)
@@ -564,6 +653,20 @@ def _row(pool: ServicePool, encoding: Encoding[T]) -> Row[T]:
     if not pool.has_row(encoding):
         raise FetchRequiredError(encoding.key, partial(pool.make_row, encoding))
     return pool.row(encoding)
+
+
+def _address_rows(pool: ServicePool, ttl_s: int) -> list[Row[bytes]]:
+    """Return the A and the AAAA records of a service, omitting a family that has none."""
+    rows = (_row(pool, address_encoding(type_, ttl_s)) for type_ in (records.A, records.AAAA))
+    return [row for row in rows if len(row)]
+
+
+def _records_or_nodata(
+    request: LookupRequest, zone: Zone, found: list[Record], stamp: CacheValidity | None
+) -> LookupResult:
+    if found:
+        return LookupResult(DnsAnswer(answers=found), stamp)
+    return _negative(request, zone, records.NOERROR, stamp)
 
 
 def _negative(

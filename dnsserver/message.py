@@ -18,8 +18,9 @@ from msgspec import Struct
 
 from dnsserver.config import DnsConfig
 from dnsserver.pool import Row
-from dnsserver.query import Edns, Query
+from dnsserver.query import DNSSEC_OK, Edns, Query
 from dnsserver.records import (
+    BADVERS,
     CNAME,
     HEADER_BYTES,
     NOTIMP,
@@ -65,10 +66,6 @@ class DnsAnswer(Struct):
     authority: Sequence[Record] = ()
     additional: Sequence[Record] = ()
     is_authoritative: bool = True
-    has_recursion: bool = False
-    """Whether to set the RA flag even if no recursor is configured."""
-    has_edns: bool = True
-    """Whether to include an OPT record if the query had one."""
     is_service: bool = False
     """Whether this is a service response, to which `SizeLimit.answers_max` applies."""
     is_for_subnet: bool = False
@@ -119,6 +116,7 @@ class ResponseTemplate:
 
     def __init__(self, query: Query, config: DnsConfig, *, is_tcp: bool) -> None:
         self.type, self.edns, self.is_tcp, self._config = query.type, query.edns, is_tcp, config
+        self.class_ = query.class_
         self.size_limit = _size_limit_for(query.edns, config, is_tcp=is_tcp)
         self.subnet = "" if query.edns is None else query.edns.subnet_address
         """The EDNS client subnet address of the queries, or empty if they have none."""
@@ -173,8 +171,9 @@ class ResponseTemplate:
             limit = SMALL_UNCOMPRESSED_BYTES_MAX - start
         pointers = {name: QNAME_POINTER}
         answers, additional = bytearray(), bytearray()
+        second_addresses: list[bytes] = []
         answer_count = size = 0
-        for srv, address, _ in selected[:answers_max]:
+        for srv, address, _, second in selected[:answers_max]:
             assert address is not None, "hostname targets are resolved during lookup"
             target, end = srv.target, start + len(answers) + len(QNAME_POINTER) + len(srv.data)
             owner = pointers[target] = _pointer_to(target, end - len(target))
@@ -182,13 +181,19 @@ class ResponseTemplate:
                 len(name) + len(target) if counts_uncompressed else len(QNAME_POINTER) + len(owner)
             )
             size += len(srv.data) + len(address.data)
+            if second is not None:
+                size += len(target if counts_uncompressed else owner) + len(second.data)
             if size > limit and answers:
                 break
             answers += QNAME_POINTER + srv.data
             # Repeat duplicate addresses, because HAProxy uses each for only one SRV record.
             additional += owner + address.data
+            if second is not None:
+                second_addresses.append(owner + second.data)
             answer_count += 1
-        additional_count = answer_count
+        # HAProxy uses the first address that it finds for a target, so IPv6 comes after all IPv4.
+        additional += b"".join(second_addresses)
+        additional_count = answer_count + len(second_addresses)
         is_truncated = answer_count < len(selected)
         metadata = (
             ()
@@ -245,7 +250,7 @@ class ResponseTemplate:
     def _opt_for(self, answer: DnsAnswer) -> bytes:
         if answer.is_for_subnet:
             return _opt_record(self.edns, is_for_subnet=True)
-        return self._opt if answer.has_edns else b""
+        return self._opt
 
     def _head(
         self, answer: DnsAnswer, answers: int, authority: int, additional: int, *, sets_tc: bool
@@ -255,9 +260,7 @@ class ResponseTemplate:
             flags |= AA
         if sets_tc:
             flags |= TC
-        if answer.has_recursion:
-            flags |= RA
-        additional += answer.has_edns and self.edns is not None
+        additional += self.edns is not None
         return _HEAD.pack(flags, 1, answers, authority, additional)
 
 
@@ -300,6 +303,9 @@ def encode_rejection(packet: bytes, rcode: int, question: bytes) -> bytes:
     id_, flags = struct.unpack_from(">HH", packet)
     opcode = flags & 0x7800 if rcode == NOTIMP else 0
     echoed = flags & (TC | RD | RA | AD | CD)
+    if rcode == BADVERS:
+        opt = b"\0" + _OPT_FIXED.pack(OPT, UDP_BYTES_DEFAULT, rcode >> 4 << 24, 0)
+        return _HEADER.pack(id_, QR | flags & (RD | CD), 1, 0, 0, 1) + question + opt
     count = 1 if question else 0
     return _HEADER.pack(id_, QR | opcode | echoed | rcode, count, 0, 0, 0) + question
 
@@ -307,18 +313,20 @@ def encode_rejection(packet: bytes, rcode: int, question: bytes) -> bytes:
 def encode_slip(query: Query) -> bytes:
     """Return an empty response with the TC flag, which makes the client retry over TCP."""
     flags = QR | AA | TC | query.flags & (0x7800 | RD | CD)
-    return query.id + _HEAD.pack(flags, 1, 0, 0, 0) + query.question
+    opt = _opt_record(query.edns, is_for_subnet=False)
+    return query.id + _HEAD.pack(flags, 1, 0, 0, 1 if opt else 0) + query.question + opt
 
 
 def _opt_record(edns: Edns | None, *, is_for_subnet: bool) -> bytes:
     """Return the response's OPT record, or empty bytes if the query had none.
 
-    It has version 0 and no DO flag, and echoes the client's payload size and subnet.
+    It has version 0, and echoes the client's payload size, DO flag and subnet.
     """
     if edns is None:
         return b""
     options = edns.subnet_echo(is_for_subnet=is_for_subnet)
-    return b"\0" + _OPT_FIXED.pack(OPT, edns.udp_bytes, 0, len(options)) + options
+    flags = DNSSEC_OK if edns.is_dnssec_ok else 0
+    return b"\0" + _OPT_FIXED.pack(OPT, edns.udp_bytes, flags, len(options)) + options
 
 
 def _encode(known: Mapping[bytes, bytes], start: int, records: Iterable[Record]) -> bytes:

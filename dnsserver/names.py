@@ -1,13 +1,14 @@
 """Parses the labels of a query name that precede the zone.
 
     [TAG.]NAME.service[.DC]     instances of a service
-    _NAME._TAG[.service][.DC]   the same in RFC 2782 form; `_tcp` means no tag, and `service` is
-                                optional only in SRV queries
+    _NAME._TAG[.service][.DC]   the same in RFC 2782 form; `_tcp` means no tag
     NODE.node[.DC]              a node, whose name may contain dots
     HEX.addr[.anything]         an IP address encoded in hex
+    HEX4.addr.HEX6.DC           an IPv4 and an IPv6 address
     NAME.query[.DC]             a prepared query, whose name may contain dots
     NAME.connect[.DC]           the service mesh endpoints of a service
     NAME.ingress                not supported: treated as an unknown name
+    ns                          the servers, which the SOA record names
 
 Suffixes of these names (`service`, `DC`, `_tcp.service`) exist as empty non-terminals. NXDOMAIN
 would stop a resolver that queries label by label (RFC 8020).
@@ -45,6 +46,12 @@ class NodeName(Struct, frozen=True):
 class AddressName(Struct, frozen=True):
     packed: bytes
     """The 4- or 16-byte address, or empty for a name that exists but has no records."""
+    second: bytes = b""
+    """The IPv6 address of a name that has both families."""
+
+
+class NameserverName(Struct, frozen=True):
+    """The name `ns.DOMAIN`."""
 
 
 class QueryName(Struct, frozen=True):
@@ -62,7 +69,15 @@ class EmptyNonTerminal(Struct, frozen=True):
     datacenter: str | None
 
 
-Name = ServiceName | NodeName | AddressName | QueryName | UnsupportedName | EmptyNonTerminal
+Name = (
+    ServiceName
+    | NodeName
+    | AddressName
+    | NameserverName
+    | QueryName
+    | UnsupportedName
+    | EmptyNonTerminal
+)
 
 
 def parse_name(labels: Sequence[bytes], type_: int) -> Name | None:
@@ -73,9 +88,22 @@ def parse_name(labels: Sequence[bytes], type_: int) -> Name | None:
             return _parse_kind(label, labels[:at], labels[at + 1 :])
         if type_ == records.SRV and label.startswith(b"_"):
             return _parse_kind(b"service", labels[: at + 1], labels[at + 1 :])
-    # `_web._tcp` is a service in SRV queries, so the name must exist for other types too.
+    if len(labels) == 1 and labels[0] == b"ns":
+        return NameserverName()
     at = next((at for at, label in enumerate(labels) if not label.startswith(b"_")), len(labels))
+    if at > 1:
+        # Whether `_web._tcp` exists must not depend on the query type.
+        return _parse_kind(b"service", labels[:at], labels[at:])
     return _parse_empty_non_terminal(labels[at:])
+
+
+def is_srv_name(name: bytes) -> bool:
+    """Return True if a wire-format name has the RFC 2782 form, `_NAME._TAG`.
+
+    Such a name must not get a CNAME. Unbound first asks for A records (RFC 9156), and would follow
+    the CNAME instead of asking for the SRV records.
+    """
+    return name.startswith(b"_", 1) and name.startswith(b"_", name[0] + 2)
 
 
 def _parse_kind(kind: bytes, before: Sequence[bytes], after: Sequence[bytes]) -> Name | None:
@@ -83,7 +111,9 @@ def _parse_kind(kind: bytes, before: Sequence[bytes], after: Sequence[bytes]) ->
         return None if kind in UNSUPPORTED else _parse_empty_non_terminal(after)
     if kind == b"addr":
         packed = address_of_hex(label_text(before[0])) if len(before) == 1 else None
-        return None if packed is None else AddressName(packed)
+        if packed is None:
+            return None
+        return AddressName(packed, _second_address(after) if len(packed) == 4 else b"")
     if len(after) == 2 and after[1] == b"dc":
         after = after[:1]
     if len(after) > 1:
@@ -101,11 +131,20 @@ def _parse_kind(kind: bytes, before: Sequence[bytes], after: Sequence[bytes]) ->
     return UnsupportedName()
 
 
+def _second_address(after: Sequence[bytes]) -> bytes:
+    """Return the IPv6 address in the labels `HEX6.DC`, or empty bytes for any other labels."""
+    if len(after) != 2 or len(after[0]) != 32:
+        return b""
+    return address_of_hex(label_text(after[0])) or b""
+
+
 def _parse_empty_non_terminal(after: Sequence[bytes]) -> EmptyNonTerminal | None:
     """Parse the labels of a name without records, which may only name a datacenter.
 
-    Return None if there are more labels than `DC` or `DC.dc`.
+    Return None if there are more labels than `DC`, `DC.dc` or `HEX6.DC`.
     """
+    if _second_address(after):
+        return EmptyNonTerminal(None)
     if after and after[-1] == b"dc":
         after = after[:-1]
     if len(after) > 1:

@@ -5,18 +5,18 @@ from collections.abc import Sequence
 from random import Random
 from typing import Final
 
-from dnsserver.addresses import pack_address
+from dnsserver.addresses import host_addresses
 from dnsserver.directory import ServerAnswer
 from dnsserver.instances import NodeAnswer
 from dnsserver.labels import encode_name
-from dnsserver.records import CNAME, NS, Record, address_record, record, txt_record
+from dnsserver.records import NS, Record, address_record, record, txt_record
 from dnsserver.zones import Zone
 
 NAMESERVERS_MAX: Final = 3
 VALUE_ONLY_PREFIX: Final = "rfc1035-"
 """For metadata keys with this prefix (case-insensitive), the TXT record has only the value."""
 
-_HOST_LABEL: Final = re.compile(r"[a-z0-9-]+")
+_HOST_NAME: Final = re.compile(r"[a-z0-9.-]+")
 _OUTER_SPACE: Final = re.compile(r"^ +| +$")
 
 
@@ -42,21 +42,24 @@ def nameserver_records(
 ) -> tuple[list[Record], list[Record]]:
     """Return NS records for up to three random servers, and their glue records.
 
-    As in Consul, servers whose node name is not a valid hostname label are skipped.
+    A server whose node name is not a valid hostname is listed by its `HEX.addr` name.
     """
     nameservers: list[Record] = []
     glue: list[Record] = []
     for server in rng.sample(servers, len(servers)):
         node = server.node.lower()
-        name = zone.node_name(node, datacenter) if _HOST_LABEL.fullmatch(node) else None
+        addresses = host_addresses(server.address, server.lan_ipv4, server.lan_ipv6)
+        if addresses:
+            second = addresses[1] if len(addresses) > 1 else None
+            name = zone.node_name(node, datacenter) if _HOST_NAME.fullmatch(node) else None
+            name = name or zone.address_name(addresses[0], second, datacenter)
+        else:
+            # The node's name is a CNAME, which an NS record must not point to (RFC 2181).
+            name = encode_name(server.address) if server.address else None
         if name is None:
             continue
         nameservers.append(record(zone.name, NS, ttl_s, b"", name))
-        packed = pack_address(server.address)
-        if packed is not None:
-            glue.append(address_record(name, packed, ttl_s))
-        elif (host := encode_name(server.address)) is not None:
-            glue.append(record(name, CNAME, ttl_s, b"", host))
+        glue += [address_record(name, packed, ttl_s) for packed in addresses]
         if len(nameservers) == NAMESERVERS_MAX:
             break
     return nameservers, glue

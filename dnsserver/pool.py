@@ -13,7 +13,7 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 from dnsserver.addresses import pack_address, preferred_address
 from dnsserver.instances import CacheValidity, ServiceAnswer
 from dnsserver.labels import encode_name
-from dnsserver.records import AAAA, ANY, QNAME_POINTER, A, address_data
+from dnsserver.records import AAAA, QNAME_POINTER, A, address_data
 
 ROWS_MAX: Final = 16
 """Maximum cached rows per pool. Each combination of query type and TTL needs one."""
@@ -97,13 +97,15 @@ class Row(Generic[T]):
 
 
 class Location(NamedTuple):
-    """The IP address or hostname of a service instance, for one query type."""
+    """The IP address or hostname of a service instance."""
 
     packed: bytes | None
     host: bytes | None
     """The wire-format hostname, set if the address is a valid name rather than an IP address."""
     is_node: bool = False
-    """Whether the address is the node's primary address, which the node's name resolves to."""
+    """Whether the node's name resolves to the same addresses."""
+    second: bytes | None = None
+    """The IPv6 address of a dual-stack instance, whose IPv4 address is `packed`."""
 
 
 class _RowBuild(NamedTuple):
@@ -119,10 +121,19 @@ class ServicePool:
     """The instances that DNS can return for one service, optionally filtered by tag.
 
     If `rng` is None, responses list the instances in insertion order. Responses are not cached
-    while `is_complete` is false.
+    unless `is_complete` and `is_cacheable` are true.
     """
 
-    __slots__ = ("_instances", "_making", "_rng", "_rows", "is_complete", "is_lasting", "stamp")
+    __slots__ = (
+        "_instances",
+        "_making",
+        "_rng",
+        "_rows",
+        "is_cacheable",
+        "is_complete",
+        "is_reused",
+        "stamp",
+    )
 
     def __init__(
         self, rng: Random | None, instances: dict[Hashable, ServiceAnswer] | None = None
@@ -133,7 +144,9 @@ class ServicePool:
         self._rows: dict[Hashable, tuple[Encoding[Any], Row[Any]]] = {}
         self._making: dict[Hashable, _RowBuild] = {}
         self.is_complete = True
-        self.is_lasting = False
+        """Whether all instances have been loaded."""
+        self.is_cacheable = True
+        self.is_reused = False
         """Whether the directory reuses this pool, in which case rows can be built incrementally."""
         self.stamp = CacheValidity()
 
@@ -161,7 +174,7 @@ class ServicePool:
         await `make_row` first.
         """
         return (
-            not self.is_lasting or len(self._instances) <= DIRECT_MAX or encoding.key in self._rows
+            not self.is_reused or len(self._instances) <= DIRECT_MAX or encoding.key in self._rows
         )
 
     def row(self, encoding: Encoding[T]) -> Row[T]:
@@ -239,6 +252,15 @@ class ServicePool:
     # -- for directories written against release 0.1.0 -------------------------------------------
 
     @property
+    def is_lasting(self) -> bool:
+        """The former name of `is_reused`."""
+        return self.is_reused
+
+    @is_lasting.setter
+    def is_lasting(self, value: bool) -> None:
+        self.is_reused = value
+
+    @property
     def members(self) -> Sequence[ServiceAnswer]:
         """All instances, as returned by `instances()`."""
         return self.instances()
@@ -256,7 +278,7 @@ class ServicePool:
     @property
     def hosts(self) -> Sequence[ServiceAnswer]:
         """The instances whose address is a hostname."""
-        return [instance for instance in self._instances.values() if locate(instance, ANY).host]
+        return [instance for instance in self._instances.values() if locate_all(instance).host]
 
 
 def address_encoding(type_: int, ttl_s: int) -> Encoding[bytes]:
@@ -269,9 +291,8 @@ def address_encoding(type_: int, ttl_s: int) -> Encoding[bytes]:
     return Encoding((type_, ttl_s), encode)
 
 
-def host_encoding(type_: int) -> Encoding[bytes]:
-    """Return the encoding that extracts the hostname of instances that have no IP address."""
-    return Encoding((type_, "host"), lambda instance: locate(instance, type_).host)
+HOST_ENCODING: Final[Encoding[bytes]] = Encoding("host", lambda one: locate_all(one).host)
+"""Extracts the hostname of instances that have no IP address."""
 
 
 def address_of(instance: ServiceAnswer, type_: int) -> bytes | None:
@@ -296,6 +317,24 @@ def locate(instance: ServiceAnswer, type_: int) -> Location:
     if packed is not None:
         return Location(packed, None, address == node.address)
     return Location(None, encode_name(address) if address else None)
+
+
+def locate_all(instance: ServiceAnswer) -> Location:
+    """Return an instance's addresses of both families, or its hostname if it has no IP address."""
+    first, node = locate(instance, A), instance.node
+    if (
+        not (instance.lan_ipv6 or node.lan_ipv6)
+        and instance.lan_ipv4 in ("", instance.address)
+        and node.lan_ipv4 in ("", node.address)
+    ):
+        return first
+    second = locate(instance, AAAA)
+    if first.packed is None:
+        return first if first.host and second.packed is None else second
+    if second.packed is None or (len(first.packed), len(second.packed)) != (4, 16):
+        return first
+    is_node = not (instance.address or instance.lan_ipv4 or instance.lan_ipv6)
+    return Location(first.packed, None, is_node, second.packed)
 
 
 def _update_row(

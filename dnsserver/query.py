@@ -12,11 +12,21 @@ from msgspec import Struct
 
 from dnsserver.errors import QueryRejectedError
 from dnsserver.labels import NAME_BYTES_MAX
-from dnsserver.records import FORMERR, HEADER_BYTES, NOTIMP, OPCODE_NOTIFY, OPCODE_QUERY, OPT
+from dnsserver.records import (
+    BADVERS,
+    FORMERR,
+    HEADER_BYTES,
+    NOTIMP,
+    OPCODE_NOTIFY,
+    OPCODE_QUERY,
+    OPT,
+)
 
 QUERY_BYTES_MAX = 4096
 """Maximum query size, which is ample for one question and its options."""
 OPTION_CLIENT_SUBNET = 8
+DNSSEC_OK = 0x8000
+"""The DO flag in the TTL field of an OPT record (RFC 3225)."""
 
 _HEADER = struct.Struct(">HHHHHH")
 _TYPE_AND_CLASS = struct.Struct(">HH")
@@ -34,6 +44,7 @@ class Edns(Struct, frozen=True):
     """The UDP payload size that the client advertised. Values below 512 are treated as 512."""
     subnet_option: bytes
     """The client subnet option, encoded with scope 0 for the response. Empty if absent."""
+    is_dnssec_ok: bool = False
 
     def subnet_echo(self, *, is_for_subnet: bool) -> bytes:
         """Return the client subnet option for the response, or empty bytes if there is none.
@@ -71,6 +82,10 @@ class Query(Struct, frozen=True):
     def opcode(self) -> int:
         return self.flags >> 11 & 15
 
+    @property
+    def class_(self) -> int:
+        return int.from_bytes(self.question[-2:], "big")
+
 
 def decode_query_untrusted(packet: bytes) -> Query:
     """Decode a DNS query.
@@ -101,9 +116,14 @@ def decode_query_untrusted(packet: bytes) -> Query:
         # As in Consul, accept a packet that ends where another record should start.
         if end == len(packet):
             break
-        type_, size, data, end = _read_record(packet, end, question)
+        type_, size, ttl, data, end = _read_record(packet, end, question)
         if type_ == OPT and number >= answers + authorities:
-            edns = Edns(size, _read_options(data, question))
+            # RFC 6891 sections 6.1.1 and 6.1.3.
+            if edns is not None:
+                raise QueryRejectedError("record", FORMERR, question)
+            if ttl >> 16 & 0xFF:
+                raise QueryRejectedError("version", BADVERS, question)
+            edns = Edns(size, _read_options(data, question), bool(ttl & DNSSEC_OK))
     type_ = _TYPE_AND_CLASS.unpack_from(packet, name_end)[0]
     return Query(packet[:2], flags, packet[HEADER_BYTES:name_end], type_, question, edns)
 
@@ -121,8 +141,8 @@ def _question_name_end(packet: bytes) -> int:
     return at + 1
 
 
-def _read_record(packet: bytes, at: int, question: bytes) -> tuple[int, int, bytes, int]:
-    """Return the type, class, RDATA and end offset of the record at offset `at`."""
+def _read_record(packet: bytes, at: int, question: bytes) -> tuple[int, int, int, bytes, int]:
+    """Return the type, class, TTL, RDATA and end offset of the record at offset `at`."""
     while at < len(packet) and (length := packet[at]):
         if length & 0xC0 == 0xC0:
             at += 1
@@ -133,12 +153,12 @@ def _read_record(packet: bytes, at: int, question: bytes) -> tuple[int, int, byt
     at += 1
     if at + _RECORD_FIXED.size > len(packet):
         raise QueryRejectedError("record", FORMERR, question)
-    type_, class_, _, data_bytes = _RECORD_FIXED.unpack_from(packet, at)
+    type_, class_, ttl, data_bytes = _RECORD_FIXED.unpack_from(packet, at)
     at += _RECORD_FIXED.size
     end = at + data_bytes
     if end > len(packet):
         raise QueryRejectedError("record", FORMERR, question)
-    return type_, class_, packet[at:end], end
+    return type_, class_, ttl, packet[at:end], end
 
 
 def _read_options(data: bytes, question: bytes) -> bytes:

@@ -12,8 +12,12 @@ TXT: Final = 16
 AAAA: Final = 28
 SRV: Final = 33
 OPT: Final = 41
+IXFR: Final = 251
 AXFR: Final = 252
 ANY: Final = 255
+
+CLASS_IN: Final = 1
+CLASS_ANY: Final = 255
 
 NOERROR: Final = 0
 FORMERR: Final = 1
@@ -21,6 +25,8 @@ SERVFAIL: Final = 2
 NXDOMAIN: Final = 3
 NOTIMP: Final = 4
 REFUSED: Final = 5
+BADVERS: Final = 16
+"""An extended response code, whose upper bits are in the OPT record (RFC 6891)."""
 
 RCODE_NAMES: Final = {
     NOERROR: "NOERROR",
@@ -29,6 +35,7 @@ RCODE_NAMES: Final = {
     NXDOMAIN: "NXDOMAIN",
     NOTIMP: "NOTIMP",
     REFUSED: "REFUSED",
+    BADVERS: "BADVERS",
 }
 
 OPCODE_QUERY: Final = 0
@@ -42,7 +49,6 @@ TXT_STRING_BYTES_MAX: Final = 255
 
 _FIXED: Final = struct.Struct(">HHIH")
 _SRV_START: Final = struct.Struct(">HHIHHHH")
-_CLASS_IN: Final = 1
 
 
 class Record(NamedTuple):
@@ -69,14 +75,14 @@ class Record(NamedTuple):
 
 def record(owner: bytes, type_: int, ttl_s: int, data: bytes, target: bytes = b"") -> Record:
     """Return a record whose RDATA is `data` followed by the name `target`."""
-    fixed = _FIXED.pack(type_, _CLASS_IN, ttl_s, len(data) + len(target))
+    fixed = _FIXED.pack(type_, CLASS_IN, ttl_s, len(data) + len(target))
     return Record(owner, fixed + data + target, target)
 
 
 def address_data(packed: bytes, ttl_s: int) -> bytes:
     """Encode an A (4-byte address) or AAAA (16-byte) record without its owner name."""
     size = len(packed)
-    return _FIXED.pack(A if size == 4 else AAAA, _CLASS_IN, ttl_s, size) + packed
+    return _FIXED.pack(A if size == 4 else AAAA, CLASS_IN, ttl_s, size) + packed
 
 
 def address_record(owner: bytes, packed: bytes, ttl_s: int) -> Record:
@@ -87,7 +93,7 @@ def address_record(owner: bytes, packed: bytes, ttl_s: int) -> Record:
 def srv_record(owner: bytes, ttl_s: int, *, weight: int, port: int, target: bytes) -> Record:
     """Return an SRV record of priority 1 (RFC 2782)."""
     size = _SRV_START.size - _FIXED.size + len(target)
-    start = _SRV_START.pack(SRV, _CLASS_IN, ttl_s, size, 1, weight, port)
+    start = _SRV_START.pack(SRV, CLASS_IN, ttl_s, size, 1, weight, port)
     return Record(owner, start + target, target)
 
 

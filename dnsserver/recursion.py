@@ -34,8 +34,19 @@ from dnsserver.binding import Address, address_text
 from dnsserver.config import RecursorConfig
 from dnsserver.counters import DnsCounters
 from dnsserver.labels import LABEL_BYTES_MAX, NAME_BYTES_MAX
-from dnsserver.message import UDP_BYTES_DEFAULT
-from dnsserver.records import AAAA, CNAME, HEADER_BYTES, NOERROR, NXDOMAIN, A, Record, record
+from dnsserver.message import UDP_BYTES_DEFAULT, DnsAnswer
+from dnsserver.records import (
+    AAAA,
+    CNAME,
+    HEADER_BYTES,
+    NOERROR,
+    NXDOMAIN,
+    SERVFAIL,
+    SOA,
+    A,
+    Record,
+    record,
+)
 from dnsserver.responder import Forward, Resolve
 
 if TYPE_CHECKING:
@@ -85,6 +96,16 @@ class Failure(Struct, frozen=True):
     def is_loop(self) -> bool:
         """Whether the recursor forwards queries back to this server."""
         return self.reason == LOOP_REASON
+
+
+class Resolution(Struct, frozen=True):
+    """The recursors' records for the hostnames in one response."""
+
+    records: Mapping[bytes, Sequence[Record]]
+    """By hostname. Empty if the lookup failed."""
+    rcode: int
+    authority: Sequence[Record]
+    """The response code and SOA record, if no hostname has an address."""
 
 
 class _UpstreamQuery(Struct, frozen=True):
@@ -155,25 +176,37 @@ class Recursors:
             return truncated(reply, query.question)
         return reply
 
-    async def resolve(self, pending: Resolve) -> Mapping[bytes, Sequence[Record]]:
-        """Resolve each target hostname to its records, which are empty if the lookup failed."""
-        type_ = AAAA if pending.query.type == AAAA else A
-        found = await asyncio.gather(
-            *(self._addresses(target, type_) for target in pending.targets)
-        )
-        return dict(zip(pending.targets, found, strict=True))
+    async def resolve(self, pending: Resolve) -> Resolution:
+        """Resolve each target hostname to the queried address type, or else to both types."""
+        types = (pending.query.type,) if pending.query.type in (A, AAAA) else (A, AAAA)
+        questions = [(target, type_) for type_ in types for target in pending.targets]
+        answers = await asyncio.gather(*(self._addresses(*question) for question in questions))
+        found: dict[bytes, dict[tuple[bytes, bytes], Record]] = {}
+        for (target, _), answer in zip(questions, answers, strict=True):
+            # The responses for both types have the same CNAMEs, possibly with different TTLs.
+            unique = {(one.owner, one.data[8:]): one for one in answer.answers}
+            found.setdefault(target, {}).update(unique)
+        records = {target: list(unique.values()) for target, unique in found.items()}
+        if any(one.type != CNAME for answer in answers for one in answer.answers):
+            return Resolution(records, NOERROR, ())
+        last = next((one for one in answers if one.rcode == SERVFAIL), answers[-1])
+        return Resolution(records, last.rcode, last.authority)
 
-    async def _addresses(self, target: bytes, type_: int) -> Sequence[Record]:
+    async def _addresses(self, target: bytes, type_: int) -> DnsAnswer:
         question = target + struct.pack(">HH", type_, 1)
         query = self._with_random_id(_QUERY_HEADER + question, question)
         reply = await self._query(query, is_tcp=False, bytes_max=_RECEIVE_BYTES)
         if reply is None:
-            return ()
+            return DnsAnswer(SERVFAIL)
         try:
-            return addresses_untrusted(reply, question)
+            found = addresses_untrusted(reply, question)
         except ReplyError:
             self._counters.dropped["recursor_reply"] += 1
-            return ()
+            return DnsAnswer(SERVFAIL)
+        answers = [one for one in found if one.type in (type_, CNAME)]
+        if is_truncated(reply) and not answers:
+            return DnsAnswer(SERVFAIL)
+        return DnsAnswer(rcode_of(reply), answers, [one for one in found if one.type == SOA][:1])
 
     def _with_random_id(self, packet: bytes, question: bytes) -> _UpstreamQuery:
         id_ = self._rng.getrandbits(16)
@@ -354,9 +387,10 @@ def _family(address: Address) -> socket.AddressFamily:
 # fails at the first malformed record.
 
 RECORDS_MAX: Final = 64
-"""Maximum number of answer records parsed from one response."""
+"""Maximum number of records parsed from one response."""
 
 _FLAGS_AND_COUNTS = struct.Struct(">HHH")
+_SOA_NUMBERS_BYTES = 20
 _QR, _TC = 0x8000, 0x0200
 
 
@@ -392,27 +426,35 @@ def truncated(packet: bytes, question: bytes) -> bytes:
 
 
 def addresses_untrusted(packet: bytes, question: bytes) -> list[Record]:
-    """Return the A, AAAA and CNAME records among a response's first `RECORDS_MAX` answers.
+    """Return the A, AAAA and CNAME answers of a response, and its SOA record if it has one.
+
+    Only the first `RECORDS_MAX` records are read.
 
     Raises:
-        ReplyError: One of those answer records is malformed.
+        ReplyError: One of those records is malformed.
     """
     # Imported lazily because it is slow to load.
     from dnslib.buffer import BufferError as CutError
     from dnslib.label import DNSBuffer
 
-    count = min(_FLAGS_AND_COUNTS.unpack_from(packet, 2)[2], RECORDS_MAX)
+    answers, authorities = struct.unpack_from(">HH", packet, 6)
     buffer = DNSBuffer(packet)
     buffer.offset = HEADER_BYTES + len(question)
     found: list[Record] = []
     try:
-        for _ in range(count):
+        for number in range(min(answers + authorities, RECORDS_MAX)):
             name = _read_name(buffer)
             type_, _, ttl_s, data_bytes = buffer.unpack("!HHIH")
             data_at = buffer.offset
             data = buffer.get(data_bytes)
             ttl_s = ttl_s if ttl_s < 2**31 else 0
-            if (type_ == A and data_bytes == 4) or (type_ == AAAA and data_bytes == 16):
+            if number >= answers:
+                if type_ == SOA:
+                    buffer.offset = data_at
+                    data = _read_name(buffer) + _read_name(buffer) + buffer.get(_SOA_NUMBERS_BYTES)
+                    found.append(record(name, SOA, ttl_s, data))
+                    break
+            elif (type_ == A and data_bytes == 4) or (type_ == AAAA and data_bytes == 16):
                 found.append(record(name, type_, ttl_s, data))
             elif type_ == CNAME:
                 buffer.offset = data_at

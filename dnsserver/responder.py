@@ -21,6 +21,7 @@ from dnsserver.labels import is_name_untrusted
 from dnsserver.lookup import FetchRequiredError, Lookup, LookupRequest, LookupResult, OutOfZone
 from dnsserver.message import (
     QUESTION_END_BYTES,
+    RD,
     ROTATION_MAX,
     DnsAnswer,
     Response,
@@ -31,7 +32,7 @@ from dnsserver.message import (
     rotate_responses,
 )
 from dnsserver.query import Query, decode_query_untrusted
-from dnsserver.records import HEADER_BYTES, SERVFAIL, SRV, Record
+from dnsserver.records import HEADER_BYTES, NOERROR, SERVFAIL, SRV, Record
 
 TEMPLATES_MAX: Final = 1024
 """Maximum cached response templates per transport."""
@@ -159,11 +160,18 @@ class Responder:
         return self._finish(decode_query_untrusted(pending.packet), pending.form, plan)
 
     def resume(
-        self, pending: Resolve, found: Mapping[bytes, Sequence[Record]], *, now_utc: float
+        self,
+        pending: Resolve,
+        found: Mapping[bytes, Sequence[Record]],
+        *,
+        now_utc: float,
+        rcode: int = NOERROR,
+        authority: Sequence[Record] = (),
     ) -> bytes:
         """Return the response to a query after recursors have resolved its target hostnames.
 
-        `found` maps each hostname to its records. A missing hostname adds no records.
+        `found` maps each hostname to its records. A missing hostname adds no records. `rcode` and
+        `authority` are the recursors' response code and SOA record for the target of a CNAME.
         """
         answer, ttl_s = pending.found.answer, pending.found.cname_ttl_s
         records = [record for target in pending.targets for record in found.get(target, ())]
@@ -172,6 +180,9 @@ class Responder:
             answer.additional = [*answer.additional, *records]
         else:
             answer.answers = [*answer.answers, *records]
+            # A resolver that does not ask for recursion follows the CNAME itself.
+            if pending.query.flags & RD:
+                answer.rcode, answer.authority = rcode, authority
         return self._finish(pending.query, pending.form, pending.found)
 
     def fail(self, query: Query, room: SizeLimit | None = None) -> bytes:
@@ -213,7 +224,12 @@ class Responder:
             name = query.name.lower()
         template, serial = cached.form, int(now_utc)
         request = LookupRequest(
-            name, template.type, template.size_limit, serial, template.subnet or client
+            name,
+            template.type,
+            template.size_limit,
+            serial,
+            template.subnet or client,
+            template.class_,
         )
         try:
             found = self._lookup.look_up(request)

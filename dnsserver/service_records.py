@@ -3,11 +3,11 @@
 from dataclasses import replace
 from typing import NamedTuple
 
-from dnsserver.addresses import hex_label
+from dnsserver.addresses import host_addresses
 from dnsserver.instances import ServiceAnswer
 from dnsserver.node_records import meta_records
-from dnsserver.pool import Encoding, ServicePool, locate
-from dnsserver.records import ANY, QNAME_POINTER, SRV, Record, address_record, srv_record
+from dnsserver.pool import Encoding, ServicePool, locate_all
+from dnsserver.records import QNAME_POINTER, Record, address_record, srv_record
 from dnsserver.zones import Zone
 
 
@@ -19,6 +19,8 @@ class Target(NamedTuple):
     """The target's A or AAAA record, or None if the instance's address is a hostname."""
     metadata: tuple[Record, ...]
     """TXT records with the node's metadata."""
+    second_address: Record | None = None
+    """The AAAA record of a dual-stack target, whose A record is `address`."""
 
 
 def target_encoding(
@@ -29,24 +31,31 @@ def target_encoding(
     The SRV target is the node's name if the instance uses the node's address, a `HEX.addr` name for
     any other IP address, or the instance's hostname. Instances without a valid target are skipped.
     """
-    addresses_end = zone.addr_suffix(datacenter)
 
     def encode(instance: ServiceAnswer) -> Target | None:
-        packed, target, is_node = locate(instance, SRV)
+        packed, target, is_node, second = locate_all(instance)
         node = instance.node
         name = zone.node_name(node.name, datacenter) if is_node or node.meta else None
         if packed is not None:
-            target = name if is_node else None
-            if target is None and addresses_end is not None:
-                target = hex_label(packed) + addresses_end
+            target = (name if is_node else None) or zone.address_name(packed, second, datacenter)
         if target is None:
             return None
+        metadata: tuple[Record, ...] = ()
+        # The name of a node without an IP address is a CNAME, which excludes other records.
+        if (
+            name
+            and has_metadata
+            and node.meta
+            and (is_node or host_addresses(node.address, node.lan_ipv4, node.lan_ipv6))
+        ):
+            metadata = tuple(meta_records(node, name, ttl_s))
         return Target(
             srv_record(
                 QNAME_POINTER, ttl_s, weight=instance.weight, port=instance.port, target=target
             ),
             None if packed is None else address_record(target, packed, ttl_s),
-            tuple(meta_records(node, name, ttl_s)) if name and has_metadata and node.meta else (),
+            metadata,
+            None if second is None else address_record(target, second, ttl_s),
         )
 
     return Encoding((zone.name, datacenter, ttl_s), encode)
@@ -59,9 +68,9 @@ def without_host(pool: ServicePool, name: bytes) -> ServicePool:
     """
     instances: list[ServiceAnswer] = []
     for instance in pool.instances():
-        if (locate(instance, ANY).host or b"").lower() == name.lower():
+        if (locate_all(instance).host or b"").lower() == name.lower():
             instance = replace(instance, address="", lan_ipv4="", lan_ipv6="")
-            if (locate(instance, ANY).host or b"").lower() == name.lower():
+            if (locate_all(instance).host or b"").lower() == name.lower():
                 continue
         instances.append(instance)
     return pool.like(instances)

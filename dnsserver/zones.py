@@ -3,8 +3,9 @@
 from struct import Struct
 from typing import Final
 
+from dnsserver.addresses import hex_label
 from dnsserver.config import DnsConfig
-from dnsserver.labels import encode_name, split_labels
+from dnsserver.labels import NAME_BYTES_MAX, encode_name, split_labels
 from dnsserver.records import HEADER_BYTES, SOA, record
 
 _SOA_END: Final = Struct(">IIII")
@@ -29,9 +30,17 @@ class Zone:
         """Return `NODE.node.DC.DOMAIN` in wire format, or None if it is not a valid name."""
         return encode_name(f"{node}.node.{datacenter}.{self.domain}")
 
-    def addr_suffix(self, datacenter: str) -> bytes | None:
-        """Return `addr.DC.DOMAIN`, the suffix of hex address names, or None if it is invalid."""
-        return encode_name(f"addr.{datacenter}.{self.domain}")
+    def address_name(self, packed: bytes, second: bytes | None, datacenter: str) -> bytes | None:
+        """Return `HEX.addr.DC.DOMAIN` in wire format, or None if it is not a valid name.
+
+        With a `second` address, return `HEX.addr.SECOND.DC.DOMAIN`. Consul and svcmesh 1.0 ignore
+        the labels after `addr`, so they still resolve that name to the first address.
+        """
+        end = encode_name(f"{datacenter}.{self.domain}")
+        if end is None:
+            return None
+        name = hex_label(packed) + b"\4addr" + (hex_label(second) if second else b"") + end
+        return name if len(name) <= NAME_BYTES_MAX else None
 
     def service_name(self, service: str, datacenter: str) -> bytes | None:
         """Return `SERVICE.service.DC.DOMAIN` in wire format, or None if it is not a valid name."""

@@ -1,5 +1,6 @@
 """Converts catalog rows for nodes and service instances into DNS data."""
 
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
 
@@ -17,27 +18,49 @@ LAN_IPV6: Final = "lan_ipv6"
 
 WAN: Final = "wan"
 """The tagged address returned to other datacenters that set `translate_wan_addrs`."""
+WAN_IPV4: Final = "wan_ipv4"
+WAN_IPV6: Final = "wan_ipv6"
+"""Tagged addresses that take precedence over `wan` for their IP version."""
 
 
 def node_answer(node: NodeRow, *, prefers_wan: bool = False) -> NodeAnswer:
     """Return a node's DNS data, using its WAN address if `prefers_wan` and it has one."""
     record = node.body
     tagged = record.tagged_addresses
-    if prefers_wan and (address := tagged.get(WAN)):
-        return NodeAnswer(node.name, address, record.meta)
-    lan_ipv4, lan_ipv6 = tagged.get(LAN_IPV4, ""), tagged.get(LAN_IPV6, "")
-    return NodeAnswer(node.name, record.address, record.meta, lan_ipv4, lan_ipv6)
+    address, ipv4, ipv6 = record.address, tagged.get(LAN_IPV4, ""), tagged.get(LAN_IPV6, "")
+    if prefers_wan:
+        address, ipv4, ipv6 = _wan_addresses(tagged, address, ipv4, ipv6)
+    return NodeAnswer(node.name, address, record.meta, ipv4, ipv6)
+
+
+def _wan_addresses(
+    tagged: Mapping[str, str], address: str, ipv4: str, ipv6: str
+) -> tuple[str, str, str]:
+    """Translate a default, an IPv4 and an IPv6 LAN address for another datacenter."""
+    wan_ipv4, wan_ipv6 = tagged.get(WAN_IPV4, ""), tagged.get(WAN_IPV6, "")
+    wan = tagged.get(WAN)
+    if not wan or wan == address:
+        return address, wan_ipv4 or ipv4, wan_ipv6 or ipv6
+    # The host has a separate WAN address, so its LAN addresses are not reachable. That includes the
+    # default address, which Consul copies into `wan_ipv4` or `wan_ipv6` if they are not set.
+    return wan, "" if wan_ipv4 == address else wan_ipv4, "" if wan_ipv6 == address else wan_ipv6
 
 
 def instance_answer(row: ServiceRow, *, prefers_wan: bool = False) -> ServiceAnswer:
     """Return a service instance's DNS data, regardless of its health."""
     weight = health_weight(row, instance_status(row))
     answer = weighted_answer(row, node_answer(row.node, prefers_wan=prefers_wan), weight)
-    wan = row.record.tagged_addresses.get(WAN) if prefers_wan else None
-    if wan is None:
+    tagged = row.record.tagged_addresses
+    if not prefers_wan or not tagged:
         return answer
-    port = wan.port or answer.port
-    return replace(answer, address=wan.address, port=port, lan_ipv4="", lan_ipv6="")
+    address, ipv4, ipv6 = _wan_addresses(
+        {tag: one.address for tag, one in tagged.items()},
+        answer.address,
+        answer.lan_ipv4,
+        answer.lan_ipv6,
+    )
+    port = (tagged[WAN].port if WAN in tagged else 0) or answer.port
+    return replace(answer, address=address, port=port, lan_ipv4=ipv4, lan_ipv6=ipv6)
 
 
 def weighted_answer(row: ServiceRow, node: NodeAnswer, weight: int) -> ServiceAnswer:

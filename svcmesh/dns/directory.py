@@ -60,7 +60,7 @@ class _TrackedPool:
         self.pool = ServicePool(
             rng, {row: instance for row, instance in found if instance is not None}
         )
-        self.pool.is_lasting, self.pool.is_complete = True, not self._pending
+        self.pool.is_reused, self.pool.is_complete = True, not self._pending
 
     async def fill(self) -> ServicePool:
         """Load the remaining instances, yielding to the event loop, and return the full pool."""
@@ -143,13 +143,15 @@ class CatalogDirectory:
 
         Their names are unbounded, so responses are not cached.
         """
-        self._empty_pool.is_complete = False
+        self._empty_pool.is_cacheable = False
         self._nodes_stamp = CacheValidity()
         """Covers all nodes, and is replaced whenever any node changes."""
         self._node_answers: dict[NodeRow, NodeAnswer] = {}
         """Cached DNS data of nodes, shared by their service instances."""
         self._node_suffixes: set[str] | None = None
         """The suffixes after each dot in all node names. None if they must be recomputed."""
+        self._query_suffixes: tuple[set[str], tuple[str, ...]] | None = None
+        """The same for the names of prepared queries, and for the prefixes of templates."""
         self._queries: QueryNames | None = None
         if queries is not None:
             self._queries = QueryNames(
@@ -223,6 +225,18 @@ class CatalogDirectory:
             for one in row.record.tags
         )
 
+    def has_query_below(self, name: str) -> bool:
+        """Return True if a prepared query or template matches a name that ends in `.name`."""
+        if self._queries is None:
+            return False
+        if self._query_suffixes is None:
+            names: set[str] = set()
+            prefixes: set[str] = set()
+            for row in self._view.queries:
+                (prefixes if row.is_template else names).update(_suffixes(row.name_key or ""))
+            self._query_suffixes = names, tuple(prefixes)
+        return name in self._query_suffixes[0] or name.startswith(self._query_suffixes[1])
+
     def node_by_address(self, address: str) -> NodeAnswer | None:
         """Return the node with this IP address, or None. If several match, return the first."""
         nodes = filter(self._filter.nodes, self._view.nodes_by_address(address))
@@ -283,10 +297,13 @@ class CatalogDirectory:
 
     def servers(self) -> tuple[ServerAnswer, ...]:
         """Return the live server agents: the passing instances of `consul` that ACLs allow."""
-        return tuple(
-            ServerAnswer(row.node.name, row.node.body.address)
+        nodes = (
+            self._node_answer(row.node)
             for row in filter(self._may_read, self._view.service(SERVER_SERVICE))
             if row.node.is_own and is_passing(row)
+        )
+        return tuple(
+            ServerAnswer(one.name, one.address, one.lan_ipv4, one.lan_ipv6) for one in nodes
         )
 
     def _on_change(self, rows: Iterable[ServiceRow], nodes: Iterable[str]) -> None:
@@ -310,6 +327,7 @@ class CatalogDirectory:
     def _on_query_change(self) -> None:
         """Invalidate cached prepared query responses, because a query was changed."""
         self._watch_queries()
+        self._query_suffixes = None
         for pools in self._pools.values():
             for selector, tracked in pools.items():
                 if isinstance(selector, Selection):

@@ -25,7 +25,7 @@ from dnsserver import (
 
 TYPES = {
     "A": 1, "NS": 2, "CNAME": 5, "SOA": 6, "PTR": 12, "MX": 15, "TXT": 16, "AAAA": 28,
-    "SRV": 33, "AXFR": 252, "ANY": 255,
+    "SRV": 33, "IXFR": 251, "AXFR": 252, "ANY": 255,
 }  # fmt: skip
 TYPE_NAMES = {number: name for name, number in TYPES.items()}
 RCODES = ("NOERROR", "FORMERR", "SERVFAIL", "NXDOMAIN", "NOTIMP", "REFUSED")

@@ -1,4 +1,4 @@
-"""Hostname addresses and CNAMEs. Expected values are responses recorded from Consul 1.8.7."""
+"""Hostname addresses and CNAMEs. Responses are Consul 1.8.7's, unless an RFC forbids them."""
 
 from itertools import pairwise
 
@@ -27,10 +27,10 @@ def test_node_hostname_is_a_cname() -> None:
     client = Client(directory)
     seen = client.ask("hostn.node.svcmesh", "AAAA")
     assert seen.answer == ["hostn.node.svcmesh. 0 IN CNAME host.example.org."]
-    assert seen.additional == ['hostn.node.svcmesh. 0 IN TXT "a=b"']
+    assert seen.additional == []
     seen = client.ask("hn.service.svcmesh", "SRV")
     assert seen.answer == ["hn.service.svcmesh. 0 IN SRV 1 1 80 host.example.org."]
-    assert seen.additional == ['hostn.node.dc1.svcmesh. 0 IN TXT "a=b"']
+    assert seen.additional == []
 
 
 def test_ip_addresses_take_precedence_over_hostnames() -> None:
@@ -39,9 +39,7 @@ def test_ip_addresses_take_precedence_over_hostnames() -> None:
     directory.add_instance(directory.add_node("m2", "10.0.0.56"), "mix", 2)
     client = Client(directory)
     assert client.ask("mix.service.svcmesh").answer == ["mix.service.svcmesh. 0 IN A 10.0.0.56"]
-    assert client.ask("mix.service.svcmesh", "AAAA").answer == [
-        "mix.service.svcmesh. 0 IN CNAME e.example.com."
-    ]
+    assert client.ask("mix.service.svcmesh", "AAAA").answer == []
 
 
 def test_only_one_of_several_hostnames_is_returned() -> None:

@@ -1,4 +1,4 @@
-"""Node, hex address and zone lookups. Expected values were recorded from Consul 1.8.7."""
+"""Node, hex address and zone lookups. Responses are Consul's, unless an RFC forbids them."""
 
 import pytest
 
@@ -39,22 +39,6 @@ def test_txt_returns_metadata_and_any_adds_the_address(client: Client) -> None:
         "confdnode.node.svcmesh. 0 IN A 10.20.1.1",
         *META,
     ]
-
-
-def test_other_address_family_is_nodata_without_soa(client: Client) -> None:
-    seen = client.ask("confdnode.node.svcmesh", "AAAA")
-    assert (seen.rcode, seen.answer, seen.authority) == ("NOERROR", [], [])
-    assert seen.additional == META
-    assert client.ask("confdnode6.node.svcmesh").answer == []
-    assert client.ask("confdnode6.node.svcmesh", "AAAA").answer == [
-        "confdnode6.node.svcmesh. 0 IN AAAA 2001:db8::6"
-    ]
-
-
-@pytest.mark.parametrize("name", ["confdnode.node", "nope.node", "confdnode.node.nowhere"])
-def test_unsupported_type_is_nodata_even_for_unknown_nodes(client: Client, name: str) -> None:
-    seen = client.ask(f"{name}.svcmesh", "SRV")
-    assert (seen.rcode, seen.answer, seen.authority) == ("NOERROR", [], [])
 
 
 @pytest.mark.parametrize(
@@ -112,18 +96,17 @@ def test_metadata_over_255_bytes_becomes_several_strings() -> None:
     assert response.endswith(b"\xfflong=" + b"x" * 250 + b"\x32" + b"x" * 50)
 
 
-@pytest.mark.parametrize("type_", ["A", "AAAA", "SRV", "TXT", "ANY", "MX"])
-def test_hex_name_returns_its_address_for_every_type(client: Client, type_: str) -> None:
+def test_hex_name_returns_its_address(client: Client) -> None:
     for name in ("0a140263.addr.svcmesh", "0A140263.ADDR.dc1.consul", "0a140263.addr.x.y.svcmesh"):
-        assert client.ask(name, type_).answer == [f"{name}. 0 IN A 10.20.2.99"]
+        assert client.ask(name).answer == [f"{name}. 0 IN A 10.20.2.99"]
     name = "20010db8000000000000000000000001.addr.svcmesh"
-    assert client.ask(name, type_).answer == [f"{name}. 0 IN AAAA 2001:db8::1"]
+    assert client.ask(name, "AAAA").answer == [f"{name}. 0 IN AAAA 2001:db8::1"]
 
 
 @pytest.mark.parametrize("label", ["0a14", "0a14026", "20010db800000000000000000000001"])
-def test_hex_name_of_wrong_length_is_nodata_without_soa(client: Client, label: str) -> None:
+def test_hex_name_of_wrong_length_is_nodata(client: Client, label: str) -> None:
     seen = client.ask(f"{label}.addr.svcmesh")
-    assert (seen.rcode, seen.answer, seen.authority) == ("NOERROR", [], [])
+    assert (seen.rcode, seen.answer, len(seen.authority)) == ("NOERROR", [], 1)
 
 
 @pytest.mark.parametrize(
@@ -133,35 +116,28 @@ def test_invalid_hex_name_is_nxdomain(client: Client, label: str) -> None:
     assert client.ask(f"{label}.addr.svcmesh").rcode == "NXDOMAIN"
 
 
-@pytest.mark.parametrize("name", ["", "consul.service.", "foo."])
 @pytest.mark.parametrize("domain", ["svcmesh", "consul"])
-def test_soa_and_ns_queries_return_the_zones_records(
-    client: Client, name: str, domain: str
-) -> None:
+def test_soa_and_ns_queries_return_the_zones_records(client: Client, domain: str) -> None:
     nameserver = f"{domain}. 0 IN NS n1.node.dc1.{domain}."
     glue = f"n1.node.dc1.{domain}. 0 IN A 127.0.0.70"
-    seen = client.ask(f"{name}{domain}", "SOA")
+    seen = client.ask(domain, "SOA")
     assert (seen.rcode, seen.flags) == ("NOERROR", "qr aa rd")
     assert (seen.answer, seen.authority, seen.additional) == ([soa(domain)], [nameserver], [glue])
-    seen = client.ask(f"{name}{domain}", "NS")
+    seen = client.ask(domain, "NS")
     assert (seen.answer, seen.authority, seen.additional) == ([nameserver], [], [glue])
 
 
-def test_ns_lists_at_most_three_servers_with_valid_hostnames() -> None:
+def test_ns_lists_at_most_three_servers_by_valid_hostnames() -> None:
     directory = FakeDirectory()
     directory.server_list = [ServerAnswer(f"s{n}", f"2001:db8::{n}") for n in range(5)]
     assert len(Client(directory).ask("svcmesh", "NS").answer) == 3
-    directory.server_list = [ServerAnswer(name, "10.0.0.1") for name in ("a.b", "c_d", "ok")]
+    directory.server_list = [ServerAnswer(name, "10.0.0.1") for name in ("a.b", "c_d")]
+    directory.server_list.append(ServerAnswer("named", "host.example"))
     assert Client(directory).ask("svcmesh", "NS").answer == [
-        "svcmesh. 0 IN NS ok.node.dc1.svcmesh."
+        "svcmesh. 0 IN NS 0a000001.addr.dc1.svcmesh.",
+        "svcmesh. 0 IN NS a.b.node.dc1.svcmesh.",
+        "svcmesh. 0 IN NS host.example.",
     ]
-
-
-def test_the_apex_has_no_other_records(client: Client) -> None:
-    for type_ in ("A", "ANY"):
-        seen = client.ask("svcmesh", type_)
-        assert (seen.rcode, seen.answer) == ("NOERROR", [])
-        assert seen.authority == [soa("svcmesh")]
 
 
 @pytest.mark.parametrize(
@@ -169,12 +145,13 @@ def test_the_apex_has_no_other_records(client: Client) -> None:
 )
 def test_out_of_zone_name_is_refused_without_aa(client: Client, name: str) -> None:
     seen = client.ask(name, "A", edns=1232)
-    assert (seen.rcode, seen.flags, seen.opt) == ("REFUSED", "qr rd", None)
+    assert (seen.rcode, seen.flags, seen.opt) == ("REFUSED", "qr rd", (1232, 0, b""))
     assert len(seen.question) == 1
 
 
-def test_a_zone_transfer_is_not_implemented(client: Client) -> None:
-    seen = client.ask("svcmesh", "AXFR", is_tcp=True)
+@pytest.mark.parametrize("type_", ["AXFR", "IXFR"])
+def test_a_zone_transfer_is_not_implemented(client: Client, type_: str) -> None:
+    seen = client.ask("svcmesh", type_, is_tcp=True)
     assert (seen.rcode, seen.flags, seen.answer) == ("NOTIMP", "qr aa rd", [])
 
 
@@ -196,8 +173,9 @@ def test_empty_alt_domain_serves_only_the_primary_domain(
     assert client.ask("confdnode.node.svcmesh").rcode == "NOERROR"
 
 
-def test_the_class_is_ignored_and_echoed(client: Client) -> None:
-    for class_ in (0, 3, 255):
-        seen = decode(client.raw(query("confdnode.node.svcmesh", class_=class_)))
-        assert seen.answer == ["confdnode.node.svcmesh. 0 IN A 10.20.1.1"]
-        assert seen.question == [f"confdnode.node.svcmesh. {class_} 1"]
+@pytest.mark.parametrize("name", ["confdnode.node.svcmesh", "x.service.svcmesh"])
+def test_classes_other_than_in_and_any_are_refused(client: Client, name: str) -> None:
+    for class_ in (0, 1, 3, 255):
+        seen = decode(client.raw(query(name, class_=class_)))
+        assert (seen.rcode == "REFUSED") == (class_ in (0, 3))
+        assert seen.question == [f"{name}. {class_} 1"]

@@ -1,4 +1,4 @@
-"""Headers, EDNS0 and malformed queries. Expected values were recorded from Consul 1.8.7."""
+"""Headers, EDNS0 and malformed queries. Responses are Consul's, unless an RFC forbids them."""
 
 import struct
 
@@ -146,15 +146,21 @@ def test_malformed_additional_record_is_formerr_with_question(client: Client, re
 
 @pytest.mark.parametrize("size", [0, 512, 1232, 65535])
 def test_edns_is_answered_with_version_0_and_the_clients_size(client: Client, size: int) -> None:
-    for opt in (opt_record(size), opt_record(size, version=1, do=True)):
-        seen = decode(client.raw(query(WEB, opt=opt)))
+    for do in (False, True):
+        seen = decode(client.raw(query(WEB, opt=opt_record(size, do=do))))
         assert (seen.rcode, len(seen.answer)) == ("NOERROR", 1)
-        assert seen.opt == (size, 0, b"")
+        assert seen.opt == (size, 0x8000 if do else 0, b"")
 
 
-def test_last_opt_in_additional_section_is_used(client: Client) -> None:
+def test_unknown_edns_version_is_badvers(client: Client) -> None:
+    seen = decode(client.raw(query(WEB, opt=opt_record(1232, version=1))))
+    assert (seen.answer, seen.opt) == ([], (512, 1 << 24, b""))
+    assert client.counters.totals()["responses.BADVERS"] == 1
+
+
+def test_only_one_opt_in_the_additional_section_is_accepted(client: Client) -> None:
     two = opt_record(1232) + opt_record(600)
-    assert decode(client.raw(query(WEB, counts=(1, 0, 0, 2), rest=two))).opt == (600, 0, b"")
+    assert decode(client.raw(query(WEB, counts=(1, 0, 0, 2), rest=two))).rcode == "FORMERR"
     in_answer = query(WEB, counts=(1, 1, 0, 0), rest=opt_record(1232))
     assert decode(client.raw(in_answer)).opt is None
 

@@ -461,3 +461,33 @@ def test_forwarding_loop_is_bounded_and_reported_until_fixed(
         await until(lambda: not server.recursor_failures)
 
     run(scenario, recursor, timeout_s=1.0)
+
+
+def negative(code: int) -> Respond:
+    def respond(packet: bytes) -> list[bytes]:
+        reply = DNSRecord.parse(rcode(code)(packet)[0])
+        reply.add_auth(
+            *RR.fromZone("example.com. 300 SOA ns.example.com. h.example.com. 1 2 3 4 200")
+        )
+        return [reply.pack()]
+
+    return respond
+
+
+@pytest.mark.parametrize(
+    ("respond", "expected"),
+    [(negative(0), ("NOERROR", 1)), (negative(3), ("NXDOMAIN", 1)), (rcode(2), ("SERVFAIL", 0))],
+)
+def test_cname_has_the_response_code_and_soa_of_its_target(
+    respond: Respond, expected: tuple[str, int]
+) -> None:
+    directory = FakeDirectory()
+    directory.add_node("db", "db.example.com")
+
+    async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
+        [(response, _)] = await ask_udp(address, query("db.node.svcmesh"))
+        seen = decode(response)
+        assert seen.answer == ["db.node.svcmesh. 0 IN CNAME db.example.com."]
+        assert (seen.rcode, len(seen.authority)) == expected
+
+    run(scenario, Recursor(respond), directory=directory)

@@ -11,9 +11,11 @@ from pathlib import Path
 from random import Random
 
 import pytest
+from dnslib import DNSRecord
 
 from dnsserver import DnsConfig, DnsServer, RecursorConfig
-from tests.dnsserver.fakes import FakeDirectory
+from tests.dnsserver import matrix
+from tests.dnsserver.fakes import FakeDirectory, decode, query
 from tests.interop.processes import PATIENCE_S, require_program
 
 pytestmark = pytest.mark.interop
@@ -215,6 +217,85 @@ zone "service.svcmesh" {{
                 await wait_for_dig("ANSWER: 120", resolver, "many.service.svcmesh")
                 await wait_for_dig("status: NOERROR", resolver, "web.service.svcmesh", "MX")
                 await wait_for_dig("status: NXDOMAIN", resolver, "no.service.svcmesh")
+
+    asyncio.run(main())
+
+
+MATRIX_ZONES = ("consul", "10.in-addr.arpa", "d.f.ip6.arpa")
+
+
+def bind_command(directory: Path, agent_port: int) -> tuple[str, ...]:
+    forward = f"type forward; forward only; forwarders {{ {ADDRESS} port {agent_port}; }};"
+    zones = "\n".join(f'zone "{zone}" {{ {forward} }};' for zone in MATRIX_ZONES)
+    (directory / "hints").write_text(f". 3600 NS root.\nroot. 3600 A {ADDRESS}\n")
+    (directory / "named.conf").write_text(
+        f"""
+options {{
+  directory "{directory}"; pid-file none; session-keyfile none; recursion yes;
+  listen-on port {PORT} {{ 127.0.0.1; }}; listen-on-v6 {{ none; }};
+  dnssec-validation no; empty-zones-enable no;
+}};
+controls {{ }};
+zone "." {{ type hint; file "hints"; }};
+{zones}
+"""
+    )
+    return require_program("named"), "-g", "-c", str(directory / "named.conf")
+
+
+def unbound_command(directory: Path, agent_port: int) -> tuple[str, ...]:
+    zones = "\n".join(
+        f'stub-zone:\n  name: "{zone}"\n  stub-addr: {ADDRESS}@{agent_port}'
+        for zone in (".", *MATRIX_ZONES)
+    )
+    (directory / "unbound.conf").write_text(
+        f"""
+server:
+  interface: 127.0.0.1@{PORT}
+  do-not-query-localhost: no
+  unblock-lan-zones: yes
+  username: ""
+  chroot: ""
+  directory: "{directory}"
+  pidfile: ""
+  use-syslog: no
+  module-config: "iterator"
+  qname-minimisation-strict: yes
+{zones}
+"""
+    )
+    return require_program("unbound"), "-d", "-c", str(directory / "unbound.conf")
+
+
+@pytest.mark.parametrize("command", [bind_command, unbound_command])
+def test_resolver_accepts_every_kind_of_name_with_every_type(
+    command: Callable[[Path, int], tuple[str, ...]], tmp_path: Path
+) -> None:
+    def ask_all() -> None:
+        for name, expected in matrix.NAMES.items():
+            for type_ in matrix.QUERY_TYPES:
+                packet = DNSRecord.parse(query(name, type_))
+                seen = decode(packet.send("127.0.0.1", PORT, tcp=True, timeout=PATIENCE_S))
+                rcode, answer = matrix.expected_response(name, type_)
+                if type_ == "ANY" and answer:
+                    # A resolver may return only the records that it has cached, or only the CNAME.
+                    assert seen.answer or seen.rcode == rcode != "NOERROR", name
+                elif expected.alias and type_ == "SRV" and command is unbound_command:
+                    pass  # Unbound follows the CNAME of its own A query, as the manual says.
+                elif expected.alias and rcode == "SERVFAIL":
+                    assert seen.rcode == rcode, (name, type_)
+                else:
+                    matrix.check(name, type_, seen)
+
+    async def main() -> None:
+        server = DnsServer(matrix.directory(), DnsConfig(enable_truncate=True), rng=Random(1))
+        await server.start([(ADDRESS, 0)])
+        try:
+            async with program(*command(tmp_path, server.addresses[0][1])):
+                await wait_for_dig(r"10\.0\.0\.1", ("127.0.0.1", PORT), "web.service.consul")
+                await asyncio.to_thread(ask_all)
+        finally:
+            await server.close()
 
     asyncio.run(main())
 

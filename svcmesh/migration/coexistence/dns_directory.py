@@ -108,6 +108,10 @@ class CoexistenceDirectory:
         """Return whether any tag of `service` is a subdomain of `tag`. False while using Consul."""
         return not self.asks_others and self._own.has_tag_below(service, tag)
 
+    def has_query_below(self, name: str) -> bool:
+        """Return whether any prepared query is a subdomain of `name`. False while using Consul."""
+        return not self.asks_others and self._own.has_query_below(name)
+
     def node_by_address(self, address: str) -> NodeAnswer | None:
         return self._own.node_by_address(address)
 

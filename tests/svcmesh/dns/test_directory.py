@@ -32,6 +32,7 @@ from svcmesh.catalog.replica.changes import (
 )
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.config import load_config
+from svcmesh.dns.answers import instance_answer
 from svcmesh.dns.directory import CatalogDirectory
 from svcmesh.dns.remote_methods import RemoteDnsEndpoint
 from svcmesh.lib.disk.data_dir import DataDir
@@ -287,3 +288,27 @@ def test_unknown_names_do_not_evict_cached_responses(
         client.raw(query(f"x{number}.node.consul"))
     client.raw(web)
     assert asked.count(("web", None)) == 1
+
+
+@pytest.mark.parametrize(
+    ("tagged", "expected"),
+    [
+        ({"wan": "192.0.2.1", "wan_ipv6": "2001:db8::1"}, ("192.0.2.1", "", "2001:db8::1")),
+        (
+            {"wan": "192.0.2.1", "wan_ipv4": "10.0.0.1", "lan_ipv6": "fd00::1"},
+            ("192.0.2.1", "", ""),
+        ),
+        ({"wan": "10.0.0.1", "lan_ipv6": "fd00::1"}, ("10.0.0.1", "", "fd00::1")),
+        ({"wan_ipv4": "192.0.2.1"}, ("10.0.0.1", "192.0.2.1", "")),
+    ],
+)
+def test_other_datacenters_get_the_wan_address_of_each_family(
+    tagged: dict[str, str], expected: tuple[str, str, str]
+) -> None:
+    view = view_with_web()
+    put(view, Kind.NODE, "", NodeRecord("a", "10.0.0.1", "dc1", tagged_addresses=tagged))
+    addresses = {tag: TaggedAddress(address, 80) for tag, address in tagged.items()}
+    put(view, Kind.SERVICE, WEB.id, replace(WEB, address="10.0.0.1", tagged_addresses=addresses))
+    found = instance_answer(view.service("web")[0], prefers_wan=True)
+    for one in found, found.node:
+        assert (one.address, one.lan_ipv4, one.lan_ipv6) == expected

@@ -277,3 +277,13 @@ def test_local_datacenter_can_be_given_explicitly() -> None:
     world.query()
     world.add(1)
     assert isinstance(world.directory.prepared_query("q", "dc1", ""), QueryAnswer)
+
+
+def test_suffix_of_a_dotted_query_name_exists_without_records() -> None:
+    world = World()
+    client = Client(world.directory)
+    assert client.ask("y.query.consul").rcode == "NXDOMAIN"
+    world.query("x.y")
+    world.query("geo.eu-", number=2, template_type="name_prefix_match")
+    for name, rcode in [("y", "NOERROR"), ("eu-west", "NOERROR"), ("z", "NXDOMAIN")]:
+        assert client.ask(f"{name}.query.consul").rcode == rcode
