@@ -2,7 +2,7 @@
 
 import socket
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
@@ -10,8 +10,8 @@ from urllib.parse import urlsplit
 from dnsserver import DnsConfig, NodeAnswer, ServiceAnswer
 from dnsserver.labels import encode_name, split_labels
 from dnsserver.names import CONNECT, Name, NodeName, QueryName, ServiceName, parse_name
-from dnsserver.pool import address_of, locate
-from dnsserver.records import AAAA, RCODE_NAMES, A
+from dnsserver.pool import address_of, locate_all
+from dnsserver.records import AAAA, CNAME, NOERROR, RCODE_NAMES, A
 from dnsserver.zones import Zones
 from svcmesh.catalog.records import NODE_MAINTENANCE, SERVICE_MAINTENANCE_PREFIX
 from svcmesh.catalog.view.rows import SERF_CHECK_ID
@@ -40,6 +40,7 @@ class Instance:
     service_id: str
     where: str
     reasons: tuple[str, ...]
+    addresses: ServiceAnswer
 
 
 @command(arguments="NAME [TYPE]")
@@ -80,7 +81,9 @@ def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORM
              "Answered": not instance.reasons, "Reasons": instance.reasons}
             for instance in instances
         ],
-        "Notes": list(_notes(parsed_name, instances, status, settings)),
+        "Notes": [
+            *_notes(parsed_name, instances, status, settings), *_cname_notes(reply, settings)
+        ],
     }  # fmt: skip
     show(found, lambda found: echo("\n".join(_report_lines(found))), as_json=as_json)
 
@@ -168,13 +171,15 @@ def _instances(
     kind = "connect" if service_name.service.startswith(CONNECT) else "service"
     name = service_name.service.removeprefix(CONNECT)
     entries = client.get(f"/v1/health/{kind}/{path_segment(name)}", query)
-    found = [_instance(entry, service_name.tag, type_, only_passing) for entry in entries]
+    found = [_instance(entry, service_name.tag, only_passing) for entry in entries]
+    if type_ in (A, AAAA):
+        found = _exclude_by_address(found, type_)
     return sorted(
         found, key=lambda instance: (bool(instance.reasons), instance.node, instance.service_id)
     )
 
 
-def _instance(entry: Json, tag: str | None, type_: int, only_passing: bool) -> Instance:
+def _instance(entry: Json, tag: str | None, only_passing: bool) -> Instance:
     node, service = entry["Node"], entry["Service"]
     reasons = [
         _exclusion_reason(item)
@@ -185,10 +190,26 @@ def _instance(entry: Json, tag: str | None, type_: int, only_passing: bool) -> I
         service_tag.lower() for service_tag in service["Tags"] or ()
     ]:
         reasons.append(f"it has no tag {tag}")
-    if type_ in (A, AAAA) and not _has_address(node, service, type_):
-        reasons.append(f"it has no IPv{4 if type_ == A else 6} address")
     where = join_host_port(service["Address"] or node["Address"], service["Port"])
-    return Instance(node["Node"], service["ID"], where, tuple(reasons))
+    return Instance(node["Node"], service["ID"], where, tuple(reasons), _addresses(node, service))
+
+
+def _exclude_by_address(instances: list[Instance], type_: int) -> list[Instance]:
+    """Add a reason to each instance whose address cannot be in an A or AAAA response."""
+    has_ip = any(locate_all(one.addresses).packed for one in instances if not one.reasons)
+
+    def explain(one: Instance) -> Instance:
+        is_named = locate_all(one.addresses).host is not None
+        if address_of(one.addresses, type_) is not None or (is_named and not has_ip):
+            return one
+        reason = (
+            "it has a host name, and other instances have IP addresses"
+            if is_named
+            else f"it has no IPv{4 if type_ == A else 6} address"
+        )
+        return replace(one, reasons=(*one.reasons, reason))
+
+    return list(map(explain, instances))
 
 
 def _excludes(status: str, only_passing: bool) -> bool:
@@ -206,13 +227,12 @@ def _exclusion_reason(check: Json) -> str:
     return f"check {check_id} is {check['Status']}"
 
 
-def _has_address(node: Json, service: Json, type_: int) -> bool:
-    """Return whether the instance has an address or host name for the record type `type_`."""
+def _addresses(node: Json, service: Json) -> ServiceAnswer:
     service_addresses = {
         key: tagged["Address"] for key, tagged in (service.get("TaggedAddresses") or {}).items()
     }
     node_addresses = node.get("TaggedAddresses") or {}
-    answer = ServiceAnswer(
+    return ServiceAnswer(
         NodeAnswer(
             node["Node"],
             node["Address"],
@@ -226,7 +246,6 @@ def _has_address(node: Json, service: Json, type_: int) -> bool:
         lan_ipv4=service_addresses.get("lan_ipv4", ""),
         lan_ipv6=service_addresses.get("lan_ipv6", ""),
     )
-    return address_of(answer, type_) is not None or locate(answer, type_).host is not None
 
 
 def _notes(
@@ -253,6 +272,18 @@ def _notes(
         yield f"Each response is limited to {limit} addresses (a_record_limit)."
     if (limit := min(8, settings["DNSUDPAnswerLimit"])) < answered:
         yield f"UDP responses without EDNS0 are limited to {limit} records (udp_answer_limit)."
+
+
+def _cname_notes(reply: "DNSRecord", settings: Json) -> Iterator[str]:
+    """Yield a note if the answer ends in a CNAME that the agent has no recursors to follow."""
+    if reply.q.qtype not in (A, AAAA) or not reply.rr or settings["DNSRecursors"]:
+        return
+    last = reply.rr[-1]
+    if last.rtype == CNAME and reply.header.rcode == NOERROR and not reply.auth:
+        yield (
+            f"No recursors are configured, so the agent does not resolve {last.rdata} "
+            "Set `recursors` if clients query the agent directly or through dnsmasq."
+        )
 
 
 def _report_lines(found: Json) -> Iterator[str]:

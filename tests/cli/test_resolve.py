@@ -17,6 +17,8 @@ class Resolver(BaseResolver):
         reply = request.reply()
         if str(request.q.qname) == "web.service.svcmesh.":
             reply.add_answer(*RR.fromZone(ZONE))
+        elif str(request.q.qname) == "db.node.svcmesh.":
+            reply.add_answer(*RR.fromZone("db.node.svcmesh. 0 IN CNAME db.example.com."))
         else:
             reply.header.rcode = RCODE.NXDOMAIN
         return reply
@@ -30,7 +32,7 @@ def agent(api: StubApi) -> Iterator[dict[str, object]]:
     settings: dict[str, object] = {
         "DNSAddrs": [f"tcp://127.0.0.1:{server.server.server_address[1]}"],
         "DNSDomain": "svcmesh.", "DNSAltDomain": "consul.", "DNSOnlyPassing": False,
-        "DNSARecordLimit": 0, "DNSUDPAnswerLimit": 3,
+        "DNSARecordLimit": 0, "DNSUDPAnswerLimit": 3, "DNSRecursors": [],
     }  # fmt: skip
     api.answer("/v1/agent/self", {"Config": {"NodeName": "n1"}, "DebugConfig": settings})
     yield settings
@@ -112,3 +114,9 @@ def test_an_agent_without_dns_is_an_error(run: Run, agent: dict[str, object]) ->
 
     assert (result.status, result.out) == (1, "")
     assert "DNS port is disabled" in result.err
+
+
+def test_cname_that_needs_recursors_is_explained(run: Run, agent: dict[str, object]) -> None:
+    assert "Set `recursors`" in run("resolve", "db.node.svcmesh").out
+    agent["DNSRecursors"] = ["192.0.2.53:53"]
+    assert "recursors" not in run("resolve", "db.node.svcmesh").out
