@@ -155,16 +155,19 @@ def _is_reachable_remotely(config: AgentConfig) -> bool:
     )
 
 
-def own_settings(consul_dir: Path, servers: Sequence[str]) -> str:
+def own_settings(consul_dir: Path, servers: Sequence[str], *, has_default_domain: bool) -> str:
     """Return the HCL that a svcmesh agent needs in addition to Consul's configuration.
 
-    `servers` are the HTTP addresses of the Consul servers.
+    `servers` are the HTTP addresses of the Consul servers. With `has_default_domain`, Consul's
+    domain stays the primary one, so that PTR records do not change.
     """
+    domains = ['domain = "consul."', 'alt_domain = "svcmesh."'] if has_default_domain else []
     listed = ", ".join(f'"{server}"' for server in servers or ["ADDRESS:8500"])
     return "\n".join(
         [
             f'data_dir = "{OWN_DATA_DIR}"',
             "leave_on_terminate = false",
+            *domains,
             "consul {",
             f"  servers  = [{listed}]",
             f"  data_dir = {json.dumps(str(consul_dir))}",

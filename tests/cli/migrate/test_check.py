@@ -36,6 +36,7 @@ def test_migratable_host_passes_and_nothing_is_changed(
     assert 'auth method "by-oidc": browser login' in result.out
     assert 'auth method "by-kubernetes": type kubernetes is not supported' in result.out
     assert "by-jwt" not in result.out
+    assert '  domain = "consul."\n  alt_domain = "svcmesh."' in result.out
     assert "registered at runtime: services=1 checks=4" in result.out
     assert f'data_dir = "{tmp_path}/consul"' in result.out
     assert {one.method for one in api.requests} == {"GET"}
