@@ -85,6 +85,8 @@ class DnsConfig:
     """Whether to add node metadata as TXT records to the additional section."""
     soa: SoaConfig = field(default_factory=SoaConfig)
     recursors: RecursorConfig = field(default_factory=RecursorConfig)
+    enable_recursor_cache: bool = True
+    """Whether to cache the recursors' responses."""
 
     def __post_init__(self) -> None:
         """Raise `DnsConfigError` for a value out of range."""

@@ -32,12 +32,15 @@ class DnsCounters:
     """Responses with records omitted, whether or not TC was set."""
     tcp_connections: int = 0
     """TCP connections currently open."""
+    recursor_cache_hits: int = 0
+    """Queries to recursors that the cache made unnecessary."""
 
     def totals(self) -> dict[str, int]:
         """Return all counters by name. Grouped counters are named like `dropped.tcp_idle`."""
         return dict(self._totals())
 
     def _totals(self) -> Iterator[tuple[str, int]]:
+        yield "recursor_cache_hits", self.recursor_cache_hits
         yield "recursor_queries", self.recursor_queries
         yield "shortened", self.shortened
         yield "slipped", self.slipped

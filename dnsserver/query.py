@@ -25,6 +25,8 @@ from dnsserver.records import (
 QUERY_BYTES_MAX = 4096
 """Maximum query size, which is ample for one question and its options."""
 OPTION_CLIENT_SUBNET = 8
+HOP_OPTIONS = frozenset({10, 11, 12})
+"""Options that do not affect the answer: cookie, TCP keepalive and padding."""
 DNSSEC_OK = 0x8000
 """The DO flag in the TTL field of an OPT record (RFC 3225)."""
 
@@ -45,6 +47,8 @@ class Edns(Struct, frozen=True):
     subnet_option: bytes
     """The client subnet option, encoded with scope 0 for the response. Empty if absent."""
     is_dnssec_ok: bool = False
+    has_unknown_options: bool = False
+    """Whether there is an option other than the client subnet and `HOP_OPTIONS`."""
 
     def subnet_echo(self, *, is_for_subnet: bool) -> bytes:
         """Return the client subnet option for the response, or empty bytes if there is none.
@@ -123,7 +127,8 @@ def decode_query_untrusted(packet: bytes) -> Query:
                 raise QueryRejectedError("record", FORMERR, question)
             if ttl >> 16 & 0xFF:
                 raise QueryRejectedError("version", BADVERS, question)
-            edns = Edns(size, _read_options(data, question), bool(ttl & DNSSEC_OK))
+            subnet, has_unknown = _read_options(data, question)
+            edns = Edns(size, subnet, bool(ttl & DNSSEC_OK), has_unknown)
     type_ = _TYPE_AND_CLASS.unpack_from(packet, name_end)[0]
     return Query(packet[:2], flags, packet[HEADER_BYTES:name_end], type_, question, edns)
 
@@ -161,9 +166,9 @@ def _read_record(packet: bytes, at: int, question: bytes) -> tuple[int, int, int
     return type_, class_, ttl, packet[at:end], end
 
 
-def _read_options(data: bytes, question: bytes) -> bytes:
-    """Validate EDNS0 option framing, and return the first client subnet option to echo."""
-    subnet = b""
+def _read_options(data: bytes, question: bytes) -> tuple[bytes, bool]:
+    """Validate EDNS0 options. Return the first client subnet, and whether any option is unknown."""
+    subnet, has_unknown = b"", False
     at = 0
     while at < len(data):
         if at + _TYPE_AND_CLASS.size > len(data):
@@ -174,8 +179,10 @@ def _read_options(data: bytes, question: bytes) -> bytes:
             raise QueryRejectedError("option", FORMERR, question)
         if code == OPTION_CLIENT_SUBNET:
             subnet = subnet or _read_subnet(data[at : at + option_bytes], question)
+        elif code not in HOP_OPTIONS:
+            has_unknown = True
         at += option_bytes
-    return subnet
+    return subnet, has_unknown
 
 
 def _read_subnet(option: bytes, question: bytes) -> bytes:

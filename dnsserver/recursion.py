@@ -3,6 +3,7 @@
 Each query uses its own connected socket, with a random port and ID (RFC 5452). A limited number of
 packets with the wrong ID or question are ignored. If a recursor fails, refuses or times out, the
 next one is tried. The number of concurrent queries is limited, and they do not delay other queries.
+`recursor_cache.py` stores the responses.
 
 A timeout may be caused by the name rather than the recursor, so the recursor is then probed with a
 query for the root name servers. If the probe fails too, the recursor is logged as down. While any
@@ -19,7 +20,7 @@ import logging
 import socket
 import struct
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -35,8 +36,10 @@ from dnsserver.config import RecursorConfig
 from dnsserver.counters import DnsCounters
 from dnsserver.labels import LABEL_BYTES_MAX, NAME_BYTES_MAX
 from dnsserver.message import UDP_BYTES_DEFAULT, DnsAnswer
+from dnsserver.query import Query
 from dnsserver.records import (
     AAAA,
+    CLASS_IN,
     CNAME,
     HEADER_BYTES,
     NOERROR,
@@ -47,7 +50,8 @@ from dnsserver.records import (
     Record,
     record,
 )
-from dnsserver.responder import Forward, Resolve
+from dnsserver.recursor_cache import CachedResponse, Key, RecursorCache, cache_key
+from dnsserver.responder import Forward, Resolution, Resolve
 
 if TYPE_CHECKING:
     from dnslib.label import DNSBuffer
@@ -80,6 +84,8 @@ _QUERY_HEADER = struct.pack(">HHHHHH", 0, _RECURSION_DESIRED, 1, 0, 0, 0)
 
 _ROOT_SERVERS: Final = b"\0\0\2\0\1"
 """The probe question, `. IN NS`, which every recursor can answer."""
+_LOOP_PREFIX: Final = b"loop-"
+"""The start of both labels of a loop probe, which continue with 16 random hex digits."""
 
 
 _SendInOrder = Callable[[Sequence[Address]], Awaitable[tuple[bytes, Address] | tuple[None, None]]]
@@ -96,16 +102,6 @@ class Failure(Struct, frozen=True):
     def is_loop(self) -> bool:
         """Whether the recursor forwards queries back to this server."""
         return self.reason == LOOP_REASON
-
-
-class Resolution(Struct, frozen=True):
-    """The recursors' records for the hostnames in one response."""
-
-    records: Mapping[bytes, Sequence[Record]]
-    """By hostname. Empty if the lookup failed."""
-    rcode: int
-    authority: Sequence[Record]
-    """The response code and SOA record, if no hostname has an address."""
 
 
 class _UpstreamQuery(Struct, frozen=True):
@@ -139,6 +135,7 @@ class Recursors:
         self._loop_probes: dict[bytes, bool] = {}
         """The question of each loop probe in flight, and whether it has arrived at this server."""
         self._is_closed = False
+        self._cache: RecursorCache | None = None
         if config.addresses:
             # Preload dnslib in a thread, because importing it would block the event loop.
             Thread(target=import_module, args=("dnslib",), daemon=True).start()
@@ -158,6 +155,38 @@ class Recursors:
         for task in self._probe_tasks.values():
             task.cancel()
 
+    def reset_cache(self, *, is_enabled: bool) -> None:
+        """Discard all cached responses, including those of the queries in flight."""
+        self._cache = RecursorCache(time.monotonic) if is_enabled else None
+
+    def forward_cached(self, pending: Forward) -> bytes | None:
+        """Return the cached response to a query, or None if there is none that fits."""
+        entry = self._cached(cache_key(pending.query, pending.packet))
+        if entry is None or len(reply := entry.encode(pending.query)) > pending.room.bytes_max:
+            return None
+        self._counters.recursor_cache_hits += 1
+        return reply
+
+    def resolve_cached(self, pending: Resolve) -> Resolution | None:
+        """Return what `resolve` would, or None unless all responses are cached."""
+        questions, answers = _questions(pending), []
+        for target, type_ in questions:
+            if (answer := self._cached_addresses(target, type_)) is None:
+                return None
+            answers.append(answer)
+        self._counters.recursor_cache_hits += len(answers)
+        return _resolution(questions, answers)
+
+    def _cached(self, key: Key | None) -> CachedResponse | None:
+        return None if key is None or self._cache is None else self._cache.get(key)
+
+    def _cached_addresses(self, target: bytes, type_: int) -> DnsAnswer | None:
+        entry = self._cached(_address_key(target, type_))
+        if entry is not None and entry.parsed is None:
+            query = _address_query(target, type_)
+            entry.parsed = self._read_addresses(entry.encode(query), query)
+        return None if entry is None else entry.parsed
+
     async def forward(self, pending: Forward) -> bytes | None:
         """Forward a query to the recursors, and return the first usable response or None.
 
@@ -168,7 +197,13 @@ class Recursors:
             self._loop_probes[question] = True
             return None
         query = self._with_random_id(pending.packet, pending.query.question)
-        reply = await self._query(query, is_tcp=pending.is_tcp, bytes_max=pending.room.bytes_max)
+        reply = await self._query(
+            query,
+            None if _is_probe(question) else cache_key(pending.query, pending.packet),
+            partial(self.forward_cached, pending),
+            is_tcp=pending.is_tcp,
+            bytes_max=pending.room.bytes_max,
+        )
         if reply is None:
             return None
         reply = pending.packet[:2] + reply[2:]
@@ -178,32 +213,34 @@ class Recursors:
 
     async def resolve(self, pending: Resolve) -> Resolution:
         """Resolve each target hostname to the queried address type, or else to both types."""
-        types = (pending.query.type,) if pending.query.type in (A, AAAA) else (A, AAAA)
-        questions = [(target, type_) for type_ in types for target in pending.targets]
+        questions = _questions(pending)
         answers = await asyncio.gather(*(self._addresses(*question) for question in questions))
-        found: dict[bytes, dict[tuple[bytes, bytes], Record]] = {}
-        for (target, _), answer in zip(questions, answers, strict=True):
-            # The responses for both types have the same CNAMEs, possibly with different TTLs.
-            unique = {(one.owner, one.data[8:]): one for one in answer.answers}
-            found.setdefault(target, {}).update(unique)
-        records = {target: list(unique.values()) for target, unique in found.items()}
-        if any(one.type != CNAME for answer in answers for one in answer.answers):
-            return Resolution(records, NOERROR, ())
-        last = next((one for one in answers if one.rcode == SERVFAIL), answers[-1])
-        return Resolution(records, last.rcode, last.authority)
+        return _resolution(questions, answers)
 
     async def _addresses(self, target: bytes, type_: int) -> DnsAnswer:
-        question = target + struct.pack(">HH", type_, 1)
-        query = self._with_random_id(_QUERY_HEADER + question, question)
-        reply = await self._query(query, is_tcp=False, bytes_max=_RECEIVE_BYTES)
+        key, asked = _address_key(target, type_), _address_query(target, type_)
+
+        def cached() -> bytes | None:
+            if (entry := self._cached(key)) is None:
+                return None
+            self._counters.recursor_cache_hits += 1
+            return entry.encode(asked)
+
+        query = self._with_random_id(_QUERY_HEADER + asked.question, asked.question)
+        reply = cached() or await self._query(
+            query, key, cached, is_tcp=False, bytes_max=_RECEIVE_BYTES
+        )
+        return self._read_addresses(reply, asked)
+
+    def _read_addresses(self, reply: bytes | None, query: Query) -> DnsAnswer:
         if reply is None:
             return DnsAnswer(SERVFAIL)
         try:
-            found = addresses_untrusted(reply, question)
+            found = addresses_untrusted(reply, query.question)
         except ReplyError:
             self._counters.dropped["recursor_reply"] += 1
             return DnsAnswer(SERVFAIL)
-        answers = [one for one in found if one.type in (type_, CNAME)]
+        answers = [one for one in found if one.type in (query.type, CNAME)]
         if is_truncated(reply) and not answers:
             return DnsAnswer(SERVFAIL)
         return DnsAnswer(rcode_of(reply), answers, [one for one in found if one.type == SOA][:1])
@@ -212,22 +249,40 @@ class Recursors:
         id_ = self._rng.getrandbits(16)
         return _UpstreamQuery(id_.to_bytes(2, "big") + packet[2:], id_, question)
 
-    async def _query(self, query: _UpstreamQuery, *, is_tcp: bool, bytes_max: int) -> bytes | None:
+    async def _query(
+        self,
+        query: _UpstreamQuery,
+        key: Key | None,
+        cached: Callable[[], bytes | None],
+        *,
+        is_tcp: bool,
+        bytes_max: int,
+    ) -> bytes | None:
+        """Query the recursors, and cache the reply under `key`. `cached` looks that reply up."""
         if self._in_flight >= self._config.queries_max:
             self._counters.dropped["recursor_limit"] += 1
             return None
         self._in_flight += 1
         self._counters.recursor_queries += 1
-        send = partial(self._query_in_order, query, is_tcp=is_tcp, bytes_max=bytes_max)
+        cache = self._cache
+
+        async def send(addresses: Sequence[Address]) -> tuple[bytes, Address] | tuple[None, None]:
+            found = await self._query_in_order(query, addresses, is_tcp=is_tcp, bytes_max=bytes_max)
+            if found[0] is not None and key is not None and cache is not None:
+                cache.put(key, found[0])
+            return found
+
         try:
-            return await self._limit_duplicates(query.question.lower(), send)
+            return await self._limit_duplicates(query.question.lower(), send, cached)
         finally:
             self._in_flight -= 1
 
-    async def _limit_duplicates(self, question: bytes, send: _SendInOrder) -> bytes | None:
+    async def _limit_duplicates(
+        self, question: bytes, send: _SendInOrder, cached: Callable[[], bytes | None]
+    ) -> bytes | None:
         """Call `send`, but first wait for a response if too many duplicates are in flight.
 
-        Responses are not shared, because they depend on each query's flags and EDNS options.
+        A response depends on the query's flags and options, so only `cached` shares it.
         """
         duplicates = self._duplicates.setdefault(question, _Duplicates())
         if duplicates.started >= DUPLICATES_MAX:
@@ -236,7 +291,7 @@ class Recursors:
                 self._counters.dropped["recursor_duplicate"] += 1
                 return None
             # Any other recursor may be the one that sent this query here.
-            return (await send([duplicates.answered_by]))[0]
+            return cached() or (await send([duplicates.answered_by]))[0]
         duplicates.started += 1
         reply = address = None
         try:
@@ -321,7 +376,7 @@ class Recursors:
 
     async def _is_looping(self, address: Address) -> bool:
         """Return whether a recursor sends a query back here and finds no answer elsewhere."""
-        label = b"loop-%016x" % self._rng.getrandbits(64)
+        label = _LOOP_PREFIX + b"%016x" % self._rng.getrandbits(64)
         # Two labels, because stub resolvers do not forward single-label names.
         question = 2 * (bytes((len(label),)) + label) + b"\0" + struct.pack(">HH", A, 1)
         self._loop_probes[question] = False
@@ -347,6 +402,41 @@ class Recursors:
         except (OSError, ReplyError) as error:
             return getattr(error, "strerror", None) or str(error)
         return ""
+
+
+def _is_probe(question: bytes) -> bool:
+    """Return True for the lowercase question of a probe, which may come from another agent."""
+    is_loop_probe = question[0] == len(_LOOP_PREFIX) + 16 and question.startswith(_LOOP_PREFIX, 1)
+    return is_loop_probe or question == _ROOT_SERVERS
+
+
+def _questions(pending: Resolve) -> list[tuple[bytes, int]]:
+    """Return each hostname and type to look up."""
+    types = (pending.query.type,) if pending.query.type in (A, AAAA) else (A, AAAA)
+    return [(target, type_) for type_ in types for target in pending.targets]
+
+
+def _address_query(target: bytes, type_: int) -> Query:
+    question = target + struct.pack(">HH", type_, CLASS_IN)
+    return Query(bytes(2), _RECURSION_DESIRED, target, type_, question, None)
+
+
+def _address_key(target: bytes, type_: int) -> Key:
+    return target.lower(), type_, CLASS_IN, _RECURSION_DESIRED, False, b""
+
+
+def _resolution(questions: Sequence[tuple[bytes, int]], answers: Sequence[DnsAnswer]) -> Resolution:
+    """Combine the answers to the questions of `_questions`."""
+    found: dict[bytes, dict[tuple[bytes, bytes], Record]] = {}
+    for (target, _), answer in zip(questions, answers, strict=True):
+        # The responses for both types have the same CNAMEs, possibly with different TTLs.
+        unique = {(one.owner, one.data[8:]): one for one in answer.answers}
+        found.setdefault(target, {}).update(unique)
+    records = {target: list(unique.values()) for target, unique in found.items()}
+    if any(one.type != CNAME for answer in answers for one in answer.answers):
+        return Resolution(records, NOERROR, ())
+    last = next((one for one in answers if one.rcode == SERVFAIL), answers[-1])
+    return Resolution(records, last.rcode, last.authority)
 
 
 async def _query_udp(query: _UpstreamQuery, address: Address) -> bytes:

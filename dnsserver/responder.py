@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from functools import partial
 from math import inf
 from random import Random
-from typing import Final
+from typing import Final, Protocol
 
 from msgspec import Struct
 
@@ -63,6 +63,24 @@ class Resolve(Struct, frozen=True):
     """Host names in wire form."""
 
 
+class Resolution(Struct, frozen=True):
+    """The recursors' records for the hostnames in one response."""
+
+    records: Mapping[bytes, Sequence[Record]]
+    """By hostname. Empty if the lookup failed."""
+    rcode: int
+    authority: Sequence[Record]
+    """The response code and SOA record, if no hostname has an address."""
+
+
+class CachedRecursors(Protocol):
+    """Completes work for the recursors from a cache. Each method returns None on a miss."""
+
+    def forward_cached(self, pending: Forward) -> bytes | None: ...
+
+    def resolve_cached(self, pending: Resolve) -> Resolution | None: ...
+
+
 class Awaited(Struct, frozen=True):
     """A lookup that can complete only after data has been fetched."""
 
@@ -108,8 +126,14 @@ class Responder:
     """Turns DNS query packets into responses from a directory, and updates counters. No I/O."""
 
     def __init__(
-        self, directory: Directory, config: DnsConfig, counters: DnsCounters, rng: Random
+        self,
+        directory: Directory,
+        config: DnsConfig,
+        counters: DnsCounters,
+        rng: Random,
+        recursors: CachedRecursors | None = None,
     ) -> None:
+        self._recursors = recursors
         self._config, self._counters, self._rng = config, counters, rng
         self._lookup = Lookup(directory, config, rng)
         self._by_udp: dict[bytes, CachedQuery] = {}
@@ -156,7 +180,7 @@ class Responder:
     def finish_look_up(self, pending: LookUp, plan: LookupResult | OutOfZone) -> bytes | Pending:
         """Return the response for a completed lookup, or more work if it needs recursors."""
         if isinstance(plan, OutOfZone) or plan.unresolved:
-            return _for_recursors(pending.packet, pending.form, plan)
+            return self._for_recursors(pending.packet, pending.form, plan)
         return self._finish(decode_query_untrusted(pending.packet), pending.form, plan)
 
     def resume(
@@ -173,7 +197,11 @@ class Responder:
         `found` maps each hostname to its records. A missing hostname adds no records. `rcode` and
         `authority` are the recursors' response code and SOA record for the target of a CNAME.
         """
+        return self._complete(pending, Resolution(found, rcode, authority))
+
+    def _complete(self, pending: Resolve, resolved: Resolution) -> bytes:
         answer, ttl_s = pending.found.answer, pending.found.cname_ttl_s
+        found = resolved.records
         records = [record for target in pending.targets for record in found.get(target, ())]
         records = [one.with_owner(one.owner, ttl_s) for one in records]
         if pending.query.type == SRV:
@@ -182,7 +210,7 @@ class Responder:
             answer.answers = [*answer.answers, *records]
             # A resolver that does not ask for recursion follows the CNAME itself.
             if pending.query.flags & RD:
-                answer.rcode, answer.authority = rcode, authority
+                answer.rcode, answer.authority = resolved.rcode, resolved.authority
         return self._finish(pending.query, pending.form, pending.found)
 
     def fail(self, query: Query, room: SizeLimit | None = None) -> bytes:
@@ -237,7 +265,7 @@ class Responder:
             awaited = Awaited(partial(self._lookup.fetch, request, missing))
             return LookUp(packet, template, awaited)
         if isinstance(found, OutOfZone) or found.unresolved:
-            return _for_recursors(packet, template, found)
+            return self._for_recursors(packet, template, found)
         responses, cached_count = _responses(template, name, found, self._rng)
         question = packet[HEADER_BYTES : HEADER_BYTES + len(name) + QUESTION_END_BYTES]
         sent = self._assemble(packet[:2], question, found.answer.rcode, responses)
@@ -253,6 +281,18 @@ class Responder:
                 serial + 1.0 if found.soa else inf,
             )
         return sent
+
+    def _for_recursors(
+        self, packet: bytes, template: ResponseTemplate, found: LookupResult | OutOfZone
+    ) -> bytes | Forward | Resolve:
+        """Return the work for the recursors, or the response if their answers are cached."""
+        query, cached = decode_query_untrusted(packet), self._recursors
+        if isinstance(found, OutOfZone):
+            forward = Forward(query, packet, template.is_tcp, template.size_limit)
+            return (None if cached is None else cached.forward_cached(forward)) or forward
+        resolve = Resolve(query, template, found, found.unresolved)
+        resolved = None if cached is None else cached.resolve_cached(resolve)
+        return resolve if resolved is None else self._complete(resolve, resolved)
 
     def _reject(self, packet: bytes, rejection: QueryRejectedError) -> bytes | None:
         self._counters.rejected[rejection.reason] += 1
@@ -290,15 +330,6 @@ class Responder:
         self._counters.responses[rcode] += 1
         self._counters.shortened += is_truncated
         return b"".join((id_, head, question, rest))
-
-
-def _for_recursors(
-    packet: bytes, template: ResponseTemplate, found: LookupResult | OutOfZone
-) -> Forward | Resolve:
-    query = decode_query_untrusted(packet)
-    if isinstance(found, OutOfZone):
-        return Forward(query, packet, template.is_tcp, template.size_limit)
-    return Resolve(query, template, found, found.unresolved)
 
 
 def _responses(

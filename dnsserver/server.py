@@ -56,13 +56,16 @@ class DnsServer:
         return () if self._recursors is None else self._recursors.failures
 
     def reconfigure(self, config: DnsConfig, limits: ServerLimits) -> None:
-        """Apply new settings to subsequent queries, and clear the response cache."""
+        """Apply new settings to subsequent queries, and clear the caches."""
         self._config, self._limits = config, limits
-        self._responder = Responder(self._directory, config, self.counters, self._rng)
         if self._recursors is None or self._recursors.config != config.recursors:
             if self._recursors is not None:
                 self._recursors.close()
             self._recursors = Recursors(config.recursors, self.counters, SystemRandom())
+        self.clear_recursor_cache()
+        self._responder = Responder(
+            self._directory, config, self.counters, self._rng, self._recursors
+        )
         self._deferred.configure(self._responder, self._recursors)
         self._limiter = (
             RateLimiter(limits.responses_per_s, limits.slip) if limits.responses_per_s else None
@@ -71,6 +74,10 @@ class DnsServer:
             udp.configure(self._responder, limits, self._limiter)
         for tcp in self._tcp:
             tcp.configure(self._responder, limits)
+
+    def clear_recursor_cache(self) -> None:
+        if self._recursors is not None:
+            self._recursors.reset_cache(is_enabled=self._config.enable_recursor_cache)
 
     async def start(self, addresses: Sequence[Address]) -> None:
         """Listen on UDP and TCP at each (IP, port).

@@ -165,6 +165,9 @@ class DnsRuntime:
         )
         self._server.reconfigure(config.dns_server_config(), config.dns_server_limits())
 
+    def clear_recursor_cache(self) -> None:
+        self._server.clear_recursor_cache()
+
     def facts(self) -> DnsFacts:
         """Return the number of recursors and those that are down or looping, for diagnostics."""
         dead: list[Cause] = []

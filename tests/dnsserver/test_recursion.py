@@ -85,6 +85,7 @@ def run(
     directory: FakeDirectory | None = None,
     timeout_s: float = 5.0,
     queries_max: int = 512,
+    has_cache: bool = False,
 ) -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:
@@ -92,7 +93,8 @@ def run(
             config = DnsConfig(
                 recursors=RecursorConfig(
                     addresses=addresses, timeout_s=timeout_s, queries_max=queries_max
-                )
+                ),
+                enable_recursor_cache=has_cache,
             )
             server = DnsServer(directory or FakeDirectory(), config, rng=Random(1))
             await server.start([("127.0.0.1", 0)])

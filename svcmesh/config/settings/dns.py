@@ -57,6 +57,10 @@ class DnsConfig:
     recursor_strategy: str = setting("dns_config.recursor_strategy", S, "sequential",
         reloadable=True, choices=("sequential", "random"),
         doc="Order in which recursors are tried: as listed, or random for each query.")
+    enable_recursor_cache: bool = setting("dns_config.enable_recursor_cache", BOOL, True,
+        reloadable=True,
+        doc="Cache the recursors' responses for their TTL: at most an hour, or a minute if "
+            "negative. Not available in Consul.")
     response_rate_limit: int = setting("dns_config.response_rate_limit", INT, 0,
         reloadable=True, within=NOT_NEGATIVE,
         doc="Maximum UDP responses per second to one client network (IPv4 /24, IPv6 /56), to limit "

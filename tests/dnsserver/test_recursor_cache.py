@@ -1,0 +1,199 @@
+"""The cache of recursor responses."""
+
+import asyncio
+
+import pytest
+from dnslib import RR, DNSRecord
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dnsserver import DnsServer, recursor_cache
+from dnsserver.query import decode_query_untrusted
+from dnsserver.recursor_cache import RecursorCache, cache_key
+from tests.dnsserver.fakes import FakeDirectory, Seen, decode, opt_record, query
+from tests.dnsserver.test_recursion import EXAMPLE, Recursor, negative, run
+from tests.dnsserver.test_server import ask_udp, framed, read_framed
+
+NAME = "www.example.com"
+WWW = query(NAME)
+ADDRESS = f"{NAME}. 300 A 192.0.2.1"
+ALIAS = f"{NAME}. 300 CNAME other.example.com."
+SUBNET = b"\0\x08\0\7\0\1\x18\0\x0a\1\2"
+
+
+def soa(ttl_s: int, minimum_s: int) -> str:
+    return f"example.com. {ttl_s} SOA ns.example.com. h.example.com. 1 2 3 4 {minimum_s}"
+
+
+def reply(answer: str = "", authority: str = "", *, to: bytes = WWW, **header: int) -> bytes:
+    record = DNSRecord.parse(to).reply()
+    record.add_answer(*RR.fromZone(answer))
+    record.add_auth(*RR.fromZone(authority))
+    for name, value in header.items():
+        setattr(record.header, name, value)
+    return bytes(record.pack())
+
+
+class Cache:
+    """A cache with a manual clock, which takes packets."""
+
+    def __init__(self) -> None:
+        self.now = 100.0
+        self._cache = RecursorCache(lambda: self.now)
+
+    def put(self, packet: bytes, response: bytes) -> None:
+        if (key := cache_key(decode_query_untrusted(packet), packet)) is not None:
+            self._cache.put(key, response)
+
+    def get(self, packet: bytes) -> Seen | None:
+        asked = decode_query_untrusted(packet)
+        key = cache_key(asked, packet)
+        entry = None if key is None else self._cache.get(key)
+        return None if entry is None else decode(entry.encode(asked))
+
+
+def test_cached_response_has_the_clients_question_and_reduced_ttls() -> None:
+    cache = Cache()
+    cache.put(WWW, reply(ADDRESS))
+    cache.now += 7.5
+    seen = cache.get(query("WWW.example.com"))
+    assert seen is not None
+    assert (seen.flags, seen.answer) == ("qr rd ra", ["WWW.example.com. 293 IN A 192.0.2.1"])
+
+
+@pytest.mark.parametrize(
+    ("response", "lifetime_s"),
+    [
+        (reply(ADDRESS), 300),
+        (reply(f"{ALIAS}\nother.example.com. 20 A 192.0.2.1"), 20),
+        (reply(f"{NAME}. 86400 A 192.0.2.1"), 3600),
+        (reply("", soa(300, 300), rcode=3), 60),
+        (reply("", soa(300, 10)), 10),
+        (reply("", soa(5, 300)), 5),
+        (reply(ALIAS, soa(300, 300)), 60),
+        (reply(ALIAS), 0),
+        (reply(rcode=3), 0),
+        (reply("", "example.com. 300 NS ns.example.com."), 0),
+        (reply(f"{NAME}. 0 A 192.0.2.1"), 0),
+        (reply(f"{NAME}. {2**31} A 192.0.2.1"), 0),
+        (reply(ADDRESS, tc=1), 0),
+        (reply("", soa(300, 300), rcode=2), 0),
+        (reply(ADDRESS)[:-1], 0),
+    ],
+)
+def test_lifetime_of_a_response(response: bytes, lifetime_s: int) -> None:
+    cache = Cache()
+    cache.put(WWW, response)
+    if lifetime_s:
+        cache.now += lifetime_s - 0.5
+        assert cache.get(WWW) is not None
+        cache.now += 0.5
+    assert cache.get(WWW) is None
+
+
+@pytest.mark.parametrize(
+    "other",
+    [
+        query(NAME, "AAAA"),
+        query(NAME, class_=3),
+        query(NAME, flags=0x0000),
+        query(NAME, flags=0x0110),
+        query(NAME, flags=0x0120),
+        query(NAME, opt=opt_record(1232, do=True)),
+        query(NAME, opt=opt_record(1232, options=SUBNET)),
+        query(NAME, opt=opt_record(1232, options=b"\xfd\xe9\0\1x")),
+        query(NAME, counts=(1, 0, 0, 1), rest=b"\0\0\xfa\0\xff\0\0\0\0\0\0"),
+    ],
+)
+def test_query_with_other_flags_or_options_does_not_share_a_response(other: bytes) -> None:
+    for stored, asked in (WWW, other), (other, WWW):
+        cache = Cache()
+        cache.put(stored, reply(ADDRESS))
+        assert cache.get(asked) is None
+
+
+def test_subnet_scope_is_kept_but_a_cookie_is_not() -> None:
+    scoped = SUBNET[:7] + b"\x10" + SUBNET[8:]
+    response = reply(ADDRESS) + opt_record(4096, options=b"\0\x0a\0\x08cookie!!" + scoped)
+    cache = Cache()
+    cache.put(
+        query(NAME, opt=opt_record(1232, options=SUBNET + b"\0\x0a\0\x08cookie!!")),
+        response[:11] + b"\1" + response[12:],
+    )
+    seen = cache.get(query(NAME, opt=opt_record(1400, options=SUBNET)))
+    assert seen is not None
+    assert seen.opt == (1400, 0, scoped)
+    assert cache.get(query(NAME, opt=opt_record(1232, options=SUBNET[:-1] + b"\3"))) is None
+
+
+def test_least_recently_used_response_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(recursor_cache, "CACHE_BYTES_MAX", 2000)
+    cache = Cache()
+    packets = [query(f"n{number}.example.com") for number in range(3)]
+    for packet in packets:
+        cache.put(packet, reply(ADDRESS, to=packet))
+        cache.get(packets[0])
+    assert [cache.get(packet) is not None for packet in packets] == [True, False, True]
+
+
+@given(counts=st.tuples(*[st.integers(0, 2)] * 3), rest=st.binary(max_size=60))
+def test_arbitrary_records_do_not_raise(counts: tuple[int, int, int], rest: bytes) -> None:
+    sections = b"".join(count.to_bytes(2, "big") for count in counts)
+    Cache().put(WWW, b"\0\0\x81\x80\0\1" + sections + WWW[12:] + rest)
+
+
+def test_repeated_name_reaches_the_recursor_once() -> None:
+    recursor, directory = Recursor(EXAMPLE), FakeDirectory()
+    directory.add_node("db", NAME)
+
+    async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
+        for packet in WWW, WWW, query("db.node.consul"):
+            [(response, _)] = await ask_udp(address, packet)
+            assert decode(response).answer[-1].endswith(" A 192.0.2.1")
+        reader, writer = await asyncio.open_connection(*address)
+        writer.write(framed(WWW))
+        assert len(decode(await read_framed(reader)).answer) == 1
+        writer.close()
+        assert (len(recursor.asked), recursor.asked_tcp) == (1, [])
+        assert server.counters.recursor_cache_hits == 3
+
+    run(scenario, recursor, directory=directory, has_cache=True)
+
+
+@pytest.mark.parametrize(
+    "packet", [query("", "NS"), query("loop-0123456789abcdef.loop-0123456789abcdef")]
+)
+def test_probes_are_not_cached(packet: bytes) -> None:
+    recursor = Recursor(negative(3))
+
+    async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
+        for _ in range(2):
+            await ask_udp(address, packet)
+        assert len(recursor.asked) == 2
+
+    run(scenario, recursor, has_cache=True)
+
+
+def test_cached_response_that_is_too_large_for_the_client_is_not_used() -> None:
+    many = "\n".join(f"{NAME}. 300 A 192.0.2.{number}" for number in range(40))
+    recursor = Recursor(lambda packet: [reply(many, to=packet)])
+
+    async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
+        await ask_udp(address, query(NAME, opt=opt_record(1232)))
+        [(response, _)] = await ask_udp(address, WWW)
+        assert "tc" in decode(response).flags
+
+    run(scenario, recursor, has_cache=True)
+
+
+def test_clearing_the_cache_makes_the_next_query_reach_the_recursor() -> None:
+    recursor = Recursor(EXAMPLE)
+
+    async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
+        await ask_udp(address, WWW)
+        server.clear_recursor_cache()
+        for _ in range(2):
+            await ask_udp(address, WWW)
+        assert len(recursor.asked) == 2
+
+    run(scenario, recursor, has_cache=True)
