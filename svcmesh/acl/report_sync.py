@@ -7,17 +7,17 @@ Nothing is known about an agent without a report.
 
 import asyncio
 from collections.abc import Callable, Hashable, Mapping
-from typing import Any, Final
+from typing import Final, Generic, TypeVar
 
 from msgspec import Struct
+from msgspec.structs import astuple
 
-from svcmesh.acl.rpc_methods import PermissionCheck, RpcMethod, RpcMethods, requires_node_write
+from svcmesh.acl.rpc_methods import NodeRpc
 from svcmesh.acl.server_sync import ServerSync
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.disk.write_behind import WriteBehindFile
 from svcmesh.lib.loop.ticks import next_tick
-from svcmesh.net.rpc import Body, RpcError
-from svcmesh.net.rpc.bodies import read_call_untrusted
+from svcmesh.net.rpc import ErrorCode, RpcError, RpcMethods
 from svcmesh.net.rpc.packing import pack
 
 POLL_S: Final = 1.0
@@ -29,51 +29,49 @@ REPORTS_BYTES_MAX: Final = 64 * 1024 * 1024
 """Limit for all agents together. Reports that would exceed it are rejected."""
 
 
-class _Report(Struct, frozen=True):
-    fields: list[Body]
+Report = TypeVar("Report", bound=NodeRpc[None])
+
+
+class _Received(Struct, Generic[Report], frozen=True):
+    report: Report
     size_bytes: int
     at: float
     """When the report arrived, in event loop time."""
 
 
-class AgentReports:
+class AgentReports(Generic[Report]):
     """Saves one kind of report, such as this agent's ACL denials, and sends it to all servers.
 
     On a server, it also collects the reports of other agents.
     """
 
     def __init__(
-        self,
-        servers: ServerSync,
-        disk: GroupCommitter,
-        *,
-        method: str,
-        form: Any,  # noqa: ANN401 -- a type
-        file: str,
+        self, servers: ServerSync, disk: GroupCommitter, report_type: type[Report], *, file: str
     ) -> None:
-        """Set up reporting through the RPC `method`, whose body is [node, *fields] of type `form`.
+        """Set up reporting through the RPC `report_type`.
 
         `file` is the name of the file in the data directory that stores this agent's report.
         """
         self._servers, self._file = servers, WriteBehindFile(disk, file)
-        self._method, self._form = method, form
-        self._reports: dict[str, _Report] = {}
+        self._report_type = report_type
+        self._reports: dict[str, _Received[Report]] = {}
         self._size_bytes = 0
         """The total size of all reports."""
 
-    def methods(self, requires: PermissionCheck = requires_node_write) -> RpcMethods:
-        """Return the RPC method by which a server receives reports."""
-        return {self._method: RpcMethod(self._handle, requires)}
+    @property
+    def methods(self) -> RpcMethods:
+        """The RPC method by which a server receives reports."""
+        return self._report_type.handled_by(self._handle)
 
-    def others(self) -> Mapping[str, list[Body]]:
+    def others(self) -> Mapping[str, Report]:
         """Return the latest report of every other agent by node name, omitting stale reports."""
         self._evict_stale()
-        return {node: report.fields for node, report in self._reports.items()}
+        return {node: received.report for node, received in self._reports.items()}
 
     async def run(
         self,
         version: Callable[[], Hashable],
-        fields: Callable[[], list[Body]],
+        report: Callable[[], Report],
         serialize: Callable[[], bytes],
     ) -> None:
         """Send and save this agent's report periodically and after changes, until cancelled.
@@ -81,7 +79,7 @@ class AgentReports:
         Args:
             version: Returns a value that changes with the report, or None if there is no report
                 yet.
-            fields: Returns the report's fields to send to the servers.
+            report: Returns the report to send to the servers.
             serialize: Returns the bytes to save to disk.
         """
         sent_version: Hashable = None
@@ -91,7 +89,7 @@ class AgentReports:
             if now is not None and (now != sent_version or at - sent_at >= ALIVE_S):
                 sent_version, sent_at, is_saved = now, at, False
                 self._evict_stale()
-                await self._servers.send_to_all(self._method, *fields())
+                await self._servers.send_to_all(report())
             if not is_saved and at - saved_at >= SAVE_S:
                 is_saved, saved_at = True, at
                 if (packed := serialize()) != saved:
@@ -107,19 +105,18 @@ class AgentReports:
         }
         self._size_bytes = sum(report.size_bytes for report in self._reports.values())
 
-    async def _handle(self, body: Body, _: float) -> Body:
-        node, *fields = read_call_untrusted(body, self._form, self._method)
+    async def _handle(self, report: Report, _: float) -> None:
+        node = report.node
         if (before := self._reports.pop(node, None)) is not None:
             self._size_bytes -= before.size_bytes
-        size_bytes = len(pack(fields))
+        size_bytes = len(pack(astuple(report)[1:]))
         fits = self._size_bytes + size_bytes <= REPORTS_BYTES_MAX
         if not fits or len(self._reports) >= REPORTS_MAX:
             raise RpcError(
-                "refused", f"{self._method}: cannot store report of {node}: limit reached"
+                ErrorCode.REFUSED, f"{report.METHOD}: cannot store report of {node}: limit reached"
             )
-        self._reports[node] = _Report(fields, size_bytes, _now())
+        self._reports[node] = _Received(report, size_bytes, _now())
         self._size_bytes += size_bytes
-        return None
 
 
 def _now() -> float:

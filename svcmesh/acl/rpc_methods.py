@@ -1,34 +1,48 @@
-"""Declarations of the RPC methods on port 8300, with the permissions that they require.
+"""The base classes of RPCs that require ACL permissions (see `net/rpc/declarations.py`).
 
 A call carries the token on whose behalf it is made (`net/rpc/token_context.py`). A call without a
 token comes from an authenticated server. `agent/rpc_authorization.py` enforces the permissions.
 """
 
-from collections.abc import Awaitable, Callable, Mapping
-from enum import Enum, auto
-from typing import Final, Protocol
-
-from msgspec import Struct
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Protocol, Self
 
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
-from svcmesh.net.rpc import Body
-from svcmesh.net.rpc.serving import Reply
-
-Handler = Callable[[Body, float], Awaitable[Body]]
-PermissionCheck = Callable[[Authorizer, Body], RequiredAccess | None]
-"""Returns the permission that a call lacks, or None.
-
-Must accept malformed bodies, which the handler rejects.
-"""
+from svcmesh.acl.denials import strict
+from svcmesh.net.rpc import AllowedCallers, Reply, Result, Rpc, RpcMethod, RpcMethods
 
 
-class AllowedCallers(Enum):
-    """The callers allowed to use an RPC method that requires no ACL permission."""
+class AuthorizedRpc(Rpc[Result], frozen=True):
+    """An RPC whose handler runs only if the caller's token has the permissions in `needs`."""
 
-    ALL = auto()
-    """Any caller. The method is public, or its handler authorizes the call."""
-    SERVERS = auto()
-    """Only servers, because the responses are unfiltered."""
+    CALLERS = AllowedCallers.AUTHORIZED
+
+    def needs(self) -> Iterable[RequiredAccess]:
+        """Return the ACL permissions that the request requires. The default is `acl:write`."""
+        return (RequiredAccess(Resource.ACL, AccessLevel.WRITE),)
+
+    def missing(self, authorizer: Authorizer) -> RequiredAccess | None:
+        """Return a permission that the token lacks for this request, or None."""
+        return authorizer.first_missing(self.needs())
+
+
+class NodeRpc(AuthorizedRpc[Result], frozen=True):
+    """An RPC that an agent makes about its own node, which requires `node:write`."""
+
+    node: str
+
+    def needs(self) -> Iterable[RequiredAccess]:
+        return (RequiredAccess(Resource.NODE, AccessLevel.WRITE, self.node),)
+
+
+class LenientNodeRpc(NodeRpc[Result], frozen=True):
+    """A `NodeRpc` that is not recorded as a denial while ACLs are not enforced.
+
+    Many agents have no token at that stage.
+    """
+
+    def missing(self, authorizer: Authorizer) -> RequiredAccess | None:
+        return super().missing(authorizer) if authorizer is strict(authorizer) else None
 
 
 class Caller(Protocol):
@@ -58,48 +72,20 @@ class Caller(Protocol):
         """Record that the caller was denied `need`, and return the error message."""
 
 
-class SelfAuthorizing(Struct, frozen=True):
-    """Marks an RPC method whose handler authorizes the caller and filters results itself."""
+class SelfAuthorizingRpc(Rpc[Result], frozen=True):
+    """An RPC whose handler authorizes the caller and filters the response itself."""
 
-    handler: Callable[[Caller, Body, float], Awaitable[Body]]
-    """Called instead of `RpcMethod.handler`."""
+    CALLERS = AllowedCallers.AUTHORIZED
 
+    @classmethod
+    def handled_by(  # type: ignore[override]  # so that a handler cannot omit the caller
+        cls,
+        handler: Callable[[Self, float, Caller | None], Awaitable[Result]],
+        direct: Callable[[Self, Reply[Result]], bool] | None = None,
+    ) -> RpcMethods:
+        """Like `Rpc.handled_by`, but `handler` also receives the caller.
 
-class RpcMethod(Struct, frozen=True):
-    """An RPC method and its access rule. `handler` receives the body and the seconds left."""
-
-    handler: Handler
-    requires: AllowedCallers | PermissionCheck | SelfAuthorizing
-    direct: Callable[[Body, Reply], bool] | None = None
-    """Fast path that responds without creating a task, if it can (`rpc.Methods`)."""
-
-
-class RpcNotification(Struct, frozen=True):
-    """A one-way RPC method, which sends no response."""
-
-    handler: Callable[[Body], None]
-    requires: AllowedCallers
-
-
-RpcMethods = Mapping[str, RpcMethod | RpcNotification]
-"""RPC methods by name."""
-
-
-def requires(resource: Resource, access: AccessLevel) -> PermissionCheck:
-    """Return a permission check that requires `access` on `resource`."""
-    need = RequiredAccess(resource, access)
-    return lambda authorizer, _: authorizer.missing(need)
-
-
-def requires_named_write(resource: Resource) -> PermissionCheck:
-    """Return a check that requires write access to the name in the body's first element."""
-
-    def missing(authorizer: Authorizer, body: Body) -> RequiredAccess | None:
-        name = body[0] if isinstance(body, list) and body and isinstance(body[0], str) else ""
-        return authorizer.missing(RequiredAccess(resource, AccessLevel.WRITE, name))
-
-    return missing
-
-
-requires_node_write: Final = requires_named_write(Resource.NODE)
-"""For calls that an agent makes about its own node."""
+        The caller is None if ACLs are disabled, or if a server calls on its own behalf. `direct` is
+        used only for such calls.
+        """
+        return {cls.METHOD: RpcMethod(cls, handler, direct)}

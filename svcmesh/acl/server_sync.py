@@ -13,11 +13,11 @@ from random import Random
 from typing import Final, Protocol
 
 from svcmesh.acl.agent_tokens import AgentTokenStore, TokenReplacedError
-from svcmesh.acl.token_sync import StateRevision
+from svcmesh.acl.token_sync import ReplicaPoll, StateRevision
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.loop.bounded_dict import RepeatSuppressor
-from svcmesh.net.rpc import Address, Body, RpcError, RpcPool
+from svcmesh.net.rpc import Address, ErrorCode, Rpc, RpcError, RpcPool
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 
 logger = logging.getLogger("acl")
@@ -41,7 +41,7 @@ class Replicated(Protocol):
     def revision(self) -> StateRevision:
         """The version of the replicated state."""
 
-    async def apply_untrusted(self, answer: Body) -> None:
+    async def apply_untrusted(self, answer: bytes) -> None:
         """Apply an update from a server.
 
         Raises:
@@ -53,7 +53,10 @@ class Replicated(Protocol):
 
 
 class ServerSync:
-    """Sends reports to the servers and replicates state from them, using the agent token."""
+    """Calls the servers with the agent token, to send them data or to replicate their state.
+
+    The data is a report, such as this agent's ACL denials or the connections of its sidecars.
+    """
 
     def __init__(
         self,
@@ -74,19 +77,17 @@ class ServerSync:
         """For each method, the servers whose last call failed and when the failures started."""
         self._warnings = RepeatSuppressor(REPEAT_LOG_S)
 
-    async def send_to_all(self, method: str, *fields: Body) -> None:
-        """Call `method` on every live server with [node name, *fields]. Failures are only logged.
+    async def send_to_all(self, report: Rpc[None]) -> None:
+        """Send a report to every live server. Failures are only logged.
 
         If this agent is a server, it is trusted without a token.
         """
         TOKEN.set(self._tokens.agent)
-        now = asyncio.get_running_loop().time()
+        method, now = report.METHOD, asyncio.get_running_loop().time()
         before, failing = self._failing_since.get(method, {}), dict[Address, float]()
         for server in self.alive():
             try:
-                await self.calls.call(
-                    server, method, [self.node_name, *fields], timeout_s=SEND_TIMEOUT_S
-                )
+                await self.calls.call(server, report, timeout_s=SEND_TIMEOUT_S)
             except SvcmeshError as error:
                 logger.debug("%s: failed to send report to a server: %s", method, error)
                 since = failing[server] = before.get(server, now)
@@ -99,17 +100,22 @@ class ServerSync:
         self._failing_since[method] = failing
 
     async def follow(
-        self, method: str, replica: Replicated, *, wait_s: float, interval_s: float = 0.0
+        self,
+        poll: type[ReplicaPoll],
+        replica: Replicated,
+        *,
+        wait_s: float,
+        interval_s: float = 0.0,
     ) -> None:
         """Keep a replica up to date with blocking queries to a server, until cancelled.
 
         Args:
-            method: The RPC that returns changes. Its body is [node, *edition].
+            poll: The RPC that returns the changes since the replica's revision.
             replica: Receives the updates and errors.
             wait_s: How long the server blocks if nothing changes.
             interval_s: Minimum time between the starts of two queries.
         """
-        clock = asyncio.get_running_loop().time
+        method, clock = poll.METHOD, asyncio.get_running_loop().time
         server = None
         while True:
             # Restart the query immediately if the agent token changes.
@@ -120,21 +126,21 @@ class ServerSync:
                         server = self.rng.choice(alive) if alive else None
                     try:
                         await replica.apply_untrusted(
-                            await self._query(server, method, replica, wait_s)
+                            await self._query(server, poll, replica, wait_s)
                         )
                     except SvcmeshError as error:
                         logger.debug("%s: failed to fetch updates from a server: %s", method, error)
-                        is_refused = isinstance(error, RpcError) and error.code == "refused"
+                        is_refused = isinstance(error, RpcError) and error.code == ErrorCode.REFUSED
                         replica.handle_error(error, is_refused=is_refused)
                         server, pause_s = None, DENIED_RETRY_S if is_refused else RETRY_S
                     rest_s = max(0.0, sent_at + pause_s - clock())
                     await asyncio.sleep(rest_s + self.rng.uniform(0.0, JITTER_S))
 
     async def _query(
-        self, server: Address | None, method: str, replica: Replicated, wait_s: float
-    ) -> Body:
+        self, server: Address | None, poll: type[ReplicaPoll], replica: Replicated, wait_s: float
+    ) -> bytes:
         if server is None:
             raise SvcmeshError("no server is alive")
         TOKEN.set(self._tokens.agent or ANONYMOUS)
-        request = [self.node_name, *replica.revision]
-        return await self.calls.call(server, method, request, timeout_s=wait_s + RESPONSE_GRACE_S)
+        request = poll(self.node_name, *replica.revision)
+        return await self.calls.call(server, request, timeout_s=wait_s + RESPONSE_GRACE_S)

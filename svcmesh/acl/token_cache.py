@@ -8,9 +8,9 @@ import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from math import inf
-from typing import Final
+from typing import Annotated, Final, Literal, Self
 
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from svcmesh.acl.authorizer import (
     AccessLevel,
@@ -21,28 +21,16 @@ from svcmesh.acl.authorizer import (
     to_wire_name,
 )
 from svcmesh.acl.resolver import AclUnavailableError, ResolvedToken
+from svcmesh.acl.rpc_methods import AuthorizedRpc
 from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.clock import boot_time
 from svcmesh.lib.loop.tasks import SharedTasks
-from svcmesh.net.rpc import Address, Body, RpcError, RpcPool
+from svcmesh.net.rpc import Address, AllowedCallers, Rpc, RpcError, RpcPool
 from svcmesh.net.rpc.packing import pack, typed_decoder
 
-METHOD: Final = "acl.bearer"
-"""RPC to a server.
-
-The body is ["secret" or "accessor", ID]. The response is [accessor, rules, milliseconds left or 0],
-or None if there is no such token. Accessor IDs are not secret, so a lookup by accessor returns only
-the service and node rules, which prepared queries need.
-"""
-METHOD_AT_INDEX: Final = "acl.token-at-index"
-"""Like `METHOD`, but the server first applies a write. The body is [lookup, the write's index]."""
-SECRETS: Final = "acl.secrets"
-"""RPC that returns secret IDs to a caller that may manage tokens.
-
-The body is [accessor, ...], and the response is [secret or None, ...].
-"""
-SECRET, ACCESSOR = "secret", "accessor"
+SECRET: Final = "secret"  # noqa: S105 -- not a secret
+ACCESSOR: Final = "accessor"
 FRESH_S: Final = 0.5
 STALE_RETRY_S: Final = 2.0
 """How long a stale entry is served without retrying after no server responded."""
@@ -58,8 +46,55 @@ SERVERS_TRIED_MAX: Final = 3
 
 _read_rules: Final = typed_decoder(list[Rule])
 
-_Key = tuple[str, str]
-"""`SECRET` or `ACCESSOR`, and the corresponding ID."""
+
+class TokenRules(Struct, frozen=True, array_like=True):
+    """A token as a server has resolved it."""
+
+    accessor: str
+    rules: bytes
+    """The result of `pack_rules`."""
+    left_ms: int
+    """The remaining lifetime, or 0 if the token never expires."""
+
+
+class ResolveToken(Rpc[TokenRules | None], frozen=True):
+    """Asks a server for a token's rules. The response is None if there is no such token.
+
+    It is authorized by knowing the secret ID, or an accessor ID that a prepared query uses.
+    Accessor IDs are not secret, so a lookup by accessor returns only the service and node rules,
+    which prepared queries need.
+    """
+
+    METHOD = "acl.bearer"
+    CALLERS = AllowedCallers.ALL
+
+    kind: Literal["secret", "accessor"]
+    id: Annotated[str, Meta(max_length=1024)]
+
+
+class ResolveTokenAtIndex(Rpc[TokenRules | None], frozen=True):
+    """Like `ResolveToken`, but the server first applies the ACL write at `index`."""
+
+    METHOD = "acl.token-at-index"
+    CALLERS = AllowedCallers.ALL
+
+    lookup: ResolveToken
+    index: int
+
+
+class FetchSecrets(AuthorizedRpc[list[str | None]], frozen=True):
+    """Asks a server for the secret ID of each token, or None if the token does not exist."""
+
+    METHOD = "acl.secrets"
+    IS_BARE = True
+
+    accessors: list[str]
+
+    @classmethod
+    def from_body_untrusted(cls, body: object) -> Self:
+        # The bare field is an array too, but one that contains no array.
+        is_array_of_fields = isinstance(body, list) and body and isinstance(body[0], list)
+        return super().from_body_untrusted(body if is_array_of_fields else [body])
 
 
 class _CacheEntry(Struct):
@@ -95,8 +130,8 @@ class TokenCache:
         self._calls, self._servers, self._default = calls, servers, default
         self._joined = joined
         self._loop = asyncio.get_running_loop()
-        self._entries: BoundedDict[_Key, _CacheEntry] = BoundedDict(ENTRIES_MAX)
-        self._in_flight = SharedTasks[tuple[_Key, int], ResolvedToken | None]()
+        self._entries: BoundedDict[ResolveToken, _CacheEntry] = BoundedDict(ENTRIES_MAX)
+        self._in_flight = SharedTasks[tuple[ResolveToken, int], ResolvedToken | None]()
         self._write_count, self._written_index, self._written_at = 0, 0, -inf
 
     def observe_write(self, index: int) -> None:
@@ -116,7 +151,7 @@ class TokenCache:
 
     def known(self, secret: str) -> ResolvedToken | None:
         """Return the token if the cache has a fresh entry for it, else None."""
-        entry = self._entries.get((SECRET, secret))
+        entry = self._entries.get(ResolveToken(SECRET, secret))
         return entry.token if entry is not None and self._is_fresh(entry) else None
 
     async def find(self, secret: str) -> ResolvedToken | None:
@@ -125,7 +160,7 @@ class TokenCache:
         Raises:
             AclUnavailableError: No server responds, and no unexpired token is cached.
         """
-        return await self._find((SECRET, secret))
+        return await self._find(ResolveToken(SECRET, secret))
 
     async def find_accessor(self, accessor: str) -> ResolvedToken | None:
         """Resolve an accessor ID. Return None if no such token exists.
@@ -133,7 +168,7 @@ class TokenCache:
         Raises:
             AclUnavailableError: No server responds, and no unexpired token is cached.
         """
-        return await self._find((ACCESSOR, accessor))
+        return await self._find(ResolveToken(ACCESSOR, accessor))
 
     def evict(self, accessors: Collection[str]) -> None:
         """Evict the tokens with these accessor IDs, because they were changed or deleted."""
@@ -143,28 +178,23 @@ class TokenCache:
 
     async def find_secrets(self, accessors: Collection[str]) -> Mapping[str, str]:
         """Fetch secret IDs by accessor ID. The result is empty if no server returns them."""
-        requested = [*accessors]
+        request = FetchSecrets([*accessors])
         for server in self._servers()[:SERVERS_TRIED_MAX]:
             with suppress(SvcmeshError):
-                answer = await self._calls.call(
-                    server, SECRETS, requested, timeout_s=QUERY_TIMEOUT_S
-                )
-                if isinstance(answer, list):
-                    pairs = zip(requested, answer, strict=False)
-                    return {
-                        accessor: secret for accessor, secret in pairs if isinstance(secret, str)
-                    }
+                secrets = await self._calls.call(server, request, timeout_s=QUERY_TIMEOUT_S)
+                pairs = zip(request.accessors, secrets, strict=False)
+                return {accessor: secret for accessor, secret in pairs if secret is not None}
         return {}
 
     def left_s(self, secret: str) -> float | None:
         """Return the seconds until a cached token expires, or None if no expiration is known."""
-        entry = self._entries.get((SECRET, secret))
+        entry = self._entries.get(ResolveToken(SECRET, secret))
         return None if entry is None or entry.expires_at == inf else entry.expires_at - boot_time()
 
     def _is_fresh(self, entry: _CacheEntry) -> bool:
         return entry.write_count == self._write_count and entry.fresh_until > self._loop.time()
 
-    async def _find(self, key: _Key) -> ResolvedToken | None:
+    async def _find(self, key: ResolveToken) -> ResolvedToken | None:
         entry = self._entries.get(key)
         if entry is not None and self._is_fresh(entry):
             return entry.token
@@ -173,7 +203,7 @@ class TokenCache:
         query = self._in_flight.get_or_start((key, count), lambda: self._query(key, count))
         return await asyncio.shield(query)
 
-    async def _query(self, key: _Key, write_count: int) -> ResolvedToken | None:
+    async def _query(self, key: ResolveToken, write_count: int) -> ResolvedToken | None:
         if not self._servers():
             await self._joined()
         watchdog = self._calls.watchdog
@@ -181,7 +211,7 @@ class TokenCache:
             wait = watchdog.wait if is_last_resort else watchdog.wait_if_responsive
             try:
                 answer = await wait(server, self._call(server, key))
-                return self._store_untrusted(key, answer, write_count)
+                return self._store(key, answer, write_count)
             except SvcmeshError:
                 # This server is unreachable or cannot resolve tokens now. Try the next.
                 continue
@@ -193,32 +223,28 @@ class TokenCache:
         entry.fresh_until, entry.write_count = self._loop.time() + STALE_RETRY_S, write_count
         return entry.token
 
-    async def _call(self, server: Address, key: _Key) -> Body:
+    async def _call(self, server: Address, key: ResolveToken) -> TokenRules | None:
         if index := self.index_min:
             # The server may be of an earlier release, or have no leader to catch up with.
             with suppress(RpcError):
-                body = [list(key), index]
-                return await self._calls.call(
-                    server, METHOD_AT_INDEX, body, timeout_s=QUERY_TIMEOUT_S
-                )
-        return await self._calls.call(server, METHOD, list(key), timeout_s=QUERY_TIMEOUT_S)
+                request = ResolveTokenAtIndex(key, index)
+                return await self._calls.call(server, request, timeout_s=QUERY_TIMEOUT_S)
+        return await self._calls.call(server, key, timeout_s=QUERY_TIMEOUT_S)
 
-    def _store_untrusted(self, key: _Key, answer: Body, write_count: int) -> ResolvedToken | None:
+    def _store(
+        self, key: ResolveToken, found: TokenRules | None, write_count: int
+    ) -> ResolvedToken | None:
+        """Cache a server's response. Raise DecodeError if its rules are malformed."""
         entry = self._entries.get(key) or _CacheEntry()
-        match answer:
-            case None:
-                entry.token = None
-            case [str() as accessor, bytes() as rules, int() as left_ms]:
-                # Reuse the object if the rules are unchanged, so that watchers see no change.
-                if entry.token is None or (entry.token.accessor, entry.rules) != (
-                    accessor,
-                    rules,
-                ):
-                    authorizer = Authorizer(unpack_rules_untrusted(rules), default=self._default)
-                    entry.token, entry.rules = ResolvedToken(accessor, authorizer), rules
-                entry.expires_at = boot_time() + left_ms / 1000 if left_ms else inf
-            case _:
-                raise DecodeError("acl-bearer", "expected [accessor, rules, milliseconds left]")
+        if found is None:
+            entry.token = None
+        else:
+            accessor, rules = found.accessor, found.rules
+            # Reuse the object if the rules are unchanged, so that watchers see no change.
+            if entry.token is None or (entry.token.accessor, entry.rules) != (accessor, rules):
+                authorizer = Authorizer(unpack_rules_untrusted(rules), default=self._default)
+                entry.token, entry.rules = ResolvedToken(accessor, authorizer), rules
+            entry.expires_at = boot_time() + found.left_ms / 1000 if found.left_ms else inf
         entry.fresh_until, entry.write_count = self._loop.time() + FRESH_S, write_count
         self._entries[key] = entry
         return entry.token

@@ -24,13 +24,19 @@ from svcmesh.acl.authorizer import AccessLevel, Authorizer
 from svcmesh.acl.resolver import AclUnavailableError, ResolvedToken
 from svcmesh.acl.server_sync import ServerSync
 from svcmesh.acl.token_cache import TokenCache, unpack_rules_untrusted
-from svcmesh.acl.token_sync import METHOD, NOTHING, WAIT_S, ReplicatedToken, TokenUpdate, hash_of
+from svcmesh.acl.token_sync import (
+    NOTHING,
+    WAIT_S,
+    PollTokens,
+    ReplicatedToken,
+    TokenUpdate,
+    hash_of,
+)
 from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.disk.write_behind import WriteBehindFile
 from svcmesh.lib.loop.clock import boot_time
 from svcmesh.lib.loop.time_slicing import TimeSlicer
-from svcmesh.net.rpc import Body
 
 logger = logging.getLogger("acl")
 
@@ -231,9 +237,9 @@ class TokenReplica:
 
     async def run(self) -> None:
         """Replicate token updates from the servers, until cancelled."""
-        await self._servers.follow(METHOD, self, wait_s=WAIT_S, interval_s=INTERVAL_S)
+        await self._servers.follow(PollTokens, self, wait_s=WAIT_S, interval_s=INTERVAL_S)
 
-    async def apply_untrusted(self, answer: Body) -> None:
+    async def apply_untrusted(self, answer: bytes) -> None:
         """Apply a token update from a server.
 
         Raises:

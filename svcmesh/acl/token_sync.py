@@ -11,15 +11,12 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
+from svcmesh.acl.authorizer import Authorizer, RequiredAccess
+from svcmesh.acl.denials import strict
+from svcmesh.acl.rpc_methods import NodeRpc
 from svcmesh.errors import DecodeError
-from svcmesh.net.rpc import Body
 from svcmesh.net.rpc.bodies import decode_untrusted
 
-METHOD: Final = "acl.book"
-"""Blocking RPC to a server.
-
-The body is [node, *edition]; the response is a packed `TokenUpdate`.
-"""
 WAIT_S: Final = 60.0
 """How long the server blocks if nothing changes."""
 
@@ -54,6 +51,27 @@ ReplicatedToken = tuple[bytes, str, int, int]
 """Hash of the secret ID, accessor ID, index into `rules`, and milliseconds left (0: no expiry)."""
 
 
+class ReplicaPoll(NodeRpc[bytes], frozen=True):
+    """A blocking query for the changes since the revision of an agent's replica."""
+
+    index: int
+    changed_ms: int
+
+    @property
+    def revision(self) -> StateRevision:
+        return self.index, self.changed_ms
+
+
+class PollTokens(ReplicaPoll, frozen=True):
+    """Asks a server for changes to the ACL tokens. The response is a packed `TokenUpdate`."""
+
+    METHOD = "acl.book"
+
+    def missing(self, authorizer: Authorizer) -> RequiredAccess | None:
+        # Enforced even in permissive mode, because this exposes ACL data.
+        return super().missing(strict(authorizer))
+
+
 class TokenUpdate(Struct, frozen=True, array_like=True):
     """The token changes since an earlier version, or the full set of tokens."""
 
@@ -70,7 +88,7 @@ class TokenUpdate(Struct, frozen=True, array_like=True):
         return msgspec.msgpack.encode(self)
 
     @classmethod
-    def unpack_untrusted(cls, packed: Body) -> "TokenUpdate":
+    def unpack_untrusted(cls, packed: bytes) -> "TokenUpdate":
         """Decode and validate a token update.
 
         Raises:

@@ -5,25 +5,23 @@ a server for tokens that it lacks. Each entry point (HTTP, DNS, RPC) calls the r
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from random import Random
 from typing import TYPE_CHECKING, Final
 
 from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.acl.reports import DenialReports
 from svcmesh.acl.resolver import AclResolver, TokenSource
-from svcmesh.acl.rpc_methods import RpcMethods
 from svcmesh.acl.server_sync import ServerSync
 from svcmesh.agent.settings import default_access
 from svcmesh.api.components import AclReplicationStatus
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.cluster.lan.servers import Servers
 from svcmesh.cluster.wan.rpc import DatacenterRpc
-from svcmesh.cluster.wan.serving import Method
 from svcmesh.config import AgentConfig
 from svcmesh.diagnostics.detectors.acl import AclReplicationFailure
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from svcmesh.net.rpc import RpcPool
+from svcmesh.net.rpc import RpcMethods, RpcPool
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 from svcmesh.store.forwarding.local_waits import restart_on_restore
 from svcmesh.store.store import ConsistentStore
@@ -66,7 +64,7 @@ class AccessControl:
         self.denied: DenialReports | None = None
         self._replica: TokenReplica | None = None
         self._replicator: AclReplicator | None = None
-        self.primary_methods: Mapping[str, Method] = {}
+        self.primary_methods: RpcMethods = {}
         """The ACL replication RPC methods that servers in secondary datacenters may call."""
         self.to_servers = ServerSync(
             calls, servers.addresses, tokens, node_name=at_start.node_name, rng=Random()

@@ -9,10 +9,9 @@ side.
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable
 from typing import Annotated, Final
 
-from msgspec import Meta
+from msgspec import Meta, Struct
 from msgspec.structs import replace
 
 from svcmesh.acl.agent_tokens import TokenKind, TokenReplacedError
@@ -30,13 +29,19 @@ from svcmesh.acl.records import (
     kind_of,
 )
 from svcmesh.acl.resolver import AclResolver, AclUnavailableError, UnknownTokenError
-from svcmesh.acl.rpc_methods import AllowedCallers, RpcMethod, RpcMethods
 from svcmesh.api.components import AclReplicationStatus
 from svcmesh.cluster.wan.rpc import DatacenterRpc
 from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.lib.loop.time_slicing import run_sliced
-from svcmesh.net.rpc import Body, RpcError, seconds_untrusted
-from svcmesh.net.rpc.bodies import read_call_untrusted, read_untrusted
+from svcmesh.net.rpc import (
+    AllowedCallers,
+    ErrorCode,
+    Result,
+    Rpc,
+    RpcError,
+    RpcMethods,
+    seconds_untrusted,
+)
 from svcmesh.store.forwarding.acl import AclStore
 from svcmesh.store.forwarding.forwarder import for_rpc
 from svcmesh.store.state.acl_component import AclComponent
@@ -46,21 +51,6 @@ from svcmesh.store.store import ConsistentStore
 
 logger = logging.getLogger("acl")
 
-DIGESTS: Final = "acl.digests"
-"""Blocking RPC that lists all global records.
-
-Request: [token, index, wait in seconds]. Response, once the index differs: the new index and each
-record's kind, ID and digest.
-"""
-RECORDS: Final = "acl.records"
-"""RPC that fetches records. Request: [token, [[kind, id], ...]]. Response: those that exist."""
-COPIED: Final = "acl.copied"
-"""RPC that asks the leader for the replication status.
-
-Request: [None, forwarding hop count]. Response: the error ("" if none) and the time since which
-replication has been failing.
-"""
-
 PAUSE_S: Final = 0.25
 """Pause between rounds, because tokens are often created in bursts."""
 RETRY_S: Final = 2.0
@@ -69,8 +59,6 @@ CHECK_S: Final = 30.0
 WAIT_S: Final = 60.0
 TIMEOUT_S: Final = 10.0
 RECORDS_MAX: Final = 500
-_Keys = Annotated[list[tuple[str, str]], Meta(max_length=RECORDS_MAX)]
-"""The keys of one `RECORDS` request."""
 DIGESTS_PER_STEP: Final = 100
 REQUIRED_ACCESS: Final = RequiredAccess(Resource.ACL, AccessLevel.WRITE)
 """The permission needed to read token secrets."""
@@ -82,6 +70,56 @@ Key = tuple[str, str]
 _READ_ONLY: Final[Key] = ("policy", GLOBAL_READ_ONLY)
 
 
+class Digests(Struct, frozen=True, array_like=True):
+    """The kind, ID and digest of every global ACL record, as of `index`."""
+
+    index: int
+    rows: list[tuple[str, str, bytes]]
+
+
+class ListDigests(Rpc[Digests], frozen=True):
+    """A blocking query to the primary datacenter, which returns once its index differs.
+
+    The handler authorizes the token in the request.
+    """
+
+    METHOD = "acl.digests"
+    CALLERS = AllowedCallers.ALL
+
+    secret: str
+    index: int
+    wait_s: float
+
+
+class FetchRecords(Rpc[list[bytes]], frozen=True):
+    """Fetches the encoded global ACL records that exist in the primary datacenter.
+
+    The handler authorizes the token in the request.
+    """
+
+    METHOD = "acl.records"
+    CALLERS = AllowedCallers.ALL
+
+    secret: str
+    keys: Annotated[list[Key], Meta(max_length=RECORDS_MAX)]
+
+
+class ReplicationFailure(Struct, frozen=True, array_like=True):
+    reason: str
+    """Empty if replication works."""
+    since_ns_utc: int
+
+
+class GetReplicationFailure(Rpc[ReplicationFailure], frozen=True):
+    """Asks the leader why ACL replication is failing. The response reveals no ACL data."""
+
+    METHOD = "acl.copied"
+    CALLERS = AllowedCallers.ALL
+
+    unused: None
+    hops: int
+
+
 class AclReplicationEndpoint:
     """Serves ACL records from the primary datacenter to the servers of secondary datacenters."""
 
@@ -89,32 +127,29 @@ class AclReplicationEndpoint:
         self._access, self._resolver = access, resolver
 
     @property
-    def methods(self) -> dict[str, Callable[[Body, float], Awaitable[Body]]]:
+    def methods(self) -> RpcMethods:
         """The RPC methods that servers in other datacenters may call."""
-        return {DIGESTS: self.digests, RECORDS: self.records}
+        return {**ListDigests.handled_by(self.digests), **FetchRecords.handled_by(self.records)}
 
-    async def digests(self, body: Body, _: float) -> Body:
-        """Handle the `DIGESTS` RPC: wait for a change, then list the global records' digests."""
-        secret, index, wait_s = read_call_untrusted(body, tuple[str, int, float], DIGESTS)
-        wait_s = seconds_untrusted(wait_s, max_s=WAIT_S)
-        await self._check(secret)
+    async def digests(self, request: ListDigests, _: float) -> Digests:
+        """Wait for a change, then list the global records' digests."""
+        wait_s = seconds_untrusted(request.wait_s, max_s=WAIT_S)
+        await self._check(request.secret)
         part = await for_rpc(
-            self._access.wait(lambda now: now.global_index != index, wait_s=wait_s)
+            self._access.wait(lambda now: now.global_index != request.index, wait_s=wait_s)
         )
-        await self._check(secret)
+        await self._check(request.secret)
         # Read the index first, so that concurrent changes are reported by the next request.
         index = part.global_index
         found = await run_sliced(_digests(part))
-        return [index, [[kind, id_, digest] for (kind, id_), digest in found.items()]]
+        return Digests(index, [(kind, id_, digest) for (kind, id_), digest in found.items()])
 
-    async def records(self, body: Body, _: float) -> Body:
-        """Handle the `RECORDS` RPC: return the requested global records that exist."""
-        secret, keys = read_call_untrusted(body, tuple[str, _Keys], RECORDS)
-        if not {kind for kind, _ in keys} <= KINDS.keys():
-            raise RpcError("refused", f"{RECORDS}: unknown record kind")
-        await self._check(secret)
+    async def records(self, request: FetchRecords, _: float) -> list[bytes]:
+        if not {kind for kind, _ in request.keys} <= KINDS.keys():
+            raise RpcError(ErrorCode.REFUSED, f"{request.METHOD}: unknown record kind")
+        await self._check(request.secret)
         part = await for_rpc(self._access.wait(lambda _: True, wait_s=0.0))
-        found = [part.find(kind, id_) for kind, id_ in keys]
+        found = [part.find(kind, id_) for kind, id_ in request.keys]
         return [
             encode_record(record) for record in found if record is not None and is_global(record)
         ]
@@ -139,11 +174,11 @@ async def check_secret(
         resolver.denial_log.record_unknown_token(
             "another datacenter", f"denied {operation}", str(error)
         )
-        raise RpcError("refused", str(error)) from error
+        raise RpcError(ErrorCode.REFUSED, str(error)) from error
     except AclUnavailableError as error:
-        raise RpcError("refused", str(error)) from error
+        raise RpcError(ErrorCode.REFUSED, str(error)) from error
     if not token.authorizer.allows(*need):
-        raise RpcError("refused", resolver.deny(token, need, operation))
+        raise RpcError(ErrorCode.REFUSED, resolver.deny(token, need, operation))
 
 
 class AclReplicator:
@@ -162,7 +197,7 @@ class AclReplicator:
     @property
     def methods(self) -> RpcMethods:
         """The RPC methods that agents in the local datacenter may call."""
-        return {COPIED: RpcMethod(self._handle_status, AllowedCallers.ALL)}
+        return GetReplicationFailure.handled_by(self._handle_status)
 
     async def run(self) -> None:
         """Replicate until cancelled. On a follower, only check that replication would work.
@@ -200,7 +235,7 @@ class AclReplicator:
         """
         now = time.monotonic()
         if now - self._tried_at >= CHECK_S:
-            await self._call_primary(RECORDS, [], timeout_s=TIMEOUT_S)
+            await self._call_primary(FetchRecords(self._secret(), []))
             self._tried_at = now
             self._record_success()
 
@@ -217,30 +252,25 @@ class AclReplicator:
             # Report only repeated failures. A single one may be a server that just stopped.
             status.failure = reason
 
-    async def _handle_status(self, body: Body, _: float) -> Body:
-        """Handle the `COPIED` RPC, forwarding it if this server is not the leader."""
-        _, hops = read_call_untrusted(body, tuple[None, int], COPIED)
+    async def _handle_status(self, request: GetReplicationFailure, _: float) -> ReplicationFailure:
         if self._store.access.is_leader:
-            return [self.status.failure, self.status.failing_since_ns_utc]
-        return await for_rpc(self._store.access.forward(COPIED, None, hops=hops, is_write=False))
+            return ReplicationFailure(self.status.failure, self.status.failing_since_ns_utc)
+        return await for_rpc(self._store.access.forward(request, is_write=False))
 
-    async def _call_primary(
-        self, method: str, *body: Body, timeout_s: float, waits_s: float = 0.0
-    ) -> Body:
-        """Call `method` in the primary datacenter with the replication token.
+    async def _call_primary(self, request: Rpc[Result], *, waits_s: float = 0.0) -> Result:
+        return await self._remote.call(
+            self._primary, request, timeout_s=TIMEOUT_S + waits_s, waits_s=waits_s
+        )
 
-        Raises:
-            SvcmeshError: No replication token is set, or the call failed.
-        """
+    def _secret(self) -> str:
+        """Return the replication token. Raise SvcmeshError if none is set."""
         secret = self._resolver.tokens.get(TokenKind.REPLICATION)
         if not secret:
             raise SvcmeshError(
                 "acl.tokens.replication is missing: set it to a token with acl:write in the "
                 "primary datacenter"
             )
-        return await self._remote.call(
-            self._primary, method, [secret, *body], timeout_s=timeout_s, waits_s=waits_s
-        )
+        return secret
 
     async def _replicate(self, known_index: int) -> int:
         """Wait for a change after `known_index`, apply it locally, and return the new index.
@@ -248,10 +278,9 @@ class AclReplicator:
         Raises:
             SvcmeshError: The records cannot be fetched or written.
         """
-        answer = await self._call_primary(
-            DIGESTS, known_index, WAIT_S, timeout_s=TIMEOUT_S + WAIT_S, waits_s=WAIT_S
-        )
-        index, remote = _digests_untrusted(answer)
+        request = ListDigests(self._secret(), known_index, WAIT_S)
+        digests = await self._call_primary(request, waits_s=WAIT_S)
+        remote = _digests_untrusted(digests)
         part = await self._store.access.read()
         local = await run_sliced(_digests(part))
         if not self._store.access.is_leader:
@@ -265,14 +294,13 @@ class AclReplicator:
                 await self._store.service.write(AclDelete(kind, ids))
         changed = [key for key, digest in remote.items() if local.get(key) != digest]
         for start in range(0, len(changed), RECORDS_MAX):
-            keys = [list(key) for key in changed[start : start + RECORDS_MAX]]
-            found = await self._call_primary(RECORDS, keys, timeout_s=TIMEOUT_S)
-            await self._write(part, found)
-        return index
+            fetch = FetchRecords(self._secret(), changed[start : start + RECORDS_MAX])
+            await self._write(part, await self._call_primary(fetch))
+        return digests.index
 
-    async def _write(self, part: AclComponent, found: Body) -> None:
+    async def _write(self, part: AclComponent, found: list[bytes]) -> None:
         now_ms = time.time_ns() // 1_000_000
-        for packed in read_untrusted(found, list[bytes], "access-copy"):
+        for packed in found:
             record = decode_record_untrusted(packed)
             if isinstance(record, Token) and record.is_expired(wall_ms=now_ms):
                 continue
@@ -308,9 +336,8 @@ async def fetch_replication_failure(store: ConsistentStore) -> tuple[str, float]
     Raises:
         SvcmeshError: The leader did not respond.
     """
-    answer = await store.access.forward(COPIED, None, hops=0, is_write=False)
-    failure, since_ns_utc = read_untrusted(answer, tuple[str, int], "access-copy")
-    return failure, since_ns_utc / 1e9
+    failure = await store.access.forward(GetReplicationFailure(None, hops=0), is_write=False)
+    return failure.reason, failure.since_ns_utc / 1e9
 
 
 def _digests(part: AclComponent) -> Steps[dict[Key, bytes]]:
@@ -324,8 +351,7 @@ def _digests(part: AclComponent) -> Steps[dict[Key, bytes]]:
     return found
 
 
-def _digests_untrusted(answer: Body) -> tuple[int, dict[Key, bytes]]:
-    index, rows = read_untrusted(answer, tuple[int, list[tuple[str, str, bytes]]], "access-copy")
-    if not {kind for kind, _, _ in rows} <= KINDS.keys():
+def _digests_untrusted(digests: Digests) -> dict[Key, bytes]:
+    if not {kind for kind, _, _ in digests.rows} <= KINDS.keys():
         raise DecodeError("access-copy", "a record of an unknown kind")
-    return index, {(kind, id_): digest for kind, id_, digest in rows}
+    return {(kind, id_): digest for kind, id_, digest in digests.rows}

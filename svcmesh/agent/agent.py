@@ -22,7 +22,6 @@ from svcmesh import __version__
 from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.acl.authorizer import EVERYTHING
 from svcmesh.acl.result_filter import ResultFilter
-from svcmesh.acl.rpc_methods import AllowedCallers, RpcMethod, RpcMethods
 from svcmesh.agent.acl import AccessControl
 from svcmesh.agent.address_change import wait_for_address_change
 from svcmesh.agent.api_extensions import convert_consul_snapshot, cutover_routes
@@ -48,7 +47,6 @@ from svcmesh.agent.settings import (
 )
 from svcmesh.agent.watches import Watches
 from svcmesh.api import HttpApi
-from svcmesh.api.common import forwarding, leader
 from svcmesh.catalog import confirmation
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.view.coordinates import SNAPSHOT_INTERVAL_S, NodeCoordinates
@@ -76,7 +74,7 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.loop.ticks import next_tick
 from svcmesh.net.http.listeners import TcpAddress
 from svcmesh.net.http.messages import Response
-from svcmesh.net.rpc import RpcPool
+from svcmesh.net.rpc import RpcMethods, RpcPool
 from svcmesh.net.tls.contexts import RpcStatus, TlsMaterial
 from svcmesh.queries.execution import QueryEngine
 from svcmesh.queries.failover import QueryFailover
@@ -261,8 +259,7 @@ class Agent:
             ),
         )
         catalog.wait_for_servers = writes.wait
-        confirm = RpcMethod(writes.handle, AllowedCallers.ALL)
-        add(close=writes.close, methods={confirmation.METHOD: confirm})
+        add(close=writes.close, methods=writes.methods)
         self.remote = remote = DatacenterRpc(
             calls,
             datacenter=config.datacenter,
@@ -480,11 +477,8 @@ class Agent:
         add(
             start=self._start_http,
             close=http.close,
-            methods={leader.METHOD: RpcMethod(http.serve_agent, AllowedCallers.ALL)},
-            remote_methods={
-                forwarding.METHOD: http.serve_datacenter,
-                leader.PRIMARY: http.serve_secondary,
-            },
+            methods=http.methods,
+            remote_methods=http.remote_methods,
             counters=lambda: {"http": http.counters()},
         )
         others = None if self._dns is None else self._dns.others

@@ -1,7 +1,7 @@
 """`auto_encrypt`: servers issue TLS certificates to client agents, which renew them.
 
 A client without a certificate opens an enrollment connection (`net/rpc/security.py`), on which the
-server offers only `METHOD`. The private key never leaves the client. `net/tls/client_ca.py`
+server offers only `Enroll`. The private key never leaves the client. `net/tls/client_ca.py`
 describes what the certificates are valid for.
 """
 
@@ -14,16 +14,14 @@ from random import Random
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
-from msgspec.structs import astuple
 
-from svcmesh.acl.rpc_methods import RpcMethod, RpcMethods, requires_node_write
+from svcmesh.acl.rpc_methods import NodeRpc
 from svcmesh.agent.rpc import AgentRpc
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.threads import import_in_thread
 from svcmesh.mesh.serving import MeshEndpoint, MeshStore
 from svcmesh.mesh.state import wait_for
-from svcmesh.net.rpc import Address, Body, RpcError, RpcPool
-from svcmesh.net.rpc.bodies import read_call_untrusted, read_untrusted
+from svcmesh.net.rpc import Address, ErrorCode, RpcError, RpcMethods, RpcPool
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 
 if TYPE_CHECKING:
@@ -31,7 +29,6 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("agent.tls")
 
-METHOD: Final = "auto_encrypt.sign"
 NODE_NAME_MAX: Final = 255
 SIGN_S: Final = 10.0
 CHECK_S: Final = 0.25
@@ -52,6 +49,16 @@ class Issued(Struct, frozen=True, array_like=True):
     certificate: bytes
     ca_id: str
     life_s: float
+
+
+class Enroll(NodeRpc[Issued], frozen=True):
+    """Asks a server for a client agent's certificate."""
+
+    METHOD = "auto_encrypt.sign"
+
+    public_key: bytes
+    proof: bytes
+    """The public key's signature with the gossip key. Empty if the agent has no such key."""
 
 
 class CertificateIssuer:
@@ -75,7 +82,7 @@ class CertificateIssuer:
     @property
     def methods(self) -> RpcMethods:
         """The RPC methods for client agents that connect to request a certificate."""
-        return {METHOD: RpcMethod(self._sign, requires_node_write)}
+        return Enroll.handled_by(self._sign)
 
     async def run(self) -> None:
         """Replace the client CA whenever the mesh CA's key changes, until canceled."""
@@ -104,13 +111,17 @@ class CertificateIssuer:
             self._secret, self._ca = secret, ca
         return self._ca
 
-    async def _sign(self, body: Body, _: float) -> Body:
-        node, public_key, proof = read_call_untrusted(body, tuple[str, bytes, bytes], METHOD)
+    async def _sign(self, request: Enroll, _: float) -> Issued:
+        node, public_key = request.node, request.public_key
         if not 0 < len(node) <= NODE_NAME_MAX or not node.isprintable():
-            raise RpcError("refused", f"node: expected 1 to {NODE_NAME_MAX} printable characters")
+            raise RpcError(
+                ErrorCode.REFUSED, f"node: expected 1 to {NODE_NAME_MAX} printable characters"
+            )
         proofs = self._rpc.enrollment_proofs(public_key) if self._requires_gossip_key else ()
-        if proofs and not any(compare_digest(proof, valid) for valid in proofs):
-            raise RpcError("refused", "the request is not signed with the gossip key (encrypt)")
+        if proofs and not any(compare_digest(request.proof, valid) for valid in proofs):
+            raise RpcError(
+                ErrorCode.REFUSED, "the request is not signed with the gossip key (encrypt)"
+            )
         try:
             life_s = (await self._mesh.authority()).leaf_life_s
             await import_in_thread("svcmesh.net.tls.client_ca")
@@ -124,9 +135,9 @@ class CertificateIssuer:
                 now_utc=time.time(),
             )
         except SvcmeshError as error:
-            raise RpcError("unsigned", str(error)) from error
+            raise RpcError(ErrorCode.UNSIGNED, str(error)) from error
         logger.info("auto_encrypt: issued a certificate: node=%s", node)
-        return list(astuple(Issued(certificate, ca.id, life_s)))
+        return Issued(certificate, ca.id, life_s)
 
 
 class CertificateRenewer:
@@ -211,16 +222,14 @@ class CertificateRenewer:
         """Try the servers in random order, and raise the most specific error if none signs."""
         TOKEN.set(self._token() or ANONYMOUS)
         proof = next(iter(self._rpc.enrollment_proofs(public_key)), b"")
+        request = Enroll(self._node_name, public_key, proof)
         self._rng.shuffle(servers)
         errors: dict[Address, SvcmeshError] = {}
         pool = RpcPool(policy=self._rpc.enrollment_policy())
         try:
             for server in servers:
                 try:
-                    request = [self._node_name, public_key, proof]
-                    answer = await pool.call(server, METHOD, request, timeout_s=SIGN_S)
-                    issued: Issued = read_untrusted(answer, Issued, METHOD)
-                    return issued
+                    return await pool.call(server, request, timeout_s=SIGN_S)
                 except SvcmeshError as error:
                     errors[server] = error
         finally:

@@ -4,9 +4,8 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from contextlib import AsyncExitStack
 from typing import Any, TypedDict, TypeVar, Unpack
 
-from svcmesh.acl.rpc_methods import RpcMethods
-from svcmesh.cluster.wan.serving import Method
 from svcmesh.lib.loop.tasks import BackgroundTasks
+from svcmesh.net.rpc import RpcMethods
 
 T = TypeVar("T")
 
@@ -26,7 +25,7 @@ class Component(TypedDict, total=False):
     """Releases the component's resources. It is called even if `start` was not."""
     methods: RpcMethods
     """The RPC methods that the component offers to other agents."""
-    remote_methods: Mapping[str, Method]
+    remote_methods: RpcMethods
     """The methods that it offers to other datacenters."""
     failures: Callable[[], Mapping[str, str]]
     """Returns the configured features that are failing, each with its error."""
@@ -61,7 +60,7 @@ class Components:
     def methods(self) -> RpcMethods:
         return _merged(one.get("methods", {}) for one in self._all)
 
-    def remote_methods(self) -> Mapping[str, Method]:
+    def remote_methods(self) -> RpcMethods:
         return _merged(one.get("remote_methods", {}) for one in self._all)
 
     def failures(self) -> Mapping[str, str]:

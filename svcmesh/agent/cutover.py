@@ -7,8 +7,6 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
-from svcmesh.acl.authorizer import AccessLevel, Resource
-from svcmesh.acl.rpc_methods import AllowedCallers, RpcMethod, RpcMethods, requires
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.cluster.lan.events import UserEvents
 from svcmesh.cluster.lan.lan import LanPool
@@ -25,11 +23,12 @@ from svcmesh.migration.coexistence.active_store import ActiveStoreTracker
 from svcmesh.migration.cutover.coordinator import CutoverCoordinator
 from svcmesh.migration.cutover.preflight import missing_store
 from svcmesh.migration.cutover.request import CutoverContext
-from svcmesh.migration.cutover.rpc import METHOD, ROLLBACK_METHOD, CutoverRpc
+from svcmesh.migration.cutover.rpc import CutoverRpc
 from svcmesh.migration.cutover.survey import AgentReport, SurveyResponder, survey
 from svcmesh.migration.host.preflight import expired_certificates
 from svcmesh.migration.host.protections import ON_SERVERS, protections
 from svcmesh.net.http.messages import Response
+from svcmesh.net.rpc import RpcMethods
 from svcmesh.net.tls.contexts import TlsMaterial
 from svcmesh.store.cutover.cutover_state import (
     CUTOVER_FILE,
@@ -96,15 +95,7 @@ class Cutover:
     @property
     def methods(self) -> RpcMethods:
         """The cutover RPC methods that this agent serves. Empty on a client agent."""
-        if self._coordinator is None:
-            return {}
-        return {
-            # The Consul servers authorize the token in the request.
-            METHOD: RpcMethod(self.calls.handle, AllowedCallers.ALL),
-            ROLLBACK_METHOD: RpcMethod(
-                self.calls.handle_rollback, requires(Resource.ACL, AccessLevel.WRITE)
-            ),
-        }
+        return {} if self._coordinator is None else self.calls.methods
 
     def start(self) -> None:
         """Start following the cutover state from servers and gossip tags.

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from msgspec.structs import replace
 
@@ -61,6 +61,7 @@ from svcmesh.net.tls.contexts import TlsMaterial
 from svcmesh.services.checks.table import CheckTable
 from svcmesh.services.definitions.watches import ScriptHandler
 from svcmesh.services.probes.script import ScriptProbe
+from svcmesh.store.forwarding.operator_messages import ClusterHealth
 from svcmesh.store.store import ConsistentStore
 
 if TYPE_CHECKING:
@@ -104,25 +105,24 @@ async def store_facts(store: ConsistentStore, coexistence: "Coexistence | None")
     messages, unreached, health = await asyncio.gather(
         store.problems(), store.unreachable_servers(), _health(store)
     )
-    leader = next(
-        (server["name"] for server in health.get("servers", ()) if server["is_leader"]), ""
-    )
+    servers = () if health is None else health.servers
+    leader = next((server.name for server in servers if server.is_leader), "")
     return replace(
         found,
         has_leader=True,
         leader=leader,
-        spare=health.get("tolerance"),
+        spare=None if health is None else health.tolerance,
         messages=messages,
         unreachable_servers=unreached,
     )
 
 
-async def _health(store: ConsistentStore) -> Mapping[str, Any]:
-    """Return the leader's health report on the servers, or {} if it is unavailable."""
+async def _health(store: ConsistentStore) -> ClusterHealth | None:
+    """Return the leader's health report on the servers, or None if it is unavailable."""
     with suppress(SvcmeshError, TimeoutError):
         async with asyncio.timeout(HEALTH_S):
             return await store.operator.health()
-    return {}
+    return None
 
 
 def pool_facts(lan: LanPool, wan: "WanPool | None", catalog: Catalog) -> PoolFacts:

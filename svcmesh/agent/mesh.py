@@ -16,12 +16,12 @@ from svcmesh.mesh.mesh import Mesh
 from svcmesh.mesh.records import CertificateAuthority
 from svcmesh.mesh.serving import MeshStore
 from svcmesh.mesh.state import wait_for
+from svcmesh.net.rpc import RpcMethods
 from svcmesh.net.tls.contexts import TlsMaterial
 from svcmesh.store.forwarding.local_waits import restart_on_restore
 from svcmesh.store.store import ConsistentStore
 
 if TYPE_CHECKING:
-    from svcmesh.agent.mesh_replication import Methods
     from svcmesh.migration.coexistence.coexistence import Coexistence
 
 CA_WAIT_S: Final = 60.0
@@ -61,7 +61,7 @@ def _is_enabled(config: AgentConfig) -> bool:
     return config.connect.enabled or (config.server and config.tls.issues_certificates)
 
 
-def primary_methods(store: ConsistentStore, mesh: Mesh, resolver: AclResolver | None) -> "Methods":
+def primary_methods(store: ConsistentStore, mesh: Mesh, resolver: AclResolver | None) -> RpcMethods:
     """Return the mesh RPC methods that servers in secondary datacenters may call."""
     if store.mesh is None or mesh.offer is None:
         return {}

@@ -8,7 +8,6 @@ unreachable, the mesh keeps working, but intentions and configuration entries ca
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 from msgspec.structs import replace
@@ -32,16 +31,11 @@ from svcmesh.mesh.replica import WAIT_S, unpack_update_untrusted
 from svcmesh.mesh.serving import MeshEndpoint, MeshStore, packed_update
 from svcmesh.mesh.state import wait_for
 from svcmesh.mesh.table import MeshTable
-from svcmesh.net.rpc import Body, RpcError
-from svcmesh.net.rpc.bodies import read_call_untrusted, read_untrusted
+from svcmesh.net.rpc import AllowedCallers, ErrorCode, Result, Rpc, RpcError, RpcMethods
 from svcmesh.store.forwarding.forwarder import for_rpc
 
 logger = logging.getLogger("mesh")
 
-COPY: Final = "mesh.copy-primary"
-"""Blocking RPC that fetches mesh changes from the primary. Request: [secret, *version]."""
-CERTIFY: Final = "mesh.certify"
-"""RPC that has the primary sign an intermediate CA. Request: [secret, datacenter, public key]."""
 TIMEOUT_S: Final = 10.0
 RETRY_S: Final = 5.0
 PAUSE_S: Final = 0.5
@@ -49,7 +43,33 @@ REQUIRED_ACCESS: Final = RequiredAccess(Resource.OPERATOR, AccessLevel.WRITE)
 OPERATION: Final = "service mesh replication to another datacenter"
 """Describes the operation in the log line of a denial."""
 
-Methods = Mapping[str, Callable[[Body, float], Awaitable[Body]]]
+
+class PollPrimaryMesh(Rpc[bytes], frozen=True):
+    """A blocking query for the primary's mesh changes. The response is a packed `MeshUpdate`.
+
+    The handler authorizes the token in the request.
+    """
+
+    METHOD = "mesh.copy-primary"
+    CALLERS = AllowedCallers.ALL
+
+    secret: str
+    index: int
+    changed_ms: int
+
+
+class SignIntermediate(Rpc[str], frozen=True):
+    """Has the primary sign a datacenter's intermediate CA. The response is in PEM.
+
+    The handler authorizes the token in the request.
+    """
+
+    METHOD = "mesh.certify"
+    CALLERS = AllowedCallers.ALL
+
+    secret: str
+    datacenter: str
+    public_key: bytes
 
 
 class PrimaryMesh:
@@ -61,35 +81,38 @@ class PrimaryMesh:
         self._store, self._endpoint, self._resolver = store, endpoint, resolver
 
     @property
-    def methods(self) -> Methods:
+    def methods(self) -> RpcMethods:
         """The RPC methods that servers in other datacenters may call."""
-        return {COPY: self._copy, CERTIFY: self._certify}
+        return {
+            **PollPrimaryMesh.handled_by(self._copy),
+            **SignIntermediate.handled_by(self._certify),
+        }
 
-    async def _copy(self, body: Body, _: float) -> Body:
-        secret, index, changed_ms = read_call_untrusted(body, tuple[str, int, int], COPY)
-        await self._check(secret)
-        revision: StateRevision = (index, changed_ms)
+    async def _copy(self, request: PollPrimaryMesh, _: float) -> bytes:
+        await self._check(request.secret)
+        revision: StateRevision = (request.index, request.changed_ms)
         # A lagging follower would move the secondary back to older records.
         await for_rpc(self._store.read())
         try:
             await self._endpoint.authority()
         except SvcmeshError as error:
-            raise RpcError("unsigned", str(error)) from error
+            raise RpcError(ErrorCode.UNSIGNED, str(error)) from error
         await wait_for(self._store, lambda table: table.edition != revision, wait_s=WAIT_S)
         return await packed_update(self._store, revision)
 
-    async def _certify(self, body: Body, _: float) -> Body:
-        secret, datacenter, key = read_call_untrusted(body, tuple[str, str, bytes], CERTIFY)
-        await self._check(secret)
+    async def _certify(self, request: SignIntermediate, _: float) -> str:
+        await self._check(request.secret)
         from svcmesh.mesh.certificates import certify_authority
 
         # A follower may not have applied the latest CA rotation yet.
         await for_rpc(self._store.read())
         try:
             authority = await self._endpoint.authority()
-            return certify_authority(authority, key, datacenter=datacenter, now_utc=time.time())
+            return certify_authority(
+                authority, request.public_key, datacenter=request.datacenter, now_utc=time.time()
+            )
         except SvcmeshError as error:
-            raise RpcError("unsigned", str(error)) from error
+            raise RpcError(ErrorCode.UNSIGNED, str(error)) from error
 
     async def _check(self, secret: str) -> None:
         if self._resolver is not None:
@@ -135,10 +158,12 @@ class MeshReplicator:
                 version = NOTHING
             await asyncio.sleep(pause_s)
 
-    async def _call_primary(self, method: str, *body: object, waits_s: float = 0.0) -> Body:
-        secret = "" if self._resolver is None else self._resolver.tokens.get(TokenKind.REPLICATION)
+    def _secret(self) -> str:
+        return "" if self._resolver is None else self._resolver.tokens.get(TokenKind.REPLICATION)
+
+    async def _call_primary(self, request: Rpc[Result], *, waits_s: float = 0.0) -> Result:
         return await self._remote.call(
-            self._primary, method, [secret, *body], timeout_s=TIMEOUT_S + waits_s, waits_s=waits_s
+            self._primary, request, timeout_s=TIMEOUT_S + waits_s, waits_s=waits_s
         )
 
     async def _replicate(self, version: StateRevision) -> StateRevision:
@@ -147,7 +172,8 @@ class MeshReplicator:
         Raises:
             SvcmeshError: The changes cannot be fetched or written.
         """
-        found = unpack_update_untrusted(await self._call_primary(COPY, *version, waits_s=WAIT_S))
+        poll = PollPrimaryMesh(self._secret(), *version)
+        found = unpack_update_untrusted(await self._call_primary(poll, waits_s=WAIT_S))
         remote = {key_of(record): record for record in unpack_records_untrusted(found.records)}
         local = await self._store.read()
         if not self._store.is_leader:
@@ -198,8 +224,8 @@ class MeshReplicator:
         ):
             return replace(changed, key=local.key, intermediate=local.intermediate)
         key = make_key()
-        answer = await self._call_primary(CERTIFY, self._datacenter, public_key(key))
-        intermediate = read_untrusted(answer, str, "mesh-certify")
+        request = SignIntermediate(self._secret(), self._datacenter, public_key(key))
+        intermediate = await self._call_primary(request)
         if not is_from_active_root(intermediate, primary):
             raise SvcmeshError("the new intermediate CA is not signed by the primary's active root")
         return replace(changed, key=key, intermediate=intermediate)

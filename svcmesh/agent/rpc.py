@@ -12,7 +12,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from svcmesh.acl.resolver import AclResolver
-from svcmesh.acl.rpc_methods import RpcMethods
 from svcmesh.agent.reloading import CurrentConfig
 from svcmesh.agent.rpc_authorization import authorized_methods
 from svcmesh.cluster.lan.pool import GossipPool
@@ -21,7 +20,7 @@ from svcmesh.config import AgentConfig
 from svcmesh.config.net_settings import tls_settings
 from svcmesh.errors import ConfigError
 from svcmesh.lib.loop.threads import in_thread
-from svcmesh.net.rpc import IncomingTlsPolicy, OutgoingTlsPolicy, RpcPool, RpcServer
+from svcmesh.net.rpc import IncomingTlsPolicy, OutgoingTlsPolicy, RpcMethods, RpcPool, RpcServer
 from svcmesh.net.tls.contexts import Contexts, TlsMaterial
 from svcmesh.store.state.cluster_version import ACCESS
 

@@ -1,9 +1,12 @@
-"""Authorizes incoming RPCs against the permissions that each method declares.
+"""Decodes incoming RPCs, and authorizes them against the permissions that each one declares.
 
-The declaration types are in `acl/rpc_methods.py`.
+The permission check and the handler get the same request object. The declaration types are in
+`net/rpc/declarations.py` and `acl/rpc_methods.py`.
 """
 
+import logging
 from functools import partial
+from typing import Any
 
 from svcmesh.acl.authorizer import Authorizer, RequiredAccess
 from svcmesh.acl.deferred_authorizer import decided
@@ -15,42 +18,44 @@ from svcmesh.acl.resolver import (
     UnknownTokenError,
     denial_message,
 )
-from svcmesh.acl.rpc_methods import (
+from svcmesh.acl.rpc_methods import AuthorizedRpc, SelfAuthorizingRpc
+from svcmesh.errors import DecodeError
+from svcmesh.net.rpc import (
     AllowedCallers,
-    Handler,
-    PermissionCheck,
+    ErrorCode,
+    Methods,
+    Reply,
+    Rpc,
+    RpcError,
     RpcMethod,
     RpcMethods,
-    RpcNotification,
-    SelfAuthorizing,
 )
-from svcmesh.net.rpc import Body, Methods, RpcError
-from svcmesh.net.rpc.errors import NO_LEADER
-from svcmesh.net.rpc.serving import Reply
+from svcmesh.net.rpc.declarations import RpcMessage
 from svcmesh.net.rpc.token_context import CALLER, TOKEN
-from svcmesh.store.forwarding.forwarder import REFUSED
+
+logger = logging.getLogger("rpc")
 
 
 def authorized_methods(offers: RpcMethods, resolver: AclResolver | None) -> Methods:
-    """Wrap the RPC methods with ACL checks.
+    """Wrap the handlers with decoding and ACL checks, for an `RpcServer`.
 
     If ACLs are disabled (`resolver` is None), only the restriction of server-only methods applies.
     """
-    calls = {name: method for name, method in offers.items() if isinstance(method, RpcMethod)}
+    calls = {name: one for name, one in offers.items() if issubclass(one.message, Rpc)}
     return Methods(
-        {name: _guarded(resolver, method) for name, method in calls.items()},
+        {name: partial(_handle_untrusted, resolver, one) for name, one in calls.items()},
         {
-            name: method.handler
-            for name, method in offers.items()
-            if isinstance(method, RpcNotification)
+            name: partial(_handle_notification_untrusted, one)
+            for name, one in offers.items()
+            if name not in calls
         },
         frozenset(
-            name for name, method in offers.items() if method.requires is AllowedCallers.SERVERS
+            name for name, one in offers.items() if one.message.CALLERS is AllowedCallers.SERVERS
         ),
         {
-            name: method.direct if resolver is None else partial(_handle_directly, resolver, method)
-            for name, method in calls.items()
-            if method.direct is not None
+            name: partial(_handle_directly_untrusted, resolver, one)
+            for name, one in calls.items()
+            if one.direct is not None
         },
     )
 
@@ -68,10 +73,10 @@ class _Caller:
         except UnknownTokenError as error:
             message = f"denied an RPC from the agent at {CALLER.get()}"
             self._resolver.denial_log.record_unknown_token(CALLER.get(), message, str(error))
-            raise RpcError(REFUSED, str(error)) from error
+            raise RpcError(ErrorCode.REFUSED, str(error)) from error
         except AclUnavailableError as error:
             # Another server may be able to resolve the token.
-            raise RpcError(NO_LEADER, str(error)) from error
+            raise RpcError(ErrorCode.NO_LEADER, str(error)) from error
         return self._resolved.authorizer
 
     async def current_authorizer(self) -> Authorizer:
@@ -80,63 +85,89 @@ class _Caller:
 
     def check(self, need: RequiredAccess | None) -> None:
         if need is not None:
-            raise RpcError(REFUSED, self.record_denial(need))
+            raise RpcError(ErrorCode.REFUSED, self.record_denial(need))
 
     def record_denial(self, need: RequiredAccess) -> str:
         assert self._resolved is not None
         return self._resolver.deny(self._resolved, need, f"an RPC from the agent at {CALLER.get()}")
 
 
-def _guarded(resolver: AclResolver | None, method: RpcMethod) -> Handler:
-    handler, requirement = method.handler, method.requires
-    if resolver is None or isinstance(requirement, AllowedCallers):
-        return handler
+def _token_to_check(request: RpcMessage) -> str | None:
+    """Return the ACL token of the current call, or None if the call needs no permission."""
+    return TOKEN.get() if request.CALLERS is AllowedCallers.AUTHORIZED else None
 
-    async def guarded(body: Body, timeout_s: float) -> Body:
-        token = TOKEN.get()
-        if token is None:
-            return await handler(body, timeout_s)
-        if not resolver.asks_others:
-            return await authorize_and_call(token, body, timeout_s)
-        try:
-            return await decided(lambda: authorize_and_call(token, body, timeout_s))
-        except AclUnavailableError as error:
-            raise RpcError(NO_LEADER, str(error)) from error
 
-    async def authorize_and_call(token: str, body: Body, timeout_s: float) -> Body:
+async def _handle_untrusted(
+    resolver: AclResolver | None, method: RpcMethod, body: object, timeout_s: float
+) -> object:
+    request = method.request_untrusted(body)
+    token = _token_to_check(request)
+    if resolver is None or token is None:
+        if isinstance(request, SelfAuthorizingRpc):
+            return await method.handler(request, timeout_s, None)
+        return await method.handler(request, timeout_s)
+
+    async def authorize_and_call() -> object:
         caller = _Caller(resolver, token)
-        if isinstance(requirement, SelfAuthorizing):
-            return await requirement.handler(caller, body, timeout_s)
-        if requirement(await caller.authorizer(), body) is not None:
-            caller.check(requirement(await caller.current_authorizer(), body))
-        return await handler(body, timeout_s)
+        if isinstance(request, SelfAuthorizingRpc):
+            return await method.handler(request, timeout_s, caller)
+        assert isinstance(request, AuthorizedRpc)
+        if request.missing(await caller.authorizer()) is not None:
+            caller.check(request.missing(await caller.current_authorizer()))
+        return await method.handler(request, timeout_s)
 
-    return guarded
+    if not resolver.asks_others:
+        return await authorize_and_call()
+    try:
+        return await decided(authorize_and_call)
+    except AclUnavailableError as error:
+        raise RpcError(ErrorCode.NO_LEADER, str(error)) from error
 
 
-def _handle_directly(resolver: AclResolver, method: RpcMethod, body: Body, reply: Reply) -> bool:
+def _handle_notification_untrusted(method: RpcMethod, body: object) -> None:
+    try:
+        message = method.message.from_body_untrusted(body)
+    except DecodeError as error:
+        # Any peer could flood the log through a method that is open to all.
+        is_from_server = method.message.CALLERS is AllowedCallers.SERVERS
+        level = logging.WARNING if is_from_server else logging.DEBUG
+        logger.log(level, "dropped a malformed RPC notification: %s", error)
+    else:
+        method.handler(message)
+
+
+def _handle_directly_untrusted(
+    resolver: AclResolver | None, method: RpcMethod, body: object, reply: Reply[object]
+) -> bool:
     """Handle an RPC without creating a task. Return False to fall back to the regular handler.
 
     This fast path requires a token that can be resolved without waiting.
     """
-    token, requirement, begin = TOKEN.get(), method.requires, method.direct
-    assert begin is not None
-    if token is None or isinstance(requirement, AllowedCallers):
-        return begin(body, reply)
-    if resolver.asks_others or isinstance(requirement, SelfAuthorizing):
+    assert method.direct is not None
+    try:
+        request = method.message.from_body_untrusted(body)
+    except DecodeError:
         return False
-    if _denial(resolver, token, requirement, body) is not None:
+    token = _token_to_check(request)
+    if resolver is None or token is None:
+        return method.direct(request, reply)
+    if resolver.asks_others or not isinstance(request, AuthorizedRpc):
+        return False
+    denial = partial(_denial, resolver, token, request)
+    if denial() is not None:
         return False
     # The call may block for a long time, so authorize it again before replying.
-    return begin(body, lambda answer: reply(_denial(resolver, token, requirement, body) or answer))
+    return method.direct(request, lambda response: reply(denial() or response))
 
 
-def _denial(
-    resolver: AclResolver, token: str, missing: PermissionCheck, body: Body
-) -> RpcError | None:
+def _denial(resolver: AclResolver, token: str, request: AuthorizedRpc[Any]) -> RpcError | None:
     resolved = resolver.known(token)
     if resolved is None:
-        return RpcError(REFUSED, NOT_FOUND)
-    need = missing(resolved.authorizer, body)
-    # Do not log here: a request that is denied on the fast path is denied again by `_guarded`.
-    return None if need is None else RpcError(REFUSED, denial_message(resolved.accessor, need))
+        return RpcError(ErrorCode.REFUSED, NOT_FOUND)
+    need = request.missing(resolved.authorizer)
+    # Do not log here: the regular handler denies the request again.
+    return (
+        None
+        if need is None
+        else RpcError(ErrorCode.REFUSED, denial_message(resolved.accessor, need))
+    )

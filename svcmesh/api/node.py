@@ -18,15 +18,11 @@ from svcmesh.api.common.readiness import wait_for_catalog_sync
 from svcmesh.api.components import Call
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.catalog.view.rows import SERF_CHECK_ID, NodeRow
-from svcmesh.cluster.remote_commands.command import (
-    UNREACHED,
-    Action,
-    RemoteCommand,
-    RemoteCommandError,
-)
+from svcmesh.cluster.remote_commands.command import Action, RemoteCommand, RemoteCommandError
 from svcmesh.lib.golang.formats import parse_duration
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import empty_response
+from svcmesh.net.rpc import ErrorCode
 from svcmesh.services.definitions.external import Deregistration
 from svcmesh.services.external import plan_deregistration
 
@@ -104,7 +100,7 @@ async def _send(call: Call, node: NodeRow, command: RemoteCommand) -> Response:
         # Finish sending even if the client disconnects.
         await asyncio.shield(call.components.remote_commands.send(command))
     except RemoteCommandError as error:
-        if error.code != UNREACHED or not _has_failed(node):
+        if error.code != ErrorCode.UNREACHED or not _has_failed(node):
             raise
         text = (
             f"the agent of {node.name} has failed, so its services are already excluded from DNS. "

@@ -12,6 +12,7 @@ from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields
 from svcmesh.net.http.bodies import read_json
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import empty_response, json_response
+from svcmesh.store.forwarding.operator_messages import ClusterHealth, ServerHealth
 from svcmesh.store.state.commands import AutopilotSet
 from svcmesh.store.state.reads import AutopilotGet
 
@@ -63,16 +64,16 @@ async def configuration(call: Call) -> Response:
     found = await call.components.store.operator.configuration(read_mode(options))
     servers = [
         {
-            "ID": server["id"],
-            "Node": server["name"],
-            "Address": server["address"],
-            "Leader": server["is_leader"],
+            "ID": server.id,
+            "Node": server.name,
+            "Address": server.address,
+            "Leader": server.is_leader,
             "ProtocolVersion": PROTOCOL_VERSION,
-            "Voter": server["is_voter"],
+            "Voter": server.is_voter,
         }
-        for server in found["servers"]
+        for server in found.servers
     ]
-    return await json_response(call, {"Servers": servers, "Index": found["index"]})
+    return await json_response(call, {"Servers": servers, "Index": found.index})
 
 
 async def remove_peer(call: Call) -> Response:
@@ -128,18 +129,18 @@ async def health(call: Call) -> Response:
     servers = [
         {
             **_server_json(server),
-            "SerfStatus": server["presence"],
-            "Leader": server["is_leader"],
-            "Voter": server["is_voter"],
+            "SerfStatus": server.presence,
+            "Leader": server.is_leader,
+            "Voter": server.is_voter,
         }
-        for server in found["servers"]
+        for server in found.servers
     ]
     value = {
-        "Healthy": found["is_healthy"], "FailureTolerance": found["tolerance"], "Servers": servers,
+        "Healthy": found.is_healthy, "FailureTolerance": found.tolerance, "Servers": servers,
         **_problems(found),
     }  # fmt: skip
     response = await json_response(call, value)
-    if not found["is_healthy"]:
+    if not found.is_healthy:
         response.status = 429
     return response
 
@@ -148,44 +149,44 @@ async def state(call: Call) -> Response:
     """Report server health in the format of later Consul versions, with 200 even if unhealthy."""
     found = await call.components.store.operator.health()
     value = {
-        "Healthy": found["is_healthy"],
-        "FailureTolerance": found["tolerance"],
-        "OptimisticFailureTolerance": found["tolerance"],
-        "Servers": {server["id"]: _server_state(server) for server in found["servers"]},
-        "Leader": found["leader"],
-        "Voters": [server["id"] for server in found["servers"] if server["is_voter"]],
+        "Healthy": found.is_healthy,
+        "FailureTolerance": found.tolerance,
+        "OptimisticFailureTolerance": found.tolerance,
+        "Servers": {server.id: _server_state(server) for server in found.servers},
+        "Leader": found.leader,
+        "Voters": [server.id for server in found.servers if server.is_voter],
         **_problems(found),
     }
     return await json_response(call, value)
 
 
-def _problems(found: dict[str, Any]) -> dict[str, Any]:
+def _problems(found: ClusterHealth) -> dict[str, Any]:
     """Return the `Problems` field, a svcmesh extension, or an empty dict if there are none."""
-    return {"Problems": found["problems"]} if found.get("problems") else {}
+    return {"Problems": found.problems} if found.problems else {}
 
 
-def _server_json(server: dict[str, Any]) -> dict[str, Any]:
+def _server_json(server: ServerHealth) -> dict[str, Any]:
     """Render the server fields that the autopilot health and state responses share."""
     return {
-        "ID": server["id"],
-        "Name": server["name"],
-        "Address": server["address"],
-        "Version": server["version"],
-        "LastContact": duration_string(server["last_contact_s"]),
-        "LastTerm": server["last_term"],
-        "LastIndex": server["last_index"],
-        "Healthy": server["is_healthy"],
-        "StableSince": server["stable_since"],
+        "ID": server.id,
+        "Name": server.name,
+        "Address": server.address,
+        "Version": server.version,
+        "LastContact": duration_string(server.last_contact_s),
+        "LastTerm": server.last_term,
+        "LastIndex": server.last_index,
+        "Healthy": server.is_healthy,
+        "StableSince": server.stable_since,
     }
 
 
-def _server_state(server: dict[str, Any]) -> dict[str, Any]:
-    kind = "voter" if server["is_voter"] else "non-voter"
+def _server_state(server: ServerHealth) -> dict[str, Any]:
+    kind = "voter" if server.is_voter else "non-voter"
     return {
         **_server_json(server),
-        "NodeStatus": server["presence"],
+        "NodeStatus": server.presence,
         "ReadReplica": False,
-        "Status": "leader" if server["is_leader"] else kind,
+        "Status": "leader" if server.is_leader else kind,
         "Meta": {},
         "NodeType": kind,
     }

@@ -32,8 +32,13 @@ from svcmesh.api.common.acl_middleware import response_cache_key
 from svcmesh.api.common.authorization import TOKEN_HEADER, secret_in
 from svcmesh.api.common.blocking import ReadService
 from svcmesh.api.common.endpoints import DcForwarding, Endpoint, Endpoints
+from svcmesh.api.common.forwarded_messages import (
+    LeaderRequest,
+    PackedRequest,
+    PackedResponse,
+    PrimaryRequest,
+)
 from svcmesh.api.common.kv_cache import KvResponseCache
-from svcmesh.api.common.leader import METHOD
 from svcmesh.api.common.parameters import TENANCY_HEADERS
 from svcmesh.api.common.permissions import OPEN
 from svcmesh.api.common.readiness import NotReadyError
@@ -58,7 +63,7 @@ from svcmesh.net.http.messages import (
 from svcmesh.net.http.reader import FastPathKey
 from svcmesh.net.http.routing import split_target
 from svcmesh.net.http.server import HttpServer
-from svcmesh.net.rpc import RpcError
+from svcmesh.net.rpc import ErrorCode, RpcError, RpcMethods
 from svcmesh.store.forwarding.acl import TIMEOUT_S as FORWARD_TIMEOUT_S
 from svcmesh.store.forwarding.forwarder import for_rpc
 from svcmesh.store.results import NoLeaderError
@@ -202,38 +207,45 @@ class HttpApi:
         assert isinstance(answer, Response)
         return answer
 
-    async def serve_datacenter(self, body: object, timeout_s: float) -> object:
-        """Handle the `forwarding.METHOD` RPC: an HTTP request from another datacenter.
+    @property
+    def methods(self) -> RpcMethods:
+        """The RPC method through which local agents forward requests to the leader."""
+        return LeaderRequest.handled_by(self.serve_agent)
+
+    @property
+    def remote_methods(self) -> RpcMethods:
+        """The RPC methods through which other datacenters forward requests."""
+        return {
+            **PackedRequest.handled_by(self.serve_datacenter),
+            **PrimaryRequest.handled_by(self.serve_secondary),
+        }
+
+    async def serve_datacenter(self, packed: PackedRequest, timeout_s: float) -> PackedResponse:
+        """Serve an HTTP request from another datacenter.
 
         Raises:
             RpcError: The request is malformed, or its endpoint is agent-local.
             UnreachableError: The catalog is not in sync yet, so the caller should try another
                 server.
         """
-        return await self._serve(body, _is_datacenter_wide, timeout_s)
+        return await self._serve(packed, _is_datacenter_wide, timeout_s)
 
-    async def serve_agent(self, body: object, timeout_s: float) -> object:
-        """Handle the `METHOD` RPC: serve an HTTP request as the leader, or forward it there.
+    async def serve_agent(self, forwarded: LeaderRequest, timeout_s: float) -> PackedResponse:
+        """Serve an HTTP request as the leader, or forward it there.
 
         Raises:
             RpcError: The request is malformed, or there is no leader.
         """
-        match body:
-            case [[str() as method, *_] as request, int() as hops]:
-                access = self._components.store.access
-                if access.is_leader:
-                    return await self._serve(request, _is_leader_endpoint, timeout_s)
-                # The caller has added a blocking query's wait time to the usual timeout.
-                waits_s = max(0.0, timeout_s - FORWARD_TIMEOUT_S)
-                passed = access.forward(
-                    METHOD, request, hops=hops, is_write=method != "GET", waits_s=waits_s
-                )
-                return await for_rpc(passed)
-            case _:
-                raise RpcError("refused", f"{METHOD}: expected [request, hops]")
+        access = self._components.store.access
+        if access.is_leader:
+            return await self._serve(forwarded.request, _is_leader_endpoint, timeout_s)
+        # The caller has added a blocking query's wait time to the usual timeout.
+        waits_s = max(0.0, timeout_s - FORWARD_TIMEOUT_S)
+        is_write = forwarded.request.method != "GET"
+        return await for_rpc(access.forward(forwarded, is_write=is_write, waits_s=waits_s))
 
-    async def serve_secondary(self, body: object, timeout_s: float) -> object:
-        """Handle the `PRIMARY` RPC: an ACL or mesh write from a secondary datacenter.
+    async def serve_secondary(self, packed: PrimaryRequest, timeout_s: float) -> PackedResponse:
+        """Serve an ACL or mesh write from a secondary datacenter.
 
         Raises:
             RpcError: The request is malformed, or this is not the primary datacenter.
@@ -243,19 +255,18 @@ class HttpApi:
         config = self._components.config
         if config.followed_datacenter:
             text = f"{config.datacenter} is not the primary datacenter: check primary_datacenter"
-            raise RpcError("refused", text)
-        return await self._serve(body, _is_leader_endpoint, timeout_s)
+            raise RpcError(ErrorCode.REFUSED, text)
+        return await self._serve(packed, _is_leader_endpoint, timeout_s)
 
     async def _serve(
-        self, body: object, is_offered: Callable[[Endpoint], bool], timeout_s: float
-    ) -> object:
+        self, packed: PackedRequest, is_offered: Callable[[Endpoint], bool], timeout_s: float
+    ) -> PackedResponse:
         """Serve an HTTP request forwarded by another agent, if `is_offered` allows its endpoint.
 
         Raises:
             RpcError, UnreachableError: As for `serve_datacenter`.
         """
-        forwarded = forwarding.unpack_request_untrusted(body)
-        request = forwarded.request
+        request = forwarding.unpack_request_untrusted(packed)
         deadline_at = asyncio.get_running_loop().time() + min(timeout_s, LEADERLESS_S)
         answer: HandlerResult
         try:
@@ -263,12 +274,14 @@ class HttpApi:
             route, rest = await self._router.find(request.method, path, query)
             endpoint = self.endpoints.declared[request.method, route.path]
             if not is_offered(endpoint):
-                raise RpcError("refused", f"{route.path} cannot be forwarded by other agents")
+                raise RpcError(
+                    ErrorCode.REFUSED, f"{route.path} cannot be forwarded by other agents"
+                )
             request.body_bytes_max = route.body_max(self._components)
-            if forwarded.run != self._run_id and endpoint.dc is DcForwarding.CATALOG:
+            if packed.run != self._run_id and endpoint.dc is DcForwarding.CATALOG:
                 # The index was issued by a different server, so respond without blocking.
                 params.pop("index", None)
-            call = Call(self._components, request, route, rest, params, origin=forwarded.origin)
+            call = Call(self._components, request, route, rest, params, origin=packed.origin)
             forwarding.limit_wait(call, timeout_s)
             answer = await self._answer_with_leader(call, deadline_at)
         except NotReadyError as error:

@@ -21,16 +21,27 @@ from svcmesh.catalog.replica.broadcast import BroadcastMode
 from svcmesh.catalog.replica.entries import Origin
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.tasks import BackgroundTasks
-from svcmesh.net.rpc import Address, Body, RpcPool
-from svcmesh.net.rpc.bodies import read_call_untrusted, read_untrusted
+from svcmesh.net.rpc import Address, AllowedCallers, Rpc, RpcMethods, RpcPool
 from svcmesh.net.rpc.token_context import TOKEN
-
-METHOD: Final = "catalog.confirm"
 
 CONFIRM_S: Final = 1.0
 """How long a catalog write waits for a server that is not known to be unresponsive."""
 BROADCAST_S: Final = 0.05
 """How long a server waits for the broadcast before the writer sends it the records directly."""
+
+
+class ConfirmRecords(Rpc[int], frozen=True):
+    """Asks a server for the sequence number up to which it has an origin's external records.
+
+    The server waits up to `BROADCAST_S` for `wanted`.
+    """
+
+    METHOD = "catalog.confirm"
+    CALLERS = AllowedCallers.ALL
+
+    origin_id: NodeId
+    epoch: int
+    wanted: int
 
 
 class _Server(Struct):
@@ -56,6 +67,10 @@ class WriteConfirmation:
         self._catalog, self._calls, self._alive = catalog, calls, servers
         self._servers: dict[str, _Server] = {}
         self._tasks = BackgroundTasks()
+
+    @property
+    def methods(self) -> RpcMethods:
+        return ConfirmRecords.handled_by(self._handle)
 
     async def close(self) -> None:
         await self._tasks.cancel_all()
@@ -97,9 +112,8 @@ class WriteConfirmation:
                     if server.has((origin, wanted)):
                         return
                     self._overtake_broadcast(name, server, origin)
-                    request = [*origin, wanted]
-                    answer = await self._calls.call(address, METHOD, request, timeout_s=CONFIRM_S)
-                    through: int = read_untrusted(answer, int, METHOD)
+                    request = ConfirmRecords(*origin, wanted)
+                    through = await self._calls.call(address, request, timeout_s=CONFIRM_S)
                     if not server.has((origin, through)):
                         ends_at = clock() + CONFIRM_S
                     server.version = origin, through
@@ -128,13 +142,8 @@ class WriteConfirmation:
         if is_batched and server.version is not None and server.version[0] == origin:
             self._catalog.resend_external(name, after=max(0, server.version[1]))
 
-    async def handle(self, body: Body, _: float) -> Body:
-        """Return the sequence number up to which this server has the caller's external records.
-
-        Waits up to `BROADCAST_S` for the sequence number that the caller asks for.
-        """
-        origin_id, epoch, wanted = read_call_untrusted(body, tuple[str, int, int], METHOD)
-        catalog, origin = self._catalog, Origin(NodeId(origin_id), epoch)
+    async def _handle(self, request: ConfirmRecords, _: float) -> int:
+        catalog, origin = self._catalog, Origin(request.origin_id, request.epoch)
 
         def through() -> int:
             log = catalog.replica.external.log(origin)
@@ -142,7 +151,7 @@ class WriteConfirmation:
 
         with suppress(TimeoutError):
             async with asyncio.timeout(BROADCAST_S):
-                while through() < wanted:
+                while through() < request.wanted:
                     await catalog.next_message()
         return through()
 

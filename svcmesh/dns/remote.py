@@ -20,16 +20,22 @@ from typing import Any, Final, NamedTuple
 from msgspec import Struct
 
 from dnsserver.directory import PendingLookup, RemoteLookupFailure, RemoteNode
-from dnsserver.instances import CacheValidity
+from dnsserver.instances import CacheValidity, NodeAnswer
 from dnsserver.pool import ServicePool
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.cluster.wan.rpc import Calls
 from svcmesh.cluster.wan.stale_results import stale_after_s
-from svcmesh.dns.remote_codec import NODE, SERVICE, unpack_node_untrusted, unpack_service_untrusted
+from svcmesh.dns.remote_codec import (
+    FoundInstances,
+    FoundNode,
+    LookupNode,
+    LookupService,
+    unpack_instance,
+)
 from svcmesh.errors import DecodeError
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.tasks import SharedTasks, cancel_and_wait
-from svcmesh.net.rpc import RpcError
+from svcmesh.net.rpc import Rpc, RpcError
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 
 logger = logging.getLogger("dns.wan")
@@ -64,7 +70,7 @@ class _Name(NamedTuple):
     """The cache key of a remote lookup. The datacenter, name and tag are lowercase."""
 
     datacenter: str
-    method: str
+    lookup: type[LookupService | LookupNode]
     name: str
     tag: str | None
     token: str
@@ -188,7 +194,13 @@ class RemoteNames:
         """
         tag = None if tag is None else tag.lower()
         key = _Name(
-            datacenter.lower(), SERVICE, name.lower(), tag, token, permissions, self._generation
+            datacenter.lower(),
+            LookupService,
+            name.lower(),
+            tag,
+            token,
+            permissions,
+            self._generation,
         )
         found: ServicePool | RemoteLookupFailure | PendingLookup[ServicePool] = self._find(key)
         return found
@@ -197,11 +209,11 @@ class RemoteNames:
         self, datacenter: str, name: str
     ) -> RemoteNode | RemoteLookupFailure | PendingLookup[RemoteNode]:
         """Look up a node in another datacenter, regardless of its health."""
-        key = _Name(datacenter.lower(), NODE, name.lower(), None, "", None, self._generation)
+        key = _Name(datacenter.lower(), LookupNode, name.lower(), None, "", None, self._generation)
         found: RemoteNode | RemoteLookupFailure | PendingLookup[RemoteNode] = self._find(key)
         return found
 
-    def _find(self, key: _Name) -> Any:  # noqa: ANN401 -- the type depends on `key.method`
+    def _find(self, key: _Name) -> Any:  # noqa: ANN401 -- the type depends on `key.lookup`
         entry, now = self._cache.get(key), self._loop.time()
         if entry is not None:
             entry.queried_at = now
@@ -290,28 +302,22 @@ class RemoteNames:
     ) -> tuple[str, RemoteResult]:
         if self._token is not None:
             TOKEN.set(key.token or self._token() or ANONYMOUS)
-        body = [key.name, key.tag, version, wait_s]
-        answer = await self._remote.call(
-            key.datacenter,
-            key.method,
-            # Send the flag only if it is set, because 0.1.0 servers do not accept it.
-            [*body, True] if self._prefers_wan else body,
-            timeout_s=timeout_s,
-            waits_s=wait_s,
+        lookup: Rpc[Any] = key.lookup(key.name, key.tag, version, wait_s, self._prefers_wan)
+        found: FoundInstances | FoundNode = await self._remote.call(
+            key.datacenter, lookup, timeout_s=timeout_s, waits_s=wait_s
         )
-        if key.method == NODE:
-            version, node = unpack_node_untrusted(answer)
-            return version, RemoteNode(node, CacheValidity())
-        version, instances = unpack_service_untrusted(answer)
+        if isinstance(found, FoundNode):
+            node = None if found.node is None else NodeAnswer(*found.node)
+            return found.version, RemoteNode(node, CacheValidity())
         answers = [
             instance.answer
-            for instance in instances
+            for instance in map(unpack_instance, found.instances)
             if instance.is_passing or not self._only_passing
         ]
         pool = ServicePool.of(answers, self._rng)
         # Bypass the response cache, so that each query marks the name as still in use.
         pool.is_complete = False
-        return version, pool
+        return found.version, pool
 
     # -- watching  ------------------------------------------------------------------------------
 

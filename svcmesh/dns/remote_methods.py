@@ -1,7 +1,7 @@
 """Server endpoint for DNS lookups from other datacenters. `remote_codec.py` has the format."""
 
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import partial
 from random import Random
 from typing import Final
@@ -13,25 +13,24 @@ from svcmesh.catalog.records import HealthStatus
 from svcmesh.catalog.view.health import has_tags, instance_status, is_passing
 from svcmesh.catalog.view.topics import Topic, node_topic, service_checks_topic, service_topic
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.cluster.wan.rpc import REFUSED, UNREACHABLE
-from svcmesh.cluster.wan.serving import Method
 from svcmesh.dns.answers import instance_answer, node_answer
 from svcmesh.dns.remote_codec import (
     INSTANCES_MAX,
-    NODE,
-    SERVICE,
+    FoundInstances,
+    FoundNode,
+    LookupNode,
+    LookupService,
+    PackedInstance,
     RemoteInstance,
     pack_instance,
     pack_node,
 )
 from svcmesh.lib.loop.events import is_true_within
 from svcmesh.lib.loop.time_slicing import collect
-from svcmesh.net.rpc import Body, RpcError, seconds_untrusted
-from svcmesh.net.rpc.errors import NO_LEADER
+from svcmesh.net.rpc import ErrorCode, RpcError, RpcMethods, seconds_untrusted
 from svcmesh.net.rpc.token_context import TOKEN
 
 WAIT_S_MAX: Final = 600.0
-NAME_LENGTH_MAX: Final = 255
 
 
 class RemoteDnsEndpoint:
@@ -57,31 +56,33 @@ class RemoteDnsEndpoint:
         """Version prefix, so that versions from other servers or earlier runs never match."""
 
     @property
-    def methods(self) -> Mapping[str, Method]:
+    def methods(self) -> RpcMethods:
         """The RPC handlers, by method name."""
-        return {SERVICE: self._handle_service, NODE: self._handle_node}
+        return {
+            **LookupService.handled_by(self._handle_service),
+            **LookupNode.handled_by(self._handle_node),
+        }
 
-    async def _handle_service(self, body: Body, timeout_s: float) -> Body:
-        name, tag, version, wait_s, prefers_wan = _parse_request_untrusted(body)
+    async def _handle_service(self, lookup: LookupService, timeout_s: float) -> FoundInstances:
+        name = lookup.name
         topics = (service_topic(name), service_checks_topic(name))
-        await self._wait(topics, version, min(wait_s, timeout_s))
+        await self._wait(topics, lookup.version, min(lookup.wait_s, timeout_s))
         version = self._version(topics)
-        return [version, await self._instances(name, tag, prefers_wan)]
+        return FoundInstances(version, await self._instances(name, lookup.tag, lookup.prefers_wan))
 
-    async def _handle_node(self, body: Body, timeout_s: float) -> Body:
-        name, _, version, wait_s, prefers_wan = _parse_request_untrusted(body)
-        topics = (node_topic(name),)
-        await self._wait(topics, version, min(wait_s, timeout_s))
-        row = self._view.node(name)
+    async def _handle_node(self, lookup: LookupNode, timeout_s: float) -> FoundNode:
+        topics = (node_topic(lookup.name),)
+        await self._wait(topics, lookup.version, min(lookup.wait_s, timeout_s))
+        row = self._view.node(lookup.name)
         if row is not None and self._resolver is not None:
             row = row if (await _caller_filter(self._resolver)).node(row.name) else None
         self._check_ready(is_found=row is not None)
-        return [
-            self._version(topics),
-            None if row is None else pack_node(node_answer(row, prefers_wan=prefers_wan)),
-        ]
+        node = None if row is None else pack_node(node_answer(row, prefers_wan=lookup.prefers_wan))
+        return FoundNode(self._version(topics), node)
 
-    async def _instances(self, name: str, tag: str | None, prefers_wan: bool) -> list[Body]:
+    async def _instances(
+        self, name: str, tag: str | None, prefers_wan: bool
+    ) -> list[PackedInstance]:
         wanted = () if tag is None else (tag.lower(),)
         may_read = None
         if self._resolver is not None:
@@ -98,7 +99,7 @@ class RemoteDnsEndpoint:
         )
         self._check_ready(is_found=bool(found))
         self._rng.shuffle(found)
-        packed: list[Body] = []
+        packed: list[PackedInstance] = []
         for row in found:
             if instance_status(row) is not HealthStatus.CRITICAL:
                 answer = instance_answer(row, prefers_wan=prefers_wan)
@@ -110,7 +111,7 @@ class RemoteDnsEndpoint:
     def _check_ready(self, *, is_found: bool) -> None:
         if not self._is_ready() or (not is_found and self._is_partial()):
             # The caller can retry on another server, whose catalog may have the name.
-            raise RpcError(UNREACHABLE, "the catalog is not in sync yet")
+            raise RpcError(ErrorCode.UNREACHABLE, "the catalog is not in sync yet")
 
     def _version(self, topics: tuple[Topic, ...]) -> str:
         return f"{self._run_id}:{self._view.topic_index(topics)}"
@@ -121,6 +122,7 @@ class RemoteDnsEndpoint:
         def watch(on_change: Callable[[], None]) -> Callable[[], object]:
             return partial(self._view.cancel_watch, self._view.watch(topics, on_change))
 
+        wait_s = seconds_untrusted(wait_s, max_s=WAIT_S_MAX)
         await is_true_within(lambda: version != self._version(topics), wait_s, watch)
 
 
@@ -135,15 +137,4 @@ async def _caller_filter(resolver: AclResolver) -> ResultFilter:
     except UnknownTokenError:
         return ResultFilter(Authorizer(()))
     except AclUnavailableError as error:
-        raise RpcError(NO_LEADER, str(error)) from error
-
-
-def _parse_request_untrusted(body: Body) -> tuple[str, str | None, str, float, bool]:
-    match body:
-        case [
-            str() as name, None | str() as tag, str() as version, int() | float() as wait_s, *more,
-        ] if len(name) <= NAME_LENGTH_MAX and len(tag or "") <= NAME_LENGTH_MAX:  # fmt: skip
-            wait_s = seconds_untrusted(wait_s, max_s=WAIT_S_MAX)
-            return name, tag, version, wait_s, more == [True]
-        case _:
-            raise RpcError(REFUSED, "expected [name, tag, version, seconds to wait]")
+        raise RpcError(ErrorCode.NO_LEADER, str(error)) from error

@@ -28,9 +28,9 @@ from svcmesh.lib.loop.threads import import_in_thread
 from svcmesh.lib.loop.ticks import next_tick
 from svcmesh.lib.loop.watches import WatchRegistry
 from svcmesh.mesh.records import Leaf
-from svcmesh.mesh.signing import REFUSED, Signer
+from svcmesh.mesh.signing import Signer
 from svcmesh.mesh.state import MeshState, MeshUnknownError
-from svcmesh.net.rpc import RpcError
+from svcmesh.net.rpc import ErrorCode, RpcError
 
 logger = logging.getLogger("mesh")
 
@@ -223,7 +223,7 @@ class LeafCertManager:
                 if renewed.leaf.root_id == signing:
                     self._tried_at.pop(cached.service, None)
             except SvcmeshError as error:
-                if isinstance(error, RpcError) and error.code == REFUSED:
+                if isinstance(error, RpcError) and error.code == ErrorCode.REFUSED:
                     await self._drop(cached, str(error))
                 elif self._warnings.is_due((cached.service, str(error)), now=now):
                     logger.warning("cannot renew the certificate of %s: %s", cached.service, error)

@@ -4,7 +4,6 @@ from collections.abc import Coroutine, Iterable, Iterator
 from random import Random
 from typing import Protocol
 
-from svcmesh.acl.rpc_methods import RpcMethods
 from svcmesh.acl.server_sync import ServerSync
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.mesh.connection_reports import ConnectionReports
@@ -14,6 +13,7 @@ from svcmesh.mesh.replica import MeshReplica
 from svcmesh.mesh.serving import MeshEndpoint, MeshStore
 from svcmesh.mesh.signing import OwnServers, Signer
 from svcmesh.mesh.state import MeshState
+from svcmesh.net.rpc import RpcMethods
 
 
 class HostCluster(Protocol):

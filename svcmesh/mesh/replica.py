@@ -12,7 +12,7 @@ import msgspec
 from msgspec import Struct
 
 from svcmesh.acl.server_sync import ServerSync
-from svcmesh.acl.token_sync import NOTHING, StateRevision
+from svcmesh.acl.token_sync import NOTHING, ReplicaPoll, StateRevision
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.disk.write_behind import WriteBehindFile
@@ -20,16 +20,19 @@ from svcmesh.lib.loop.watches import WatchRegistry
 from svcmesh.mesh.records import Key, pack_records, unpack_records_untrusted
 from svcmesh.mesh.state import MeshUnknownError, wait_for
 from svcmesh.mesh.table import MeshTable
-from svcmesh.net.rpc import Body
 from svcmesh.net.rpc.bodies import decode_untrusted
 
-METHOD: Final = "mesh.copy"
-"""The long-poll RPC for changes: [node, *edition]. Returns a packed `MeshUpdate`."""
 WAIT_S: Final = 30.0
 """The long-poll timeout, and therefore the maximum age of an up-to-date replica."""
 FIRST_S: Final = 8.0
 """How long the first use waits for the initial state."""
 FILE: Final = "mesh"
+
+
+class PollMesh(ReplicaPoll, frozen=True):
+    """Asks a server for changes to the mesh state. The response is a packed `MeshUpdate`."""
+
+    METHOD = "mesh.copy"
 
 
 class MeshUpdate(Struct, frozen=True, array_like=True):
@@ -44,7 +47,7 @@ class MeshUpdate(Struct, frozen=True, array_like=True):
 _DECODER: Final = msgspec.msgpack.Decoder(MeshUpdate)
 
 
-def unpack_update_untrusted(packed: Body) -> MeshUpdate:
+def unpack_update_untrusted(packed: bytes) -> MeshUpdate:
     """Decode a mesh update from a server. Raise DecodeError if it is malformed."""
     return decode_untrusted(_DECODER.decode, packed, "mesh-news")
 
@@ -98,7 +101,7 @@ class MeshReplica:
     async def run(self) -> None:
         """Replicate changes from the servers, from the first use until canceled."""
         await self._used.wait()
-        await self._servers.follow(METHOD, self, wait_s=WAIT_S)
+        await self._servers.follow(PollMesh, self, wait_s=WAIT_S)
 
     @property
     def revision(self) -> StateRevision:
@@ -111,7 +114,7 @@ class MeshReplica:
         if is_refused:
             self._watches.fire(("",))  # Wake waiters so that they fail immediately.
 
-    async def apply_untrusted(self, answer: Body) -> None:
+    async def apply_untrusted(self, answer: bytes) -> None:
         """Apply and persist an update from a server.
 
         Raises:

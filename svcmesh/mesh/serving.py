@@ -13,8 +13,8 @@ from typing import Final, Protocol
 import msgspec
 from msgspec.structs import replace
 
-from svcmesh.acl.authorizer import Resource
-from svcmesh.acl.rpc_methods import RpcMethod, RpcMethods, requires_named_write, requires_node_write
+from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
+from svcmesh.acl.rpc_methods import AuthorizedRpc
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.threads import import_in_thread
 from svcmesh.mesh import replica
@@ -28,14 +28,10 @@ from svcmesh.mesh.records import (
 )
 from svcmesh.mesh.state import MeshState, wait_for
 from svcmesh.mesh.table import MeshTable
-from svcmesh.net.rpc import Body, RpcError
-from svcmesh.net.rpc.bodies import read_call_untrusted
-from svcmesh.net.rpc.errors import NO_LEADER
+from svcmesh.net.rpc import ErrorCode, RpcError, RpcMethods
 
 logger = logging.getLogger("mesh")
 
-SIGN: Final = "mesh.sign"
-"""The signing RPC: [service, public key, is it for a CA rotation]. Returns a packed `Leaf`."""
 GATHER_S: Final = 0.05
 """Changes within this interval are sent in one update."""
 RENEWED_PER_S: Final = 50
@@ -44,6 +40,20 @@ RENEWAL_WAIT_S: Final = 5.0
 RENEWED_BEFORE_S: Final = 365 * 86400.0
 """A generated root is rotated this long before it expires, at the earliest."""
 ROOT_CHECK_INTERVAL_S: Final = 60.0
+
+
+class SignLeaf(AuthorizedRpc[bytes], frozen=True):
+    """Asks a server for a service's leaf certificate. The response is a packed `Leaf`."""
+
+    METHOD = "mesh.sign"
+
+    service: str
+    public_key: bytes
+    is_for_root: bool
+    """Whether the only reason for the request is a CA rotation."""
+
+    def needs(self) -> Iterable[RequiredAccess]:
+        return (RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, self.service),)
 
 
 class MeshStore(MeshState, Protocol):
@@ -112,8 +122,8 @@ class MeshEndpoint:
     def methods(self) -> RpcMethods:
         """The mesh RPC methods offered to other agents."""
         return {
-            replica.METHOD: RpcMethod(self._handle_replication, requires_node_write),
-            SIGN: RpcMethod(self._sign, requires_named_write(Resource.SERVICE)),
+            **replica.PollMesh.handled_by(self._handle_replication),
+            **SignLeaf.handled_by(self._sign),
         }
 
     async def authority(self) -> CertificateAuthority:
@@ -154,7 +164,7 @@ class MeshEndpoint:
                 await wait_for(self._store, lambda table: table.authority != expired, wait_s=1.0)
         return self._store.table.authority or expired
 
-    async def sign(self, service: str, key: bytes) -> Body:
+    async def sign(self, service: str, key: bytes) -> bytes:
         """Sign a leaf certificate for the public `key`, and return it as a packed `Leaf`.
 
         Raises:
@@ -201,36 +211,33 @@ class MeshEndpoint:
         if changed != authority:
             await self._store.change([changed], seen=[(AUTHORITY, authority.modify_index)])
 
-    async def _sign(self, body: Body, _: float) -> Body:
-        service, key, is_for_root = read_call_untrusted(body, tuple[str, bytes, bool], SIGN)
-        if is_for_root:
+    async def _sign(self, request: SignLeaf, _: float) -> bytes:
+        if request.is_for_root:
             await self._throttle_rotation()
         try:
-            return await self.sign(service, key)
+            return await self.sign(request.service, request.public_key)
         except SvcmeshError as error:
-            raise RpcError("unsigned", str(error)) from error
+            raise RpcError(ErrorCode.UNSIGNED, str(error)) from error
 
     async def _throttle_rotation(self) -> None:
         """Wait for a slot under the `RENEWED_PER_S` rate limit, or raise RpcError if busy."""
         now = asyncio.get_running_loop().time()
         at = max(now, self._next_renewal_at)
         if at - now > RENEWAL_WAIT_S:
-            raise RpcError("busy", "too many certificate requests: try again later")
+            raise RpcError(ErrorCode.BUSY, "too many certificate requests: try again later")
         self._next_renewal_at = at + 1 / RENEWED_PER_S
         await asyncio.sleep(at - now)
 
-    async def _handle_replication(self, body: Body, _: float) -> Body:
+    async def _handle_replication(self, request: replica.PollMesh, _: float) -> bytes:
         """Handle a replica's long poll: return an update after a change or `replica.WAIT_S`."""
-        _, index, changed_ms = read_call_untrusted(body, tuple[str, int, int], replica.METHOD)
-        edition = index, changed_ms
         if self.is_enabled and self._store.table.authority is None:
             try:
                 await self.authority()
             except SvcmeshError as error:
-                raise RpcError("unsigned", str(error)) from error
-        await wait_for(self._store, _is_other(edition), wait_s=replica.WAIT_S)
+                raise RpcError(ErrorCode.UNSIGNED, str(error)) from error
+        await wait_for(self._store, _is_other(request.revision), wait_s=replica.WAIT_S)
         await asyncio.sleep(GATHER_S)
-        return await packed_update(self._store, edition)
+        return await packed_update(self._store, request.revision)
 
 
 class NotEnabledError(SvcmeshError):
@@ -259,16 +266,16 @@ async def packed_update(store: MeshStore, revision: tuple[int, int]) -> bytes:
         if revision[0] >= table.index:
             table = await store.read()
     except SvcmeshError as error:
-        raise RpcError(NO_LEADER, str(error)) from error
+        raise RpcError(ErrorCode.NO_LEADER, str(error)) from error
     return msgspec.msgpack.encode(update_since(table, revision))
 
 
-def update_since(table: MeshTable, edition: tuple[int, int]) -> replica.MeshUpdate:
-    """Return the update for a replica at revision `edition`, without the CA's private key.
+def update_since(table: MeshTable, revision: tuple[int, int]) -> replica.MeshUpdate:
+    """Return the update for a replica at `revision`, without the CA's private key.
 
     It has all records if the changes since that revision are no longer known.
     """
-    changed = table.changed_since(edition)
+    changed = table.changed_since(revision)
     if changed is None:
         records, gone = table.every(), list[Key]()
     else:

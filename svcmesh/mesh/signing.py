@@ -7,14 +7,12 @@ import msgspec
 from svcmesh.acl.server_sync import ServerSync
 from svcmesh.errors import SvcmeshError
 from svcmesh.mesh.records import Leaf
-from svcmesh.mesh.serving import SIGN, MeshEndpoint
+from svcmesh.mesh.serving import MeshEndpoint, SignLeaf
 from svcmesh.mesh.state import MeshUnknownError
-from svcmesh.net.rpc import Body, RpcError
+from svcmesh.net.rpc import ErrorCode, RpcError
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 
 SIGN_S: Final = 10.0
-REFUSED: Final = "refused"
-"""The `RpcError` code for a token that is not allowed to obtain the certificate."""
 
 _LEAF: Final = msgspec.msgpack.Decoder(Leaf)
 
@@ -52,25 +50,22 @@ class OwnServers:
         if self._offer is not None:
             return _read(await self._offer.sign(service, public))
         TOKEN.set(token or ANONYMOUS)
+        request = SignLeaf(service, public, is_for_root)
         servers = [*self._servers.alive()]
         self._servers.rng.shuffle(servers)
         why: SvcmeshError = MeshUnknownError("no server is alive")
         for server in servers:
             try:
-                return _read(
-                    await self._servers.calls.call(
-                        server, SIGN, [service, public, is_for_root], timeout_s=SIGN_S
-                    )
-                )
+                return _read(await self._servers.calls.call(server, request, timeout_s=SIGN_S))
             except SvcmeshError as error:
                 why = error
-                if isinstance(error, RpcError) and error.code == REFUSED:
+                if isinstance(error, RpcError) and error.code == ErrorCode.REFUSED:
                     break
         raise why
 
 
-def _read(answer: Body) -> Leaf:
+def _read(answer: bytes) -> Leaf:
     try:
         return _LEAF.decode(answer)
-    except (TypeError, msgspec.DecodeError) as error:
+    except msgspec.DecodeError as error:
         raise SvcmeshError(f"a server returned an invalid leaf certificate: {error}") from None

@@ -1,4 +1,4 @@
-"""The msgpack encoding of prepared queries and their results for RPCs between datacenters.
+"""The RPCs that execute prepared queries in other datacenters, and their encoding.
 
 Records use the catalog's own encoding (see `_Row`). Decoded rows have the same types as those of a
 `CatalogView`, but are not part of any view.
@@ -7,6 +7,8 @@ Records use the catalog's own encoding (see `_Row`). Decoded rows have the same 
 from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Any, Final, TypeVar
+
+from msgspec import Struct
 
 from svcmesh.catalog.records import (
     CheckRecord,
@@ -19,28 +21,64 @@ from svcmesh.catalog.records import (
 from svcmesh.catalog.replica.bodies import decode_body_untrusted, encode_body
 from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
 from svcmesh.errors import DecodeError
+from svcmesh.net.rpc import AllowedCallers, Rpc
 from svcmesh.net.rpc.bodies import read_untrusted
 
 Packed = list[Any]
 """A list that msgpack can serialize."""
+PackedQuery = tuple[str, bytes]
+"""A prepared query's ID and its encoded record."""
+PackedRows = list[Any]
+"""Service instances. There can be thousands, so `unpack_rows_untrusted` validates them lazily."""
 
 R = TypeVar("R", NodeRecord, ServiceRecord, CheckRecord, QueryRecord)
 
 REASON: Final = "query-instances"
 
 
-def pack_query(record: QueryRecord) -> Packed:
+class ExecuteQuery(Rpc[PackedRows], frozen=True):
+    """Executes a query during a failover. The result is filtered for the caller's token."""
+
+    METHOD = "query.execute"
+    CALLERS = AllowedCallers.ALL
+
+    query: PackedQuery
+    limit: int
+    """The maximum number of instances, or 0 for the server's limit."""
+
+
+class NamedQueryResult(Struct, frozen=True, array_like=True):
+    query: PackedQuery
+    datacenter: str
+    """The datacenter that has the instances."""
+    failovers: int
+    rows: PackedRows
+
+
+class ExecuteNamedQuery(Rpc[NamedQueryResult], frozen=True):
+    """Executes a query that the remote datacenter stores, authorized as for a local client."""
+
+    METHOD = "query.named"
+    CALLERS = AllowedCallers.ALL
+
+    name: str
+    client: str
+    """The IP address of the client."""
+    limit: int
+
+
+def pack_query(record: QueryRecord) -> PackedQuery:
     """Encode a prepared query for sending to another datacenter."""
-    return [record.id, encode_body(record)]
+    return record.id, encode_body(record)
 
 
-def unpack_query_untrusted(packed: object) -> QueryRecord:
+def unpack_query_untrusted(packed: PackedQuery) -> QueryRecord:
     """Decode a prepared query that `pack_query` encoded.
 
     Raises:
         DecodeError: `packed` is not a valid query.
     """
-    query_id, raw = read_untrusted(packed, tuple[str, bytes], "query-malformed")
+    query_id, raw = packed
     return _record(Kind.QUERY, query_id, raw, QueryRecord)
 
 
@@ -49,14 +87,12 @@ def pack_rows(rows: Iterable[ServiceRow]) -> Iterator[Packed]:
     return map(_pack_row, rows)
 
 
-def unpack_rows_untrusted(packed: object) -> Iterator[ServiceRow]:
+def unpack_rows_untrusted(packed: PackedRows) -> Iterator[ServiceRow]:
     """Lazily decode the service instances that another datacenter sent.
 
     Raises:
-        DecodeError: `packed` is malformed. This can also be raised during iteration.
+        DecodeError: A row is malformed. This is raised during iteration.
     """
-    if not isinstance(packed, list):
-        raise DecodeError(REASON, "expected a list")
     return map(_unpack_row, packed)
 
 

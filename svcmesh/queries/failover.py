@@ -1,9 +1,6 @@
 """Runs a prepared query in other datacenters when no local instance matches.
 
-| RPC | request | response (`remote_methods.py`) |
-| --- | --- | --- |
-| `query.execute` | [query, limit] | instances (`codec.py`) |
-| `query.named` | [name, client, limit] | [query, datacenter, failovers, instances] |
+`codec.py` declares the RPCs, and `remote_methods.py` handles them.
 
 Datacenters are tried in order of preference. If one is slow, the next is queried in parallel, and
 the first response with instances is used. Such responses are cached for `CACHE_TTL_S`, so identical
@@ -14,7 +11,7 @@ has responded.
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Hashable, Sequence
-from typing import Any, Final
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -26,17 +23,20 @@ from svcmesh.cluster.wan.topology import DcPlace
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.callbacks import retrieve_exception
 from svcmesh.lib.loop.time_slicing import collect
-from svcmesh.net.rpc import RpcError
-from svcmesh.net.rpc.bodies import read_untrusted
+from svcmesh.net.rpc import ErrorCode, RpcError
 from svcmesh.net.rpc.token_context import TOKEN
-from svcmesh.queries.codec import pack_query, unpack_query_untrusted, unpack_rows_untrusted
+from svcmesh.queries.codec import (
+    ExecuteNamedQuery,
+    ExecuteQuery,
+    pack_query,
+    unpack_query_untrusted,
+    unpack_rows_untrusted,
+)
 from svcmesh.queries.definition import QueryError
 from svcmesh.queries.execution import QueryNotFoundError
 from svcmesh.queries.result_cache import QueryResult, QueryResultCache, QueryUnavailableError
 
 logger = logging.getLogger("agent.queries")
-
-EXECUTE, NAMED = "query.execute", "query.named"
 
 TIMEOUT_S: Final = 3.0
 """Timeout of an RPC to one datacenter, in addition to the time that the network needs."""
@@ -46,11 +46,6 @@ CACHE_TTL_S: Final = 1.0
 """How long a failover result is reused."""
 DATACENTER_ORDER_TTL_S: Final = 5.0
 """How long the list of datacenters, sorted by distance, is cached."""
-
-NOT_FOUND: Final = "query-not-found"
-REFUSED: Final = "refused"
-UNAVAILABLE: Final = "query-unavailable"
-"""The server could not query a failover datacenter. The server itself is reachable."""
 
 
 class Requester(Struct, frozen=True):
@@ -168,17 +163,11 @@ class QueryFailover:
         return await self._cache.get(key, fetch, fresh_s=0.0, stale_s_max=requester.stale_s_max)
 
     async def _call_named(self, datacenter: str, name: str, client: str) -> QueryResult:
-        response = await self._remote.call(
-            datacenter, NAMED, [name, client, 0], timeout_s=TIMEOUT_S
-        )
-        response_type = tuple[Any, str, int, Any]
-        packed, result_datacenter, failovers, rows = read_untrusted(
-            response, response_type, "query-malformed"
-        )
-        query = unpack_query_untrusted(packed)
-        return QueryResult(
-            query, result_datacenter, await collect(unpack_rows_untrusted(rows)), failovers
-        )
+        request = ExecuteNamedQuery(name, client, limit=0)
+        found = await self._remote.call(datacenter, request, timeout_s=TIMEOUT_S)
+        query = unpack_query_untrusted(found.query)
+        rows = await collect(unpack_rows_untrusted(found.rows))
+        return QueryResult(query, found.datacenter, rows, found.failovers)
 
     async def _query_candidates(self, query: QueryRecord, limit: int, key: Hashable) -> QueryResult:
         """Query the failover datacenters in order, and return the first non-empty result.
@@ -229,9 +218,8 @@ class QueryFailover:
     async def _query_datacenter(
         self, datacenter: str, query: QueryRecord, limit: int
     ) -> QueryResult:
-        response = await self._remote.call(
-            datacenter, EXECUTE, [pack_query(local_part(query)), limit], timeout_s=TIMEOUT_S
-        )
+        request = ExecuteQuery(pack_query(local_part(query)), limit)
+        response = await self._remote.call(datacenter, request, timeout_s=TIMEOUT_S)
         return QueryResult(query, datacenter, await collect(unpack_rows_untrusted(response)))
 
     async def _remote_datacenters(self) -> Sequence[str]:
@@ -245,8 +233,8 @@ class QueryFailover:
 
 def _named_query_error(error: SvcmeshError) -> SvcmeshError:
     """Convert the error of a `query.named` RPC to the one that `execute_named` raises."""
-    if isinstance(error, RpcError) and error.code == NOT_FOUND:
+    if isinstance(error, RpcError) and error.code == ErrorCode.QUERY_NOT_FOUND:
         return QueryNotFoundError()
-    if isinstance(error, RpcError) and error.code == REFUSED:
+    if isinstance(error, RpcError) and error.code == ErrorCode.REFUSED:
         return QueryError(error.text)
     return QueryUnavailableError(error.text if isinstance(error, RpcError) else str(error))

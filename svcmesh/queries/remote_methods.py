@@ -1,7 +1,7 @@
 """Server-side handlers for the prepared query RPCs that `failover.py` sends."""
 
-from collections.abc import Awaitable, Callable
-from typing import Any, Final
+from collections.abc import Callable
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -9,12 +9,19 @@ from svcmesh.catalog.records import QueryRecord
 from svcmesh.cluster.wan.errors import UnreachableError
 from svcmesh.errors import DecodeError
 from svcmesh.lib.loop.time_slicing import collect
-from svcmesh.net.rpc import Body, RpcError
-from svcmesh.net.rpc.bodies import read_call_untrusted
-from svcmesh.queries.codec import pack_query, pack_rows, unpack_query_untrusted
+from svcmesh.net.rpc import ErrorCode, RpcError, RpcMethods
+from svcmesh.queries.codec import (
+    ExecuteNamedQuery,
+    ExecuteQuery,
+    NamedQueryResult,
+    PackedQuery,
+    PackedRows,
+    pack_query,
+    pack_rows,
+    unpack_query_untrusted,
+)
 from svcmesh.queries.definition import QueryError
 from svcmesh.queries.execution import QueryNotFoundError, QuerySource
-from svcmesh.queries.failover import EXECUTE, NAMED, NOT_FOUND, REFUSED, UNAVAILABLE
 from svcmesh.queries.prepared import PreparedQueries
 from svcmesh.queries.result_cache import QueryUnavailableError
 
@@ -39,48 +46,51 @@ class QueryMethods:
         self._queries, self._is_ready, self._is_partial = queries, is_ready, is_partial
 
     @property
-    def methods(self) -> dict[str, Callable[[Body, float], Awaitable[Body]]]:
+    def methods(self) -> RpcMethods:
         """The handlers by RPC method name."""
-        return {EXECUTE: self._handle_execute, NAMED: self._handle_named}
+        return {
+            **ExecuteQuery.handled_by(self._handle_execute),
+            **ExecuteNamedQuery.handled_by(self._handle_named),
+        }
 
-    async def _handle_execute(self, body: Body, _: float) -> Body:
-        packed, limit = read_call_untrusted(body, tuple[Any, int], EXECUTE)
+    async def _handle_execute(self, request: ExecuteQuery, _: float) -> PackedRows:
         # The caller could put any accessor ID in the query, so use only the RPC's token.
-        query = replace(_query_untrusted(packed), token="")
+        query = replace(_query_untrusted(request.query), token="")
         self._check_ready()
-        outcome = await self._queries.execute_local(query, QuerySource(), limit=_bounded(limit))
+        outcome = await self._queries.execute_local(
+            query, QuerySource(), limit=_bounded(request.limit)
+        )
         self._check_ready(is_empty=not outcome.rows)
         return await collect(pack_rows(outcome.rows))
 
-    async def _handle_named(self, body: Body, _: float) -> Body:
-        name, client, limit = read_call_untrusted(body, tuple[str, str, int], NAMED)
+    async def _handle_named(self, request: ExecuteNamedQuery, _: float) -> NamedQueryResult:
         self._check_ready()
         try:
             outcome = await self._queries.execute(
-                name, QuerySource(address=client), limit=_bounded(limit)
+                request.name, QuerySource(address=request.client), limit=_bounded(request.limit)
             )
         except QueryNotFoundError as error:
             self._check_ready(is_empty=True)
-            raise RpcError(NOT_FOUND, str(error)) from error
+            raise RpcError(ErrorCode.QUERY_NOT_FOUND, str(error)) from error
         except QueryError as error:
-            raise RpcError(REFUSED, str(error)) from error
+            raise RpcError(ErrorCode.REFUSED, str(error)) from error
         except QueryUnavailableError as error:
-            raise RpcError(UNAVAILABLE, str(error)) from error
+            raise RpcError(ErrorCode.QUERY_UNAVAILABLE, str(error)) from error
         self._check_ready(is_empty=not outcome.rows)
         rows = await collect(pack_rows(outcome.rows))
         query = replace(outcome.query, token="")
-        return [pack_query(query), outcome.datacenter, outcome.failovers, rows]
+        return NamedQueryResult(pack_query(query), outcome.datacenter, outcome.failovers, rows)
 
     def _check_ready(self, *, is_empty: bool = False) -> None:
         if not self._is_ready() or (is_empty and self._is_partial()):
             raise UnreachableError
 
 
-def _query_untrusted(packed: Body) -> QueryRecord:
+def _query_untrusted(packed: PackedQuery) -> QueryRecord:
     try:
         return unpack_query_untrusted(packed)
     except DecodeError as error:
-        raise RpcError(REFUSED, str(error)) from error
+        raise RpcError(ErrorCode.REFUSED, str(error)) from error
 
 
 def _bounded(limit: int) -> int:

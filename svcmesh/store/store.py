@@ -8,30 +8,25 @@ from collections.abc import Mapping, Sequence
 from random import Random
 from typing import TYPE_CHECKING, Final
 
-from svcmesh.acl.authorizer import AccessLevel, Resource
-from svcmesh.acl.rpc_methods import AllowedCallers, RpcMethod, RpcMethods, RpcNotification, requires
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness, Servers
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.golang.formats import duration_string
 from svcmesh.lib.phrases import format_span
-from svcmesh.net.rpc import Address, RpcPool
+from svcmesh.net.rpc import Address, RpcMethods, RpcPool
 from svcmesh.raft.types import ServerId
-from svcmesh.store.cutover.pause_tracker import METHOD as ATTEND
 from svcmesh.store.cutover.pause_tracker import PauseTracker
-from svcmesh.store.forwarding import snapshots
 from svcmesh.store.forwarding.acl import AclStore
 from svcmesh.store.forwarding.client import StoreClient
 from svcmesh.store.forwarding.forwarder import Forwarder
 from svcmesh.store.forwarding.leader_wait import ELECTION_S
-from svcmesh.store.forwarding.operator import METHOD as OPERATE
-from svcmesh.store.forwarding.operator import RaftOperator, missing_to_operate
+from svcmesh.store.forwarding.operator import RaftOperator
 from svcmesh.store.forwarding.rate import CallRate
 from svcmesh.store.forwarding.search import StoreSearch
 from svcmesh.store.forwarding.snapshots import SnapshotService
 from svcmesh.store.server.mismatch_monitor import problems_of
 from svcmesh.store.server.no_leader import NoLeaderCause, NoLeaderDiagnosis, uncertain
-from svcmesh.store.server.status import STATUS, ServerStatus, StatusUnavailable, fetch_status
+from svcmesh.store.server.status import ServerStatus, StatusUnavailable, fetch_status
 
 if TYPE_CHECKING:
     from svcmesh.store.forwarding.mesh import StoredMesh
@@ -134,16 +129,15 @@ class ConsistentStore:
             return found
         try:
             async with asyncio.timeout(HEALTH_S):
-                servers = (await self.operator.health())["servers"]
+                servers = (await self.operator.health()).servers
         except (SvcmeshError, TimeoutError):
             return []  # Also when the caller lacks permission.
         return [
-            f"{server['name']} has not answered the leader for "
-            f"{format_span(server['last_contact_s'])}, "
+            f"{server.name} has not answered the leader for "
+            f"{format_span(server.last_contact_s)}, "
             "and is not participating in Raft: see that server's log"
             for server in servers
-            if server["presence"] == ServerLiveness.ALIVE.value
-            and server["last_contact_s"] > SILENT_S
+            if server.presence == ServerLiveness.ALIVE.value and server.last_contact_s > SILENT_S
         ]
 
     def _membership_problems(self) -> Sequence[str]:
@@ -242,28 +236,16 @@ class ConsistentStore:
         if self.server is None:
             return {}
         from svcmesh.store.forwarding.endpoint import StoreEndpoint
-        from svcmesh.store.server.duplicate_ids import METHOD as TWIN
-        from svcmesh.store.server.transport import RAFT, SNAPSHOT
 
-        raft_methods = self.server.methods
         assert self.tokens is not None
         assert self._token_sync is not None
         return {
             **StoreEndpoint(self.service, self.server).methods,
-            RAFT: RpcNotification(raft_methods.handle_raft, AllowedCallers.SERVERS),
-            SNAPSHOT: RpcMethod(raft_methods.handle_snapshot, AllowedCallers.SERVERS),
-            STATUS: RpcMethod(raft_methods.handle_status, AllowedCallers.ALL),
-            # The call exposes no secrets, and its token may come from the store that is no longer
-            # authoritative.
-            ATTEND: RpcMethod(self.pause_tracker.handle, AllowedCallers.ALL),
-            TWIN: RpcMethod(self.server.duplicate_ids.handle, AllowedCallers.SERVERS),
-            OPERATE: RpcMethod(self.operator.handle, missing_to_operate),
-            snapshots.OPEN: RpcMethod(
-                self.snapshots.handle_open, requires(Resource.ACL, AccessLevel.WRITE)
-            ),
-            # Authorized by the handle ID, which only the caller that opened the snapshot knows.
-            snapshots.READ: RpcMethod(self.snapshots.handle_read, AllowedCallers.ALL),
-            snapshots.CLOSE: RpcMethod(self.snapshots.handle_close, AllowedCallers.ALL),
+            **self.server.methods,
+            **self.server.duplicate_ids.methods,
+            **self.pause_tracker.methods,
+            **self.operator.methods,
+            **self.snapshots.methods,
             **self.tokens.methods,
             **self._token_sync.methods,
             **self.search.methods,
@@ -281,8 +263,8 @@ class ConsistentStore:
         """Return the store's gauges by metric name. Only the leader reports cluster-wide gauges."""
         found = {} if self.server is None else raft_gauges(self.server.consensus)
         if (health := self.operator.local_health()) is not None:
-            found["autopilot.healthy"] = int(health["is_healthy"])
-            found["autopilot.failure_tolerance"] = health["tolerance"]
+            found["autopilot.healthy"] = int(health.is_healthy)
+            found["autopilot.failure_tolerance"] = health.tolerance
         if self.server is not None and self.server.consensus.is_leader:
             found["session_ttl.active"] = self.server.session_invalidator.with_ttl
         return found

@@ -5,16 +5,18 @@ import ssl
 import urllib.error
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
-from svcmesh.agent.auto_encrypt import METHOD
-from svcmesh.net.rpc import Body, OutgoingTlsPolicy, RpcError, RpcPool, RpcRefusedError
+from svcmesh.agent.auto_encrypt import Enroll
+from svcmesh.net.rpc import OutgoingTlsPolicy, RpcError, RpcPool, RpcRefusedError
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.net.tls.client_ca import generate_key
-from svcmesh.store.server.transport import SNAPSHOT as SERVER_METHOD
+from svcmesh.store.server.duplicate_ids import ClaimNodeId
 from tests.interop.processes import PATIENCE_S, Svcmesh, killed_on_exit, wait_until
 from tests.interop.test_tls import CERTIFICATES, SVCMESH, run_tls
+from tests.svcmesh.net.rpc.wire import raw
 
 pytestmark = pytest.mark.interop
 
@@ -52,7 +54,7 @@ def node_token(server: Svcmesh, node: str) -> str:
     return str(server.http("/v1/acl/token", method="PUT", body=identity, token=ROOT)["SecretID"])
 
 
-def call(folder: Path, method: str, body: Body, token: str = "", pem: bytes = b"") -> Body:
+def call(folder: Path, method: str, body: Any, token: str = "", pem: bytes = b"") -> Any:
     """Call the server with the certificate and key in `pem`, or on an enrollment connection."""
     context = ssl.create_default_context(cafile=folder / "consul-agent-ca.pem")
     context.check_hostname = False
@@ -60,11 +62,11 @@ def call(folder: Path, method: str, body: Body, token: str = "", pem: bytes = b"
         (folder / "caller.pem").write_bytes(pem)
         context.load_cert_chain(folder / "caller.pem")
 
-    async def main() -> Body:
+    async def main() -> Any:
         TOKEN.set(token)
         pool = RpcPool(policy=OutgoingTlsPolicy(tls=context, is_enrollment=not pem))
         try:
-            return await pool.call((SERVER, 8300), method, body, timeout_s=PATIENCE_S)
+            return await pool.call((SERVER, 8300), raw(method, body), timeout_s=PATIENCE_S)
         finally:
             # Abort, because a TLS shutdown would outlive the event loop.
             pool.drop((SERVER, 8300))
@@ -100,17 +102,19 @@ def test_issued_certificates_grant_only_client_access(server: Svcmesh, tmp_path:
     token, (private_key, public_key) = node_token(server, "web"), generate_key()
     for node, secret in (("web", ""), ("other", token)):
         with pytest.raises(RpcError, match="Permission denied"):
-            call(tmp_path, METHOD, [node, public_key, b""], secret)
+            call(tmp_path, Enroll.METHOD, [node, public_key, b""], secret)
     with pytest.raises(RpcError, match="expected ECDSA P-256"):
-        call(tmp_path, METHOD, ["web", b"no key", b""], token)
+        call(tmp_path, Enroll.METHOD, ["web", b"no key", b""], token)
     with pytest.raises(RpcError) as unknown:
-        call(tmp_path, SERVER_METHOD, [], ROOT)
+        call(tmp_path, ClaimNodeId.METHOD, [], ROOT)
     assert unknown.value.code == "unknown-method"
 
-    certificate, *_ = call(tmp_path, METHOD, ["web", public_key, b""], token)
+    certificate, *_ = call(tmp_path, Enroll.METHOD, ["web", public_key, b""], token)
     with pytest.raises(RpcError, match="for servers only"):
-        call(tmp_path, SERVER_METHOD, [], pem=certificate + private_key)
+        call(tmp_path, ClaimNodeId.METHOD, [], pem=certificate + private_key)
 
     leaf = server.http("/v1/agent/connect/ca/leaf/web", token=ROOT)
     with pytest.raises(RpcRefusedError):
-        call(tmp_path, SERVER_METHOD, [], pem=(leaf["CertPEM"] + leaf["PrivateKeyPEM"]).encode())
+        call(
+            tmp_path, ClaimNodeId.METHOD, [], pem=(leaf["CertPEM"] + leaf["PrivateKeyPEM"]).encode()
+        )

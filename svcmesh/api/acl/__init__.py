@@ -5,6 +5,5 @@ a whole with check-and-set, and the update is retried after a concurrent write.
 """
 
 from svcmesh.api.acl.routes import add_routes
-from svcmesh.api.common.leader import METHOD, PRIMARY
 
-__all__ = ["METHOD", "PRIMARY", "add_routes"]
+__all__ = ["add_routes"]

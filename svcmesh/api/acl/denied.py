@@ -18,7 +18,7 @@ from svcmesh.net.http.responses import json_response
 from svcmesh.store.state.acl_component import AclComponent
 
 if TYPE_CHECKING:
-    from svcmesh.acl.reports import Report
+    from svcmesh.acl.reports import DenialReport
 
 ROWS_PER_STEP: Final = 20
 
@@ -97,7 +97,7 @@ def _current_token(records: AclComponent, accessor: str) -> tuple[Token | None, 
 
 
 def _merge(
-    reports: Mapping[str, "Report"],
+    reports: Mapping[str, "DenialReport"],
 ) -> Generator[None, None, tuple[Denials, Mapping[str, Iterable[str]]]]:
     """Merge the agents' denial reports. Also return the reporting nodes for each token."""
     merged, nodes = Denials(lambda: 0.0), dict[str, dict[str, None]]()

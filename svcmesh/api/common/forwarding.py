@@ -11,11 +11,10 @@ from collections.abc import Mapping
 from contextlib import suppress
 from enum import Enum, auto
 from functools import partial
-from typing import Any, Final
-
-from msgspec import Struct
+from typing import Final
 
 from svcmesh.api.common.authorization import FILTERED_HEADER, given_secret
+from svcmesh.api.common.forwarded_messages import PackedRequest, PackedResponse
 from svcmesh.api.common.parameters import agent_name, wait_options
 from svcmesh.api.common.readiness import contact_headers
 from svcmesh.api.common.remote_cache import RemoteResponseCache
@@ -23,19 +22,16 @@ from svcmesh.api.common.wan_addresses import translated_answer
 from svcmesh.api.components import Call
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.cluster.wan.messages import UNCONFIRMED
-from svcmesh.errors import SvcmeshError
+from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.lib.golang.formats import format_duration, parse_uint
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.net.http.cache import query_key_of
 from svcmesh.net.http.encoding import TEXT_HEADERS
 from svcmesh.net.http.messages import ApiError, Request, Response, without_token
-from svcmesh.net.rpc import OutcomeUnknownError, RpcError
+from svcmesh.net.rpc import ErrorCode, OutcomeUnknownError, RpcError
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.store.forwarding.forwarder import wait_limit_s
 from svcmesh.store.state import VALUE_BYTES_MAX
-
-METHOD: Final = "http"
-"""The RPC method that carries an HTTP request to another datacenter."""
 
 TIMEOUT_S: Final = 10.0
 """The response timeout on a fast link, in addition to a blocking query's wait time."""
@@ -74,16 +70,7 @@ _FAILED_READ_HEADERS: Final = {"X-Consul-Index": "1", **contact_headers(False, 0
 """Headers of an indexed read that failed because no server was reachable, as in Consul."""
 
 INDEX_HEADER: Final = "X-Consul-Index"
-
-
-class Forwarded(Struct, frozen=True):
-    """An HTTP request that another agent forwarded to this one."""
-
-    request: Request
-    origin: str
-    """The node name of the agent that received the client's request."""
-    run: str
-    """Identifies the server process that issued the request's index. Empty if unknown."""
+MALFORMED_RESPONSE: Final = "rpc error making call: malformed response"
 
 
 def remote_datacenter(call: Call, named_in_body: str = "") -> str | None:
@@ -132,14 +119,14 @@ class DatacenterForwarder:
         )
         if call.components.config.translate_wan_addrs and dc is DcForwarding.CATALOG:
             answer = translated_answer(answer)
-        response, answered_by = response_untrusted(answer)
+        response = response_untrusted(answer)
         if not given_secret(call):
             # The remote server saw this agent's default token, but the client presented none.
             response.headers.pop(FILTERED_HEADER, None)
         index_text = response.headers.get(INDEX_HEADER, "")
         with suppress(ValueError):  # the response has no index
             key = (datacenter.lower(), request, parse_uint(index_text))
-            self._runs[key] = answered_by
+            self._runs[key] = answer.run
         return response
 
 
@@ -152,7 +139,7 @@ async def forward_write(call: Call, datacenter: str) -> Response:
     _set_rpc_token(call)
     content = await call.request.read()
     answer = await _call_datacenter(call, datacenter, content=content, is_write=True)
-    return response_untrusted(answer)[0]
+    return response_untrusted(answer)
 
 
 async def _call_datacenter(
@@ -164,7 +151,7 @@ async def _call_datacenter(
     is_write: bool = False,
     waits_s: float = 0.0,
     error_headers: Mapping[str, str] | None = None,
-) -> object:
+) -> PackedResponse:
     """Send the request over RPC and return the packed response.
 
     `error_headers` are attached to the error if the datacenter is unreachable.
@@ -172,7 +159,6 @@ async def _call_datacenter(
     try:
         return await call.components.remote.call(
             datacenter,
-            METHOD,
             pack_request(call, content, run),
             timeout_s=TIMEOUT_S + waits_s,
             is_write=is_write,
@@ -184,6 +170,8 @@ async def _call_datacenter(
         raise ApiError(500, text, error_headers) from error
     except (OutcomeUnknownError, RpcError) as error:
         raise ApiError(500, f"rpc error making call: {error}") from error
+    except DecodeError as error:
+        raise ApiError(500, MALFORMED_RESPONSE) from error
 
 
 def _set_rpc_token(call: Call) -> str:
@@ -200,7 +188,7 @@ def _set_rpc_token(call: Call) -> str:
     return secret
 
 
-def pack_request(call: Call, content: bytes, run: str = "") -> list[object]:
+def pack_request(call: Call, content: bytes, run: str = "") -> PackedRequest:
     """Pack an HTTP request for RPC. `run` identifies the server that issued its index."""
     request = call.request
     headers = {
@@ -208,9 +196,8 @@ def pack_request(call: Call, content: bytes, run: str = "") -> list[object]:
     }
     if request.remote:
         headers.setdefault(CLIENT_HEADER, request.remote)
-    return [
-        request.method, without_token(request.target), headers, content, agent_name(call), run,
-    ]  # fmt: skip
+    target = without_token(request.target)
+    return PackedRequest(request.method, target, headers, content, agent_name(call), run)
 
 
 def limit_wait(call: Call, timeout_s: float) -> None:
@@ -238,7 +225,7 @@ def forwarded_error(error: SvcmeshError) -> SvcmeshError:
     return error
 
 
-def pack_response(response: Response, run: str, *, is_write: bool = False) -> list[Any]:
+def pack_response(response: Response, run: str, *, is_write: bool = False) -> PackedResponse:
     """Pack an HTTP response for RPC, replacing an oversized one with a 500 error.
 
     `run` identifies the responding server process.
@@ -251,57 +238,36 @@ def pack_response(response: Response, run: str, *, is_write: bool = False) -> li
         )
         if is_write:
             text = f"The server {UNCONFIRMED}. {text}"
-        return [500, dict(TEXT_HEADERS), text.encode(), run]
-    return [response.status, response.headers, content, run]
+        return PackedResponse(500, dict(TEXT_HEADERS), text.encode(), run)
+    return PackedResponse(response.status, response.headers, content, run)
 
 
-def unpack_request_untrusted(body: object) -> Forwarded:
-    """Validate and unpack a forwarded HTTP request from an RPC body.
+def unpack_request_untrusted(packed: PackedRequest) -> Request:
+    """Validate and unpack an HTTP request that another agent has forwarded.
 
     Raises:
-        RpcError: The body is malformed, or the request exceeds a size limit.
+        RpcError: The request exceeds a size limit, or a header contains a line break.
     """
-    match body:
-        case [
-            str() as method, str() as target, dict() as headers, bytes() as content,
-            str() as origin, str() as run,
-        ] if (
-            len(target) <= TARGET_BYTES_MAX
-            and len(content) <= VALUE_BYTES_MAX
-            and _are_valid_headers(headers)
-        ):  # fmt: skip
-            forwarded_headers = {
-                name.lower(): headers[name] for name in FORWARDED_HEADERS if name in headers
-            }
-            return Forwarded(Request(method, target, forwarded_headers, body=content), origin, run)
-        case _:
-            expected = "[method, target, headers, body, node, run]"
-            raise RpcError("refused", f"{METHOD}: expected {expected}")
+    headers = packed.headers
+    is_too_large = len(packed.target) > TARGET_BYTES_MAX or len(packed.content) > VALUE_BYTES_MAX
+    if is_too_large or _has_line_break(headers):
+        text = "the request is too large, or a header contains a line break"
+        raise RpcError(ErrorCode.REFUSED, f"{packed.METHOD}: {text}")
+    forwarded = {name.lower(): headers[name] for name in FORWARDED_HEADERS if name in headers}
+    return Request(packed.method, packed.target, forwarded, body=packed.content)
 
 
-def response_untrusted(answer: object) -> tuple[Response, str]:
+def response_untrusted(packed: PackedResponse) -> Response:
     """Validate and unpack another agent's response to a forwarded HTTP request.
-
-    Return the response, and the random ID of the server process that produced it.
 
     Raises:
         ApiError: 500 if the response is malformed.
     """
-    match answer:
-        case [int() as status, dict() as headers, bytes() as content, str() as run] if (
-            STATUS_MIN <= status <= STATUS_MAX and _are_valid_headers(headers)
-        ):
-            response_headers = {
-                name: value for name, value in headers.items() if name != "Content-Length"
-            }
-            return Response(content, response_headers, status), run
-        case _:
-            raise ApiError(500, "rpc error making call: malformed response")
+    if not STATUS_MIN <= packed.status <= STATUS_MAX or _has_line_break(packed.headers):
+        raise ApiError(500, MALFORMED_RESPONSE)
+    headers = {name: value for name, value in packed.headers.items() if name != "Content-Length"}
+    return Response(packed.content, headers, packed.status)
 
 
-def _are_valid_headers(headers: Mapping[object, object]) -> bool:
-    return all(
-        isinstance(text, str) and "\n" not in text and "\r" not in text
-        for item in headers.items()
-        for text in item
-    )
+def _has_line_break(headers: Mapping[str, str]) -> bool:
+    return any("\n" in text or "\r" in text for item in headers.items() for text in item)

@@ -7,10 +7,19 @@ Writes to replicated records are sent to the primary datacenter. Requests are pa
 from collections.abc import Awaitable
 from typing import Final
 
-from svcmesh.api.common.forwarding import WAIT_SPREAD, pack_request, response_untrusted
+from msgspec.structs import astuple
+
+from svcmesh.api.common.forwarded_messages import LeaderRequest, PrimaryRequest
+from svcmesh.api.common.forwarding import (
+    MALFORMED_RESPONSE,
+    WAIT_SPREAD,
+    pack_request,
+    response_untrusted,
+)
 from svcmesh.api.common.parameters import wait_options
 from svcmesh.api.components import Call, Handler
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
+from svcmesh.errors import DecodeError
 from svcmesh.net.http.messages import (
     ApiError,
     HandlerResult,
@@ -21,10 +30,6 @@ from svcmesh.net.http.messages import (
 from svcmesh.net.rpc import OutcomeUnknownError, RpcError
 from svcmesh.store.results import NoLeaderError
 
-METHOD: Final = "acl.request"
-"""The RPC method that forwards a request to the leader: [packed request, hop count]."""
-PRIMARY: Final = "acl.primary"
-"""The RPC method that forwards a packed request to the primary datacenter."""
 TIMEOUT_S: Final = 10.0
 
 
@@ -70,17 +75,19 @@ async def forward_to_primary(call: Call) -> Response:
     primary = call.components.config.primary_datacenter
     # If `dc` is set, it names this datacenter. Remove it, or the primary would forward it back.
     call.request.target = without_parameter(call.request.target, "dc")
-    packed = pack_request(call, await call.request.read())
+    packed = PrimaryRequest(*astuple(pack_request(call, await call.request.read())))
     try:
         answer = await call.components.remote.call(
-            primary, PRIMARY, packed, timeout_s=TIMEOUT_S, is_write=True
+            primary, packed, timeout_s=TIMEOUT_S, is_write=True
         )
     except (NoPathError, UnreachableError) as error:
         text = f"this change must be made in the primary datacenter {primary}: {error}"
         raise ApiError(500, text) from error
     except (OutcomeUnknownError, RpcError) as error:
         raise ApiError(500, f"rpc error making call: {error}") from error
-    return response_untrusted(answer)[0]
+    except DecodeError as error:
+        raise ApiError(500, MALFORMED_RESPONSE) from error
+    return response_untrusted(answer)
 
 
 async def forward_unless_elected(call: Call, handler: Handler) -> HandlerResult:
@@ -103,10 +110,8 @@ async def forward_to_leader(call: Call) -> Response:
     """
     index, wait_s = wait_options(call)
     pending = call.components.store.access.forward(
-        METHOD,
-        pack_request(call, await call.request.read()),
-        hops=0,
+        LeaderRequest(pack_request(call, await call.request.read()), hops=0),
         is_write=call.request.method != "GET",
         waits_s=wait_s * WAIT_SPREAD if index else 0.0,
     )
-    return response_untrusted(await pending)[0]
+    return response_untrusted(await pending)

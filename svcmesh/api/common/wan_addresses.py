@@ -8,7 +8,9 @@ import zlib
 from typing import Any, Final
 
 import orjson
+from msgspec.structs import replace
 
+from svcmesh.api.common.forwarded_messages import PackedResponse
 from svcmesh.net.http.encoding import GZIP
 
 Json = Any
@@ -17,21 +19,18 @@ Json = Any
 TRANSLATED: Final = {"X-Consul-Translate-Addresses": "true"}
 
 
-def translated_answer(answer: object) -> object:
+def translated_answer(answer: PackedResponse) -> PackedResponse:
     """Use WAN addresses in a packed response. Return it unchanged if its body is not JSON."""
-    match answer:
-        case [int() as status, dict() as headers, bytes() as body, run]:
-            is_gzipped = headers.get("Content-Encoding") == "gzip"
-            try:
-                value = orjson.loads(zlib.decompress(body, wbits=GZIP) if is_gzipped else body)
-            except (zlib.error, ValueError):
-                return answer
-            plain_headers = {
-                name: text for name, text in headers.items() if name != "Content-Encoding"
-            }
-            return [status, plain_headers | TRANSLATED, orjson.dumps(prefer_wan(value)), run]
-        case _:
-            return answer
+    headers, body = answer.headers, answer.content
+    is_gzipped = headers.get("Content-Encoding") == "gzip"
+    try:
+        value = orjson.loads(zlib.decompress(body, wbits=GZIP) if is_gzipped else body)
+    except (zlib.error, ValueError):
+        return answer
+    plain_headers = {name: text for name, text in headers.items() if name != "Content-Encoding"}
+    return replace(
+        answer, headers=plain_headers | TRANSLATED, content=orjson.dumps(prefer_wan(value))
+    )
 
 
 def prefer_wan(value: Json) -> Json:

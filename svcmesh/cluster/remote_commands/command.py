@@ -1,17 +1,12 @@
 """The messages and errors of remote commands."""
 
 from enum import StrEnum
-from typing import Final
 
 from msgspec import Struct
 
+from svcmesh.acl.rpc_methods import LenientNodeRpc
 from svcmesh.errors import SvcmeshError
-from svcmesh.net.rpc import RpcError
-
-SEND: Final = "errand.send"
-"""The RPC that submits a command to a server: [command, number of times forwarded]."""
-FETCH: Final = "errand.fetch"
-"""The long-poll RPC: [node, previous outcome]. Returns a `DispatchedCommand` or None."""
+from svcmesh.net.rpc import AllowedCallers, ErrorCode, Rpc, RpcError
 
 
 class Action(StrEnum):
@@ -52,13 +47,24 @@ class Outcome(Struct, frozen=True, array_like=True):
     text: str = ""
 
 
-DENIED: Final = "denied"
-UNKNOWN_SERVICE: Final = "unknown-service"
-FAILED: Final = "failed"
-"""Also used for actions that the target's version does not support."""
-UNREACHED: Final = "unreached"
-"""The command did not reach the target agent."""
-UNCONFIRMED: Final = "outcome-unknown"
+class SubmitCommand(Rpc[None], frozen=True):
+    """Asks a server to deliver a command. The target agent authorizes it."""
+
+    METHOD = "errand.send"
+    CALLERS = AllowedCallers.ALL
+
+    command: RemoteCommand
+    passed: int
+    """The number of servers that have already handled the command."""
+
+
+class PollCommand(LenientNodeRpc[DispatchedCommand | None], frozen=True):
+    """A client agent's long poll for its next command. The response is None on a timeout."""
+
+    METHOD = "errand.fetch"
+
+    last: Outcome | None
+    """The outcome of the previous command."""
 
 
 class RemoteCommandError(SvcmeshError):
@@ -67,7 +73,8 @@ class RemoteCommandError(SvcmeshError):
     def __init__(self, code: str, text: str) -> None:
         super().__init__(text)
         self.code, self.text = code, text
-        self.http_status = {DENIED: 403, UNKNOWN_SERVICE: 404}.get(code, 500)
+        statuses: dict[str, int] = {ErrorCode.DENIED: 403, ErrorCode.UNKNOWN_SERVICE: 404}
+        self.http_status = statuses.get(code, 500)
 
     def for_rpc(self) -> RpcError:
         """Convert to an RPC error for the agent that submitted the command."""

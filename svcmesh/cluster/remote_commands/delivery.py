@@ -6,33 +6,27 @@ from contextlib import suppress
 from itertools import count
 from typing import Final
 
-import msgspec
-
-from svcmesh.acl.reports import missing_to_report
 from svcmesh.acl.resolver import AclResolver
-from svcmesh.acl.rpc_methods import AllowedCallers, RpcMethod, RpcMethods
 from svcmesh.cluster.lan.servers import KnownServer
 from svcmesh.cluster.remote_commands.command import (
-    FETCH,
-    SEND,
-    UNCONFIRMED,
-    UNREACHED,
     DispatchedCommand,
     Outcome,
+    PollCommand,
     RemoteCommand,
     RemoteCommandError,
+    SubmitCommand,
 )
 from svcmesh.cluster.remote_commands.executor import CommandExecutor, resolved_token
 from svcmesh.lib.loop.callbacks import resolve_future
 from svcmesh.net.rpc import (
-    Body,
+    ErrorCode,
     RpcClosedError,
     RpcError,
+    RpcMethods,
     RpcPool,
     RpcRefusedError,
     RpcTimeoutError,
 )
-from svcmesh.net.rpc.bodies import read_call_untrusted
 from svcmesh.net.rpc.token_context import TOKEN
 
 WAIT_S: Final = 60.0
@@ -78,8 +72,8 @@ class Delivery:
         if not self._is_server:
             return {}
         return {
-            SEND: RpcMethod(self._handle_send, AllowedCallers.ALL),
-            FETCH: RpcMethod(self._handle_fetch, missing_to_report),
+            **SubmitCommand.handled_by(self._handle_send),
+            **PollCommand.handled_by(self._handle_fetch),
         }
 
     def close(self) -> None:
@@ -117,7 +111,7 @@ class Delivery:
                 return
             except RemoteCommandError as error:
                 is_late = asyncio.get_running_loop().time() >= ends_at
-                if error.code != UNREACHED or is_late:
+                if error.code != ErrorCode.UNREACHED or is_late:
                     raise
             await asyncio.sleep(SEARCH_RETRY_S)
 
@@ -131,11 +125,11 @@ class Delivery:
         """
         for server in servers:
             try:
-                body = [msgspec.to_builtins(command), passed]
-                await self._calls.call(server.address, SEND, body, timeout_s=ANSWER_S)
+                request = SubmitCommand(command, passed)
+                await self._calls.call(server.address, request, timeout_s=ANSWER_S)
                 return
             except RpcError as error:
-                if error.code not in (UNREACHED, "unknown-method"):
+                if error.code not in (ErrorCode.UNREACHED, ErrorCode.UNKNOWN_METHOD):
                     raise RemoteCommandError(error.code, error.text) from error
             except (RpcClosedError, RpcTimeoutError) as error:
                 raise _unconfirmed(command) from error
@@ -146,28 +140,33 @@ class Delivery:
             if servers or self._is_server
             else "no server is alive to forward the command"
         )
-        raise RemoteCommandError(UNREACHED, f"the agent of {command.node} cannot be reached: {why}")
+        raise RemoteCommandError(
+            ErrorCode.UNREACHED, f"the agent of {command.node} cannot be reached: {why}"
+        )
 
     # -- on a server ----------------------------------------------------------------------------
 
-    async def _handle_send(self, body: Body, _: float) -> Body:
-        command, passed = read_call_untrusted(body, tuple[RemoteCommand, int], SEND)
+    async def _handle_send(self, request: SubmitCommand, _: float) -> None:
+        command = request.command
         try:
-            if not passed or command.node == self._node_name:
+            if not request.passed or command.node == self._node_name:
                 await self.send(command)
             elif command.node in self._waiting:
                 await self._dispatch(command)
             else:
-                raise RemoteCommandError(UNREACHED, f"{command.node} is not polling this server")
+                raise RemoteCommandError(
+                    ErrorCode.UNREACHED, f"{command.node} is not polling this server"
+                )
         except RemoteCommandError as error:
             raise error.for_rpc() from error
-        return None
 
     async def _dispatch(self, command: RemoteCommand) -> None:
         accessor = await self._accessor()
         waiting = self._waiting.pop(command.node, None)
         if waiting is None or waiting.done():
-            raise RemoteCommandError(UNREACHED, f"{command.node} stopped polling this server")
+            raise RemoteCommandError(
+                ErrorCode.UNREACHED, f"{command.node} stopped polling this server"
+            )
         number = next(self._numbers)
         outcome = self._outcomes[number] = asyncio.get_running_loop().create_future()
         waiting.set_result(DispatchedCommand(number, command, accessor))
@@ -187,12 +186,14 @@ class Delivery:
             return ""
         return (await resolved_token(self._resolver.find(TOKEN.get() or ""))).accessor
 
-    async def _handle_fetch(self, body: Body, _: float) -> Body:
-        node, last = read_call_untrusted(body, tuple[str, Outcome | None], FETCH)
+    async def _handle_fetch(self, request: PollCommand, _: float) -> DispatchedCommand | None:
+        node, last = request.node, request.last
         if last is not None and (pending := self._outcomes.get(last.id)) and not pending.done():
             pending.set_result(last)
         if len(self._waiting) >= WAITING_MAX:
-            raise RpcError("refused", "too many agents are polling this server for commands")
+            raise RpcError(
+                ErrorCode.REFUSED, "too many agents are polling this server for commands"
+            )
         waiting: asyncio.Future[DispatchedCommand | None] = (
             asyncio.get_running_loop().create_future()
         )
@@ -202,7 +203,7 @@ class Delivery:
         try:
             with suppress(TimeoutError):
                 async with asyncio.timeout(WAIT_S):
-                    return msgspec.to_builtins(await waiting)
+                    return await waiting
         finally:
             if self._waiting.get(node) is waiting:
                 del self._waiting[node]
@@ -211,5 +212,6 @@ class Delivery:
 
 def _unconfirmed(command: RemoteCommand) -> RemoteCommandError:
     return RemoteCommandError(
-        UNCONFIRMED, f"the agent of {command.node} did not confirm the command, but may have run it"
+        ErrorCode.OUTCOME_UNKNOWN,
+        f"the agent of {command.node} did not confirm the command, but may have run it",
     )

@@ -6,15 +6,9 @@ from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
 from svcmesh.acl.catalog_permissions import service_permissions
 from svcmesh.acl.records import ANONYMOUS
 from svcmesh.acl.resolver import AclResolver, AclUnavailableError, ResolvedToken, UnknownTokenError
-from svcmesh.cluster.remote_commands.command import (
-    DENIED,
-    FAILED,
-    UNKNOWN_SERVICE,
-    Action,
-    RemoteCommand,
-    RemoteCommandError,
-)
+from svcmesh.cluster.remote_commands.command import Action, RemoteCommand, RemoteCommandError
 from svcmesh.errors import StorageError, UnknownServiceError
+from svcmesh.net.rpc import ErrorCode
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.services.local import LocalState
 
@@ -50,7 +44,7 @@ class CommandExecutor:
             needs = service_permissions(service.record)
         if (need := token.authorizer.first_missing(needs)) is not None:
             what = f"{command.action} of {command.service_id or 'the node'}, sent via another agent"
-            raise RemoteCommandError(DENIED, resolver.deny(token, need, what))
+            raise RemoteCommandError(ErrorCode.DENIED, resolver.deny(token, need, what))
 
     async def _apply(self, command: RemoteCommand) -> None:
         local, service_id = self._local, command.service_id
@@ -66,12 +60,12 @@ class CommandExecutor:
                     await local.deregister_service(service_id)
                 case action:
                     text = f"the version on {self._node_name} does not support {action!r:.40}"
-                    raise RemoteCommandError(FAILED, text)
+                    raise RemoteCommandError(ErrorCode.FAILED, text)
         except UnknownServiceError as error:
             text = f'No service registered with ID "{service_id}" on {self._node_name}'
-            raise RemoteCommandError(UNKNOWN_SERVICE, text) from error
+            raise RemoteCommandError(ErrorCode.UNKNOWN_SERVICE, text) from error
         except StorageError as error:
-            raise RemoteCommandError(FAILED, f"{self._node_name}: {error}") from error
+            raise RemoteCommandError(ErrorCode.FAILED, f"{self._node_name}: {error}") from error
 
 
 async def resolved_token(lookup: Awaitable[ResolvedToken]) -> ResolvedToken:
@@ -83,6 +77,6 @@ async def resolved_token(lookup: Awaitable[ResolvedToken]) -> ResolvedToken:
     try:
         return await lookup
     except UnknownTokenError as error:
-        raise RemoteCommandError(DENIED, str(error)) from error
+        raise RemoteCommandError(ErrorCode.DENIED, str(error)) from error
     except AclUnavailableError as error:
-        raise RemoteCommandError(FAILED, str(error)) from error
+        raise RemoteCommandError(ErrorCode.FAILED, str(error)) from error

@@ -6,20 +6,16 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import Final
 
-import msgspec
-
 from svcmesh.cluster.remote_commands.command import (
-    FAILED,
-    FETCH,
     DispatchedCommand,
     Outcome,
+    PollCommand,
     RemoteCommandError,
 )
 from svcmesh.cluster.remote_commands.delivery import WAIT_S
 from svcmesh.cluster.remote_commands.executor import CommandExecutor
 from svcmesh.errors import SvcmeshError
-from svcmesh.net.rpc import Address, RpcError, RpcPool
-from svcmesh.net.rpc.bodies import read_untrusted
+from svcmesh.net.rpc import Address, ErrorCode, RpcError, RpcPool
 
 logger = logging.getLogger("agent")
 
@@ -65,10 +61,9 @@ class CommandPoller:
                 await asyncio.sleep(NO_SERVER_S)
                 continue
             self._act_as_agent()
-            body = [self._node_name, msgspec.to_builtins(last)]
+            request = PollCommand(self._node_name, last)
             try:
-                response = await self._calls.call(server, FETCH, body, timeout_s=WAIT_S + ANSWER_S)
-                dispatched = read_untrusted(response, DispatchedCommand | None, FETCH)
+                dispatched = await self._calls.call(server, request, timeout_s=WAIT_S + ANSWER_S)
             except SvcmeshError as error:
                 logger.debug("cannot poll for remote commands: %s", error)
                 server = last = None
@@ -88,11 +83,11 @@ class CommandPoller:
         try:
             if command.node != self._node_name:
                 raise RemoteCommandError(
-                    FAILED,
+                    ErrorCode.FAILED,
                     f"command for {command.node} not run: it was delivered to {self._node_name}",
                 )
             await self._executor.execute(command, dispatched.accessor)
         except SvcmeshError as error:
-            code = error.code if isinstance(error, RemoteCommandError) else FAILED
+            code = error.code if isinstance(error, RemoteCommandError) else ErrorCode.FAILED
             return Outcome(dispatched.id, code, str(error))
         return Outcome(dispatched.id)

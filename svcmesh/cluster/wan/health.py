@@ -11,24 +11,22 @@ from typing import Annotated, Final
 from msgspec import Meta, Struct
 
 from gossip.types import MemberName
-from svcmesh.acl.rpc_methods import AllowedCallers, RpcMethod, RpcMethods
 from svcmesh.cluster.wan.keepalive import GRACE_ROUND_TRIPS, ROUND_TRIP_S_MAX, UNMEASURED_S
-from svcmesh.cluster.wan.messages import PING
+from svcmesh.cluster.wan.messages import Ping
 from svcmesh.cluster.wan.topology import DATACENTERS_MAX, DcServer, Topology
 from svcmesh.errors import DecodeError
 from svcmesh.net.rpc import (
     Address,
-    Body,
+    AllowedCallers,
+    Rpc,
     RpcClosedError,
     RpcError,
+    RpcMethods,
     RpcPool,
     RpcRefusedError,
     RpcTimeoutError,
 )
-from svcmesh.net.rpc.bodies import read_untrusted
 
-METHOD: Final = "wan.standing"
-"""The RPC takes no body and returns a list of `DcHealth`."""
 ASK_TIMEOUT_S: Final = 15.0
 """Long, because the server may have to connect to distant ones. A hung server is not awaited."""
 SILENT_S_MAX: Final = 2.0
@@ -58,7 +56,12 @@ class DcHealth(Struct, frozen=True, array_like=True):
         return not self.alive or bool(self.why)
 
 
-_HealthList = Annotated[list[DcHealth], Meta(max_length=DATACENTERS_MAX)]
+class GetDcHealth(Rpc[Annotated[list[DcHealth], Meta(max_length=DATACENTERS_MAX)]], frozen=True):
+    """Asks a local server for the health of all datacenters, which no ACL rule protects."""
+
+    METHOD = "wan.standing"
+    CALLERS = AllowedCallers.ALL
+    IS_BARE = True
 
 
 class DcHealthTable:
@@ -82,9 +85,7 @@ class DcHealthTable:
     @property
     def methods(self) -> RpcMethods:
         """The RPC methods that a server offers. Empty on a client agent."""
-        return (
-            {} if self._asked is not None else {METHOD: RpcMethod(self._handle, AllowedCallers.ALL)}
-        )
+        return {} if self._asked is not None else GetDcHealth.handled_by(self._handle)
 
     async def all(self) -> list[DcHealth]:
         """Return each datacenter's health, the local one first and then by distance.
@@ -96,25 +97,23 @@ class DcHealthTable:
             return list(await asyncio.gather(*map(self._check, names)))
         for address in self._asked():
             try:
-                answer = await self._ask(address)
-                found: list[DcHealth] = read_untrusted(answer, _HealthList, "data centers")
-                return found
+                return await self._ask(address)
             except RpcError:
                 return []  # An older server lacks this RPC.
             except (RpcRefusedError, RpcClosedError, RpcTimeoutError, TimeoutError, DecodeError):
                 continue
         return []
 
-    async def _ask(self, address: Address) -> Body:
+    async def _ask(self, address: Address) -> list[DcHealth]:
         def on_silence(silent_s: float) -> None:
             if silent_s >= SILENT_S_MAX and not limit.expired():
                 limit.reschedule(0.0)
 
         async with asyncio.timeout(None) as limit:
-            call = self._calls.call(address, METHOD, None, timeout_s=ASK_TIMEOUT_S)
+            call = self._calls.call(address, GetDcHealth(), timeout_s=ASK_TIMEOUT_S)
             return await self._calls.watchdog.wait(address, call, on_silence)
 
-    async def _handle(self, _: Body, __: float) -> Body:
+    async def _handle(self, _: GetDcHealth, __: float) -> list[DcHealth]:
         return await self.all()
 
     async def _check(self, name: str) -> DcHealth:
@@ -145,12 +144,12 @@ class DcHealthTable:
             await self._calls.connect(to, datacenter=datacenter, round_trip_s=expected_s)
             grace_s = GRACE_ROUND_TRIPS * max(expected_s, self._calls.round_trip_s(to, datacenter))
             await self._calls.call(
-                to, PING, None, timeout_s=TRY_TIMEOUT_S, datacenter=datacenter, grace_s=grace_s
+                to, Ping(), timeout_s=TRY_TIMEOUT_S, datacenter=datacenter, grace_s=grace_s
             )
         except (RpcRefusedError, RpcClosedError, RpcTimeoutError) as error:
             return str(error)
-        except RpcError:
-            pass  # An error response shows that the server is reachable.
+        except (RpcError, DecodeError):
+            pass  # Any response shows that the server is reachable.
         return ""
 
     def _failed_utc(self, servers: Sequence[DcServer]) -> float | None:

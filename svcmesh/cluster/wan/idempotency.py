@@ -18,10 +18,11 @@ from math import inf
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import astuple
 
-from svcmesh.cluster.wan.messages import FORGOTTEN, OVERLOADED, VOID, Ticket
+from svcmesh.cluster.wan.messages import Ticket
 from svcmesh.lib.loop.tasks import cancel_and_wait
-from svcmesh.net.rpc import Body, RpcError
+from svcmesh.net.rpc import ErrorCode, RpcError
 
 REMEMBER_S: Final = 60.0
 """How long results are cached, and how long a ticket is valid."""
@@ -32,7 +33,7 @@ ANSWER_BYTES_MAX: Final = 32 * 1024 * 1024
 
 class _Request(Struct):
     began_at: float
-    work: "asyncio.Task[Body] | None"
+    work: "asyncio.Task[object] | None"
     """None if the request was voided before it arrived."""
     answer_bytes: int = 0
 
@@ -54,8 +55,8 @@ class RequestMemory:
         return Ticket(self._boot_id, self._loop.time())
 
     async def run(
-        self, request_id: bytes, ticket: Ticket | None, work: Callable[[], Awaitable[Body]]
-    ) -> Body:
+        self, request_id: bytes, ticket: Ticket | None, work: Callable[[], Awaitable[object]]
+    ) -> object:
         """Run `work` and return its result, or return that of an earlier run for `request_id`.
 
         The work continues if the caller is canceled. `ticket` is None if the write involves an
@@ -72,17 +73,21 @@ class RequestMemory:
             if ticket is not None and not (
                 self._remembers_since(ticket) and now - ticket.issued_at < REMEMBER_S
             ):
-                raise RpcError(VOID, "the write's ticket has expired, and the write had no effect")
+                raise RpcError(
+                    ErrorCode.VOID, "the write's ticket has expired, and the write had no effect"
+                )
             if len(self._requests) >= REQUESTS_MAX:
-                raise RpcError(OVERLOADED, "too many concurrent writes")
+                raise RpcError(ErrorCode.OVERLOADED, "too many concurrent writes")
             task = self._loop.create_task(_run(work))
             request = self._requests[request_id] = _Request(now, task)
             task.add_done_callback(lambda _: self._note_answer(request))
         if request.work is None:
-            raise RpcError(VOID, "the write was canceled before it arrived and had no effect")
+            raise RpcError(
+                ErrorCode.VOID, "the write was canceled before it arrived and had no effect"
+            )
         return await asyncio.shield(request.work)
 
-    async def settle(self, request_id: bytes, ticket: Ticket | None) -> Body:
+    async def settle(self, request_id: bytes, ticket: Ticket | None) -> object:
         """Return the result of a write whose sender lost its connection after sending it.
 
         A write that has not arrived is voided, so that it is rejected if it arrives later. Without
@@ -100,8 +105,10 @@ class RequestMemory:
         if request is not None and request.work is not None:
             return await asyncio.shield(request.work)
         if request is None or ticket is None or not is_covered:
-            raise RpcError(FORGOTTEN, "outcome unknown: this server has no record of the write")
-        raise RpcError(VOID, "the write has not arrived and will not be applied")
+            raise RpcError(
+                ErrorCode.FORGOTTEN, "outcome unknown: this server has no record of the write"
+            )
+        raise RpcError(ErrorCode.VOID, "the write has not arrived and will not be applied")
 
     def _remembers_since(self, ticket: Ticket) -> bool:
         """Return whether this process issued `ticket`, and still has all records made since."""
@@ -133,16 +140,18 @@ class RequestMemory:
             self._answer_bytes += request.answer_bytes
 
 
-async def _run(work: Callable[[], Awaitable[Body]]) -> Body:
+async def _run(work: Callable[[], Awaitable[object]]) -> object:
     return await work()
 
 
-def _size(value: Body) -> int:
+def _size(value: object) -> int:
     match value:
         case bytes() | str():
             return len(value)
         case list() | tuple():
             return sum(_size(inner) for inner in value)
+        case Struct():
+            return _size(astuple(value))
         case dict():
             return sum(_size(key) + _size(inner) for key, inner in value.items())
         case _:

@@ -15,7 +15,7 @@ from math import inf
 from typing import Final, TypeVar
 
 from svcmesh.cluster.wan.errors import UnreachableError
-from svcmesh.cluster.wan.messages import PING, SECONDS_MAX, Link, Ticket
+from svcmesh.cluster.wan.messages import SECONDS_MAX, Link, Ping, Ticket
 from svcmesh.cluster.wan.routing import Router
 from svcmesh.cluster.wan.server_failures import ServerAddress, ServerFailures
 from svcmesh.cluster.wan.topology import SERVERS_MAX
@@ -25,14 +25,14 @@ from svcmesh.lib.loop.events import is_set_within
 from svcmesh.lib.loop.tasks import SharedTasks, cancel_and_wait
 from svcmesh.lib.loop.ticks import next_tick_at
 from svcmesh.net.rpc import (
-    Body,
+    Result,
+    Rpc,
     RpcClosedError,
     RpcError,
     RpcPool,
     RpcRefusedError,
     RpcTimeoutError,
 )
-from svcmesh.net.rpc.bodies import read_untrusted
 from svcmesh.net.rpc.progress import TRANSFER_S_MAX
 
 logger = logging.getLogger("wan.calls")
@@ -115,7 +115,7 @@ class KeepaliveMonitor:
         idle_s = self._loop.time() - self._pool.transferred_at(*to)
         return Link(min(round_trip_s, ROUND_TRIP_S_MAX), min(idle_s, SECONDS_MAX))
 
-    async def use(self, to: ServerAddress, method: str, body: Body, *, timeout_s: float) -> Body:
+    async def use(self, to: ServerAddress, request: Rpc[Result], *, timeout_s: float) -> Result:
         """Call an RPC method like `call`, and ping the server until `IN_USE_S` after it ends.
 
         A local server may take longer than `timeout_s` as long as it responds to pings. It enforces
@@ -125,7 +125,7 @@ class KeepaliveMonitor:
         self._is_used.set()
         try:
             grace_s = 0.0 if to.datacenter else TRANSFER_S_MAX
-            answer = await self.call(to, method, body, timeout_s=timeout_s, grace_s=grace_s)
+            answer = await self.call(to, request, timeout_s=timeout_s, grace_s=grace_s)
         finally:
             self._calls_in_progress[to] -= 1
             self._used_at[to] = self._loop.time()
@@ -133,8 +133,8 @@ class KeepaliveMonitor:
         return answer
 
     async def call(
-        self, to: ServerAddress, method: str, body: Body, *, timeout_s: float, grace_s: float = 0.0
-    ) -> Body:
+        self, to: ServerAddress, request: Rpc[Result], *, timeout_s: float, grace_s: float = 0.0
+    ) -> Result:
         """Call an RPC method on a server, without starting to ping it; see `RpcPool.call`.
 
         Connecting and round trips do not count toward `timeout_s`.
@@ -142,7 +142,7 @@ class KeepaliveMonitor:
         await self._connect(to)
         grace_s += GRACE_ROUND_TRIPS * self.link(to).round_trip_s
         return await self._pool.call(
-            to.address, method, body, timeout_s=timeout_s, datacenter=to.datacenter, grace_s=grace_s
+            to.address, request, timeout_s=timeout_s, datacenter=to.datacenter, grace_s=grace_s
         )
 
     async def ticket(self, to: ServerAddress) -> Ticket | None:
@@ -194,10 +194,8 @@ class KeepaliveMonitor:
             await self._pool.connect(to.address, datacenter=to.datacenter, round_trip_s=expected_s)
 
     async def _fetch_ticket(self, to: ServerAddress) -> Ticket | None:
-        answer = await self.call(to, PING, None, timeout_s=PING_TIMEOUT_S)
-        ticket: Ticket | None
         try:
-            ticket = read_untrusted(answer, Ticket | None, PING)
+            ticket = await self.call(to, Ping(), timeout_s=PING_TIMEOUT_S)
         except DecodeError:
             ticket = None
         self._tickets[to] = (self._loop.time(), ticket)

@@ -1,44 +1,30 @@
-"""The methods, bodies and error codes of cross-datacenter RPC.
+"""The RPCs that carry other RPCs between datacenters.
 
-| RPC | body | response | handled by |
-| --- | --- | --- | --- |
-| `dc.forward` | `Request` | the method's | a local server, which calls a remote one |
-| `dc.call` | `Request` | the method's | a server in the target datacenter |
-| `dc.ping` | none | `Ticket`; none from 1.0.0 | any server |
-| `dc.link` | [datacenter] | `Link` | a local server |
-| `dc.route` | [datacenter] | `Route`; none if the remote server runs 1.0.0 | a local server |
-| `dc.write` | `Write` | the method's | either |
-| `dc.outcome` | `OutcomeQuery` | `Outcome` | either |
-| `dc.settle` | [datacenter, request ID, age in s] | the method's | either |
+All are open to any agent, because a request is authorized where it is executed.
 
-Servers of 1.0.0 lack `dc.link`, `dc.route`, `dc.write` and `dc.outcome`. A write that involves
-one is sent as a `Request`, and `dc.settle` fetches its result if the response is lost.
+Servers of 1.0.0 lack `GetLink`, `GetRoute`, `Write` and `OutcomeQuery`. A write that involves one
+is sent as a `Forward` or `Execute`, and `Settle` fetches its result if the response is lost.
 """
 
 from typing import Annotated, Final
 
 from msgspec import Meta, Struct
+from msgspec.structs import astuple
 
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.errors import SvcmeshError
-from svcmesh.net.rpc import Address, Body, OutcomeUnknownError, RpcError
+from svcmesh.net.rpc import (
+    Address,
+    AllowedCallers,
+    ErrorCode,
+    Notification,
+    OutcomeUnknownError,
+    Result,
+    Rpc,
+    RpcError,
+)
 
-FORWARD, CALL, SETTLE = "dc.forward", "dc.call", "dc.settle"
-PING, LINK = "dc.ping", "dc.link"
-ROUTE, WRITE, OUTCOME = "dc.route", "dc.write", "dc.outcome"
-CANCEL: Final = "dc.cancel"
-"""A notification that cancels the read with the given request ID."""
-
-NO_PATH: Final = "no-path"
-UNREACHABLE: Final = "unreachable"
-UNKNOWN: Final = "outcome-unknown"
-OVERLOADED: Final = "overloaded"
-REFUSED: Final = "refused"
-VOID: Final = "void"
-"""The error code for a write that was not applied and never will be."""
-FORGOTTEN: Final = "forgotten"
-"""The error code for a write whose server cannot know whether it arrived."""
-NOT_DONE: Final = frozenset({NO_PATH, UNREACHABLE, OVERLOADED})
+NOT_DONE: Final = frozenset({ErrorCode.NO_PATH, ErrorCode.UNREACHABLE, ErrorCode.OVERLOADED})
 """Error codes meaning that the request had no effect and can be retried on another server."""
 
 UNCONFIRMED: Final = "did not confirm the write, which may have happened"
@@ -52,16 +38,57 @@ RequestId = Annotated[bytes, Meta(max_length=ID_BYTES_MAX)]
 _Seconds = Annotated[float, Meta(ge=0.0, le=SECONDS_MAX)]
 
 
-class Request(Struct, frozen=True, array_like=True):
-    """An RPC request for a remote datacenter."""
+class _OpenRpc(Rpc[Result], frozen=True):
+    CALLERS = AllowedCallers.ALL
+
+
+class Request(_OpenRpc[object], frozen=True):
+    """An RPC for a remote datacenter. The response is that RPC's, and is passed on undecoded."""
 
     datacenter: str
     method: str
-    body: Body
+    payload: object
+    """The body of the RPC, which only the server that executes it decodes."""
     id: RequestId
     is_write: bool
     waits_s: float
     """How long the request may block, as in a blocking query."""
+
+    def for_next_hop(self, *, is_client: bool) -> "Forward | Execute":
+        """Return the RPC with which a client agent or a server sends this request."""
+        return (Forward if is_client else Execute)(*astuple(self))
+
+
+class Forward(Request, frozen=True):
+    """Asks a local server to send the request to a remote one."""
+
+    METHOD = "dc.forward"
+
+
+class Execute(Request, frozen=True):
+    """Asks a server in the target datacenter to execute the request."""
+
+    METHOD = "dc.call"
+
+
+class Cancel(Notification, frozen=True):
+    """Cancels the read that has this request ID."""
+
+    METHOD = "dc.cancel"
+    CALLERS = AllowedCallers.ALL
+    IS_BARE = True
+
+    id: RequestId
+
+
+class Settle(_OpenRpc[object], frozen=True):
+    """Asks for the result of a write that has no ticket."""
+
+    METHOD = "dc.settle"
+
+    datacenter: str
+    id: RequestId
+    age_s: float
 
 
 class Link(Struct, frozen=True, array_like=True):
@@ -87,22 +114,38 @@ class Route(Struct, frozen=True, array_like=True):
     ticket: Ticket
 
 
-class Write(Struct, frozen=True, array_like=True):
-    """A write that only the issuer of `ticket` can apply."""
+class Ping(_OpenRpc[Ticket | None], frozen=True):
+    """Checks that a server responds. A server of 1.0.0 returns no ticket."""
+
+    METHOD = "dc.ping"
+    IS_BARE = True
+
+
+class GetLink(_OpenRpc[Link], frozen=True):
+    """Asks a local server for its measurements of the path to a datacenter."""
+
+    METHOD = "dc.link"
+
+    datacenter: str
+
+
+class GetRoute(_OpenRpc[Route | None], frozen=True):
+    """Asks a local server for a write's route. There is none if the remote server runs 1.0.0."""
+
+    METHOD = "dc.route"
+
+    datacenter: str
+
+
+class Write(_OpenRpc[object], frozen=True):
+    """A write that only the issuer of `ticket` can apply. The response is the request's."""
+
+    METHOD = "dc.write"
 
     request: Request
     ticket: Ticket
     forward_to: Address | None = None
     """The issuer, if the receiver is to forward the write. It is never forwarded twice."""
-
-
-class OutcomeQuery(Struct, frozen=True, array_like=True):
-    """Asks for the outcome of a `Write`, and voids the write if it has not arrived."""
-
-    datacenter: str
-    id: RequestId
-    ticket: Ticket
-    forward_to: Address | None = None
 
 
 class Outcome(Struct, frozen=True, array_like=True):
@@ -111,19 +154,30 @@ class Outcome(Struct, frozen=True, array_like=True):
     The error is part of the body, so that it cannot be confused with a failure of the query.
     """
 
-    result: Body = None
+    result: object = None
     error_code: str = ""
     error_text: str = ""
+
+
+class OutcomeQuery(_OpenRpc[Outcome], frozen=True):
+    """Asks for the outcome of a `Write`, and voids the write if it has not arrived."""
+
+    METHOD = "dc.outcome"
+
+    datacenter: str
+    id: RequestId
+    ticket: Ticket
+    forward_to: Address | None = None
 
 
 def from_rpc(error: RpcError) -> SvcmeshError:
     """Convert an error response to the exception that it stands for."""
     match error.code:
-        case "no-path":
+        case ErrorCode.NO_PATH:
             return NoPathError()
-        case "unreachable":
+        case ErrorCode.UNREACHABLE:
             return UnreachableError()
-        case "outcome-unknown":
+        case ErrorCode.OUTCOME_UNKNOWN:
             return OutcomeUnknownError(error.text)
         case _:
             return error

@@ -18,18 +18,7 @@ from typing import Final, Protocol
 
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.cluster.wan.keepalive import KeepaliveMonitor
-from svcmesh.cluster.wan.messages import (
-    CALL,
-    CANCEL,
-    FORWARD,
-    LINK,
-    NOT_DONE,
-    REFUSED,
-    UNREACHABLE,
-    Link,
-    Request,
-    from_rpc,
-)
+from svcmesh.cluster.wan.messages import NOT_DONE, Cancel, GetLink, Link, Request, from_rpc
 from svcmesh.cluster.wan.routing import Router
 from svcmesh.cluster.wan.server_failures import ServerAddress
 from svcmesh.cluster.wan.topology import DATACENTERS_MAX, Topology
@@ -39,17 +28,15 @@ from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.tasks import SharedTasks, cancel_and_wait
 from svcmesh.net.rpc import (
     Address,
-    Body,
+    ErrorCode,
+    Result,
+    Rpc,
     RpcClosedError,
     RpcError,
     RpcPool,
     RpcRefusedError,
     RpcTimeoutError,
 )
-from svcmesh.net.rpc.bodies import read_untrusted
-from svcmesh.net.rpc.errors import NO_LEADER
-
-__all__ = ["REFUSED", "UNREACHABLE", "Calls", "DatacenterRpc"]
 
 ASKED_MAX: Final = 2
 """The maximum number of servers that one read is sent to."""
@@ -73,13 +60,12 @@ class Calls(Protocol):
     async def call(
         self,
         datacenter: str,
-        method: str,
-        body: Body,
+        request: Rpc[Result],
         *,
         timeout_s: float,
         is_write: bool = False,
         waits_s: float = 0.0,
-    ) -> Body:
+    ) -> Result:
         """Call a method in a remote datacenter; see `DatacenterRpc.call`."""
 
     def round_trip_s(self, datacenter: str) -> float:
@@ -130,19 +116,17 @@ class DatacenterRpc:
     async def call(
         self,
         datacenter: str,
-        method: str,
-        body: Body,
+        request: Rpc[Result],
         *,
         timeout_s: float,
         is_write: bool = False,
         waits_s: float = 0.0,
-    ) -> Body:
+    ) -> Result:
         """Call a method on a server in a remote datacenter and return its result.
 
         Args:
             datacenter: The target datacenter, case-insensitive.
-            method: A method that servers offer to other datacenters.
-            body: Any value that msgpack can encode.
+            request: An RPC that servers offer to other datacenters.
             timeout_s: The total timeout on a fast link. Connecting, round trips and the transfer of
                 large messages extend it.
             is_write: If True, the request is applied at most once, even if it is resent.
@@ -152,11 +136,14 @@ class DatacenterRpc:
             NoPathError, UnreachableError: The request had no effect.
             OutcomeUnknownError: A write may or may not have been applied.
             RpcError: The method returned an error.
+            DecodeError: The response is malformed.
         """
-        request = Request(datacenter, method, body, new_request_id(), is_write, waits_s)
+        wrapped = Request(
+            datacenter, request.METHOD, request.body(), new_request_id(), is_write, waits_s
+        )
         self.counters["calls"] += 1
         send = self.writer.write if is_write else self.read
-        return await send(request, self._loop.time() + timeout_s)
+        return request.response_untrusted(await send(wrapped, self._loop.time() + timeout_s))
 
     async def run(self) -> None:
         """Keep connections alive until canceled."""
@@ -199,8 +186,7 @@ class DatacenterRpc:
         if not self._router.is_client:
             return near
         try:
-            answer = await self._pool.call(to.address, LINK, [datacenter], timeout_s=LINK_TIMEOUT_S)
-            far: Link = read_untrusted(answer, Link, LINK)
+            far = await self._pool.call(to.address, GetLink(datacenter), timeout_s=LINK_TIMEOUT_S)
         except SvcmeshError:
             # The server is unresponsive, or runs 1.0.0.
             return near
@@ -210,7 +196,7 @@ class DatacenterRpc:
 
     # -- reading --------------------------------------------------------------------------------
 
-    async def read(self, request: Request, ends_at: float) -> Body:
+    async def read(self, request: Request, ends_at: float) -> object:
         """Send a read toward its datacenter, and return the response; see `call`.
 
         `ends_at` is the deadline in event loop time.
@@ -221,10 +207,10 @@ class DatacenterRpc:
 
     async def _read(
         self, request: Request, ends_at: float, servers: Sequence[ServerAddress]
-    ) -> Body:
+    ) -> object:
         """Send a read, hedging to a second server if needed, and return the first response."""
         targets = iter(servers)
-        pending: dict[asyncio.Task[Body], ServerAddress] = {}
+        pending: dict[asyncio.Task[object], ServerAddress] = {}
         sent = 0
         failure: SvcmeshError = UnreachableError()
         try:
@@ -234,7 +220,7 @@ class DatacenterRpc:
                     sent += 1
                 elif not pending:
                     raise failure
-                done: Collection[asyncio.Task[Body]]
+                done: Collection[asyncio.Task[object]]
                 if sent < min(ASKED_MAX, len(servers)) and len(pending) == 1:
                     ((task, to),) = pending.items()
                     await self._wait_unless_slow(task, to, request)
@@ -251,10 +237,10 @@ class DatacenterRpc:
         finally:
             for task, to in pending.items():
                 task.cancel()
-                self._pool.notify(to.address, CANCEL, request.id, datacenter=to.datacenter)
+                self._pool.notify(to.address, Cancel(request.id), datacenter=to.datacenter)
 
     async def _wait_unless_slow(
-        self, read: "asyncio.Task[Body]", to: ServerAddress, request: Request
+        self, read: "asyncio.Task[object]", to: ServerAddress, request: Request
     ) -> None:
         """Wait until `read` is done, or has taken longer than the link explains.
 
@@ -292,7 +278,7 @@ class DatacenterRpc:
                     # the remote datacenter instead.
                     self._keepalive.note_down(to)
                 return from_rpc(error), True
-            case RpcError(code=code) if code == NO_LEADER and to.datacenter:
+            case RpcError(code=code) if code == ErrorCode.NO_LEADER and to.datacenter:
                 # The remote server may be cut off from its leader. It is not marked as down,
                 # because it still serves stale reads and the catalog.
                 return error, True
@@ -310,7 +296,7 @@ class DatacenterRpc:
             case _:
                 raise error
 
-    async def _send_to(self, to: ServerAddress, request: Request, ends_at: float) -> Body:
-        method = FORWARD if self._router.is_client else CALL
+    async def _send_to(self, to: ServerAddress, request: Request, ends_at: float) -> object:
+        sent = request.for_next_hop(is_client=self._router.is_client)
         left_s = max(0.001, ends_at - self._loop.time())
-        return await self._keepalive.use(to, method, request, timeout_s=left_s)
+        return await self._keepalive.use(to, sent, timeout_s=left_s)

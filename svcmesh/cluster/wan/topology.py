@@ -15,7 +15,7 @@ from gossip.types import MemberName
 from gossip.wire.messages import Coordinate
 from svcmesh.cluster.lan.tags import NO_STORE_TAG, STORE_TAG, StoreTag, is_server, port_of
 from svcmesh.errors import DecodeError
-from svcmesh.net.rpc.bodies import read_untrusted
+from svcmesh.net.rpc import AllowedCallers, Rpc
 
 DATACENTERS_MAX: Final = 4096
 SERVERS_MAX: Final = 4096
@@ -62,7 +62,19 @@ class DcPlace(NamedTuple):
     servers: Annotated[tuple[tuple[str, Coordinate], ...], Meta(max_length=SERVERS_MAX)]
 
 
-_Places = Annotated[list[DcPlace], Meta(max_length=DATACENTERS_MAX)]
+class ListPlaces(Rpc[Annotated[list[DcPlace], Meta(max_length=DATACENTERS_MAX)]], frozen=True):
+    """Asks a local server for all datacenters' server coordinates, which no ACL rule protects."""
+
+    METHOD = "wan.places"
+    CALLERS = AllowedCallers.ALL
+    IS_BARE = True
+
+    @classmethod
+    def response_untrusted(cls, body: object) -> list[DcPlace]:
+        found = super().response_untrusted(body)
+        if not all(is_believable(where) for place in found for _, where in place.servers):
+            raise DecodeError(cls.METHOD, "a network coordinate is out of range")
+        return found
 
 
 def dc_server(
@@ -153,18 +165,6 @@ def places(servers: Sequence[DcServer], names: Iterable[str]) -> list[DcPlace]:
         )
         for name in names
     ]
-
-
-def unpack_places_untrusted(value: object) -> list[DcPlace]:
-    """Decode a list of datacenters with server coordinates, received from another agent.
-
-    Raises:
-        DecodeError: The list is malformed or a coordinate is out of range.
-    """
-    found: list[DcPlace] = read_untrusted(value, _Places, "datacenters")
-    if not all(is_believable(where) for place in found for _, where in place.servers):
-        raise DecodeError("datacenters", "a network coordinate is out of range")
-    return found
 
 
 async def all_places(

@@ -17,7 +17,6 @@ from gossip.errors import StateError
 from gossip.serf.events import Event, Member, MemberEvent, UserPayloadReceived
 from gossip.swim.effects import StallNoticed
 from gossip.types import Address, MemberName
-from svcmesh.acl.rpc_methods import RpcMethods
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.cluster.lan.cluster_selection import SelectedCluster
 from svcmesh.cluster.lan.joining import Joiner
@@ -47,6 +46,7 @@ from svcmesh.errors import JoinError
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.loop.events import is_set_within
 from svcmesh.lib.loop.tasks import BackgroundTasks
+from svcmesh.net.rpc import RpcMethods
 
 logger = logging.getLogger("agent.wan")
 

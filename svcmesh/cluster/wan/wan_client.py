@@ -4,45 +4,39 @@ A client agent queries a local server. A server with WAN gossip disabled knows o
 datacenter.
 """
 
-import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 from typing import ClassVar, Final, Protocol, TypeVar
 
 from gossip import KeyReport
 from gossip.serf.events import Member
 from svcmesh.acl.authorizer import AccessLevel, Resource
-from svcmesh.acl.rpc_methods import AllowedCallers, Caller, RpcMethod, RpcMethods, SelfAuthorizing
+from svcmesh.acl.rpc_methods import Caller
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.lan.lan import LanPool
-from svcmesh.cluster.wan.messages import UNREACHABLE
-from svcmesh.cluster.wan.summaries.listing import (
-    GlobalService,
-    global_services,
-    unpack_services_untrusted,
-)
+from svcmesh.cluster.wan.summaries.listing import GlobalService, ListGlobalServices, global_services
 from svcmesh.cluster.wan.topology import (
     DcPlace,
     DcServer,
+    ListPlaces,
     dc_server,
     nearest_first,
     places,
-    unpack_places_untrusted,
 )
 from svcmesh.cluster.wan.wan_keys import (
-    KEYS,
     ChangeKeys,
     KeyChange,
     WanKeysError,
     forward_key_change,
-    missing_to_change_keys,
     serve,
 )
 from svcmesh.errors import DecodeError, JoinError
 from svcmesh.net.rpc import (
-    Body,
+    ErrorCode,
+    Rpc,
     RpcClosedError,
     RpcError,
+    RpcMethods,
     RpcPool,
     RpcRefusedError,
     RpcTimeoutError,
@@ -50,10 +44,6 @@ from svcmesh.net.rpc import (
 
 T = TypeVar("T")
 
-PLACES: Final = "wan.places"
-"""The RPC takes no body and returns a list of `DcPlace`."""
-SERVICES: Final = "wan.services"
-"""The RPC takes no body and returns a list of `GlobalService`."""
 ASK_TIMEOUT_S: Final = 2.0
 ASKED_MAX: Final = 3
 """The maximum number of servers to try, one at a time."""
@@ -112,13 +102,13 @@ class WanViaServers(_NonMember):
 
     async def places(self) -> list[DcPlace]:
         """Fetch all datacenters' server coordinates. Return cached ones if no server responds."""
-        if found := await self._query(PLACES, unpack_places_untrusted):
+        if found := await self._query(ListPlaces()):
             self._places, self.knows_datacenters = found, True
         return self._places
 
     async def services(self) -> list[GlobalService] | None:
         """Fetch the services of all datacenters. Return None if no server responds."""
-        return await self._query(SERVICES, unpack_services_untrusted)
+        return await self._query(ListGlobalServices())
 
     async def change_keys(self, change: KeyChange) -> KeyReport | None:
         """Forward a WAN keyring operation to a local server; see `wan_keys.ChangeKeys`."""
@@ -127,13 +117,10 @@ class WanViaServers(_NonMember):
                 return await forward_key_change(self._calls, server.address, change)
         raise WanKeysError("cannot manage the WAN keyring: no server is reachable")
 
-    async def _query(self, method: str, unpack: Callable[[object], list[T]]) -> list[T] | None:
+    async def _query(self, request: Rpc[T]) -> T | None:
         for server in self.servers(self._datacenter)[:ASKED_MAX]:
             try:
-                answer = await self._calls.call(
-                    server.address, method, None, timeout_s=ASK_TIMEOUT_S
-                )
-                return await asyncio.to_thread(unpack, answer)
+                return await self._calls.call(server.address, request, timeout_s=ASK_TIMEOUT_S)
             except (RpcError, RpcRefusedError, RpcClosedError, RpcTimeoutError, DecodeError):
                 continue
         return None
@@ -191,19 +178,19 @@ def offered(server: DatacenterSource) -> RpcMethods:
         found = await listing
         if not server.knows_datacenters:
             # The client agent must not conclude that there are no other datacenters.
-            raise RpcError(UNREACHABLE, "this server has not reached the other datacenters yet")
+            raise RpcError(
+                ErrorCode.UNREACHABLE, "this server has not reached the other datacenters yet"
+            )
         return found
 
-    async def handle_places(_: Body, __: float) -> Body:
+    async def handle_places(_: ListPlaces, __: float) -> list[DcPlace]:
         return await complete(server.places())
 
-    async def handle_services(_: Body, __: float) -> Body:
-        return await complete(server.services())
-
-    async def handle_keys(body: Body, _: float) -> Body:
-        return await serve(server.change_keys, body)
-
-    async def readable_services(caller: Caller, _: Body, __: float) -> Body:
+    async def handle_services(
+        _: ListGlobalServices, __: float, caller: Caller | None
+    ) -> list[GlobalService]:
+        if caller is None:
+            return await complete(server.services())
         authorizer = await caller.authorizer()
         found = await complete(server.services())
         return [
@@ -211,7 +198,7 @@ def offered(server: DatacenterSource) -> RpcMethods:
         ]
 
     return {
-        PLACES: RpcMethod(handle_places, AllowedCallers.ALL),
-        SERVICES: RpcMethod(handle_services, SelfAuthorizing(readable_services)),
-        KEYS: RpcMethod(handle_keys, missing_to_change_keys),
+        **ListPlaces.handled_by(handle_places),
+        **ListGlobalServices.handled_by(handle_services),
+        **KeyChange.handled_by(lambda change, _: serve(server.change_keys, change)),
     }

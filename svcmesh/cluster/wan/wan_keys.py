@@ -3,43 +3,53 @@
 Otherwise, a key rotated from a client agent would remain in use between datacenters.
 """
 
-from collections.abc import Awaitable, Callable
-from typing import Any, Final, NamedTuple, TypeAlias
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Final, TypeAlias
+
+from msgspec import Struct
+from msgspec.structs import astuple
 
 from gossip import KeyOperation, KeyReport
 from gossip.errors import GossipError
 from gossip.types import MemberName
-from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
-from svcmesh.acl.rpc_methods import requires
+from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
+from svcmesh.acl.rpc_methods import AuthorizedRpc
 from svcmesh.errors import DecodeError, SvcmeshError
-from svcmesh.net.rpc import Body, RpcClosedError, RpcError, RpcPool, RpcTimeoutError
-from svcmesh.net.rpc.bodies import read_call_untrusted, read_untrusted
+from svcmesh.net.rpc import ErrorCode, RpcClosedError, RpcError, RpcPool, RpcTimeoutError
 
-KEYS: Final = "wan.keys"
-"""The RPC takes a `KeyChange` and returns a packed report, or None if there was nothing to do."""
 TIMEOUT_S: Final = 60.0
 """Long, because the operation waits for every server in every datacenter."""
-
-
-def missing_to_change_keys(authorizer: Authorizer, body: Body) -> RequiredAccess | None:
-    """Return the keyring permission that the caller lacks for this RPC, or None."""
-    is_read = isinstance(body, list) and body[:1] == [KeyOperation.LIST.value]
-    return requires(Resource.KEYRING, AccessLevel.READ if is_read else AccessLevel.WRITE)(
-        authorizer, body
-    )
 
 
 class WanKeysError(SvcmeshError):
     """A WAN keyring operation forwarded to a server failed, or its outcome is unknown."""
 
 
-class KeyChange(NamedTuple):
-    """A keyring operation and its arguments, sent over RPC as a list."""
+class PackedKeyReport(Struct, frozen=True, array_like=True):
+    """A `KeyReport` on the wire."""
+
+    members: int
+    answers: int
+    failures: dict[MemberName, str]
+    notes: dict[MemberName, str]
+    keys_of: dict[MemberName, tuple[str, ...]]
+    primary_keys: dict[str, int]
+
+
+class KeyChange(AuthorizedRpc[PackedKeyReport | None], frozen=True):
+    """A keyring operation for all servers. The response is None if there was nothing to do."""
+
+    METHOD = "wan.keys"
 
     operation: KeyOperation
     key: bytes
     relay_factor: int
-    is_lans: bool  # Whether the operation also applies to the LAN keyring.
+    is_lans: bool
+    """Whether the operation also applies to the LAN keyring."""
+
+    def needs(self) -> Iterable[RequiredAccess]:
+        access = AccessLevel.READ if self.operation is KeyOperation.LIST else AccessLevel.WRITE
+        return (RequiredAccess(Resource.KEYRING, access),)
 
 
 ChangeKeys: TypeAlias = Callable[[KeyChange], Awaitable[KeyReport | None]]
@@ -60,51 +70,40 @@ async def forward_key_change(
         RpcRefusedError: The server is unreachable; another one can be tried.
         WanKeysError: The operation failed or its outcome is unknown.
     """
-    body = [change.operation.value, *change[1:]]
     try:
-        return _unpack_untrusted(await calls.call(address, KEYS, body, timeout_s=TIMEOUT_S))
+        return _unpack(await calls.call(address, change, timeout_s=TIMEOUT_S))
     except RpcError as error:
-        why = "its version does not support this" if error.code == "unknown-method" else error.text
+        is_too_old = error.code == ErrorCode.UNKNOWN_METHOD
+        why = "its version does not support this" if is_too_old else error.text
         raise WanKeysError(f"{address[0]} did not change the WAN keyring: {why}") from error
     except (RpcClosedError, RpcTimeoutError, DecodeError) as error:
         raise WanKeysError(f"the WAN keyring change has an unknown outcome: {error}") from error
 
 
-async def serve(change_keys: ChangeKeys, body: Any) -> object:  # noqa: ANN401 -- not validated yet
+async def serve(change_keys: ChangeKeys, change: KeyChange) -> PackedKeyReport | None:
     """Run a keyring operation received over RPC. Raise RpcError if it is rejected."""
-    change = read_call_untrusted(body, KeyChange, KEYS)
     try:
         report = await change_keys(change)
     except (ValueError, GossipError) as error:
-        raise RpcError("refused", str(error)) from error
+        raise RpcError(ErrorCode.REFUSED, str(error)) from error
     return None if report is None else _pack(report)
-
-
-_Report = tuple[
-    int,
-    int,
-    dict[MemberName, str],
-    dict[MemberName, str],
-    dict[MemberName, tuple[str, ...]],
-    dict[str, int],
-]
-"""The fields of a `KeyReport`."""
 
 
 _UNANSWERED: Final = "no response"
 """The note that marks a member in `KeyReport.unanswered`. Older agents reject an extra field."""
 
 
-def _pack(report: KeyReport) -> list[object]:
-    keys_of = {member: list(keys) for member, keys in report.keys_of.items()}
+def _pack(report: KeyReport) -> PackedKeyReport:
     notes = report.notes | dict.fromkeys(report.unanswered, _UNANSWERED)
-    return [report.members, report.answers, report.failures, notes, keys_of, report.primary_keys]
+    return PackedKeyReport(
+        report.members, report.answers, report.failures, notes, report.keys_of, report.primary_keys
+    )
 
 
-def _unpack_untrusted(packed: object) -> KeyReport | None:
+def _unpack(packed: PackedKeyReport | None) -> KeyReport | None:
     if packed is None:
         return None
-    report = KeyReport(*read_untrusted(packed, _Report, "wan-keys"))
+    report = KeyReport(*astuple(packed))
     report.unanswered = tuple(name for name, note in report.notes.items() if note == _UNANSWERED)
     for name in report.unanswered:
         del report.notes[name]

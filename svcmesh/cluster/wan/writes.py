@@ -25,22 +25,14 @@ from msgspec.structs import replace
 from svcmesh.cluster.wan.errors import NotDoneError, UnreachableError
 from svcmesh.cluster.wan.keepalive import RETRY_S, KeepaliveMonitor
 from svcmesh.cluster.wan.messages import (
-    CALL,
-    FORGOTTEN,
-    FORWARD,
     NOT_DONE,
-    OUTCOME,
-    OVERLOADED,
-    ROUTE,
-    SETTLE,
     UNCONFIRMED,
-    UNKNOWN,
-    VOID,
-    WRITE,
+    GetRoute,
     Outcome,
     OutcomeQuery,
     Request,
     Route,
+    Settle,
     Write,
     from_rpc,
 )
@@ -49,21 +41,20 @@ from svcmesh.cluster.wan.server_failures import ServerAddress
 from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.net.rpc import (
     Address,
-    Body,
+    ErrorCode,
     OutcomeUnknownError,
     RpcClosedError,
     RpcError,
     RpcRefusedError,
     RpcTimeoutError,
 )
-from svcmesh.net.rpc.bodies import read_untrusted
 
 ATTEMPTS_MAX: Final = 8
 """The maximum number of attempts for a write that is known not to have been applied."""
 STEP_S_MIN: Final = 1.0
 """The minimum timeout for each step, even after the write's own deadline."""
 
-_FAILED_AFTER_START: Final = frozenset({"internal", "too-large"})
+_FAILED_AFTER_START: Final = frozenset({ErrorCode.INTERNAL, ErrorCode.TOO_LARGE})
 """The RPC layer's error codes for a method that crashed, or whose response cannot be sent."""
 
 _AskOutcome = Callable[[ServerAddress, float], Awaitable[Outcome]]
@@ -77,7 +68,7 @@ class Writer:
         self._router, self._keepalive, self._counters = router, keepalive, counters
         self._loop = asyncio.get_running_loop()
 
-    async def write(self, request: Request, ends_at: float) -> Body:
+    async def write(self, request: Request, ends_at: float) -> object:
         """Send a write that originates on this agent; see `DatacenterRpc.call`."""
         for attempt in range(ATTEMPTS_MAX):
             to, route = await self.route(request.datacenter, ends_at)
@@ -115,19 +106,18 @@ class Writer:
                     ticket = await self._keepalive.ticket(to)
                     return to, None if ticket is None else Route(to.address, ticket)
                 left_s = self._left_s(ends_at)
-                answer = await self._keepalive.use(to, ROUTE, [datacenter], timeout_s=left_s)
-                return to, read_untrusted(answer, Route | None, ROUTE)
+                return to, await self._keepalive.use(to, GetRoute(datacenter), timeout_s=left_s)
             except (RpcRefusedError, RpcClosedError, RpcTimeoutError, DecodeError):
                 self._keepalive.note_down(to)
             except RpcError as error:
-                if error.code == "unknown-method":
+                if error.code == ErrorCode.UNKNOWN_METHOD:
                     return to, None
                 failure = from_rpc(error)
             if self._loop.time() >= ends_at:
                 break
         raise failure
 
-    async def forward(self, write: Write, ends_at: float) -> Body:
+    async def forward(self, write: Write, ends_at: float) -> object:
         """Forward a client agent's write to the server that issued its ticket.
 
         Raises:
@@ -160,11 +150,11 @@ class Writer:
             (to for to in self._router.next_hops(datacenter) if to.address == address), None
         )
 
-    async def _send(self, to: ServerAddress, write: Write, ends_at: float) -> Body:
+    async def _send(self, to: ServerAddress, write: Write, ends_at: float) -> object:
         """Make one attempt. Raise NotDoneError if it is certain to have no effect."""
         request = write.request
         try:
-            return await self._keepalive.use(to, WRITE, write, timeout_s=self._left_s(ends_at))
+            return await self._keepalive.use(to, write, timeout_s=self._left_s(ends_at))
         except RpcRefusedError as error:
             self._keepalive.note_down(to)
             raise NotDoneError from error
@@ -179,7 +169,7 @@ class Writer:
         self._keepalive.discard_ticket(to)
         if outcome.error_code in NOT_DONE and to.datacenter:
             self._keepalive.note_down(to)
-        if outcome.error_code in {VOID, *NOT_DONE}:
+        if outcome.error_code in {ErrorCode.VOID, *NOT_DONE}:
             raise NotDoneError
         raise _final_error(to, RpcError(outcome.error_code, outcome.error_text))
 
@@ -187,13 +177,11 @@ class Writer:
         self, query: OutcomeQuery, to: ServerAddress, timeout_s: float
     ) -> Outcome:
         try:
-            answer = await self._keepalive.use(to, OUTCOME, query, timeout_s=timeout_s)
+            return await self._keepalive.use(to, query, timeout_s=timeout_s)
         except RpcRefusedError as error:
             if to.datacenter and error.is_listening is False:
-                raise RpcError(FORGOTTEN, "the server has stopped") from error
+                raise RpcError(ErrorCode.FORGOTTEN, "the server has stopped") from error
             raise
-        outcome: Outcome = read_untrusted(answer, Outcome, OUTCOME)
-        return outcome
 
     async def _settle(
         self,
@@ -216,7 +204,11 @@ class Writer:
             try:
                 return await ask(to, self._left_s(ends_at))
             except (RpcError, RpcRefusedError, RpcClosedError, RpcTimeoutError, DecodeError) as why:
-                is_final = isinstance(why, RpcError) and why.code in (FORGOTTEN, UNKNOWN, VOID)
+                is_final = isinstance(why, RpcError) and why.code in (
+                    ErrorCode.FORGOTTEN,
+                    ErrorCode.OUTCOME_UNKNOWN,
+                    ErrorCode.VOID,
+                )
                 if is_final or self._loop.time() + RETRY_S >= ends_at:
                     break
             await asyncio.sleep(RETRY_S)
@@ -236,7 +228,7 @@ class Writer:
 
     # -- writes that involve an agent of 1.0.0 ----------------------------------------------------
 
-    async def send_without_ticket(self, request: Request, ends_at: float) -> Body:
+    async def send_without_ticket(self, request: Request, ends_at: float) -> object:
         """Send a write to the first server that accepts it; see `DatacenterRpc.call`."""
         attempt = partial(self._send_to_first, request, ends_at)
         targets = self._router.next_hops(request.datacenter)
@@ -244,14 +236,15 @@ class Writer:
 
     async def _send_to_first(
         self, request: Request, ends_at: float, targets: Sequence[ServerAddress]
-    ) -> Body:
-        method = FORWARD if self._router.is_client else CALL
+    ) -> object:
+        is_client = self._router.is_client
+        sent = request.for_next_hop(is_client=is_client)
         failure: SvcmeshError = UnreachableError()
         for to in targets:
             ask = partial(self._ask_result, request, self._loop.time())
             try:
                 left_s = self._left_s(ends_at)
-                return await self._keepalive.use(to, method, request, timeout_s=left_s)
+                return await self._keepalive.use(to, sent, timeout_s=left_s)
             except RpcRefusedError:
                 self._keepalive.note_down(to)
             except (RpcClosedError, RpcTimeoutError) as error:
@@ -259,7 +252,9 @@ class Writer:
             except RpcError as error:
                 # A forwarding server of 1.0.0 reports `VOID` although a copy may still be applied,
                 # and passes on `OVERLOADED` even if only its query for the outcome was rejected.
-                if error.code == VOID or (error.code == OVERLOADED and method == FORWARD):
+                if error.code == ErrorCode.VOID or (
+                    error.code == ErrorCode.OVERLOADED and is_client
+                ):
                     raise _unconfirmed(to, "it gave no definite outcome") from error
                 failure = _final_error(to, error)
                 if error.code not in NOT_DONE:
@@ -271,32 +266,29 @@ class Writer:
     async def _ask_result(
         self, request: Request, sent_at: float, to: ServerAddress, timeout_s: float
     ) -> Outcome:
-        body = [request.datacenter, request.id, self._loop.time() - sent_at]
+        query = Settle(request.datacenter, request.id, self._loop.time() - sent_at)
         try:
-            return Outcome(await self._keepalive.use(to, SETTLE, body, timeout_s=timeout_s))
+            return Outcome(await self._keepalive.use(to, query, timeout_s=timeout_s))
         except RpcError as error:
             # Either the write or the query may have caused the error.
-            raise RpcError(UNKNOWN, error.text) from error
+            raise RpcError(ErrorCode.OUTCOME_UNKNOWN, error.text) from error
 
-    async def find_result(
-        self, datacenter: str, request_id: bytes, age_s: float, timeout_s: float
-    ) -> Body:
+    async def find_result(self, query: Settle, timeout_s: float) -> object:
         """Ask every server of a remote datacenter for the result of a write without a ticket.
 
         Raises:
             NoPathError, UnreachableError: The datacenter is unknown.
             OutcomeUnknownError: No server has a result.
         """
-        body = [datacenter, request_id, age_s]
-        targets = self._router.next_hops(datacenter)
+        targets = self._router.next_hops(query.datacenter)
         answers = await asyncio.gather(
-            *(self._keepalive.call(to, SETTLE, body, timeout_s=timeout_s) for to in targets),
+            *(self._keepalive.call(to, query, timeout_s=timeout_s) for to in targets),
             return_exceptions=True,
         )
         for answer in answers:
             if not isinstance(answer, BaseException):
                 return answer
-        raise OutcomeUnknownError(f"datacenter {datacenter} {UNCONFIRMED}")
+        raise OutcomeUnknownError(f"datacenter {query.datacenter} {UNCONFIRMED}")
 
 
 def new_request_id() -> bytes:

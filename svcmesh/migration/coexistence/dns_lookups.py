@@ -13,8 +13,10 @@ from svcmesh.catalog.view.health import instance_status, is_passing
 from svcmesh.dns.answers import instance_answer, node_answer
 from svcmesh.dns.remote_codec import (
     INSTANCES_MAX,
-    NODE,
-    SERVICE,
+    FoundInstances,
+    FoundNode,
+    LookupNode,
+    LookupService,
     RemoteInstance,
     pack_instance,
     pack_node,
@@ -23,7 +25,6 @@ from svcmesh.lib.golang.urls import path_segment
 from svcmesh.migration.coexistence.blocking import index_of
 from svcmesh.migration.coexistence.reads import ConsulReads, Method
 from svcmesh.migration.coexistence.rows import instances_untrusted, node_untrusted
-from svcmesh.net.rpc import Body
 
 
 def name_methods(reads: ConsulReads, rng: Random) -> Mapping[str, Method]:
@@ -32,33 +33,33 @@ def name_methods(reads: ConsulReads, rng: Random) -> Mapping[str, Method]:
     `rng` samples the instances of services that have more than `INSTANCES_MAX`.
     """
 
-    async def service(datacenter: str, body: Body) -> Body:
-        name, tag, version, wait_s, *more = body
+    async def service(datacenter: str, lookup: LookupService) -> FoundInstances:
+        name, tag = lookup.name, lookup.tag
         kind = "connect" if name.startswith(CONNECT) else "service"
         response = await reads.read(
             datacenter,
             f"/v1/health/{kind}/{path_segment(name.removeprefix(CONNECT))}",
             {} if tag is None else {"tag": tag},
-            index=int(version or 0),
-            wait_s=wait_s,
+            index=int(lookup.version or 0),
+            wait_s=lookup.wait_s,
         )
         found = []
         for row in instances_untrusted(response.body):
             if instance_status(row) is not HealthStatus.CRITICAL:
-                shown = instance_answer(row, prefers_wan=more == [True])
+                shown = instance_answer(row, prefers_wan=lookup.prefers_wan)
                 found.append(pack_instance(RemoteInstance(shown, is_passing(row))))
-        return [str(index_of(response)), rng.sample(found, min(len(found), INSTANCES_MAX))]
+        sample = rng.sample(found, min(len(found), INSTANCES_MAX))
+        return FoundInstances(str(index_of(response)), sample)
 
-    async def node(datacenter: str, body: Body) -> Body:
-        name, _, version, wait_s, *more = body
+    async def node(datacenter: str, lookup: LookupNode) -> FoundNode:
         response = await reads.read(
             datacenter,
-            f"/v1/catalog/node/{path_segment(name)}",
-            index=int(version or 0),
-            wait_s=wait_s,
+            f"/v1/catalog/node/{path_segment(lookup.name)}",
+            index=int(lookup.version or 0),
+            wait_s=lookup.wait_s,
         )
         found = node_untrusted(response.body)
-        shown = None if found is None else node_answer(found, prefers_wan=more == [True])
-        return [str(index_of(response)), None if shown is None else pack_node(shown)]
+        shown = None if found is None else node_answer(found, prefers_wan=lookup.prefers_wan)
+        return FoundNode(str(index_of(response)), None if shown is None else pack_node(shown))
 
-    return {SERVICE: service, NODE: node}
+    return {LookupService.METHOD: service, LookupNode.METHOD: node}

@@ -13,10 +13,9 @@ from typing import Any, Final
 from gossip.serf.events import Member, MemberStatus
 from svcmesh.errors import SvcmeshError
 from svcmesh.mesh.records import Leaf
-from svcmesh.mesh.signing import REFUSED
 from svcmesh.mesh.state import MeshState
 from svcmesh.migration.coexistence.consul_rpc import CALL_S, CALLS, connected
-from svcmesh.net.rpc import OutgoingTlsPolicy, RpcError
+from svcmesh.net.rpc import ErrorCode, OutgoingTlsPolicy, RpcError
 
 METHOD: Final = "ConnectCA.Sign"
 RESPONSE_BYTES_MAX: Final = 1024 * 1024
@@ -127,7 +126,7 @@ async def _read_response(reader: asyncio.StreamReader) -> Mapping[bytes, Any]:
         raise SvcmeshError(f"malformed RPC response: {error!r}") from error
     if error_text:
         is_denied = any(text in error_text for text in ACL_ERRORS)
-        raise RpcError(REFUSED, error_text) if is_denied else SvcmeshError(error_text)
+        raise RpcError(ErrorCode.REFUSED, error_text) if is_denied else SvcmeshError(error_text)
     if not isinstance(body, dict):
         raise SvcmeshError("RPC response has no body")
     return body

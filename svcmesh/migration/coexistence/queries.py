@@ -5,7 +5,7 @@ no local instances.
 """
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 from dnsserver.names import CONNECT
 from svcmesh.catalog.records import QueryRecord
@@ -13,10 +13,16 @@ from svcmesh.lib.golang.urls import path_segment
 from svcmesh.lib.loop.time_slicing import collect
 from svcmesh.migration.coexistence.reads import NOT_FOUND, ConsulReads, Method
 from svcmesh.migration.coexistence.rows import Selected, instances_untrusted, selected_untrusted
-from svcmesh.net.rpc import Body, RpcError
-from svcmesh.net.rpc.bodies import read_call_untrusted
-from svcmesh.queries import failover
-from svcmesh.queries.codec import pack_query, pack_rows, unpack_query_untrusted
+from svcmesh.net.rpc import ErrorCode, RpcError
+from svcmesh.queries.codec import (
+    ExecuteNamedQuery,
+    ExecuteQuery,
+    NamedQueryResult,
+    PackedRows,
+    pack_query,
+    pack_rows,
+    unpack_query_untrusted,
+)
 from svcmesh.queries.selection import Selection
 
 ROWS_MAX: Final = 8192
@@ -39,22 +45,21 @@ async def execute_in_consul(
 def query_methods(reads: ConsulReads) -> Mapping[str, Method]:
     """Return the prepared query failover handlers, keyed by RPC method name."""
 
-    async def execute(datacenter: str, body: Body) -> Body:
-        packed, limit = read_call_untrusted(body, tuple[Any, int], failover.EXECUTE)
-        selection = Selection.of(unpack_query_untrusted(packed))
+    async def execute(datacenter: str, request: ExecuteQuery) -> PackedRows:
+        selection = Selection.of(unpack_query_untrusted(request.query))
         endpoint = "connect" if selection.service.startswith(CONNECT) else "service"
         path = f"/v1/health/{endpoint}/{path_segment(selection.service.removeprefix(CONNECT))}"
         found = instances_untrusted((await reads.read(datacenter, path)).body)
-        rows = [row for row in found if selection.matches(row)][: limit or ROWS_MAX]
+        rows = [row for row in found if selection.matches(row)][: request.limit or ROWS_MAX]
         return await collect(pack_rows(rows))
 
-    async def execute_named(datacenter: str, body: Body) -> Body:
-        name, client, _ = read_call_untrusted(body, tuple[str, str, int], failover.NAMED)
-        found = await execute_in_consul(reads, name, datacenter, client=client)
+    async def execute_named(datacenter: str, request: ExecuteNamedQuery) -> NamedQueryResult:
+        name = request.name
+        found = await execute_in_consul(reads, name, datacenter, client=request.client)
         if found is None:
-            raise RpcError(failover.NOT_FOUND, f"no prepared query {name} in {datacenter}")
+            raise RpcError(ErrorCode.QUERY_NOT_FOUND, f"no prepared query {name} in {datacenter}")
         query = QueryRecord(id="", name=name, claim=0, service=found.service, dns_ttl=found.ttl)
         rows = await collect(pack_rows(found.rows[:ROWS_MAX]))
-        return [pack_query(query), found.datacenter, 0, rows]
+        return NamedQueryResult(pack_query(query), found.datacenter, 0, rows)
 
-    return {failover.EXECUTE: execute, failover.NAMED: execute_named}
+    return {ExecuteQuery.METHOD: execute, ExecuteNamedQuery.METHOD: execute_named}

@@ -6,7 +6,7 @@ callers need not know which product manages a datacenter.
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from random import Random
-from typing import Final
+from typing import Any, Final
 from urllib.parse import urlencode
 
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
@@ -17,14 +17,14 @@ from svcmesh.migration.coexistence.blocking import WAIT_SPREAD, ConsulBlockingQu
 from svcmesh.migration.coexistence.request import ConsulRequest
 from svcmesh.migration.coexistence.servers import ConsulServers
 from svcmesh.net.http.messages import Response
-from svcmesh.net.rpc import Body
+from svcmesh.net.rpc import Result, Rpc
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 
 NO_PATH: Final = "No path to datacenter"
 NOT_FOUND: Final = 404
 
-Method = Callable[[str, Body], Awaitable[Body]]
-"""Implements an RPC method with Consul's HTTP API, given the datacenter and the request body."""
+Method = Callable[[str, Any], Awaitable[Any]]
+"""Implements an RPC with Consul's HTTP API. It takes the datacenter and the request."""
 
 
 class ConsulReads:
@@ -133,21 +133,22 @@ class CoexistenceCalls:
     async def call(
         self,
         datacenter: str,
-        method: str,
-        body: Body,
+        request: Rpc[Result],
         *,
         timeout_s: float,
         is_write: bool = False,
         waits_s: float = 0.0,
-    ) -> Body:
-        """Call `method` in `datacenter`; see `DatacenterRpc.call` for the parameters."""
-        if method in self._methods and self._reads.uses_consul(datacenter.lower()):
-            return await self._methods[method](datacenter.lower(), body)
+    ) -> Result:
+        """Send `request` to `datacenter`; see `DatacenterRpc.call` for the parameters."""
+        method = self._methods.get(request.METHOD)
+        if method is not None and self._reads.uses_consul(datacenter.lower()):
+            response: Result = await method(datacenter.lower(), request)
+            return response
         if self._reads.is_local(datacenter.lower()):
             # The cutover has just finished. A retry will be served locally.
             raise UnreachableError
         return await self._remote.call(
-            datacenter, method, body, timeout_s=timeout_s, is_write=is_write, waits_s=waits_s
+            datacenter, request, timeout_s=timeout_s, is_write=is_write, waits_s=waits_s
         )
 
     def round_trip_s(self, datacenter: str) -> float:

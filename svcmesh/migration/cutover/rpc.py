@@ -1,31 +1,27 @@
 """Forwards cutover and rollback requests from any agent to the svcmesh leader.
 
 Consul authorizes a cutover, because its servers are queried with the request's token. The svcmesh
-servers authorize rollback calls (`ROLLBACK_METHOD`), which expose all secrets.
+servers authorize rollback calls (`RollbackRpc`), which expose all secrets.
 """
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Self
 
-import msgspec
 from msgspec import Struct
 
+from svcmesh.acl.rpc_methods import AuthorizedRpc
 from svcmesh.errors import SvcmeshError
 from svcmesh.migration.cutover.coordinator import CutoverCoordinator
 from svcmesh.migration.cutover.request import CutoverRequest, CutoverStatus
 from svcmesh.migration.cutover.rollback_transfer import RollbackState
-from svcmesh.net.rpc import Body, RpcError
-from svcmesh.net.rpc.bodies import read_call_untrusted, read_untrusted
-from svcmesh.store.forwarding.forwarder import REFUSED, Forwarder, for_rpc
+from svcmesh.net.rpc import AllowedCallers, ErrorCode, Result, Rpc, RpcError, RpcMethods
+from svcmesh.net.rpc.bodies import read_untrusted
+from svcmesh.store.forwarding.forwarder import Forwarder, for_rpc, hops_of
 from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
 from svcmesh.store.results import NoLeaderError
 
-METHOD: Final = "store.move"
-ROLLBACK_METHOD: Final = "store.return"
 TIMEOUT_S: Final = 10.0
-
-T = TypeVar("T")
 
 
 class Progress(Struct, frozen=True):
@@ -43,6 +39,87 @@ class Host(Struct, frozen=True):
     node: str
     has: int
     """The version of the rollback state that the host has on disk."""
+
+
+class _CoordinatorRpc(Rpc[Result], frozen=True):
+    """A request to the leader's coordinator. Its tag tells it from others of the same method."""
+
+    async def run(self, coordinator: CutoverCoordinator) -> Result:
+        """Execute the request.
+
+        Raises:
+            NoLeaderError: This server is not the leader.
+            SvcmeshError: The operation failed.
+        """
+        raise NotImplementedError
+
+
+class ProgressRpc(_CoordinatorRpc[Progress], frozen=True):
+    """Starts a cutover, which Consul authorizes, or follows an attempt by its random ID."""
+
+    METHOD = "store.move"
+    CALLERS = AllowedCallers.ALL
+
+    @classmethod
+    def from_body_untrusted(cls, body: object) -> Self:
+        request: Self = read_untrusted(body, BeginCutover | FollowProgress, cls.METHOD)
+        return request
+
+
+class BeginCutover(ProgressRpc, frozen=True, tag="begin"):
+    options: CutoverRequest
+    hops: int
+
+    async def run(self, coordinator: CutoverCoordinator) -> Progress:
+        return await _next_progress(coordinator.begin(self.options), 0)
+
+
+class FollowProgress(ProgressRpc, frozen=True, tag="follow"):
+    position: tuple[str, int]
+    """A `Progress.id`, and the number of lines that the client has seen."""
+    hops: int
+
+    async def run(self, coordinator: CutoverCoordinator) -> Progress:
+        cutover_id, seen = self.position
+        report = coordinator.find(cutover_id)
+        return await _next_progress(report, 0 if report.is_inherited else seen)
+
+
+class RollbackRpc(AuthorizedRpc[Result], _CoordinatorRpc[Result], frozen=True):
+    """A step of a rollback, which requires `acl:write`."""
+
+    METHOD = "store.return"
+
+    @classmethod
+    def from_body_untrusted(cls, body: object) -> Self:
+        steps = BeginRollback | PollRollbackState | ReadRollbackState
+        request: Self = read_untrusted(body, steps, cls.METHOD)
+        return request
+
+
+class BeginRollback(RollbackRpc[Progress], frozen=True, tag="begin"):
+    options: CutoverRequest
+    hops: int
+
+    async def run(self, coordinator: CutoverCoordinator) -> Progress:
+        return await _next_progress(coordinator.begin_rollback(self.options), 0)
+
+
+class PollRollbackState(RollbackRpc[RollbackState], frozen=True, tag="wait"):
+    host: Host
+    hops: int
+
+    async def run(self, coordinator: CutoverCoordinator) -> RollbackState:
+        return await coordinator.transfer.poll(self.host.node, self.host.has)
+
+
+class ReadRollbackState(RollbackRpc[bytes], frozen=True, tag="read"):
+    position: tuple[int, int]
+    """The version of the state, and the offset in it."""
+    hops: int
+
+    async def run(self, coordinator: CutoverCoordinator) -> bytes:
+        return await coordinator.transfer.read(*self.position)
 
 
 class CutoverRpc:
@@ -67,6 +144,11 @@ class CutoverRpc:
         Returns False outside a cutover.
         """
 
+    @property
+    def methods(self) -> RpcMethods:
+        """The RPC methods that a server offers."""
+        return {**ProgressRpc.handled_by(self._handle), **RollbackRpc[Any].handled_by(self._handle)}
+
     async def begin(self, request: CutoverRequest) -> Progress:
         """Start a cutover on the leader.
 
@@ -74,7 +156,7 @@ class CutoverRpc:
             SvcmeshError: There is no leader, or it rejected the request.
         """
         try:
-            return await self._call_leader(METHOD, "begin", request, Progress)
+            return await self._call_leader(BeginCutover(request, hops=0))
         except NoLeaderError:
             if reason := await self._missing():
                 raise SvcmeshError(reason) from None
@@ -86,7 +168,7 @@ class CutoverRpc:
         Raises:
             SvcmeshError: No leader is reachable.
         """
-        return await self._call_leader(METHOD, "follow", (cutover_id, seen), Progress)
+        return await self._call_leader(FollowProgress((cutover_id, seen), hops=0))
 
     async def begin_rollback(self, request: CutoverRequest) -> Progress:
         """Start a rollback on the leader.
@@ -94,7 +176,7 @@ class CutoverRpc:
         Raises:
             SvcmeshError: There is no leader, or it rejected the request.
         """
-        return await self._call_leader(ROLLBACK_METHOD, "begin", request, Progress)
+        return await self._call_leader(BeginRollback(request, hops=0))
 
     async def poll_state(self, host: Host) -> RollbackState:
         """Report that `host` is waiting, and return the rollback state that the leader offers.
@@ -102,7 +184,7 @@ class CutoverRpc:
         Raises:
             SvcmeshError: No leader is reachable.
         """
-        return await self._call_leader(ROLLBACK_METHOD, "wait", host, RollbackState)
+        return await self._call_leader(PollRollbackState(host, hops=0))
 
     async def read_state(self, version: int, offset: int) -> bytes:
         """Return a chunk of the offered rollback state, or empty bytes at the end.
@@ -110,80 +192,32 @@ class CutoverRpc:
         Raises:
             SvcmeshError: No leader is reachable, or the state is no longer offered.
         """
-        return await self._call_leader(ROLLBACK_METHOD, "read", (version, offset), bytes)
+        return await self._call_leader(ReadRollbackState((version, offset), hops=0))
 
-    async def _call_leader(self, method: str, verb: str, body: object, result_type: type[T]) -> T:
+    async def _call_leader(self, request: _CoordinatorRpc[Result]) -> Result:
         # Wait for a leader, because a rollback may begin with a leadership transfer.
-        response = await self._leader_wait.retry(
-            partial(self._serve_or_forward, method, verb, msgspec.to_builtins(body), hops=0)
-        )
-        found: T = read_untrusted(response, result_type, method)
-        return found
+        return await self._leader_wait.retry(partial(self._serve_or_forward, request))
 
-    async def _serve_or_forward(self, method: str, verb: str, body: object, *, hops: int) -> object:
+    async def _serve_or_forward(self, request: _CoordinatorRpc[Result]) -> Result:
         """Serve the call if this server is the leader, and otherwise forward it."""
+        coordinator = self._coordinator
         try:
-            if self._coordinator is not None:
-                return msgspec.to_builtins(
-                    await _serve(self._coordinator, method, verb, body), builtin_types=(bytes,)
-                )
+            if coordinator is not None:
+                if isinstance(request, RollbackRpc) and not coordinator.is_leader:
+                    raise NoLeaderError
+                return await request.run(coordinator)
         except NoLeaderError:
-            if hops:
+            if hops_of(request):
                 raise
-        return await self._forwarder.call(
-            method, verb, body, hops=hops, timeout_s=TIMEOUT_S, is_write=True
-        )
+        return await self._forwarder.call(request, timeout_s=TIMEOUT_S, is_write=True)
 
-    async def handle(self, body: Body, _: float) -> object:
-        """Handle `store.move`, whose body is [verb, body, hops]. Return a `Progress`."""
-        return await self._handle(METHOD, body)
-
-    async def handle_rollback(self, body: Body, _: float) -> object:
-        """Handle `store.return`, whose body is [verb, body, hops].
-
-        Return a `Progress`, a `RollbackState` or bytes, depending on the verb.
-        """
-        return await self._handle(ROLLBACK_METHOD, body)
-
-    async def _handle(self, method: str, body: Body) -> object:
-        verb, inner, hops = read_call_untrusted(body, tuple[str, Any, int], method)
+    async def _handle(self, request: _CoordinatorRpc[Result], _: float) -> Result:
         try:
-            return await for_rpc(self._serve_or_forward(method, verb, inner, hops=hops))
+            return await for_rpc(self._serve_or_forward(request))
         except RpcError:
             raise
         except SvcmeshError as error:
-            raise RpcError(REFUSED, str(error)) from error
-
-
-async def _serve(coordinator: CutoverCoordinator, method: str, verb: str, body: object) -> object:
-    """Dispatch a cutover or rollback call on the leader.
-
-    Raises:
-        NoLeaderError: This server is not the leader.
-        SvcmeshError: The verb is unknown or the operation failed.
-    """
-    match method, verb:
-        case "store.move", "begin":
-            return await _next_progress(
-                coordinator.begin(read_untrusted(body, CutoverRequest, method)), 0
-            )
-        case "store.move", "follow":
-            cutover_id, seen = read_untrusted(body, tuple[str, int], method)
-            report = coordinator.find(cutover_id)
-            return await _next_progress(report, 0 if report.is_inherited else seen)
-        case "store.return", _ if not coordinator.is_leader:
-            raise NoLeaderError
-        case "store.return", "begin":
-            return await _next_progress(
-                coordinator.begin_rollback(read_untrusted(body, CutoverRequest, method)), 0
-            )
-        case "store.return", "wait":
-            host = read_untrusted(body, Host, method)
-            return await coordinator.transfer.poll(host.node, host.has)
-        case "store.return", "read":
-            return await coordinator.transfer.read(*read_untrusted(body, tuple[int, int], method))
-        case _:
-            raise RpcError(REFUSED, f"{method}: unknown verb {verb!r:.40}")
+            raise RpcError(ErrorCode.REFUSED, str(error)) from error
 
 
 async def _next_progress(report: CutoverStatus, seen: int) -> Progress:

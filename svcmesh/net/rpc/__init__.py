@@ -26,18 +26,27 @@ Control messages manage the connection. Unknown ones are ignored.
   cannot call server-only methods.
 
 The protocol is symmetric, but among agents only the side that dialed makes calls. A body is any
-msgpack value, and each method validates its own.
+msgpack value. `declarations.py` converts it to and from the type that each method declares.
 """
 
 from svcmesh.net.rpc.connection import Connection, RpcLimits
+from svcmesh.net.rpc.declarations import (
+    AllowedCallers,
+    Notification,
+    Reply,
+    Result,
+    Rpc,
+    RpcMethod,
+    RpcMethods,
+)
 from svcmesh.net.rpc.errors import (
+    ErrorCode,
     OutcomeUnknownError,
     RpcClosedError,
     RpcError,
     RpcRefusedError,
     RpcTimeoutError,
 )
-from svcmesh.net.rpc.frames import Body
 from svcmesh.net.rpc.pool import Address, RpcPool
 from svcmesh.net.rpc.security import IncomingTlsPolicy, OutgoingTlsPolicy
 from svcmesh.net.rpc.server import Callers, RpcServer
@@ -45,16 +54,23 @@ from svcmesh.net.rpc.serving import Methods, seconds_untrusted
 
 __all__ = [
     "Address",
-    "Body",
+    "AllowedCallers",
     "Callers",
     "Connection",
+    "ErrorCode",
     "IncomingTlsPolicy",
     "Methods",
+    "Notification",
     "OutcomeUnknownError",
     "OutgoingTlsPolicy",
+    "Reply",
+    "Result",
+    "Rpc",
     "RpcClosedError",
     "RpcError",
     "RpcLimits",
+    "RpcMethod",
+    "RpcMethods",
     "RpcPool",
     "RpcRefusedError",
     "RpcServer",

@@ -7,7 +7,6 @@ from typing import Any, TypeVar
 import msgspec
 
 from svcmesh.errors import DecodeError
-from svcmesh.net.rpc.errors import RpcError
 
 T = TypeVar("T")
 
@@ -46,15 +45,3 @@ def decode_untrusted(decode: Callable[[Any], T], data: object, reason: str) -> T
         return decode(data)
     except (TypeError, ValueError, RecursionError) as error:
         raise DecodeError(reason, str(error)) from error
-
-
-def read_call_untrusted(body: object, form: Any, method: str) -> Any:  # noqa: ANN401 -- as `form` says
-    """Validate the body of an incoming RPC call and convert it to the type `form`.
-
-    Raises:
-        RpcError: The body does not match `form`. This error is returned to the caller.
-    """
-    try:
-        return read_untrusted(body, form, method)
-    except DecodeError as error:
-        raise RpcError("refused", str(error)) from error

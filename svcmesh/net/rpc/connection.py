@@ -31,7 +31,7 @@ from svcmesh.lib.loop.callbacks import Done, resolve_future
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.lib.loop.transports import break_transport_cycle, socket_transport
-from svcmesh.net.rpc.errors import RpcError, RpcRefusedError
+from svcmesh.net.rpc.errors import ErrorCode, RpcError, RpcRefusedError
 from svcmesh.net.rpc.frames import (
     LENGTH,
     LONG_BYTES,
@@ -470,7 +470,7 @@ class Connection(asyncio.Protocol):
             self._counters["dropped.answer-too-large"] += 1
             limit = self._bytes_out_max
             text = f"the response has {len(packed)} bytes, which exceeds the RPC limit of {limit}"
-            packed = pack([FrameType.ERROR, frame[1], "too-large", text])
+            packed = pack([FrameType.ERROR, frame[1], ErrorCode.TOO_LARGE, text])
         if self._outgoing_parts is not None and len(packed) > PART_BYTES and is_response(packed):
             if self._has_room(self._parts_bytes + len(packed)):
                 self._outgoing_parts.add(packed)
@@ -479,7 +479,7 @@ class Connection(asyncio.Protocol):
                 return
             self._counters["dropped.answer-too-large"] += 1
             text = "too many large responses are waiting for the link between the datacenters"
-            packed = pack([FrameType.ERROR, frame[1], "too-large", text])
+            packed = pack([FrameType.ERROR, frame[1], ErrorCode.TOO_LARGE, text])
         if not self._has_room(len(packed)):
             self.drop("unsent")
             return

@@ -9,12 +9,14 @@ from itertools import islice
 from typing import Any, Final
 
 import msgpack
+from msgspec import Struct
+from msgspec.structs import astuple
 
 from svcmesh.errors import SvcmeshError
 from svcmesh.net.rpc.packing import pack, read_extension
 
 Body = Any
-"""Any msgpack value. Each method validates the bodies that it receives."""
+"""Any msgpack value. Only the transport and the decoders in `declarations.py` handle it."""
 
 LENGTH: Final = struct.Struct(">I")
 
@@ -72,13 +74,23 @@ class FrameError(SvcmeshError):
 def has_long_list(value: Body) -> bool:
     """Return whether `value` is a list of more than `LONG_ITEMS` items, or contains one.
 
-    Only lists of fewer than 16 items are searched for nested lists. Tuples count as lists.
+    Only lists of fewer than 16 items are searched for nested lists. Tuples and `array_like` Structs
+    count as lists.
     """
+    value = _as_packed(value)
     if not isinstance(value, list | tuple):
         return False
     return len(value) > LONG_ITEMS or (
         len(value) < _FIXARRAY_SIZES and any(map(has_long_list, value))
     )
+
+
+def _as_packed(value: Body) -> Body:
+    """Return the fields of a Struct that is packed as a plain array, or else `value`."""
+    if not isinstance(value, Struct):
+        return value
+    config = value.__struct_config__
+    return astuple(value) if config.array_like and config.tag is None else value
 
 
 def pack_incrementally(parts: list[Body]) -> Generator[None, None, bytes]:
@@ -92,6 +104,7 @@ def _pack_next(value: Body, packed: list[bytes]) -> Generator[None, None, None]:
     if not has_long_list(value):
         packed.append(pack(value))
         return
+    value = _as_packed(value)
     packed.append(msgpack.Packer().pack_array_header(len(value)))
     if len(value) < _FIXARRAY_SIZES:
         for item in value:

@@ -6,12 +6,15 @@ import ssl
 import time
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from math import inf
 from typing import Any, Final
 
+from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.loop.callbacks import Done, retrieve_exception
 from svcmesh.net.rpc.connection import Connection, RpcLimits
+from svcmesh.net.rpc.declarations import Notification, Result, Rpc
 from svcmesh.net.rpc.errors import RpcRefusedError
 from svcmesh.net.rpc.frames import Body
 from svcmesh.net.rpc.security import ENROLLMENT, ConnectionRejection, OutgoingTlsPolicy, dns_names
@@ -69,14 +72,13 @@ class RpcPool:
     async def call(
         self,
         to: Address,
-        method: str,
-        body: Body,
+        request: Rpc[Result],
         *,
         timeout_s: float,
         datacenter: str = "",
         grace_s: float = 0.0,
-    ) -> Body:
-        """Call a method on the agent at `to`, connecting if necessary, and return its response.
+    ) -> Result:
+        """Send a request to the agent at `to`, connecting if necessary, and return its response.
 
         An empty `datacenter` means the local one. The agent is given `timeout_s`, and this side
         waits `grace_s` longer. The timeout restarts while a slow transfer advances (`progress.py`).
@@ -86,6 +88,7 @@ class RpcPool:
             RpcRefusedError: The call was not sent, because the agent is unreachable, too many calls
                 are pending, or either side rejected the connection.
             RpcClosedError, RpcTimeoutError: The outcome of the call is unknown.
+            DecodeError: The agent executed the call, but its response is malformed.
         """
         peer = self._peer(to, datacenter)
         connection = self._open.get(peer)
@@ -94,7 +97,10 @@ class RpcPool:
             ends_at = loop.time() + timeout_s
             connection = await self._connected(peer, timeout_s=timeout_s)
             timeout_s = ends_at - loop.time()
-        return await connection.call(method, body, timeout_s=max(0.001, timeout_s), grace_s=grace_s)
+        response = await connection.call(
+            request.METHOD, request.body(), timeout_s=max(0.001, timeout_s), grace_s=grace_s
+        )
+        return request.response_untrusted(response)
 
     async def connect(self, to: Address, *, datacenter: str, round_trip_s: float) -> None:
         """Connect to a distant agent, unless there is a connection already.
@@ -129,7 +135,12 @@ class RpcPool:
             ) from error
 
     def start_call(
-        self, to: Address, method: str, body: Body, done: Done, *, timeout_s: float
+        self,
+        to: Address,
+        request: Rpc[Result],
+        done: Callable[[Result | SvcmeshError], None],
+        *,
+        timeout_s: float,
     ) -> bool:
         """Start a call on an existing connection, without a task. Return True if it was sent.
 
@@ -138,26 +149,24 @@ class RpcPool:
         connection = self._open.get(self._peer(to, ""))
         if connection is None:
             return False
+        on_response = partial(_decode_response, request, done)
         try:
-            connection.start_call(method, body, done, timeout_s=timeout_s, flush=True)
+            connection.start_call(
+                request.METHOD, request.body(), on_response, timeout_s=timeout_s, flush=True
+            )
         except RpcRefusedError:
             return False
         return True
 
     def notify(
-        self,
-        to: Address,
-        method: str,
-        body: Body,
-        *,
-        datacenter: str = "",
-        flush: bool = False,
+        self, to: Address, message: Notification, *, datacenter: str = "", flush: bool = False
     ) -> None:
         """Send a one-way notification to the agent at `to`. Delivery is not guaranteed.
 
         If there is no connection, the notification is queued while one is dialed. This saves an
         election round, because two followers first talk to each other when they vote.
         """
+        method, body = message.METHOD, message.body()
         peer = self._peer(to, datacenter)
         connection = self._open.get(peer)
         if connection is not None and connection.is_open:
@@ -370,6 +379,16 @@ class RpcPool:
             del self._open[peer]
         self._loss.set()
         self._loss = asyncio.Event()
+
+
+def _decode_response(request: Rpc[Any], done: Done, outcome: Body) -> None:
+    """Pass the decoded response to `request`, or the error of the call, to `done`."""
+    if not isinstance(outcome, SvcmeshError):
+        try:
+            outcome = request.response_untrusted(outcome)
+        except DecodeError as error:
+            outcome = error
+    done(outcome)
 
 
 async def _begin_enrollment(to: Address) -> socket.socket:

@@ -8,7 +8,8 @@ from typing import Final, Protocol
 
 from msgspec import Struct, field
 
-from svcmesh.net.rpc.errors import RpcError
+from svcmesh.net.rpc.declarations import Reply
+from svcmesh.net.rpc.errors import ErrorCode, RpcError
 from svcmesh.net.rpc.frames import Body, FrameType
 from svcmesh.net.rpc.token_context import ANONYMOUS, CALLER, TOKEN
 
@@ -18,9 +19,6 @@ DEADLINE_S_MAX: Final = 3600.0
 """The upper limit on the timeout that a caller can request."""
 METHOD_SHOWN_MAX: Final = 100
 """Maximum characters of an unknown method's name that are echoed in the error."""
-
-Reply = Callable[[Body], None]
-"""Sends a response body, or an error response if given an `RpcError`."""
 
 
 def seconds_untrusted(seconds: float, *, max_s: float) -> float:
@@ -32,16 +30,17 @@ def seconds_untrusted(seconds: float, *, max_s: float) -> float:
 
 
 class Methods(Struct, frozen=True):
-    """The RPC methods that a peer may call, by name.
+    """The functions that receive a peer's bodies, by method name.
 
-    A call handler receives the body and the seconds until the deadline, and returns the response.
+    `agent/rpc_authorization.py` builds them from the declared `RpcMethods`. A function in `calls`
+    receives the body and the seconds until the deadline, and returns the response.
     """
 
     calls: Mapping[str, Callable[[Body, float], Awaitable[Body]]] = field(default_factory=dict)
     notifications: Mapping[str, Callable[[Body], None]] = field(default_factory=dict)
     servers_only: frozenset[str] = frozenset()
     """The names of calls and notifications that only servers may send."""
-    direct: Mapping[str, Callable[[Body, Reply], bool]] = field(default_factory=dict)
+    direct: Mapping[str, Callable[[Body, Reply[Body]], bool]] = field(default_factory=dict)
     """Optional fast paths, which need no task, for methods in `calls`.
 
     A fast path either returns True and replies exactly once, now or later, or returns False without
@@ -97,14 +96,14 @@ class ServedCalls:
         """Start handling an incoming call, or respond with an error if it cannot be accepted."""
         call = self._methods.calls.get(method)
         if call is None:
-            self._respond_error(call_id, "unknown-method", method[:METHOD_SHOWN_MAX])
+            self._respond_error(call_id, ErrorCode.UNKNOWN_METHOD, method[:METHOD_SHOWN_MAX])
             return
         if not (self.is_server or self._may_call(method)):
-            self._respond_error(call_id, "not-a-server", f"{method} is for servers only")
+            self._respond_error(call_id, ErrorCode.NOT_A_SERVER, f"{method} is for servers only")
             return
         if len(self) >= self._count_max:
             self._counters["dropped.overloaded"] += 1
-            self._respond_error(call_id, "overloaded", "too many concurrent RPC calls")
+            self._respond_error(call_id, ErrorCode.OVERLOADED, "too many concurrent RPC calls")
             return
         TOKEN.set(self.token or (None if self.is_server else ANONYMOUS))
         CALLER.set(self.caller)
@@ -156,7 +155,7 @@ class ServedCalls:
             # As in `_work`.
             self._log_failure("call")
             self._replying.discard(call)
-            self._respond_error(call_id, "internal", "internal error")
+            self._respond_error(call_id, ErrorCode.INTERNAL, "internal error")
             return True
         if not is_handled:
             self._replying.discard(call)
@@ -170,7 +169,7 @@ class ServedCalls:
         except Exception:
             # A bug in one method must not affect other calls. The caller gets a generic error.
             self._log_failure("call")
-            self._respond_error(call_id, "internal", "internal error")
+            self._respond_error(call_id, ErrorCode.INTERNAL, "internal error")
 
     def _log_failure(self, kind: str) -> None:
         """Log the exception that is being handled, and count it."""

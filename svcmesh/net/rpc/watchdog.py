@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.loop.tasks import SharedTasks, cancel_and_wait
+from svcmesh.net.rpc.declarations import Rpc
 from svcmesh.net.rpc.errors import RpcError, RpcTimeoutError
 from svcmesh.net.rpc.token_context import TOKEN
 
@@ -34,12 +35,17 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 CHECK_S: Final = 0.2
-PING: Final = "rpc.ping"
-"""No agent implements this method. Every release responds immediately with `unknown-method`."""
 PING_TIMEOUT_S: Final = 2.0
 
 OnSilence = Callable[[float], None]
 """Called every `CHECK_S` while a server is unresponsive, with the seconds of silence so far."""
+
+
+class Ping(Rpc[None], frozen=True):
+    """No agent handles this RPC. Every release responds immediately with `unknown-method`."""
+
+    METHOD = "rpc.ping"
+    IS_BARE = True
 
 
 class Watchdog:
@@ -129,7 +135,7 @@ class Watchdog:
         TOKEN.set(None)
         try:
             with suppress(RpcError):
-                await self._pool.call(server, PING, None, timeout_s=timeout_s)
+                await self._pool.call(server, Ping(), timeout_s=timeout_s)
         except SvcmeshError:
             return False
         return True

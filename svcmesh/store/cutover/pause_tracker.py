@@ -7,10 +7,9 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from svcmesh.errors import SvcmeshError
-from svcmesh.net.rpc import Body, RpcError
-from svcmesh.net.rpc.bodies import read_call_untrusted
+from svcmesh.net.rpc import AllowedCallers, ErrorCode, Rpc, RpcError, RpcMethods
 from svcmesh.store.cutover.cutover_state import CutoverState, next_phase_after_force
-from svcmesh.store.forwarding.forwarder import REFUSED, Forwarder, for_rpc
+from svcmesh.store.forwarding.forwarder import Forwarder, for_rpc
 from svcmesh.store.forwarding.local_waits import wait_for_change, wait_until_current
 from svcmesh.store.results import ConsistencyMode
 from svcmesh.store.state.commands import CutoverSet
@@ -24,7 +23,6 @@ from svcmesh.store.state.cutover_component import (
 if TYPE_CHECKING:
     from svcmesh.store.server.server import StoreServer
 
-METHOD: Final = "counts.attend"
 WAIT_S: Final = 10.0
 """Maximum time that a call blocks if the cutover state does not change."""
 TIMEOUT_S: Final = WAIT_S + 3.0
@@ -33,6 +31,22 @@ FORCED_ENTRIES_MAX: Final = 200
 
 Each earlier cutover attempt takes two, so the number is even.
 """
+
+
+class PollCutoverState(Rpc[str], frozen=True):
+    """Carries the arguments of `PauseTracker.poll`. The response is a packed `CutoverState`.
+
+    It needs no permission: it exposes no secrets, and its token may come from the store that is no
+    longer authoritative.
+    """
+
+    METHOD = "counts.attend"
+    CALLERS = AllowedCallers.ALL
+
+    agent: str
+    known: str
+    is_held: bool
+    hops: int
 
 
 class PauseTracker:
@@ -47,6 +61,10 @@ class PauseTracker:
         self._forwarder, self._server = forwarder, server
         self.on_paused: Callable[[str, int], None] = lambda _agent, _version: None
         """Called with an agent's name and the state version for which it has paused requests."""
+
+    @property
+    def methods(self) -> RpcMethods:
+        return PollCutoverState.handled_by(self._handle)
 
     async def poll(
         self, agent: str, known: CutoverState, *, is_held: bool, hops: int = 0
@@ -63,11 +81,10 @@ class PauseTracker:
         server = self._server
         if server is not None and server.consensus.is_leader:
             return await self._respond(server, agent, known, is_held=is_held)
-        response = await self._forwarder.call(
-            METHOD, agent, known.pack(), is_held, hops=hops, timeout_s=TIMEOUT_S, is_blocking=True
-        )
+        request = PollCutoverState(agent, known.pack(), is_held, hops)
+        response = await self._forwarder.call(request, timeout_s=TIMEOUT_S, is_blocking=True)
         try:
-            return CutoverState.unpack(str(response))
+            return CutoverState.unpack(response)
         except ValueError as error:
             raise SvcmeshError(f"a server returned an invalid cutover state: {error}") from error
 
@@ -85,17 +102,13 @@ class PauseTracker:
             await wait_for_change(server, CUTOVER, lambda: _current_state(cutover) != known, WAIT_S)
         return _current_state(cutover)
 
-    async def handle(self, body: Body, _: float) -> object:
-        """Handle the `counts.attend` RPC by calling `poll`, and return the packed cutover state.
-
-        The body is [agent name, packed state that the agent knows, whether it has paused, hops].
-        """
-        agent, text, is_held, hops = read_call_untrusted(body, tuple[str, str, bool, int], METHOD)
+    async def _handle(self, request: PollCutoverState, _: float) -> str:
         try:
-            known = CutoverState.unpack(text)
+            known = CutoverState.unpack(request.known)
         except ValueError as error:
-            raise RpcError(REFUSED, f"{METHOD}: {error}") from error
-        return (await for_rpc(self.poll(agent, known, is_held=is_held, hops=hops))).pack()
+            raise RpcError(ErrorCode.REFUSED, f"{request.METHOD}: {error}") from error
+        polling = self.poll(request.agent, known, is_held=request.is_held, hops=request.hops)
+        return (await for_rpc(polling)).pack()
 
 
 async def record_forced_rollback(server: "StoreServer", forced: CutoverState) -> None:

@@ -8,6 +8,8 @@ import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from svcmesh.cluster.lan.servers import KnownServer
+from svcmesh.net.rpc import Result, Rpc
 from svcmesh.store.forwarding.forwarder import Forwarder
 from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
 from svcmesh.store.forwarding.local_waits import wait_for_change
@@ -21,7 +23,6 @@ if TYPE_CHECKING:
 
 TIMEOUT_S = 10.0
 """Timeout for a forwarded request, in addition to its blocking wait time."""
-_ELECTED = object()
 
 
 class AclStore:
@@ -76,12 +77,12 @@ class AclStore:
         return part
 
     async def forward(
-        self, method: str, request: object, *, hops: int, is_write: bool, waits_s: float = 0.0
-    ) -> object:
+        self, request: Rpc[Result], *, is_write: bool, waits_s: float = 0.0
+    ) -> Result:
         """Forward an ACL request to the leader, and return the response.
 
-        `hops` is the number of agents that have already forwarded the request. `waits_s` is how
-        long it may block on the leader, over all attempts, and extends the timeout.
+        `waits_s` is how long the request may block on the leader, over all attempts, and extends
+        the timeout.
 
         Raises:
             NoLeaderError, StoreError: The request was rejected or got no result, or this agent has
@@ -91,20 +92,15 @@ class AclStore:
         loop = asyncio.get_running_loop()
         wait_ends_at = loop.time() + waits_s
 
-        async def attempt() -> object:
+        async def attempt() -> tuple[KnownServer, Result] | None:
             if self.is_leader:
-                return _ELECTED
+                return None
             left_s = max(0.0, wait_ends_at - loop.time())
-            return await self._forwarder.call(
-                method,
-                request,
-                hops=hops,
-                timeout_s=TIMEOUT_S + left_s,
-                is_write=is_write,
-                is_blocking=left_s > 0,
+            return await self._forwarder.send(
+                request, timeout_s=TIMEOUT_S + left_s, is_write=is_write, is_blocking=left_s > 0
             )
 
-        response = await self._leader_wait.retry(attempt)
-        if response is _ELECTED:
+        sent = await self._leader_wait.retry(attempt)
+        if sent is None:
             raise NoLeaderError
-        return response
+        return sent[1]

@@ -12,8 +12,7 @@ from typing import Any, Final
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.callbacks import Done, callback_to_future, invoke_callback
 from svcmesh.lib.loop.tasks import BackgroundTasks
-from svcmesh.net.rpc import OutcomeUnknownError
-from svcmesh.net.rpc.errors import NO_LEADER
+from svcmesh.net.rpc import ErrorCode, OutcomeUnknownError
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.store.forwarding.leader_wait import RETRY_S, LeaderWaitPolicy
 from svcmesh.store.results import MAY_HAPPEN, NoLeaderError
@@ -24,12 +23,6 @@ from svcmesh.store.state.entries import encode_forwarded
 BATCH_WRITES_MAX: Final = 512
 BATCH_BYTES_MAX: Final = 1024 * 1024
 """Limit per RPC. A single write may exceed it."""
-
-UNKNOWN: Final = "outcome-unknown"
-"""The result of a write that may or may not have been applied.
-
-The other results are `NO_LEADER` and the state machine's `ok` and `error`.
-"""
 
 PackedWrite = bytes
 _Waiting = tuple[PackedWrite, Done, str | None]
@@ -44,15 +37,16 @@ def malformed_response_error() -> OutcomeUnknownError:
 def verdict_of(outcome: object) -> CommandAnswer:
     """Convert a write's response, `NoLeaderError` or `OutcomeUnknownError` to its wire format.
 
-    Any other exception is raised.
+    That is [outcome, value], where the outcome is the state machine's `ok` or `error`, or an
+    `ErrorCode`. Any other exception is raised.
     """
     match outcome:
         case list():
             return outcome
         case NoLeaderError():
-            return [NO_LEADER, str(outcome)]
+            return [ErrorCode.NO_LEADER, str(outcome)]
         case OutcomeUnknownError():
-            return [UNKNOWN, str(outcome)]
+            return [ErrorCode.OUTCOME_UNKNOWN, str(outcome)]
         case BaseException():
             raise outcome
         case _:
@@ -133,9 +127,12 @@ class WriteBatches:
                 self._deliver(write, verdicts)
             return
         # If the leader returned too few results, the outcome of the remaining writes is unknown.
-        missing = [[UNKNOWN, f"the leader returned no result for the write; it {MAY_HAPPEN}"]] * (
-            len(batch) - len(verdicts)
-        )
+        missing = [
+            [
+                ErrorCode.OUTCOME_UNKNOWN,
+                f"the leader returned no result for the write; it {MAY_HAPPEN}",
+            ]
+        ] * (len(batch) - len(verdicts))
         for write, verdict in zip(batch, [*verdicts, *missing], strict=False):
             self._deliver(write, _read_verdict(verdict))
 
@@ -154,9 +151,9 @@ def _read_verdict(verdict: object) -> CommandAnswer | SvcmeshError:
     match verdict:
         case ["ok" | "error", _]:
             return list(verdict)
-        case ["no-leader", str() as reason]:
+        case [ErrorCode.NO_LEADER, str() as reason]:
             return NoLeaderError.from_message(reason)
-        case ["outcome-unknown", str() as reason]:
+        case [ErrorCode.OUTCOME_UNKNOWN, str() as reason]:
             return OutcomeUnknownError(reason)
         case _:
             return malformed_response_error()

@@ -14,19 +14,12 @@ from svcmesh.lib.loop.callbacks import Done
 from svcmesh.store.forwarding.batches import (
     PackedWrite,
     WriteBatches,
-    malformed_response_error,
     verdict_of,
 )
-from svcmesh.store.forwarding.forwarder import (
-    HOPS_MAX,
-    QUERY,
-    RENEW,
-    WRITE_TIMEOUT_S,
-    WRITES,
-    Forwarder,
-)
+from svcmesh.store.forwarding.forwarder import HOPS_MAX, WRITE_TIMEOUT_S, Forwarder
 from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
 from svcmesh.store.forwarding.local_waits import wait_until_current
+from svcmesh.store.forwarding.messages import ApplyWrites, RenewSession, RunQuery
 from svcmesh.store.results import ConsistencyMode, NoLeaderError, ReadResult, StoreError, result_of
 from svcmesh.store.state import CommandAnswer
 from svcmesh.store.state.commands import AnyCommand, Command, KvSet, SessionCreate
@@ -184,12 +177,8 @@ class StoreClient:
         return await self._forward_writes(writes, hops=0)
 
     async def _forward_writes(self, writes: list[PackedWrite], *, hops: int) -> list[CommandAnswer]:
-        verdicts = await self._forwarder.call(
-            WRITES, writes, hops=hops, timeout_s=WRITE_TIMEOUT_S, is_write=True
-        )
-        if not isinstance(verdicts, list):
-            raise malformed_response_error()
-        return verdicts
+        request = ApplyWrites(writes, hops)
+        return await self._forwarder.call(request, timeout_s=WRITE_TIMEOUT_S, is_write=True)
 
     @property
     def _is_loaded(self) -> bool:
@@ -293,18 +282,14 @@ class StoreClient:
                 self._lags_until = self._loop.time() + LAG_S
         if (reason := self._forwarder.rejection_reason(query)) is not None:
             raise StoreError(reason)
-        responder, packed = await self._forwarder.send(
-            QUERY,
-            [query.KIND, query, mode.value, index, wait_s, hops + 1],
-            hops=hops,
+        responder, found = await self._forwarder.send(
+            RunQuery(query.KIND, query, mode, index, wait_s, hops),
             timeout_s=READ_TIMEOUT_S + wait_s,
             is_blocking=index > 0 and wait_s > 0,
         )
-        match packed:
-            case [int() as at, value, bool() as has_leader, int() as contact_ms]:
-                return ReadResult(at, value, has_leader, contact_ms, responder.name)
-            case _:
-                raise StoreError("a server returned a malformed response to a query")
+        return ReadResult(
+            found.index, found.value, found.has_leader, found.last_contact_ms, responder.name
+        )
 
     def _can_read_locally(self, consensus: "Consensus") -> bool:
         """Return whether this server should serve non-stale reads instead of forwarding them.
@@ -326,7 +311,4 @@ class StoreClient:
             await wait_until_current(server, ConsistencyMode.DEFAULT)
             session = server.session_invalidator.renew(session_id)
             return None if session is None else session.pack()
-        packed: Packed | None = await self._forwarder.call(
-            RENEW, session_id, hops=hops, timeout_s=READ_TIMEOUT_S
-        )
-        return packed
+        return await self._forwarder.call(RenewSession(session_id, hops), timeout_s=READ_TIMEOUT_S)

@@ -6,30 +6,28 @@ executed, and filters its own result.
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from svcmesh.acl.authorizer import Authorizer, RequiredAccess
-from svcmesh.acl.rpc_methods import Caller, RpcMethod, RpcMethods, SelfAuthorizing
+from svcmesh.acl.rpc_methods import Caller
 from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.lib.loop.time_slicing import run_sliced
-from svcmesh.net.rpc import Body, RpcError, seconds_untrusted
-from svcmesh.net.rpc.bodies import read_call_untrusted, read_untrusted
-from svcmesh.net.rpc.errors import NO_LEADER
-from svcmesh.net.rpc.serving import Reply
+from svcmesh.net.rpc import ErrorCode, Reply, RpcError, RpcMethods, seconds_untrusted
+from svcmesh.net.rpc.bodies import read_untrusted
 from svcmesh.store.forwarding.batches import verdict_of
 from svcmesh.store.forwarding.client import StoreClient
-from svcmesh.store.forwarding.forwarder import QUERY, REFUSED, RENEW, WRITES, for_rpc, wait_limit_s
-from svcmesh.store.results import UNKNOWN_QUERY, ConsistencyMode, NoLeaderError
+from svcmesh.store.forwarding.forwarder import for_rpc, wait_limit_s
+from svcmesh.store.forwarding.messages import ApplyWrites, QueryResponse, RenewSession, RunQuery
+from svcmesh.store.results import UNKNOWN_QUERY, NoLeaderError
 from svcmesh.store.server.server import StoreServer
 from svcmesh.store.state import CommandAnswer, CommandError
 from svcmesh.store.state.commands import AnyCommand, SessionCreate, session_write_needs
 from svcmesh.store.state.entries import decode_forwarded_untrusted
 from svcmesh.store.state.reads import QUERIES, AnyQuery
+from svcmesh.store.state.records import Packed
 
 QUERY_WAIT_S_MAX: Final = 3300.0
 """Limit for forwarded queries: the largest `max_query_time` plus its jitter of one sixteenth."""
-
-_Query: Final = tuple[str, list[Any], ConsistencyMode, int, float, int]
 
 
 class StoreEndpoint:
@@ -41,14 +39,12 @@ class StoreEndpoint:
     @property
     def methods(self) -> RpcMethods:
         return {
-            WRITES: RpcMethod(
-                partial(self._write, None), SelfAuthorizing(self._write), self._begin_writes
-            ),
-            QUERY: RpcMethod(partial(self._query, None), SelfAuthorizing(self._query)),
-            RENEW: RpcMethod(partial(self._renew, None), SelfAuthorizing(self._renew)),
+            **ApplyWrites.handled_by(self._write, self._begin_writes),
+            **RunQuery.handled_by(self._query),
+            **RenewSession.handled_by(self._renew),
         }
 
-    def _begin_writes(self, body: Body, reply: Reply) -> bool:
+    def _begin_writes(self, batch: ApplyWrites, reply: Reply[list[CommandAnswer]]) -> bool:
         """Start handling a batch of writes without a task. `reply` receives the results.
 
         Return False, having done nothing, if `_write` must handle the batch instead, for example
@@ -57,15 +53,11 @@ class StoreEndpoint:
         server = self._server
         if not server.consensus.is_leader or not server.session_invalidator.is_settled:
             return False
-        match body:
-            case [[_, *_] as packed, int()]:
-                try:
-                    commands = list(map(decode_forwarded_untrusted, packed))
-                except CommandError:
-                    return False
-            case _:
-                return False
-        if SessionCreate in map(type, commands):
+        try:
+            commands = list(map(decode_forwarded_untrusted, batch.writes))
+        except CommandError:
+            return False
+        if not commands or SessionCreate in map(type, commands):
             return False
         verdicts: list[CommandAnswer] = [[]] * len(commands)
         left = len(commands)
@@ -81,14 +73,15 @@ class StoreEndpoint:
             server.commands.begin(command, partial(on_result, position))
         return True
 
-    async def _write(self, caller: Caller | None, body: Body, _: float) -> list[CommandAnswer]:
+    async def _write(
+        self, batch: ApplyWrites, _: float, caller: Caller | None
+    ) -> list[CommandAnswer]:
         """Apply a batch of writes, and return one result for each.
 
         The writes come from different clients, so a malformed or denied one does not fail the rest.
         """
-        writes, hops = read_call_untrusted(body, tuple[list[bytes], int], WRITES)
         commands, verdicts = dict[int, AnyCommand](), dict[int, CommandAnswer]()
-        for position, packed in enumerate(writes):
+        for position, packed in enumerate(batch.writes):
             try:
                 commands[position] = decode_forwarded_untrusted(packed)
             except CommandError as error:
@@ -101,13 +94,13 @@ class StoreEndpoint:
                 for position, need in self._denied(authorizer, commands).items():
                     verdicts[position] = ["error", caller.record_denial(need)]
                     del commands[position]
-        applied = await self._apply(list(commands.values()), hops) if commands else []
+        applied = await self._apply(list(commands.values()), batch.hops) if commands else []
         for (position, command), verdict in zip(commands.items(), applied, strict=False):
             match verdict:
                 case ["ok", result] if authorizer is not None:
                     verdict = ["ok", await run_sliced(command.filter_result(result, authorizer))]
             verdicts[position] = verdict
-        return [verdicts[position] for position in range(len(writes))]
+        return [verdicts[position] for position in range(len(batch.writes))]
 
     def _denied(
         self, authorizer: Authorizer, commands: dict[int, AnyCommand]
@@ -124,17 +117,22 @@ class StoreEndpoint:
         if not consensus.is_leader and consensus.is_resuming:
             # The sender may have reported an unknown outcome long ago, and written newer values
             # since. If it is still waiting, it retries.
-            raise RpcError(NO_LEADER, str(NoLeaderError()))
+            raise RpcError(ErrorCode.NO_LEADER, str(NoLeaderError()))
         return await for_rpc(self._client.serve_writes(commands, hops=hops))
 
-    async def _query(self, caller: Caller | None, body: Body, timeout_s: float) -> Body:
-        kind, arguments, mode, index, wait_s, hops = read_call_untrusted(body, _Query, QUERY)
-        query = _query_untrusted(kind, arguments)
+    async def _query(
+        self, request: RunQuery, timeout_s: float, caller: Caller | None
+    ) -> QueryResponse:
+        query = _query_untrusted(request)
         if caller is not None:
             await _require(caller, partial(query.needs, self._sessions))
-        wait_s = min(seconds_untrusted(wait_s, max_s=QUERY_WAIT_S_MAX), wait_limit_s(timeout_s))
+        wait_s = seconds_untrusted(
+            request.wait_s, max_s=min(QUERY_WAIT_S_MAX, wait_limit_s(timeout_s))
+        )
         answer = await for_rpc(
-            self._client.serve_query(query, mode=mode, index=index, wait_s=wait_s, hops=hops)
+            self._client.serve_query(
+                query, mode=request.mode, index=request.index, wait_s=wait_s, hops=request.hops
+            )
         )
         value = answer.value
         if caller is not None:
@@ -142,22 +140,23 @@ class StoreEndpoint:
             authorizer = await caller.authorizer()
             caller.check(authorizer.first_missing(query.needs(self._sessions)))
             value = await run_sliced(query.filter_result(value, authorizer))
-        return [answer.index, value, answer.has_leader, answer.last_contact_ms]
+        return QueryResponse(answer.index, value, answer.has_leader, answer.last_contact_ms)
 
-    async def _renew(self, caller: Caller | None, body: Body, _: float) -> Body:
-        session_id, hops = read_call_untrusted(body, tuple[str, int], RENEW)
+    async def _renew(self, request: RenewSession, _: float, caller: Caller | None) -> Packed | None:
+        session_id = request.session_id
         if caller is not None:
             await _require(caller, partial(session_write_needs, self._sessions, session_id))
-        return await for_rpc(self._client.serve_renew(session_id, hops=hops))
+        return await for_rpc(self._client.serve_renew(session_id, hops=request.hops))
 
 
-def _query_untrusted(kind: str, arguments: list[Any]) -> AnyQuery:
+def _query_untrusted(request: RunQuery) -> AnyQuery:
+    kind = request.kind
     if kind not in QUERIES:
-        raise RpcError(REFUSED, f"{UNKNOWN_QUERY} {kind!r:.50}")
+        raise RpcError(ErrorCode.REFUSED, f"{UNKNOWN_QUERY} {kind!r:.50}")
     try:
-        query: AnyQuery = read_untrusted(arguments, QUERIES[kind], kind)
+        query: AnyQuery = read_untrusted(request.arguments, QUERIES[kind], kind)
     except DecodeError as error:
-        raise RpcError(REFUSED, f"{kind}: invalid arguments") from error
+        raise RpcError(ErrorCode.REFUSED, f"{kind}: invalid arguments") from error
     return query
 
 

@@ -11,23 +11,27 @@ from collections.abc import Awaitable, Callable, Sequence
 from random import Random
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from msgspec.structs import replace
+
 from svcmesh.cluster.lan.servers import KnownServer, levels_read
 from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.lib.loop.callbacks import Done
 from svcmesh.net.rpc import (
     Address,
-    Body,
+    ErrorCode,
     OutcomeUnknownError,
+    Result,
+    Rpc,
     RpcClosedError,
     RpcError,
     RpcPool,
     RpcRefusedError,
     RpcTimeoutError,
 )
-from svcmesh.net.rpc.errors import NO_LEADER
-from svcmesh.store.forwarding.batches import UNKNOWN, malformed_response_error
+from svcmesh.store.forwarding.batches import malformed_response_error
 from svcmesh.store.forwarding.leader_tracker import LeaderTracker
 from svcmesh.store.forwarding.leader_wait import RETRY_S
+from svcmesh.store.forwarding.messages import ApplyWrites
 from svcmesh.store.forwarding.rate import CallRate
 from svcmesh.store.results import MAY_HAPPEN, NoLeaderError, RateLimitedError, StoreError
 from svcmesh.store.state.cluster_version import (
@@ -62,14 +66,8 @@ Senders set the RPC timeout to the wait time plus ten seconds, so this margin do
 first attempt.
 """
 
-REFUSED: Final = "refused"
-FAILED_AFTER_START: Final = frozenset({"internal", "too-large"})
+FAILED_AFTER_START: Final = frozenset({ErrorCode.INTERNAL, ErrorCode.TOO_LARGE})
 """RPC error codes that a server can return after it has applied the write."""
-
-WRITES: Final = "store.writes"
-QUERY: Final = "store.query"
-RENEW: Final = "session.renew"
-"""The RPC methods that a server forwards to the leader."""
 
 
 class Forwarder:
@@ -119,39 +117,31 @@ class Forwarder:
 
     async def call(
         self,
-        method: str,
-        *arguments: object,
-        hops: int,
+        request: Rpc[Result],
+        *,
         timeout_s: float,
         is_write: bool = False,
         is_blocking: bool = False,
-    ) -> Any:  # noqa: ANN401 -- the method's answer
-        """Forward an RPC with the body [*arguments, hops + 1], and return the response.
-
-        Raises:
-            NoLeaderError, StoreError, OutcomeUnknownError: See `send`.
-        """
-        body = [*arguments, hops + 1]
-        _, answer = await self.send(
-            method, body, hops=hops, timeout_s=timeout_s, is_write=is_write, is_blocking=is_blocking
+    ) -> Result:
+        """Like `send`, but return only the response."""
+        _, response = await self.send(
+            request, timeout_s=timeout_s, is_write=is_write, is_blocking=is_blocking
         )
-        return answer
+        return response
 
     async def send(
         self,
-        method: str,
-        body: object,
+        request: Rpc[Result],
         *,
-        hops: int = 0,
         timeout_s: float,
         is_write: bool = False,
         is_blocking: bool = False,
-    ) -> tuple[KnownServer, Any]:
+    ) -> tuple[KnownServer, Result]:
         """Send an RPC to the leader or another server. Return that server and its response.
 
         If a server is unreachable or knows no leader, the next one is tried, unless a write may
-        already have been applied. `hops` is the number of agents that have already forwarded the
-        request. `is_blocking` marks a blocking query, for which silence is normal.
+        already have been applied. A request that has a `hops` field is sent with it incremented
+        (see `hops_of`). `is_blocking` marks a blocking query, for which silence is normal.
 
         Raises:
             NoLeaderError, StoreError: The request was rejected or got no result. With `is_write`,
@@ -165,25 +155,21 @@ class Forwarder:
             raise RateLimitedError
         try:
             return await self._try_servers(
-                method, body, hops, now + timeout_s, is_write=is_write, is_blocking=is_blocking
+                request, now + timeout_s, is_write=is_write, is_blocking=is_blocking
             )
         except SvcmeshError:
             self.counters["rpc_failed"] += 1
             raise
 
     async def _try_servers(
-        self,
-        method: str,
-        body: object,
-        hops: int,
-        ends_at: float,
-        *,
-        is_write: bool,
-        is_blocking: bool,
-    ) -> tuple[KnownServer, Any]:
+        self, request: Rpc[Result], ends_at: float, *, is_write: bool, is_blocking: bool
+    ) -> tuple[KnownServer, Result]:
         while self._is_leader_silent():  # noqa: ASYNC110 -- no event signals a heartbeat
             await asyncio.sleep(RETRY_S)
+        hops = hops_of(request)
         targets = self._targets(hops)
+        if hasattr(request, "hops"):
+            request = replace(request, hops=hops + 1)
         if is_write and len(targets) > 1 and (first := await self._tracker.find_target()):
             targets.sort(key=lambda server: server.id != first.id)
         servers = {server.address: server for server in targets}
@@ -194,7 +180,7 @@ class Forwarder:
             if left_s <= 0 or (is_last_resort and has_response):
                 break
             server = servers[address]
-            call: Awaitable[Body] = self._pool.call(address, method, body, timeout_s=left_s)
+            call: Awaitable[Result] = self._pool.call(address, request, timeout_s=left_s)
             if is_write:
                 call = self._watchdog.wait(address, call, self._tracker.silence_handler(server))
             elif not (is_blocking or is_last_resort):
@@ -204,12 +190,12 @@ class Forwarder:
             except RpcRefusedError as error:
                 # The request was not sent, so it is safe to try another server.
                 causes.append(str(error))
-            except (RpcClosedError, RpcTimeoutError, RpcError) as error:
+            except (RpcClosedError, RpcTimeoutError, RpcError, DecodeError) as error:
                 failure = _failure(error, server, is_write=is_write)
                 if isinstance(failure, NoLeaderError):
                     causes += filter(None, [failure.cause])
                     has_response = True
-                elif is_write or isinstance(error, RpcError):
+                elif is_write or isinstance(error, RpcError | DecodeError):
                     raise failure from error
             if is_write:
                 self._tracker.forget_target()
@@ -231,7 +217,7 @@ class Forwarder:
         self._refresh_servers()
         return upgrade_needed(version, levels_read(self._known))
 
-    def begin_writes(self, writes: list[Any], done: Done) -> bool:
+    def begin_writes(self, writes: list[bytes], done: Done) -> bool:
         """Forward `store.writes` without a task, if a connection to the target server is open.
 
         `done` receives the results or an error. If this returns False, `done` is not called.
@@ -242,21 +228,17 @@ class Forwarder:
         if self._rate is not None and not self._rate.try_acquire(self._loop.time()):
             return False
 
-        def on_response(verdicts: Body) -> None:
+        def on_response(verdicts: list[Any] | SvcmeshError) -> None:
             end_watch()
             if isinstance(verdicts, SvcmeshError):
                 self._tracker.forget_target()
                 self.counters["rpc_failed"] += 1
                 verdicts = _failure(verdicts, server, is_write=True)
-            done(
-                verdicts
-                if isinstance(verdicts, SvcmeshError | list)
-                else malformed_response_error()
-            )
+            done(verdicts)
 
         end_watch = self._watchdog.watch(server.address, self._tracker.silence_handler(server))
         is_sent = self._pool.start_call(
-            server.address, WRITES, [writes, 1], on_response, timeout_s=WRITE_TIMEOUT_S
+            server.address, ApplyWrites(writes, hops=1), on_response, timeout_s=WRITE_TIMEOUT_S
         )
         if is_sent:
             self.counters["rpc"] += 1
@@ -326,6 +308,14 @@ class Forwarder:
             self._refresh_at = now + REFRESH_S
 
 
+def hops_of(request: Rpc[Any]) -> int:
+    """Return how many agents have forwarded a request.
+
+    An RPC that a server may pass on to the leader must have a `hops` field, which limits that.
+    """
+    return getattr(request, "hops", 0)
+
+
 def wait_limit_s(timeout_s: float) -> float:
     """Return how long a forwarded blocking query may wait, given its RPC's remaining timeout.
 
@@ -339,25 +329,28 @@ async def for_rpc(work: Awaitable[T]) -> T:
     try:
         return await work
     except NoLeaderError as error:
-        raise RpcError(NO_LEADER, str(error)) from error
+        raise RpcError(ErrorCode.NO_LEADER, str(error)) from error
     except OutcomeUnknownError as error:
-        raise RpcError(UNKNOWN, str(error)) from error
+        raise RpcError(ErrorCode.OUTCOME_UNKNOWN, str(error)) from error
     except (StoreError, DecodeError) as error:
-        raise RpcError(REFUSED, str(error)) from error
+        raise RpcError(ErrorCode.REFUSED, str(error)) from error
 
 
 def _failure(error: SvcmeshError, server: KnownServer, *, is_write: bool) -> SvcmeshError:
     """Convert the error from an RPC to `server` into the corresponding store error."""
+    if isinstance(error, DecodeError):
+        text = f"server {server.name} returned a malformed response: {error}"
+        return malformed_response_error() if is_write else StoreError(text)
     if not isinstance(error, RpcError) or (is_write and error.code in FAILED_AFTER_START):
         return OutcomeUnknownError(
             f"server {server.name} did not confirm the write, which {MAY_HAPPEN}: {error}"
         )
-    if error.code == NO_LEADER:
+    if error.code == ErrorCode.NO_LEADER:
         return NoLeaderError.from_message(error.text)
-    if error.code == "unknown-method":
+    if error.code == ErrorCode.UNKNOWN_METHOD:
         return StoreError(f"server {server.name} is too old for this request: upgrade it")
     return (
         OutcomeUnknownError(error.text)
-        if error.code == UNKNOWN
+        if error.code == ErrorCode.OUTCOME_UNKNOWN
         else StoreError.from_message(error.text)
     )

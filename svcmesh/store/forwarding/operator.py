@@ -1,6 +1,7 @@
 """Raft operator commands, accepted on any agent and executed on the leader.
 
-Results consist of msgpack types. `api/operator.py` converts them to Consul's format.
+`operator_messages.py` declares their results, and `api/operator.py` converts those to Consul's
+format.
 """
 
 import asyncio
@@ -8,49 +9,37 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
-from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
-from svcmesh.acl.denials import strict
-from svcmesh.acl.rpc_methods import requires
+from msgspec.structs import replace
+
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.errors import StorageError, SvcmeshError
 from svcmesh.lib.golang.formats import join_host_port
-from svcmesh.net.rpc import Body, OutcomeUnknownError
-from svcmesh.net.rpc.bodies import read_call_untrusted
+from svcmesh.net.rpc import OutcomeUnknownError, Result, RpcMethods
 from svcmesh.raft.types import Membership, ServerId
-from svcmesh.store.forwarding.forwarder import Forwarder, for_rpc
+from svcmesh.store.forwarding.forwarder import Forwarder, for_rpc, hops_of
 from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
+from svcmesh.store.forwarding.operator_messages import (
+    ClusterHealth,
+    GetConfiguration,
+    GetHealth,
+    RaftConfiguration,
+    RaftOperation,
+    RaftPeer,
+    Removed,
+    RemovePeer,
+    ServerHealth,
+    TransferLeadership,
+    Transferred,
+)
 from svcmesh.store.results import ConsistencyMode, NoLeaderError, StoreError
 
 if TYPE_CHECKING:
     from svcmesh.store.server.cluster import RaftCluster
 
-METHOD: Final = "raft.operate"
 TIMEOUT_S: Final = 10.0
 POLL_S: Final = 0.02
-
-Facts = dict[str, Any]
-
-
-def missing_to_operate(authorizer: Authorizer, body: Body) -> RequiredAccess | None:
-    """Return the permission that a `raft.operate` call lacks, or None.
-
-    Operations need `operator:read` or `operator:write`. Server health may also be queried with an
-    agent's token, meaning one with `node:write` on some node, and by any caller while ACLs are not
-    enforced.
-    """
-    verb = body[0] if isinstance(body, list) and body else None
-    # Many agents have no token before ACLs are enforced.
-    is_agent = authorizer is not strict(authorizer) or authorizer.allows_some(
-        Resource.NODE, AccessLevel.WRITE, ""
-    )
-    if verb == "health" and is_agent:
-        return None
-    is_read = verb in ("configuration", "health")
-    return requires(Resource.OPERATOR, AccessLevel.READ if is_read else AccessLevel.WRITE)(
-        authorizer, body
-    )
 
 
 class RaftOperator:
@@ -66,16 +55,21 @@ class RaftOperator:
         self._leader_wait = LeaderWaitPolicy()
         self._known_servers = known_servers
 
-    async def configuration(self, mode: ConsistencyMode) -> Facts:
+    @property
+    def methods(self) -> RpcMethods:
+        """The RPC method that a server offers."""
+        return RaftOperation[Any].handled_by(lambda request, _: for_rpc(self._execute(request)))
+
+    async def configuration(self, mode: ConsistencyMode) -> RaftConfiguration:
         """Return the Raft configuration: the servers and the index of the configuration.
 
         Raises:
             NoLeaderError: No server can respond in the requested consistency mode.
             StoreError: The request was rejected, or the response was malformed.
         """
-        return await self._execute("configuration", mode.value)
+        return await self._execute(GetConfiguration((mode,), hops=0))
 
-    async def health(self) -> Facts:
+    async def health(self) -> ClusterHealth:
         """Return the health of each server as the leader sees it.
 
         A server that has had no leader for a few seconds, or is excluded from the Raft cluster,
@@ -85,9 +79,9 @@ class RaftOperator:
             NoLeaderError: No leader is reachable.
             StoreError: The request was rejected, or the response was malformed.
         """
-        return await self._execute("health")
+        return await self._execute(GetHealth((), hops=0))
 
-    def local_health(self) -> Facts | None:
+    def local_health(self) -> ClusterHealth | None:
         """Return the cluster's `is_healthy` and `tolerance` on the leader, and otherwise None."""
         cluster = self._cluster
         if cluster is None or not cluster.is_leader:
@@ -103,7 +97,7 @@ class RaftOperator:
             NoLeaderError, StoreError: Nothing was changed.
             OutcomeUnknownError: The server may or may not have been removed.
         """
-        await self._execute("remove", kind, value)
+        await self._execute(RemovePeer((kind, value), hops=0))
 
     async def transfer(self, to: str) -> bool:
         """Transfer leadership to the server with ID `to`. Return whether the leader stepped down.
@@ -114,7 +108,7 @@ class RaftOperator:
             NoLeaderError, StoreError: Nothing was changed.
             OutcomeUnknownError: Leadership may or may not have been transferred.
         """
-        return bool((await self._execute("transfer", to))["is_done"])
+        return (await self._execute(TransferLeadership((to,), hops=0))).is_done
 
     async def recover(self) -> str:
         """Recover this server as a single-server Raft cluster, and return the new cluster ID.
@@ -139,105 +133,89 @@ class RaftOperator:
             with suppress(SvcmeshError):
                 await self._transfer(cluster, "")
 
-    async def handle(self, body: Any, _: float) -> object:  # noqa: ANN401 -- not validated yet
-        """Handle the `raft.operate` RPC, [verb, arguments, hops]."""
-        verb, arguments, hops = read_call_untrusted(body, tuple[str, list[str], int], METHOD)
-        return await for_rpc(self._execute(verb, *arguments, hops=hops))
-
-    async def _execute(self, verb: str, *arguments: str, hops: int = 0) -> Facts:
+    async def _execute(self, request: RaftOperation[Result]) -> Result:
+        """Execute a request on this server if it can, and otherwise forward it to the leader."""
         cluster = self._cluster
-        is_stale = verb == "configuration" and arguments == (ConsistencyMode.STALE.value,)
-        if (
-            cluster is not None
-            and verb == "health"
-            and (cluster.is_excluded or cluster.is_leaderless)
+        if cluster is not None and (
+            (is_local := _needs_no_leader(cluster, request)) or cluster.is_leader
         ):
-            # There is no leader to query, so report the local view.
-            return self._health(cluster)
-        if cluster is not None and (cluster.is_leader or is_stale):
-            if not is_stale:
+            if not is_local:
                 await cluster.consensus.barrier()
-            match verb, arguments:
-                case "configuration", (_,):
-                    return self._configuration(cluster)
-                case "health", ():
-                    return self._health(cluster)
-                case "remove", (kind, value):
-                    return await self._remove(cluster, kind, value)
-                case "transfer", (to,):
-                    return await self._transfer(cluster, to)
-                case _:
-                    raise StoreError(f"unknown operation {verb!r:.50}")
+            return cast("Result", await self._execute_locally(cluster, request))
         forward = partial(
-            self._forwarder.call,
-            METHOD,
-            verb,
-            list(arguments),
-            hops=hops,
-            timeout_s=TIMEOUT_S,
-            is_write=verb in {"remove", "transfer"},
+            self._forwarder.call, request, timeout_s=TIMEOUT_S, is_write=request.IS_WRITE
         )
         try:
-            answer = await (forward() if hops else self._leader_wait.retry(forward))
+            return await (forward() if hops_of(request) else self._leader_wait.retry(forward))
         except NoLeaderError:
             if cluster is None or not cluster.is_leader:
                 raise
-            # This server has won the election in the meantime.
-            return await self._execute(verb, *arguments, hops=hops)
-        if not isinstance(answer, dict):
-            raise StoreError("a server returned a malformed response to a Raft operation")
-        return answer
+        # This server has won the election in the meantime.
+        return await self._execute(request)
 
     # -- on a server ----------------------------------------------------------------------------
 
-    def _configuration(self, cluster: "RaftCluster") -> Facts:
+    async def _execute_locally(self, cluster: "RaftCluster", request: RaftOperation[Any]) -> object:
+        match request:
+            case GetConfiguration():
+                return self._configuration(cluster)
+            case GetHealth():
+                return self._health(cluster)
+            case RemovePeer():
+                return await self._remove(cluster, *request.arguments)
+            case TransferLeadership():
+                return await self._transfer(cluster, *request.arguments)
+            case _:
+                raise AssertionError(f"unhandled Raft operation: {request!r}")
+
+    def _configuration(self, cluster: "RaftCluster") -> RaftConfiguration:
         raft, known = cluster.raft, self._known()
         servers = [
-            {
-                "id": server,
-                "name": known[server].name if server in known else "(unknown)",
-                "address": shown_address(known.get(server)),
-                "is_leader": server == raft.leader,
-                "is_voter": server in raft.members.voters,
-            }
+            RaftPeer(
+                id=server,
+                name=known[server].name if server in known else "(unknown)",
+                address=shown_address(known.get(server)),
+                is_leader=server == raft.leader,
+                is_voter=server in raft.members.voters,
+            )
             for server in raft.members.servers
         ]
-        return {"servers": servers, "index": raft.log.members_index}
+        return RaftConfiguration(servers, raft.log.members_index)
 
-    def _health(self, cluster: "RaftCluster") -> Facts:
+    def _health(self, cluster: "RaftCluster") -> ClusterHealth:
         known = self._known()
         healthy = _healthy_servers(cluster, known)
-        return {
-            **_overall_health(cluster, healthy),
-            "leader": cluster.id if cluster.is_leader else "",
-            "servers": [
+        return replace(
+            _overall_health(cluster, healthy),
+            leader=cluster.id if cluster.is_leader else "",
+            servers=[
                 self._server_health(cluster, server, known.get(server), server in healthy)
                 for server in cluster.raft.members.servers
             ],
-            "problems": cluster.problems,
-        }
+            problems=[*cluster.problems],
+        )
 
     def _server_health(
         self, cluster: "RaftCluster", server: ServerId, known: KnownServer | None, is_healthy: bool
-    ) -> Facts:
+    ) -> ServerHealth:
         raft = cluster.raft
         stable_since = datetime.now(UTC) - timedelta(seconds=cluster.stable_s(server))
-        return {
-            "id": server,
-            "name": known.name if known else "",
-            "address": shown_address(known),
-            "presence": "none" if known is None else known.presence.value,
-            "version": known.version if known else "",
-            "is_leader": server == cluster.id and cluster.is_leader,
-            "is_voter": server in raft.members.voters,
-            "last_contact_s": _contact_s(cluster, server),
-            "last_term": raft.term,
-            "last_index": raft.match_of(server) or 0,
-            "is_healthy": is_healthy,
-            "stable_since": stable_since.strftime("%Y-%m-%dT%H:%M:%SZ"),
-        }
+        return ServerHealth(
+            id=server,
+            name=known.name if known else "",
+            address=shown_address(known),
+            presence="none" if known is None else known.presence.value,
+            version=known.version if known else "",
+            is_leader=server == cluster.id and cluster.is_leader,
+            is_voter=server in raft.members.voters,
+            last_contact_s=_contact_s(cluster, server),
+            last_term=raft.term,
+            last_index=raft.match_of(server) or 0,
+            is_healthy=is_healthy,
+            stable_since=stable_since.strftime("%Y-%m-%dT%H:%M:%SZ"),
+        )
 
-    async def _remove(self, cluster: "RaftCluster", kind: str, value: str) -> Facts:
+    async def _remove(self, cluster: "RaftCluster", kind: str, value: str) -> Removed:
         raft, known = cluster.raft, self._known()
         members = raft.members
         wanted = next(
@@ -261,9 +239,9 @@ class RaftOperator:
             raise OutcomeUnknownError(
                 "the server's removal is not committed yet: it may still succeed"
             )
-        return {}
+        return Removed()
 
-    async def _transfer(self, cluster: "RaftCluster", to: str) -> Facts:
+    async def _transfer(self, cluster: "RaftCluster", to: str) -> Transferred:
         raft = cluster.raft
         others = [server for server in raft.members.voters if server != cluster.id]
         alive = {s.id for s in self._known_servers() if s.presence is ServerLiveness.ALIVE}
@@ -279,13 +257,21 @@ class RaftOperator:
         else:
             wanted = ServerId(to)
         if not cluster.consensus.transfer(wanted):
-            return {"is_done": False}
+            return Transferred(is_done=False)
         # The target takes over within an election timeout, or this server remains the leader.
         wait_s = 2 * raft.config.election_timeout_s
-        return {"is_done": await _holds_within(lambda: not cluster.is_leader, wait_s)}
+        return Transferred(is_done=await _holds_within(lambda: not cluster.is_leader, wait_s))
 
     def _known(self) -> dict[ServerId, KnownServer]:
         return {ServerId(server.id): server for server in self._known_servers()}
+
+
+def _needs_no_leader(cluster: "RaftCluster", request: RaftOperation[Any]) -> bool:
+    """Return whether a server responds from its own view, even if it is not the leader."""
+    if isinstance(request, GetHealth):
+        # There is no leader to query.
+        return cluster.is_excluded or cluster.is_leaderless
+    return isinstance(request, GetConfiguration) and request.arguments == (ConsistencyMode.STALE,)
 
 
 def _healthy_servers(
@@ -304,12 +290,12 @@ def _healthy_servers(
     }
 
 
-def _overall_health(cluster: "RaftCluster", healthy: set[ServerId]) -> Facts:
+def _overall_health(cluster: "RaftCluster", healthy: set[ServerId]) -> ClusterHealth:
     members = cluster.raft.members
-    return {
-        "is_healthy": healthy.issuperset(members.servers) and not cluster.problems,
-        "tolerance": max(0, len(healthy.intersection(members.voters)) - members.quorum),
-    }
+    return ClusterHealth(
+        is_healthy=healthy.issuperset(members.servers) and not cluster.problems,
+        tolerance=max(0, len(healthy.intersection(members.voters)) - members.quorum),
+    )
 
 
 def _contact_s(cluster: "RaftCluster", server: ServerId) -> float:

@@ -7,45 +7,29 @@ from collections.abc import Callable, Generator, Iterable
 from itertools import chain
 from typing import TYPE_CHECKING, Final, assert_never
 
-from msgspec import Struct, to_builtins
+from msgspec import Struct
 
 from svcmesh.acl.authorizer import EVERYTHING, AccessLevel, Authorizer, Resource
 from svcmesh.acl.records import AuthMethod, BindingRule, Policy, Role, Token, kind_of
 from svcmesh.acl.result_filter import ResultFilter
-from svcmesh.acl.rpc_methods import Caller, RpcMethod, RpcMethods, SelfAuthorizing
-from svcmesh.errors import DecodeError
+from svcmesh.acl.rpc_methods import Caller, SelfAuthorizingRpc
 from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.lib.ranking import MATCHES_MAX, TopMatches
 from svcmesh.lib.search_terms import EXACT_MATCH, SUBSTRING_MATCH, match_rank
-from svcmesh.net.rpc import Body
-from svcmesh.net.rpc.bodies import read_call_untrusted, read_untrusted
+from svcmesh.net.rpc import RpcMethods
 from svcmesh.store.forwarding.forwarder import Forwarder, for_rpc
 from svcmesh.store.forwarding.local_waits import wait_until_current
-from svcmesh.store.results import ConsistencyMode, StoreError
+from svcmesh.store.results import ConsistencyMode
 
 if TYPE_CHECKING:
     from svcmesh.store.server.server import StoreServer
     from svcmesh.store.state.machine import StoreState
 
-FIND: Final = "store.find"
 TIMEOUT_S: Final = 5.0
 VALUE_MATCH_RANK: Final = 6
 """The rank of a match in a key's value, which is worse than a match in its name."""
 BYTES_PER_STEP: Final = 256 * 1024
 ROWS_PER_STEP: Final = 100
-
-
-class SearchRequest(Struct, frozen=True, array_like=True):
-    """The parameters of a search of the state store."""
-
-    terms: tuple[str, ...]
-    """Lowercase search terms. A result must match all of them."""
-    limit: int
-    """Maximum results per type."""
-    in_values: bool = False
-    """Whether to search KV values as well as keys."""
-    requires_list: bool = False
-    """Whether keys are visible only with `list` permission."""
 
 
 class StoreMatch(Struct, frozen=True, array_like=True):
@@ -66,6 +50,21 @@ class StoreFound(Struct, frozen=True, array_like=True):
     totals: dict[str, int]
 
 
+class SearchRequest(SelfAuthorizingRpc[StoreFound], frozen=True):
+    """A search of the state store. It finds only what the caller's token may read."""
+
+    METHOD = "store.find"
+
+    terms: tuple[str, ...]
+    """Lowercase search terms. A result must match all of them."""
+    limit: int
+    """Maximum results per type."""
+    in_values: bool = False
+    """Whether to search KV values as well as keys."""
+    requires_list: bool = False
+    """Whether keys are visible only with `list` permission."""
+
+
 class StoreSearch:
     """Searches the state store locally on a server, or by forwarding to one."""
 
@@ -75,7 +74,7 @@ class StoreSearch:
     @property
     def methods(self) -> RpcMethods:
         """The search RPC method, which only servers offer."""
-        return {FIND: RpcMethod(self._handle, SelfAuthorizing(self._handle_authorized))}
+        return SearchRequest.handled_by(self._handle)
 
     async def find(self, request: SearchRequest, authorizer: Authorizer) -> StoreFound:
         """Search the store, and return only results that the token can read.
@@ -85,12 +84,7 @@ class StoreSearch:
         """
         if self._server is not None and self._server.consensus.is_active:
             return await self._find(self._server, request, authorizer)
-        _, answer = await self._forwarder.send(FIND, to_builtins(request), timeout_s=TIMEOUT_S)
-        try:
-            found: StoreFound = read_untrusted(answer, StoreFound, FIND)
-        except DecodeError as error:
-            raise StoreError(f"a server returned a malformed search result: {error}") from error
-        return found
+        return await self._forwarder.call(request, timeout_s=TIMEOUT_S)
 
     async def _find(
         self, server: "StoreServer", request: SearchRequest, authorizer: Authorizer
@@ -101,16 +95,10 @@ class StoreSearch:
         await run_sliced(steps, before=server.consensus.wait_until_readable)
         return StoreFound([match for _, _, match in best.ranked()], best.totals)
 
-    async def _handle(self, body: Body, _: float) -> Body:
-        return await self._answer(body, EVERYTHING)
-
-    async def _handle_authorized(self, caller: Caller, body: Body, _: float) -> Body:
-        return await self._answer(body, await caller.authorizer())
-
-    async def _answer(self, body: Body, authorizer: Authorizer) -> Body:
-        request: SearchRequest = read_call_untrusted(body, SearchRequest, FIND)
+    async def _handle(self, request: SearchRequest, _: float, caller: Caller | None) -> StoreFound:
+        authorizer = EVERYTHING if caller is None else await caller.authorizer()
         assert self._server is not None
-        return to_builtins(await for_rpc(self._find(self._server, request, authorizer)))
+        return await for_rpc(self._find(self._server, request, authorizer))
 
 
 def search(

@@ -10,34 +10,39 @@ import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import ExitStack, nullcontext, suppress
 from functools import partial
-from typing import IO, TYPE_CHECKING, Any, BinaryIO, Final
+from typing import IO, TYPE_CHECKING, BinaryIO, Final
 from uuid import uuid4
 
-from msgspec import Struct
+from msgspec import Struct, field
 from msgspec.structs import replace
 
+from svcmesh.acl.rpc_methods import AuthorizedRpc
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.records import Body
 from svcmesh.catalog.replica.entries import RecordKey
 from svcmesh.cluster.lan.servers import KnownServer
-from svcmesh.errors import StorageError, SvcmeshError
+from svcmesh.errors import DecodeError, StorageError, SvcmeshError
 from svcmesh.lib.disk.reading import read_at
 from svcmesh.lib.loop.threads import in_thread
 from svcmesh.net.rpc import (
     Address,
+    AllowedCallers,
+    ErrorCode,
     OutcomeUnknownError,
+    Result,
+    Rpc,
     RpcClosedError,
     RpcError,
+    RpcMethods,
     RpcPool,
     RpcRefusedError,
     RpcTimeoutError,
 )
-from svcmesh.net.rpc.bodies import read_call_untrusted
 from svcmesh.net.rpc.packing import pack
 from svcmesh.raft.types import LogIndex
 from svcmesh.store.forwarding import external_records
 from svcmesh.store.forwarding.client import StoreClient
-from svcmesh.store.forwarding.forwarder import REFUSED, for_rpc
+from svcmesh.store.forwarding.forwarder import for_rpc
 from svcmesh.store.forwarding.restore import PIECE_BYTES as RESTORED_PIECE_BYTES
 from svcmesh.store.forwarding.restore import SnapshotRestore
 from svcmesh.store.results import ConsistencyMode, NoLeaderError, SavedSnapshot, StoreError
@@ -47,8 +52,6 @@ from svcmesh.store.state.reads import KvAt
 if TYPE_CHECKING:
     from svcmesh.store.forwarding.archive import Convert, SnapshotArchive
     from svcmesh.store.server.server import StoreServer
-
-OPEN, READ, CLOSE = "snapshot.open", "snapshot.read", "snapshot.close"
 
 OPEN_MAX: Final = 4
 """Maximum snapshots that a server holds open for other agents."""
@@ -63,7 +66,47 @@ TRANSFERS_MAX: Final = 5
 """Maximum upload attempts. An upload restarts if the leader changes."""
 
 
-class _OpenSnapshot(Struct):
+class SnapshotInfo(Struct, frozen=True):
+    """The metadata of a snapshot archive that a server has created."""
+
+    index: int
+    has_leader: bool
+    last_contact_ms: int
+    size_bytes: int = field(name="bytes")
+    id: str
+    """The random ID under which another agent can read it."""
+
+
+class OpenSnapshot(AuthorizedRpc[SnapshotInfo], frozen=True):
+    """Has a server create a snapshot and hold it open."""
+
+    METHOD = "snapshot.open"
+    IS_BARE = True
+
+    mode: ConsistencyMode
+
+
+class ReadSnapshot(Rpc[bytes], frozen=True):
+    """Reads a chunk. It is authorized by the ID, which only the caller of `OpenSnapshot` knows."""
+
+    METHOD = "snapshot.read"
+    CALLERS = AllowedCallers.ALL
+
+    id: str
+    offset: int
+
+
+class CloseSnapshot(Rpc[bool], frozen=True):
+    """Releases an open snapshot. Like `ReadSnapshot`, it is authorized by the ID."""
+
+    METHOD = "snapshot.close"
+    CALLERS = AllowedCallers.ALL
+    IS_BARE = True
+
+    id: str
+
+
+class _HeldSnapshot(Struct):
     """A snapshot file that another agent is reading."""
 
     file: BinaryIO
@@ -99,11 +142,20 @@ class SnapshotService:
         self._servers, self._find_leader = servers, find_leader
         self._server = server
         self._loop = asyncio.get_running_loop()
-        self._held: dict[str, _OpenSnapshot] = {}
+        self._held: dict[str, _HeldSnapshot] = {}
         self._creating = 0
         """The number of snapshots being created for other agents."""
         self._committing: set[asyncio.Task[None]] = set()
         """Restores that are being committed to the store and the catalog."""
+
+    @property
+    def methods(self) -> RpcMethods:
+        """The RPC methods through which other agents fetch a snapshot from a server."""
+        return {
+            **OpenSnapshot.handled_by(self._handle_open),
+            **ReadSnapshot.handled_by(self._handle_read),
+            **CloseSnapshot.handled_by(self._handle_close),
+        }
 
     async def save(self, mode: ConsistencyMode) -> SavedSnapshot:
         """Create a snapshot archive and return it as a stream. The caller must close `pieces`.
@@ -119,11 +171,7 @@ class SnapshotService:
             file, found = await self._create(mode)
             return _saved(found, _pieces(file))
         server, found = await self._open(mode)
-        try:
-            pieces = self._fetch(server.address, str(found["id"]), int(found["bytes"]))
-            return _saved(found, pieces)
-        except (TypeError, KeyError, ValueError) as error:
-            raise StoreError("a server returned malformed snapshot metadata") from error
+        return _saved(found, self._fetch(server.address, found.id, found.size_bytes))
 
     async def restore(self, file: IO[bytes], convert: "Convert") -> None:
         """Replace the state on all servers with a snapshot archive, at one log index.
@@ -220,7 +268,7 @@ class SnapshotService:
 
     # -- on a server ----------------------------------------------------------------------------
 
-    async def _create(self, mode: ConsistencyMode) -> tuple[BinaryIO, dict[str, Any]]:
+    async def _create(self, mode: ConsistencyMode) -> tuple[BinaryIO, SnapshotInfo]:
         """Write the local state to a temporary snapshot archive. Return it and its metadata."""
         server = self._server
         if server is None or (mode is not ConsistencyMode.STALE and not server.consensus.is_leader):
@@ -235,11 +283,8 @@ class SnapshotService:
         # Operators see this file, so use the index that clients see.
         meta = replace(meta, index=LogIndex(state.index_at(meta.index)))
         chunks = state.freeze({external_records.HEAD_KEY: external})
-        found = {
-            "index": max(1, meta.index),
-            "has_leader": consensus.leader is not None,
-            "last_contact_ms": 0 if consensus.is_leader else consensus.last_contact_ms,
-        }
+        has_leader = consensus.leader is not None
+        last_contact_ms = 0 if consensus.is_leader else consensus.last_contact_ms
         # Imported lazily, because they are large and rarely needed.
         from tempfile import TemporaryFile
 
@@ -266,37 +311,34 @@ class SnapshotService:
             if isinstance(error, StorageError):
                 raise StoreError(f"cannot make the snapshot: {error}") from error
             raise
-        found["bytes"] = file.tell()
+        found = SnapshotInfo(
+            max(1, meta.index), has_leader, last_contact_ms, file.tell(), str(uuid4())
+        )
         file.seek(0)
         return file, found
 
-    async def handle_open(self, body: Any, _: float) -> object:  # noqa: ANN401 -- not validated yet
-        """Handle `snapshot.open`: create a snapshot, and return its ID, size and metadata."""
-        mode = read_call_untrusted(body, ConsistencyMode, OPEN)
+    async def _handle_open(self, request: OpenSnapshot, _: float) -> SnapshotInfo:
         if len(self._held) + self._creating >= OPEN_MAX:
-            raise RpcError(REFUSED, "too many snapshots are being saved at once")
+            raise RpcError(ErrorCode.REFUSED, "too many snapshots are being saved at once")
         self._creating += 1
         try:
-            file, found = await for_rpc(self._create(mode))
+            file, found = await for_rpc(self._create(request.mode))
         finally:
             self._creating -= 1
-        held_id = str(uuid4())
-        self._held[held_id] = _OpenSnapshot(file, found["bytes"], self._close_later(held_id))
-        return {**found, "id": held_id}
+        self._held[found.id] = _HeldSnapshot(file, found.size_bytes, self._close_later(found.id))
+        return found
 
-    async def handle_read(self, body: Any, _: float) -> object:  # noqa: ANN401 -- not validated yet
-        """Handle `snapshot.read`, [ID, offset]: return an open snapshot's chunk at that offset."""
-        held_id, offset = read_call_untrusted(body, tuple[str, int], READ)
+    async def _handle_read(self, request: ReadSnapshot, _: float) -> bytes:
+        held_id, offset = request.id, request.offset
         held = self._held.get(held_id)
         if held is None or not 0 <= offset <= held.size_bytes:
-            raise RpcError(REFUSED, "the snapshot is no longer open on the server")
+            raise RpcError(ErrorCode.REFUSED, "the snapshot is no longer open on the server")
         held.closing.cancel()
         held.closing = self._close_later(held_id)
         return await read_at(held.file, offset, PIECE_BYTES)
 
-    async def handle_close(self, body: Any, _: float) -> object:  # noqa: ANN401 -- not validated yet
-        """Handle `snapshot.close`: release the open snapshot with the given ID."""
-        self._drop(read_call_untrusted(body, str, CLOSE))
+    async def _handle_close(self, request: CloseSnapshot, _: float) -> bool:
+        self._drop(request.id)
         return True
 
     def close(self) -> None:
@@ -316,8 +358,8 @@ class SnapshotService:
 
     # -- on another agent -------------------------------------------------------------------------
 
-    async def _open(self, mode: ConsistencyMode) -> tuple[KnownServer, Any]:
-        """Ask a server to create a snapshot. Return the server and its `snapshot.open` reply.
+    async def _open(self, mode: ConsistencyMode) -> tuple[KnownServer, SnapshotInfo]:
+        """Ask a server to create a snapshot. Return the server and the snapshot's metadata.
 
         The leader is asked, unless `mode` is stale, in which case each live server is tried in
         turn.
@@ -332,7 +374,7 @@ class SnapshotService:
             servers = [server for server in servers if server.id == leader]
         for server in servers:
             with suppress(NoLeaderError):
-                found = await self._call(server.address, OPEN, mode.value, timeout_s=MAKING_S_MAX)
+                found = await self._call(server.address, OpenSnapshot(mode), timeout_s=MAKING_S_MAX)
                 return server, found
         raise NoLeaderError
 
@@ -342,20 +384,24 @@ class SnapshotService:
         offset = 0
         try:
             while offset < size_bytes:
-                piece = await self._call(address, READ, [held_id, offset], timeout_s=PIECE_S_MAX)
-                if not isinstance(piece, bytes) or not piece:
+                piece = await self._call(
+                    address, ReadSnapshot(held_id, offset), timeout_s=PIECE_S_MAX
+                )
+                if not piece:
                     raise StoreError("the snapshot received from the server is truncated")
                 yield piece
                 offset += len(piece)
         finally:
             with suppress(SvcmeshError):
-                await self._call(address, CLOSE, held_id, timeout_s=PIECE_S_MAX)
+                await self._call(address, CloseSnapshot(held_id), timeout_s=PIECE_S_MAX)
 
-    async def _call(self, address: Address, method: str, body: object, *, timeout_s: float) -> Any:  # noqa: ANN401 -- the answer
+    async def _call(self, address: Address, request: Rpc[Result], *, timeout_s: float) -> Result:
         try:
-            return await self._pool.call(address, method, body, timeout_s=timeout_s)
+            return await self._pool.call(address, request, timeout_s=timeout_s)
+        except DecodeError as error:
+            raise StoreError(f"a server returned a malformed snapshot: {error}") from error
         except RpcError as error:
-            if error.code == REFUSED:
+            if error.code == ErrorCode.REFUSED:
                 raise StoreError.from_message(error.text) from error
             raise NoLeaderError from error
         except (RpcRefusedError, RpcClosedError, RpcTimeoutError) as error:
@@ -368,11 +414,7 @@ async def _pieces(file: BinaryIO) -> AsyncGenerator[bytes, None]:
             yield piece
 
 
-def _saved(found: Mapping[str, Any], pieces: AsyncGenerator[bytes, None]) -> SavedSnapshot:
+def _saved(found: SnapshotInfo, pieces: AsyncGenerator[bytes, None]) -> SavedSnapshot:
     return SavedSnapshot(
-        int(found["index"]),
-        bool(found["has_leader"]),
-        int(found["last_contact_ms"]),
-        int(found["bytes"]),
-        pieces,
+        found.index, found.has_leader, found.last_contact_ms, found.size_bytes, pieces
     )

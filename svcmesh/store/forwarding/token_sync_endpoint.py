@@ -8,15 +8,12 @@ from collections import deque
 from collections.abc import Generator
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from svcmesh.acl.authorizer import Authorizer, RequiredAccess
-from svcmesh.acl.denials import strict
 from svcmesh.acl.records import ANONYMOUS, Policy, Record, Role, Token
 from svcmesh.acl.resolver import AclUnavailableError
-from svcmesh.acl.rpc_methods import RpcMethod, RpcMethods, requires_node_write
 from svcmesh.acl.token_cache import pack_rules
 from svcmesh.acl.token_sync import (
-    METHOD,
     WAIT_S,
+    PollTokens,
     ReplicatedToken,
     StateRevision,
     TokenUpdate,
@@ -25,10 +22,7 @@ from svcmesh.acl.token_sync import (
 )
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.lib.loop.time_slicing import run_sliced
-from svcmesh.net.rpc import Body, RpcError
-from svcmesh.net.rpc.errors import NO_LEADER
-from svcmesh.net.rpc.serving import Reply
-from svcmesh.store.forwarding.forwarder import REFUSED
+from svcmesh.net.rpc import ErrorCode, Reply, RpcError, RpcMethods
 from svcmesh.store.forwarding.local_waits import wait_until_current
 from svcmesh.store.forwarding.tokens import left_ms
 from svcmesh.store.results import ConsistencyMode, NoLeaderError
@@ -65,12 +59,7 @@ TOKEN_BYTES: Final = 80
 class _Waiting(NamedTuple):
     since: float
     revision: StateRevision
-    reply: Reply
-
-
-def missing_sync_permission(authorizer: Authorizer, body: Body) -> RequiredAccess | None:
-    # Enforced even in permissive mode, because this exposes ACL data.
-    return requires_node_write(strict(authorizer), body)
+    reply: Reply[bytes]
 
 
 class TokenSyncEndpoint:
@@ -90,24 +79,24 @@ class TokenSyncEndpoint:
     @property
     def methods(self) -> RpcMethods:
         """The token replication RPC method."""
-        return {METHOD: RpcMethod(self._handle, missing_sync_permission, self.begin)}
+        return PollTokens.handled_by(self._handle, self.begin)
 
     async def close(self) -> None:
         """Stop replying to blocked requests."""
         await self._tasks.cancel_all()
 
-    def begin(self, body: Body, reply: Reply) -> bool:
+    def begin(self, request: PollTokens, reply: Reply[bytes]) -> bool:
         """Try to handle an agent's long poll for ACL token changes without a task of its own.
 
         Return True if `reply` has been or will be called. An agent that has missed no possible
         revocation waits up to about `WAIT_S` for changes. Any other agent gets an immediate reply,
         provided that a small response for its revision is cached.
 
-        Return False, without calling `reply`, if no such response is cached, the request is
-        malformed, or this server has not caught up since it started. `_handle` then takes over.
+        Return False, without calling `reply`, if no such response is cached, or this server has not
+        caught up since it started. `_handle` then takes over.
         """
-        revision = _revision_untrusted(body)
-        if revision is None or not self._server.consensus.has_caught_up:
+        revision = request.revision
+        if not self._server.consensus.has_caught_up:
             return False
         if not self._part.is_urgent_since(revision):
             self._waiting.append(_Waiting(self._loop.time(), revision, reply))
@@ -121,18 +110,16 @@ class TokenSyncEndpoint:
         reply(answer.result())
         return True
 
-    async def _handle(self, body: Body, _: float) -> Body:
+    async def _handle(self, request: PollTokens, _: float) -> bytes:
         """Return the token update for a request, without blocking for changes."""
-        revision = _revision_untrusted(body)
-        if revision is None:
-            raise RpcError(REFUSED, f"{METHOD}: expected [node, index, milliseconds]")
+        revision = request.revision
         is_unknown = revision not in self._answers and self._part.changed_since(revision) is None
         if is_unknown or not self._server.consensus.has_caught_up:
             # This server may be behind the requester.
             try:
                 await wait_until_current(self._server, ConsistencyMode.DEFAULT)
             except NoLeaderError as error:
-                raise RpcError(NO_LEADER, str(AclUnavailableError())) from error
+                raise RpcError(ErrorCode.NO_LEADER, str(AclUnavailableError())) from error
         return await self._answer(revision)
 
     async def _reply_to_waiting(self) -> None:
@@ -153,7 +140,7 @@ class TokenSyncEndpoint:
                     if has_leader:
                         reply(await self._answer(revision))
                     else:
-                        reply(RpcError(NO_LEADER, str(AclUnavailableError())))
+                        reply(RpcError(ErrorCode.NO_LEADER, str(AclUnavailableError())))
                     replied += 1
                     if replied % REPLIES_PER_PASS == 0:
                         await asyncio.sleep(0)
@@ -247,11 +234,3 @@ class TokenSyncEndpoint:
                 (hash_of(token.secret), token.id, rules_index, left_ms(token.expires_ns_utc))
             )
         return TokenUpdate(revision, changed is None, [*rules], tokens, sorted(removed)).pack()
-
-
-def _revision_untrusted(body: Body) -> StateRevision | None:
-    match body:
-        case [str(), int() as index, int() as changed_ms]:
-            return index, changed_ms
-        case _:
-            return None

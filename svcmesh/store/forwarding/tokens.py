@@ -3,18 +3,21 @@
 import time
 from collections.abc import Callable, Collection, Mapping
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Annotated, Final, Literal
+from typing import TYPE_CHECKING, Final
 
-from msgspec import Meta
-
-from svcmesh.acl.authorizer import AccessLevel, Resource
+from svcmesh.acl.authorizer import Resource
 from svcmesh.acl.records import ANONYMOUS, Token
 from svcmesh.acl.resolver import AclUnavailableError, ResolvedToken
-from svcmesh.acl.rpc_methods import AllowedCallers, RpcMethod, RpcMethods, requires
-from svcmesh.acl.token_cache import ACCESSOR, METHOD, METHOD_AT_INDEX, SECRETS, pack_rules
+from svcmesh.acl.token_cache import (
+    ACCESSOR,
+    FetchSecrets,
+    ResolveToken,
+    ResolveTokenAtIndex,
+    TokenRules,
+    pack_rules,
+)
 from svcmesh.acl.token_sync import is_random
-from svcmesh.net.rpc import Body, RpcError
-from svcmesh.net.rpc.bodies import read_call_untrusted
+from svcmesh.net.rpc import ErrorCode, RpcError, RpcMethods
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.raft.types import EntryKind
 from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
@@ -27,10 +30,8 @@ from svcmesh.store.state.uncommitted_acls import access_ahead
 if TYPE_CHECKING:
     from svcmesh.store.server.server import StoreServer
 
-NOT_KNOWN: Final = "not-known-now"
 CREATION_WAIT_S: Final = 1.5
 """How long a lookup waits for a new cluster's initial token. Agents time out after 2 s."""
-_Lookup = tuple[Literal["secret", "accessor"], Annotated[str, Meta(max_length=1024)]]
 CATALOG_RESOURCES: Final = frozenset({Resource.NODE, Resource.SERVICE})
 
 
@@ -66,10 +67,9 @@ class StoredTokens:
     def methods(self) -> RpcMethods:
         """The RPC methods for resolving tokens and fetching their secret IDs."""
         return {
-            # Authorized by knowing the secret ID, or an accessor ID that a prepared query uses.
-            METHOD: RpcMethod(self._handle, AllowedCallers.ALL),
-            METHOD_AT_INDEX: RpcMethod(self._handle_at_index, AllowedCallers.ALL),
-            SECRETS: RpcMethod(self._handle_secrets, requires(Resource.ACL, AccessLevel.WRITE)),
+            **ResolveToken.handled_by(self._handle),
+            **ResolveTokenAtIndex.handled_by(self._handle_at_index),
+            **FetchSecrets.handled_by(self._handle_secrets),
         }
 
     def known(self, secret: str) -> ResolvedToken | None:
@@ -227,13 +227,12 @@ class StoredTokens:
         except NoLeaderError as error:
             raise AclUnavailableError from error
 
-    async def _handle(self, body: Body, _: float) -> Body:
-        """Handle the `acl.bearer` RPC, which `acl/token_cache.py` describes."""
-        kind, token_id = read_call_untrusted(body, _Lookup, METHOD)
+    async def _handle(self, lookup: ResolveToken, _: float) -> TokenRules | None:
+        kind, token_id = lookup.kind, lookup.id
         if kind == ACCESSOR and not self._is_named(token_id):
             # An accessor ID is not secret, so knowing one must not reveal a token's permissions.
             # Another server may already know of the prepared query.
-            raise RpcError(NOT_KNOWN, "no prepared query names this token")
+            raise RpcError(ErrorCode.NOT_KNOWN_NOW, "no prepared query names this token")
         resources = CATALOG_RESOURCES if kind == ACCESSOR else frozenset(Resource)
         try:
             if kind == ACCESSOR:
@@ -242,30 +241,31 @@ class StoredTokens:
                 # Fail fast, so that the calling agent tries the next server.
                 resolved = self.known(token_id) or await self.find(token_id, waits_for_leader=False)
         except AclUnavailableError as error:
-            raise RpcError(NOT_KNOWN, str(error)) from error
+            raise RpcError(ErrorCode.NOT_KNOWN_NOW, str(error)) from error
         token = None if resolved is None else self._part.get(Token, resolved.accessor)
         if resolved is None or token is None:
             return None
         rules = [rule for rule in resolved.authorizer.rules() if rule.resource in resources]
-        return [token.id, pack_rules(rules), left_ms(token.expires_ns_utc)]
+        return TokenRules(token.id, pack_rules(rules), left_ms(token.expires_ns_utc))
 
-    async def _handle_at_index(self, body: Body, timeout_s: float) -> Body:
+    async def _handle_at_index(
+        self, request: ResolveTokenAtIndex, timeout_s: float
+    ) -> TokenRules | None:
         """Handle a token lookup that names the index of an ACL write that the agent has seen.
 
         If this server has not applied that write, it first catches up with the leader.
         """
-        lookup, index = read_call_untrusted(body, tuple[_Lookup, int], METHOD_AT_INDEX)
-        if self._part.index < index:
+        if self._part.index < request.index:
             try:
                 await self._wait_until_current(ConsistencyMode.DEFAULT)
             except AclUnavailableError as error:
-                raise RpcError(NOT_KNOWN, str(error)) from error
-        return await self._handle(list(lookup), timeout_s)
+                raise RpcError(ErrorCode.NOT_KNOWN_NOW, str(error)) from error
+        return await self._handle(request.lookup, timeout_s)
 
-    async def _handle_secrets(self, body: Body, _: float) -> Body:
-        accessors = read_call_untrusted(body, list[str], SECRETS)
+    async def _handle_secrets(self, request: FetchSecrets, _: float) -> list[str | None]:
+        accessors = request.accessors
         try:
             secrets = await self.find_secrets(accessors)
         except AclUnavailableError as error:
-            raise RpcError(NOT_KNOWN, str(error)) from error
+            raise RpcError(ErrorCode.NOT_KNOWN_NOW, str(error)) from error
         return [secrets.get(accessor) for accessor in accessors]

@@ -18,6 +18,7 @@ from svcmesh.net.rpc import RpcPool
 from svcmesh.raft.cluster_meta import ClusterMeta
 from svcmesh.raft.machine import Raft
 from svcmesh.raft.types import Membership, ServerId
+from svcmesh.store.forwarding.operator_messages import TransferLeadership
 from svcmesh.store.results import NoLeaderError
 from svcmesh.store.server.autopilot import unpack_settings
 from svcmesh.store.server.consensus import Consensus
@@ -350,7 +351,6 @@ class RaftCluster:
 # work, such as session invalidation, then follows the newest rules from the first upgraded server
 # on, instead of alternating between old and new rules.
 
-OPERATE: Final = "raft.operate"
 STEADY_S: Final = 10.0
 """How long a leader must be stable before a transfer request, and the delay between requests."""
 TRANSFER_TIMEOUT_S: Final = 2.0
@@ -388,9 +388,9 @@ class UpgradeLeaderTransfer:
         if min(newest, default="") != self._consensus.id:
             return
         self._since = now
-        body = ["transfer", [self._consensus.id], 1]
+        request = TransferLeadership((self._consensus.id,), hops=1)
         try:
-            await self._pool.call(older.address, OPERATE, body, timeout_s=TRANSFER_TIMEOUT_S)
+            await self._pool.call(older.address, request, timeout_s=TRANSFER_TIMEOUT_S)
             logger.info(
                 "leader %s runs an older version and is transferring leadership to this server",
                 older.name,

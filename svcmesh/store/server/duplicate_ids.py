@@ -8,24 +8,37 @@ cluster is using the other. If both or neither have a leader, the one started la
 import asyncio
 import logging
 import time
-from typing import Any, Final
+from typing import Final
 
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.loop.tasks import BackgroundTasks
-from svcmesh.net.rpc import Address, RpcPool
-from svcmesh.net.rpc.bodies import read_call_untrusted
+from svcmesh.net.rpc import Address, Rpc, RpcMethods, RpcPool
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.server.status import RPC_FAILURES
 
 logger = logging.getLogger("raft")
 
-METHOD: Final = "raft.twin"
 PROBE_TIMEOUT_S: Final = 2.0
 PROBE_INTERVAL_S: Final = 5.0
 """Minimum interval between probes of one address, because gossip reports it repeatedly."""
 
 Claim = tuple[bool, bool, int]
 """A server's rank: (is active, has a leader, negated start time). The higher rank stays."""
+
+
+class ClaimNodeId(Rpc[bool | None], frozen=True):
+    """Decides which of two servers with the same node ID stays in Raft.
+
+    The response is True if the receiver stays, and False if it has stopped. It is None if the
+    receiver has a different ID, or is the caller itself.
+    """
+
+    METHOD = "raft.twin"
+
+    server_id: str
+    is_active: bool
+    has_leader: bool
+    started_ns: int
 
 
 class DuplicateIdDetector:
@@ -37,6 +50,10 @@ class DuplicateIdDetector:
         self._probed_at: dict[Address, float] = {}
         self.problem: str | None = None
         """The error message if this server stopped because of a duplicate ID, otherwise None."""
+
+    @property
+    def methods(self) -> RpcMethods:
+        return ClaimNodeId.handled_by(self._handle_claim)
 
     def check_address(self, address: Address) -> None:
         """Start probing `address`, where gossip reports a server with this server's node ID.
@@ -52,18 +69,10 @@ class DuplicateIdDetector:
             self._probed_at[address] = now
             self._tasks.spawn(self._probe(address))
 
-    async def handle(self, body: Any, _: float) -> object:  # noqa: ANN401 -- untrusted input
-        """Handle the `raft.twin` RPC, which decides between two servers with the same node ID.
-
-        The body is the caller's [ID, is active, has a leader, start time]. Return True if the
-        caller must stop participating in Raft. Otherwise stop Raft on this server and return False.
-        Return None if the caller has a different ID or is this server itself.
-        """
-        schema = tuple[str, bool, bool, int]
-        server, is_active, has_leader, started = read_call_untrusted(body, schema, METHOD)
-        if server != self._consensus.id or started == self._started_ns:
+    async def _handle_claim(self, other: ClaimNodeId, _: float) -> bool | None:
+        if other.server_id != self._consensus.id or other.started_ns == self._started_ns:
             return None
-        stays = self._claim > (is_active, has_leader, -started)
+        stays = self._claim > (other.is_active, other.has_leader, -other.started_ns)
         if not stays:
             self._yield_to("another server")
         return stays
@@ -75,15 +84,15 @@ class DuplicateIdDetector:
 
     async def _probe(self, address: Address) -> None:
         is_active, has_leader, _ = self._claim
-        body = [self._consensus.id, is_active, has_leader, self._started_ns]
+        claim = ClaimNodeId(self._consensus.id, is_active, has_leader, self._started_ns)
         try:
-            other_stays = await self._pool.call(address, METHOD, body, timeout_s=PROBE_TIMEOUT_S)
+            other_stays = await self._pool.call(address, claim, timeout_s=PROBE_TIMEOUT_S)
         except RPC_FAILURES as error:
             logger.debug(
                 "cannot probe %s for a duplicate node ID: %s", join_host_port(*address), error
             )
             return
-        if other_stays is True:
+        if other_stays:
             self._yield_to(f"the server at {address[0]}")
 
     def _yield_to(self, other: str) -> None:

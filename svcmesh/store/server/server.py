@@ -1,7 +1,7 @@
 """Assembles a server's state store, Raft driver, leader tasks and Raft RPC handlers."""
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -14,11 +14,10 @@ from svcmesh.cluster.lan.servers import Servers
 from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.errors import DecodeError
 from svcmesh.lib.loop.tasks import BackgroundTasks
-from svcmesh.net.rpc import Body, RpcError, RpcPool
-from svcmesh.raft.cluster_meta import ClusterHeader
+from svcmesh.net.rpc import RpcMethods, RpcPool
 from svcmesh.raft.codec import unpack_message_untrusted
 from svcmesh.raft.effects import RoleChanged
-from svcmesh.raft.types import ServerId, Term
+from svcmesh.raft.types import ServerId
 from svcmesh.store.log.disk import MemoryDisk, RaftDisk
 from svcmesh.store.server.autopilot import InitialAutopilot
 from svcmesh.store.server.cluster import RaftCluster
@@ -29,8 +28,9 @@ from svcmesh.store.server.membership_rules import AutopilotSettings
 from svcmesh.store.server.metrics import Sample
 from svcmesh.store.server.recovery import Recovery
 from svcmesh.store.server.session_expiry import SessionHealthChecker, SessionInvalidator
+from svcmesh.store.server.status import GetRaftStatus, RaftStatus
 from svcmesh.store.server.token_manager import TokenManager
-from svcmesh.store.server.transport import SNAPSHOT, PeerTransport
+from svcmesh.store.server.transport import PeerTransport, RaftMessage, SnapshotChunk
 from svcmesh.store.state.acl_component import AclComponent
 from svcmesh.store.state.cutover_component import CutoverComponent, CutoverPhase
 from svcmesh.store.state.machine import StoreState
@@ -126,7 +126,7 @@ class StoreServer:
             most_clients_alive=servers.most_clients_alive,
             directory=None if data_dir is None else data_dir / "raft",
         )
-        self.methods = RaftRpcHandlers(self.consensus, self.cluster.recovery)
+        self.methods = RaftRpcHandlers(self.consensus, self.cluster.recovery).methods
         self._autopilot = InitialAutopilot(
             self.consensus, self.state, self.commands.propose, settings.autopilot
         )
@@ -184,51 +184,42 @@ class RaftRpcHandlers:
     def __init__(self, consensus: Consensus, recovery: Recovery) -> None:
         self._consensus, self._recovery = consensus, recovery
 
-    def handle_raft(self, body: Body) -> None:
-        """Handle `raft`, whose body is [sender, message] plus an optional cluster header."""
-        match body:
-            case [str() as sender, packed, *more] if len(more) <= 1:
-                try:
-                    message, header = unpack_message_untrusted(packed), _header_untrusted(more)
-                except DecodeError as error:
-                    logger.warning("dropped an invalid Raft message from %.60r: %s", sender, error)
-                else:
-                    self._consensus.handle_message(ServerId(sender), message, header)
-            case _:
-                logger.warning("dropped a malformed Raft message: expected [sender, message]")
-
-    async def handle_snapshot(self, body: Body, _: float) -> object:
-        """Handle `raft.snapshot`: [sender, term, offset, chunk, is last, optional header]."""
-        match body:
-            case [
-                str() as sender, int() as term, int() as offset, bytes() as part, bool() as last,
-                *more,
-            ] if len(more) <= 1:  # fmt: skip
-                try:
-                    header = _header_untrusted(more)
-                except DecodeError as error:
-                    raise RpcError("refused", f"{SNAPSHOT}: {error}") from error
-                return await self._consensus.handle_snapshot_part(
-                    ServerId(sender), Term(term), offset, part, is_last=last, header=header
-                )
-            case _:
-                raise RpcError("refused", f"{SNAPSHOT}: expected [sender, term, offset, part, ...]")
-
-    async def handle_status(self, _: Body, __: float) -> object:
-        """Handle `raft.status` by returning this server's Raft state and log position."""
-        consensus = self._consensus
+    @property
+    def methods(self) -> RpcMethods:
         return {
-            "id": consensus.id,
-            "has_state": consensus.has_state,
-            "term": consensus.raft.term,
-            "leader": consensus.leader,
-            "last_index": consensus.raft.log.last_index,
-            "last_term": consensus.raft.log.last_term,
-            "applied": consensus.applied,
-            "charter": consensus.raft.cluster_meta.encode(),
-            "has_peers_file": self._recovery.has_peers_file,
+            **RaftMessage.handled_by(self._handle_message),
+            **SnapshotChunk.handled_by(self._handle_snapshot),
+            **GetRaftStatus.handled_by(self._handle_status),
         }
 
+    def _handle_message(self, received: RaftMessage) -> None:
+        try:
+            message = unpack_message_untrusted(received.packed)
+        except DecodeError as error:
+            logger.warning("dropped an invalid Raft message from %.60r: %s", received.sender, error)
+        else:
+            self._consensus.handle_message(received.sender, message, received.header)
 
-def _header_untrusted(more: Sequence[object]) -> ClusterHeader | None:
-    return ClusterHeader.unpack_untrusted(more[0]) if more else None
+    async def _handle_snapshot(self, part: SnapshotChunk, _: float) -> bool:
+        return await self._consensus.handle_snapshot_part(
+            part.sender,
+            part.term,
+            part.offset,
+            part.chunk,
+            is_last=part.is_last,
+            header=part.header,
+        )
+
+    async def _handle_status(self, _: GetRaftStatus, __: float) -> RaftStatus:
+        consensus = self._consensus
+        return RaftStatus(
+            id=consensus.id,
+            has_state=consensus.has_state,
+            term=consensus.raft.term,
+            leader=consensus.leader,
+            last_index=consensus.raft.log.last_index,
+            last_term=consensus.raft.log.last_term,
+            applied=consensus.applied,
+            cluster_meta=consensus.raft.cluster_meta.encode(),
+            has_peers_file=self._recovery.has_peers_file,
+        )

@@ -1,14 +1,16 @@
 """Client for the `raft.status` RPC, which reports a server's Raft state."""
 
 import logging
-from typing import Any, Final, TypeGuard
+from typing import Final
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from svcmesh.errors import DecodeError
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.net.rpc import (
     Address,
+    AllowedCallers,
+    Rpc,
     RpcClosedError,
     RpcError,
     RpcPool,
@@ -19,14 +21,34 @@ from svcmesh.raft.cluster_meta import NO_CLUSTER_META, ClusterMeta
 
 logger = logging.getLogger("raft")
 
-STATUS: Final = "raft.status"
-"""The RPC method name. Any agent may call it on a server."""
 STATUS_TIMEOUT_S: Final = 1.0
 
-RPC_FAILURES: Final = (RpcRefusedError, RpcClosedError, RpcTimeoutError, RpcError)
+RPC_FAILURES: Final = (RpcRefusedError, RpcClosedError, RpcTimeoutError, RpcError, DecodeError)
 
 LogEnd = tuple[int, int]
 """Term and index of the last log entry. Greater means more up to date (Raft thesis, 3.6.1)."""
+
+
+class RaftStatus(Struct, frozen=True, kw_only=True):
+    """A server's Raft state on the wire. Earlier releases omit some of the fields."""
+
+    id: str = ""
+    has_state: bool
+    term: int = 0
+    leader: str | None = None
+    last_index: int = 0
+    last_term: int = 0
+    applied: int = 0
+    cluster_meta: bytes | None = field(name="charter", default=None)
+    has_peers_file: bool = False
+
+
+class GetRaftStatus(Rpc[RaftStatus], frozen=True):
+    """Asks a server for its Raft state, which every agent needs to find the leader."""
+
+    METHOD = "raft.status"
+    CALLERS = AllowedCallers.ALL
+    IS_BARE = True
 
 
 class ServerStatus(Struct, frozen=True):
@@ -59,32 +81,20 @@ class StatusUnavailable(Struct, frozen=True):
 async def fetch_status(pool: RpcPool, address: Address) -> ServerStatus | StatusUnavailable:
     """Return the Raft status of the server at `address`, or why the request failed."""
     try:
-        status = await pool.call(address, STATUS, None, timeout_s=STATUS_TIMEOUT_S)
+        status = await pool.call(address, GetRaftStatus(), timeout_s=STATUS_TIMEOUT_S)
         return _parse_status_untrusted(status)
-    except (*RPC_FAILURES, DecodeError) as error:
+    except RPC_FAILURES as error:
         logger.debug("Raft status request to %s failed: %s", join_host_port(*address), error)
         listens, reason = getattr(error, "is_listening", None), getattr(error, "reason", "")
         return StatusUnavailable(str(error), listens, reason)
 
 
-def _parse_status_untrusted(status: Any) -> ServerStatus:  # noqa: ANN401 -- untrusted input
-    """Parse a `raft.status` response from a server of any version."""
-    match status:
-        case {"has_state": bool() as has_state, **more}:
-            packed, leader = more.get("charter"), more.get("leader")
-            end = more.get("last_term"), more.get("last_index")
-            return ServerStatus(
-                has_state,
-                ClusterMeta.decode_untrusted(packed)
-                if isinstance(packed, bytes)
-                else NO_CLUSTER_META,
-                end if _is_log_end(end) else (0, 0),
-                leader if isinstance(leader, str) else "",
-                more.get("has_peers_file") is True,
-            )
-        case _:
-            raise DecodeError("raft-status", "the response has no boolean has_state field")
-
-
-def _is_log_end(end: tuple[object, object]) -> TypeGuard[LogEnd]:
-    return all(type(number) is int for number in end)
+def _parse_status_untrusted(status: RaftStatus) -> ServerStatus:
+    packed = status.cluster_meta
+    return ServerStatus(
+        status.has_state,
+        NO_CLUSTER_META if packed is None else ClusterMeta.decode_untrusted(packed),
+        (status.last_term, status.last_index),
+        status.leader or "",
+        status.has_peers_file,
+    )

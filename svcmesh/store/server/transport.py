@@ -2,20 +2,51 @@
 
 import logging
 from collections.abc import Callable
+from typing import Any
 
-from svcmesh.net.rpc import Address, RpcPool
+from msgspec.structs import astuple
+
+from svcmesh.net.rpc import Address, Notification, Rpc, RpcPool
 from svcmesh.raft.cluster_meta import ClusterHeader
 from svcmesh.raft.codec import pack_message
 from svcmesh.raft.effects import SendSnapshot
 from svcmesh.raft.messages import Message
-from svcmesh.raft.types import ServerId
+from svcmesh.raft.types import ServerId, Term
 from svcmesh.store.server.consensus import SNAPSHOT_CHUNK_TIMEOUT_S
 from svcmesh.store.server.status import RPC_FAILURES
 
 logger = logging.getLogger("raft")
 
-RAFT, SNAPSHOT = "raft", "raft.snapshot"
-"""The RPC method names. Their handlers are in `server.py`."""
+
+class RaftMessage(Notification, frozen=True):
+    """Carries one Raft message. `server.py` has the handler."""
+
+    METHOD = "raft"
+
+    sender: ServerId
+    packed: list[Any]
+    """The result of `pack_message`."""
+    header: ClusterHeader | None = None
+
+    def body(self) -> object:
+        # Earlier releases reject None in place of a header.
+        return astuple(self)[:2] if self.header is None else self
+
+
+class SnapshotChunk(Rpc[bool], frozen=True):
+    """Carries a part of the leader's snapshot. The response is whether it was accepted."""
+
+    METHOD = "raft.snapshot"
+
+    sender: ServerId
+    term: Term
+    offset: int
+    chunk: bytes
+    is_last: bool
+    header: ClusterHeader | None = None
+
+    def body(self) -> object:
+        return astuple(self)[:5] if self.header is None else self
 
 
 class PeerTransport:
@@ -30,9 +61,9 @@ class PeerTransport:
         """Send a Raft message with its cluster header. Delivery is not guaranteed."""
         address = self._address_of(to)
         if address is not None:
-            body = [self._id, pack_message(message), *packed_header(header)]
+            sent = RaftMessage(self._id, pack_message(message), header)
             # Flush immediately, because Raft messages are on the critical path of writes.
-            self._pool.notify(address, RAFT, body, flush=True)
+            self._pool.notify(address, sent, flush=True)
 
     async def send_snapshot_part(
         self, request: SendSnapshot, offset: int, part: bytes, *, is_last: bool
@@ -42,17 +73,9 @@ class PeerTransport:
         address = self._address_of(to)
         if address is None:
             return False
-        body = [self._id, request.term, offset, part, is_last, *packed_header(request.header)]
+        chunk = SnapshotChunk(self._id, request.term, offset, part, is_last, request.header)
         try:
-            response = await self._pool.call(
-                address, SNAPSHOT, body, timeout_s=SNAPSHOT_CHUNK_TIMEOUT_S
-            )
+            return await self._pool.call(address, chunk, timeout_s=SNAPSHOT_CHUNK_TIMEOUT_S)
         except RPC_FAILURES as error:
             logger.warning("failed to send snapshot to %s: %s", to, error)
             return False
-        return response is True
-
-
-def packed_header(header: ClusterHeader | None) -> list[object]:
-    """Return the trailing RPC arguments for a cluster header, or an empty list for None."""
-    return [] if header is None else [header.pack()]

@@ -18,6 +18,7 @@ from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc import RpcError, RpcPool
 from tests.svcmesh.api.test_permissions import Tokens
+from tests.svcmesh.net.rpc.wire import handler_of
 
 WEB = RequiredAccess(Resource.SERVICE, AccessLevel.READ, "web")
 
@@ -137,7 +138,7 @@ async def test_stale_reports_are_evicted_to_make_space(
     tokens = AgentTokenStore(load_config({"dev": True}, []).acl, disk)
     servers = ServerSync(RpcPool(), tuple, tokens, node_name="s1", rng=Random(1))
     subject = reports.DenialReports(denials(), servers, disk, is_lenient=lambda: True)
-    send_report = subject.methods[reports.METHOD].handler
+    send_report = handler_of(subject.methods, reports.DenialReport.METHOD)
     await send_report(["n1", True, []], 1.0)
     with pytest.raises(RpcError):
         await send_report(["n2", True, []], 1.0)

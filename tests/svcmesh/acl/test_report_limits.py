@@ -9,7 +9,9 @@ from svcmesh.acl import report_sync
 from svcmesh.acl.report_sync import ALIVE_S, AgentReports
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.mesh.connection_reports import ConnectionReport
 from svcmesh.net.rpc import RpcError
+from tests.svcmesh.net.rpc.wire import handler_of
 from tests.virtual import run
 
 
@@ -20,14 +22,14 @@ def test_report_of_a_departed_agent_stops_counting_toward_the_size_limit(
 
     async def main() -> None:
         disk = GroupCommitter(DataDir(None))
-        reports = AgentReports(Mock(), disk, method="m", form=tuple[str, str], file="reports")
-        receive, text = reports.methods()["m"].handler, "x" * 100
+        reports = AgentReports(Mock(), disk, ConnectionReport, file="reports")
+        receive, text = handler_of(reports.methods, ConnectionReport.METHOD), b"x" * 100
         await receive(["departed", text], 1.0)
         with pytest.raises(RpcError, match="limit reached"):
             await receive(["new", text], 1.0)
         await asyncio.sleep(3 * ALIVE_S)
         assert not reports.others()
         await receive(["new", text], 1.0)
-        assert reports.others() == {"new": [text]}
+        assert reports.others() == {"new": ConnectionReport("new", text)}
 
     run(main())

@@ -12,9 +12,14 @@ from svcmesh.acl.server_sync import WARN_AFTER_S, ServerSync
 from svcmesh.config import load_config
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.mesh.connection_reports import ConnectionReport
 from svcmesh.net.rpc import Address, RpcError, RpcPool
 from tests.svcmesh.lib.disk.faults import FullDisk
 from tests.virtual import run
+
+
+def report() -> ConnectionReport:
+    return ConnectionReport("n1", b"")
 
 
 def test_report_is_saved_after_a_full_disk_recovers_even_without_changes() -> None:
@@ -22,9 +27,9 @@ def test_report_is_saved_after_a_full_disk_recovers_even_without_changes() -> No
         disk = FullDisk(DataDir(None))
         tokens = AgentTokenStore(load_config({"dev": True}, []).acl, disk)
         servers = ServerSync(RpcPool(), tuple, tokens, node_name="n1", rng=Random(1))
-        reports = AgentReports(servers, disk, method="m", form=tuple[str], file="noted")
+        reports = AgentReports(servers, disk, ConnectionReport, file="noted")
         noted = b""
-        running = asyncio.create_task(reports.run(lambda: noted, list, lambda: noted))
+        running = asyncio.create_task(reports.run(lambda: noted, report, lambda: noted))
         await asyncio.sleep(10)
         noted = b"1"
         await asyncio.sleep(10)
@@ -60,8 +65,8 @@ def test_server_that_keeps_rejecting_reports_is_logged_once_an_hour(
         alive = [(f"10.0.0.{number}", 8300) for number in (1, 2)]
         calls: Any = RejectingPool()
         servers = ServerSync(calls, lambda: alive, tokens, node_name="n1", rng=Random(1))
-        reports = AgentReports(servers, disk, method="m", form=tuple[str], file="noted")
-        running = asyncio.create_task(reports.run(lambda: 1, list, bytes))
+        reports = AgentReports(servers, disk, ConnectionReport, file="noted")
+        running = asyncio.create_task(reports.run(lambda: 1, report, bytes))
         found = list[int]()
         for until_s in (WARN_AFTER_S - 1, HOUR_S, 4 * HOUR_S):
             await asyncio.sleep(until_s - loop_time())

@@ -8,10 +8,9 @@ import pytest
 
 from svcmesh.acl import token_replica
 from svcmesh.acl.agent_tokens import TokenKind
-from svcmesh.acl.authorizer import AccessLevel, Authorizer, Resource, Rule
+from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.records import GLOBAL_MANAGEMENT, Policy, Token, encode_record
-from svcmesh.acl.token_cache import SECRETS
-from svcmesh.agent.acl_replication import RECORDS, AclReplicationEndpoint
+from svcmesh.agent.acl_replication import AclReplicationEndpoint, FetchRecords
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc import RpcError
@@ -20,6 +19,7 @@ from svcmesh.store.state.commands import AclSet
 from tests.svcmesh.acl.test_token_replica import SECRET, Server, may_read, new_replica, own_tokens
 from tests.svcmesh.agent.test_acl_replication import Datacenter
 from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls
+from tests.svcmesh.net.rpc.wire import handler_of
 from tests.svcmesh.store.forwarding.test_tokens import Restarted, command
 from tests.svcmesh.store.state.test_acl_component import World
 
@@ -58,18 +58,11 @@ def test_policy_that_cannot_be_parsed_denies_everything() -> None:
     assert world.may(SECRET, Resource.KEY, AccessLevel.READ, "k") is False
 
 
-def test_servers_reveal_secret_ids_only_with_acl_write() -> None:
-    missing = Restarted().tokens().methods[SECRETS].requires
-    for access, is_allowed in (AccessLevel.READ, False), (AccessLevel.WRITE, True):
-        authorizer = Authorizer([Rule(Resource.ACL, "", False, access)])
-        assert (missing(authorizer, []) is None) is is_allowed
-
-
 async def test_replication_requires_acl_write_and_omits_local_tokens() -> None:
     primary = Datacenter()
     await primary.put(Token("global", "s1"), Token("local", "s2", is_local=True))
     resolver = agent_with_acls(Tokens({"reader": "acl:r", "writer": "acl:w"})).acl_resolver
-    records = AclReplicationEndpoint(primary, resolver).methods[RECORDS]
+    records = handler_of(AclReplicationEndpoint(primary, resolver).methods, FetchRecords.METHOD)
     keys = [["token", "global"], ["token", "local"]]
     with pytest.raises(RpcError, match="acl:write"):
         await records(["reader", keys], 1.0)

@@ -22,6 +22,7 @@ from svcmesh.acl.server_sync import ServerSync
 from svcmesh.acl.token_cache import TokenCache, pack_rules
 from svcmesh.acl.token_replica import FILE, SAVE_TIME_S, ReplicaClock, TokenReplica
 from svcmesh.acl.token_sync import TokenUpdate, hash_of, is_random
+from svcmesh.agent.rpc_authorization import authorized_methods
 from svcmesh.config import load_config
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
@@ -36,6 +37,7 @@ from tests import virtual
 from tests.patience import until
 from tests.svcmesh.lib.disk.faults import FullDisk
 from tests.svcmesh.net.rpc.simulated_pool import SimulatedPool
+from tests.svcmesh.net.rpc.wire import handler_of
 
 SECRET = "7f3c9a52-1b0e-4d68-a4f7-c2e95b8d1036"
 OTHER = "0b9d4e71-63fa-4c25-8e1b-5a7cf2d3e964"
@@ -71,7 +73,9 @@ class Server:
 
     async def sync(self, replica: TokenReplica) -> TokenUpdate:
         while True:
-            answer = await self.endpoint.methods["acl.book"].handler(["n1", *replica.revision], 1.0)
+            answer = await handler_of(self.endpoint.methods, "acl.book")(
+                ["n1", *replica.revision], 1.0
+            )
             await replica.apply_untrusted(answer)
             await asyncio.sleep(0.001)  # Let the cached response expire.
             if replica.revision == self.state.part(AclComponent).revision:
@@ -208,7 +212,7 @@ def test_replica_converges_when_syncing_from_random_lagging_servers(
             if rng.random() < 0.05:
                 server.restart()
             before = known.revision
-            answer = await server.endpoint.methods["acl.book"].handler(["n1", *before], 1.0)
+            answer = await handler_of(server.endpoint.methods, "acl.book")(["n1", *before], 1.0)
             await known.apply_untrusted(answer)
             await asyncio.sleep(0)
             part = server.state.part(AclComponent)
@@ -296,7 +300,7 @@ def test_blocked_request_returns_on_change_or_loss_of_leader(
     async def scenario() -> None:
         server, known = Server(), new_replica(GroupCommitter(DataDir(None)))
         await server.sync(known)
-        begin = server.endpoint.methods["acl.book"].direct
+        begin = authorized_methods(server.endpoint.methods, None).direct["acl.book"]
         replies: asyncio.Queue[Any] = asyncio.Queue()
         server.write(Token("a", SECRET, policies=("p",)))
         # New tokens are sent after a delay, because agents can fetch them on first use.

@@ -11,12 +11,16 @@ from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.acl.records import Policy, Record, Role, Token, encode_record
 from svcmesh.acl.resolver import AclResolver, ResolvedToken
 from svcmesh.agent import acl_replication
-from svcmesh.agent.acl_replication import DIGESTS, RECORDS, AclReplicationEndpoint, AclReplicator
+from svcmesh.agent.acl_replication import (
+    AclReplicationEndpoint,
+    AclReplicator,
+    FetchRecords,
+    ListDigests,
+)
 from svcmesh.cluster.wan.errors import UnreachableError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from svcmesh.net.rpc import RpcError
-from svcmesh.net.rpc.errors import NO_LEADER
+from svcmesh.net.rpc import ErrorCode, RpcError
 from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state import ACCESS
 from svcmesh.store.state.acl_component import AclComponent
@@ -25,6 +29,7 @@ from tests.patience import until
 from tests.svcmesh.api.fake_store import FakeStoreParts
 from tests.svcmesh.api.fakes import config
 from tests.svcmesh.api.test_permissions import Tokens
+from tests.svcmesh.net.rpc.wire import handler_of, on_the_wire, raw
 
 BEARERS = {"copier": ResolvedToken("c", EVERYTHING), "other": ResolvedToken("o", Authorizer(()))}
 
@@ -72,11 +77,12 @@ class Remote:
         self.methods = AclReplicationEndpoint(primary, make_resolver()).methods
         self.is_cut = False
 
+    @on_the_wire
     async def call(self, datacenter: str, method: str, body: Any, **_: object) -> Any:
         assert datacenter == "dc1"
         if self.is_cut:
             raise UnreachableError
-        return await self.methods[method](body, 10.0)
+        return await handler_of(self.methods, method)(body, 10.0)
 
 
 async def scenario(secret: str, check: Callable[..., Any]) -> None:
@@ -116,7 +122,9 @@ def test_global_records_are_replicated_and_local_tokens_are_kept() -> None:
     asyncio.run(scenario("copier", check))
 
 
-@pytest.mark.parametrize(("method", "arguments"), [(DIGESTS, [0, 1.0]), (RECORDS, [[]])])
+@pytest.mark.parametrize(
+    ("method", "arguments"), [(ListDigests.METHOD, [0, 1.0]), (FetchRecords.METHOD, [[]])]
+)
 async def test_primary_server_without_a_leader_returns_the_no_leader_code(
     method: str, arguments: list[object]
 ) -> None:
@@ -125,8 +133,8 @@ async def test_primary_server_without_a_leader_returns_the_no_leader_code(
             raise NoLeaderError
 
     with pytest.raises(RpcError) as failure:
-        await Remote(Leaderless()).call("dc1", method, ["copier", *arguments])
-    assert failure.value.code == NO_LEADER
+        await Remote(Leaderless()).call("dc1", raw(method, ["copier", *arguments]))
+    assert failure.value.code == ErrorCode.NO_LEADER
 
 
 async def test_former_leader_does_not_delete_records_by_an_outdated_list() -> None:
@@ -158,7 +166,7 @@ def test_denied_replication_keeps_local_records_and_reports_the_error(
         assert secondary.part.get(Policy, "p9") is not None
         assert replicator.status.succeeded_ns_utc == 0
         if leads:
-            answer = await replicator.methods[acl_replication.COPIED].handler([None, 1], 1.0)
+            answer = await handler_of(replicator.methods, "acl.copied")([None, 1], 1.0)
             assert answer == [replicator.status.failure, replicator.status.failing_since_ns_utc]
         await tokens.put(TokenKind.REPLICATION, "copier")
         await until(lambda: not replicator.status.failure)

@@ -4,7 +4,7 @@ import asyncio
 from collections import Counter
 from random import Random
 from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
 
 import pytest
 
@@ -13,8 +13,9 @@ from svcmesh.agent.auto_encrypt import CertificateIssuer, CertificateRenewer
 from svcmesh.config import load_config
 from svcmesh.errors import ConfigError, SvcmeshError
 from svcmesh.migration.host.preflight import advice
-from svcmesh.net.rpc import Body, RpcError
+from svcmesh.net.rpc import RpcError
 from svcmesh.net.tls.client_ca import ClientCa, generate_key
+from tests.svcmesh.net.rpc.wire import handler_of
 from tests.virtual import run
 
 HOUR_S = 3600.0
@@ -32,8 +33,8 @@ def test_certificate_is_renewed_before_it_expires_and_only_after_the_cutover(
     async def nothing(*_: object) -> None:
         pass
 
-    async def sign(*_: object, timeout_s: float) -> Body:
-        return [b"certificate", "ca", HOUR_S]
+    async def sign(*_: object, timeout_s: float) -> object:
+        return auto_encrypt.Issued(b"certificate", "ca", HOUR_S)
 
     pool = SimpleNamespace(call=sign, close=nothing)
     monkeypatch.setattr(auto_encrypt, "RpcPool", lambda policy: pool)
@@ -70,7 +71,7 @@ def test_each_new_reason_for_a_failure_is_logged_once(
     async def nothing(*_: object) -> None:
         pass
 
-    async def sign(server: tuple[str, int], *_: object, timeout_s: float) -> Body:
+    async def sign(server: tuple[str, int], *_: object, timeout_s: float) -> object:
         if asyncio.get_running_loop().time() < denied_at:
             raise SvcmeshError(f"{server[0]} timed out")
         raise RpcError("refused", "Permission denied")
@@ -100,7 +101,7 @@ def test_each_new_reason_for_a_failure_is_logged_once(
 async def test_request_without_the_gossip_key_is_refused() -> None:
     rpc: Any = SimpleNamespace(enrollment_proofs=lambda _: [b"valid"])
     issuer = CertificateIssuer(rpc, rpc, rpc, datacenter="dc1", requires_gossip_key=True)
-    sign = cast("Any", issuer.methods[auto_encrypt.METHOD].handler)
+    sign = handler_of(issuer.methods, auto_encrypt.Enroll.METHOD)
     with pytest.raises(RpcError, match="gossip key"):
         await sign(["web", generate_key()[1], b"wrong"], 1.0)
 

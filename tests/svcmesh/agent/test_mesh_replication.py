@@ -8,7 +8,12 @@ from msgspec.structs import replace
 
 from svcmesh.acl.token_sync import NOTHING
 from svcmesh.agent.mesh import mesh_facts
-from svcmesh.agent.mesh_replication import CERTIFY, COPY, MeshReplicator, PrimaryMesh
+from svcmesh.agent.mesh_replication import (
+    MeshReplicator,
+    PollPrimaryMesh,
+    PrimaryMesh,
+    SignIntermediate,
+)
 from svcmesh.diagnostics.detectors.mesh import MeshFacts
 from svcmesh.errors import SvcmeshError
 from svcmesh.mesh.certificates import (
@@ -20,13 +25,13 @@ from svcmesh.mesh.certificates import (
 )
 from svcmesh.mesh.records import SETTINGS, Intention
 from svcmesh.mesh.serving import MeshEndpoint
-from svcmesh.net.rpc import RpcError
-from svcmesh.net.rpc.errors import NO_LEADER
+from svcmesh.net.rpc import ErrorCode, RpcError
 from svcmesh.store.results import NoLeaderError
 from tests.svcmesh.agent.test_acl_replication import make_resolver
 from tests.svcmesh.api.fake_store import FakeMeshStore, FakeStoreParts
 from tests.svcmesh.migration.snapshot.test_conversion import sample
 from tests.svcmesh.migration.snapshot.test_secondary import imported
+from tests.svcmesh.net.rpc.wire import handler_of, on_the_wire
 
 
 class Remote:
@@ -35,8 +40,9 @@ class Remote:
     def __init__(self, primary: PrimaryMesh) -> None:
         self._primary = primary
 
+    @on_the_wire
     async def call(self, _: str, method: str, body: list[object], **__: object) -> object:
-        return await self._primary.methods[method](body, 1.0)
+        return await handler_of(self._primary.methods, method)(body, 1.0)
 
 
 def primary_of(store: FakeMeshStore) -> PrimaryMesh:
@@ -70,7 +76,10 @@ async def test_intermediate_from_a_server_that_missed_the_rotation_is_rejected()
     old = make_authority(dict(SETTINGS), now_utc=time.time())
     await lagging.change([old])
     await first.change([make_authority(dict(SETTINGS), now_utc=time.time())])
-    methods = {**primary_of(first).methods, CERTIFY: primary_of(lagging).methods[CERTIFY]}
+    methods = {
+        **primary_of(first).methods,
+        SignIntermediate.METHOD: primary_of(lagging).methods[SignIntermediate.METHOD],
+    }
     replicator = replicator_of(second, SimpleNamespace(methods=methods))
     with pytest.raises(SvcmeshError, match="not signed by the primary's active root"):
         await replicator._replicate(NOTHING)
@@ -111,16 +120,16 @@ def test_doctor_facts_show_a_key_that_does_not_match_its_certificate() -> None:
     assert "does not match" in facts(replace(of_consul, intermediate="")).signing_problem
 
 
-@pytest.mark.parametrize("method", [COPY, CERTIFY])
+@pytest.mark.parametrize("method", [PollPrimaryMesh.METHOD, SignIntermediate.METHOD])
 async def test_server_that_cannot_confirm_its_state_serves_no_secondary(method: str) -> None:
-    arguments = NOTHING if method == COPY else ("dc2", public_key(make_key()))
+    arguments = NOTHING if method == PollPrimaryMesh.METHOD else ("dc2", public_key(make_key()))
     parts = FakeStoreParts()
     store = FakeMeshStore(parts)
     await store.change([make_authority(dict(SETTINGS), now_utc=time.time())])
     parts.failure = NoLeaderError()
     with pytest.raises(RpcError, match="No cluster leader") as failure:
-        await primary_of(store).methods[method](["", *arguments], 1.0)
-    assert failure.value.code == NO_LEADER
+        await handler_of(primary_of(store).methods, method)(["", *arguments], 1.0)
+    assert failure.value.code == ErrorCode.NO_LEADER
 
 
 async def test_former_leader_discards_the_changes_that_it_fetched() -> None:
@@ -139,5 +148,7 @@ async def test_unknown_token_from_another_datacenter_is_denied_and_counted() -> 
         make_resolver(),
     )
     with pytest.raises(RpcError, match="ACL not found"):
-        await PrimaryMesh(store, offer, guard).methods[COPY](["unknown", *NOTHING], 1.0)
+        await handler_of(PrimaryMesh(store, offer, guard).methods, PollPrimaryMesh.METHOD)(
+            ["unknown", *NOTHING], 1.0
+        )
     assert guard.denial_log.counted["refused.unknown-token"] == 1

@@ -8,28 +8,28 @@ from typing import Any
 import msgpack
 import pytest
 
-from svcmesh.acl import reports, token_sync
 from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.acl.authorizer import Authorizer
+from svcmesh.acl.reports import DenialReport
 from svcmesh.acl.resolver import AclResolver, ResolvedToken
-from svcmesh.acl.rpc_methods import AllowedCallers, RpcMethod, RpcMethods, SelfAuthorizing
-from svcmesh.agent.agent import Agent
+from svcmesh.acl.token_sync import PollTokens
 from svcmesh.agent.rpc_authorization import authorized_methods
 from svcmesh.cluster.wan import wan_client
-from svcmesh.cluster.wan.wan_client import SERVICES
+from svcmesh.cluster.wan.summaries.listing import ListGlobalServices
 from svcmesh.config import load_config
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from svcmesh.net.rpc import RpcError
-from svcmesh.net.rpc.serving import Reply
+from svcmesh.net.rpc import Reply, RpcError
 from svcmesh.net.rpc.token_context import TOKEN
-from svcmesh.store.forwarding import forwarder, operator, search, token_sync_endpoint
 from svcmesh.store.forwarding.endpoint import StoreEndpoint
+from svcmesh.store.forwarding.messages import ApplyWrites
+from svcmesh.store.forwarding.operator_messages import RaftOperation
 from svcmesh.store.results import ReadResult
 from svcmesh.store.state import encode_command
 from svcmesh.store.state.commands import KvSet
 from svcmesh.store.state.machine import StoreState
 from tests.svcmesh.api.test_permissions import Tokens
+from tests.svcmesh.net.rpc.wire import received
 from tests.svcmesh.store.state.logs import run_query
 
 
@@ -51,11 +51,9 @@ class Server:
         self.methods = authorized_methods(
             {
                 **self.endpoint.methods,
-                operator.METHOD: RpcMethod(self.answer, operator.missing_to_operate),
-                reports.METHOD: RpcMethod(self.answer, reports.missing_to_report),
-                token_sync.METHOD: RpcMethod(
-                    self.answer, token_sync_endpoint.missing_sync_permission
-                ),
+                **RaftOperation.handled_by(self.answer),
+                **DenialReport.handled_by(self.answer),
+                **PollTokens.handled_by(self.answer),
             },
             self.resolver,
         )
@@ -75,7 +73,7 @@ class Server:
     def call(self, token: str | None, method: str, body: Any) -> Any:
         async def work() -> Any:
             TOKEN.set(token)
-            return await self.methods.calls[method](body, 1.0)
+            return received(await self.methods.calls[method](body, 1.0))
 
         return asyncio.run(work())
 
@@ -88,31 +86,6 @@ def writes(*commands: tuple[str, list[object]]) -> list[object]:
     return [[msgpack.packb(list(command)) for command in commands], 1]
 
 
-async def offered() -> RpcMethods:
-    """Return the RPC methods of a server with ACLs enabled."""
-    config = load_config({"dev": True, "hcl": ["acl { enabled = true }"]}, [])
-    agent = Agent(config, DataDir(None))
-    await agent.close()
-    return agent.offers
-
-
-async def test_every_restricted_method_checks_the_token() -> None:
-    self_authorizing = set()
-    for name, offer in (await offered()).items():
-        if isinstance(offer.requires, SelfAuthorizing):
-            self_authorizing.add(name)
-        elif not isinstance(offer.requires, AllowedCallers):
-            assert offer.requires(Authorizer(()), []) is not None, name
-    # They are covered by the tests of their responses.
-    assert self_authorizing == {
-        "store.query",
-        "store.writes",
-        "session.renew",
-        SERVICES,
-        search.FIND,
-    }
-
-
 async def test_remote_services_are_filtered_by_read_permission() -> None:
     class Wan:
         knows_datacenters = True
@@ -123,7 +96,7 @@ async def test_remote_services_are_filtered_by_read_permission() -> None:
     server = Server({"a": "service:r:web"})
     TOKEN.set("a")
     methods = authorized_methods(wan_client.offered(Wan()), server.resolver)
-    assert await methods.calls[SERVICES](None, 1.0) == [["web", []]]
+    assert await methods.calls[ListGlobalServices.METHOD](None, 1.0) == [["web", []]]
 
 
 def test_reads_are_filtered_and_writes_are_authorized_individually() -> None:
@@ -149,9 +122,13 @@ def test_without_enforcement_anonymous_agents_can_report_but_not_replicate_token
 def test_agent_token_can_read_server_health_but_not_change_raft() -> None:
     server = Server({"agent": "node:w:n1", "person": "node:r:*"})
     server.call("agent", "raft.operate", ["health", [], 1])
-    for token, verb in (("person", "health"), ("agent", "configuration"), ("agent", "remove")):
+    for token, verb, arguments in (
+        ("person", "health", []),
+        ("agent", "configuration", ["default"]),
+        ("agent", "remove", ["id", "s1"]),
+    ):
         with pytest.raises(RpcError, match="Permission denied"):
-            server.call(token, "raft.operate", [verb, [], 1])
+            server.call(token, "raft.operate", [verb, arguments, 1])
 
 
 def test_token_revoked_during_a_blocking_call_is_denied() -> None:
@@ -162,10 +139,8 @@ def test_token_revoked_during_a_blocking_call_is_denied() -> None:
         return True
 
     offers = {
-        token_sync.METHOD: RpcMethod(
-            server.answer, token_sync_endpoint.missing_sync_permission, begin
-        ),
-        forwarder.WRITES: RpcMethod(server.answer, SelfAuthorizing(server.answer), begin),
+        **PollTokens.handled_by(server.answer, begin),
+        **ApplyWrites.handled_by(server.answer, begin),
     }
     direct = authorized_methods(offers, server.resolver).direct
 
@@ -173,7 +148,7 @@ def test_token_revoked_during_a_blocking_call_is_denied() -> None:
         TOKEN.set("a")
         return direct[method](body, replies.append)
 
-    assert not copy_context().run(call, "store.writes", [])
+    assert not copy_context().run(call, "store.writes", [[], 1])
     assert not copy_context().run(call, "acl.book", ["n2", 0, 0])
     for _ in range(2):
         assert copy_context().run(call, "acl.book", ["n1", 0, 0])
@@ -212,7 +187,7 @@ def test_follower_catches_up_before_it_denies_a_write() -> None:
         return granted.known(secret)
 
     server.tokens.find = find
-    assert server.call("t", forwarder.WRITES, writes(("kv.set", ["k", b"", 0]))) == [["ok", True]]
+    assert server.call("t", "store.writes", writes(("kv.set", ["k", b"", 0]))) == [["ok", True]]
 
 
 @pytest.mark.parametrize("token", [None, "a"])

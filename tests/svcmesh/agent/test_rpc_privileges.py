@@ -12,10 +12,6 @@ from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
 from msgspec import structs
 
-from svcmesh.acl.authorizer import Authorizer
-from svcmesh.acl.rpc_methods import AllowedCallers, RpcMethod
-from svcmesh.acl.rules import parse_policy
-from svcmesh.agent import auto_encrypt
 from svcmesh.agent.rpc import AgentRpc
 from svcmesh.config import load_config
 from svcmesh.config.net_settings import tls_settings
@@ -23,6 +19,7 @@ from svcmesh.net.rpc import RpcError, RpcPool
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 from svcmesh.net.tls.client_ca import ClientCa, generate_key
 from svcmesh.net.tls.contexts import TlsMaterial
+from tests.svcmesh.net.rpc.wire import RawMethods, raw
 from tests.svcmesh.net.tls.certificates import make_certificate
 
 KEY = b"k" * 16
@@ -44,8 +41,8 @@ async def token_of_caller(_: object, __: float) -> object:
 
 @asynccontextmanager
 async def listening(server: AgentRpc, *callers: RpcPool) -> AsyncIterator[tuple[str, int]]:
-    method = RpcMethod(token_of_caller, AllowedCallers.ALL)
-    server.create_server({"token": method}, {"enroll": method}, None)
+    offers, enrollment = (RawMethods({name: token_of_caller}) for name in ("token", "enroll"))
+    server.create_server(offers, enrollment, None)
     try:
         yield await server.server.start("127.0.0.1", 0)
     finally:
@@ -56,7 +53,7 @@ async def listening(server: AgentRpc, *callers: RpcPool) -> AsyncIterator[tuple[
 
 async def counts_as_server(server: AgentRpc, caller: AgentRpc) -> bool:
     async with listening(server, caller.pool) as address:
-        return await caller.pool.call(address, "token", None, timeout_s=30) is None
+        return await caller.pool.call(address, raw("token"), timeout_s=30) is None
 
 
 @pytest.mark.parametrize("settings", [ACLS, ACLS + TRANSITION, ""])
@@ -80,7 +77,7 @@ async def test_token_is_not_sent_to_another_datacenter_in_plaintext() -> None:
         TOKEN.set("secret")
         for datacenter, is_sent in ("dc1", True), ("dc2", False):
             seen = await caller.pool.call(
-                address, "token", None, timeout_s=30, datacenter=datacenter
+                address, raw("token"), timeout_s=30, datacenter=datacenter
             )
             assert (seen == "secret") is is_sent
 
@@ -107,9 +104,9 @@ async def test_enrollment_connection_is_anonymous_and_limited_to_enrollment(tmp_
     server, client = issuing_server_and_client(tmp_path)
     pool = RpcPool(policy=structs.replace(client.enrollment_policy(), prove=str))
     async with listening(server, pool) as address:
-        assert await pool.call(address, "enroll", None, timeout_s=30) == ANONYMOUS
+        assert await pool.call(address, raw("enroll"), timeout_s=30) == ANONYMOUS
         with pytest.raises(RpcError) as caught:
-            await pool.call(address, "token", None, timeout_s=30)
+            await pool.call(address, raw("token"), timeout_s=30)
         assert caught.value.code == "unknown-method"
 
 
@@ -122,22 +119,10 @@ async def test_issued_certificate_never_counts_as_a_server(tmp_path: Path) -> No
     pool = RpcPool(policy=policy)
     async with listening(server, pool) as address:
         server.trust_client_ca(ca.pem)
-        assert await pool.call(address, "token", None, timeout_s=30) == ANONYMOUS
+        assert await pool.call(address, raw("token"), timeout_s=30) == ANONYMOUS
 
 
 def test_issued_certificate_is_valid_only_for_clients() -> None:
     certificate = x509.load_pem_x509_certificate(issue(ClientCa("secret"))[0])
     usages = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
     assert [*usages] == [ExtendedKeyUsageOID.CLIENT_AUTH]
-
-
-def test_certificate_requires_write_access_to_the_node() -> None:
-    unused: Any = None
-    issuer = auto_encrypt.CertificateIssuer(
-        unused, unused, unused, datacenter="dc1", requires_gossip_key=True
-    )
-    missing = issuer.methods[auto_encrypt.METHOD].requires
-    policy = 'node "n1" { policy = "write" } node "n2" { policy = "read" }'
-    authorizer = Authorizer(parse_policy(policy).rules)
-    assert missing(authorizer, ["n1", b"", b""]) is None
-    assert missing(authorizer, ["n2", b"", b""]) is not None

@@ -5,6 +5,8 @@ from collections.abc import AsyncGenerator, Callable, Sequence
 from functools import partial
 from typing import IO, Any
 
+from msgspec import convert
+
 from svcmesh.acl.authorizer import Authorizer
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.lib.loop.callbacks import resolve_future
@@ -14,6 +16,12 @@ from svcmesh.lib.ranking import TopMatches
 from svcmesh.mesh.records import pack_records
 from svcmesh.mesh.table import MeshTable
 from svcmesh.raft.types import ServerId
+from svcmesh.store.forwarding.operator_messages import (
+    ClusterHealth,
+    RaftConfiguration,
+    RaftPeer,
+    ServerHealth,
+)
 from svcmesh.store.forwarding.search import SearchRequest, StoreFound, StoreMatch, search
 from svcmesh.store.results import (
     ConsistencyMode,
@@ -39,14 +47,14 @@ class FakeOperator:
         self.calls: list[tuple[str, ...]] = []
         self.failure: Exception | None = None
 
-    async def configuration(self, mode: ConsistencyMode) -> dict[str, Any]:
+    async def configuration(self, mode: ConsistencyMode) -> RaftConfiguration:
         self._record("configuration", mode.value)
-        return {"servers": [_server("a"), _server("b")], "index": 7}
+        return RaftConfiguration([convert(_server(id_), RaftPeer) for id_ in "ab"], index=7)
 
-    async def health(self) -> dict[str, Any]:
+    async def health(self) -> ClusterHealth:
         self._record("health")
-        servers = [_server("a"), _server("b")]
-        return {"is_healthy": False, "tolerance": 0, "leader": "a", "servers": servers}
+        servers = [convert(_server(id_), ServerHealth) for id_ in "ab"]
+        return ClusterHealth(is_healthy=False, tolerance=0, leader="a", servers=servers)
 
     async def remove(self, kind: str, value: str) -> None:
         self._record("remove", kind, value)

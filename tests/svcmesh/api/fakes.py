@@ -61,6 +61,7 @@ from svcmesh.services.local import LocalSettings, LocalState
 from svcmesh.telemetry.log_streams import LogStreams
 from svcmesh.telemetry.metrics import Metrics
 from tests.svcmesh.api.fake_store import FakeMeshStore, FakeStoreParts
+from tests.svcmesh.net.rpc.wire import on_the_wire
 
 NODE_ID = "11111111-2222-3333-4444-555555555555"
 
@@ -443,6 +444,7 @@ class FakeRemote:
     def round_trip_s(self, datacenter: str) -> float:
         return 0.0
 
+    @on_the_wire
     async def call(
         self,
         datacenter: str,

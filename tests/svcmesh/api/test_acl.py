@@ -21,8 +21,9 @@ from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.acl.logins import LoginError, identify, read_config
 from svcmesh.acl.records import ANONYMOUS, GLOBAL_MANAGEMENT, Token, encode_record
 from svcmesh.acl.resolver import AclResolver, ResolvedToken
-from svcmesh.api import HttpApi, acl
+from svcmesh.api import HttpApi
 from svcmesh.api.acl.issuers import IssuerKeys
+from svcmesh.api.common.forwarded_messages import LeaderRequest
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.store.results import NoLeaderError
@@ -518,9 +519,8 @@ async def test_non_leader_forwards_requests_with_their_token() -> None:
         await with_tokens(agent)
         api = HttpApi(leader)
 
-        async def forward(method: str, request: object, *, hops: int, **_: object) -> object:
-            assert method == acl.METHOD
-            return await api.serve_agent([request, hops + 1], 10.0)
+        async def forward(request: LeaderRequest, **_: object) -> object:
+            return await api.serve_agent(request, 10.0)
 
         agent.store.is_leader, agent.store.forward = False, forward
         call = Caller(client)

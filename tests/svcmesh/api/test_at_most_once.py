@@ -11,6 +11,7 @@ from svcmesh.store.forwarding.forwarder import Forwarder
 from tests.svcmesh.api.client import Client
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.net.rpc.simulated_pool import SimulatedPool
+from tests.svcmesh.net.rpc.wire import on_the_wire
 from tests.svcmesh.store.forwarding.test_hung_server import SERVERS
 
 
@@ -31,6 +32,7 @@ async def test_request_for_the_leader_is_not_sent_again(
     sent: list[str] = []
 
     class Closing(SimulatedPool):
+        @on_the_wire
         async def call(self, _: object, name: str, __: object, *, timeout_s: float) -> None:
             sent.append(name)
             raise RpcClosedError("the connection closed")

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from svcmesh.api import HttpApi
-from svcmesh.api.common.leader import METHOD
+from svcmesh.api.common.forwarded_messages import LeaderRequest, PackedRequest, PackedResponse
 from svcmesh.store.forwarding.acl import AclStore
 from svcmesh.store.forwarding.forwarder import Forwarder
 from svcmesh.store.results import NoLeaderError
@@ -16,9 +16,12 @@ from tests.svcmesh.api.client import serving
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.api.test_acl import ROOT, agent_with_acls, with_tokens
 from tests.svcmesh.net.rpc.simulated_pool import SimulatedPool
+from tests.svcmesh.net.rpc.wire import handler_of, on_the_wire
 from tests.svcmesh.store.forwarding.test_hung_server import SERVERS
 
 LEADER, FOLLOWER, _ = SERVERS
+REQUEST = LeaderRequest(PackedRequest("GET", "/v1/acl/policies", {}, b"", "n1", ""), hops=0)
+UNCHANGED = PackedResponse(200, {}, b"unchanged", "")
 
 
 class FollowerConnection(SimulatedPool):
@@ -29,14 +32,16 @@ class FollowerConnection(SimulatedPool):
         self.api = HttpApi(FakeAgent())
         self.api._components = SimpleNamespace(store=SimpleNamespace(access=follower))
 
-    async def call(self, _to, _method, body, *, timeout_s):
-        return await asyncio.wait_for(self.api.serve_agent(body, timeout_s), timeout_s)
+    @on_the_wire
+    async def call(self, _to, method, body, *, timeout_s):
+        serve = handler_of(self.api.methods, method)
+        return await asyncio.wait_for(serve(body, timeout_s), timeout_s)
 
 
 @pytest.mark.parametrize("wait_s", [5, 15, 300])
 def test_blocking_query_through_a_follower_returns_after_its_wait_time(wait_s):
     async def main():
-        to_leader = SimulatedPool(lambda *_: asyncio.sleep(wait_s, "unchanged"))
+        to_leader = SimulatedPool(lambda *_: asyncio.sleep(wait_s, UNCHANGED))
         raft = SimpleNamespace(
             id=FOLLOWER.id, leader=LEADER.id, is_leader=False, is_active=True, last_contact_ms=0
         )
@@ -46,9 +51,9 @@ def test_blocking_query_through_a_follower_returns_after_its_wait_time(wait_s):
         client = AclStore(
             Forwarder(FollowerConnection(follower), lambda: [FOLLOWER], None, Random(1)), None
         )
-        query = client.forward(METHOD, ["GET"], hops=0, is_write=False, waits_s=wait_s)
-        assert await asyncio.wait_for(query, wait_s + 1) == "unchanged"
-        assert to_leader.sent == [(LEADER.name, METHOD)]
+        query = client.forward(REQUEST, is_write=False, waits_s=wait_s)
+        assert await asyncio.wait_for(query, wait_s + 1) == UNCHANGED
+        assert to_leader.sent == [(LEADER.name, REQUEST.METHOD)]
 
     virtual.run(main())
 
@@ -62,9 +67,10 @@ def test_retry_after_a_leader_failure_does_not_restart_the_wait():
             if len(timeouts) == 1:
                 await asyncio.sleep(200)
                 raise NoLeaderError
+            return LEADER, UNCHANGED
 
-        client = AclStore(SimpleNamespace(call=call), None)
-        await client.forward(METHOD, ["GET"], hops=0, is_write=False, waits_s=300)
+        client = AclStore(SimpleNamespace(send=call), None)
+        await client.forward(REQUEST, is_write=False, waits_s=300)
         assert timeouts == pytest.approx([310, 110], abs=0.1)
 
     virtual.run(main())
@@ -79,9 +85,9 @@ def test_follower_stops_forwarding_once_it_is_elected():
             raft.is_leader = True
             raise NoLeaderError
 
-        follower = AclStore(SimpleNamespace(call=call), SimpleNamespace(consensus=raft))
+        follower = AclStore(SimpleNamespace(send=call), SimpleNamespace(consensus=raft))
         with pytest.raises(NoLeaderError):
-            await follower.forward(METHOD, ["GET"], hops=0, is_write=False)
+            await follower.forward(REQUEST, is_write=False)
         assert attempts == [False]
 
     virtual.run(main())

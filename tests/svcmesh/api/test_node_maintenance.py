@@ -6,7 +6,8 @@ import pytest
 
 from svcmesh.catalog.records import NodeId
 from svcmesh.catalog.replica.changes import NodeHealthChanged
-from svcmesh.cluster.remote_commands.command import UNREACHED, RemoteCommand, RemoteCommandError
+from svcmesh.cluster.remote_commands.command import RemoteCommand, RemoteCommandError
+from svcmesh.net.rpc import ErrorCode
 from tests.svcmesh.api.client import serving
 from tests.svcmesh.api.fakes import FakeAgent
 
@@ -14,7 +15,7 @@ from tests.svcmesh.api.fakes import FakeAgent
 @pytest.mark.parametrize(("is_alive", "text"), [(True, "unreachable"), (False, "n1 has failed")])
 async def test_error_says_whether_the_node_has_failed(is_alive: bool, text: str) -> None:
     async def send(_: RemoteCommand) -> None:
-        raise RemoteCommandError(UNREACHED, "unreachable")
+        raise RemoteCommandError(ErrorCode.UNREACHED, "unreachable")
 
     agent = FakeAgent()
     agent.remote_commands = SimpleNamespace(send=send)

@@ -11,6 +11,7 @@ from tests.svcmesh.api import test_acl
 from tests.svcmesh.api.client import http_api, serving
 from tests.svcmesh.api.fakes import FakeAgent, config
 from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls, call_as
+from tests.svcmesh.net.rpc.wire import handler_of
 
 
 @pytest.mark.parametrize(
@@ -56,7 +57,9 @@ async def test_default_token_does_not_apply_to_a_forwarded_request() -> None:
     api = http_api(agent)
     for token, expected in (None, 403), (ANONYMOUS, 403), ("own", 200):
         TOKEN.set(token)
-        status, *_ = await api.serve_datacenter(["PUT", "/v1/kv/k", {}, b"1", "n2", ""], 5.0)
+        status, *_ = await handler_of(api.remote_methods, "http")(
+            ["PUT", "/v1/kv/k", {}, b"1", "n2", ""], 5.0
+        )
         assert status == expected
     await api.close()
     await agent.close()

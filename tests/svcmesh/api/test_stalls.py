@@ -10,7 +10,7 @@ import pytest
 
 from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
 from svcmesh.acl.denials import Denials
-from svcmesh.acl.reports import Report
+from svcmesh.acl.reports import DenialReport
 from svcmesh.acl.resolver import UNKNOWN
 from svcmesh.catalog.records import Body, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.bodies import body_key
@@ -96,7 +96,9 @@ def test_denial_reports_of_many_agents_do_not_stall_the_loop() -> None:
         denials.record(
             UNKNOWN.accessor, RequiredAccess(Resource.KEY, AccessLevel.READ, f"{number % 10}/a")
         )
-    reports = {node: Report(False, denials.pack()) for node in map("n{}".format, range(NODES))}
+    reports = {
+        node: DenialReport("n1", False, denials.pack()) for node in map("n{}".format, range(NODES))
+    }
 
     async def work(watch: Callable[[], None]) -> None:
         agent = agent_with_acls(Tokens({"root": "acl:w:*"}))

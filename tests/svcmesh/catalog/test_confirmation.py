@@ -12,7 +12,8 @@ from svcmesh.catalog.catalog import Catalog, LocalNode
 from svcmesh.catalog.confirmation import WriteConfirmation
 from svcmesh.catalog.records import NodeRecord
 from svcmesh.catalog.replica.relay import TreeRelay
-from svcmesh.net.rpc import Address, Body, RpcError, RpcPool
+from svcmesh.net.rpc import Address, RpcError, RpcPool
+from tests.svcmesh.net.rpc.wire import handler_of, on_the_wire
 
 
 class Pair:
@@ -40,11 +41,12 @@ class Pair:
             catalog.member_alive(member, member, is_peer=True)
         return catalog
 
-    async def call(self, _: Address, __: str, body: Body, *, timeout_s: float) -> Any:
+    @on_the_wire
+    async def call(self, _: Address, method: str, body: Any, *, timeout_s: float) -> Any:
         if self.error is not None:
             raise self.error
         await self.is_responsive.wait()
-        answer = await self._serving.handle(body, timeout_s)
+        answer = await handler_of(self._serving.methods, method)(body, timeout_s)
         self.is_lossy = False
         return answer
 
@@ -121,7 +123,7 @@ async def test_server_that_has_caught_up_is_awaited_again(monkeypatch: pytest.Mo
 async def test_server_of_an_earlier_release_is_not_awaited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(confirmation, "CONFIRM_S", 3600.0)
     pair = Pair()
-    pair.error = RpcError("unknown-method", confirmation.METHOD)
+    pair.error = RpcError("unknown-method", confirmation.ConfirmRecords.METHOD)
     await asyncio.wait_for(pair.write("db"), 30)
     assert pair.writer.view.node("db") is not None
     await pair.close()

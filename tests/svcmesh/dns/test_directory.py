@@ -40,6 +40,7 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc.token_context import TOKEN
 from tests.dnsserver.fakes import Client, query
 from tests.svcmesh.api.test_permissions import Tokens
+from tests.svcmesh.net.rpc.wire import handler_of
 
 A = NodeId("aaaaaaaa-0000-0000-0000-000000000000")
 WEB = ServiceRecord(
@@ -243,8 +244,8 @@ def test_remote_lookup_is_filtered_by_the_callers_token() -> None:
             view_with_web(), is_ready=lambda: True, rng=Random(1), resolver=resolver
         )
         TOKEN.set(token)
-        _, found = await names.methods["names.service"](["web", None, "", 0.0], 1.0)
-        _, node = await names.methods["names.node"](["a", None, "", 0.0], 1.0)
+        _, found = await handler_of(names.methods, "names.service")(["web", None, "", 0.0], 1.0)
+        _, node = await handler_of(names.methods, "names.node")(["a", None, "", 0.0], 1.0)
         return len(found), node is not None
 
     assert asyncio.run(ask("see")) == (1, True)
@@ -269,7 +270,7 @@ async def test_remote_lookup_records_the_permission_that_hides_all_instances(
         view_with_web(), is_ready=lambda: True, rng=Random(1), resolver=resolver
     )
     TOKEN.set("caller")
-    await names.methods["names.service"](["web", None, "", 0.0], 1.0)
+    await handler_of(names.methods, "names.service")(["web", None, "", 0.0], 1.0)
     denials = resolver.denials.by_token().get("of-caller", [])
     assert [rule for rule, _ in missing_rules(denials)] == rules
 

@@ -23,12 +23,13 @@ from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.dns import remote, remote_codec
 from svcmesh.dns.remote import RemoteNames
-from svcmesh.dns.remote_codec import NODE, SERVICE
+from svcmesh.dns.remote_codec import LookupNode, LookupService
 from svcmesh.dns.remote_methods import RemoteDnsEndpoint
 from svcmesh.errors import DecodeError
 from svcmesh.net.rpc import RpcError
 from svcmesh.net.rpc.token_context import TOKEN
 from tests.patience import until
+from tests.svcmesh.net.rpc.wire import RawMethods, handler_of, on_the_wire, raw
 
 A = NodeId("aaaaaaaa-0000-0000-0000-000000000000")
 
@@ -70,6 +71,7 @@ class RemoteDatacenter:
     def round_trip_s(self, datacenter: str) -> float:
         return self.delay_s
 
+    @on_the_wire
     async def call(
         self,
         datacenter: str,
@@ -89,7 +91,7 @@ class RemoteDatacenter:
             await asyncio.Event().wait()
         if self.delay_s:
             await asyncio.sleep(self.delay_s)
-        task = asyncio.ensure_future(self.names.methods[method](body, timeout_s))
+        task = asyncio.ensure_future(handler_of(self.names.methods, method)(body, timeout_s))
         self.waiting.add(task)
         try:
             return await task
@@ -401,7 +403,9 @@ def test_server_with_a_partial_catalog_reports_unreachable_for_unknown_names() -
     async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
         there.is_partial = True
         with pytest.raises(RpcError) as refused:
-            await there.call("dc2", SERVICE, ["nope", None, "", 0.0], timeout_s=1.0)
+            await there.call(
+                "dc2", raw(LookupService.METHOD, ["nope", None, "", 0.0]), timeout_s=1.0
+            )
         assert refused.value.code == "unreachable"
         assert await web(names) == [BLUE], "known names are still served"
 
@@ -412,8 +416,10 @@ def test_version_from_another_server_does_not_block() -> None:
     async def scenario(_: RemoteNames, there: RemoteDatacenter) -> None:
         other = RemoteDnsEndpoint(there.view, is_ready=lambda: True, rng=Random(1))
         body = ["web", None, "", 0.0]
-        version, _instances = await other.methods[SERVICE](body, 1.0)
-        answer = await there.call("dc2", SERVICE, ["web", None, version, 600.0], timeout_s=600.0)
+        version, _instances = await handler_of(other.methods, LookupService.METHOD)(body, 1.0)
+        answer = await there.call(
+            "dc2", raw(LookupService.METHOD, ["web", None, version, 600.0]), timeout_s=600.0
+        )
         assert isinstance(answer, list)
         assert answer[0] != version
 
@@ -425,9 +431,9 @@ def test_version_from_another_server_does_not_block() -> None:
 )
 def test_malformed_request_is_rejected(body: object) -> None:
     async def scenario(_: RemoteNames, there: RemoteDatacenter) -> None:
-        for method in (SERVICE, NODE):
+        for method in (LookupService.METHOD, LookupNode.METHOD):
             with pytest.raises(RpcError) as refused:
-                await there.call("dc2", method, body, timeout_s=1.0)
+                await there.call("dc2", raw(method, body), timeout_s=1.0)
             assert refused.value.code == "refused"
 
     run(scenario)
@@ -454,14 +460,16 @@ GOOD = ["n1", "10.0.0.1", {}, "", ""]
 )
 def test_malformed_response_counts_as_unreachable(answer: object) -> None:
     with pytest.raises(DecodeError):
-        remote_codec.unpack_service_untrusted(answer)
+        LookupService.response_untrusted(answer)
 
     async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
         async def say(_: object, __: float) -> object:
             return answer
 
-        methods: Mapping[str, Callable[..., Coroutine[None, None, object]]] = {SERVICE: say}
-        there.names = type("Names", (), {"methods": methods})()
+        methods: Mapping[str, Callable[..., Coroutine[None, None, object]]] = {
+            LookupService.METHOD: say
+        }
+        there.names = type("Names", (), {"methods": RawMethods(methods)})()
         assert await web(names) is RemoteLookupFailure.UNREACHABLE
 
     run(scenario)

@@ -19,6 +19,7 @@ from tests import virtual
 from tests.svcmesh.api.fakes import config
 from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls
 from tests.svcmesh.dns.test_remote import A, RemoteDatacenter
+from tests.svcmesh.net.rpc.wire import raw
 
 UNREACHABLE = RemoteLookupFailure.UNREACHABLE
 
@@ -268,7 +269,9 @@ async def test_subset_of_a_large_service_is_random(monkeypatch: pytest.MonkeyPat
     there = RemoteDatacenter()
     there.service("web-2", tags=("other",))
     body = ["web", None, "", 0.0]
-    responses = [await there.call("dc2", "names.service", body, timeout_s=1.0) for _ in range(20)]
+    responses = [
+        await there.call("dc2", raw("names.service", body), timeout_s=1.0) for _ in range(20)
+    ]
     assert len({*map(repr, responses)}) == 2
 
 

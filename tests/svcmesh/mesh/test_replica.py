@@ -23,6 +23,7 @@ from svcmesh.net.rpc import RpcError
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 from svcmesh.store.results import NoLeaderError
 from tests.svcmesh.api.fake_store import FakeMeshStore, FakeStoreParts
+from tests.svcmesh.net.rpc.wire import handler_of, on_the_wire
 from tests.virtual import run
 
 SERVER = ("10.0.0.1", 8300)
@@ -35,7 +36,7 @@ class World:
         self.parts = FakeStoreParts()
         self.store = FakeMeshStore(self.parts)
         offer = MeshEndpoint(self.store, datacenter="dc1", domains=[], is_enabled=True)
-        self.methods = {name: one.handler for name, one in offer.methods.items()}
+        self.methods = offer.methods
         self.refuses = False
         self.asked: list[tuple[str, str | None]] = []
         self.disk = GroupCommitter(DataDir(None))
@@ -46,12 +47,13 @@ class World:
         calls: Any = self
         return ServerSync(calls, lambda: [SERVER], tokens, node_name=node, rng=Random(1))
 
+    @on_the_wire
     async def call(self, server: object, method: str, body: Any, *, timeout_s: float) -> Any:
         assert server == SERVER
         self.asked.append((method, TOKEN.get()))
         if self.refuses:
             raise RpcError("refused", "Permission denied")
-        return await self.methods[method](body, timeout_s)
+        return await handler_of(self.methods, method)(body, timeout_s)
 
 
 def scene(work: Callable[[World], Coroutine[None, None, None]]) -> None:
@@ -116,7 +118,7 @@ def test_connection_reports_are_repeated_and_expire_when_the_agent_stops() -> No
         client, server = (
             ConnectionReports(world.reached_from(one), world.disk) for one in ("n1", "s1")
         )
-        world.methods = {name: one.handler for name, one in server.methods.items()}
+        world.methods = server.methods
         reporting = asyncio.create_task(client.run())
         await asyncio.sleep(2 * ALIVE_S)
         assert world.asked == []  # There is nothing to report.

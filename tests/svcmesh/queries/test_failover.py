@@ -3,7 +3,7 @@
 import asyncio
 import gc
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
@@ -16,14 +16,15 @@ from svcmesh.cluster.wan.topology import DcPlace
 from svcmesh.net.rpc import RpcError
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.queries import failover
-from svcmesh.queries.codec import pack_query
+from svcmesh.queries.codec import ExecuteQuery, pack_query
 from svcmesh.queries.execution import QueryNotFoundError, QuerySource
-from svcmesh.queries.failover import EXECUTE, QueryFailover, Requester
+from svcmesh.queries.failover import QueryFailover, Requester
 from svcmesh.queries.remote_methods import QueryMethods
 from svcmesh.queries.result_cache import QueryResult, QueryUnavailableError
 from tests.patience import until
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls
+from tests.svcmesh.net.rpc.wire import handler_of, on_the_wire
 from tests.svcmesh.queries.records import query_record
 
 QUERY = query_record("q", nearest_n=1, datacenters=("dc3", "dc9", "DC2", "dc4"), near="_agent")
@@ -61,6 +62,7 @@ class Datacenters:
         self.order_lookups += 1
         return [DcPlace(name, ()) for name in self.order]
 
+    @on_the_wire
     async def call(
         self,
         datacenter: str,
@@ -78,10 +80,8 @@ class Datacenters:
         if datacenter in self.failures:
             raise self.failures[datacenter]
         agent = self.agents.get(datacenter) or FakeAgent()
-        methods: Mapping[str, Callable[[Any, float], Awaitable[Any]]] = QueryMethods(
-            agent.queries, lambda: True
-        ).methods
-        return await methods[method](body, timeout_s)
+        methods = QueryMethods(agent.queries, lambda: True).methods
+        return await handler_of(methods, method)(body, timeout_s)
 
 
 def found(outcome: QueryResult) -> tuple[str, int, list[str]]:
@@ -141,7 +141,7 @@ def test_token_embedded_in_a_remote_query_grants_no_access() -> None:
     async def work() -> None:
         agent = agent_with_acls(Tokens({"root": "node:r:* service:r:*", "anonymous": ""}))
         add(agent, "near")
-        execute = QueryMethods(agent.queries, lambda: True).methods[EXECUTE]
+        execute = handler_of(QueryMethods(agent.queries, lambda: True).methods, ExecuteQuery.METHOD)
         for token in ("accessor:of-root", "root", ""):
             packed = pack_query(query_record("q", token=token))
             assert await execute([packed, 0], 1.0) == []
@@ -284,6 +284,7 @@ def test_forwarded_query_does_not_fail_over_again() -> None:
         bodies: list[Any] = []
 
         class Recording(Datacenters):
+            @on_the_wire
             async def call(self, datacenter: str, method: str, body: Any, **_: Any) -> Any:
                 bodies.append(failover.unpack_query_untrusted(body[0]))
                 return []
@@ -315,9 +316,10 @@ def test_named_query_is_executed_in_the_remote_datacenter() -> None:
 @pytest.mark.parametrize("body", [None, [], ["x"], [["id", b"x"], 1], [1, 2, 3], ["q", 7, 0]])
 def test_malformed_rpc_is_rejected(body: object) -> None:
     async def work() -> None:
-        for handle in QueryMethods(FakeAgent().queries, lambda: True).methods.values():
+        methods = QueryMethods(FakeAgent().queries, lambda: True).methods
+        for name in methods:
             with pytest.raises(RpcError) as caught:
-                await handle(body, 1.0)
+                await handler_of(methods, name)(body, 1.0)
             assert caught.value.code == "refused"
 
     in_loop(work)
@@ -329,6 +331,7 @@ def test_malformed_rpc_is_rejected(body: object) -> None:
 def test_malformed_response_is_treated_as_no_response(answer: object) -> None:
     async def work() -> None:
         class Odd(Datacenters):
+            @on_the_wire
             async def call(self, datacenter: str, method: str, body: Any, **_: Any) -> Any:
                 return answer
 

@@ -13,14 +13,16 @@ from svcmesh.cluster.wan.errors import UnreachableError
 from svcmesh.dns.directory import CatalogDirectory
 from svcmesh.net.rpc import RpcError
 from svcmesh.queries import result_cache
+from svcmesh.queries.codec import ExecuteNamedQuery
 from svcmesh.queries.execution import QuerySource
-from svcmesh.queries.failover import NAMED, QueryFailover, Requester
+from svcmesh.queries.failover import QueryFailover, Requester
 from svcmesh.queries.remote_methods import QueryMethods
 from svcmesh.queries.result_cache import QueryUnavailableError
 from tests import virtual
 from tests.svcmesh.api.client import serving
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls
+from tests.svcmesh.net.rpc.wire import handler_of
 from tests.svcmesh.queries.records import query_record
 from tests.svcmesh.queries.test_failover import Datacenters, add, found
 
@@ -183,8 +185,9 @@ def test_server_reports_a_failed_failover_without_appearing_unreachable() -> Non
     async def scenario() -> None:
         world = World()
         world.fail("dc2")
+        methods = QueryMethods(world.agent.queries, lambda: True).methods
         with pytest.raises(RpcError) as caught:
-            await QueryMethods(world.agent.queries, lambda: True).methods[NAMED](["q", "", 0], 1.0)
+            await handler_of(methods, ExecuteNamedQuery.METHOD)(["q", "", 0], 1.0)
         assert caught.value.code == "query-unavailable"
 
     virtual.run(scenario())
@@ -222,7 +225,9 @@ async def test_http_fails_in_an_outage_unless_it_accepts_the_last_result(
         assert (failed.status, "datacenter dc2" in failed.text) == (500, True)
         server = HttpApi(world.agent)
         forwarded = ["GET", "/v1/query/q/execute?cached", {}, b"", "n2", ""]
-        assert (await server.serve_datacenter(forwarded, 1.0))[0] == 500, "the origin has the cache"
+        assert (await handler_of(server.remote_methods, "http")(forwarded, 1.0))[0] == 500, (
+            "the origin has the cache"
+        )
         await server.close()
 
 

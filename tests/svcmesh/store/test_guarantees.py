@@ -20,6 +20,7 @@ from svcmesh.store.state.entries import encode_forwarded
 from svcmesh.store.state.operations import KvOperation
 from svcmesh.store.state.reads import KvChanges, KvGet, KvList, ReadTransaction, SessionList
 from tests import virtual
+from tests.svcmesh.net.rpc.wire import handler_of
 from tests.svcmesh.store.server.test_consensus import IDS
 from tests.svcmesh.store.servers import Cluster, cluster, put, spin_until
 
@@ -43,7 +44,7 @@ LEADER_READS: dict[str, Read] = {
 }
 ALL_READS: dict[str, Read] = {
     **LEADER_READS,
-    "snapshot": lambda store: store.snapshots.handle_open("default", 1.0),
+    "snapshot": lambda store: handler_of(store.snapshots.methods, "snapshot.open")("default", 1.0),
 }
 
 
@@ -286,7 +287,7 @@ def test_server_does_not_forward_writes_that_waited_while_it_was_paused() -> Non
             async def is_forwarded() -> bool:
                 before = follower.forwarder.counters["rpc"]
                 with pytest.raises(RpcError, match="No cluster leader"):
-                    await follower.methods["store.writes"].handler(body, 10.0)
+                    await handler_of(follower.methods, "store.writes")(body, 10.0)
                 return bool(follower.forwarder.counters["rpc"] > before)
 
             assert await is_forwarded()

@@ -15,6 +15,7 @@ from svcmesh.store.server_connectivity import (
     ConnectivityMonitor,
 )
 from tests import virtual
+from tests.svcmesh.net.rpc.wire import on_the_wire
 
 SERVERS = [KnownServer(name, name, (name, 8300), 1, ServerLiveness.ALIVE) for name in ("a", "b")]
 
@@ -23,6 +24,7 @@ class Calls:
     def __init__(self, **failures: RpcRefusedError) -> None:
         self.failures = failures
 
+    @on_the_wire
     async def call(self, to: tuple[str, int], *_: object, timeout_s: float) -> Any:  # as a server
         if (failure := self.failures.get(to[0])) is not None:
             raise failure
@@ -55,6 +57,7 @@ class FailingCalls(Calls):
         self.asked = 0
         self._cut_at, self._why = cut_at, why
 
+    @on_the_wire
     async def call(self, to: tuple[str, int], *_: object, timeout_s: float) -> Any:
         self.asked += 1
         if asyncio.get_running_loop().time() >= self._cut_at:

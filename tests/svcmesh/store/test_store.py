@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -12,14 +13,15 @@ from hypothesis import strategies as st
 
 from gossip.serf.events import MemberStatus
 from svcmesh.acl.authorizer import EVERYTHING
-from svcmesh.acl.rpc_methods import RpcMethod
 from svcmesh.acl.token_sync import NOTHING
+from svcmesh.agent.rpc_authorization import authorized_methods
 from svcmesh.catalog.catalog import Catalog, LocalNode
 from svcmesh.cluster.lan.servers import Servers
 from svcmesh.errors import SvcmeshError
 from svcmesh.mesh.serving import packed_update
 from svcmesh.net.rpc import RpcError, RpcPool, RpcRefusedError
 from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
+from svcmesh.store.forwarding.operator_messages import ClusterHealth
 from svcmesh.store.forwarding.search import SearchRequest
 from svcmesh.store.results import ConsistencyMode
 from svcmesh.store.server.membership_rules import AutopilotSettings
@@ -29,6 +31,7 @@ from svcmesh.store.state.commands import KvSet
 from svcmesh.store.state.reads import AnyQuery, KvGet, KvList, ReadTransaction, SessionGet
 from svcmesh.store.store import ConsistentStore
 from tests.svcmesh.api.fakes import member
+from tests.svcmesh.net.rpc.wire import handler_of, on_the_wire
 
 OUR_ID = "00000000-0000-4000-8000-000000000001"
 
@@ -64,10 +67,7 @@ BODIES = st.recursive(LEAVES, lambda inner: st.lists(inner, max_size=7), max_lea
 def test_rpc_methods_respond_to_or_reject_arbitrary_bodies(bodies: list[object]) -> None:
     async def scenario() -> None:
         store = server_store()
-        calls = [
-            method.handler for method in store.methods.values() if isinstance(method, RpcMethod)
-        ]
-        for method in calls:
+        for method in authorized_methods(store.methods, None).calls.values():
             for body in bodies:
                 # Nothing is written, so blocking queries time out.
                 with suppress(RpcError, TimeoutError):
@@ -109,12 +109,14 @@ UNLOADED_READS: dict[str, Callable[[Any], Awaitable[object]]] = {
         ReadTransaction([]), mode=ConsistencyMode.STALE
     ),
     "snapshot": lambda store: store.snapshots.save(ConsistencyMode.STALE),
-    "snapshot-rpc": lambda store: store.snapshots.handle_open("stale", 1.0),
+    "snapshot-rpc": lambda store: handler_of(store.snapshots.methods, "snapshot.open")(
+        "stale", 1.0
+    ),
     "search": lambda store: store.search.find(SearchRequest(("k",), 5), EVERYTHING),
     "mesh": lambda store: store.mesh.use(),
     "mesh-replica": lambda store: packed_update(store.mesh, NOTHING),
     "token-secrets": lambda store: store.tokens.find_secrets(["accessor"]),
-    "token-replica": lambda store: store.methods["acl.book"].handler(["n2", 0, 0], 1.0),
+    "token-replica": lambda store: handler_of(store.methods, "acl.book")(["n2", 0, 0], 1.0),
 }
 
 
@@ -136,14 +138,13 @@ def test_server_rejects_reads_until_its_state_is_loaded(
 def test_live_server_that_does_not_respond_to_the_leader_is_reported() -> None:
     """For example a server with a full disk, which other agents cannot otherwise detect."""
 
-    async def health() -> dict[str, object]:
+    async def health() -> ClusterHealth:
         shown = [("a", "alive", 0.0), ("b", "alive", 7.2), ("c", "failed", 60.0)]
-        return {
-            "servers": [
-                {"name": name, "presence": presence, "last_contact_s": contact_s}
-                for name, presence, contact_s in shown
-            ]
-        }
+        servers = [
+            SimpleNamespace(name=name, presence=presence, last_contact_s=contact_s)
+            for name, presence, contact_s in shown
+        ]
+        return ClusterHealth(is_healthy=False, tolerance=0, servers=servers)
 
     async def problems() -> list[str]:
         store = server_store()
@@ -160,6 +161,7 @@ def test_live_server_that_does_not_respond_to_the_leader_is_reported() -> None:
 class Closed(RpcPool):
     """An RPC pool whose connections are all rejected."""
 
+    @on_the_wire
     async def call(self, *_: object, **__: object) -> object:
         raise RpcRefusedError("our certificate has expired", is_listening=True)
 

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
 
 from msgspec import Meta
 
-from svcmesh.net.rpc.bodies import read_untrusted
+from svcmesh.acl.rpc_methods import SelfAuthorizingRpc
 
 if TYPE_CHECKING:
     from svcmesh.cluster.wan.summaries.counting import ServiceCount
@@ -36,6 +36,13 @@ class GlobalService(NamedTuple):
 _Services = Annotated[list[GlobalService], Meta(max_length=SERVICES_MAX)]
 
 
+class ListGlobalServices(SelfAuthorizingRpc[_Services], frozen=True):
+    """Asks a local server for the services of all datacenters that the token may read."""
+
+    METHOD = "wan.services"
+    IS_BARE = True
+
+
 def global_services(
     summaries: Iterable[tuple[str, Mapping[str, "Entry"]]],
     own: str,
@@ -59,9 +66,3 @@ def global_services(
                 place = DatacenterCount(datacenter, instances, healthy, version)
                 places.setdefault(name, []).append(place)
     return [GlobalService(name, tuple(places[name])) for name in sorted(places)]
-
-
-def unpack_services_untrusted(value: object) -> list[GlobalService]:
-    """Decode a service list from another agent. Raise DecodeError if it is malformed."""
-    services: list[GlobalService] = read_untrusted(value, _Services, "services")
-    return services

@@ -18,6 +18,7 @@ from svcmesh.store.results import NoLeaderError
 from tests.svcmesh.api.client import Client, run, serving
 from tests.svcmesh.api.fakes import FakeAgent, config
 from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls
+from tests.svcmesh.net.rpc.wire import handler_of
 
 Scenario = Callable[[Client, FakeAgent, FakeAgent], Coroutine[None, None, None]]
 
@@ -28,7 +29,7 @@ def run_two(scenario: Scenario, *, is_server: bool = True) -> None:
     async def main(client: Client, local: FakeAgent) -> None:
         remote = FakeAgent(config(datacenter="dc2", node="m1"))
         http = HttpApi(remote)
-        local.remote.others["dc2"] = http.serve_datacenter
+        local.remote.others["dc2"] = handler_of(http.remote_methods, "http")
         try:
             await scenario(client, local, remote)
         finally:
@@ -350,7 +351,7 @@ def test_index_from_a_different_remote_server_does_not_block() -> None:
     async def scenario(client: Client, local: FakeAgent, remote: FakeAgent) -> None:
         index = (await client.get("/v1/catalog/nodes?dc=dc2")).index
         other = HttpApi(remote)
-        local.remote.others["dc2"] = other.serve_datacenter
+        local.remote.others["dc2"] = handler_of(other.remote_methods, "http")
         answer = await client.get(f"/v1/catalog/nodes?dc=dc2&index={index}&wait=5m")
         assert (answer.status, answer.index) == (200, index)
         waiting = asyncio.create_task(client.get(f"/v1/catalog/nodes?dc=dc2&index={index}&wait=5m"))
@@ -400,7 +401,7 @@ async def test_revoked_token_gets_no_cached_response() -> None:
     remote.view.datacenter = "dc2"
     async with serving(local) as client:
         http = HttpApi(remote)
-        local.remote.others["dc2"] = http.serve_datacenter
+        local.remote.others["dc2"] = handler_of(http.remote_methods, "http")
         path, headers = "/v1/catalog/nodes?dc=dc2&cached", {"X-Consul-Token": "a"}
         assert [(await client.get(path, **headers)).headers["X-Cache"] for _ in range(2)] == [
             "MISS",
@@ -420,7 +421,7 @@ async def test_filtered_header_is_omitted_without_a_token() -> None:
     local = agent_with_acls(tokens, 'tokens { default = "a" }')
     async with serving(local) as client:
         http = HttpApi(remote)
-        local.remote.others["dc2"] = http.serve_datacenter
+        local.remote.others["dc2"] = handler_of(http.remote_methods, "http")
         path = "/v1/catalog/nodes?dc=dc2"
         for headers, has_header in (({"X-Consul-Token": "a"}, True), ({}, False)):
             answer = await client.get(path, **headers)

@@ -1,6 +1,7 @@
 import gzip
 import json
 
+from svcmesh.api.common.forwarded_messages import PackedResponse
 from svcmesh.api.common.wan_addresses import prefer_wan, translated_answer
 
 NODE_ADDRESSES = {"lan": "10.0.0.1", "wan": "198.51.100.1"}
@@ -32,8 +33,8 @@ def test_values_without_a_wan_address_are_unchanged() -> None:
 def test_gzipped_response_is_decompressed_for_translation() -> None:
     body = json.dumps({"Address": "a", "TaggedAddresses": {"wan": "b"}}).encode()
     headers = {"Content-Encoding": "gzip", "X-Consul-Index": "7"}
-    answer = translated_answer([200, headers, gzip.compress(body), "run"])
-    assert isinstance(answer, list)
-    assert json.loads(answer[2])["Address"] == "b"
-    assert answer[1] == {"X-Consul-Index": "7", "X-Consul-Translate-Addresses": "true"}
-    assert translated_answer([500, {}, b"No path to datacenter", ""])[0] == 500
+    answer = translated_answer(PackedResponse(200, headers, gzip.compress(body), "run"))
+    assert json.loads(answer.content)["Address"] == "b"
+    assert answer.headers == {"X-Consul-Index": "7", "X-Consul-Translate-Addresses": "true"}
+    failure = PackedResponse(500, {}, b"No path to datacenter", "")
+    assert translated_answer(failure) == failure

@@ -14,23 +14,20 @@ from svcmesh.acl.resolver import ResolvedToken
 from svcmesh.catalog.records import MeshServiceRecord, ServiceRecord
 from svcmesh.cluster.remote_commands import delivery
 from svcmesh.cluster.remote_commands.command import (
-    DENIED,
-    SEND,
-    UNCONFIRMED,
-    UNKNOWN_SERVICE,
-    UNREACHED,
     Action,
     RemoteCommand,
     RemoteCommandError,
+    SubmitCommand,
 )
 from svcmesh.cluster.remote_commands.delivery import Delivery
 from svcmesh.cluster.remote_commands.executor import CommandExecutor
 from svcmesh.cluster.remote_commands.poller import CommandPoller
 from svcmesh.errors import UnknownServiceError
-from svcmesh.net.rpc import RpcClosedError, RpcRefusedError
+from svcmesh.net.rpc import ErrorCode, RpcClosedError, RpcRefusedError
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.services.definitions.services import ServiceDefinition
 from tests.patience import until
+from tests.svcmesh.net.rpc.wire import handler_of, on_the_wire
 
 
 class Local:
@@ -98,13 +95,14 @@ class Cluster:
                 carrier, calls, lambda: servers, resolver, node_name=name, is_server=name in names
             )
 
+    @on_the_wire
     async def call(self, to: tuple[str, int], method: str, body: Any, *, timeout_s: float) -> Any:
         if to[0] in self.refusing:
             raise RpcRefusedError("nothing listens there")
         carried = msgpack.unpackb(msgpack.packb(body))
         self.carried.append(carried)
-        response = await self.agents[to[0]].methods[method].handler(carried, timeout_s)
-        if method == SEND and to[0] in self.closing:
+        response = await handler_of(self.agents[to[0]].methods, method)(carried, timeout_s)
+        if method == SubmitCommand.METHOD and to[0] in self.closing:
             raise RpcClosedError("connection closed before the response")
         return response
 
@@ -152,7 +150,7 @@ def test_server_executes_commands_addressed_to_itself() -> None:
         assert "web-1" not in cluster.local["s2"].services
         with pytest.raises(RemoteCommandError) as caught:
             await cluster.agents["c1"].send(RemoteCommand("s2", Action.DEREGISTER, "web-1"))
-        assert caught.value.code in (UNKNOWN_SERVICE, DENIED)
+        assert caught.value.code in (ErrorCode.UNKNOWN_SERVICE, ErrorCode.DENIED)
 
     play(story)
 
@@ -163,7 +161,7 @@ def test_command_is_not_resent_after_its_connection_closes(asked: str) -> None:
         cluster.closing.add("s1")
         with pytest.raises(RemoteCommandError) as caught:
             await cluster.agents[asked].send(RemoteCommand("s1", Action.END_MAINTENANCE, "web-1"))
-        assert caught.value.code == UNCONFIRMED
+        assert caught.value.code == ErrorCode.OUTCOME_UNKNOWN
         assert len(cluster.local["s1"].done) == 1
 
     play(story)
@@ -184,7 +182,10 @@ def test_target_agent_authorizes_by_accessor_id() -> None:
         TOKEN.set("other-secret")
         with pytest.raises(RemoteCommandError) as caught:
             await cluster.agents["s1"].send(RemoteCommand("c2", Action.END_MAINTENANCE, "web-1"))
-        assert (caught.value.code, caught.value.text) == (DENIED, "of-other-secret may not")
+        assert (caught.value.code, caught.value.text) == (
+            ErrorCode.DENIED,
+            "of-other-secret may not",
+        )
         assert cluster.local["c2"].done == []
         waiting.cancel()
 
@@ -206,7 +207,7 @@ def test_error_names_a_target_that_is_not_polling(monkeypatch: pytest.MonkeyPatc
     async def story(cluster: Cluster) -> None:
         with pytest.raises(RemoteCommandError) as caught:
             await cluster.agents["c1"].send(RemoteCommand("c2", Action.END_MAINTENANCE))
-        assert caught.value.code == UNREACHED
+        assert caught.value.code == ErrorCode.UNREACHED
         assert caught.value.text.startswith("the agent of c2 cannot be reached: it is partitioned")
 
     play(story)

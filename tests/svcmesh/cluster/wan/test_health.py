@@ -10,13 +10,14 @@ import pytest
 from msgspec import msgpack
 
 from svcmesh.cluster.lan.pool import GossipPool
-from svcmesh.cluster.wan.health import METHOD, DcHealth, DcHealthTable
+from svcmesh.cluster.wan.health import DcHealth, DcHealthTable, GetDcHealth
 from svcmesh.cluster.wan.topology import DcServer
 from svcmesh.cluster.wan.wan import WanPool
 from svcmesh.net.rpc import Methods, RpcPool
 from svcmesh.net.rpc.errors import RpcError, RpcRefusedError
 from tests import virtual
 from tests.svcmesh.net.rpc.virtual_network import Host, Network, Wire
+from tests.svcmesh.net.rpc.wire import on_the_wire
 
 
 def server(datacenter: str, number: int, *, is_alive: bool = True) -> DcServer:
@@ -54,12 +55,13 @@ class Calls:
     def round_trip_s(self, *_: object) -> float:
         return 0.0
 
+    @on_the_wire
     async def call(self, to: tuple[str, int], method: str, body: Any, **_: object) -> Any:
         if to[0].startswith("dc3"):
             raise RpcRefusedError("nothing listens there")
-        if method == METHOD:
+        if method == GetDcHealth.METHOD:
             if self._offered is None:
-                raise RpcError("unknown-method", METHOD)
+                raise RpcError("unknown-method", GetDcHealth.METHOD)
             return msgpack.decode(msgpack.encode(await self._offered.all()))
         return None
 
@@ -107,7 +109,7 @@ def test_distant_datacenter_is_reachable_and_a_hung_local_server_is_skipped(
             hosts[name, 8300] = Host(Methods(), Wire(0.7))
         asked = [("hung", 8300), ("a", 8300)]
         for address in asked:
-            hosts[address] = Host(Methods({METHOD: lambda _, __: table.all()}), Wire())
+            hosts[address] = Host(Methods({GetDcHealth.METHOD: lambda _, __: table.all()}), Wire())
         await pools[1].connect(asked[0], datacenter="", round_trip_s=0.0)
         hosts[asked[0]].is_hung = True
         health = await DcHealthTable(Wan(), pools[1], datacenter="dc1", asked=lambda: asked).all()

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from svcmesh.cluster.wan import idempotency
 from svcmesh.cluster.wan.idempotency import REMEMBER_S, RequestMemory
-from svcmesh.cluster.wan.messages import FORGOTTEN, OVERLOADED, VOID, Ticket
-from svcmesh.net.rpc import RpcError
+from svcmesh.cluster.wan.messages import Ticket
+from svcmesh.net.rpc import ErrorCode, RpcError
 from tests import virtual
 
 
@@ -70,16 +70,16 @@ def test_write_continues_after_its_caller_is_canceled() -> None:
 
 def test_settling_an_unseen_request_voids_it() -> None:
     async def scenario(memory: RequestMemory, ticket: Ticket) -> None:
-        assert await code_of(memory.settle(b"id", ticket)) == VOID
-        assert await code_of(memory.run(b"id", ticket, Work())) == VOID
+        assert await code_of(memory.settle(b"id", ticket)) == ErrorCode.VOID
+        assert await code_of(memory.run(b"id", ticket, Work())) == ErrorCode.VOID
 
     run(scenario)
 
 
 def test_request_without_a_ticket_is_voided_without_a_promise() -> None:
     async def scenario(memory: RequestMemory, _: Ticket) -> None:
-        assert await code_of(memory.settle(b"id", None)) == FORGOTTEN
-        assert await code_of(memory.run(b"id", None, Work())) == VOID
+        assert await code_of(memory.settle(b"id", None)) == ErrorCode.FORGOTTEN
+        assert await code_of(memory.run(b"id", None, Work())) == ErrorCode.VOID
 
     run(scenario)
 
@@ -98,8 +98,8 @@ def test_errors_are_cached_like_results() -> None:
 @pytest.mark.parametrize("change", [{"boot_id": b"other"}, {"issued_at": 1.0}, {"issued_at": nan}])
 def test_ticket_that_this_process_did_not_issue_is_rejected(change: dict[str, object]) -> None:
     async def scenario(memory: RequestMemory, ticket: Ticket) -> None:
-        assert await code_of(memory.run(b"id", replace(ticket, **change), Work())) == VOID
-        assert await code_of(memory.settle(b"id", replace(ticket, **change))) == FORGOTTEN
+        assert await code_of(memory.run(b"id", replace(ticket, **change), Work())) == ErrorCode.VOID
+        assert await code_of(memory.settle(b"id", replace(ticket, **change))) == ErrorCode.FORGOTTEN
 
     run(scenario)
 
@@ -107,7 +107,7 @@ def test_ticket_that_this_process_did_not_issue_is_rejected(change: dict[str, ob
 def test_write_that_arrives_a_minute_late_is_rejected() -> None:
     async def scenario(memory: RequestMemory, ticket: Ticket) -> None:
         await asyncio.sleep(REMEMBER_S)
-        assert await code_of(memory.run(b"id", ticket, Work())) == VOID
+        assert await code_of(memory.run(b"id", ticket, Work())) == ErrorCode.VOID
 
     run(scenario)
 
@@ -118,8 +118,8 @@ def test_results_expire_after_a_minute_and_settle_as_forgotten() -> None:
         await asyncio.sleep(REMEMBER_S - 1.0)
         assert await memory.settle(b"id", ticket) == ["done", 1]
         await asyncio.sleep(2.0)
-        assert await code_of(memory.settle(b"id", ticket)) == FORGOTTEN
-        assert await code_of(memory.settle(b"other", memory.issue_ticket())) == VOID
+        assert await code_of(memory.settle(b"id", ticket)) == ErrorCode.FORGOTTEN
+        assert await code_of(memory.settle(b"other", memory.issue_ticket())) == ErrorCode.VOID
 
     run(scenario)
 
@@ -138,8 +138,8 @@ def test_evicted_write_is_neither_applied_again_nor_reported_as_void(
         for number in range(5):
             await asyncio.sleep(0.001)
             await memory.run(b"%d" % number, memory.issue_ticket(), hundred_bytes)
-        assert await code_of(memory.settle(b"first", ticket)) == FORGOTTEN
-        assert await code_of(memory.run(b"first", ticket, hundred_bytes)) == VOID
+        assert await code_of(memory.settle(b"first", ticket)) == ErrorCode.FORGOTTEN
+        assert await code_of(memory.run(b"first", ticket, hundred_bytes)) == ErrorCode.VOID
 
     run(scenario)
 
@@ -154,8 +154,8 @@ def test_memory_full_of_running_writes_accepts_no_more_records(
         work.may_end.clear()
         running = asyncio.create_task(memory.run(b"running", ticket, work))
         await asyncio.sleep(0)
-        assert await code_of(memory.run(b"id", ticket, Work())) == OVERLOADED
-        assert await code_of(memory.settle(b"id", ticket)) == FORGOTTEN
+        assert await code_of(memory.run(b"id", ticket, Work())) == ErrorCode.OVERLOADED
+        assert await code_of(memory.settle(b"id", ticket)) == ErrorCode.FORGOTTEN
         running.cancel()
 
     run(scenario)

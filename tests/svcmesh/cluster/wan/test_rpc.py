@@ -7,31 +7,31 @@ from dataclasses import dataclass
 
 import pytest
 
-from svcmesh.acl.rpc_methods import AllowedCallers, RpcMethod
 from svcmesh.agent.rpc_authorization import authorized_methods
 from svcmesh.cluster.wan import keepalive, messages, rpc, server_failures
 from svcmesh.cluster.wan.errors import NoPathError, NoServersError, UnreachableError
 from svcmesh.cluster.wan.rpc import DatacenterRpc
-from svcmesh.cluster.wan.serving import Method, RemoteServing
+from svcmesh.cluster.wan.serving import RemoteServing
 from svcmesh.net.rpc import (
     Address,
+    ErrorCode,
     OutcomeUnknownError,
     RpcError,
     RpcPool,
     RpcServer,
 )
-from svcmesh.net.rpc.errors import NO_LEADER
 from tests.networks import OWN_ADDRESS
 from tests.patience import until
+from tests.svcmesh.net.rpc.wire import RawHandler, RawMethods, raw
 
 METHODS_WITH_BODIES = (
-    messages.FORWARD,
-    messages.CALL,
-    messages.SETTLE,
-    messages.LINK,
-    messages.ROUTE,
-    messages.WRITE,
-    messages.OUTCOME,
+    messages.Forward.METHOD,
+    messages.Execute.METHOD,
+    messages.Settle.METHOD,
+    messages.GetLink.METHOD,
+    messages.GetRoute.METHOD,
+    messages.Write.METHOD,
+    messages.OutcomeQuery.METHOD,
 )
 
 
@@ -68,7 +68,7 @@ class Server:
         self.cancelled = 0
         self.pings = 0
         self.is_silent = False
-        self.methods: dict[str, Method] = {
+        self.methods: dict[str, RawHandler] = {
             "name": self.say_name,
             "wait": self.wait,
             "write": self.write,
@@ -82,10 +82,10 @@ class Server:
             own_servers=lambda: (),
             topology=world,
         )
-        self.serving = RemoteServing(self.remote, self.methods)
+        self.serving = RemoteServing(self.remote, RawMethods(self.methods))
         offered = self.serving.methods
-        self._handle_ping = offered[messages.PING].handler
-        offered = {**offered, messages.PING: RpcMethod(self.ping, AllowedCallers.ALL)}
+        self._handle_ping = offered[messages.Ping.METHOD].handler
+        offered = {**offered, **messages.Ping.handled_by(self.ping)}
         self.rpc = RpcServer(authorized_methods(offered, None))
         self.address: Address = ("", 0)
 
@@ -178,14 +178,14 @@ def run(scenario: Callable[[World], Coroutine[None, None, None]]) -> None:
 
 def test_server_calls_the_nearest_remote_server() -> None:
     async def scenario(world: World) -> None:
-        assert await world["a"].remote.call("DC2", "name", None, timeout_s=5.0) == "x"
+        assert await world["a"].remote.call("DC2", raw("name"), timeout_s=5.0) == "x"
 
     run(scenario)
 
 
 def test_client_request_is_forwarded_by_a_local_server() -> None:
     async def scenario(world: World) -> None:
-        assert await world.client.call("dc2", "name", None, timeout_s=5.0) == "x"
+        assert await world.client.call("dc2", raw("name"), timeout_s=5.0) == "x"
         assert world.first_of_own().remote.counters["forwarded"] == 1
 
     run(scenario)
@@ -193,7 +193,7 @@ def test_client_request_is_forwarded_by_a_local_server() -> None:
 
 def test_deadline_is_propagated_and_reduced() -> None:
     async def scenario(world: World) -> None:
-        left_s = await world.client.call("dc2", "left", None, timeout_s=5.0)
+        left_s = await world.client.call("dc2", raw("left"), timeout_s=5.0)
         assert 4.0 < left_s < 5.0
 
     run(scenario)
@@ -201,7 +201,7 @@ def test_deadline_is_propagated_and_reduced() -> None:
 
 def test_long_deadline_still_covers_the_wait_time_after_forwarding() -> None:
     async def scenario(world: World) -> None:
-        left_s = await world.client.call("dc2", "left", None, timeout_s=610.0, waits_s=600.0)
+        left_s = await world.client.call("dc2", raw("left"), timeout_s=610.0, waits_s=600.0)
         assert 600.0 < left_s < 610.0
 
     run(scenario)
@@ -211,7 +211,7 @@ def test_unknown_datacenter_raises_no_path() -> None:
     async def scenario(world: World) -> None:
         for caller in (world["a"].remote, world.client):
             with pytest.raises(NoPathError, match="No path to datacenter"):
-                await caller.call("dc9", "name", None, timeout_s=5.0)
+                await caller.call("dc9", raw("name"), timeout_s=5.0)
 
     run(scenario)
 
@@ -220,7 +220,7 @@ def test_client_without_servers_raises_no_servers() -> None:
     async def scenario(world: World) -> None:
         world.map.addresses["dc1"] = []
         with pytest.raises(NoServersError, match="No known Consul servers"):
-            await world.client.call("dc2", "name", None, timeout_s=5.0)
+            await world.client.call("dc2", raw("name"), timeout_s=5.0)
 
     run(scenario)
 
@@ -229,7 +229,7 @@ def test_request_is_never_forwarded_to_a_third_datacenter() -> None:
     async def scenario(world: World) -> None:
         world.map.addresses["dc3"] = world.map.addresses["dc2"]
         with pytest.raises(NoPathError):
-            await world["a"].remote.call("dc3", "name", None, timeout_s=5.0)
+            await world["a"].remote.call("dc3", raw("name"), timeout_s=5.0)
         assert world["x"].asked == []
 
     run(scenario)
@@ -238,7 +238,7 @@ def test_request_is_never_forwarded_to_a_third_datacenter() -> None:
 def test_local_only_method_cannot_be_called_remotely() -> None:
     async def scenario(world: World) -> None:
         with pytest.raises(RpcError, match="cannot be called from another datacenter"):
-            await world.client.call("dc2", "raft.status", None, timeout_s=5.0)
+            await world.client.call("dc2", raw("raft.status"), timeout_s=5.0)
 
     run(scenario)
 
@@ -246,7 +246,7 @@ def test_local_only_method_cannot_be_called_remotely() -> None:
 def test_method_error_is_returned_to_the_caller() -> None:
     async def scenario(world: World) -> None:
         with pytest.raises(RpcError, match="not that") as refused:
-            await world.client.call("dc2", "refuse", None, timeout_s=5.0)
+            await world.client.call("dc2", raw("refuse"), timeout_s=5.0)
         assert refused.value.code == "refused"
 
     run(scenario)
@@ -260,24 +260,24 @@ def test_server_that_is_not_ready_is_skipped(monkeypatch: pytest.MonkeyPatch) ->
 
     async def scenario(world: World) -> None:
         world["x"].methods["name"] = has_just_started
-        assert await world.client.call("dc2", "name", None, timeout_s=5.0) == "y"
+        assert await world.client.call("dc2", raw("name"), timeout_s=5.0) == "y"
         world["y"].methods["name"] = has_just_started
         with pytest.raises(UnreachableError):
-            await world.client.call("dc2", "name", None, timeout_s=5.0)
+            await world.client.call("dc2", raw("name"), timeout_s=5.0)
 
     run(scenario)
 
 
 def test_read_fails_over_when_the_remote_server_has_no_leader() -> None:
     async def has_no_leader(_: object, __: float) -> object:
-        raise RpcError(NO_LEADER, "No cluster leader")
+        raise RpcError(ErrorCode.NO_LEADER, "No cluster leader")
 
     async def scenario(world: World) -> None:
         world["x"].methods["name"] = has_no_leader
-        assert await world["a"].remote.call("dc2", "name", None, timeout_s=5.0) == "y"
+        assert await world["a"].remote.call("dc2", raw("name"), timeout_s=5.0) == "y"
         world["y"].methods["name"] = has_no_leader
         with pytest.raises(RpcError, match="No cluster leader"):
-            await world["a"].remote.call("dc2", "name", None, timeout_s=5.0)
+            await world["a"].remote.call("dc2", raw("name"), timeout_s=5.0)
         assert world["a"].remote.counters["servers_skipped"] == 0
 
     run(scenario)
@@ -288,7 +288,7 @@ def test_reads_skip_dead_servers(dead: list[str]) -> None:
     async def scenario(world: World) -> None:
         for name in dead:
             await world[name].die()
-        answer = await world.client.call("dc2", "name", None, timeout_s=5.0)
+        answer = await world.client.call("dc2", raw("name"), timeout_s=5.0)
         assert answer == ("y" if "x" in dead else "x")
 
     run(scenario)
@@ -298,7 +298,7 @@ def test_read_is_retried_during_a_brief_outage() -> None:
     async def scenario(world: World) -> None:
         await world["x"].die()
         await world["y"].die()
-        reading = asyncio.create_task(world["a"].remote.call("dc2", "name", None, timeout_s=5.0))
+        reading = asyncio.create_task(world["a"].remote.call("dc2", raw("name"), timeout_s=5.0))
         await until(lambda: world["a"].remote.counters["servers_skipped"] >= 2)
         await world["y"].rpc.start(*world["y"].address)
         assert await reading == "y"
@@ -317,7 +317,7 @@ def test_read_is_retried_until_the_only_server_is_ready() -> None:
             return await server.say_name(body, left_s)
 
         server.methods["name"] = answer
-        assert await world.client.call("dc2", "name", None, timeout_s=5.0) == "x"
+        assert await world.client.call("dc2", raw("name"), timeout_s=5.0) == "x"
 
     run(scenario)
 
@@ -330,7 +330,7 @@ def test_requests_fail_fast_during_a_lasting_outage(monkeypatch: pytest.MonkeyPa
         await world["y"].die()
         for _ in range(3):
             with pytest.raises(UnreachableError, match="no server currently reachable"):
-                await world.client.call("dc2", "name", None, timeout_s=2.0)
+                await world.client.call("dc2", raw("name"), timeout_s=2.0)
         assert world.first_of_own().remote.counters["servers_skipped"] == 2
 
     run(scenario)
@@ -340,7 +340,7 @@ def test_read_fails_over_when_the_remote_server_dies() -> None:
     async def scenario(world: World) -> None:
         for server in (world["x"], world["y"]):
             server.methods["name"] = server.wait
-        reading = asyncio.create_task(world.client.call("dc2", "name", None, timeout_s=5.0))
+        reading = asyncio.create_task(world.client.call("dc2", raw("name"), timeout_s=5.0))
         await world["x"].began.wait()
         await world["x"].die()
         await world["y"].began.wait()
@@ -352,7 +352,7 @@ def test_read_fails_over_when_the_remote_server_dies() -> None:
 
 def test_read_fails_over_when_the_forwarding_server_dies() -> None:
     async def scenario(world: World) -> None:
-        reading = asyncio.create_task(world.client.call("dc2", "wait", None, timeout_s=5.0))
+        reading = asyncio.create_task(world.client.call("dc2", raw("wait"), timeout_s=5.0))
         await world["x"].began.wait()
         await world.first_of_own().die()
         world["x"].hold.set()
@@ -366,7 +366,7 @@ def test_slow_read_is_hedged_to_a_second_server(monkeypatch: pytest.MonkeyPatch)
 
     async def scenario(world: World) -> None:
         world["x"].methods["name"] = world["x"].wait
-        assert await world["a"].remote.call("dc2", "name", None, timeout_s=5.0) == "y"
+        assert await world["a"].remote.call("dc2", raw("name"), timeout_s=5.0) == "y"
         # The slower request is canceled.
         await until(lambda: world["x"].cancelled)
 
@@ -378,7 +378,7 @@ def test_blocking_query_is_not_hedged(monkeypatch: pytest.MonkeyPatch) -> None:
 
     async def scenario(world: World) -> None:
         reading = asyncio.create_task(
-            world["a"].remote.call("dc2", "wait", None, timeout_s=9.0, waits_s=5.0)
+            world["a"].remote.call("dc2", raw("wait"), timeout_s=9.0, waits_s=5.0)
         )
         await asyncio.sleep(0.1)
         world["x"].hold.set()
@@ -390,7 +390,7 @@ def test_blocking_query_is_not_hedged(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_canceling_a_read_cancels_it_on_the_remote_server() -> None:
     async def scenario(world: World) -> None:
-        reading = asyncio.create_task(world.client.call("dc2", "wait", None, timeout_s=9.0))
+        reading = asyncio.create_task(world.client.call("dc2", raw("wait"), timeout_s=9.0))
         await world["x"].began.wait()
         reading.cancel()
         await until(lambda: world["x"].cancelled)
@@ -401,7 +401,7 @@ def test_canceling_a_read_cancels_it_on_the_remote_server() -> None:
 def test_a_write_happens_once() -> None:
     async def scenario(world: World) -> None:
         world["x"].hold.set()
-        answer = await world.client.call("dc2", "write", 7, timeout_s=5.0, is_write=True)
+        answer = await world.client.call("dc2", raw("write", 7), timeout_s=5.0, is_write=True)
         assert answer == ["x", 7]
         assert (world["x"].writes, world["y"].writes) == ([7], [])
 
@@ -412,7 +412,7 @@ def test_a_write_goes_to_another_server_if_it_was_not_sent() -> None:
     async def scenario(world: World) -> None:
         await world["x"].die()
         world["y"].hold.set()
-        answer = await world.client.call("dc2", "write", 7, timeout_s=5.0, is_write=True)
+        answer = await world.client.call("dc2", raw("write", 7), timeout_s=5.0, is_write=True)
         assert answer == ["y", 7]
 
     run(scenario)
@@ -421,7 +421,7 @@ def test_a_write_goes_to_another_server_if_it_was_not_sent() -> None:
 def test_a_write_whose_server_died_has_an_unknown_outcome() -> None:
     async def scenario(world: World) -> None:
         writing = asyncio.create_task(
-            world.client.call("dc2", "write", 7, timeout_s=5.0, is_write=True)
+            world.client.call("dc2", raw("write", 7), timeout_s=5.0, is_write=True)
         )
         await world["x"].began.wait()
         await world["x"].die()
@@ -435,7 +435,7 @@ def test_a_write_whose_server_died_has_an_unknown_outcome() -> None:
 def test_write_result_is_queried_after_a_lost_connection() -> None:
     async def scenario(world: World) -> None:
         writing = asyncio.create_task(
-            world["a"].remote.call("dc2", "write", 7, timeout_s=5.0, is_write=True)
+            world["a"].remote.call("dc2", raw("write", 7), timeout_s=5.0, is_write=True)
         )
         await world["x"].began.wait()
         world["a"].pool.drop(world["x"].address)
@@ -449,7 +449,7 @@ def test_write_result_is_queried_after_a_lost_connection() -> None:
 def test_write_survives_the_death_of_the_forwarding_server() -> None:
     async def scenario(world: World) -> None:
         writing = asyncio.create_task(
-            world.client.call("dc2", "write", 7, timeout_s=5.0, is_write=True)
+            world.client.call("dc2", raw("write", 7), timeout_s=5.0, is_write=True)
         )
         await world["x"].began.wait()
         await world.first_of_own().die()
@@ -471,10 +471,12 @@ def test_write_survives_the_death_of_the_forwarding_server() -> None:
 def test_malformed_request_is_rejected(body: object) -> None:
     async def scenario(world: World) -> None:
         for method in METHODS_WITH_BODIES:
+            if method in ("dc.link", "dc.route") and isinstance(body, list) and body[:1] == ["dc2"]:
+                continue  # a valid request with appended fields
             with pytest.raises(RpcError) as refused:
-                await world.pool.call(world["x"].address, method, body, timeout_s=5.0)
+                await world.pool.call(world["x"].address, raw(method, body), timeout_s=5.0)
             assert refused.value.code == "refused"
-        world.pool.notify(world["x"].address, messages.CANCEL, body)
+        world.pool.notify(world["x"].address, raw(messages.Cancel.METHOD, body))
 
     run(scenario)
 
@@ -494,7 +496,7 @@ def test_connections_are_opened_in_advance_and_dead_ones_are_closed(
         world["x"].is_silent = True
         world["x"].methods["name"] = world["x"].wait
         # The read blocks on an unresponsive server, then fails over.
-        assert await world["a"].remote.call("dc2", "name", None, timeout_s=30.0) == "y"
+        assert await world["a"].remote.call("dc2", raw("name"), timeout_s=30.0) == "y"
         looking.cancel()
 
     run(scenario)

@@ -8,6 +8,7 @@ from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.net.rpc import Connection, RpcError
 from tests.svcmesh.cluster.wan.virtual_datacenters import Datacenters, address, now, run
 from tests.svcmesh.net.rpc.virtual_network import Wire
+from tests.svcmesh.net.rpc.wire import raw
 
 MIB = 1024 * 1024
 FOUR_MBIT = 500_000
@@ -143,7 +144,7 @@ def test_read_avoids_a_hung_server_quickly(agent: str, hung: str, limit_s: float
 def test_hung_server_is_noticed_during_a_long_blocking_query(agent: str, hung: str) -> None:
     async def scenario(world: Datacenters) -> None:
         world.methods["watch"] = lambda _, __: asyncio.sleep(500)
-        query = world.agents[agent].call("dc2", "watch", None, timeout_s=610, waits_s=600)
+        query = world.agents[agent].call("dc2", raw("watch"), timeout_s=610, waits_s=600)
         world.tasks.spawn(query)
         await asyncio.sleep(100)
         world.host(hung).is_hung = True
@@ -188,9 +189,9 @@ def test_read_waits_three_seconds_for_a_server_to_return() -> None:
 def test_datacenter_is_not_called_unknown_before_the_wan_join(agent: str) -> None:
     async def scenario(world: Datacenters) -> None:
         with pytest.raises(NoPathError):
-            await world.agents[agent].call("dc9", "read", 1, timeout_s=3)
+            await world.agents[agent].call("dc9", raw("read", 1), timeout_s=3)
         world.knows_datacenters = False
         with pytest.raises(UnreachableError):
-            await world.agents[agent].call("dc9", "read", 1, timeout_s=3)
+            await world.agents[agent].call("dc9", raw("read", 1), timeout_s=3)
 
     run(scenario)

@@ -12,10 +12,10 @@ from gossip.wire.messages import Coordinate
 from svcmesh.cluster.wan.topology import (
     DcPlace,
     DcServer,
+    ListPlaces,
     datacenters_by_distance,
     nearest_first,
     places,
-    unpack_places_untrusted,
     wan_servers,
 )
 from svcmesh.errors import DecodeError
@@ -134,7 +134,7 @@ def test_places_omit_servers_without_coordinates() -> None:
 
 def test_places_round_trip() -> None:
     sent = [DcPlace("dc1", (("n1", at(0.5)), ("n2", at(0.25)))), DcPlace("dc2", ())]
-    assert unpack_places_untrusted(msgpack.unpackb(msgpack.packb(sent))) == sent
+    assert ListPlaces.response_untrusted(msgpack.unpackb(msgpack.packb(sent))) == sent
 
 
 @pytest.mark.parametrize(
@@ -153,7 +153,7 @@ def test_places_round_trip() -> None:
 )
 def test_malformed_places_are_rejected(value: object) -> None:
     with pytest.raises(DecodeError):
-        unpack_places_untrusted(value)
+        ListPlaces.response_untrusted(value)
 
 
 @given(
@@ -164,4 +164,4 @@ def test_malformed_places_are_rejected(value: object) -> None:
 )
 def test_arbitrary_value_decodes_or_raises_decode_error(value: object) -> None:
     with contextlib.suppress(DecodeError):
-        unpack_places_untrusted(value)
+        ListPlaces.response_untrusted(value)

@@ -4,22 +4,20 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock, MagicMock
 
-import msgspec
 import pytest
 
-from svcmesh.acl.rpc_methods import RpcMethod
-from svcmesh.cluster.wan.topology import DcPlace
-from svcmesh.cluster.wan.wan_client import PLACES, SERVICES, WanViaServers, offered
+from svcmesh.cluster.wan.summaries.listing import ListGlobalServices
+from svcmesh.cluster.wan.topology import DcPlace, ListPlaces
+from svcmesh.cluster.wan.wan_client import WanViaServers, offered
 from svcmesh.net.rpc import RpcError
 
 
 async def test_list_is_not_taken_from_a_server_whose_wan_join_is_pending() -> None:
     server = MagicMock(knows_datacenters=False, places=AsyncMock(return_value=[DcPlace("dc1", ())]))
-    method = offered(server)[PLACES]
-    assert isinstance(method, RpcMethod)
+    method = offered(server)[ListPlaces.METHOD]
 
     async def call(*_: object, timeout_s: float) -> object:
-        return msgspec.to_builtins(await method.handler(None, timeout_s))
+        return await method.handler(ListPlaces(), timeout_s)
 
     wan: Any = WanViaServers("dc1", MagicMock(), MagicMock(call=call))
     wan.servers = lambda _: [SimpleNamespace(address=("server", 8300))]
@@ -31,7 +29,8 @@ async def test_list_is_not_taken_from_a_server_whose_wan_join_is_pending() -> No
 
 
 async def test_server_whose_wan_join_is_pending_lists_no_global_services() -> None:
-    method = offered(MagicMock(knows_datacenters=False, services=AsyncMock()))[SERVICES]
-    assert isinstance(method, RpcMethod)
+    method = offered(MagicMock(knows_datacenters=False, services=AsyncMock()))[
+        ListGlobalServices.METHOD
+    ]
     with pytest.raises(RpcError, match="has not reached"):
-        await method.handler(None, 1.0)
+        await method.handler(ListGlobalServices(), 1.0, None)

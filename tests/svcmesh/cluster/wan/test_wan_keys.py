@@ -7,8 +7,9 @@ import pytest
 from gossip import KeyOperation, KeyReport
 from gossip.errors import StateError
 from gossip.types import MemberName
-from svcmesh.cluster.wan.wan_keys import KEYS, KeyChange, WanKeysError, forward_key_change, serve
-from svcmesh.net.rpc import Methods, RpcPool, RpcServer
+from svcmesh.agent.rpc_authorization import authorized_methods
+from svcmesh.cluster.wan.wan_keys import KeyChange, WanKeysError, forward_key_change, serve
+from svcmesh.net.rpc import RpcPool, RpcServer
 
 N1, N2 = MemberName("n1.dc1"), MemberName("n2.dc2")
 REPORT = KeyReport(
@@ -29,7 +30,8 @@ async def ask(outcome: KeyReport | Exception | None) -> tuple[KeyReport | None, 
             raise outcome
         return outcome
 
-    server = RpcServer(Methods({KEYS: lambda body, _: serve(change_keys, body)}, {}))
+    methods = KeyChange.handled_by(lambda change, _: serve(change_keys, change))
+    server = RpcServer(authorized_methods(methods, None))
     address = await server.start("127.0.0.1", 0)
     calls = RpcPool()
     try:

@@ -9,9 +9,9 @@ import pytest
 from svcmesh.cluster.wan import idempotency, messages
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.cluster.wan.messages import Request, Write
-from svcmesh.cluster.wan.serving import Method
-from svcmesh.net.rpc import OutcomeUnknownError, RpcError
+from svcmesh.net.rpc import ErrorCode, OutcomeUnknownError, RpcError
 from tests.svcmesh.cluster.wan.virtual_datacenters import SERVERS, Datacenters, address, now, run
+from tests.svcmesh.net.rpc.wire import RawHandler, raw
 
 from_both = pytest.mark.parametrize("agent", ["a", "client"])
 
@@ -21,7 +21,7 @@ async def assert_unknown(write: Awaitable[object]) -> None:
         await write
 
 
-def failing(error: Exception) -> Method:
+def failing(error: Exception) -> RawHandler:
     async def method(_: object, __: float) -> object:
         raise error
 
@@ -33,14 +33,14 @@ def hang_after_route(world: Datacenters) -> None:
     host = world.host(world.relay)
     assert host.methods is not None
     calls: Any = host.methods.calls
-    route = calls[messages.ROUTE]
+    route = calls[messages.GetRoute.METHOD]
 
     async def route_and_hang(body: object, timeout_s: float) -> object:
         answer = await route(body, timeout_s)
-        host.is_hung, calls[messages.ROUTE] = True, route
+        host.is_hung, calls[messages.GetRoute.METHOD] = True, route
         return answer
 
-    calls[messages.ROUTE] = route_and_hang
+    calls[messages.GetRoute.METHOD] = route_and_hang
 
 
 async def wait_briefly(_: Datacenters) -> None:
@@ -130,7 +130,7 @@ def test_write_survives_an_outage_of_six_seconds(agent: str, cut_after_s: float)
 def test_voided_write_is_repeated_once_even_after_its_deadline() -> None:
     async def scenario(world: Datacenters) -> None:
         hang_after_route(world)
-        assert await world.client.call("dc2", "write", 1, timeout_s=1, is_write=True) == "done"
+        assert await world.client.call("dc2", raw("write", 1), timeout_s=1, is_write=True) == "done"
 
     run(scenario)
 
@@ -194,7 +194,7 @@ def test_write_that_no_server_is_ready_for_is_reported_as_unreachable(agent: str
 def test_write_to_an_unknown_datacenter_raises_no_path(agent: str) -> None:
     async def scenario(world: Datacenters) -> None:
         with pytest.raises(NoPathError):
-            await world.agents[agent].call("dc9", "write", 1, timeout_s=10, is_write=True)
+            await world.agents[agent].call("dc9", raw("write", 1), timeout_s=10, is_write=True)
 
     run(scenario)
 
@@ -217,7 +217,7 @@ def test_write_that_fails_after_it_started_has_an_unknown_outcome(
 @pytest.mark.parametrize("is_1_0", [False, True])
 def test_rejected_query_for_the_outcome_gives_an_unknown_outcome(is_1_0: bool) -> None:
     async def scenario(world: Datacenters) -> None:
-        overloaded = failing(RpcError(messages.OVERLOADED, "too many concurrent RPC calls"))
+        overloaded = failing(RpcError(ErrorCode.OVERLOADED, "too many concurrent RPC calls"))
         world.start("x", is_1_0=is_1_0, outcome=overloaded, settle=overloaded)
 
         async def apply_and_disconnect(body: object, _: float) -> None:
@@ -250,8 +250,8 @@ def test_write_is_forwarded_only_to_a_server_of_its_datacenter() -> None:
         assert route is not None
         write = Write(Request("dc2", "write", 1, b"id", True, 0.0), route.ticket, address("b"))
         with pytest.raises(RpcError) as refused:
-            await world.pools["client"].call(address("a"), messages.WRITE, write, timeout_s=5)
-        assert refused.value.code == messages.VOID
+            await world.pools["client"].call(address("a"), write, timeout_s=5)
+        assert refused.value.code == ErrorCode.VOID
         assert not world.pools["a"].is_connected(address("b"), "dc2")
 
     run(scenario)
@@ -287,7 +287,7 @@ def test_result_of_a_write_without_a_ticket_is_fetched_after_an_outage(agent: st
 
 def test_write_without_a_ticket_is_not_repeated_when_a_local_server_hangs() -> None:
     async def scenario(world: Datacenters) -> None:
-        void = failing(RpcError(messages.VOID, "the write has not arrived"))
+        void = failing(RpcError(ErrorCode.VOID, "the write has not arrived"))
         for name in "xy":
             world.start(name, is_1_0=True, settle=void)
         world.start(world.other_relay, is_1_0=True, settle=void)
@@ -298,7 +298,7 @@ def test_write_without_a_ticket_is_not_repeated_when_a_local_server_hangs() -> N
     run(scenario)
 
 
-@pytest.mark.parametrize("code", [messages.VOID, messages.OVERLOADED])
+@pytest.mark.parametrize("code", [ErrorCode.VOID, ErrorCode.OVERLOADED])
 def test_unreliable_verdict_of_a_local_server_of_1_0_is_an_unknown_outcome(code: str) -> None:
     async def scenario(world: Datacenters) -> None:
         world.start(world.relay, is_1_0=True, forward=failing(RpcError(code, "")))
@@ -308,13 +308,15 @@ def test_unreliable_verdict_of_a_local_server_of_1_0_is_an_unknown_outcome(code:
     run(scenario)
 
 
-@pytest.mark.parametrize(("server", "code"), [("a", messages.UNKNOWN), ("x", messages.FORGOTTEN)])
+@pytest.mark.parametrize(
+    ("server", "code"), [("a", ErrorCode.OUTCOME_UNKNOWN), ("x", ErrorCode.FORGOTTEN)]
+)
 def test_settle_never_lets_an_agent_of_1_0_repeat_a_write(server: str, code: str) -> None:
     async def scenario(world: Datacenters) -> None:
         await asyncio.sleep(30)
         with pytest.raises(RpcError) as settled:
             await world.pools["client"].call(
-                address(server), messages.SETTLE, ["dc2", b"id", 0.1], timeout_s=5
+                address(server), raw(messages.Settle.METHOD, ["dc2", b"id", 0.1]), timeout_s=5
             )
         assert settled.value.code == code
 

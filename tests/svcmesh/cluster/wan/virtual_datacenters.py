@@ -7,18 +7,23 @@ from typing import Any
 
 import pytest
 
-from svcmesh.acl.rpc_methods import AllowedCallers, RpcMethod
 from svcmesh.agent.rpc_authorization import authorized_methods
 from svcmesh.cluster.wan import messages
 from svcmesh.cluster.wan.rpc import DatacenterRpc
-from svcmesh.cluster.wan.serving import Method, RemoteServing
+from svcmesh.cluster.wan.serving import RemoteServing
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.net.rpc import Address, RpcPool
 from tests import virtual
 from tests.svcmesh.net.rpc.virtual_network import Host, Network, Wire
+from tests.svcmesh.net.rpc.wire import RawHandler, RawMethods, raw
 
 SERVERS = {"dc1": "ab", "dc2": "xy"}
-ADDED_AFTER_1_0 = (messages.LINK, messages.ROUTE, messages.WRITE, messages.OUTCOME)
+ADDED_AFTER_1_0 = (
+    messages.GetLink.METHOD,
+    messages.GetRoute.METHOD,
+    messages.Write.METHOD,
+    messages.OutcomeQuery.METHOD,
+)
 
 
 def address(name: str) -> Address:
@@ -36,7 +41,7 @@ class Datacenters:
         self.distance_s = 0.001
         """Gossip's estimate, which is far too low at first."""
         self.applied: list[Any] = []
-        self.methods: dict[str, Method] = {"write": self._write, "read": self._read}
+        self.methods: dict[str, RawHandler] = {"write": self._write, "read": self._read}
         self.agents: dict[str, DatacenterRpc] = {}
         self.pools: dict[str, RpcPool] = {}
         self._servings: list[RemoteServing] = []
@@ -58,27 +63,28 @@ class Datacenters:
     def host(self, name: str) -> Host:
         return self.network.hosts[address(name)]
 
-    def start(self, name: str, *, is_1_0: bool = False, **replaced: Method) -> None:
+    def start(self, name: str, *, is_1_0: bool = False, **replaced: RawHandler) -> None:
         """Start a server process. `replaced` overrides RPC methods, by their names after `dc.`."""
         datacenter = "dc1" if name in SERVERS["dc1"] else "dc2"
         if address(name) in self.network.hosts:
             self.host(name).kill()
-        serving = RemoteServing(self._agent(name, datacenter, self), self.methods)
+        serving = RemoteServing(self._agent(name, datacenter, self), RawMethods(self.methods))
         self._servings.append(serving)
         offered = dict(serving.methods)
         if is_1_0:
             offered = {key: one for key, one in offered.items() if key not in ADDED_AFTER_1_0}
             replaced["ping"] = lambda _, __: asyncio.sleep(0)
-        for key, handler in replaced.items():
-            offered[f"dc.{key}"] = RpcMethod(handler, AllowedCallers.ALL)
+        offered.update(RawMethods({f"dc.{key}": handler for key, handler in replaced.items()}))
         wire = self.lan if datacenter == "dc1" else self.wan
         self.network.hosts[address(name)] = Host(authorized_methods(offered, None), wire)
 
     async def read(self, agent: str, size: int = 1, *, timeout_s: float = 3.0) -> int:
-        return len(await self.agents[agent].call("dc2", "read", size, timeout_s=timeout_s))
+        return len(await self.agents[agent].call("dc2", raw("read", size), timeout_s=timeout_s))
 
     async def write(self, agent: str, value: object) -> object:
-        return await self.agents[agent].call("dc2", "write", value, timeout_s=10.0, is_write=True)
+        return await self.agents[agent].call(
+            "dc2", raw("write", value), timeout_s=10.0, is_write=True
+        )
 
     def cut_wan(self, seconds: float) -> None:
         self.wan.down_until = now() + seconds

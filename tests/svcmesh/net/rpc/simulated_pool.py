@@ -11,13 +11,15 @@ from svcmesh.lib.loop.callbacks import Done, resolve_future
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.net.rpc import (
     Address,
+    Rpc,
     RpcClosedError,
     RpcError,
     RpcPool,
     RpcRefusedError,
     RpcTimeoutError,
 )
-from svcmesh.net.rpc.watchdog import PING, Watchdog
+from svcmesh.net.rpc.watchdog import Ping, Watchdog
+from tests.svcmesh.net.rpc.wire import on_the_wire
 
 ROUND_TRIP_S = 0.001
 
@@ -50,6 +52,7 @@ class SimulatedPool:
             if host == to[0]:
                 resolve_future(response, RpcClosedError("closed"))
 
+    @on_the_wire
     async def call(self, to: Address, method: str, body: object, *, timeout_s: float) -> Any:
         host = to[0]
         if host in self.refusing:
@@ -65,11 +68,9 @@ class SimulatedPool:
         finally:
             del self._pending[response]
 
-    def start_call(
-        self, to: Address, method: str, body: object, done: Done, *, timeout_s: float
-    ) -> bool:
+    def start_call(self, to: Address, request: Rpc[Any], done: Done, *, timeout_s: float) -> bool:
         async def call() -> None:
-            done(await outcome_of(self.call(to, method, body, timeout_s=timeout_s)))
+            done(await outcome_of(self.call(to, request, timeout_s=timeout_s)))
 
         if to[0] in self.refusing:
             return False
@@ -82,7 +83,7 @@ class SimulatedPool:
         await asyncio.sleep(ROUND_TRIP_S)
         while host in self.hung:  # noqa: ASYNC110 -- virtual time
             await asyncio.sleep(0.01)
-        if method == PING:
+        if method == Ping.METHOD:
             outcome: object = RpcError("unknown-method", method)
         else:
             outcome = await outcome_of(self._handle(host, method, body))

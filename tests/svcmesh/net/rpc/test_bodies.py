@@ -5,8 +5,7 @@ from typing import Any
 import pytest
 
 from svcmesh.errors import DecodeError
-from svcmesh.net.rpc import RpcError
-from svcmesh.net.rpc.bodies import read_call_untrusted, read_untrusted
+from svcmesh.net.rpc.bodies import read_untrusted
 
 
 @pytest.mark.parametrize("body", ["text", "\udc80", [1], None, 1.5])
@@ -18,12 +17,6 @@ def test_value_of_the_wrong_type_is_rejected(body: object) -> None:
 
 def test_non_utf8_string_is_preserved() -> None:
     assert read_untrusted(["\udc80"], tuple[str, ...], "a-reason") == ("\udc80",)
-
-
-def test_call_body_of_the_wrong_type_raises_rpc_error() -> None:
-    with pytest.raises(RpcError, match=r"^a\.method: Expected `int`, got `str`") as refused:
-        read_call_untrusted(["text"], tuple[int], "a.method")
-    assert refused.value.code == "refused"
 
 
 def test_deeply_nested_list_is_read_or_rejected() -> None:

@@ -10,6 +10,7 @@ import pytest
 
 from svcmesh.net.rpc import Methods, RpcClosedError, RpcError, RpcPool, RpcServer, RpcTimeoutError
 from svcmesh.net.rpc.serving import Reply, ServedCalls
+from tests.svcmesh.net.rpc.wire import raw
 
 Address = tuple[str, int]
 
@@ -55,7 +56,7 @@ class Caller:
         self._changed = asyncio.Event()
 
     def begin(self, body: object, *, timeout_s: float = 5.0) -> bool:
-        return self.pool.start_call(self.to, "do", body, self._note, timeout_s=timeout_s)
+        return self.pool.start_call(self.to, raw("do", body), self._note, timeout_s=timeout_s)
 
     def _note(self, outcome: object) -> None:
         self.ended.append(outcome)
@@ -78,7 +79,7 @@ def run(scenario: Callable[[Callee, Caller, RpcServer], Coroutine[None, None, No
             async with asyncio.timeout(60):
                 caller = Caller(pool, to)
                 assert not caller.begin("now"), "there is no connection yet"
-                await pool.call(to, "do", "now", timeout_s=5)
+                await pool.call(to, raw("do", "now"), timeout_s=5)
                 await scenario(callee, caller, server)
         finally:
             await pool.close()
@@ -121,7 +122,7 @@ def test_unanswered_call_fails_on_timeout_or_disconnect() -> None:
         assert isinstance(await caller.next(), RpcTimeoutError)
         caller.begin("later")
         caller.begin("later")
-        await caller.pool.call(caller.to, "do", "now", timeout_s=5)
+        await caller.pool.call(caller.to, raw("do", "now"), timeout_s=5)
         await server.close()
         for _ in range(2):
             assert isinstance(await caller.next(), RpcClosedError)

@@ -24,6 +24,7 @@ from svcmesh.net.rpc import (
 from svcmesh.net.rpc.errors import RpcClosedError, RpcRefusedError, RpcTimeoutError
 from svcmesh.net.rpc.serving import DEADLINE_S_MAX, seconds_untrusted
 from tests.networks import needs_ipv6
+from tests.svcmesh.net.rpc.wire import raw
 
 Address = tuple[str, int]
 
@@ -76,7 +77,7 @@ def serve(
         try:
             async with asyncio.timeout(60):
                 await scenario(server, address)
-                assert await pool.call(address, "echo", 1, timeout_s=5) == 1
+                assert await pool.call(address, raw("echo", 1), timeout_s=5) == 1
         finally:
             await pool.close()
             await server.close()
@@ -197,11 +198,11 @@ def test_connections_per_address_are_limited() -> None:
         await until(lambda: len(server.connections) == 3)
         pool = RpcPool()
         with pytest.raises(RpcRefusedError, match="3 connections already"):
-            await pool.call(to, "echo", 1, timeout_s=5)
+            await pool.call(to, raw("echo", 1), timeout_s=5)
         assert server.counters["refused.connections-of-address"] == 1
         held[0][1].transport.abort()
         await until(lambda: len(server.connections) < 3)
-        assert await pool.call(to, "echo", 1, timeout_s=5) == 1
+        assert await pool.call(to, raw("echo", 1), timeout_s=5) == 1
         await pool.close()
         for _, writer in held:
             writer.transport.abort()
@@ -215,9 +216,9 @@ def test_oversized_frames_are_rejected_before_sending() -> None:
         bounds = RpcLimits(call_bytes_max=1000, frame_bytes_max=1000)
         pool = RpcPool(limits=bounds)
         with pytest.raises(RpcRefusedError, match="RPC request is too large"):
-            await pool.call(to, "echo", b"x" * 1000, timeout_s=5)
+            await pool.call(to, raw("echo", b"x" * 1000), timeout_s=5)
         with pytest.raises(RpcError) as raised:
-            await pool.call(to, "repeat", 1000, timeout_s=5)
+            await pool.call(to, raw("repeat", 1000), timeout_s=5)
         assert raised.value.code == "too-large"
         await pool.close()
 
@@ -229,10 +230,10 @@ def test_failing_notification_handler_keeps_the_connection(
 ) -> None:
     async def scenario(_: RpcServer, to: Address) -> None:
         pool = RpcPool()
-        pool.notify(to, "break", 1)
-        assert await pool.call(to, "echo", 1, timeout_s=5) == 1
-        pool.notify(to, "break", 1)
-        assert await pool.call(to, "echo", 1, timeout_s=5) == 1
+        pool.notify(to, raw("break", 1))
+        assert await pool.call(to, raw("echo", 1), timeout_s=5) == 1
+        pool.notify(to, raw("break", 1))
+        assert await pool.call(to, raw("echo", 1), timeout_s=5) == 1
         assert pool.counters["dialled"] == 1
         await pool.close()
 
@@ -244,7 +245,7 @@ def test_large_call_with_few_containers_is_served() -> None:
     async def scenario(_: RpcServer, to: Address) -> None:
         pool = RpcPool()
         body = [[b"x" * 1000, {"flags": 0}]] * 2000
-        assert await pool.call(to, "echo", body, timeout_s=5) == body
+        assert await pool.call(to, raw("echo", body), timeout_s=5) == body
         await pool.close()
 
     serve(scenario)
@@ -298,13 +299,13 @@ def dial(
 
 def test_server_that_never_reads_uses_bounded_memory_and_is_dropped() -> None:
     async def scenario(pool: RpcPool, to: Address) -> None:
-        waiting = asyncio.create_task(pool.call(to, "echo", 1, timeout_s=15))
+        waiting = asyncio.create_task(pool.call(to, raw("echo", 1), timeout_s=15))
         await until(lambda: pool.counters["dialled"])
         refused = 0
         while not waiting.done():
-            pool.notify(to, "tell", b"x" * 100_000)
+            pool.notify(to, raw("tell", b"x" * 100_000))
             try:
-                await pool.call(to, "echo", b"x" * 100_000, timeout_s=0.001)
+                await pool.call(to, raw("echo", b"x" * 100_000), timeout_s=0.001)
             except RpcRefusedError:
                 refused += 1
             except (RpcTimeoutError, RpcClosedError):
@@ -333,7 +334,7 @@ def test_server_that_never_reads_uses_bounded_memory_and_is_dropped() -> None:
 def test_call_is_refused_if_the_server_never_sends_ready(answer: bytes, text: str) -> None:
     async def scenario(pool: RpcPool, to: Address) -> None:
         with pytest.raises(RpcRefusedError, match=text):
-            await pool.call(to, "echo", 1, timeout_s=5 if answer else 0.3)
+            await pool.call(to, raw("echo", 1), timeout_s=5 if answer else 0.3)
 
     dial(answer, scenario, RpcLimits())
 
@@ -444,7 +445,7 @@ async def test_ipv4_caller_on_a_dual_stack_socket_has_an_ipv4_address() -> None:
     server = RpcServer(METHODS)
     _, port = await server.start("::", 0)
     pool = RpcPool()
-    assert await pool.call(("127.0.0.1", port), "echo", 1, timeout_s=5) == 1
+    assert await pool.call(("127.0.0.1", port), raw("echo", 1), timeout_s=5) == 1
     assert server.callers().plain_hosts == ("127.0.0.1",)
     await pool.close()
     await server.close()

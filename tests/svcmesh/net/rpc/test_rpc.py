@@ -27,6 +27,7 @@ from svcmesh.net.rpc.connection import Connection
 from svcmesh.net.rpc.pool import QUEUED_NOTIFICATIONS_MAX, RECONNECT_DELAY_S
 from tests.garbage import track_new_objects
 from tests.patience import until
+from tests.svcmesh.net.rpc.wire import raw
 
 Address = tuple[str, int]
 
@@ -96,7 +97,7 @@ def run(scenario: Scenario, bounds: RpcLimits | None = None) -> None:
 
 def test_concurrent_calls_get_their_own_responses_and_pass_the_deadline() -> None:
     async def scenario(callee: Callee, _: RpcServer, pool: RpcPool, to: Address) -> None:
-        calls = [pool.call(to, "echo", [n, b"x" * n], timeout_s=5) for n in range(500)]
+        calls = [pool.call(to, raw("echo", [n, b"x" * n]), timeout_s=5) for n in range(500)]
         assert await asyncio.gather(*calls) == [[n, b"x" * n] for n in range(500)]
         assert all(4 < left <= 5 for left in callee.seconds_left)
 
@@ -107,7 +108,7 @@ def test_method_errors_are_returned_with_their_code() -> None:
     async def scenario(_: Callee, __: RpcServer, pool: RpcPool, to: Address) -> None:
         for method, code in (("refuse", "no-leader"), ("nothing", "unknown-method")):
             with pytest.raises(RpcError) as raised:
-                await pool.call(to, method, "me", timeout_s=5)
+                await pool.call(to, raw(method, "me"), timeout_s=5)
             assert raised.value.code == code
 
     run(scenario)
@@ -118,8 +119,8 @@ def test_failing_method_returns_internal_error_and_keeps_the_connection(
 ) -> None:
     async def scenario(_: Callee, __: RpcServer, pool: RpcPool, to: Address) -> None:
         with pytest.raises(RpcError, match="internal error"):
-            await pool.call(to, "break", None, timeout_s=5)
-        assert await pool.call(to, "echo", 1, timeout_s=5) == 1
+            await pool.call(to, raw("break"), timeout_s=5)
+        assert await pool.call(to, raw("echo", 1), timeout_s=5) == 1
 
     run(scenario)
     assert "unexpected error in an RPC call handler" in caplog.text
@@ -129,7 +130,7 @@ def test_call_to_a_closed_port_raises_refused() -> None:
     async def scenario(_: Callee, server: RpcServer, pool: RpcPool, to: Address) -> None:
         await server.close()
         with pytest.raises(RpcRefusedError):
-            await pool.call(to, "echo", 1, timeout_s=5)
+            await pool.call(to, raw("echo", 1), timeout_s=5)
 
     run(scenario)
 
@@ -137,9 +138,9 @@ def test_call_to_a_closed_port_raises_refused() -> None:
 def test_timeout_and_disconnect_raise_unknown_outcome_errors() -> None:
     async def scenario(callee: Callee, server: RpcServer, pool: RpcPool, to: Address) -> None:
         with pytest.raises(RpcTimeoutError):
-            await pool.call(to, "wait", 1, timeout_s=0.05)
-        waiting = asyncio.create_task(pool.call(to, "wait", 2, timeout_s=5))
-        await pool.call(to, "echo", 1, timeout_s=5)
+            await pool.call(to, raw("wait", 1), timeout_s=0.05)
+        waiting = asyncio.create_task(pool.call(to, raw("wait", 2), timeout_s=5))
+        await pool.call(to, raw("echo", 1), timeout_s=5)
         await server.close()
         with pytest.raises(RpcClosedError):
             await waiting
@@ -149,12 +150,12 @@ def test_timeout_and_disconnect_raise_unknown_outcome_errors() -> None:
 
 def test_dropped_connection_fails_pending_calls_and_is_redialed() -> None:
     async def scenario(callee: Callee, _: RpcServer, pool: RpcPool, to: Address) -> None:
-        waiting = asyncio.create_task(pool.call(to, "wait", 2, timeout_s=5))
-        await pool.call(to, "echo", 1, timeout_s=5)
+        waiting = asyncio.create_task(pool.call(to, raw("wait", 2), timeout_s=5))
+        await pool.call(to, raw("echo", 1), timeout_s=5)
         pool.drop(to)
         with pytest.raises(RpcClosedError):
             await waiting
-        assert await pool.call(to, "echo", 3, timeout_s=5) == 3
+        assert await pool.call(to, raw("echo", 3), timeout_s=5) == 3
 
     run(scenario)
 
@@ -162,10 +163,10 @@ def test_dropped_connection_fails_pending_calls_and_is_redialed() -> None:
 def test_notifications_are_queued_while_dialing_up_to_a_limit() -> None:
     async def scenario(callee: Callee, _: RpcServer, pool: RpcPool, to: Address) -> None:
         for number in range(QUEUED_NOTIFICATIONS_MAX + 3):
-            pool.notify(to, "tell", number)
-        await pool.call(to, "echo", 1, timeout_s=5)
-        pool.notify(to, "tell", "later")
-        await pool.call(to, "echo", 1, timeout_s=5)
+            pool.notify(to, raw("tell", number))
+        await pool.call(to, raw("echo", 1), timeout_s=5)
+        pool.notify(to, raw("tell", "later"))
+        await pool.call(to, raw("echo", 1), timeout_s=5)
         assert callee.notes == [*range(QUEUED_NOTIFICATIONS_MAX), "later"]
         assert pool.counters["dropped.notes"] == 3
 
@@ -176,7 +177,7 @@ def test_closed_connection_leaves_no_reference_cycle() -> None:
     async def scenario(_: Callee, server: RpcServer, __: RpcPool, to: Address) -> None:
         with track_new_objects(Connection) as left:
             pool = RpcPool()
-            assert await pool.call(to, "echo", 1, timeout_s=5) == 1
+            assert await pool.call(to, raw("echo", 1), timeout_s=5) == 1
             assert len(left()) == 2
             await pool.close()
             await until(lambda: not left())
@@ -188,8 +189,8 @@ def test_failed_call_leaves_no_reference_cycle() -> None:
     async def scenario(_: Callee, __: RpcServer, pool: RpcPool, to: Address) -> None:
         for _attempt in range(3):
             with suppress(RpcError):
-                await pool.call(to, "refuse", 1, timeout_s=5)
-        await pool.call(to, "echo", 1, timeout_s=5)
+                await pool.call(to, raw("refuse", 1), timeout_s=5)
+        await pool.call(to, raw("echo", 1), timeout_s=5)
         assert left() == []
 
     with track_new_objects(RpcError) as left:
@@ -234,7 +235,7 @@ def test_invalid_frame_closes_only_its_connection(data: bytes, reason: str) -> N
             await reader.read()
         writer.close()
         assert server.counters[f"dropped.{reason}"] == 1
-        assert await pool.call(to, "echo", 1, timeout_s=5) == 1
+        assert await pool.call(to, raw("echo", 1), timeout_s=5) == 1
 
     run(scenario)
 
@@ -243,7 +244,7 @@ def test_incomplete_frame_does_not_block_other_connections() -> None:
     async def scenario(_: Callee, __: RpcServer, pool: RpcPool, to: Address) -> None:
         _, writer = await asyncio.open_connection(*to)
         writer.write(struct.pack(">I", 1000) + b"half")
-        assert await pool.call(to, "echo", 1, timeout_s=5) == 1
+        assert await pool.call(to, raw("echo", 1), timeout_s=5) == 1
         writer.close()
 
     run(scenario)
@@ -258,7 +259,7 @@ def test_peer_that_does_not_read_uses_bounded_memory() -> None:
         while not server.counters["dropped.unsent"]:
             writer.write(frame)
             await asyncio.sleep(0)
-        assert await pool.call(to, "echo", 1, timeout_s=5) == 1
+        assert await pool.call(to, raw("echo", 1), timeout_s=5) == 1
         writer.transport.abort()
 
     run(scenario, RpcLimits(unsent_bytes_max=1_000_000))
@@ -266,7 +267,9 @@ def test_peer_that_does_not_read_uses_bounded_memory() -> None:
 
 def test_calls_over_the_limit_are_rejected_and_the_others_complete() -> None:
     async def scenario(callee: Callee, _: RpcServer, pool: RpcPool, to: Address) -> None:
-        waiting = [asyncio.create_task(pool.call(to, "wait", n, timeout_s=5)) for n in range(3)]
+        waiting = [
+            asyncio.create_task(pool.call(to, raw("wait", n), timeout_s=5)) for n in range(3)
+        ]
         done, held = await asyncio.wait(waiting, return_when=asyncio.FIRST_EXCEPTION)
         (refused,) = done
         assert isinstance(error := refused.exception(), RpcError)
@@ -283,17 +286,17 @@ def test_reconfigured_server_completes_calls_on_old_connections(
     monkeypatch.setattr("svcmesh.net.rpc.connection.LEAVING_S", 0.3)
 
     async def scenario(callee: Callee, server: RpcServer, pool: RpcPool, to: Address) -> None:
-        waiting = asyncio.create_task(pool.call(to, "wait", 2, timeout_s=5))
-        await pool.call(to, "echo", 1, timeout_s=5)
+        waiting = asyncio.create_task(pool.call(to, raw("wait", 2), timeout_s=5))
+        await pool.call(to, raw("echo", 1), timeout_s=5)
         server.reconfigure(IncomingTlsPolicy(server_names=("server.dc1.consul",)))
         while pool.counters["dialled"] < 2:
-            assert await pool.call(to, "echo", 1, timeout_s=5) == 1
+            assert await pool.call(to, raw("echo", 1), timeout_s=5) == 1
         await asyncio.sleep(0.4)
         assert len(server.connections) == 2, "the old one is still needed"
         callee.hold.set()
         assert await waiting == 2
         while len(server.connections) > 1:
-            await pool.call(to, "echo", 1, timeout_s=5)
+            await pool.call(to, raw("echo", 1), timeout_s=5)
 
     run(scenario)
 
@@ -317,7 +320,7 @@ def test_old_connection_is_closed_if_the_peer_ignores_leaving(
 
 def test_connection_dialed_under_an_old_policy_is_not_used() -> None:
     async def scenario(_: Callee, server: RpcServer, pool: RpcPool, to: Address) -> None:
-        calling = asyncio.create_task(pool.call(to, "echo", 1, timeout_s=5))
+        calling = asyncio.create_task(pool.call(to, raw("echo", 1), timeout_s=5))
         while not pool.counters["dialled"]:  # noqa: ASYNC110 -- there is no event to wait for
             await asyncio.sleep(0)
         pool.reconfigure(OutgoingTlsPolicy(datacenter="dc2"))
@@ -332,7 +335,7 @@ def test_call_succeeds_whenever_the_policy_changes(changes: str) -> None:
     async def scenario(_: Callee, server: RpcServer, __: RpcPool, to: Address) -> None:
         for turns in range(30):
             pool = RpcPool()
-            calling = asyncio.create_task(pool.call(to, "echo", turns, timeout_s=5))
+            calling = asyncio.create_task(pool.call(to, raw("echo", turns), timeout_s=5))
             for _turn in range(turns):
                 await asyncio.sleep(0)
             if changes != "pool":
@@ -354,7 +357,7 @@ def test_redial_is_delayed_if_the_server_closes_every_connection() -> None:
 
         changing = asyncio.create_task(change_rules())
         with pytest.raises(RpcRefusedError):
-            await pool.call(to, "echo", 1, timeout_s=10 * RECONNECT_DELAY_S)
+            await pool.call(to, raw("echo", 1), timeout_s=10 * RECONNECT_DELAY_S)
         changing.cancel()
         assert 1 < pool.counters["dialled"] <= 11
 
@@ -364,12 +367,12 @@ def test_redial_is_delayed_if_the_server_closes_every_connection() -> None:
 def test_notifications_survive_repeated_policy_changes() -> None:
     async def scenario(callee: Callee, server: RpcServer, pool: RpcPool, to: Address) -> None:
         for number in range(20):
-            pool.notify(to, "tell", number)
+            pool.notify(to, raw("tell", number))
             if number % 2:
                 server.reconfigure(IncomingTlsPolicy(server_names=(f"server.dc{number}.consul",)))
             else:
                 pool.reconfigure(OutgoingTlsPolicy(expires_utc=number))
-            assert await pool.call(to, "echo", number, timeout_s=5) == number
+            assert await pool.call(to, raw("echo", number), timeout_s=5) == number
         assert callee.notes == [*range(20)]
 
     run(scenario)
@@ -382,10 +385,10 @@ def test_each_call_times_out_at_its_own_deadline() -> None:
         async def times_out(timeout_s: float) -> float:
             began_at = loop.time()
             with pytest.raises(RpcTimeoutError):
-                await pool.call(to, "wait", 1, timeout_s=timeout_s)
+                await pool.call(to, raw("wait", 1), timeout_s=timeout_s)
             return loop.time() - began_at
 
-        await pool.call(to, "echo", 1, timeout_s=60)
+        await pool.call(to, raw("echo", 1), timeout_s=60)
         timeouts_s = (5.0, 0.2, 0.05, 0.3, 0.05)
         waiting = [asyncio.create_task(times_out(timeout_s)) for timeout_s in timeouts_s]
         done, pending = await asyncio.wait(waiting, timeout=2.5)

@@ -23,6 +23,7 @@ from svcmesh.net.rpc.token_context import TOKEN
 from tests import virtual
 from tests.svcmesh.net.rpc.test_misbehaving_peers import Recorder, frame, repeat
 from tests.svcmesh.net.rpc.virtual_network import Host, Network, Wire
+from tests.svcmesh.net.rpc.wire import raw
 
 SERVER = ("server", 8300)
 MB = 1_000_000
@@ -52,7 +53,7 @@ def now() -> float:
 
 def test_handshake_may_take_as_long_as_the_round_trip_time_requires() -> None:
     async def scenario(pool: RpcPool, _: Host) -> None:
-        assert await pool.call(SERVER, "repeat", 1, timeout_s=10) == b"x"
+        assert await pool.call(SERVER, raw("repeat", 1), timeout_s=10) == b"x"
 
     run(scenario, Wire(0.7))
 
@@ -61,7 +62,7 @@ def test_dialing_a_hung_server_nearby_fails_after_a_second() -> None:
     async def scenario(pool: RpcPool, host: Host) -> None:
         host.is_hung = True
         with pytest.raises(RpcRefusedError):
-            await pool.call(SERVER, "repeat", 1, timeout_s=10)
+            await pool.call(SERVER, raw("repeat", 1), timeout_s=10)
         assert now() < 1.1
 
     run(scenario, Wire())
@@ -69,7 +70,7 @@ def test_dialing_a_hung_server_nearby_fails_after_a_second() -> None:
 
 def test_large_call_neither_times_out_nor_makes_the_server_unresponsive() -> None:
     async def scenario(pool: RpcPool, _: Host) -> None:
-        call = pool.call(SERVER, "token", bytes(3 * MB), timeout_s=1)
+        call = pool.call(SERVER, raw("token", bytes(3 * MB)), timeout_s=1)
         await pool.watchdog.wait_if_responsive(SERVER, call)
         assert now() > 5
 
@@ -78,11 +79,11 @@ def test_large_call_neither_times_out_nor_makes_the_server_unresponsive() -> Non
 
 def test_small_calls_that_a_hung_host_acknowledges_are_not_progress() -> None:
     async def scenario(pool: RpcPool, host: Host) -> None:
-        await pool.call(SERVER, "token", None, timeout_s=1)
+        await pool.call(SERVER, raw("token"), timeout_s=1)
         host.is_hung = True
-        call = asyncio.create_task(pool.call(SERVER, "token", bytes(MB), timeout_s=1))
+        call = asyncio.create_task(pool.call(SERVER, raw("token", bytes(MB)), timeout_s=1))
         while not call.done():
-            pool.notify(SERVER, "note", None)
+            pool.notify(SERVER, raw("note"))
             await asyncio.sleep(0.01)
         assert isinstance(call.exception(), RpcTimeoutError)
         assert now() < 4  # Two seconds for the transfer, and one for the timeout.
@@ -93,7 +94,7 @@ def test_small_calls_that_a_hung_host_acknowledges_are_not_progress() -> None:
 def test_endless_transfer_extends_a_timeout_only_so_far() -> None:
     async def scenario(pool: RpcPool, _: Host) -> None:
         with pytest.raises(RpcTimeoutError):
-            await pool.call(SERVER, "repeat", 10 * MB, timeout_s=2)
+            await pool.call(SERVER, raw("repeat", 10 * MB), timeout_s=2)
         assert now() == pytest.approx(2 + progress.TRANSFER_S_MAX, abs=0.1)
 
     run(scenario, Wire(0.01, 20_000))
@@ -109,7 +110,7 @@ def test_call_in_parts_keeps_its_token_when_others_overtake_it(
         async def call(token: str, size: int, delay_s: float) -> object:
             TOKEN.set(token)
             await asyncio.sleep(delay_s)
-            return await pool.call(SERVER, "token", bytes(size), timeout_s=5, datacenter="dc2")
+            return await pool.call(SERVER, raw("token", bytes(size)), timeout_s=5, datacenter="dc2")
 
         await call("", 0, 0)
         calls = [call("large", MB, 0), call("medium", MB // 10, 0.2), call("small", 1, 1)]
@@ -120,7 +121,9 @@ def test_call_in_parts_keeps_its_token_when_others_overtake_it(
 
 def test_peer_that_takes_no_parts_is_disconnected() -> None:
     async def scenario(pool: RpcPool, host: Host) -> None:
-        call = asyncio.create_task(pool.call(SERVER, "repeat", MB, timeout_s=5, datacenter="dc2"))
+        call = asyncio.create_task(
+            pool.call(SERVER, raw("repeat", MB), timeout_s=5, datacenter="dc2")
+        )
         await asyncio.sleep(0.5)
         host.wire.down_until = 1000
         await asyncio.sleep(RpcLimits().stall_s + 1)
@@ -137,7 +140,7 @@ def test_response_that_advances_outlasts_the_limits_for_leaving_and_stalling(
     datacenter: str, event: Callable[[Connection], None]
 ) -> None:
     async def scenario(pool: RpcPool, host: Host) -> None:
-        call = pool.call(SERVER, "repeat", 2 * MB, timeout_s=5, datacenter=datacenter)
+        call = pool.call(SERVER, raw("repeat", 2 * MB), timeout_s=5, datacenter=datacenter)
         asyncio.get_running_loop().call_later(1, lambda: event(host.sockets[0].protocol))
         assert len(await call) == 2 * MB
 

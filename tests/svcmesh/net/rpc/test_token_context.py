@@ -14,6 +14,7 @@ from svcmesh.net.rpc import (
     RpcServer,
 )
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
+from tests.svcmesh.net.rpc.wire import raw
 
 KEY, OTHER = b"k" * 16, b"o" * 16
 
@@ -37,9 +38,9 @@ async def observed_tokens(accept: IncomingTlsPolicy, dial: OutgoingTlsPolicy) ->
     try:
         for token in ("a", "b", None):
             TOKEN.set(token)
-            found.append(await pool.call(address, "bearer", None, timeout_s=5))
+            found.append(await pool.call(address, raw("bearer"), timeout_s=5))
         try:
-            found.append(await pool.call(address, "secrets", None, timeout_s=5))
+            found.append(await pool.call(address, raw("secrets"), timeout_s=5))
         except RpcError as error:
             found.append(error.code)
     finally:
@@ -109,10 +110,10 @@ def test_older_server_is_accepted_if_it_connected_before_it_was_discovered() -> 
         address = await server.start("127.0.0.1", 0)
         try:
             with pytest.raises(RpcError, match="for servers only"):
-                await pool.call(address, "secrets", None, timeout_s=5)
+                await pool.call(address, raw("secrets"), timeout_s=5)
             older_servers.append("s1")
-            await pool.call(address, "secrets", None, timeout_s=5)
-            assert await pool.call(address, "bearer", None, timeout_s=5) == ANONYMOUS
+            await pool.call(address, raw("secrets"), timeout_s=5)
+            assert await pool.call(address, raw("bearer"), timeout_s=5) == ANONYMOUS
         finally:
             await pool.close()
             await server.close()

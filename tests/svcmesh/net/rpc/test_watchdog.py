@@ -5,9 +5,10 @@ import asyncio
 import pytest
 
 from svcmesh.net.rpc import RpcTimeoutError
-from svcmesh.net.rpc.watchdog import PING
+from svcmesh.net.rpc.watchdog import Ping
 from tests import virtual
 from tests.svcmesh.net.rpc.simulated_pool import SimulatedPool
+from tests.svcmesh.net.rpc.wire import raw
 
 A, B, C = ("a", 1), ("b", 1), ("c", 1)
 
@@ -18,7 +19,9 @@ async def respond_after(host: str, _: str, delay_s: float) -> str:
 
 
 async def read(pool: SimulatedPool, *, takes_s: float = 0.0) -> object:
-    return await pool.watchdog.wait_if_responsive(A, pool.call(A, "m", takes_s, timeout_s=10.0))
+    return await pool.watchdog.wait_if_responsive(
+        A, pool.call(A, raw("m", takes_s), timeout_s=10.0)
+    )
 
 
 def test_prompt_responses_cause_no_pings() -> None:
@@ -28,7 +31,7 @@ def test_prompt_responses_cause_no_pings() -> None:
             await read(pool)
             await asyncio.sleep(0.13)
         await asyncio.sleep(60)
-        assert pool.hosts_called(PING) == []
+        assert pool.hosts_called(Ping.METHOD) == []
 
     virtual.run(main())
 
@@ -72,7 +75,7 @@ def test_hung_server_is_a_last_resort_until_it_responds_again() -> None:
             await read(pool)
         assert asyncio.get_running_loop().time() < 0.5
         await asyncio.sleep(60)
-        assert pool.hosts_called(PING) == ["a"]
+        assert pool.hosts_called(Ping.METHOD) == ["a"]
         assert list(pool.watchdog.attempts([A, B, C])) == [(B, False), (C, False), (A, True)]
         pool.hung.clear()
         await asyncio.sleep(0.1)

@@ -18,6 +18,7 @@ from svcmesh.net.http.listeners import TcpAddress
 from svcmesh.net.rpc import Methods, RpcError, RpcPool, RpcRefusedError, RpcServer
 from svcmesh.net.tls.contexts import TlsMaterial
 from tests.svcmesh.api.fakes import FakeAgent
+from tests.svcmesh.net.rpc.wire import raw
 from tests.svcmesh.net.tls.certificates import make_certificate
 
 Address = tuple[str, int]
@@ -72,7 +73,7 @@ async def called(
 
 
 async def call(pool: RpcPool, to: Address, method: str = "echo", datacenter: str = "") -> object:
-    return await pool.call(to, method, "hello", timeout_s=5, datacenter=datacenter)
+    return await pool.call(to, raw(method, "hello"), timeout_s=5, datacenter=datacenter)
 
 
 async def test_agents_with_the_same_ca_connect_over_tls(folder: Path) -> None:

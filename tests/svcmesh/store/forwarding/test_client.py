@@ -23,6 +23,7 @@ from svcmesh.store.state.machine import StoreState
 from svcmesh.store.state.queries import RUNNERS
 from svcmesh.store.state.reads import Found, KvGet, KvList, Runner
 from svcmesh.store.state.steps import Steps
+from tests.svcmesh.net.rpc.wire import handler_of
 
 
 def forwarder_without_servers() -> Forwarder:
@@ -68,7 +69,7 @@ def test_forwarded_query_stops_waiting_before_its_rpc_times_out(
         endpoint = StoreEndpoint(service, SimpleNamespace(state=StoreState()))
         body = ["kv.get", ["k"], "default", 5, 60.0, 1]
         with pytest.raises(RpcError, match="No cluster leader"):
-            await endpoint.methods["store.query"].handler(body, timeout_s)
+            await handler_of(endpoint.methods, "store.query")(body, timeout_s)
         assert waits == [wait_s]
 
     run(scenario)
@@ -100,21 +101,6 @@ def test_large_query_on_the_leader_starts_only_once(monkeypatch: pytest.MonkeyPa
 
     assert asyncio.run(main()) == ReadResult(7, ["a"])
     assert starts == ["t/"]
-
-
-def test_malformed_response_raises_store_error() -> None:
-    async def main() -> None:
-        forwarder = forwarder_without_servers()
-        service = StoreClient(forwarder, None)
-
-        async def answer(*_: object, **__: object) -> object:
-            return SimpleNamespace(name="s1"), ["not", "an answer"]
-
-        forwarder.send = answer  # instead of a server
-        with pytest.raises(StoreError):
-            await service.query(KvGet("k"))
-
-    asyncio.run(main())
 
 
 def test_large_value_is_not_forwarded_to_older_servers() -> None:

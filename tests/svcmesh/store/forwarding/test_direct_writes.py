@@ -2,7 +2,8 @@
 
 import msgpack
 
-from svcmesh.store.forwarding.forwarder import WRITES
+from svcmesh.agent.rpc_authorization import authorized_methods
+from svcmesh.store.forwarding.messages import ApplyWrites
 from tests.patience import until
 from tests.svcmesh.store.test_store import server_store
 
@@ -11,7 +12,7 @@ BODY = [[msgpack.packb(["kv.set", ["k", b"v", 0]])], 1]
 
 async def test_fast_path_requires_a_leader_that_has_invalidated_unhealthy_sessions() -> None:
     store, replies = server_store(), list[object]()
-    server, begin = store.server, store.methods[WRITES].direct
+    server, begin = store.server, authorized_methods(store.methods, None).direct[ApplyWrites.METHOD]
     try:
         assert not begin(BODY, replies.append)
         await server.consensus.bootstrap()

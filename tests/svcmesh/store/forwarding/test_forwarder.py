@@ -13,30 +13,38 @@ import pytest
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.config import load_config
 from svcmesh.config.settings.listeners import LimitsConfig
-from svcmesh.errors import SvcmeshError
+from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.net.rpc import (
+    ErrorCode,
     OutcomeUnknownError,
+    Rpc,
     RpcClosedError,
     RpcError,
     RpcPool,
     RpcRefusedError,
     RpcTimeoutError,
 )
-from svcmesh.net.rpc.errors import NO_LEADER
 from svcmesh.net.rpc.watchdog import Watchdog
-from svcmesh.store.forwarding.batches import UNKNOWN
 from svcmesh.store.forwarding.forwarder import Forwarder
+from svcmesh.store.forwarding.messages import ApplyWrites
 from svcmesh.store.forwarding.rate import CallRate
 from svcmesh.store.results import NoLeaderError, RateLimitedError, StoreError
 from svcmesh.store.server.consensus import Consensus
-from svcmesh.store.server.status import STATUS
+from svcmesh.store.server.status import GetRaftStatus
+from tests.svcmesh.net.rpc.wire import on_the_wire
 
 SERVERS = [
     KnownServer(f"s{n}", f"n{n}", (f"127.0.0.{n}", 8300), 0, ServerLiveness.ALIVE) for n in range(3)
 ]
 WHERE = {server.address: server.id for server in SERVERS}
 LOST = [RpcClosedError("closed"), RpcTimeoutError("late")]
-NEVER_SENT = [RpcRefusedError("nobody there"), RpcError(NO_LEADER, "no leader")]
+NEVER_SENT = [RpcRefusedError("nobody there"), RpcError(ErrorCode.NO_LEADER, "no leader")]
+
+
+class Forwarded(Rpc[str], frozen=True):
+    METHOD = "m"
+
+    hops: int
 
 
 class Pool:
@@ -61,10 +69,11 @@ class Pool:
         self.called.append(WHERE[address])
         return self._outcomes.pop(0)
 
+    @on_the_wire
     async def call(
         self, address: tuple[str, int], method: str, _: object, *, timeout_s: float
     ) -> object:
-        if method == STATUS:
+        if method == GetRaftStatus.METHOD:
             return {"has_state": True, "leader": "s1"}
         assert 0 < timeout_s <= 10
         outcome = self._next(address)
@@ -75,13 +84,12 @@ class Pool:
     def start_call(
         self,
         address: tuple[str, int],
-        method: str,
-        body: object,
+        request: ApplyWrites,
         done: Callable[[Any], None],
         *,
         timeout_s: float,
     ) -> bool:
-        assert (method, body) == ("store.writes", [[b"w"], 1])
+        assert request == ApplyWrites([b"w"], hops=1)
         if not self._outcomes:
             return False
         done(self._next(address))
@@ -105,7 +113,7 @@ def forward(
 ) -> object:
     async def main() -> object:
         on = new_forwarder(pool, consensus)
-        return await on.call("m", None, hops=hops, timeout_s=10.0, is_write=is_write)
+        return await on.call(Forwarded(hops), timeout_s=10.0, is_write=is_write)
 
     return asyncio.run(main())
 
@@ -160,10 +168,17 @@ def test_write_that_fails_after_it_started_has_an_unknown_outcome(code: str) -> 
         forward(Pool(RpcError(code, "failed"), "answer"))
 
 
+def test_malformed_response_fails_a_read_and_leaves_the_outcome_of_a_write_unknown() -> None:
+    with pytest.raises(StoreError, match="malformed response"):
+        forward(Pool(7, "answer"))
+    with pytest.raises(OutcomeUnknownError, match="malformed"):
+        forward(Pool(7, "answer"), is_write=True)
+
+
 def test_server_error_text_is_preserved() -> None:
     for is_write in (False, True):
         with pytest.raises(OutcomeUnknownError, match="unsure"):
-            forward(Pool(RpcError(UNKNOWN, "unsure")), is_write=is_write)
+            forward(Pool(RpcError(ErrorCode.OUTCOME_UNKNOWN, "unsure")), is_write=is_write)
         with pytest.raises(StoreError, match="bad key"):
             forward(Pool(RpcError("refused", "bad key")), is_write=is_write)
 
@@ -177,9 +192,9 @@ def test_unknown_method_error_says_to_upgrade_the_server() -> None:
     ("outcome", "done"),
     [
         ([["ok", 1]], list),
-        (RpcError(NO_LEADER, ""), NoLeaderError),
+        (RpcError(ErrorCode.NO_LEADER, ""), NoLeaderError),
         (RpcTimeoutError(""), OutcomeUnknownError),
-        ({"of": "another form"}, OutcomeUnknownError),
+        (DecodeError("malformed"), OutcomeUnknownError),
     ],
 )
 def test_fast_path_reports_the_same_outcomes(outcome: object, done: type) -> None:
@@ -268,7 +283,7 @@ def test_rate_limited_call_is_rejected_without_contacting_a_server() -> None:
         rate = CallRate(lambda: none, now=0.0)
         passing_on = Forwarder(cast("RpcPool", pool), lambda: SERVERS, None, Random(1), rate=rate)
         with pytest.raises(RateLimitedError):
-            await passing_on.call("m", None, hops=0, timeout_s=10.0, is_write=True)
+            await passing_on.call(Forwarded(0), timeout_s=10.0, is_write=True)
         assert pool.called == []
 
     asyncio.run(main())
@@ -277,13 +292,13 @@ def test_rate_limited_call_is_rejected_without_contacting_a_server() -> None:
 @pytest.mark.parametrize(
     ("outcomes", "text"),
     [
-        ([RpcError(NO_LEADER, "No cluster leader")] * 3, "No cluster leader"),
+        ([RpcError(ErrorCode.NO_LEADER, "No cluster leader")] * 3, "No cluster leader"),
         (
             [RpcRefusedError("our certificate has expired"), *NEVER_SENT],
             "No cluster leader can be reached: our certificate has expired",
         ),
         (
-            [RpcError(NO_LEADER, "No cluster leader can be reached: closed")] * 3,
+            [RpcError(ErrorCode.NO_LEADER, "No cluster leader can be reached: closed")] * 3,
             "No cluster leader can be reached: closed",
         ),
     ],
@@ -302,10 +317,10 @@ def test_calls_failures_and_rate_limited_calls_are_counted() -> None:
         rate = CallRate(lambda: limits, now=asyncio.get_running_loop().time())
         pool = cast("RpcPool", Pool("answer", RpcError("refused", "no")))
         forwarder = Forwarder(pool, lambda: SERVERS, None, Random(1), rate=rate)
-        await forwarder.call("m", hops=0, timeout_s=10.0)
+        await forwarder.call(Forwarded(0), timeout_s=10.0)
         for error in (StoreError, RateLimitedError):
             with pytest.raises(error):
-                await forwarder.call("m", hops=0, timeout_s=10.0)
+                await forwarder.call(Forwarded(0), timeout_s=10.0)
         assert forwarder.counters == {"rpc": 3, "rpc_failed": 1, "rpc_exceeded": 1}
 
     asyncio.run(main())

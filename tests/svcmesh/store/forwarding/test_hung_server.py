@@ -11,11 +11,11 @@ import pytest
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.errors import SvcmeshError
-from svcmesh.net.rpc import OutcomeUnknownError, RpcError, RpcPool
-from svcmesh.net.rpc.errors import NO_LEADER
+from svcmesh.net.rpc import ErrorCode, OutcomeUnknownError, RpcError, RpcPool
 from svcmesh.store.forwarding.client import StoreClient
-from svcmesh.store.forwarding.forwarder import QUERY, WRITES, Forwarder
-from svcmesh.store.server.status import STATUS
+from svcmesh.store.forwarding.forwarder import Forwarder
+from svcmesh.store.forwarding.messages import ApplyWrites, RunQuery
+from svcmesh.store.server.status import GetRaftStatus
 from svcmesh.store.state.cluster_version import LATEST
 from svcmesh.store.state.commands import KvSet
 from svcmesh.store.state.entries import decode_forwarded_untrusted
@@ -77,13 +77,13 @@ class Cluster:
         return failed, disturbed_s
 
     async def _handle(self, host: str, method: str, body: Any) -> object:
-        if method == STATUS:
+        if method == GetRaftStatus.METHOD:
             return {"has_state": True, "leader": self.leader}
         while self.leader in self.pool.hung:  # noqa: ASYNC110 -- virtual time
             await asyncio.sleep(0.03)
         if self.leader is None:
-            raise RpcError(NO_LEADER, "No cluster leader")
-        if method == QUERY:
+            raise RpcError(ErrorCode.NO_LEADER, "No cluster leader")
+        if method == RunQuery.METHOD:
             await asyncio.sleep(body[4])
             return [1, host, True, 0]
         self.applied += [decode_forwarded_untrusted(packed).key for packed in body[0]]
@@ -95,11 +95,11 @@ def test_writes_go_directly_to_the_leader_and_follow_a_transfer(seed: int) -> No
     async def main() -> None:
         cluster = Cluster(seed)
         await cluster.load(cluster.write)
-        assert set(cluster.pool.hosts_called(WRITES)) == {"s0"}
-        assert len(cluster.pool.hosts_called(STATUS)) <= 9
+        assert set(cluster.pool.hosts_called(ApplyWrites.METHOD)) == {"s0"}
+        assert len(cluster.pool.hosts_called(GetRaftStatus.METHOD)) <= 9
         cluster.leader = "s2"
         await cluster.load(cluster.write)
-        assert set(cluster.pool.hosts_called(WRITES)[-65:]) == {"s2"}
+        assert set(cluster.pool.hosts_called(ApplyWrites.METHOD)[-65:]) == {"s2"}
 
     virtual.run(main())
 
@@ -110,7 +110,7 @@ def test_idle_agent_with_a_blocking_query_sends_nothing_else() -> None:
         await cluster.write()
         cluster.pool.sent.clear()
         await cluster.client.query(KvGet("k"), index=1, wait_s=300.0)
-        assert [method for _, method in cluster.pool.sent] == [QUERY]
+        assert [method for _, method in cluster.pool.sent] == [RunQuery.METHOD]
 
     virtual.run(main())
 
@@ -199,11 +199,13 @@ def test_follower_holds_writes_until_it_hears_from_a_leader(next_leader: str) ->
         cluster = Cluster()
         forwarder, raft = follower_of_s0(cluster, last_contact_ms=400)
         assert not forwarder.begin_writes([], lambda _: None)
-        write = asyncio.create_task(forwarder.call(WRITES, [], hops=0, timeout_s=10, is_write=True))
+        write = asyncio.create_task(
+            forwarder.call(ApplyWrites([], hops=0), timeout_s=10, is_write=True)
+        )
         await asyncio.sleep(1.0)
         raft.leader, raft.last_contact_ms = next_leader, 0
         await write
-        assert cluster.pool.sent == [(next_leader, WRITES)]
+        assert cluster.pool.sent == [(next_leader, ApplyWrites.METHOD)]
 
     virtual.run(main())
 
@@ -213,7 +215,7 @@ def test_server_that_receives_no_heartbeats_at_all_still_forwards() -> None:
         cluster = Cluster()
         forwarder, _ = follower_of_s0(cluster, last_contact_ms=60_000)
         async with asyncio.timeout(1.0):
-            await forwarder.call(WRITES, [], hops=0, timeout_s=10, is_write=True)
-        assert cluster.pool.sent == [("s0", WRITES)]
+            await forwarder.call(ApplyWrites([], hops=0), timeout_s=10, is_write=True)
+        assert cluster.pool.sent == [("s0", ApplyWrites.METHOD)]
 
     virtual.run(main())

@@ -10,13 +10,15 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
-from svcmesh.net.rpc import RpcPool
+from svcmesh.net.rpc import RpcError, RpcPool
 from svcmesh.store.forwarding.forwarder import Forwarder
 from svcmesh.store.forwarding.operator import RaftOperator
+from svcmesh.store.forwarding.operator_messages import TransferLeadership, Transferred
 from svcmesh.store.results import ConsistencyMode, NoLeaderError, StoreError
 from svcmesh.store.server.cluster import RaftCluster
 from svcmesh.store.state.machine import StoreState
 from tests.patience import until
+from tests.svcmesh.net.rpc.wire import handler_of
 from tests.svcmesh.store.server.test_consensus import IDS, Group, group
 
 PRESENCE = {
@@ -56,10 +58,10 @@ def run(scenario: Callable[[Group, RaftOperator], Coroutine[Any, Any, None]]) ->
 def test_configuration_has_names_and_addresses_from_gossip() -> None:
     async def scenario(_: Group, operator: RaftOperator) -> None:
         found = await operator.configuration(ConsistencyMode.DEFAULT)
-        assert [(s["id"], s["name"], s["address"]) for s in found["servers"]] == [
+        assert [(s.id, s.name, s.address) for s in found.servers] == [
             (id_, f"n-{id_}", f"127.0.0.{number}:8300") for number, id_ in enumerate(IDS)
         ]
-        assert [s["id"] for s in found["servers"] if s["is_leader"]] == [IDS[0]]
+        assert [s.id for s in found.servers if s.is_leader] == [IDS[0]]
 
     run(scenario)
 
@@ -73,7 +75,7 @@ def test_server_that_is_elected_executes_its_pending_command(monkeypatch) -> Non
         monkeypatch.setattr(RaftCluster, "is_leader", False)
         monkeypatch.setattr(operator._leader_wait, "retry", lose_former_leader)
         found = await operator.configuration(ConsistencyMode.DEFAULT)
-        assert [server["id"] for server in found["servers"]] == list(IDS)
+        assert [server.id for server in found.servers] == list(IDS)
 
     run(scenario)
 
@@ -83,10 +85,10 @@ def test_failed_server_is_unhealthy_and_failure_tolerance_is_zero() -> None:
         while True:
             found = await operator.health()
             # On a busy machine, a healthy server may occasionally respond late.
-            if [s["is_healthy"] for s in found["servers"]] == [True, True, False]:
+            if [s.is_healthy for s in found.servers] == [True, True, False]:
                 break
             await asyncio.sleep(0.01)
-        assert (found["is_healthy"], found["tolerance"]) == (False, 0)
+        assert (found.is_healthy, found.tolerance) == (False, 0)
 
     run(scenario)
 
@@ -124,18 +126,18 @@ def test_leadership_is_transferred_to_a_live_voter_by_default() -> None:
 
 
 async def test_follower_forwards_a_transfer_to_a_server_named_stale() -> None:
-    forwarder = MagicMock(call=AsyncMock(return_value={"is_done": True}))
+    forwarder = MagicMock(call=AsyncMock(return_value=Transferred(is_done=True)))
     operator = RaftOperator(forwarder, MagicMock(is_leader=False), known_servers)
     await operator.configuration(ConsistencyMode.STALE)
     forwarder.call.assert_not_called()
     assert await operator.transfer("stale")
-    assert forwarder.call.call_args.args[1:] == ("transfer", ["stale"])
+    assert forwarder.call.call_args.args == (TransferLeadership(("stale",), hops=0),)
 
 
 def test_malformed_request_is_rejected() -> None:
     async def scenario(_: Group, operator: RaftOperator) -> None:
         for body in (None, ["remove"], ["nothing", [], 0], ["remove", ["id"], 0]):
-            with pytest.raises(Exception, match=r"Expected|unknown operation"):
-                await operator.handle(body, 1.0)
+            with pytest.raises(RpcError, match=r"Expected|Invalid value"):
+                await handler_of(operator.methods, "raft.operate")(body, 1.0)
 
     run(scenario)

@@ -8,13 +8,14 @@ from svcmesh.acl.authorizer import Authorizer
 from svcmesh.acl.rules import parse_policy
 from svcmesh.mesh.records import Intention, pack_records
 from svcmesh.net.rpc import RpcError
-from svcmesh.net.rpc.packing import pack, unpack_untrusted
+from svcmesh.net.rpc.packing import pack
 from svcmesh.store.forwarding.endpoint import StoreEndpoint
 from svcmesh.store.results import ReadResult
 from svcmesh.store.state import Session, commands, encode_command, reads
 from svcmesh.store.state.entries import COMMANDS, encode_forwarded
 from svcmesh.store.state.machine import StoreState
 from svcmesh.store.state.operations import KvOperation
+from tests.svcmesh.net.rpc.wire import received
 from tests.svcmesh.store.state.logs import run_query
 
 SESSION = Session("s-secret", "", "n1", (), (), 0, "release", "")
@@ -128,13 +129,12 @@ class Server:
             method, body = "store.writes", [[encode_forwarded(request)], 1]
         else:
             method, body = "store.query", [request.KIND, request, "default", 0, 0.0, 1]
+        handled = self._methods[method]
         try:
-            response = await self._methods[method].requires.handler(
-                self, unpack_untrusted(pack(body)), 1.0
-            )
+            response = await handled.handler(handled.request_untrusted(received(body)), 1.0, self)
         except RpcError as error:
             return error.text
-        return response[0][1] if method == "store.writes" else response[1]
+        return response[0][1] if method == "store.writes" else response.value
 
     def _apply(self, command):
         entry = encode_command(command, wall_ms=1, accessor="")

@@ -29,6 +29,7 @@ from svcmesh.store.state.commands import (
 )
 from svcmesh.store.state.machine import StoreState
 from tests.patience import until
+from tests.svcmesh.net.rpc.wire import handler_of
 from tests.svcmesh.store.forwarding.test_external_records import META, SAVED, saved_file
 
 
@@ -201,14 +202,17 @@ def test_open_snapshot_is_closed_when_idle_or_at_shutdown(
         node = LocalNode("n1", "00000000-0000-4000-8000-000000000001", "dc1", 1, 1, False)
         catalog = Catalog(node, send=lambda *_: None, raise_epoch=lambda _: None)
         snapshots = serving(catalog)
-        held = cast("dict[str, object]", await snapshots.handle_open("default", 1.0))
+        held = cast(
+            "dict[str, object]",
+            await handler_of(snapshots.methods, "snapshot.open")("default", 1.0),
+        )
         for _ in range(3):
             await asyncio.sleep(0)
         with pytest.raises(RpcError, match="no longer open") if is_left else nullcontext():
-            assert await snapshots.handle_read([held["id"], 0], 1.0)
+            assert await handler_of(snapshots.methods, "snapshot.read")([held["id"], 0], 1.0)
         snapshots.close()
         with pytest.raises(RpcError, match="no longer open"):
-            await snapshots.handle_read([held["id"], 0], 1.0)
+            await handler_of(snapshots.methods, "snapshot.read")([held["id"], 0], 1.0)
         await catalog.close()
 
     asyncio.run(main())

@@ -8,7 +8,7 @@ import pytest
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.records import GLOBAL_MANAGEMENT, Token, encode_record
-from svcmesh.acl.token_cache import METHOD
+from svcmesh.acl.token_cache import ResolveToken
 from svcmesh.net.rpc import RpcError
 from svcmesh.raft.cluster_meta import ClusterId, ClusterMeta
 from svcmesh.raft.types import EntryKind, LogEntry, LogIndex, Term
@@ -21,6 +21,7 @@ from svcmesh.store.state import CommandAnswer, encode_command
 from svcmesh.store.state.cluster_version import LATEST
 from svcmesh.store.state.commands import AclDelete, AclSet, AnyCommand
 from svcmesh.store.state.machine import StoreState
+from tests.svcmesh.net.rpc.wire import handler_of
 
 
 def command(command: AnyCommand) -> bytes:
@@ -83,7 +84,9 @@ def test_token_from_snapshot_is_used_only_while_the_unapplied_log_confirms_it() 
 
 def test_lookup_by_accessor_requires_a_prepared_query_that_uses_the_token() -> None:
     async def ask(tokens: StoredTokens) -> Any:
-        return await tokens.methods[METHOD].handler(["accessor", "of-revoked"], 1.0)
+        return await handler_of(tokens.methods, ResolveToken.METHOD)(
+            ["accessor", "of-revoked"], 1.0
+        )
 
     server = Restarted()
     with pytest.raises(RpcError, match="no prepared query names this token"):
@@ -140,5 +143,5 @@ async def test_restarted_server_waits_for_the_leader_to_resolve_its_own_requests
 
     # Another agent can ask a different server instead of waiting.
     with pytest.raises(RpcError, match="No server is reachable"):
-        await tokens.methods[METHOD].handler(["secret", "root"], 1.0)
+        await handler_of(tokens.methods, ResolveToken.METHOD)(["secret", "root"], 1.0)
     assert (await tokens.find("root")).accessor == "of-root"

@@ -10,10 +10,11 @@ from svcmesh.net.rpc import RpcError, RpcPool
 from svcmesh.raft.types import ServerId
 from svcmesh.store.log.disk import MemoryDisk
 from svcmesh.store.server.consensus import Consensus
-from svcmesh.store.server.duplicate_ids import DuplicateIdDetector
+from svcmesh.store.server.duplicate_ids import ClaimNodeId, DuplicateIdDetector
 from svcmesh.store.server.transport import PeerTransport
 from svcmesh.store.state.machine import StoreState
 from tests.patience import until
+from tests.svcmesh.net.rpc.wire import handler_of
 
 OWN = ServerId("own")
 LATER = 2**62
@@ -34,11 +35,15 @@ def run(scenario: Callable[[Consensus, DuplicateIdDetector], Awaitable[None]]) -
     asyncio.run(main())
 
 
+def claim(detector: DuplicateIdDetector, body: list[object]) -> Awaitable[object]:
+    return handler_of(detector.methods, ClaimNodeId.METHOD)(body, 1.0)
+
+
 def test_server_started_later_yields() -> None:
     async def scenario(consensus: Consensus, detector: DuplicateIdDetector) -> None:
-        assert await detector.handle([OWN, True, False, LATER], 1.0) is True
+        assert await claim(detector, [OWN, True, False, LATER]) is True
         assert consensus.is_active
-        assert await detector.handle([OWN, True, False, EARLIER], 1.0) is False
+        assert await claim(detector, [OWN, True, False, EARLIER]) is False
         assert not consensus.is_active
         assert detector.problem is not None
         assert "copy" in detector.problem
@@ -50,9 +55,9 @@ def test_server_with_a_leader_stays_even_if_started_later() -> None:
     async def scenario(consensus: Consensus, detector: DuplicateIdDetector) -> None:
         await consensus.bootstrap()
         await until(lambda: consensus.leader is not None)
-        assert await detector.handle([OWN, True, False, EARLIER], 1.0) is True
+        assert await claim(detector, [OWN, True, False, EARLIER]) is True
         # A server that has already yielded ranks lower.
-        assert await detector.handle([OWN, False, False, EARLIER], 1.0) is True
+        assert await claim(detector, [OWN, False, False, EARLIER]) is True
         assert consensus.is_active
 
     run(scenario)
@@ -60,9 +65,9 @@ def test_server_with_a_leader_stays_even_if_started_later() -> None:
 
 def test_server_with_different_id_is_not_a_duplicate() -> None:
     async def scenario(consensus: Consensus, detector: DuplicateIdDetector) -> None:
-        assert await detector.handle(["other", True, True, EARLIER], 1.0) is None
+        assert await claim(detector, ["other", True, True, EARLIER]) is None
         with pytest.raises(RpcError):
-            await detector.handle([OWN], 1.0)
+            await claim(detector, [OWN])
         assert consensus.is_active
 
     run(scenario)

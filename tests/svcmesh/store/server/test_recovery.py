@@ -18,6 +18,7 @@ from svcmesh.store.server.peer_discovery import PeerDiscovery
 from svcmesh.store.server.peers_file import PeersFile
 from svcmesh.store.server.recovery import Recovery
 from tests.patience import until
+from tests.svcmesh.net.rpc.wire import on_the_wire
 from tests.svcmesh.store.server.test_consensus import IDS, QUICK, Group
 
 OWN, *OTHERS = IDS
@@ -29,6 +30,7 @@ class Ports:
     def __init__(self, listens: bool | None) -> None:
         self.listens = listens
 
+    @on_the_wire
     async def call(self, to: tuple[str, int], *_: object, **__: object) -> object:
         raise RpcRefusedError(f"cannot reach {to[0]}", is_listening=self.listens)
 

@@ -4,6 +4,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from svcmesh.errors import DecodeError
 from svcmesh.net.rpc import RpcRefusedError
 from svcmesh.raft.effects import SendSnapshot
 from svcmesh.raft.types import ServerId, Term
@@ -18,7 +19,9 @@ async def send_chunk(call: AsyncMock, to: str) -> bool:
     return await transport.send_snapshot_part(request, 0, b"chunk", is_last=True)
 
 
-@pytest.mark.parametrize("outcome", [True, False, None, RpcRefusedError("connection refused")])
+@pytest.mark.parametrize(
+    "outcome", [True, False, DecodeError("malformed"), RpcRefusedError("connection refused")]
+)
 async def test_chunk_counts_as_delivered_only_if_the_follower_accepts_it(outcome: object) -> None:
     call = AsyncMock(side_effect=[outcome])
     assert await send_chunk(call, "follower") is (outcome is True)

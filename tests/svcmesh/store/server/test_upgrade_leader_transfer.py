@@ -12,6 +12,7 @@ from svcmesh.net.rpc import RpcPool
 from svcmesh.raft.types import Membership, ServerId
 from svcmesh.store.server.cluster import STEADY_S, UpgradeLeaderTransfer
 from svcmesh.store.server.consensus import Consensus
+from tests.svcmesh.net.rpc.wire import on_the_wire
 
 OLD, NEW = 3, 4
 
@@ -22,6 +23,7 @@ class Calls:
     def __init__(self) -> None:
         self.asked: list[tuple[str, object]] = []
 
+    @on_the_wire
     async def call(self, to: tuple[str, int], _: str, body: object, *, timeout_s: float) -> object:
         self.asked.append((to[0], body))
         return {"is_done": True}

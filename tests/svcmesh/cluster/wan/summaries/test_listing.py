@@ -9,8 +9,8 @@ from svcmesh.cluster.wan.summaries.counting import ServiceCount
 from svcmesh.cluster.wan.summaries.listing import (
     DatacenterCount,
     GlobalService,
+    ListGlobalServices,
     global_services,
-    unpack_services_untrusted,
 )
 from svcmesh.cluster.wan.summaries.table import Entry
 from svcmesh.errors import DecodeError
@@ -32,13 +32,15 @@ def test_services_are_sorted_by_name_with_datacenters_in_the_given_order() -> No
 
 def test_service_list_round_trips() -> None:
     services = global_services(SUMMARIES, "dc1", {})
-    assert unpack_services_untrusted(msgpack.unpackb(msgpack.packb(services))) == services
+    assert (
+        ListGlobalServices.response_untrusted(msgpack.unpackb(msgpack.packb(services))) == services
+    )
 
 
 @pytest.mark.parametrize("value", [None, [["web"]], [["web", [["dc1", 1, 1]]]], [[1, []]]])
 def test_malformed_service_list_is_rejected(value: object) -> None:
     with pytest.raises(DecodeError):
-        unpack_services_untrusted(value)
+        ListGlobalServices.response_untrusted(value)
 
 
 @given(
@@ -49,4 +51,4 @@ def test_malformed_service_list_is_rejected(value: object) -> None:
 )
 def test_arbitrary_value_decodes_or_raises_decode_error(value: object) -> None:
     with contextlib.suppress(DecodeError):
-        unpack_services_untrusted(value)
+        ListGlobalServices.response_untrusted(value)
