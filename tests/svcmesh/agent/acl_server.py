@@ -58,8 +58,8 @@ class AclServer:
 
 
 @asynccontextmanager
-async def acl_server() -> AsyncIterator[AclServer]:
-    flags = {"dev": True, "node": "n1", "bind": ADDRESS, "client": ADDRESS, "hcl": [ACL]}
+async def acl_server(*hcl: str) -> AsyncIterator[AclServer]:
+    flags = {"dev": True, "node": "n1", "bind": ADDRESS, "client": ADDRESS, "hcl": [ACL, *hcl]}
     async with AsyncExitStack() as stack:
         agent = Agent(load_config(flags, []), DataDir(None))
         stack.push_async_callback(agent.close)
