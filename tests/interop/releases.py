@@ -13,6 +13,7 @@ from tests.interop.processes import require_program
 ROOT = Path(__file__).parents[2]
 RELEASE_0_1_0 = "32795ef"
 """The commit of release 0.1.0, whose servers have no cluster ID or cluster version."""
+RELEASE_1_0_0 = "4f6073a2"
 PREVIOUS_RELEASE = "764f5b0f"
 """The commit of the last build that was distributed before the current version."""
 

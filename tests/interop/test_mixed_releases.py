@@ -1,0 +1,96 @@
+"""Agents of this code and of 1.0.0 work together in both directions, with ACLs enforced."""
+
+import base64
+import urllib.error
+import urllib.request
+from pathlib import Path
+
+import pytest
+
+from tests.interop.processes import Svcmesh, fetch, killed_on_exit, wait_until
+from tests.interop.releases import RELEASE_1_0_0, earlier_release
+
+pytestmark = pytest.mark.interop
+
+ROOT = "5d1c7e9a-3b42-4f86-a0d7-9c2e6b41f358"
+SETTINGS = (
+    'encrypt = "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s=" connect { enabled = true } '
+    'acl { enabled = true, default_policy = "deny", '
+    f'tokens {{ initial_management = "{ROOT}", agent = "{ROOT}" }} }}'
+)
+RULES = """
+key_prefix "app/" { policy = "write" }
+session_prefix "" { policy = "write" }
+node_prefix "" { policy = "read" }
+service "web" { policy = "write" }
+"""
+LEADER = "127.0.48.1"
+
+
+def make_forwarded_requests(agent: Svcmesh, other: Svcmesh) -> None:
+    """Make requests that `agent` forwards, with a token that `other` has just created."""
+
+    def put(path: str, body: object = None, token: str = ROOT, at: Svcmesh = agent):
+        return at.http(f"/v1/{path}", method="PUT", body=body, token=token)
+
+    def get(path: str, token: str = ROOT):
+        return agent.http(f"/v1/{path}", token=token)
+
+    put("acl/policy", {"Name": agent.name, "Rules": RULES})
+    token = put("acl/token", {"Policies": [{"Name": agent.name}]}, at=other)["SecretID"]
+    wait_until(lambda: put("kv/app/k", agent.name, token), what=f"a write through {agent.name}")
+    put("kv/private", 1)
+    assert base64.b64decode(get("kv/app/k", token)[0]["Value"]).decode() == f'"{agent.name}"'
+    assert get("kv/?keys", token) == ["app/k"]
+    for denied in (lambda: put("kv/private", 2, token), lambda: get("snapshot", token)):
+        with pytest.raises(urllib.error.HTTPError, match="403"):
+            denied()
+
+    wait_until(lambda: put("session/create", token=token), what=f"a session on {agent.name}")
+    session = put("session/create", {"TTL": "600s"}, token)["ID"]
+    assert put(f"session/renew/{session}", token=token)[0]["ID"] == session
+    assert "CERTIFICATE" in get("agent/connect/ca/leaf/web", token)["CertPEM"]
+    assert "app/k" in str(get("agent/find?text=app", token))
+    assert len(get("operator/raft/configuration")["Servers"]) == 2
+    assert len(get("operator/autopilot/state")["Servers"]) == 2
+    assert get("catalog/datacenters") == ["dc1"]
+    assert any(keyring["WAN"] for keyring in get("operator/keyring"))
+    assert fetch(f"http://{agent.address}:8500/v1/snapshot?token={ROOT}").startswith(b"\x1f\x8b")
+
+    def has_sent_command() -> bool:
+        put(f"node/maintenance/{other.name}?enable=false")
+        return True
+
+    wait_until(has_sent_command, what=f"a command from {agent.name} to {other.name}")
+
+
+@pytest.mark.parametrize("is_leader_old", [True, False])
+def test_old_and_new_agents_forward_to_each_other(tmp_path: Path, is_leader_old: bool) -> None:
+    old = earlier_release(RELEASE_1_0_0, tmp_path)
+
+    def start(name: str, number: int, is_old: bool, *flags: str) -> Svcmesh:
+        common = ("-hcl", SETTINGS, "-retry-join", LEADER, "-retry-interval", "1s")
+        tree = old if is_old else None
+        return Svcmesh(name, f"127.0.48.{number}", tmp_path, *common, *flags, tree=tree)
+
+    # The second server stays a non-voter, so that the leader cannot change.
+    never_promoted = ("-hcl", 'autopilot { server_stabilization_time = "24h" }')
+    agents = [
+        start("leader", 1, is_leader_old, "-server", "-bootstrap-expect", "1", *never_promoted),
+        start("old-client", 2, True),
+        start("new-client", 3, False),
+        start("follower", 4, not is_leader_old, "-server"),
+    ]
+    with killed_on_exit(*agents):
+        for agent in agents:
+            wait_until(
+                lambda agent=agent: (
+                    len(agent.http("/v1/operator/raft/configuration", token=ROOT)["Servers"]) == 2
+                ),
+                what=agent.output,
+            )
+        for agent, other in zip(agents, [*agents[1:], agents[0]], strict=True):
+            make_forwarded_requests(agent, other)
+        assert agents[0].http("/v1/status/leader") == f"{LEADER}:8300"
+        for agent in agents:
+            assert "Traceback" not in agent.output()
