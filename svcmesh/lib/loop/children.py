@@ -18,12 +18,13 @@ from typing import Any, Final
 from svcmesh.lib.loop.child_reaper import SHELL, register_child, unregister_child
 from svcmesh.lib.loop.threads import in_thread
 
-WITH_LIMIT: Final = 'ulimit -Sn "$0" && exec "$@"'
-"""A shell command that restores the descriptor limit and then runs the program.
+PRLIMIT: Final = "/usr/bin/prlimit"
+"""The program from util-linux that restores the descriptor limit and then runs the child's program.
 
 Setting the limit between fork and exec would copy the agent's page tables with all threads stopped.
-The shell also does the PATH lookup, so a hung disk blocks only the child.
 """
+WITH_LIMIT: Final = 'ulimit -Sn "$1" && shift && exec "$@"'
+"""The shell command for hosts without `PRLIMIT`. Some shells drop variables such as `a.b`."""
 
 KILL_WAIT_S: Final = 1.0
 """How long to wait for a process to exit after SIGKILL."""
@@ -43,17 +44,15 @@ def raise_descriptor_limit() -> None:
 async def start_child(command: Sequence[str], **options: Any) -> Process:  # noqa: ANN401 -- passed on
     """Start a child process with the agent's original soft limit on file descriptors.
 
-    On a host without a shell, the child inherits the raised limit instead. `options` are passed to
-    `asyncio.create_subprocess_exec`.
+    On a host without prlimit or a shell, the child inherits the raised limit instead. `options` are
+    passed to `asyncio.create_subprocess_exec`.
 
     Raises:
         OSError, ValueError: The process cannot be started.
     """
-    # A missing program is started without the shell, so that the caller gets the real error.
-    if _original_soft_limit is not None and await in_thread(
-        partial(_are_executable, SHELL, command[0])
-    ):
-        command = [SHELL, "-c", WITH_LIMIT, str(_original_soft_limit), *command]
+    if _original_soft_limit is not None:
+        launcher = await in_thread(partial(_launcher, command[0], _original_soft_limit))
+        command = [*launcher, *command]
     return await asyncio.create_subprocess_exec(*command, **options)
 
 
@@ -101,7 +100,13 @@ async def _kill_group(process: Process, grace_s: float) -> None:
     process._transport.close()  # type: ignore[attr-defined]  # asyncio has no public equivalent
 
 
-def _are_executable(*programs: str) -> bool:
+def _launcher(program: str, soft_limit: int) -> list[str]:
+    """Return the words to put before a command so that it runs with `soft_limit`. Blocks."""
     from shutil import which  # Imported lazily: it loads three compression modules.
 
-    return all(which(program) for program in programs)
+    if not which(program):
+        # Start a missing program directly, so that the caller gets the real error.
+        return []
+    if which(PRLIMIT):
+        return [PRLIMIT, f"--nofile={soft_limit}:", "--"]
+    return [SHELL, "-c", WITH_LIMIT, "sh", str(soft_limit)] if which(SHELL) else []

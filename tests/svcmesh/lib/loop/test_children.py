@@ -27,7 +27,11 @@ async def output(*command: str) -> str:
     return (await child.communicate())[0].decode()
 
 
-def test_child_gets_the_original_descriptor_limit(limit: int) -> None:
+@pytest.mark.parametrize("prlimit", [children.PRLIMIT, "/nonexistent"])
+def test_child_gets_the_original_descriptor_limit(
+    limit: int, prlimit: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(children, "PRLIMIT", prlimit)
     raise_descriptor_limit()
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     assert soft == hard
@@ -48,3 +52,9 @@ async def test_pipe_of_a_killed_child_is_closed_although_another_process_holds_i
         assert await asyncio.wait_for(child.stdout.read(), 10) == b""
     finally:
         os.close(other_writer)
+
+
+def test_child_gets_variables_with_any_name(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("app.mode", "on")
+    raise_descriptor_limit()
+    assert asyncio.run(output("printenv", "app.mode")) == "on\n"
