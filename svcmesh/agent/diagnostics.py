@@ -25,7 +25,7 @@ from svcmesh.catalog.records import ServiceRecord
 from svcmesh.cluster.lan.lan import LanPool
 from svcmesh.cluster.wan.health import DcHealth
 from svcmesh.config import AgentConfig
-from svcmesh.config.security import gossip_gaps, server_tls_gaps
+from svcmesh.config.security import gossip_gaps, script_check_gaps, server_tls_gaps
 from svcmesh.diagnostics.consistency import CatalogConsistency
 from svcmesh.diagnostics.detectors.acl import AclFacts
 from svcmesh.diagnostics.detectors.agent import AgentFacts, UnhealthyMinutes
@@ -162,7 +162,11 @@ def hardening_facts(config: AgentConfig, lan: LanPool, checks: CheckTable) -> Ha
     handler_count = sum(isinstance(watch.handler, ScriptHandler) for watch in config.watches)
     has_key = lan.pool.keys is not None
     return HardeningFacts(
-        gaps=[*server_tls_gaps(config), *gossip_gaps(config, has_gossip_key=has_key)],
+        gaps=[
+            *server_tls_gaps(config),
+            *script_check_gaps(config),
+            *gossip_gaps(config, has_gossip_key=has_key),
+        ],
         sandbox_drop_in=sandbox_drop_in(),
         program_count=checks.count(ScriptProbe) + handler_count,
     )

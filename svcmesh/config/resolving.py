@@ -24,7 +24,7 @@ from svcmesh.config.network import (
     resolve_ports,
     tagged_addresses,
 )
-from svcmesh.config.security import server_tls_gaps
+from svcmesh.config.security import script_check_gaps, server_tls_gaps
 from svcmesh.config.setting import build, settings_of
 from svcmesh.config.settings.acl import CONFIG_FILE_TOKEN_UNUSED
 from svcmesh.config.settings.agent import BY_PATH, LOG_LEVELS, AgentConfig, Origin
@@ -219,7 +219,7 @@ class Resolver:
         config: AgentConfig = build(
             AgentConfig, self._values.all, resolved | {"warnings": (*warnings, *self._warnings)}
         )
-        if gaps := tuple(server_tls_gaps(config)):
+        if gaps := (*server_tls_gaps(config), *script_check_gaps(config)):
             config = replace(config, warnings=(*config.warnings, *gaps))
         self._check_acl_replication(config)
         # The gossip and DNS libraries validate their own settings.

@@ -4,7 +4,9 @@ Each warning must end with a sentence of advice, which `svcmesh doctor` shows on
 """
 
 from collections.abc import Iterator
+from ipaddress import ip_address
 
+from svcmesh.config.network import UNIX
 from svcmesh.config.settings.agent import AgentConfig
 
 
@@ -39,6 +41,27 @@ def server_tls_gaps(config: AgentConfig) -> Iterator[str]:
         yield (
             "verify_server_hostname is not set: any agent with a certificate from the CA can "
             "impersonate a server. Set it once all servers have server certificates"
+        )
+
+
+def script_check_gaps(config: AgentConfig) -> Iterator[str]:
+    """Yield a warning if other hosts can register script checks without any credential."""
+    if not config.enable_script_checks:
+        return
+    if config.acl.enabled and config.acl.default_policy == "deny":
+        return
+    writers = config.http_config.allow_write_http_from
+    if writers and all(network.is_loopback for network in writers):
+        return
+    addresses = [*config.http_addrs] if config.ports.http > 0 else []
+    if config.ports.https > 0 and not config.tls.https.verify_incoming:
+        addresses += config.https_addrs
+    exposed = [ip for ip in addresses if not (ip.startswith(UNIX) or ip_address(ip).is_loopback)]
+    if exposed:
+        yield (
+            f"enable_script_checks is set, the HTTP API listens on {exposed[0]}, and ACLs are "
+            "disabled or allow by default: any client of the API can run commands on this host. "
+            'Use enable_local_script_checks instead, or enable ACLs with default_policy = "deny"'
         )
 
 
