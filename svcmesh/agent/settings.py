@@ -72,6 +72,7 @@ def local_settings(config: AgentConfig) -> LocalSettings:
             output_bytes_max=config.check_output_max_size,
             discards_output=config.discard_check_output,
             update_interval_s=config.check_update_interval_s,
+            scales_update_interval=not config.sets_check_update_interval,
             probes_max=concurrent_probes_max(),
         ),
         ScriptPolicy(

@@ -82,6 +82,7 @@ class Resolver:
         entries: Sequence[EntryDefinition],
         origin: Origin,
         warnings: Sequence[str],
+        sets_check_update_interval: bool = False,
     ) -> AgentConfig:
         """Validate the settings and return the complete configuration.
 
@@ -212,6 +213,7 @@ class Resolver:
             "watches": self._watches(watches),
             "entries": tuple(entries),
             "origin": origin,
+            "sets_check_update_interval": sets_check_update_interval,
             "values": self._values.all,
         }
         self._warn_about_shared_secrets()

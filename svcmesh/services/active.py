@@ -59,7 +59,7 @@ class ActiveServices:
         self._services: dict[str, ServiceDefinition] = {}
         self.services: Final[Mapping[str, ServiceDefinition]] = self._services
         """Service definitions by ID."""
-        self.table: Final = CheckTable(checks, rng=rng)
+        self.table: Final = CheckTable(checks, rng=rng, datacenter_checks=catalog.view.count_checks)
         """All checks by ID."""
         self.configured_services: set[str] = set()
         """IDs of the services defined in configuration files."""

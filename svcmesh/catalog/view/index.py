@@ -55,6 +55,7 @@ class ShownRows:
         self._nodes_by_address: AddressIndex[NodeRow] = AddressIndex()
         self._groups: dict[str, ServiceGroup] = {}
         self._services_by_address: AddressIndex[ServiceRow] = AddressIndex()
+        self._check_count = 0
         self._not_passing: dict[str, dict[CheckRow, None]] = {}
         self._sorted: tuple[NodeRow, ...] | None = None
         self._service_tags: dict[str, tuple[str, ...]] | None = None
@@ -183,6 +184,10 @@ class ShownRows:
                 if state in ("any", row.record.status):
                     yield row
 
+    def count_checks(self) -> int:
+        """Return the number of visible checks."""
+        return self._check_count
+
     def count_not_passing(self, state: HealthStatus) -> int:
         """Return the number of visible checks in `state`, which must not be the passing state."""
         return len(self._not_passing.get(state, ()))
@@ -300,6 +305,7 @@ class ShownRows:
 
     def show_check(self, row: CheckRow) -> None:
         """Make a check visible. Its node or instance must already be visible."""
+        self._check_count += 1
         row.create_index = self.index
         if row.record.status != HealthStatus.PASSING:
             self._not_passing.setdefault(row.record.status, {})[row] = None
@@ -307,6 +313,7 @@ class ShownRows:
 
     def hide_check(self, row: CheckRow) -> None:
         """Hide a check whose node or instance is still visible."""
+        self._check_count -= 1
         self._touch_check(row)
         if row.record.status == HealthStatus.PASSING:
             return

@@ -72,7 +72,7 @@ class CatalogView:
         self.service_tags, self.folded_tags = rows.service_tags, rows.folded_tags
         self.services_by_address = rows.services_by_address
         self.checks_in_state, self.topic_index = rows.checks_in_state, rows.topic_index
-        self.count_not_passing = rows.count_not_passing
+        self.count_checks, self.count_not_passing = rows.count_checks, rows.count_not_passing
         self.watch, self.cancel_watch, self.listen = rows.watch, rows.cancel_watch, rows.listen
         self.one_step = rows.one_step
         self.queries = QueryTable()

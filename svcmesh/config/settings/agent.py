@@ -230,7 +230,8 @@ class AgentConfig:
         doc="How often to publish new check output while the status is unchanged. 0, the default "
             "with -dev, publishes immediately. Status changes are always published immediately, "
             "and so is a failing check's output if more than numbers changed, up to three times a "
-            "minute.")
+            "minute. Unless this is set, passing checks wait N/10 seconds if that is longer, where "
+            "N is the number of checks in the datacenter.")
     check_output_max_size: int = setting("check_output_max_size", INT, OUTPUT_BYTES_MAX,
         flag="check_output_max_size", within=POSITIVE,
         doc="Maximum bytes of check output to store. A check can set a lower limit.")
@@ -293,6 +294,8 @@ class AgentConfig:
     watches: tuple[WatchDefinition, ...]
     entries: tuple[EntryDefinition, ...]
     """Configuration entries from `config_entries.bootstrap`."""
+    sets_check_update_interval: bool
+    """Whether `check_update_interval` is given explicitly, which turns off its scaling."""
     warnings: tuple[str, ...]
     """Configuration warnings to log."""
     origin: "Origin" = field(repr=False)

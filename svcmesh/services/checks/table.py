@@ -19,7 +19,7 @@ soon as a slot is free, because its service is not discoverable until then.
 
 import heapq
 from collections import deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from math import inf
 from random import Random
 from typing import Final
@@ -62,6 +62,9 @@ REASONS_MAX: Final = 3
 REASONS_S: Final = 60.0
 """A failing check publishes a new reason immediately, up to `REASONS_MAX` times in this period."""
 
+OUTPUTS_PER_S: Final = 10.0
+"""How many outputs of passing checks a datacenter publishes per second, if the interval scales."""
+
 
 class CheckConfig(Struct, frozen=True):
     """Agent settings that apply to all health checks."""
@@ -71,6 +74,8 @@ class CheckConfig(Struct, frozen=True):
     """Whether to discard the output of all checks."""
     update_interval_s: float = 300.0
     """How often changed output is published if status and reason are unchanged. 0: immediately."""
+    scales_update_interval: bool = False
+    """Whether passing checks wait longer in a large datacenter, to keep to `OUTPUTS_PER_S`."""
     probes_max: int = 1024
     """Limit on concurrent probes; the rest wait.
 
@@ -152,6 +157,10 @@ class _Check(Struct, eq=False):
     run_at: float = inf
     expire_at: float = inf
     publish_at: float = inf
+    deferred_at: float = 0.0
+    """When the output first differed from the published output."""
+    jitter: float = 1.0
+    """The random factor for the update interval that began at `deferred_at`."""
     deregister_at: float = inf
     due_at: float = inf
     """When the current run was due."""
@@ -182,10 +191,15 @@ _HeapEntry = tuple[float, int, str]
 
 
 class CheckTable:
-    """The state and schedule of an agent's checks, by ID. `rng` is used only for jitter."""
+    """The state and schedule of an agent's checks, by ID. `rng` is used only for jitter.
 
-    def __init__(self, config: CheckConfig, *, rng: Random) -> None:
-        self._config, self._rng = config, rng
+    `datacenter_checks` returns the current number of checks in the whole datacenter.
+    """
+
+    def __init__(
+        self, config: CheckConfig, *, rng: Random, datacenter_checks: Callable[[], int] = lambda: 0
+    ) -> None:
+        self._config, self._rng, self._datacenter_checks = config, rng, datacenter_checks
         self._checks: dict[str, _Check] = {}
         self._heap: list[_HeapEntry] = []
         self._entries = 0
@@ -403,7 +417,7 @@ class CheckTable:
                 output += f" (last output before timeout follows): {check.last_report}"
             self._set(check, HealthStatus.CRITICAL, output, now)
         if check.publish_at <= now:
-            self._publish_output(check, now)
+            self._publish_deferred(check, now)
         if check.deregister_at <= now:
             # Retry after the same delay, in case the deregistration cannot be persisted.
             check.deregister_at = now + check.definition.deregister_after_s
@@ -489,13 +503,27 @@ class CheckTable:
             self._publish(check)
             return
         if check.publish_at == inf:
-            check.publish_at = now + wait_s * self._rng.uniform(0.5, 1.5)
+            check.deferred_at, check.jitter = now, self._rng.uniform(0.5, 1.5)
+            check.publish_at = now + wait_s * check.jitter
         if _has_new_reason(check):
             is_limited = len(check.reasons_at) == REASONS_MAX
             allowed_at = check.reasons_at[0] + REASONS_S if is_limited else now
             check.publish_at = min(check.publish_at, allowed_at)
             if allowed_at <= now:
                 self._publish_output(check, now)
+
+    def _publish_deferred(self, check: _Check, now: float) -> None:
+        """Publish deferred output, unless the size of the datacenter calls for a longer wait.
+
+        The size is read again after each update interval, because it can grow or shrink.
+        """
+        config = self._config
+        if config.scales_update_interval and check.status is HealthStatus.PASSING:
+            due_at = check.deferred_at + self._datacenter_checks() / OUTPUTS_PER_S * check.jitter
+            if due_at > now:
+                check.publish_at = min(due_at, now + config.update_interval_s)
+                return
+        self._publish_output(check, now)
 
     def _publish_output(self, check: _Check, now: float) -> None:
         if _has_new_reason(check):
