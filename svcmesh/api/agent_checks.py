@@ -91,7 +91,7 @@ async def register(call: Call) -> Response:
     try:
         await asyncio.shield(_register(call, body))
     except UnknownServiceError as error:
-        raise ApiError(500, f'ServiceID "{error.service_id}" does not exist') from error
+        raise ApiError(404, f'ServiceID "{error.service_id}" does not exist') from error
     return empty_response()
 
 

@@ -207,7 +207,7 @@ async def test_invalid_check_is_rejected_standalone_and_embedded(
         # Consul's error messages.
         (REGISTER_CHECK, {"TTL": "5s"}, 400, "Missing check name"),
         (REGISTER_CHECK, {"Name": "x", "TTL": "5s", "Status": "fine"}, 400, "Bad check status"),
-        (REGISTER_CHECK, {"Name": "x", "TTL": "5s", "ServiceID": "no"}, 500,
+        (REGISTER_CHECK, {"Name": "x", "TTL": "5s", "ServiceID": "no"}, 404,
          'ServiceID "no" does not exist'),
         (REGISTER_CHECK, {"Name": "x", "TTL": "5s", "CheckID": "y"}, 400,
          DECODE + 'json: unknown field "CheckID"'),
