@@ -1,7 +1,7 @@
 """Persists the latest result of each health check so that it survives an agent restart.
 
-An update that changes a TTL check's status is written immediately. Other TTL updates, and the
-results of other checks, are written after a short delay.
+A TTL check's first update, and one that changes its status, is written immediately. Other TTL
+updates, and the results of other checks, are written after a short delay.
 """
 
 import asyncio

@@ -324,7 +324,8 @@ class LocalState:
     async def report(self, check_id: str, status: HealthStatus, output: str) -> None:
         """Update a TTL check's status and output, and restart its TTL.
 
-        A status change is durable when this returns. Other updates are saved shortly afterward.
+        The first update and a status change are durable when this returns. Other updates are saved
+        shortly afterward.
 
         Raises:
             UnknownCheckError: No TTL check has this ID.
@@ -333,9 +334,11 @@ class LocalState:
         table = self.running.table
         if check_id not in table or not isinstance(table[check_id].definition.source, Ttl):
             raise UnknownCheckError(f'CheckID "{check_id}" does not have associated TTL')
-        before = table[check_id].status
+        before = table[check_id]
         self.running.report(check_id, status, output)
-        if before is status:
+        # The status in the definition is not restored, so a first update must be saved even if it
+        # confirms that status.
+        if before.status is status and before.checked_at is not None:
             self._last_states.save_soon(check_id)
         else:
             await self._last_states.save(check_id)

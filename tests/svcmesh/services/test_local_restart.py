@@ -439,3 +439,13 @@ def test_disallowed_persisted_script_check_is_reported_as_a_failure(tmp_path: Pa
             data_dir.close()
 
     asyncio.run(run())
+
+
+def test_first_ttl_update_is_durable_even_if_it_confirms_the_status(tmp_path: Path) -> None:
+    async def story(local: LocalState, published: Published, data_dir: DataDir) -> None:
+        await local.register_check(replace(ttl("disk"), status=HealthStatus.PASSING))
+        await local.report("disk", HealthStatus.PASSING, "fine")
+        (saved,) = load_persisted(data_dir).last_states
+        assert (saved.status, saved.output) == ("passing", "fine")
+
+    play(tmp_path, story)
