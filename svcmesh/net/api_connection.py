@@ -82,24 +82,23 @@ class TlsFiles:
         Raises:
             AccessError: A file is missing or is not a valid certificate or key.
         """
-        import ssl
+        from svcmesh.net.tls.client import ClientContext
 
         self.check()
+        context = ClientContext()
         try:
-            context = ssl.create_default_context(
-                cafile=self.ca_file or None,
-                capath=None if self.ca_file else self.ca_path or None,
-            )
+            if self.ca_file:
+                context.trust_file(self.ca_file)
+            elif self.ca_path:
+                context.trust_directory(self.ca_path)
+            elif self.is_verified:
+                context.trust_system()
             if self.client_cert:
                 context.load_cert_chain(self.client_cert, self.client_key)
-        except (OSError, ssl.SSLError) as error:
+        except OSError as error:
             raise AccessError(f"TLS files are not usable: {error}") from error
-        # Match Go. The strict mode that is the default since Python 3.13 rejects many corporate
-        # CAs.
-        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         if not self.is_verified:
-            context.check_hostname = False
-            context.verify_mode = ssl.CERT_NONE
+            context.skip_verification()
         return context
 
 

@@ -3,7 +3,6 @@
 import asyncio
 import json
 import logging
-import ssl
 import time
 from math import inf
 from typing import Any, Final
@@ -13,6 +12,7 @@ from svcmesh.acl.logins import LoginConfig, LoginError, load_key
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.threads import in_thread
 from svcmesh.lib.redaction import redact_url
+from svcmesh.net.tls.client import ClientContext
 
 logger = logging.getLogger("acl")
 
@@ -136,9 +136,11 @@ def _fetch(url: str, ca_cert: str) -> dict[str, Any]:
             f"fetching keys: {redact_url(url)}: a user name or password in the URL is not supported"
         )
     try:
-        context = ssl.create_default_context(cadata=ca_cert or None)
-        # As in `net/api_connection.py`, accept the same CA certificates on every Python version.
-        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        context = ClientContext()
+        if ca_cert:
+            context.load_verify_locations(cadata=ca_cert)
+        else:
+            context.trust_system()
         with urlopen(url, timeout=TIMEOUT_S, context=context) as response:  # noqa: S310 -- as above
             document = json.loads(response.read(ANSWER_BYTES_MAX))
     except (OSError, ValueError, HTTPException) as error:

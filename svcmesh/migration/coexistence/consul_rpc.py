@@ -10,7 +10,7 @@ from typing import Final
 
 from svcmesh.errors import SvcmeshError
 from svcmesh.net.rpc import OutgoingTlsPolicy
-from svcmesh.net.rpc.security import dns_names
+from svcmesh.net.rpc.security import covers_any
 
 CALL_S: Final = 10.0
 CALLS, RAFT, TLS = b"\x00", b"\x01", b"\x03"
@@ -37,7 +37,7 @@ async def connected(
             await writer.start_tls(rules.tls, server_hostname=host)
             names = rules.server_names(datacenter)
             certificate = writer.get_extra_info("peercert")
-            if names and not {*names}.intersection(dns_names(certificate)):
+            if names and not covers_any(certificate, names):
                 raise SvcmeshError(f"server certificate is not valid for {' or '.join(names)}")
         yield reader, writer
     finally:

@@ -15,7 +15,7 @@ from svcmesh.migration.coexistence.connection import Connection, IncompleteRespo
 from svcmesh.migration.coexistence.request import ConsulRequest
 from svcmesh.net.http.messages import Response
 from svcmesh.net.rpc import OutgoingTlsPolicy
-from svcmesh.net.rpc.security import dns_names, explain_handshake_error
+from svcmesh.net.rpc.security import covers_any, explain_handshake_error
 from svcmesh.net.rpc.sockets import keep_alive
 
 if TYPE_CHECKING:
@@ -266,7 +266,7 @@ class ConsulServer:
             ) from error
         # A query can block for minutes, and firewalls drop idle connections.
         keep_alive(transport.get_extra_info("socket"))
-        if names and not {*names}.intersection(dns_names(transport.get_extra_info("peercert"))):
+        if names and not covers_any(transport.get_extra_info("peercert"), names):
             transport.abort()
             text = f"{address}: server certificate is not valid for {' or '.join(names)}"
             raise ConsulUnreachableError(text)

@@ -4,13 +4,14 @@
 """
 
 import ssl
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from math import inf
 from typing import Any, Final
 
 from msgspec import Struct
 
 from svcmesh.net.rpc.errors import RpcRefusedError
+from svcmesh.net.tls.host_names import matches
 
 TLS_RECORD: Final = 0x16
 """First byte of a TLS handshake."""
@@ -118,6 +119,14 @@ def dns_names(certificate: Mapping[str, Any] | None) -> tuple[str, ...]:
     """
     found = () if certificate is None else certificate.get("subjectAltName", ())
     return tuple(value.lower() for kind, value in found if kind == "DNS")
+
+
+def covers_any(certificate: Mapping[str, Any] | None, names: Iterable[str]) -> bool:
+    """Return whether a Consul server's certificate is for one of `names`.
+
+    Wildcards are expanded, because the Consul agents of that cluster accept them.
+    """
+    return any(matches(pattern, name) for pattern in dns_names(certificate) for name in names)
 
 
 def is_client_certificate(certificate: Mapping[str, Any] | None) -> bool:
