@@ -27,16 +27,22 @@ class PoolFiles(NamedTuple):
     peers: str
     clocks: str
     fallen: str
+    address: str
 
 
 LAN_FILES: Final = PoolFiles(
-    "serf/local.keyring", "serf/peers.json", "serf/clocks.json", "serf/fallen.json"
+    "serf/local.keyring",
+    "serf/peers.json",
+    "serf/clocks.json",
+    "serf/fallen.json",
+    "serf/address.json",
 )
 WAN_FILES: Final = PoolFiles(
     "serf/remote.keyring",
     "serf/wan-peers.json",
     "serf/wan-clocks.json",
     "serf/wan-fallen.json",
+    "serf/wan-address.json",
 )
 
 
@@ -69,6 +75,24 @@ class PoolState:
         self._fallen = data_dir.load(files.fallen, unpack_failed_members) or FailedMembersSnapshot()
         self._fallen_revision: object = None
         self._fallen_plan: FileChanges = {}
+        self.former_address = data_dir.load(files.address, _unpack_address)
+        """This agent's address when an earlier run last had peers, or None."""
+        self._address_plan: FileChanges = {}
+
+    def peers_to_dial(self, own: Address) -> list[Peer]:
+        """Return `known_peers` for an agent whose current address is `own`.
+
+        A peer that used to have that address may have swapped addresses with this agent, so it is
+        dialed at this agent's former address.
+        """
+        return [
+            Peer(peer.name, self.former_address or own) if peer.address == own else peer
+            for peer in self.known_peers
+        ]
+
+    def note_joined(self, own: Address) -> None:
+        """Record that peers know this agent at the address `own`."""
+        self._address_plan = {self._files.address: json.dumps(own).encode()}
 
     def follow(self, gossip: Gossip) -> None:
         """Restore failed members into `gossip`, and persist its state from now on."""
@@ -109,7 +133,12 @@ class PoolState:
                 self._files.fallen: pack_failed_members(snapshot_failed_members(gossip))
             }
         clocks = pack_clocks(gossip.clocks)
-        return {self._files.clocks: clocks, **self._peers_plan, **self._fallen_plan}
+        return {
+            self._files.clocks: clocks,
+            **self._peers_plan,
+            **self._fallen_plan,
+            **self._address_plan,
+        }
 
 
 def pack_peers(peers: list[Peer], *, has_left: bool) -> bytes:
@@ -142,6 +171,14 @@ def unpack_clocks(raw: bytes) -> LamportTimes:
     if not all(type(time) is int and time >= 0 for time in times):
         raise ValueError("expected three Lamport times")
     return LamportTimes(*times)
+
+
+def _unpack_address(raw: bytes) -> Address:
+    match json.loads(raw):
+        case [str(host), int(port)]:
+            return Address(str(ip_address(host)), port)
+        case _:
+            raise ValueError("expected a host and a port")
 
 
 def _peer(content: object) -> Peer:

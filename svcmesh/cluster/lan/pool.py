@@ -9,7 +9,7 @@ from typing import Final
 from gossip import Gossip, KeyOperation, KeyReport, Keyring
 from gossip.config import AWAY_S_MAX, GossipConfig
 from gossip.errors import StateError
-from gossip.serf.events import Event, Member, MemberStatus
+from gossip.serf.events import Event, Member, MemberJoined, MemberStatus
 from gossip.serf.restart_grace import AWAY_TAG
 from gossip.types import Address, MemberName
 from svcmesh.cluster.lan.keyring import PoolKeyring
@@ -54,6 +54,12 @@ class GossipPool:
             GossipError, OSError: The address cannot be bound.
         """
         state = self._state
+
+        def handle_event(event: Event) -> None:
+            if isinstance(event, MemberJoined) and event.member.name != name:
+                state.note_joined(advertise)
+            on_event(event)
+
         self._gossip = await Gossip.create(
             config,
             name=MemberName(name),
@@ -65,8 +71,8 @@ class GossipPool:
             keyring=self._keyring.keys,
             save_keys=self._keyring.save,
             clocks=state.clocks,
-            known_peers=state.known_peers,
-            on_event=on_event,
+            known_peers=state.peers_to_dial(advertise),
+            on_event=handle_event,
             admit=admit,
         )
         state.follow(self._gossip)

@@ -102,3 +102,15 @@ def test_malformed_peers_file_is_ignored_with_a_warning(tmp_path: Path, peers: b
     (tmp_path / "serf" / "peers.json").write_bytes(peers)
     assert pool_state(data_dir).known_peers == []
     assert "serf/peers.json" in data_dir.warnings[0]
+
+
+def test_peer_whose_address_this_agent_now_has_is_dialed_at_the_former_one(tmp_path: Path) -> None:
+    former, data_dir = Address("10.0.0.9", 8301), DataDir(tmp_path)
+    state = pool_state(data_dir)
+    state.follow(cast("Gossip", KnownPool()))
+    state.note_joined(former)
+    data_dir.commit(state.plan(has_left=False))
+    data_dir.close()
+    state = pool_state(DataDir(tmp_path))
+    assert state.peers_to_dial(former) == PEERS
+    assert state.peers_to_dial(PEERS[0].address) == [Peer(PEERS[0].name, former), *PEERS[1:]]
