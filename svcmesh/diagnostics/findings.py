@@ -28,7 +28,7 @@ from svcmesh.diagnostics.detectors.failures import failure_problems
 from svcmesh.diagnostics.detectors.hardening import HardeningFacts, hardening_problems
 from svcmesh.diagnostics.detectors.host import HostFacts, host_problems, reported_disk_problems
 from svcmesh.diagnostics.detectors.mesh import MeshFacts, mesh_problems
-from svcmesh.diagnostics.detectors.pool import PoolFacts, pool_problems
+from svcmesh.diagnostics.detectors.pool import PoolFacts, duplicate_id_problems, pool_problems
 from svcmesh.diagnostics.detectors.server_connectivity import contact_problems
 from svcmesh.diagnostics.detectors.store import StoreFacts, store_problems
 from svcmesh.diagnostics.failure_cause import FailureCause
@@ -103,6 +103,7 @@ def problems_of(
         yield from agent_problems(facts.agent, facts.node)
     if facts.pool is not None:
         yield from pool_problems(facts.pool, facts.node, result_filter)
+    yield from duplicate_id_problems(facts.members.duplicates, result_filter)
     if facts.host is not None:
         yield from host_problems(facts.host, facts.node)
     yield from reported_disk_problems(facts.members.disks, facts.node)

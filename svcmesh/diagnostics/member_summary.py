@@ -6,7 +6,13 @@ from typing import Final
 from msgspec import Struct
 
 from gossip.serf.events import Member, MemberStatus
-from svcmesh.cluster.lan.tags import BACKUPS_DENIED_TAG, CUT_OFF_TAG, ENFORCED_TAG, number_of
+from svcmesh.cluster.lan.tags import (
+    BACKUPS_DENIED_TAG,
+    CUT_OFF_TAG,
+    DUPLICATE_TAG,
+    ENFORCED_TAG,
+    number_of,
+)
 
 DISK_TAG: Final = "disk"
 """The gossip tag that holds a `DiskCode` while the data directory is low on space or failing."""
@@ -35,6 +41,8 @@ class MemberSummary(Struct, frozen=True, kw_only=True):
     """Agents that cannot reach any server, each with a reason code."""
     backups_denied: Sequence[str] = ()
     """Agents whose ACLs have denied requests of `svcmesh snapshot agent`."""
+    duplicates: Mapping[str, str] = {}
+    """Agents whose node ID is also used by another agent, each with its address and name."""
     disks: Mapping[str, str] = {}
     """Agents with a disk problem, each with its code."""
     expiries: Mapping[tuple[str, str], int] = {}
@@ -47,6 +55,7 @@ def summarize_members(members: Iterable[Member]) -> Generator[None, None, Member
     acls_disabled, acls_enabled, not_enforcing = list[str](), set[str](), list[str]()
     cut_off: dict[str, str] = {}
     backups_denied: list[str] = []
+    duplicates: dict[str, str] = {}
     disks: dict[str, str] = {}
     expiries: dict[tuple[str, str], int] = {}
     for number, member in enumerate(members):
@@ -61,6 +70,8 @@ def summarize_members(members: Iterable[Member]) -> Generator[None, None, Member
             builds.setdefault(f"{tags['svcmesh']}:{revision}", []).append(name)
         if reason := tags.get(CUT_OFF_TAG):
             cut_off[name] = reason
+        if copy := tags.get(DUPLICATE_TAG):
+            duplicates[name] = copy
         if code := tags.get(DISK_TAG):
             disks[name] = code
         for tag in (CERTIFICATE_TAG, AUTHORITY_TAG):
@@ -81,6 +92,7 @@ def summarize_members(members: Iterable[Member]) -> Generator[None, None, Member
         not_enforcing=not_enforcing,
         cut_off=cut_off,
         backups_denied=backups_denied,
+        duplicates=duplicates,
         disks=disks,
         expiries=expiries,
     )

@@ -34,6 +34,7 @@ from gossip.wire.messages import Coordinate
 from svcmesh import __version__
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.cluster.lan.conflicts import NameClaim, NameClaims
+from svcmesh.cluster.lan.duplicate_ids import PREFIX, DuplicateIds, Identity
 from svcmesh.cluster.lan.events import UserEvents
 from svcmesh.cluster.lan.joining import Joiner
 from svcmesh.cluster.lan.keyring import PoolKeyring
@@ -100,6 +101,14 @@ class LanPool:
             missing_peers=missing.describe_missing,
             is_complete=lambda: bool(missing.present_kinds()),
         )
+        self._address = Address(config.advertise_addr, config.ports.serf_lan)
+        self.duplicate_ids = DuplicateIds(
+            Identity(node_id, config.node_name, self._address),
+            self.pool,
+            disk,
+            is_server=config.server,
+            is_established=state.former_address == self._address,
+        )
         self._log = PoolLog(logger, role="member", own_name=config.node_name)
         self._claims = NameClaims()
         self._on_twin: list[Callable[[tuple[str, int]], None]] = []
@@ -127,28 +136,38 @@ class LanPool:
         config = self._config
         if not self.knew_others:
             self.joiner.on_only_ourselves = members.expect_no_peers
-        advertise = Address(config.advertise_addr, config.ports.serf_lan)
+        admission = LanAdmission(
+            name=config.node_name,
+            node_id=self.node_id,
+            address=self._address,
+            datacenter=config.datacenter,
+            is_server=config.server,
+            is_coexisting=self._is_coexisting,
+            on_twin=lambda member: self._meet_twin(member.address.host, member.tags),
+        )
         await self.pool.start(
             gossip_config(config),
             name=config.node_name,
             bind=Address(config.serf_lan_addr, config.ports.serf_lan),
-            advertise=advertise,
+            advertise=self._address,
             tags=_tags(config, self.node_id, is_coexisting=self._is_coexisting),
-            admit=LanAdmission(
-                name=config.node_name,
-                node_id=self.node_id,
-                address=advertise,
-                datacenter=config.datacenter,
-                is_server=config.server,
-                is_coexisting=self._is_coexisting,
-                on_twin=lambda member: self._meet_twin(member.address.host, member.tags),
-            ),
+            admit=partial(self._admit, admission),
             on_event=partial(self._on_event, members, events),
         )
         self._recall_failed(members)
         check = self.pool.on_force_leave = partial(self._check_former_peers, members)
         # Deferred, because the catalog reports a change while it is applying effects.
         members.readiness.listen(partial(asyncio.get_running_loop().call_soon, check))
+
+    def _admit(self, admission: LanAdmission, members: Sequence[Member]) -> str | None:
+        self.duplicate_ids.inspect(members)
+        reason, refusal = admission(members), self.duplicate_ids.refusal
+        if refusal is not None:
+            # A copy with the original's name must stop Raft too, but never sees a name conflict.
+            for member in members:
+                if member.status is MemberStatus.ALIVE and member.address != self._address:
+                    self._meet_twin(member.address.host, member.tags)
+        return reason or refusal
 
     def _check_former_peers(self, catalog: Catalog) -> None:
         """Tell a partial catalog to stop waiting for peers once no former peer is missing.
@@ -173,6 +192,7 @@ class LanPool:
     async def close(self) -> None:
         """Stop gossip without leaving, so other members will see this agent as failed."""
         await self.joiner.close()
+        await self.duplicate_ids.close()
         await self.pool.close()
 
     def listen(self, on_change: Callable[[], None]) -> None:
@@ -268,7 +288,10 @@ class LanPool:
     def _on_event(self, members: Catalog, events: UserEvents, event: Event) -> None:
         if isinstance(event, UserPayloadReceived):
             # Checked first because nearly all events are of this type.
-            members.receive(event.payload, event.source, event.reply)
+            if event.payload.startswith(PREFIX):
+                self.duplicate_ids.receive(event)
+            else:
+                members.receive(event.payload, event.source, event.reply)
             return
         now = asyncio.get_running_loop().time()
         self._log.note(event, self.pool, now=now)

@@ -41,6 +41,9 @@ BACKUPS_DENIED_TAG: Final = "backups_denied"
 CUT_OFF_TAG: Final = "cut_off"
 """A reason code, set while the agent cannot reach any server (`server_connectivity.py`)."""
 
+DUPLICATE_TAG: Final = "duplicate"
+"""The address and name of another running agent with this node's ID (`duplicate_ids.py`)."""
+
 CATALOG_VERSION: Final = 2
 """Version 2 adds named ports, socket paths and localities (`catalog/records.py`)."""
 BROADCAST_TREE_VERSION: Final = 2

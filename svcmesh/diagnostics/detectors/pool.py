@@ -1,6 +1,6 @@
 """Detects gossip pool problems: isolation, failed joins, and duplicate node names or IDs."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from msgspec import Struct
@@ -119,6 +119,19 @@ def pool_problems(facts: PoolFacts, name: str, result_filter: ResultFilter) -> I
             f"and at {pair.other}: the services of one are hidden",
             "Start one of them with a different node_name.",
             since_utc=pair.since_utc,
+        )
+
+
+def duplicate_id_problems(
+    duplicates: Mapping[str, str], result_filter: ResultFilter
+) -> Iterator[Problem]:
+    """Yield a problem for each agent in `MemberSummary.duplicates`."""
+    for original, copy in duplicates.items():
+        address, _, name = copy.partition(" ")
+        yield ProblemSource(Subject.AGENT).degraded(
+            f"the agent {redact_node(name, result_filter)} at {address} has the same node ID as "
+            f"{redact_node(original, result_filter)}, and is kept out of the cluster",
+            _COPIED,
         )
 
 

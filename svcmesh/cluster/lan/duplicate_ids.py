@@ -1,0 +1,210 @@
+"""Keeps a copy of a host out of the pool, even while the original is down.
+
+An agent whose node ID belongs to a failed member is admitted, because it is normally that host with
+a new name or address. Only a copy that has run at the same time as the original can know better.
+An agent that finds its ID listed as alive at another address therefore sends a notice there by TCP:
+
+- The original confirms the notice, and advertises the copy in a gossip tag for `svcmesh doctor`.
+- The copy saves the confirmation, and refuses all members until one of the two has a new ID.
+
+The member list alone is not proof, because a host that crashed and moved is still listed as alive
+for a while. Consul and svcmesh 1.0.0 do not confirm notices.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from ipaddress import ip_address
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+
+from gossip.errors import ConfigError
+from gossip.serf.events import Member, MemberStatus, UserPayloadReceived
+from gossip.types import Address
+from svcmesh.cluster.lan.pool import GossipPool
+from svcmesh.cluster.lan.tags import DUPLICATE_TAG
+from svcmesh.errors import StorageError
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.lib.golang.formats import PORT_MAX
+from svcmesh.lib.loop.tasks import BackgroundTasks
+
+logger = logging.getLogger("agent.serf")
+
+FILE: Final = "serf/duplicate-of.json"
+PREFIX: Final = b"\xffduplicate-id"
+"""Distinguishes notices from the catalog's gossip payloads."""
+NOTICE_INTERVAL_S: Final = 5.0
+TAG_S: Final = 3 * NOTICE_INTERVAL_S
+"""How long the original advertises a copy after its last notice."""
+SHOWN_NAME_MAX: Final = 40
+"""Gossip tags are small, so the copy's name is cut to this length."""
+
+
+class Identity(Struct, frozen=True):
+    """An agent's node ID, node name and gossip address."""
+
+    node_id: str
+    name: str
+    address: Address
+
+
+class _Notice(Struct, frozen=True):
+    sender: Identity
+    is_confirmation: bool = False
+
+
+class DuplicateIds:
+    """Both sides of the exchange between two agents that have the same node ID."""
+
+    def __init__(
+        self,
+        own: Identity,
+        pool: GossipPool,
+        disk: GroupCommitter,
+        *,
+        is_server: bool,
+        is_established: bool,
+    ) -> None:
+        """Load the confirmation that an earlier run saved, if any.
+
+        `is_established` means that this agent was a member at its current address before. It is
+        then the original, even if a copy has joined in its absence.
+        """
+        self._own, self._pool, self._disk = own, pool, disk
+        self._is_server, self._is_established = is_server, is_established
+        saved = disk.data_dir.load(FILE, _unpack_identity)
+        self._original = saved if saved is not None and saved.node_id == own.node_id else None
+        """The agent that has confirmed that this one is its copy."""
+        self._listed: Identity | None = None
+        """The other agent with this node ID in the latest member list, until it is notified."""
+        self._would_yield = False
+        """Whether a confirmation makes this agent the copy."""
+        self._notifying: asyncio.Task[None] | None = None
+        self._tag_timer: asyncio.TimerHandle | None = None
+        self._tasks = BackgroundTasks()
+        self.restart: Callable[[], None] = lambda: None
+        """Restarts the agent, which is how a copy that has already joined gets out of the pool."""
+
+    async def close(self) -> None:
+        if self._tag_timer is not None:
+            self._tag_timer.cancel()
+        await self._tasks.cancel_all()
+
+    @property
+    def refusal(self) -> str | None:
+        """Why this agent refuses all members, or None if it is not known to be a copy."""
+        if (original := self._original) is None:
+            return None
+        return (
+            f"Member '{original.name}' has conflicting node ID '{original.node_id}': "
+            f"'{self._own.name}' at {self._own.address} is a copy of it"
+        )
+
+    def inspect(self, members: Sequence[Member]) -> None:
+        """Look for this node's ID among members that ask for admission."""
+        own = self._own
+        for member in members:
+            node_id = member.tags.get("id")
+            if member.address == own.address or member.status is not MemberStatus.ALIVE:
+                continue
+            if node_id == own.node_id:
+                self._notify(Identity(node_id, member.name, member.address), members)
+            elif self._original is not None and member.name == self._original.name and node_id:
+                logger.info("%s has a new node ID, so this agent can join", member.name)
+                self._original = None
+                self._tasks.spawn(self._save())
+
+    def receive(self, event: UserPayloadReceived) -> None:
+        """Handle a gossip payload that starts with `PREFIX`."""
+        try:
+            notice = msgspec.json.decode(event.payload.removeprefix(PREFIX), type=_Notice)
+            sender = _validated(notice.sender)
+        except (ValueError, RecursionError) as error:
+            logger.debug("invalid duplicate node ID notice from %s: %s", event.source, error)
+            return
+        if sender.node_id != self._own.node_id or sender == self._own:
+            return
+        if notice.is_confirmation:
+            self._yield_to(sender)
+        elif self._original is None and event.reply is not None:
+            event.reply(_pack(_Notice(self._own, is_confirmation=True)))
+            self._advertise(sender)
+
+    def _notify(self, other: Identity, members: Sequence[Member]) -> None:
+        self._listed = other
+        if self._notifying is None or self._notifying.done():
+            self._notifying = self._tasks.spawn(self._keep_notifying())
+        # Two servers that are both alone cannot tell which one is the original.
+        is_outnumbered = len(members) > 1 or not self._is_server
+        if is_outnumbered and not self._is_established and self._pool.present_count() < 2:
+            self._would_yield = True
+
+    async def _keep_notifying(self) -> None:
+        other = None
+        while self._listed is not None or self._original is not None:
+            other, self._listed = self._listed or other, None
+            assert other is not None
+            self._pool.send_payload(other.address, _pack(_Notice(self._own)), by_stream=True)
+            await asyncio.sleep(NOTICE_INTERVAL_S)
+        self._would_yield = False
+
+    def _yield_to(self, original: Identity) -> None:
+        if not self._would_yield or self._original is not None:
+            return
+        logger.error(
+            "%s at %s is running with this node's ID, so this agent stays out of the cluster. "
+            "Delete node-id from this agent's data_dir and restart it. If the other host is gone "
+            "for good, delete %s instead",
+            original.name,
+            original.address,
+            FILE,
+        )
+        self._original = original
+        self._tasks.spawn(self._withdraw())
+
+    async def _withdraw(self) -> None:
+        # A copy that also has the original's name is admitted at first, like a host that moved.
+        is_saved = await self._save() and self._disk.data_dir.root is not None
+        if is_saved and self._pool.present_count() > 1:
+            self.restart()
+
+    async def _save(self) -> bool:
+        content = None if self._original is None else msgspec.json.encode(self._original)
+        try:
+            await self._disk.commit({FILE: content})
+        except StorageError as error:
+            logger.warning("failed to save %s: %s", FILE, error)
+            return False
+        return True
+
+    def _advertise(self, copy: Identity) -> None:
+        if self._tag_timer is None:
+            logger.error("%.100s at %s has this node's ID", copy.name, copy.address)
+        else:
+            self._tag_timer.cancel()
+        self._tag_timer = asyncio.get_running_loop().call_later(TAG_S, self._stop_advertising)
+        with suppress(ConfigError):  # The tags are at their size limit.
+            self._pool.set_tag(DUPLICATE_TAG, f"{copy.address} {copy.name[:SHOWN_NAME_MAX]}")
+
+    def _stop_advertising(self) -> None:
+        self._tag_timer = None
+        self._pool.set_tag(DUPLICATE_TAG, "")
+
+
+def _pack(notice: _Notice) -> bytes:
+    return PREFIX + msgspec.json.encode(notice)
+
+
+def _unpack_identity(raw: bytes) -> Identity:
+    return _validated(msgspec.json.decode(raw, type=Identity))
+
+
+def _validated(identity: Identity) -> Identity:
+    """Return `identity`. Raise ValueError unless its address is an IP address and a port."""
+    host, port = identity.address
+    if "%" in str(ip_address(host)) or not 0 < port <= PORT_MAX:
+        raise ValueError("expected an IP address and a port")
+    return identity
