@@ -13,7 +13,14 @@ from gossip.serf import distance_s, is_believable
 from gossip.serf.events import Member, MemberStatus
 from gossip.types import MemberName
 from gossip.wire.messages import Coordinate
-from svcmesh.cluster.lan.tags import NO_STORE_TAG, STORE_TAG, StoreTag, is_server, port_of
+from svcmesh.cluster.lan.tags import (
+    NO_STORE_TAG,
+    STATE_WITHOUT_GROUP,
+    STORE_TAG,
+    StoreTag,
+    is_server,
+    port_of,
+)
 from svcmesh.errors import DecodeError
 from svcmesh.net.rpc import AllowedCallers, Rpc
 
@@ -150,6 +157,19 @@ def datacenters_by_distance(servers: Iterable[DcServer], own: str) -> list[str]:
         return name != own, is_lost, median_s, name
 
     return sorted(by_name, key=key)
+
+
+def with_several_clusters(servers: Iterable[DcServer]) -> dict[str, list[DcServer]]:
+    """Return the live servers of each datacenter name that more than one Raft cluster uses."""
+    by_name: dict[str, list[DcServer]] = {}
+    for server in servers:
+        if server.is_alive and server.store.group not in ("", STATE_WITHOUT_GROUP):
+            by_name.setdefault(server.datacenter, []).append(server)
+    return {
+        name: found
+        for name, found in by_name.items()
+        if len({one.store.group for one in found}) > 1
+    }
 
 
 def places(servers: Sequence[DcServer], names: Iterable[str]) -> list[DcPlace]:

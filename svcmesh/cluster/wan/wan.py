@@ -38,6 +38,7 @@ from svcmesh.cluster.wan.topology import (
     nearest_first,
     places,
     wan_servers,
+    with_several_clusters,
 )
 from svcmesh.cluster.wan.wan_client import offered
 from svcmesh.cluster.wan.wan_keys import KeyChange
@@ -89,10 +90,12 @@ class WanPool:
             is_kept=not config.disable_keyring_file,
         )
         self._config, self._lan, self._state = config, lan, state
-        own = f".{config.datacenter}"
         self._discovery_until = 0.0
         """Until this time, configured or previously known datacenters may not have joined yet."""
-        self._knew_others = not all(peer.name.endswith(own) for peer in state.known_peers)
+        self._unreached = {_datacenter_of(peer.name) for peer in state.known_peers}
+        """The datacenters that the previous run knew, and that gossip has not reported yet."""
+        self._unreached.discard(config.datacenter)
+        self._knew_others = bool(self._unreached)
         """Whether the previous run knew a server of another datacenter."""
         self._expects_others = self._knew_others or bool(
             config.start_join_wan or config.retry_join_wan
@@ -140,13 +143,14 @@ class WanPool:
         config = self._config
         port = config.ports.serf_wan
         address = Address(config.advertise_addr_wan, port)
+        admission = WanAdmission(name=self.name, node_id=self._lan.node_id, address=address)
         await self.pool.start(
             _gossip_config(config),
             name=self.name,
             bind=Address(config.serf_wan_addr, port),
             advertise=address,
             tags=wan_tags(self._lan.pool.gossip.local.tags),
-            admit=WanAdmission(name=self.name, node_id=self._lan.node_id, address=address),
+            admit=lambda members: admission(members) or self._lan.duplicate_ids.refusal,
             on_event=self._on_event,
         )
         if self._expects_others:
@@ -208,7 +212,36 @@ class WanPool:
 
     def datacenters(self) -> list[str]:
         """Return all datacenters: the local one, others by distance, then unreachable ones."""
-        return datacenters_by_distance(self._servers(), self._config.datacenter)
+        listed = datacenters_by_distance(self._servers(), self._config.datacenter)
+        return listed + self._remembered()
+
+    def _remembered(self) -> list[str]:
+        """Return the datacenters from before the restart that have no member in the pool yet."""
+        if self._unreached and self.pool.is_started:
+            # `force-leave` removes a server from the missing peers.
+            self._unreached &= set(map(_datacenter_of, self.pool.missing_peers()))
+            self._unreached -= {one.datacenter for one in self._servers()}
+            return sorted(self._unreached)
+        return []
+
+    def failures(self) -> dict[str, str]:
+        """Return the federation problems that datacenter health does not show, for `doctor`."""
+        found = {
+            f"datacenter {name}": "none of its servers has responded since this server restarted. "
+            "If it is gone for good, run `svcmesh force-leave -wan NODE.DATACENTER` for each"
+            for name in self._remembered()
+        }
+        in_lan = {member.tags.get("id") for member in self._lan.servers}
+        for name, servers in with_several_clusters(self._servers()).items():
+            # Two clusters in this server's own LAN pool are reported as a store problem.
+            if not in_lan.issuperset(one.node_id for one in servers):
+                hosts = {one.store.group: one.address[0] for one in servers}
+                found[f"datacenter {name}"] = (
+                    f"{len(hosts)} clusters in the WAN pool have this name, with servers at "
+                    f"{' and '.join(sorted(hosts.values()))}, and requests go to only one of them. "
+                    "Give each cluster its own datacenter name"
+                )
+        return found
 
     def servers(self, datacenter: str) -> list[DcServer]:
         """Return a datacenter's svcmesh servers, live ones first and then by distance.
@@ -227,8 +260,7 @@ class WanPool:
     async def places(self) -> list[DcPlace]:
         """Return the server coordinates of each datacenter, in the order of `datacenters`."""
         await self._wait_for_discovery()
-        servers = self._servers()
-        return places(servers, datacenters_by_distance(servers, self._config.datacenter))
+        return places(self._servers(), self.datacenters())
 
     async def services(self) -> list[GlobalService]:
         """Return all datacenters' services, sorted by name, with their instance counts.
@@ -242,8 +274,11 @@ class WanPool:
         """Shortly after startup, wait for an expected remote datacenter to appear."""
         clock = asyncio.get_running_loop().time
         # Poll, because the wait can also end by timeout.
-        while clock() < self._discovery_until and len(self.datacenters()) < 2:  # noqa: ASYNC110
+        while clock() < self._discovery_until and not self._lists_others():  # noqa: ASYNC110
             await asyncio.sleep(DISCOVERY_POLL_S)
+
+    def _lists_others(self) -> bool:
+        return any(one.datacenter != self._config.datacenter for one in self._servers())
 
     def counters(self) -> Mapping[str, int]:
         """Return the gossip and summary counters accumulated since startup."""
@@ -310,6 +345,10 @@ class WanPool:
         elif isinstance(event, UserPayloadReceived):
             self._summaries.receive(event.payload, event.reply)
         # svcmesh sends no user events or queries in this pool.
+
+
+def _datacenter_of(member_name: str) -> str:
+    return member_name.rpartition(".")[2]
 
 
 def _gossip_config(config: AgentConfig) -> GossipConfig:

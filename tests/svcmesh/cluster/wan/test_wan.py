@@ -6,7 +6,9 @@ from unittest.mock import MagicMock
 import pytest
 
 from svcmesh.cluster.lan.joining import JoinFailure
+from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.cluster.wan import wan
+from svcmesh.cluster.wan.topology import DcServer
 
 
 @pytest.mark.parametrize(
@@ -30,3 +32,41 @@ async def test_datacenters_are_not_known_while_expected_ones_are_missing(
     pool = wan.WanPool(config, MagicMock(), MagicMock(), MagicMock(), state)
     pool.joiner.failure = join_failure
     assert pool.knows_datacenters is expected
+
+
+def server(datacenter: str, host: str, cluster: str) -> DcServer:
+    return DcServer(
+        datacenter, host, host, (host, 8300), True, True, 0.1, None, StoreTag(1, cluster)
+    )
+
+
+def restarted(monkeypatch: pytest.MonkeyPatch, *servers: DcServer) -> wan.WanPool:
+    """Return a pool that knew `s1.dc2` before its restart, and now has these servers."""
+    for component in ("PoolKeyring", "GossipPool", "SummaryRuntime"):
+        monkeypatch.setattr(wan, component, MagicMock())
+    monkeypatch.setattr(wan, "wan_servers", lambda *_, **__: [*servers])
+    state = MagicMock(known_peers=[SimpleNamespace(name="s1.dc2")])
+    config = MagicMock(node_name="s1", datacenter="dc1")
+    pool = wan.WanPool(config, MagicMock(), MagicMock(), MagicMock(), state)
+    pool.pool.missing_peers.return_value = ["s1.dc2"]
+    return pool
+
+
+async def test_datacenter_from_before_a_restart_is_listed_until_it_is_removed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    pool = restarted(monkeypatch, server("dc3", "10.0.3.1", "c"))
+    assert [place.name for place in await pool.places()] == ["dc1", "dc3", "dc2"]
+    assert [*pool.failures()] == ["datacenter dc2"]
+    pool.pool.missing_peers.return_value = []
+    assert (pool.datacenters(), pool.failures()) == (["dc1", "dc3"], {})
+
+
+@pytest.mark.parametrize(("cluster", "is_reported"), [("a", False), ("", False), ("b", True)])
+async def test_two_clusters_with_one_datacenter_name_are_reported(
+    monkeypatch: pytest.MonkeyPatch, cluster: str, is_reported: bool
+) -> None:
+    pool = restarted(
+        monkeypatch, server("dc2", "10.0.2.1", "a"), server("dc2", "10.0.9.1", cluster)
+    )
+    assert ("10.0.2.1 and 10.0.9.1" in str(pool.failures())) is is_reported
