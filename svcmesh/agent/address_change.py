@@ -1,8 +1,8 @@
 """Detects that the host's IP address has changed since the agent started.
 
 This happens if the agent starts before the network is up, or if DHCP assigns a new address. Peers
-can no longer reach the advertised address, so the agent restarts itself and rejoins with its state
-intact.
+and clients can no longer use the advertised address, so the agent restarts itself and rejoins with
+the state in its data directory.
 """
 
 import asyncio
@@ -15,27 +15,47 @@ from svcmesh.config import AgentConfig, load_config
 from svcmesh.config.interfaces import InterfaceAddress, host_addresses
 from svcmesh.errors import ConfigError
 from svcmesh.lib.loop.threads import in_thread
+from svcmesh.lib.loop.ticks import next_tick
+from svcmesh.services.probes.localnet import is_local_address
 
 logger = logging.getLogger("agent")
 
 POLL_S: Final = 10.0
-"""Interval between address checks while no other agent is reachable."""
+"""Interval between address checks."""
+
+_ADDRESS_SETTINGS: Final = ("advertise_addr", "advertise_addr_wan", "bind_addr", "serf_wan")
 
 
-async def wait_for_address_change(
-    is_alone: Callable[[], bool], config: Callable[[], AgentConfig]
-) -> None:
-    """Return once the host's address has changed and no other agent is reachable."""
-    address = ""
-    while not address:
-        await asyncio.sleep(POLL_S)
-        if is_alone():
-            address = await in_thread(partial(new_address, config()))
-    logger.warning(
-        "host address changed to %s, but this agent advertises %s: restarting",
-        address,
-        config().advertise_addr,
-    )
+class AddressMonitor:
+    """Compares the addresses that the agent advertises with those of its host."""
+
+    def __init__(self, config: Callable[[], AgentConfig]) -> None:
+        self._config = config
+        # An address behind NAT is never on the host, so it cannot be lost.
+        self._local = [*filter(is_local_address, dict.fromkeys(_advertised(config())))]
+
+    def failures(self) -> dict[str, str]:
+        """Return an error for `svcmesh doctor` if the host has lost an advertised address."""
+        lost = [address for address in self._local if not is_local_address(address)]
+        if not lost:
+            return {}
+        return {
+            "advertise_addr": f"this host no longer has the address {' or '.join(lost)}. "
+            "Restore it, or check bind_addr and advertise_addr and restart the agent"
+        }
+
+    async def wait_for_change(self) -> None:
+        """Return once a restart would replace an address that the host does not have."""
+        if not _depends_on_host(self._config()):
+            await asyncio.Event().wait()
+        address = ""
+        while not address:
+            await next_tick(POLL_S)
+            try:
+                address = await in_thread(partial(new_address, self._config()))
+            except OSError as error:
+                logger.debug("cannot list the host's addresses: %s", error)
+        logger.warning("host address changed to %s: restarting to advertise it", address)
 
 
 def new_address(
@@ -43,24 +63,37 @@ def new_address(
     *,
     addresses_of_host: Callable[[], list[InterfaceAddress]] = host_addresses,
 ) -> str:
-    """Return the address that a restart would advertise, if the host has lost the current one.
+    """Return the LAN or WAN address that a restart would advertise in place of a lost one.
 
-    Return "" if the host still has the current address or lacks the new one, or if a restart is not
+    Return "" if the host still has the current addresses or lacks a new one, or if a restart is not
     safe because the configuration files were edited or are invalid. This rereads them, so it blocks
     on I/O.
     """
-    current = {str(address.ip) for address in addresses_of_host() if address.is_forwardable}
-    if config.advertise_addr in current:
+    addresses = addresses_of_host()
+    current = {str(address.ip) for address in addresses if address.is_forwardable}
+    if current.issuperset(_advertised(config)) or not current:
         return ""
     try:
         reloaded = load_config(
             config.origin.flags,
             config.origin.files,
-            addresses_of_host=addresses_of_host,
+            addresses_of_host=lambda: addresses,
             host_name=lambda: config.node_name,
         )
     except ConfigError:
         return ""  # A restart would fail.
-    # Do not restart if the files were edited: that would apply changes prematurely.
-    is_same = reloaded.values == config.values
-    return reloaded.advertise_addr if is_same and reloaded.advertise_addr in current else ""
+    if reloaded.values != config.values:
+        return ""  # A restart would apply the edits prematurely.
+    pairs = zip(_advertised(config), _advertised(reloaded), strict=True)
+    return next((new for old, new in pairs if old not in current and new in current), "")
+
+
+def _advertised(config: AgentConfig) -> tuple[str, str]:
+    return config.advertise_addr, config.advertise_addr_wan
+
+
+def _depends_on_host(config: AgentConfig) -> bool:
+    """Return whether an advertised address is detected, or comes from an address template."""
+    values = config.values
+    is_detected = not values.get("advertise_addr") and config.bind_addr in ("0.0.0.0", "::")  # noqa: S104 -- compared with, not bound
+    return is_detected or any("{{" in str(values.get(name)) for name in _ADDRESS_SETTINGS)

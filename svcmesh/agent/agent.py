@@ -23,7 +23,7 @@ from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.acl.authorizer import EVERYTHING
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.agent.acl import AccessControl
-from svcmesh.agent.address_change import wait_for_address_change
+from svcmesh.agent.address_change import AddressMonitor
 from svcmesh.agent.api_extensions import convert_consul_snapshot, cutover_routes
 from svcmesh.agent.auto_reload import reload_on_change
 from svcmesh.agent.backups import DeniedBackups
@@ -206,6 +206,7 @@ class Agent:
             # In coexistence mode, `_set_wan_membership` starts it.
             start = None if config.consul.is_coexisting else pool.start
             add(start=start, close=pool.close, counters=lambda: {"gossip_wan": pool.counters()})
+            add(failures=pool.failures)
         # The RPC server is created last, but must close after the store, so that blocked callers
         # get a response.
         add(
@@ -214,11 +215,13 @@ class Agent:
             counters=lambda: {"rpc": calls.pool.counters + calls.server.counters},
         )
         self._joining = Joining(config, lan, pool, give_up=self._stop)
+        addresses = AddressMonitor(lambda: self.config)
         add(
             tasks=lambda: [
                 notify_service_manager(self._is_ready),
-                self._restart_on_address_change(),
+                self._restart_on_address_change(addresses),
             ],
+            failures=addresses.failures,
             starts_after_join=True,
         )
         self._servers = Servers(
@@ -581,6 +584,7 @@ class Agent:
 
     async def _start_gossip(self) -> None:
         self.lan.listen_for_duplicate_ids(self.store.report_duplicate_id)
+        self.lan.duplicate_ids.restart = self._restart
         await self.lan.start(self.catalog, self.events)
         self.coordinates.refresh()
 
@@ -682,8 +686,13 @@ class Agent:
             wait_s = restart_wait_s(self.config, is_managed=is_managed())
             await self._joining.announce_restart(wait_s)
 
-    async def _restart_on_address_change(self) -> None:
-        await wait_for_address_change(lambda: self.readiness.is_alone, lambda: self.config)
+    async def _restart_on_address_change(self, addresses: AddressMonitor) -> None:
+        await addresses.wait_for_change()
+        # Peers accept a new address immediately from a member that has announced a restart.
+        await self.announce_restart()
+        self._restart()
+
+    def _restart(self) -> None:
         self.should_restart = True
         self._stop(None)
 

@@ -1,10 +1,12 @@
 """Detecting that the host's address no longer matches the advertise address."""
 
+import asyncio
 from pathlib import Path
 
 import pytest
 
-from svcmesh.agent.address_change import new_address
+from svcmesh.agent import address_change
+from svcmesh.agent.address_change import AddressMonitor, new_address
 from svcmesh.config import AgentConfig, load_config
 from svcmesh.config.interfaces import InterfaceAddress
 from tests.svcmesh.config.hosts import on_interface
@@ -52,3 +54,30 @@ def test_address_change_is_ignored_if_the_configuration_was_edited(tmp_path: Pat
     file.write_text("server = true")
     now = [on_interface("eth0", "10.0.0.3/24")]
     assert new_address(config, addresses_of_host=lambda: now) == ""
+
+
+def test_changed_wan_address_is_detected() -> None:
+    lan = on_interface("eth0", "10.0.0.2/24")
+    hcl = 'advertise_addr = "10.0.0.2"\nadvertise_addr_wan = "{{ GetInterfaceIP \\"eth1\\" }}"'
+    config = started(lan, on_interface("eth1", "10.1.0.2/24"), hcl=hcl)
+    now = [lan, on_interface("eth1", "10.1.0.3/24")]
+    assert new_address(config, addresses_of_host=lambda: now) == "10.1.0.3"
+
+
+async def test_detected_address_is_polled_until_it_changes(monkeypatch: pytest.MonkeyPatch) -> None:
+    results = ["", "10.0.0.3"]
+    monkeypatch.setattr(address_change, "POLL_S", 0.01)
+    monkeypatch.setattr(address_change, "new_address", lambda _: results.pop(0))
+    config = started(LOOPBACK)
+    await asyncio.wait_for(AddressMonitor(lambda: config).wait_for_change(), 30)
+    assert results == []
+
+
+def test_lost_address_is_reported_unless_it_is_behind_nat(monkeypatch: pytest.MonkeyPatch) -> None:
+    here = {"10.0.0.2"}
+    monkeypatch.setattr(address_change, "is_local_address", here.__contains__)
+    config = started(hcl='bind_addr = "10.0.0.2"\nadvertise_addr_wan = "192.0.2.1"')
+    monitor = AddressMonitor(lambda: config)
+    assert monitor.failures() == {}
+    here.clear()
+    assert "no longer has the address 10.0.0.2. " in monitor.failures()["advertise_addr"]
