@@ -125,7 +125,9 @@ def _causes(entry: Entry) -> Iterator[str]:
         if any(other["Text"] != cause["Text"] for other in same):
             yield f"{count}x, such as {entry[0]['Name']}: {line}"
         elif count > 1 and cause["Node"]:
-            yield f"{count}x {line}"
+            # `Node` identifies only one of the checks that a cause counts.
+            is_one_node = count == len(same) and len({other["Node"] for other in same}) == 1
+            yield f"{count}x {line}" + (f" (on {cause['Node']})" if is_one_node else "")
         else:
             yield f"{cause['Node']}: {line}" if cause["Node"] else line
     if (more := sum(problem["CauseCount"] for problem in entry) - shown_count) > 0:

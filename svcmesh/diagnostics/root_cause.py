@@ -93,7 +93,7 @@ def _group_repeats(groups: Iterable[list[Problem]]) -> Iterator[list[Problem]]:
 def _reason(problem: Problem) -> object:
     """Return a key that is equal for problems that can be listed as one entry, else None."""
     texts = tuple(cause.text for cause in problem.causes)
-    if not problem.name or NO_REASON in texts:
+    if not problem.name:
         return None
     if problem.subject is not Subject.SERVICE:
         # A node's entry lists its services, so nodes stay separate.
@@ -251,6 +251,8 @@ def _describe_first(problems: Sequence[Problem], same: Sequence[Problem]) -> str
 def _shared_cause(same: Sequence[Problem]) -> str:
     """Return a headline suffix that states the cause shared by the service problems in `same`."""
     cause = same[0].causes[0]
+    if cause.text == NO_REASON:
+        return ": their checks give no reason"
     texts = {problem.causes[0].text for problem in same}
     if len({(normalize_cause(text), addresses_in(text)) for text in texts}) == 1:
         return f": {cause.text}"

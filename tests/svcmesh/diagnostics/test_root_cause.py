@@ -147,7 +147,8 @@ def test_services_with_equal_causes_are_adjacent_and_share_the_headline() -> Non
     ]  # fmt: skip
     assert headline(found) == f"cart and pay are down: {refused.format(3)}; mail is down too"
     silent = [failing(name, NO_REASON, 1) for name in ("cart", "pay")]
-    assert not any(one.repeats for one in arranged(silent))
+    assert [one.repeats for one in arranged(silent)] == [False, True]
+    assert headline(arranged(silent)) == "cart and pay are down: their checks give no reason"
 
 
 def test_services_are_grouped_by_the_address_that_they_cannot_reach() -> None:
