@@ -606,6 +606,18 @@ def test_force_leave_removes_failed_node(cluster: Cluster, page: Page) -> None:
     page.wait_for("2 nodes")
 
 
+def test_services_that_fail_together_share_one_line(cluster: Cluster, page: Page) -> None:
+    names = [f"job{number}" for number in range(12)]
+    for name in names:
+        cluster.n1.register(Name=name, Check={"TTL": "1h", "Status": "passing"})
+    for name in names:
+        cluster.update_check(cluster.n1, "fail", name, "disk%20full")
+    wait_until(
+        lambda: "9 more on n1 passing → critical" in page.text("main"), what=lambda: page.text()
+    )
+    assert page.text("section.changes").count("disk full") == 1
+
+
 def test_ui_reports_server_outage_and_keeps_working(browser: Browser, cluster: Cluster) -> None:
     page = browser.open(f"http://{cluster.n2.address}:8500/ui/")
     page.wait_for("agree with n2")

@@ -8,7 +8,7 @@ import { now } from "./times.js";
 
 const SHOWN = 30;
 const TOGETHER_MS = 2000;
-/** The checks of one service detect the same failure at slightly different times. */
+/** Checks detect the same failure at slightly different times. */
 const FAILING_MS = 15000;
 const FLAPS_MIN = 4;
 /** A change counts as preceding a problem for this long. */
@@ -85,8 +85,8 @@ function flapping(changes) {
 }
 
 /**
- * Merge related changes into one line, such as a starting agent registering its services, or a service
- * failing on all of its nodes.
+ * Merge related changes into one line, such as a starting agent registering its services, or services
+ * failing together for the same reason.
  */
 function mergeRelated(changes) {
   const flaps = flapping(changes);
@@ -105,9 +105,12 @@ function mergeRelated(changes) {
       other.What === entry.What &&
       !other.times &&
       entry.Service &&
+      other.Service &&
       Date.parse(other.At) - Date.parse(entry.At) < (isHealth ? FAILING_MS : TOGETHER_MS) &&
       (isHealth
-        ? other.Service === entry.Service && other.To === entry.To && alike(other.Text) === alike(entry.Text)
+        ? other.To === entry.To &&
+          isMaintenance(other) === isMaintenance(entry) &&
+          alike(other.Text) === alike(entry.Text)
         : other.Node === entry.Node &&
           other === found.at(-1) &&
           (!(entry.What === "redefined" || entry.Edits?.length || other.Edits?.length) ||
