@@ -13,6 +13,7 @@ from prometheus_client.core import (
     UnknownMetricFamily,
 )
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4, generate_latest
+from prometheus_client.process_collector import ProcessCollector
 from prometheus_client.registry import Collector, CollectorRegistry
 
 from svcmesh.api.components import AgentComponents
@@ -39,6 +40,7 @@ def text_of(components: AgentComponents, gauges: Mapping[Series, float]) -> Resp
     """Return a Prometheus response with the totals since startup and the current `gauges`."""
     registry = CollectorRegistry()
     registry.register(_AgentCollector(components, gauges))
+    ProcessCollector(registry=registry)
     headers = {**BASE_HEADERS, "Content-Type": CONTENT_TYPE_PLAIN_0_0_4}
     return Response(generate_latest(registry), headers)
 

@@ -109,6 +109,7 @@ async def test_prometheus_output_is_parsable() -> None:
             for sample in family.samples
         }
         assert values["consul_state_nodes",] == 1
+        assert 0 < values["process_open_fds",] <= values["process_max_fds",]
         assert values["consul_runtime_sys_bytes",] == values["consul_runtime_alloc_bytes",]
         assert values["consul_serf_members", "alive"] == 2
         assert values["consul_gossip_dropped_total", "checksum"] == 9
