@@ -10,7 +10,7 @@ from svcmesh.net.api_connection import ApiConnection, PrefixedEnvironment
 
 from .client import ACCESS, READER, Client, Json, NotFoundError, failing
 from .errors import ApiError, CommandError
-from .flags import flag
+from .flags import flag, reject_empty_arguments
 from .groups import Lazy, LazyGroup
 from .inputs import read_file
 from .output import echo
@@ -190,6 +190,7 @@ def cert(
     """
     from .cert import sync_certificate_files
 
+    reject_empty_arguments(args[:1], "COMMAND")
     sync_certificate_files(client, service or "", Path(dir or ""), args, is_once=once)
 
 

@@ -363,12 +363,19 @@ def only_argument(args: Sequence[str], name: str) -> str:
     """Return the only positional argument. `name` identifies it in the error message.
 
     Raises:
-        CommandError: There is not exactly one argument.
+        CommandError: There is not exactly one argument, or it is empty.
     """
     if not args:
         raise CommandError(f"Missing {name} argument")
     check_arguments(args, most=1)
+    reject_empty_arguments(args, name)
     return args[0]
+
+
+def reject_empty_arguments(args: Sequence[str], name: str) -> None:
+    """Raise `CommandError` if any of `args` is empty, as after an unset shell variable."""
+    if "" in args:
+        raise CommandError(f"{name} must not be empty")
 
 
 def check_arguments(args: Sequence[str], *, most: int) -> None:

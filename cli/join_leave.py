@@ -6,7 +6,7 @@ from svcmesh.lib.golang.urls import path_segment
 
 from .client import CLIENT, Client, failing
 from .errors import ApiError, CommandError, FlagError
-from .flags import command, flag
+from .flags import command, flag, reject_empty_arguments
 from .output import echo
 
 
@@ -17,6 +17,7 @@ def join(
     wan: bool = flag("Join a server in a different datacenter over the WAN."),
 ) -> None:
     """Join the agent to a cluster, given the address of at least one existing member."""
+    reject_empty_arguments(args, "Address")
     if not args:
         raise FlagError("At least one address to join must be specified.")
     query = [("wan", "1")] if wan else []
@@ -56,6 +57,7 @@ def force_leave(
     Agents stop reconnecting to the member, and its services are removed. A member that is still
     alive refutes this and stays in the cluster.
     """
+    reject_empty_arguments(args, "Node name")
     if len(args) != 1:
         raise FlagError("A single node name must be specified to force leave.")
     query = [(name, "1") for name, is_set in (("prune", prune), ("wan", wan)) if is_set]

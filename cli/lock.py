@@ -18,7 +18,7 @@ from svcmesh.net.api_connection import ApiConnection
 
 from .client import ACCESS, Client, get_agent_self
 from .errors import CommandError
-from .flags import command, flag
+from .flags import command, flag, reject_empty_arguments
 from .output import echo
 from .subprocesses import (
     GRACE_S,
@@ -80,6 +80,8 @@ def lock(
     """
     if len(args) < 2:
         raise CommandError("Key prefix and child command must be specified")
+    reject_empty_arguments(args[:1], "Key prefix")
+    reject_empty_arguments(args[1:2], "Child command")
     if n <= 0:
         raise CommandError("Lock holder limit must be positive")
     prefix, child = args[0].removeprefix("/"), list(args[1:])

@@ -9,7 +9,7 @@ from svcmesh.lib.golang.urls import path_segment
 
 from .client import READER, Client, failing, require_local_datacenter
 from .errors import ApiError, CommandError
-from .flags import flag, key_value_pairs, reject_empty
+from .flags import flag, key_value_pairs, reject_empty, reject_empty_arguments
 from .groups import LazyGroup
 from .inputs import read_stdin
 from .output import echo
@@ -47,6 +47,7 @@ def register(
     A FILE of `-` reads JSON from standard input. The agent persists the services until they are
     deregistered.
     """
+    reject_empty_arguments(args, "FILE")
     if not args and not name:
         raise CommandError("Service registration requires at least one argument or flags.")
     if args and any((address, id, meta, name, port, socket, tag, tagged_address)):
@@ -91,6 +92,7 @@ def deregister(
 ) -> None:
     """Deregister services from an agent, by ID or by the files that define them."""
     reject_empty(node=node)
+    reject_empty_arguments(args, "FILE")
     if not args and not id:
         raise CommandError("Service deregistration requires at least one argument or -id.")
     if args and id:

@@ -26,7 +26,7 @@ from svcmesh.net.api_connection import ApiConnection
 from .backup_directory import BackupDirectory
 from .client import ACCESS, Client
 from .errors import CommandError, FlagError
-from .flags import command, flag
+from .flags import command, flag, reject_empty_arguments
 from .output import echo
 from .snapshot import save_archive
 from .subprocesses import GRACE_S, TERMINATING_SIGNALS, describe_exit
@@ -81,6 +81,7 @@ def agent(
     The snapshot agent registers a service whose check fails if a backup fails or the snapshot agent
     stops. `svcmesh doctor`, the web UI and alerts then report the problem.
     """
+    reject_empty_arguments(args[:1], "COMMAND")
     if retain < 0:
         raise FlagError("-retain must not be negative")
     if interval < 1:

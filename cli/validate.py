@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 from typing import Final
 
 from .errors import CommandError
-from .flags import command, flag
+from .flags import command, flag, reject_empty_arguments
 from .output import echo
 
 EXPIRED_STATUS: Final = 2
@@ -31,6 +31,7 @@ def validate(
     from svcmesh.errors import ConfigError
     from svcmesh.net.tls.contexts import TlsMaterial
 
+    reject_empty_arguments(args, "FILE_OR_DIRECTORY")
     if not args:
         raise CommandError("Must specify at least one config file or directory")
     try:

@@ -22,7 +22,7 @@ from svcmesh.services.definitions.watches import (
 
 from .client import READER, Client, Json, NotFoundError, UnsupportedError, get_agent_self
 from .errors import ApiError, CommandError, FlagError
-from .flags import command, flag
+from .flags import command, flag, reject_empty_arguments
 from .output import echo
 from .subprocesses import (
     GRACE_S,
@@ -74,6 +74,7 @@ def watch(
     each new result. It receives the result as one line of JSON on standard input, and the index in
     the environment variable CONSUL_INDEX. If the child fails, the watch exits with an error.
     """
+    reject_empty_arguments(args[:1], "Child command")
     if not type:
         raise FlagError("Watch type must be specified")
     given = {
