@@ -6,8 +6,8 @@ from uuid import UUID
 from svcmesh.lib.phrases import format_count
 
 from .client import READER, Client, Json, failing
-from .errors import CommandError
-from .flags import flag, key_value_pairs
+from .errors import ApiError, CommandError
+from .flags import flag, key_value_pairs, reject_empty_arguments
 from .groups import LazyGroup
 from .output import echo
 from .tables import FORMAT, print_table, show
@@ -135,19 +135,46 @@ def try_(
 ) -> int:
     """List the connections observed in the last 7 days that a new intention would deny.
 
-    Nothing is changed. The exit code is 2 if any connection would be denied.
+    Intentions apply in all datacenters of the mesh, so all are asked unless -datacenter is given.
+    Nothing is changed. The exit code is 2 if any connection would be denied, and otherwise 1 if a
+    datacenter could not be asked.
     """
     source, destination = _pair(args)
     query = [("source", source), ("destination", destination)]
     query.append(("action", _action(allow=allow, deny=deny)))
     with failing("Error previewing the intention"):
-        found = client.get(f"{PATH}/seen", query)
-    if not found:
-        echo("This would deny no connection observed in the last 7 days")
-        return 0
-    echo("This would deny:")
-    _print_seen(found)
-    return 2
+        found = {"": client.get(f"{PATH}/seen", query)}
+        others = [] if client.datacenter else _other_datacenters(client)
+        trust_domain = _trust_domain(client) if others else ""
+    errors = []
+    for name in others:
+        try:
+            # A federated datacenter with its own CA has its own intentions too.
+            if _trust_domain(client, ("dc", name)) in (trust_domain, ""):
+                found[name] = client.get(f"{PATH}/seen", [*query, ("dc", name)])
+        except ApiError as error:
+            errors.append(f"Error previewing the intention in datacenter {name}: {error}")
+    for name, pairs in found.items():
+        if pairs:
+            echo(f"This would deny in datacenter {name}:" if name else "This would deny:")
+            _print_seen(pairs)
+    for text in errors:
+        echo(text, err=True)
+    if any(found.values()):
+        return 2
+    if errors:
+        return 1
+    echo("This would deny no connection observed in the last 7 days")
+    return 0
+
+
+def _other_datacenters(client: Client) -> list[str]:
+    # The agent's own datacenter is listed first.
+    return [*client.get("/v1/catalog/datacenters")[1:]]
+
+
+def _trust_domain(client: Client, *query: tuple[str, str]) -> str:
+    return str(client.get("/v1/connect/ca/roots", query).get("TrustDomain", ""))
 
 
 def _print(found: Json) -> None:
@@ -214,6 +241,7 @@ def _find(client: Client, args: tuple[str, ...]) -> Json:
 
 
 def _pair(args: tuple[str, ...]) -> tuple[str, str]:
+    reject_empty_arguments(args, "Service name")
     match args:
         case (source, destination):
             return source, destination
