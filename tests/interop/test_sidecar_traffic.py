@@ -9,6 +9,7 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
@@ -252,6 +253,27 @@ def test_connections_survive_a_redeployment(mesh: Mesh) -> None:
     mesh.serve(greet_and_echo)
     mesh.wait(lambda: greets(port))
     assert echoes(connection)
+
+
+@both_xds_variants
+def test_sidecars_keep_working_when_the_agent_loses_their_registrations(mesh: Mesh) -> None:
+    mesh.serve(greet_and_echo)
+    port = mesh.upstream("web")
+    mesh.agent.kill()
+    (mesh.agent.folder / "n1" / "registrations.journal").unlink()
+    mesh.wait(lambda: not mesh.stat("web", "control_plane.connected_state"))
+    mesh.agent.begin()
+    mesh.agent.wait_until_up()
+    try:
+        mesh.wait(lambda: mesh.stat("web", "control_plane.connected_state"))
+        # Nothing signals that the agent has sent no response, so keep calling for a while.
+        ends_at = time.monotonic() + 3
+        while time.monotonic() < ends_at:
+            assert greets(port)
+            time.sleep(0.2)
+    finally:
+        for name in ADMIN_PORTS:
+            mesh.register(name)
 
 
 @both_xds_variants

@@ -18,6 +18,7 @@ from svcmesh.integrations.xds.calls import (
     ResponseStream,
 )
 from svcmesh.integrations.xds.endpoints import ServiceEndpoints, Subscription
+from svcmesh.integrations.xds.grpc_mesh import is_mesh_resource
 from svcmesh.integrations.xds.messages import (
     CLUSTER,
     ENDPOINTS,
@@ -64,6 +65,8 @@ class DiscoveryStream:
         self._node = ""
         """The client's node ID, which for a sidecar is its proxy ID."""
         self._awaiting_registration: asyncio.Task[None] | None = None
+        self._has_configuration = False
+        """Whether the client has reconnected with clusters or listeners that it did not name."""
         self._last_error = ""
         self._response_count = 0
         self._followed: dict[str, Subscription] = {}
@@ -80,6 +83,11 @@ class DiscoveryStream:
         self._node = self._node or request.node
         self._note_reply(request)
         if self._subscribed.get(request.type_url) == request.names:
+            return
+        if self._is_unregistered_sidecar(request):
+            # An agent without a data directory has also lost the upstreams' instances and may have
+            # a new CA, so any response would replace a working configuration with an empty one.
+            self._await_registration()
             return
         if self._proxies is not None and self._mesh_stream is None:
             self._mesh_stream = self._proxies.open(
@@ -117,6 +125,16 @@ class DiscoveryStream:
         if self._proxies is not None:
             self._proxies.failures.note_closed(self)
         self._follow(frozenset())
+
+    def _is_unregistered_sidecar(self, request: Request) -> bool:
+        """Return True if `request` is for the configuration of a sidecar that is not registered."""
+        proxies = self._proxies
+        if proxies is None or self._mesh_stream is not None or proxies.find(self._node):
+            return False
+        self._has_configuration |= request.has_resources and not request.names
+        # A proxy with a custom ID is recognized by its upstreams.
+        is_in_mesh = self._has_configuration and any(map(is_mesh_resource, request.names))
+        return is_in_mesh or self._node.endswith(SIDECAR)
 
     def _may_be_sidecar(self, request: Request) -> bool:
         """Return True if `request` may come from a sidecar that is not registered at the moment.

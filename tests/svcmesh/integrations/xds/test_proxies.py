@@ -342,3 +342,31 @@ def test_grpc_server_listener_changes_only_when_a_caller_loses_access() -> None:
         assert denied[ROUTE] != allowed[ROUTE]
 
     run(scene())
+
+
+@pytest.mark.parametrize(
+    ("node", "name", "is_answered"),
+    [
+        ("web-sidecar-proxy", "db.connect", False),
+        ("web-proxy", "db.connect", False),
+        ("edge", "db", True),
+    ],
+)
+def test_unregistered_sidecar_keeps_its_endpoints(node: str, name: str, is_answered: bool) -> None:
+    async def scene() -> None:
+        agent, envoy = FakeAgent(), Envoy()
+        view, resolver = agent.view, agent.acl_resolver
+        instances = Instances(agent.config, view, resolver, agent.readiness, agent.queries)
+        endpoints = ServiceEndpoints(agent.config, view, instances)
+        proxies = Proxies(
+            agent.local.running, view, agent.mesh, resolver, instances, node_name="n1"
+        )
+        stream = DiscoveryStream(envoy, endpoints, proxies)
+        stream.handle_request(Request(CLUSTER, frozenset(), "", node, has_resources=True))
+        stream.handle_request(Request(ENDPOINTS, frozenset({name}), "", node, has_resources=True))
+        await asyncio.sleep(1)
+        assert bool(envoy.has) is is_answered
+        stream.close()
+        await endpoints.close()
+
+    run(scene())
