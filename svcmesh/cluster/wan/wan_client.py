@@ -174,17 +174,24 @@ class DatacenterSource(Protocol):
 def offered(server: DatacenterSource) -> RpcMethods:
     """Return the RPC methods that a server offers to agents outside the WAN pool."""
 
-    async def complete(listing: Awaitable[T]) -> T:
-        found = await listing
+    def require_known_datacenters() -> None:
         if not server.knows_datacenters:
             # The client agent must not conclude that there are no other datacenters.
             raise RpcError(
                 ErrorCode.UNREACHABLE, "this server has not reached the other datacenters yet"
             )
+
+    async def complete(listing: Awaitable[T]) -> T:
+        found = await listing
+        require_known_datacenters()
         return found
 
     async def handle_places(_: ListPlaces, __: float) -> list[DcPlace]:
-        return await complete(server.places())
+        found = await server.places()
+        # A restarted server lists the datacenters that it remembers, even before it reaches one.
+        if len(found) < 2:
+            require_known_datacenters()
+        return found
 
     async def handle_services(
         _: ListGlobalServices, __: float, caller: Caller | None
