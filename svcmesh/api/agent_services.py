@@ -30,6 +30,7 @@ from svcmesh.net.http.responses import empty_response, json_response
 from svcmesh.services.definitions.services import (
     ServiceDefinition,
     parse_service_definition,
+    reject_gateways,
     sidecar_of,
     with_default_locality,
 )
@@ -150,6 +151,7 @@ async def register(call: Call) -> Response:
 
 async def _register(call: Call, body: object, *, replaces_checks: bool) -> None:
     definition = with_token(call, parse_service_definition(body, where="", strict=True))
+    reject_gateways(definition, call.components.config.datacenter)
     require_service_write(call, definition.id, definition)
     if (sidecar := sidecar_of(definition, port=1)) is not None:
         require_service_write(call, sidecar.id, sidecar)

@@ -29,6 +29,7 @@ from svcmesh.services.definitions.services import (
     CheckIds,
     ServiceDefinition,
     are_different_services,
+    reject_gateways,
     with_id,
 )
 
@@ -68,6 +69,8 @@ def load_config(
             raise
         empty = ", ".join(map(str, paths))
         raise ConfigError(f"{error}; there is no .hcl or .json file in {empty}") from None
+    for service in config.services:
+        reject_gateways(service, config.datacenter)
     if not (config.enable_script_checks or config.enable_local_script_checks):
         _reject_script_checks(config)
     # The TLS paths are not known until now. The agent reads those files later.

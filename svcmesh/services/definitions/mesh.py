@@ -83,6 +83,24 @@ def exposes_checks(record: ServiceRecord) -> bool:
     return decode_proxy(record.proxy).expose.checks
 
 
+def gateway_problem(record: ServiceRecord, datacenter: str) -> str:
+    """Return an error if a proxy in `datacenter` would need a mesh gateway, otherwise "".
+
+    As in Consul, the gateway mode has no effect on upstreams in the same datacenter.
+    """
+    if not isinstance(record, MeshServiceRecord) or not record.proxy:
+        return ""
+    proxy = decode_proxy(record.proxy)
+    for upstream in proxy.upstreams:
+        gateway = upstream.mesh_gateway if upstream.mesh_gateway.mode else proxy.mesh_gateway
+        if gateway.is_used and upstream.datacenter.lower() not in ("", datacenter):
+            return (
+                "MeshGateway: mesh gateways are not supported: expected the mode 'none' for the "
+                f"upstream {upstream.destination_name} in datacenter {upstream.datacenter}"
+            )
+    return ""
+
+
 def sidecar_body(record: ServiceRecord, given: Mapping[str, Any], *, port: int) -> dict[str, Any]:
     """Build the registration body for a service's sidecar proxy, filling in defaults.
 

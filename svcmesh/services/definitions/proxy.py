@@ -91,7 +91,7 @@ def read_proxy(fields: JsonFields) -> ProxyDefinition:
         config=fields.mapping("Config"),
         upstreams=[_read_upstream(one) for one in fields.nested_list("Upstreams") if one],
         mode=read_proxy_mode(fields),
-        mesh_gateway=read_mesh_gateway(fields),
+        mesh_gateway=read_mesh_gateway(fields, is_checked_later=True),
         expose=_read_expose(fields.nested("Expose")),
     )
     fields.reject_unsupported(
@@ -133,7 +133,7 @@ def _read_upstream(fields: JsonFields) -> UpstreamDefinition:
         destination_partition=read_mode(
             fields, "DestinationPartition", "default", "admin partitions"
         ),
-        mesh_gateway=read_mesh_gateway(fields),
+        mesh_gateway=read_mesh_gateway(fields, is_checked_later=True),
     )
     fields.reject_unsupported(
         {

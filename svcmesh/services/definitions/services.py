@@ -27,6 +27,7 @@ from svcmesh.services.definitions.checks import CheckDefinition
 from svcmesh.services.definitions.mesh import (
     SIDECAR_DECODE_OPTIONS,
     exposes_checks,
+    gateway_problem,
     read_connect,
     sidecar_body,
     with_listening_defaults,
@@ -148,6 +149,9 @@ def parse_service_definition(
         raise limit_exceeded("meta", fields.error(f"Invalid Service Meta: {problem}"))
     if (strict or lossless) and exposes_checks(record):
         raise fields.error("Proxy.Expose.Checks: not supported; list each path in Expose.Paths")
+    # An import does not know the datacenter, so it accepts no gateway for an upstream that has one.
+    if lossless and (problem := gateway_problem(record, "")):
+        raise fields.error(problem)
     if problem := _weights_problem(record) or service_problem(record):
         raise fields.error(problem)
     if len(given) > CHECKS_MAX:
@@ -184,6 +188,13 @@ def sidecar_of(service: ServiceDefinition, *, port: int) -> ServiceDefinition | 
     record = with_default_locality(found.record, service.record.locality)
     checks = tuple(map(with_listening_defaults, found.checks))
     return replace(found, record=record, checks=checks, token=service.token, is_sidecar=True)
+
+
+def reject_gateways(service: ServiceDefinition, datacenter: str) -> None:
+    """Raise `FieldError` if a service in `datacenter`, or its sidecar, needs a mesh gateway."""
+    for one in filter(None, (service, sidecar_of(service, port=1))):
+        if problem := gateway_problem(one.record, datacenter):
+            raise FieldError(problem)
 
 
 def read_service(

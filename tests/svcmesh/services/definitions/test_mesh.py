@@ -10,6 +10,7 @@ from svcmesh.errors import ConfigError
 from svcmesh.services.definitions.services import (
     definition_to_json,
     parse_service_definition,
+    reject_gateways,
     sidecar_of,
 )
 from svcmesh.services.probes.tcp import SidecarProbe
@@ -150,7 +151,18 @@ def test_modes_that_need_no_unsupported_feature_are_kept():
     assert proxy["Upstreams"] == [{"DestinationType": "service", **upstream, **direct}]
 
 
-def test_mode_that_needs_a_mesh_gateway_is_rejected():
-    proxy = {"DestinationServiceName": "a", "MeshGateway": {"Mode": "local"}}
+@pytest.mark.parametrize("is_inherited", [False, True])
+def test_gateway_mode_is_rejected_only_for_another_datacenter(is_inherited: bool):
+    def check(datacenter: str) -> None:
+        mode = {"MeshGateway": {"Mode": "local"}}
+        upstream = {"DestinationName": "db", "LocalBindPort": 1, "Datacenter": datacenter}
+        proxy = (
+            {"Upstreams": [upstream], **mode} if is_inherited else {"Upstreams": [upstream | mode]}
+        )
+        service = parse({"Name": "web", "Connect": {"SidecarService": {"Proxy": proxy}}})
+        reject_gateways(service, "dc1")
+
+    check("")
+    check("DC1")
     with pytest.raises(ConfigError, match="MeshGateway: mesh gateways are not supported"):
-        parse(PROXY | {"Proxy": proxy})
+        check("dc2")
