@@ -21,7 +21,6 @@ from msgspec import Meta, Struct
 from msgspec.msgpack import Decoder
 
 from svcmesh.errors import DecodeError
-from svcmesh.net.rpc.bodies import read_untrusted
 
 ClusterId = NewType("ClusterId", Annotated[str, Meta(max_length=64)])
 ClusterVersion = Annotated[int, Meta(ge=0, le=2**31 - 1)]
@@ -91,20 +90,6 @@ class ClusterHeader(NamedTuple):
     """True if the receiver is a learner in a committed membership, so it may accept entries into an
     empty log.
     """
-
-    def pack(self) -> list[object]:
-        """Return the header as a list for msgpack encoding."""
-        return [self.cluster_id, self.version, self.invites]
-
-    @classmethod
-    def unpack_untrusted(cls, packed: object) -> "ClusterHeader":
-        """Validate and convert a msgpack-decoded cluster header.
-
-        Raises:
-            DecodeError: The header is malformed.
-        """
-        header: ClusterHeader = read_untrusted(packed, cls, "raft-heading")
-        return header
 
 
 def accepts_header(own: ClusterMeta, header: ClusterHeader | None) -> bool:

@@ -46,9 +46,8 @@ def test_message_is_accepted_according_to_cluster_header(
 
 @given(st.binary(max_size=40))
 def test_arbitrary_bytes_raise_only_decode_error(data: bytes) -> None:
-    for read in (ClusterMeta.decode_untrusted, ClusterHeader.unpack_untrusted):
-        with suppress(DecodeError):
-            read(data)
+    with suppress(DecodeError):
+        ClusterMeta.decode_untrusted(data)
 
 
 def test_recovered_cluster_records_its_latest_predecessors() -> None:
