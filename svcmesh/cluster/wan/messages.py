@@ -43,7 +43,7 @@ class _OpenRpc(Rpc[Result], frozen=True):
 
 
 class Request(_OpenRpc[object], frozen=True):
-    """An RPC for a remote datacenter. The response is that RPC's, and is passed on undecoded."""
+    """An RPC for a remote datacenter. Its response is passed on without being decoded."""
 
     datacenter: str
     method: str
@@ -138,7 +138,7 @@ class GetRoute(_OpenRpc[Route | None], frozen=True):
 
 
 class Write(_OpenRpc[object], frozen=True):
-    """A write that only the issuer of `ticket` can apply. The response is the request's."""
+    """A write that only the issuer of `ticket` can apply. It returns the request's result."""
 
     METHOD = "dc.write"
 

@@ -7,6 +7,7 @@ from math import nan
 import pytest
 from msgspec.structs import replace
 
+from svcmesh.api.common.forwarded_messages import PackedResponse
 from svcmesh.cluster.wan import idempotency
 from svcmesh.cluster.wan.idempotency import REMEMBER_S, RequestMemory
 from svcmesh.cluster.wan.messages import Ticket
@@ -131,7 +132,7 @@ def test_evicted_write_is_neither_applied_again_nor_reported_as_void(
     monkeypatch.setattr(idempotency, limit, value)
 
     async def hundred_bytes() -> object:
-        return b"x" * 100
+        return PackedResponse(200, {}, b"x" * 92, "")
 
     async def scenario(memory: RequestMemory, ticket: Ticket) -> None:
         await memory.run(b"first", ticket, hundred_bytes)
