@@ -107,7 +107,7 @@ class LookupResult(Struct):
     addresses: Row[bytes] | None = None
     targets: Row[Target] | None = None
     unresolved: tuple[bytes, ...] = ()
-    """Hostnames outside the served zones, to be resolved through recursors."""
+    """Hostnames outside the served zones, to be resolved through recursors if there are any."""
     cname_ttl_s: int | None = None
     """TTL for the records of CNAME targets. None keeps their original TTL."""
 
@@ -511,15 +511,14 @@ class Lookup:
     ) -> DnsAnswer:
         """Look up a hostname in the served zones. With ANY, return only CNAMEs and addresses.
 
-        A hostname outside them yields no records. It is added to `result.unresolved` if there are
-        recursors and `type_` asks for addresses.
+        A hostname outside them yields no records. It is added to `result.unresolved` if `type_`
+        asks for addresses.
         """
         name = host.lower()
         labels = split_labels(name)
         zone = self._zones.find(labels)
         if zone is None:
-            is_wanted = self._config.has_recursors and type_ in _ADDRESS_TYPES
-            if is_wanted and host not in result.unresolved:
+            if type_ in _ADDRESS_TYPES and host not in result.unresolved:
                 result.unresolved += (host,)
             return DnsAnswer()
         if name in request.cname_chain or len(request.cname_chain) >= CNAME_CHAIN_MAX:

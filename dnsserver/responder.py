@@ -132,8 +132,14 @@ class Responder:
         counters: DnsCounters,
         rng: Random,
         recursors: CachedRecursors | None = None,
+        on_unresolved: Callable[[bytes], None] = lambda _: None,
     ) -> None:
-        self._recursors = recursors
+        """Create the responder.
+
+        `on_unresolved` is called with the target of a CNAME, in wire format, if a client asked for
+        recursion but gets no address because there are no recursors.
+        """
+        self._recursors, self._on_unresolved = recursors, on_unresolved
         self._config, self._counters, self._rng = config, counters, rng
         self._lookup = Lookup(directory, config, rng)
         self._by_udp: dict[bytes, CachedQuery] = {}
@@ -290,6 +296,10 @@ class Responder:
         if isinstance(found, OutOfZone):
             forward = Forward(query, packet, template.is_tcp, template.size_limit)
             return (None if cached is None else cached.forward_cached(forward)) or forward
+        if not self._config.has_recursors:
+            if query.flags & RD and query.type != SRV:
+                self._on_unresolved(found.unresolved[0])
+            return self._finish(query, template, found)
         resolve = Resolve(query, template, found, found.unresolved)
         resolved = None if cached is None else cached.resolve_cached(resolve)
         return resolve if resolved is None else self._complete(resolve, resolved)

@@ -4,7 +4,7 @@ No input stops the server. Dropped packets and connections are counted.
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from random import Random, SystemRandom
 
 from dnsserver.addresses import pack_address
@@ -34,8 +34,13 @@ class DnsServer:
         *,
         rng: Random,
         limits: ServerLimits | None = None,
+        on_unresolved: Callable[[bytes], None] = lambda _: None,
     ) -> None:
-        """Create the server without listening. `rng` shuffles records and must not be shared."""
+        """Create the server without listening. `rng` shuffles records and must not be shared.
+
+        See `Responder` for `on_unresolved`.
+        """
+        self._on_unresolved = on_unresolved
         self.counters = DnsCounters()
         self._directory, self._rng = directory, rng
         self._deferred = DeferredResolver()
@@ -64,7 +69,7 @@ class DnsServer:
             self._recursors = Recursors(config.recursors, self.counters, SystemRandom())
         self.clear_recursor_cache()
         self._responder = Responder(
-            self._directory, config, self.counters, self._rng, self._recursors
+            self._directory, config, self.counters, self._rng, self._recursors, self._on_unresolved
         )
         self._deferred.configure(self._responder, self._recursors)
         self._limiter = (

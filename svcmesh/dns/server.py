@@ -8,6 +8,7 @@ from typing import Final, Protocol
 
 from dnsserver import DnsServer
 from dnsserver.directory import Directory
+from dnsserver.labels import label_text, split_labels
 from gossip.types import Address
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer, RequiredAccess
 from svcmesh.acl.resolver import AclResolver
@@ -27,6 +28,9 @@ WARM_UP_S_MAX: Final = 10.0
 The limit lets the first servers of a cluster with ACLs start: they cannot resolve the token for DNS
 until they have a leader.
 """
+
+UNRESOLVED_REPORT_S: Final = 300.0
+"""How long diagnostics report a CNAME target that was not resolved for lack of recursors."""
 
 logger = logging.getLogger("agent")
 
@@ -106,7 +110,10 @@ class DnsRuntime:
             config.dns_server_config(),
             rng=Random(),
             limits=config.dns_server_limits(),
+            on_unresolved=self._note_unresolved,
         )
+        self._unresolved: tuple[bytes, float] | None = None
+        """The latest CNAME target that was not resolved for lack of recursors, and when."""
         self._addresses = [Address(host, config.ports.dns) for host in config.dns_addrs]
         self._served_directory = directory
         self._warm_up_began_at: float | None = None
@@ -117,6 +124,9 @@ class DnsRuntime:
         self._readiness.notify_acl_change()
         self.others.clear()
         self.reconfigure(self._config)
+
+    def _note_unresolved(self, host: bytes) -> None:
+        self._unresolved = host, asyncio.get_running_loop().time()
 
     def _report_denial(self, missing: RequiredAccess) -> None:
         if self._resolver is not None:
@@ -177,7 +187,12 @@ class DnsRuntime:
                 f"{Address(*failure.address)}: {failure.reason}", since_utc=failure.since_utc
             )
             (looping if failure.is_loop else dead).append(cause)
-        return DnsFacts(len(self._config.recursors), dead, looping)
+        unresolved = ""
+        if self._unresolved is not None:
+            host, at = self._unresolved
+            if asyncio.get_running_loop().time() - at < UNRESOLVED_REPORT_S:
+                unresolved = ".".join(map(label_text, split_labels(host)))
+        return DnsFacts(len(self._config.recursors), dead, looping, unresolved)
 
     def counters(self) -> Mapping[str, int]:
         """Return the DNS server's counters, including those for remote datacenter lookups."""

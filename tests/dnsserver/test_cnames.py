@@ -1,9 +1,10 @@
 """Hostname addresses and CNAMEs. Responses are Consul 1.8.7's, unless an RFC forbids them."""
 
 from itertools import pairwise
+from random import Random
 
-from dnsserver import DnsConfig
-from tests.dnsserver.fakes import Client, FakeDirectory, soa
+from dnsserver import DnsConfig, DnsCounters, Responder
+from tests.dnsserver.fakes import Client, FakeDirectory, query, soa
 
 
 def test_service_hostname_is_a_cname_for_every_type() -> None:
@@ -152,3 +153,12 @@ def test_oversized_cname_chain_always_sets_tc() -> None:
     client = Client(directory)
     assert "tc" in client.ask(names[0]).flags
     assert client.ask(names[0], edns=1232).answer[-1].endswith(" A 10.0.0.1")
+
+
+def test_cname_without_recursors_is_reported_if_the_client_asked_for_recursion() -> None:
+    directory, hosts = FakeDirectory(), list[bytes]()
+    directory.add_node("db", "db.example")
+    responder = Responder(directory, DnsConfig(), DnsCounters(), Random(1), None, hosts.append)
+    for flags in (0x0000, 0x0100):
+        assert isinstance(responder.respond_udp(query("db.node.consul", flags=flags), 0.0), bytes)
+    assert hosts == [b"\2db\7example\0"]

@@ -1,4 +1,4 @@
-"""Detects DNS recursors that are unresponsive or cause a forwarding loop."""
+"""Detects DNS recursors that are missing, unresponsive or cause a forwarding loop."""
 
 from collections.abc import Iterator, Sequence
 
@@ -16,12 +16,22 @@ class DnsFacts(Struct, frozen=True):
     """Recursors that do not respond, each with its error."""
     looping_recursors: Sequence[Cause] = ()
     """Recursors that forward queries back to this agent."""
+    unresolved_host: str = ""
+    """A CNAME target that a client recently got without an address, for lack of recursors."""
 
 
 def dns_problems(facts: DnsFacts, name: str) -> Iterator[Problem]:
     """Yield the DNS recursor problems of the agent on node `name`."""
     dead, looping = facts.dead_recursors, facts.looping_recursors
     all_failed = len(dead) + len(looping) >= facts.recursors
+    if facts.unresolved_host and not facts.recursors:
+        yield ProblemSource(Subject.DNS, name).problem(
+            Severity.WARNING,
+            f"no recursors are set, so DNS returns the host name {facts.unresolved_host} "
+            "without its address",
+            "Set `recursors` and run `svcmesh reload`. Clients that query the agent directly or "
+            "through dnsmasq do not follow CNAMEs themselves.",
+        )
     if looping:
         yield ProblemSource(Subject.DNS, name).problem(
             Severity.DEGRADED if all_failed else Severity.WARNING,

@@ -17,3 +17,9 @@ def test_forwarding_loop_is_reported_as_a_loop() -> None:
     (problem,) = dns_problems(DnsFacts(1, looping_recursors=[cause]), "n1")
     assert (problem.severity, problem.causes) == (Severity.DEGRADED, (cause,))
     assert "DNS forwarding loop" in repr(problem)
+
+
+def test_unresolved_host_name_is_reported_until_recursors_are_set() -> None:
+    (problem,) = dns_problems(DnsFacts(unresolved_host="db.example.com"), "n1")
+    assert "db.example.com" in str(problem)
+    assert list(dns_problems(DnsFacts(1, unresolved_host="db.example.com"), "n1")) == []
