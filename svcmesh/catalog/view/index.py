@@ -140,7 +140,7 @@ class ShownRows:
         return found[0] if len(found) == 1 else None
 
     def nodes_by_address(self, address: str) -> tuple[NodeRow, ...]:
-        """Return the visible nodes with this address."""
+        """Return the visible nodes with this address, as their default or as a tagged LAN address."""
         return self._nodes_by_address.get(address)
 
     def service(self, name: str) -> tuple[ServiceRow, ...]:
@@ -240,7 +240,7 @@ class ShownRows:
         self._nodes[node.key] = node
         self._nodes_by_id_prefix[node.id[:ID_LETTERS_MIN]][node] = None
         self._sorted = None
-        self._nodes_by_address.add(record.address, node)
+        self._nodes_by_address.replace(node, (), _node_addresses(record))
         self._touch_node(node)
         self.touch_coordinates()
         if self._is_watched:
@@ -264,7 +264,7 @@ class ShownRows:
         del self._nodes[node.key]
         del self._nodes_by_id_prefix[node.id[:ID_LETTERS_MIN]][node]
         self._sorted = None
-        self._nodes_by_address.discard(node.body.address, node)
+        self._nodes_by_address.replace(node, _node_addresses(node.body), ())
         self._nodes_gone_index = self.index
 
     def show_service(self, row: ServiceRow) -> None:
@@ -291,7 +291,7 @@ class ShownRows:
                 group = self._groups[key] = ServiceGroup()
                 group.checks_index = self.index
             group.add(row)
-        self._services_by_address.add(row.record.address, row)
+        self._services_by_address.replace(row, (), _service_addresses(row.record))
 
     def _unindex_service(self, row: ServiceRow) -> None:
         for key in group_keys(row.record):
@@ -301,7 +301,7 @@ class ShownRows:
             if not group.rows:
                 del self._groups[key]
                 self._services_gone_index = self.index
-        self._services_by_address.discard(row.record.address, row)
+        self._services_by_address.replace(row, _service_addresses(row.record), ())
 
     def show_check(self, row: CheckRow) -> None:
         """Make a check visible. Its node or instance must already be visible."""
@@ -333,9 +333,7 @@ class ShownRows:
             if replace(record, coordinate=old.coordinate) == old:
                 # Coordinates change every few seconds, so do not wake node and service watches.
                 return
-        if record.address != old.address:
-            self._nodes_by_address.discard(old.address, node)
-            self._nodes_by_address.add(record.address, node)
+        self._nodes_by_address.replace(node, _node_addresses(old), _node_addresses(record))
         self._touch_node(node)
         for service in node.services.values():
             self._touch_service(service)
@@ -343,9 +341,7 @@ class ShownRows:
     def replace_service(self, row: ServiceRow, record: ServiceRecord) -> None:
         """Replace a visible instance's record. The service name may differ only in case."""
         old, row.record = row.record, record
-        if record.address != old.address:
-            self._services_by_address.discard(old.address, row)
-            self._services_by_address.add(record.address, row)
+        self._services_by_address.replace(row, _service_addresses(old), _service_addresses(record))
         row.modify_index = self.index
         self._touch_service(row)
         if (record.name, record.tags) != (old.name, old.tags):
@@ -431,3 +427,17 @@ class ShownRows:
                 self._touch((Part.SERVICE_CHECKS, key))
         if self._listeners:
             self._touched_rows[row] = None
+
+
+_LAN_TAGS: Final = ("lan_ipv4", "lan_ipv6")
+
+
+def _node_addresses(record: NodeRecord) -> tuple[str, ...]:
+    tagged = record.tagged_addresses
+    return (record.address, *(tagged[tag] for tag in _LAN_TAGS if tag in tagged))
+
+
+def _service_addresses(record: ServiceRecord) -> tuple[str, ...]:
+    if not (tagged := record.tagged_addresses):
+        return (record.address,)
+    return (record.address, *(tagged[tag].address for tag in _LAN_TAGS if tag in tagged))

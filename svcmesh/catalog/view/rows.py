@@ -247,7 +247,7 @@ class AddressIndex(Generic[Row]):
             return
         key = canonical_address(address)
         held = self._rows.get(key)
-        if held is None:
+        if held is None or held is row:
             self._rows[key] = row
         elif isinstance(held, dict):
             held[row] = None
@@ -264,6 +264,14 @@ class AddressIndex(Generic[Row]):
                 del self._rows[key]
         elif held is row:
             del self._rows[key]
+
+    def replace(self, row: Row, old: tuple[str, ...], new: tuple[str, ...]) -> None:
+        """Index `row` under the addresses `new` instead of `old`."""
+        if old != new:
+            for address in old:
+                self.discard(address, row)
+            for address in new:
+                self.add(address, row)
 
     def get(self, address: str) -> tuple[Row, ...]:
         """Return the rows with this address, in insertion order."""

@@ -313,3 +313,21 @@ def test_other_datacenters_get_the_wan_address_of_each_family(
     found = instance_answer(view.service("web")[0], prefers_wan=True)
     for one in found, found.node:
         assert (one.address, one.lan_ipv4, one.lan_ipv6) == expected
+
+
+def test_tagged_lan_addresses_have_reverse_names() -> None:
+    view = view_with_web()
+    found = directory(view)
+    put(
+        view,
+        Kind.NODE,
+        "",
+        NodeRecord("a", "10.0.0.1", "dc1", tagged_addresses={"lan_ipv6": "fd00::1"}),
+    )
+    tagged = {"lan_ipv6": TaggedAddress("fd00::2", 80)}
+    put(view, Kind.SERVICE, WEB.id, replace(WEB, tagged_addresses=tagged))
+    assert found.node_by_address("fd00::1") == found.node("a")
+    assert [one.service for one in found.services_by_address("fd00::2")] == ["web"]
+    put(view, Kind.NODE, "", NodeRecord("a", "10.0.0.1", "dc1"))
+    put(view, Kind.SERVICE, WEB.id, WEB)
+    assert (found.node_by_address("fd00::1"), found.services_by_address("fd00::2")) == (None, ())
