@@ -162,6 +162,26 @@ class SyncingDirectory(Protocol):
         """Wait briefly for the first sync. Return True if the directory is ready."""
 
 
+class EarlyLookups(Protocol):
+    """Looks up local names elsewhere while a `SyncingDirectory` is not ready.
+
+    Each method waits as `SyncingDirectory.ready` does, and returns None if it has no result by
+    then or the directory has become ready.
+    """
+
+    async def service(self, name: str, tag: str | None) -> ServicePool | None: ...
+
+    async def node(self, name: str) -> NodeAnswer | None: ...
+
+
+@runtime_checkable
+class StartingDirectory(Protocol):
+    """Optional `SyncingDirectory` property for answering queries before the first sync."""
+
+    @property
+    def before_sync(self) -> EarlyLookups | None: ...
+
+
 @runtime_checkable
 class PartialDirectory(Protocol):
     """Optional `Directory` property for a directory that may know only some of the names."""

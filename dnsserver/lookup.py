@@ -1,7 +1,7 @@
 """Resolves a DNS question to resource records from the directory.
 
-Names are Consul's, and responses follow the RFCs: whether a name exists does not depend on the
-query type, the answer section has only that type and CNAMEs, and a negative response has an SOA.
+Responses follow the RFCs: whether a name exists does not depend on the query type, the answer
+section has only that type and CNAMEs, and a negative response has an SOA record.
 `message.py` encodes the records and drops those that do not fit.
 """
 
@@ -36,6 +36,7 @@ from dnsserver.directory import (
     RemoteLookupFailure,
     RemoteQuery,
     ReverseAnswer,
+    StartingDirectory,
     SyncingDirectory,
 )
 from dnsserver.instances import CacheValidity, NodeAnswer
@@ -138,6 +139,7 @@ class Lookup:
         self._dotted = directory if isinstance(directory, DottedNames) else None
         self._dotted_queries = directory if isinstance(directory, DottedQueries) else None
         self._syncing = directory if isinstance(directory, SyncingDirectory) else None
+        self._early = directory.before_sync if isinstance(directory, StartingDirectory) else None
         self._partial = directory if isinstance(directory, PartialDirectory) else None
         self._delegating = directory if isinstance(directory, DelegatingDirectory) else None
 
@@ -229,6 +231,9 @@ class Lookup:
             return self._instances(request, zone, pool, datacenter, ttl_s, stamp)
         if self._is_empty_non_terminal(service, tag, datacenter):
             return _negative(request, zone, records.NOERROR, None)
+        if not request.is_ready and request.fetched.get(("early", service, tag)) is pool:
+            # The source of the result has synced, although this directory has not.
+            return _nxdomain(request, zone, None, uses_zone_soa=uses_zone_soa)
         return self._absent(request, zone, stamp, datacenter, uses_zone_soa=uses_zone_soa)
 
     def _is_empty_non_terminal(self, service: str, tag: str | None, datacenter: str) -> bool:
@@ -303,6 +308,10 @@ class Lookup:
             if remote is None:
                 return self._absent(request, zone)
             node, stamp = remote.node, None
+        elif self._early is not None and (
+            early := self._before_sync(request, self._early.node, name.node)
+        ):
+            node, stamp = early, None
         else:
             self._require_ready(request)
             node, stamp = self._directory.node(name.node), self._directory.node_stamp(name.node)
@@ -557,6 +566,10 @@ class Lookup:
         """Return the instances of a service, or None if the datacenter is unknown."""
         found: ServicePool | RemoteLookupFailure | PendingLookup[ServicePool]
         if self._is_local(datacenter):
+            if self._early is not None:
+                early = self._before_sync(request, self._early.service, service, tag)
+                if early is not None:
+                    return early
             self._require_ready(request)
             found = self._directory.service(service, tag)
             if isinstance(found, ServicePool):
@@ -592,6 +605,26 @@ class Lookup:
             # Respond with SERVFAIL, because resolvers would cache NXDOMAIN.
             raise _UnavailableError
         return None if found is RemoteLookupFailure.UNKNOWN else found
+
+    def _before_sync(
+        self, request: LookupRequest, look_up: Callable[..., Awaitable[T | None]], *name: str | None
+    ) -> T | None:
+        """Return the result of an `EarlyLookups` method, or None if it has none or is not needed.
+
+        Raises:
+            FetchRequiredError: The method has not been called yet.
+        """
+        request.is_ready = request.is_ready or self._directory.is_ready
+        if request.is_ready:
+            return None
+        key = "early", *name
+        if key not in request.fetched:
+            raise FetchRequiredError(key, partial(look_up, *name))
+        found: T | None = request.fetched[key]
+        if found is None:
+            # The method has already waited for the sync.
+            request.fetched["ready"] = False
+        return found
 
     def _require_ready(self, request: LookupRequest) -> None:
         """Raise if the directory is a `SyncingDirectory` that has not finished its first sync.
@@ -636,11 +669,7 @@ class Lookup:
         # A result from a remote datacenter does not depend on the local sync state.
         if datacenter is None or datacenter == self._directory.datacenter:
             self._require_complete(request)
-        if uses_zone_soa:
-            owner_offset = len(request.name) - len(zone.name)
-            soa = _soa(zone, request.serial, len(request.name), owner_offset)
-            return LookupResult(_EMPTY_ANSWERS[records.NXDOMAIN], stamp, soa)
-        return _negative(request, zone, records.NXDOMAIN, stamp)
+        return _nxdomain(request, zone, stamp, uses_zone_soa=uses_zone_soa)
 
 
 def _row(pool: ServicePool, encoding: Encoding[T]) -> Row[T]:
@@ -666,6 +695,15 @@ def _records_or_nodata(
     if found:
         return LookupResult(DnsAnswer(answers=found), stamp)
     return _negative(request, zone, records.NOERROR, stamp)
+
+
+def _nxdomain(
+    request: LookupRequest, zone: Zone, stamp: CacheValidity | None, *, uses_zone_soa: bool
+) -> LookupResult:
+    if not uses_zone_soa:
+        return _negative(request, zone, records.NXDOMAIN, stamp)
+    soa = _soa(zone, request.serial, len(request.name), len(request.name) - len(zone.name))
+    return LookupResult(_EMPTY_ANSWERS[records.NXDOMAIN], stamp, soa)
 
 
 def _negative(

@@ -61,7 +61,7 @@ class CachedResponse(Struct):
     age_s: int = -1
     """The number of seconds that the TTLs in `records` have been reduced by."""
     parsed: DnsAnswer | None = None
-    """For the user of the cache: the decoded records. Reset whenever the TTLs change."""
+    """The records as decoded by `recursion.py`. Reset whenever the TTLs change."""
 
     def encode(self, query: Query) -> bytes:
         """Return the response with the ID, question and EDNS0 parameters of `query`."""
@@ -74,7 +74,7 @@ class CachedResponse(Struct):
 
 
 def cache_key(query: Query, packet: bytes) -> Key | None:
-    """Return what a response to `query` depends on, or None if the response must not be shared.
+    """Return the cache key for `query`, or None if its response must not be shared.
 
     That applies to signed queries, and to those with an EDNS0 option that may affect the answer.
     """

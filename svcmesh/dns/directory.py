@@ -12,6 +12,7 @@ from typing import Final
 
 from dnsserver.directory import (
     SERVER_SERVICE,
+    EarlyLookups,
     InvalidQueryName,
     NoRemoteDirectory,
     PendingLookup,
@@ -110,6 +111,7 @@ class CatalogDirectory:
         prefers_wan: bool = False,
         max_stale_s: float = 0.0,
         on_hidden: Callable[[RequiredAccess], None] = lambda _: None,
+        before_sync: EarlyLookups | None = None,
     ) -> None:
         """Create the directory and subscribe to changes in `view`.
 
@@ -127,7 +129,9 @@ class CatalogDirectory:
             prefers_wan: Use WAN addresses in prepared query results from other datacenters.
             max_stale_s: The maximum age of such a result while its datacenter is unreachable.
             on_hidden: Called with the missing permission when ACLs hide a queried name.
+            before_sync: Looks up services and nodes until the catalog is in sync.
         """
+        self.before_sync = before_sync
         self.others = others or NoRemoteDirectory()
         self._view, self._is_ready, self._rng = view, is_ready, rng
         self._when_ready, self._is_partial = when_ready, is_partial

@@ -316,7 +316,7 @@ class RemoteNames:
         ]
         pool = ServicePool.of(answers, self._rng)
         # Bypass the response cache, so that each query marks the name as still in use.
-        pool.is_complete = False
+        pool.is_cacheable = False
         return found.version, pool
 
     # -- watching  ------------------------------------------------------------------------------

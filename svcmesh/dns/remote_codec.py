@@ -62,6 +62,20 @@ class LookupNode(_Lookup[FoundNode], frozen=True):
     METHOD = "names.node"
 
 
+class LookupLocalService(Rpc[FoundInstances | None], frozen=True):
+    """A lookup by a client agent that has not synced, in its own datacenter.
+
+    The response is None if the server declines the name. It omits what the caller's token may not
+    read. There is no fallback to `LookupService`, because that cannot be declined.
+    """
+
+    METHOD = "names.local"
+    CALLERS = AllowedCallers.ALL
+
+    name: _Name
+    tag: _Name | None
+
+
 class RemoteInstance(Struct, frozen=True):
     """A service instance in another datacenter that has no critical check."""
 

@@ -1,4 +1,7 @@
-"""Server endpoint for DNS lookups from other datacenters. `remote_codec.py` has the format."""
+"""Server endpoint for DNS lookups from other datacenters and from starting client agents.
+
+`remote_codec.py` has the format.
+"""
 
 import secrets
 from collections.abc import Callable
@@ -18,6 +21,7 @@ from svcmesh.dns.remote_codec import (
     INSTANCES_MAX,
     FoundInstances,
     FoundNode,
+    LookupLocalService,
     LookupNode,
     LookupService,
     PackedInstance,
@@ -60,6 +64,7 @@ class RemoteDnsEndpoint:
         """The RPC handlers, by method name."""
         return {
             **LookupService.handled_by(self._handle_service),
+            **LookupLocalService.handled_by(self._handle_local_service),
             **LookupNode.handled_by(self._handle_node),
         }
 
@@ -69,6 +74,23 @@ class RemoteDnsEndpoint:
         await self._wait(topics, lookup.version, min(lookup.wait_s, timeout_s))
         version = self._version(topics)
         return FoundInstances(version, await self._instances(name, lookup.tag, lookup.prefers_wan))
+
+    async def _handle_local_service(
+        self, lookup: LookupLocalService, _: float
+    ) -> FoundInstances | None:
+        self._check_ready(is_found=False)
+        if self._declines(lookup.name.lower(), lookup.tag and lookup.tag.lower()):
+            return None
+        return FoundInstances("", await self._instances(lookup.name, lookup.tag, prefers_wan=False))
+
+    def _declines(self, name: str, tag: str | None) -> bool:
+        """Return True if the DNS response for a name depends on more than its instances.
+
+        The client agent then waits for its own catalog.
+        """
+        tags = self._view.folded_tags(name)
+        # The suffix of a dotted tag exists without records (RFC 8020).
+        return tag is not None and tag not in tags and any(one.endswith(f".{tag}") for one in tags)
 
     async def _handle_node(self, lookup: LookupNode, timeout_s: float) -> FoundNode:
         topics = (node_topic(lookup.name),)
@@ -89,7 +111,7 @@ class RemoteDnsEndpoint:
             result_filter = await _caller_filter(self._resolver)
             may_read = result_filter.instances
             if missing := result_filter.missing_for_all(self._view.service_rows(name.lower())):
-                what = f"a lookup of {name} from another datacenter"
+                what = f"a lookup of {name} from another datacenter or a starting agent"
                 await self._resolver.hide_from_token(TOKEN.get() or "", missing, what)
         found = await collect(
             tuple(self._view.service_rows(name.lower())),

@@ -11,7 +11,7 @@ from dnsserver.directory import Directory
 from dnsserver.labels import label_text, split_labels
 from gossip.types import Address
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer, RequiredAccess
-from svcmesh.acl.resolver import AclResolver
+from svcmesh.acl.resolver import UNKNOWN, AclResolver
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.cluster.wan.rpc import Calls
 from svcmesh.config import AgentConfig
@@ -20,6 +20,7 @@ from svcmesh.diagnostics.problems import Cause
 from svcmesh.dns.directory import CatalogDirectory
 from svcmesh.dns.readiness import DnsReadiness
 from svcmesh.dns.remote import RemoteNames
+from svcmesh.dns.startup import StartupLookups
 from svcmesh.queries.prepared import PreparedQueries
 
 WARM_UP_S_MAX: Final = 10.0
@@ -76,6 +77,16 @@ class DnsRuntime:
         self._config, self._resolver = config, resolver
         self._readiness = DnsReadiness(catalog.readiness, resolver)
         token = None if resolver is None else lambda: resolver.tokens.dns
+        self._startup = StartupLookups(
+            catalog.view,
+            remote,
+            self._readiness,
+            authorizer=lambda: None if self._authorizer == UNKNOWN.authorizer else self._authorizer,
+            token=token,
+            only_passing=lambda: self._config.dns.only_passing,
+            rng=Random(),
+        )
+        catalog.readiness.when_ready(self._startup.clear)
         if external is not None:
             remote = external.wrap_calls(remote)
         self.others = RemoteNames(
@@ -100,6 +111,7 @@ class DnsRuntime:
             prefers_wan=config.translate_wan_addrs,
             max_stale_s=_max_stale_s(config),
             on_hidden=self._report_denial,
+            before_sync=None if config.server else self._startup,
         )
         directory: Directory = self._directory
         if external is not None:
@@ -161,10 +173,12 @@ class DnsRuntime:
         """Stop the DNS server and cancel lookups in other datacenters."""
         await self._server.close()
         await self.others.close()
+        await self._startup.close()
 
     def reconfigure(self, config: AgentConfig) -> None:
         """Apply reloaded settings and clear the response cache."""
         self._config = config
+        self._startup.clear()
         self._directory.reconfigure(
             only_passing=config.dns.only_passing,
             authorizer=self._authorizer or Authorizer(()),

@@ -140,7 +140,7 @@ class ShownRows:
         return found[0] if len(found) == 1 else None
 
     def nodes_by_address(self, address: str) -> tuple[NodeRow, ...]:
-        """Return the visible nodes with this address, as their default or as a tagged LAN address."""
+        """Return the visible nodes that have this default or tagged LAN address."""
         return self._nodes_by_address.get(address)
 
     def service(self, name: str) -> tuple[ServiceRow, ...]:

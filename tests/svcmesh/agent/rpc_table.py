@@ -22,7 +22,7 @@ from svcmesh.cluster.wan.health import GetDcHealth
 from svcmesh.cluster.wan.summaries.listing import ListGlobalServices
 from svcmesh.cluster.wan.topology import ListPlaces
 from svcmesh.cluster.wan.wan_keys import KeyChange
-from svcmesh.dns.remote_codec import LookupNode, LookupService
+from svcmesh.dns.remote_codec import LookupLocalService, LookupNode, LookupService
 from svcmesh.mesh.certificates import make_key, public_key
 from svcmesh.mesh.connection_reports import ConnectionReport
 from svcmesh.mesh.replica import PollMesh
@@ -45,7 +45,14 @@ from svcmesh.store.state.commands import KvSet
 from svcmesh.store.state.entries import encode_forwarded
 from tests.svcmesh.store.forwarding.test_request_permissions import ACL_WRITE, rule
 
-ADDED_AFTER_1_0 = {"acl.token-at-index", "dc.link", "dc.outcome", "dc.route", "dc.write"}
+ADDED_AFTER_1_0 = {
+    "acl.token-at-index",
+    "dc.link",
+    "dc.outcome",
+    "dc.route",
+    "dc.write",
+    "names.local",
+}
 """The methods that are not in the recording of 1.0.0."""
 
 
@@ -119,6 +126,7 @@ AUTHORIZED_BY_HANDLER = [
     (PollPrimaryMesh("", -1, 0), OPERATOR_WRITE, b"CERTIFICATE"),
     (SignIntermediate("", "dc2", public_key(make_key())), OPERATOR_WRITE, b"CERTIFICATE"),
     (LookupService("web", None, "", 0.0), INSTANCE_READ, b"n1"),
+    (LookupLocalService("web", None), INSTANCE_READ, b"n1"),
     (LookupNode("n1", None, "", 0.0, True), just("node", "n1", "read"), b"n1"),
     (ExecuteQuery(QUERY, 0), INSTANCE_READ, b"n1"),
     (ExecuteNamedQuery("q", "127.0.0.1", 0), INSTANCE_READ, b"n1"),

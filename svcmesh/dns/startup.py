@@ -1,0 +1,176 @@
+"""Looks up services and nodes on a server while a client agent's catalog is still syncing.
+
+Syncing a large catalog takes many seconds. Unlike the cache for other datacenters (`remote.py`),
+this starts no watches and never serves a stale result: if no server answers, the query waits for
+the sync and then fails.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Hashable
+from contextlib import suppress
+from enum import Enum
+from functools import partial
+from random import Random
+from typing import Any, Final, TypeVar
+
+from dnsserver.instances import NodeAnswer
+from dnsserver.pool import ServicePool
+from svcmesh.acl.authorizer import Authorizer
+from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.catalog.view.view import CatalogView
+from svcmesh.cluster.wan.rpc import Calls
+from svcmesh.dns.readiness import WAIT_S, WAITING_MAX, DnsReadiness
+from svcmesh.dns.remote_codec import LookupLocalService, LookupNode, unpack_instance
+from svcmesh.errors import SvcmeshError
+from svcmesh.lib.loop.bounded_dict import BoundedDict
+from svcmesh.lib.loop.tasks import SharedTasks, cancel_and_wait
+from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
+
+T = TypeVar("T")
+
+FRESH_S: Final = 0.5
+"""How long a server's response is reused."""
+RETRY_S: Final = 0.1
+"""Interval between attempts while no server answers, for example before the agent has joined."""
+NAMES_MAX: Final = 256
+"""Maximum number of cached responses, and of requests in flight."""
+
+
+class _Failure(Enum):
+    NO_RESPONSE = "no response"
+
+
+class StartupLookups:
+    """Answers a client agent's DNS queries from a synced server until its own catalog is ready."""
+
+    def __init__(
+        self,
+        view: CatalogView,
+        servers: Calls,
+        readiness: DnsReadiness,
+        *,
+        authorizer: Callable[[], Authorizer | None],
+        token: Callable[[], str] | None,
+        only_passing: Callable[[], bool],
+        rng: Random,
+    ) -> None:
+        """Create the client without sending anything.
+
+        `authorizer` returns the permissions of the DNS token, or None while it is unresolved.
+        `token` returns its secret, and is None if ACLs are disabled.
+        """
+        self._view, self._servers, self._readiness = view, servers, readiness
+        self._authorizer, self._token = authorizer, token
+        self._only_passing, self._rng = only_passing, rng
+        self._results: BoundedDict[Hashable, tuple[float, Any]] = BoundedDict(NAMES_MAX)
+        """The expiry time and result of recent requests."""
+        self._requests: SharedTasks[Hashable, Any] = SharedTasks()
+        self._generation = self._waiting = 0
+
+    def clear(self) -> None:
+        """Discard all results, including those of requests in flight."""
+        self._generation += 1
+        self._results.clear()
+
+    async def close(self) -> None:
+        await cancel_and_wait(list(self._requests.values()))
+
+    async def service(self, name: str, tag: str | None) -> ServicePool | None:
+        """Return a service's instances, or None after waiting for the sync without getting them."""
+        return await self._look_up(("service", name, tag), partial(self._fetch_service, name, tag))
+
+    async def node(self, name: str) -> NodeAnswer | None:
+        """Return a node, or None after waiting for the sync without getting it."""
+        return await self._look_up(("node", name), partial(self._fetch_node, name))
+
+    async def _fetch_service(
+        self, name: str, tag: str | None, visible: ResultFilter
+    ) -> ServicePool | None:
+        lookup = LookupLocalService(name, tag)
+        found = await self._servers.call(self._view.datacenter, lookup, timeout_s=WAIT_S)
+        if found is None:
+            return None
+        answers = [
+            one.answer
+            for one in map(unpack_instance, found.instances)
+            if (one.is_passing or not self._only_passing())
+            and visible.service(one.answer.service)
+            and visible.node(one.answer.node.name)
+        ]
+        if not answers and self._view.service_rows(name):
+            # The server may not know yet that this agent is back, with its own instances.
+            return None
+        pool = ServicePool.of(answers, self._rng)
+        pool.is_cacheable = False
+        return pool
+
+    async def _fetch_node(self, name: str, visible: ResultFilter) -> NodeAnswer | None:
+        lookup = LookupNode(name, None, "", 0.0)
+        found = await self._servers.call(self._view.datacenter, lookup, timeout_s=WAIT_S)
+        node = None if found.node is None else NodeAnswer(*found.node)
+        return node if node is not None and visible.node(node.name) else None
+
+    async def _look_up(
+        self, name: Hashable, fetch: Callable[[ResultFilter], Awaitable[T | None]]
+    ) -> T | None:
+        """Ask the servers while waiting for the sync, and return as soon as either succeeds."""
+        if self._waiting >= WAITING_MAX:
+            return None
+        self._waiting += 1
+        sync = asyncio.ensure_future(self._readiness.wait())
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(WAIT_S):
+                    while True:
+                        found = await self._attempt(name, fetch, sync)
+                        if found is None:
+                            await sync
+                            break
+                        if found is not _Failure.NO_RESPONSE:
+                            return found
+                        await asyncio.wait([sync], timeout=RETRY_S)
+                        if sync.done():
+                            break
+            return None
+        finally:
+            self._waiting -= 1
+            sync.cancel()
+
+    async def _attempt(
+        self,
+        name: Hashable,
+        fetch: Callable[[ResultFilter], Awaitable[T | None]],
+        sync: "asyncio.Future[bool]",
+    ) -> T | _Failure | None:
+        """Return a recent result, or make one request. None means that only the sync can help."""
+        # This agent enforces ACLs itself, and its rules may be stricter than the server's.
+        authorizer, key = self._authorizer(), (name, self._generation)
+        if authorizer is None:
+            return _Failure.NO_RESPONSE
+        recent: tuple[float, T | _Failure | None] = self._results.get(key, (0.0, None))
+        expires_at, found = recent
+        if asyncio.get_running_loop().time() < expires_at:
+            return found
+        if key not in self._requests and len(self._requests) >= NAMES_MAX:
+            return _Failure.NO_RESPONSE
+        request = self._requests.get_or_start(
+            key, lambda: self._request(key, fetch, ResultFilter(authorizer))
+        )
+        await asyncio.wait([request, sync], return_when=asyncio.FIRST_COMPLETED)
+        if self._readiness.is_ready():
+            return None
+        result: T | _Failure | None = await asyncio.shield(request)
+        return result if key[1] == self._generation else _Failure.NO_RESPONSE
+
+    async def _request(
+        self, key: Hashable, fetch: Callable[[ResultFilter], Awaitable[T]], visible: ResultFilter
+    ) -> T | _Failure:
+        if self._token is not None:
+            TOKEN.set(self._token() or ANONYMOUS)
+        found: T | _Failure
+        try:
+            found, valid_s = await fetch(visible), FRESH_S
+        except SvcmeshError:
+            found, valid_s = _Failure.NO_RESPONSE, RETRY_S
+        self._results[key] = asyncio.get_running_loop().time() + valid_s, found
+        return found
