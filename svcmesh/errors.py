@@ -22,6 +22,13 @@ def limit_exceeded(bound: str, error: E) -> E:
     return error
 
 
+class ClientError(SvcmeshError):
+    """Base class of the errors of `svcmesh.client`.
+
+    The client remains usable, except after `ClientClosedError`.
+    """
+
+
 class ConfigError(SvcmeshError, ValueError):
     """A setting or definition is invalid. The message names the field and what was expected."""
 

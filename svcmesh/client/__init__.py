@@ -1,4 +1,4 @@
-"""Python client library for service discovery, registration, load balancing and locks.
+"""Python client library for service discovery, registration, load balancing, KV and locks.
 
 Use `AsyncClient` with asyncio and `Client` with threads. The library talks to a svcmesh or Consul
 agent over HTTP and does not import the agent's code.
@@ -15,17 +15,28 @@ from svcmesh.client.errors import (
     LockConflictError,
     LockLostError,
     NoInstanceError,
+    OutcomeUnknownError,
     RequestRefusedError,
+    TransactionError,
 )
 from svcmesh.client.instances import Health, HealthStatus, Instance, ServiceQuery
+from svcmesh.client.kv import AsyncKvStore
+from svcmesh.client.kv_entries import KvEntry, KvOp
 from svcmesh.client.lock_lease import LockConfig
 from svcmesh.client.locks import Lock
 from svcmesh.client.picking import Freshness, InstanceStats, Picker, PickerConfig, Standing
 from svcmesh.client.policies import LeastPending, Nearest, Policy, RandomChoice, RoundRobin
 from svcmesh.client.prepared_queries import PreparedQuery, QueryOutcome
 from svcmesh.client.registrations import Registration, ServiceRegistration
-from svcmesh.client.synchronous import Client, HeldLock, RegisteredService, Watch
-from svcmesh.client.watches import ServiceWatch, WatchConfig
+from svcmesh.client.synchronous import (
+    BlockingWatch,
+    Client,
+    HeldLock,
+    KvStore,
+    RegisteredService,
+    Watch,
+)
+from svcmesh.client.watches import AsyncWatch, ServiceWatch, WatchConfig
 from svcmesh.errors import SvcmeshError
 from svcmesh.net.api_connection import AccessError, TlsFiles
 
@@ -33,7 +44,10 @@ __all__ = [
     "AccessError",
     "AgentUnreachableError",
     "AsyncClient",
+    "AsyncKvStore",
+    "AsyncWatch",
     "BadAnswerError",
+    "BlockingWatch",
     "Client",
     "ClientClosedError",
     "ClientConfig",
@@ -46,6 +60,9 @@ __all__ = [
     "Instance",
     "InstanceStats",
     "InvalidResponseError",
+    "KvEntry",
+    "KvOp",
+    "KvStore",
     "LeastPending",
     "Lock",
     "LockConfig",
@@ -53,6 +70,7 @@ __all__ = [
     "LockLostError",
     "Nearest",
     "NoInstanceError",
+    "OutcomeUnknownError",
     "Picker",
     "PickerConfig",
     "Policy",
@@ -69,6 +87,7 @@ __all__ = [
     "Standing",
     "SvcmeshError",
     "TlsFiles",
+    "TransactionError",
     "Watch",
     "WatchConfig",
 ]

@@ -1,6 +1,7 @@
 """The asyncio client."""
 
 import asyncio
+import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
@@ -8,10 +9,12 @@ from pathlib import Path
 from random import Random
 from typing import Self
 
+from svcmesh.client import arguments
 from svcmesh.client.cachefile import CacheFile
 from svcmesh.client.errors import InvalidResponseError
 from svcmesh.client.feeds import Feed
 from svcmesh.client.instances import Instance, ServiceQuery
+from svcmesh.client.kv import AsyncKvStore
 from svcmesh.client.lock_lease import LockConfig
 from svcmesh.client.lockkeys import Kv, LockKeys, MutexKey, SemaphoreKeys
 from svcmesh.client.locks import Lock
@@ -33,13 +36,21 @@ class ClientConfig:
     """Default timeout for calls that do not pass their own `timeout_s`."""
     watch: WatchConfig = WatchConfig()
     picker: PickerConfig = PickerConfig()
-    cache_dir: Path | None = None
+    cache_dir: Path | str | None = None
     """Directory where pickers cache instances, so they can start while the agent is down.
 
     None disables the disk cache.
     """
     seed: int | None = None
     """Seed for the client's jitter and random choices. Intended for tests."""
+
+    def __post_init__(self) -> None:
+        if not arguments.seconds("timeout_s", self.timeout_s):
+            raise ValueError("timeout_s must be more than 0 seconds")
+        arguments.instance_of("watch", self.watch, WatchConfig)
+        arguments.instance_of("picker", self.picker, PickerConfig)
+        if self.cache_dir is not None:
+            arguments.check_fields(self, cache_dir=_checked_path)
 
 
 class AsyncClient:
@@ -66,11 +77,19 @@ class AsyncClient:
         Raises:
             AccessError: The address is invalid, or a token or TLS file cannot be read.
         """
-        self._config = config
+        self._config = arguments.instance_of("config", config, ClientConfig)
         if not isinstance(address, ApiConnection):
-            address = resolve_api_connection(address, token=token, tls=tls)
+            address = resolve_api_connection(
+                arguments.optional_text("address", address),
+                token=arguments.optional_text("token", token),
+                tls=arguments.instance_of("tls", tls, TlsFiles),
+            )
         self._transport = Transport(address)
         self._rng = Random(config.seed)
+        self.kv = AsyncKvStore(
+            self._transport, config.watch, timeout_s=config.timeout_s, rng=Random(config.seed)
+        )
+        """The KV store."""
 
     async def __aenter__(self) -> Self:
         return self
@@ -89,7 +108,7 @@ class AsyncClient:
             ClientError: The request failed.
         """
         response = await self._transport.get(
-            "/v1/catalog/services", timeout_s=timeout_s or self._config.timeout_s
+            "/v1/catalog/services", timeout_s=self._timeout_s(timeout_s)
         )
         catalog = response.value
         if not isinstance(catalog, dict) or not all(
@@ -112,7 +131,7 @@ class AsyncClient:
         response = await self._transport.get(
             f"/v1/health/service/{path_segment(query.service)}",
             query.parameters(),
-            timeout_s=timeout_s or self._config.timeout_s,
+            timeout_s=self._timeout_s(timeout_s),
         )
         return query.read(response.value)
 
@@ -125,11 +144,11 @@ class AsyncClient:
             RequestRefusedError: The query does not exist (404) or cannot be executed.
             ClientError: The request failed for another reason.
         """
-        prepared = PreparedQuery(query) if isinstance(query, str) else query
+        prepared = query if isinstance(query, PreparedQuery) else PreparedQuery(query)
         response = await self._transport.get(
             f"/v1/query/{path_segment(prepared.name)}/execute",
             prepared.parameters(),
-            timeout_s=timeout_s or self._config.timeout_s,
+            timeout_s=self._timeout_s(timeout_s),
         )
         return read_outcome(response.value)
 
@@ -143,19 +162,24 @@ class AsyncClient:
             rng=self._child_rng(),
         )
 
-    def register(self, registration: Registration, *, waits: bool = True) -> ServiceRegistration:
+    def register(
+        self, registration: Registration, *, wait: bool = True, waits: bool = True
+    ) -> ServiceRegistration:
         """Return a context manager that keeps a service registered until it exits.
 
-        If `waits` is false, entering returns immediately, and the service is registered in the
-        background once the agent is reachable.
+        Processes of one user that register the same service ID with the same agent share the
+        instance. It stays registered until the last of them exits the context.
+
+        If `wait` (formerly `waits`) is false, entering returns immediately, and the service is
+        registered in the background once the agent is reachable.
 
         Raises:
-            ClientError: On entering, if `waits` is true and registration fails. It is not retried.
+            ClientError: On entering, if `wait` is true and registration fails. It is not retried.
         """
         return ServiceRegistration(
             self._transport,
-            registration,
-            waits=waits,
+            arguments.instance_of("registration", registration, Registration),
+            waits=_should_wait(wait, waits),
             timeout_s=self._config.timeout_s,
             rng=self._child_rng(),
         )
@@ -166,10 +190,11 @@ class AsyncClient:
         Raises:
             ClientError: The request failed, or the agent has no such service.
         """
+        arguments.nonempty_text("service_id", service_id)
         await self._transport.put(
             # Escape the ID, because a value such as `..` has a meaning in a URL path.
             f"/v1/agent/service/deregister/{path_segment(service_id)}",
-            timeout_s=timeout_s or self._config.timeout_s,
+            timeout_s=self._timeout_s(timeout_s),
         )
 
     @asynccontextmanager
@@ -178,35 +203,40 @@ class AsyncClient:
         service: str | ServiceQuery,
         policy: Policy | None = None,
         *,
-        waits: bool = True,
+        wait: bool = True,
         timeout_s: float | None = None,
+        waits: bool = True,
     ) -> AsyncIterator[Picker]:
         """Return a context manager that provides a load balancer for a service's instances.
 
         The `Picker` chooses from a local copy of the instances, which a background watch keeps up
         to date. Entering waits for the agent's first response, unless instances are cached on disk
-        or `waits` is false. While the agent is down, the picker uses the last known instances and
+        or `wait` is false. While the agent is down, the picker uses the last known instances and
         `Picker.freshness` reports them as stale. Share one picker per service, because it tracks
         the pending calls of each instance.
 
         Args:
             service: A service name or a query.
             policy: The load balancing policy, round-robin by default. Each picker needs its own.
-            waits: Whether entering waits for the agent's first response.
+            wait: Whether entering waits for the agent's first response.
             timeout_s: How long to wait for that response.
+            waits: The former name of `wait`.
 
         Raises:
             DeadlineExceededError: The agent did not respond in time.
             ClientError: The agent rejected the query.
         """
         query = _query(service)
-        picker = Picker(policy, config=self._config.picker, rng=self._child_rng())
+        wait, timeout_s = _should_wait(wait, waits), self._timeout_s(timeout_s)
+        picker = Picker(
+            policy, config=self._config.picker, rng=self._child_rng(), service=query.service
+        )
         cache_dir = self._config.cache_dir
         feed = Feed(
             self.watch(query),
             picker,
             self._transport,
-            cache_file=None if cache_dir is None else CacheFile(cache_dir, query),
+            cache_file=None if cache_dir is None else CacheFile(Path(cache_dir), query),
             wants_rtts=isinstance(policy, Nearest),
             call_timeout_s=self._config.timeout_s,
             rng=self._child_rng(),
@@ -214,8 +244,8 @@ class AsyncClient:
         is_cached = await feed.load()
         task = asyncio.create_task(feed.run(), name=f"svcmesh: follow {query.service}")
         try:
-            if waits and not is_cached:
-                await feed.wait_ready(timeout_s or self._config.timeout_s)
+            if wait and not is_cached:
+                await feed.wait_ready(timeout_s)
             yield picker
         finally:
             task.cancel()
@@ -226,7 +256,7 @@ class AsyncClient:
         self,
         key: str,
         *,
-        value: bytes = b"",
+        value: bytes | str = b"",
         config: LockConfig = LockConfig(),
         wait_s: float | None = None,
     ) -> Lock:
@@ -243,7 +273,8 @@ class AsyncClient:
             LockLostError: On exit, if the lock was lost while the block ran.
             ClientError: On entering, if a request fails. See `Lock` for which are retried.
         """
-        keys = MutexKey(self._kv(), key, value)
+        key = arguments.nonempty_text("key", key)
+        keys = MutexKey(self._kv(), key, arguments.binary("value", value))
         return self._lock(keys, config, wait_s)
 
     def semaphore(
@@ -251,7 +282,7 @@ class AsyncClient:
         prefix: str,
         limit: int,
         *,
-        value: bytes = b"",
+        value: bytes | str = b"",
         config: LockConfig = LockConfig(),
         wait_s: float | None = None,
     ) -> Lock:
@@ -263,17 +294,21 @@ class AsyncClient:
         Raises:
             ValueError: `limit` is less than 1.
         """
-        if limit < 1:
-            raise ValueError("limit must be positive")
-        return self._lock(SemaphoreKeys(self._kv(), prefix, limit, value), config, wait_s)
+        keys = SemaphoreKeys(
+            self._kv(),
+            arguments.text("prefix", prefix),
+            arguments.integer("limit", limit, least=1),
+            arguments.binary("value", value),
+        )
+        return self._lock(keys, config, wait_s)
 
     def _lock(self, keys: LockKeys, config: LockConfig, wait_s: float | None) -> Lock:
         return Lock(
             self._transport,
             keys,
-            config,
+            arguments.instance_of("config", config, LockConfig),
             self._config.watch,
-            wait_s=wait_s,
+            wait_s=arguments.optional_deadline("wait_s", wait_s),
             timeout_s=self._config.timeout_s,
             rng=self._child_rng(),
         )
@@ -281,9 +316,22 @@ class AsyncClient:
     def _kv(self) -> Kv:
         return Kv(self._transport, timeout_s=self._config.timeout_s)
 
+    def _timeout_s(self, timeout_s: float | None) -> float:
+        return arguments.timeout(timeout_s, self._config.timeout_s)
+
     def _child_rng(self) -> Random:
         return Random(self._rng.getrandbits(64))
 
 
 def _query(service: str | ServiceQuery) -> ServiceQuery:
-    return ServiceQuery(service) if isinstance(service, str) else service
+    return service if isinstance(service, ServiceQuery) else ServiceQuery(service)
+
+
+def _should_wait(wait: bool, waits: bool) -> bool:
+    return arguments.boolean("wait", wait) & arguments.boolean("waits", waits)
+
+
+def _checked_path(name: str, value: object) -> Path:
+    if not isinstance(value, str | os.PathLike):
+        raise arguments.wrong_type(name, "a path", value)
+    return Path(value)

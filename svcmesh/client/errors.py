@@ -1,10 +1,8 @@
 """Exceptions raised by the client library."""
 
-from svcmesh.errors import SvcmeshError
+from collections.abc import Sequence
 
-
-class ClientError(SvcmeshError):
-    """Base class of client errors. The client remains usable, except after `ClientClosedError`."""
+from svcmesh.errors import ClientError as ClientError
 
 
 class AgentUnreachableError(ClientError):
@@ -28,7 +26,28 @@ class RequestRefusedError(ClientError):
     @property
     def is_final(self) -> bool:
         """Whether the error is permanent, so that retrying the same request would not help."""
-        return (400 <= self.status < 500 and self.status != 429) or self.status == 501
+        return (300 <= self.status < 500 and self.status != 429) or self.status == 501
+
+
+class TransactionError(RequestRefusedError):
+    """A KV transaction was rolled back, and changed nothing.
+
+    `errors` has the position and the error message of each operation that failed.
+    """
+
+    def __init__(self, errors: Sequence[tuple[int, str]]) -> None:
+        super().__init__(409, "; ".join(f"operation {at}: {what}" for at, what in errors))
+        self.errors = tuple(errors)
+
+
+class OutcomeUnknownError(ClientError):
+    """A KV write was not confirmed. It may have been applied, or may still be applied later.
+
+    This is not an `AgentUnreachableError`, so that code which retries those does not repeat it.
+    """
+
+    def __str__(self) -> str:
+        return f"the write may or may not have been applied: {super().__str__()}"
 
 
 class InvalidResponseError(ClientError):

@@ -1,10 +1,11 @@
 """Service instances and service queries, and parsing of the agent's health responses."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from enum import Enum
-from typing import Any, Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, get_args
 
+from svcmesh.client import arguments
 from svcmesh.client.errors import InvalidResponseError
 from svcmesh.lib.golang.formats import join_host_port
 
@@ -35,6 +36,25 @@ class HealthStatus(Enum):
 _SEVERITY: Final = tuple(HealthStatus)
 
 
+def severity(status: HealthStatus) -> int:
+    """Return a number that is higher for a worse status."""
+    return _SEVERITY.index(status)
+
+
+def checked_status(name: str, value: object) -> HealthStatus:
+    """Return a status that is given as a `HealthStatus` or by its name."""
+    if isinstance(value, HealthStatus):
+        return value
+    if not isinstance(value, str):
+        raise arguments.wrong_type(name, "a HealthStatus or its name", value)
+    try:
+        return HealthStatus(value.lower())
+    except ValueError:
+        raise ValueError(
+            f'{name} must be "passing", "warning" or "critical", not "{value}"'
+        ) from None
+
+
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Instance:
     """One instance of a service, with its address, health status and metadata."""
@@ -55,6 +75,29 @@ class Instance:
     meta: Mapping[str, str] = field(default_factory=dict, hash=False)
     node_meta: Mapping[str, str] = field(default_factory=dict, hash=False)
     datacenter: str = ""
+
+    if TYPE_CHECKING:
+        # The constructor accepts more types than the attributes have.
+        def __init__(
+            self,
+            *,
+            service: str,
+            id: str,
+            node: str,
+            address: str,
+            port: int,
+            status: HealthStatus | str = ...,
+            weight: int = ...,
+            tags: Sequence[str] = ...,
+            meta: Mapping[str, str] = ...,
+            node_meta: Mapping[str, str] = ...,
+            datacenter: str = ...,
+        ) -> None: ...
+
+    def __post_init__(self) -> None:
+        # Instances from the agent are numerous and already in normal form.
+        if type(self.tags) is not tuple or type(self.status) is not HealthStatus:
+            arguments.check_fields(self, tags=arguments.tags, status=checked_status)
 
     @property
     def key(self) -> tuple[str, str]:
@@ -77,20 +120,33 @@ class ServiceQuery:
 
     service: str
     _: KW_ONLY
-    tags: tuple[str, ...] = ()
+    tags: Sequence[str] = ()
     """An instance must have all of these tags."""
     health: Health = "usable"
     near: str = ""
     """Sort by round-trip time from this node. `_agent` means the agent's own node."""
-    node_meta: tuple[tuple[str, str], ...] = ()
+    node_meta: Mapping[str, str] | Sequence[tuple[str, str]] = ()
     filter: str = ""
     """A filter expression, evaluated by the agent."""
     datacenter: str = ""
 
+    def __post_init__(self) -> None:
+        arguments.check_fields(
+            self,
+            service=arguments.nonempty_text,
+            tags=arguments.tags,
+            health=_checked_health,
+            near=arguments.optional_text,
+            node_meta=arguments.text_pairs,
+            filter=arguments.optional_text,
+            datacenter=arguments.optional_text,
+        )
+
     def parameters(self) -> list[tuple[str, str]]:
         """Return the URL query parameters for `/v1/health/service`."""
         parameters = [("tag", tag) for tag in self.tags]
-        parameters += [("node-meta", f"{key}:{value}") for key, value in self.node_meta]
+        node_meta = arguments.text_pairs("node_meta", self.node_meta)
+        parameters += [("node-meta", f"{key}:{value}") for key, value in node_meta]
         if self.health == "passing":
             parameters.append(("passing", "1"))
         for name, value in (("near", self.near), ("filter", self.filter), ("dc", self.datacenter)):
@@ -110,6 +166,14 @@ class ServiceQuery:
         if self.health == "usable":
             return tuple(instance for instance in instances if instance.status.is_usable)
         return instances
+
+
+def _checked_health(name: str, value: object) -> object:
+    if value is HealthStatus.PASSING:
+        return "passing"
+    if value not in get_args(Health):
+        raise ValueError(f'{name} must be "passing", "usable" or "any", not "{value}"')
+    return value
 
 
 def read_instances(answer: Json) -> tuple[Instance, ...]:
@@ -155,6 +219,6 @@ def _status(checks: Iterable[Json]) -> HealthStatus:
         if str(check["CheckID"]).startswith(MAINTENANCE_CHECKS):
             return HealthStatus.MAINTENANCE
         status = HealthStatus(check["Status"])
-        if _SEVERITY.index(status) > _SEVERITY.index(worst):
+        if severity(status) > severity(worst):
             worst = status
     return worst

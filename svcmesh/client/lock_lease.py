@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Final
 
+from svcmesh.client import arguments
 from svcmesh.client.watches import retry_pause_s
 
 CLOCK_DRIFT: Final = 0.05
@@ -43,6 +44,15 @@ class LockConfig:
     """Delete the key after releasing the lock, unless another client holds it."""
 
     def __post_init__(self) -> None:
+        arguments.check_fields(
+            self,
+            ttl_s=arguments.seconds,
+            lock_delay_s=arguments.seconds,
+            name=arguments.optional_text,
+            removes_key=arguments.boolean,
+        )
+        if self.monitor_retries is not None:
+            arguments.check_fields(self, monitor_retries=arguments.integer)
         if not TTL_S_MIN <= self.ttl_s <= TTL_S_MAX:
             raise ValueError(f"ttl_s must be between {TTL_S_MIN:g} and {TTL_S_MAX:g}")
         if not 0 <= self.lock_delay_s <= 60:

@@ -5,27 +5,16 @@ own key under the prefix, and the `.lock` key lists the holders and is updated b
 """
 
 import json
-from base64 import b64decode
 from dataclasses import dataclass
 from typing import Any, Final, Protocol
 
-from svcmesh.client.errors import InvalidResponseError, LockConflictError, RequestRefusedError
+from svcmesh.client.errors import LockConflictError
+from svcmesh.client.kv_entries import KvEntry, read_entries
 from svcmesh.client.transport import Transport
 from svcmesh.lib.golang.urls import key_path
 
 MUTEX_FLAGS: Final = 0x2DDCCBC058A50C18
 SEMAPHORE_FLAGS: Final = 0xE0F69A2BAA414DE0
-
-
-@dataclass(frozen=True, slots=True)
-class KvEntry:
-    """A KV entry returned by the agent."""
-
-    key: str
-    flags: int
-    session: str
-    modify_index: int
-    value: bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,18 +80,12 @@ class Kv:
             query += [("index", str(index)), ("wait", f"{wait_s:.3f}s")]
             # The agent adds up to 1/16 of the wait time as jitter.
             timeout_s += wait_s * 17 / 16
-        try:
-            response = await self._transport.get(key_path(key), query, timeout_s=timeout_s)
-        except RequestRefusedError as error:
-            if error.status == 404:
-                return [], 0
-            raise
-        try:
-            return [_entry(item) for item in response.value], response.index
-        except (TypeError, KeyError, ValueError) as error:
-            raise InvalidResponseError(
-                f"{key}: agent response is not a list of KV entries: {error!r}"
-            ) from error
+        response = await self._transport.get(
+            key_path(key), query, timeout_s=timeout_s, missing_ok=True
+        )
+        if response.value is None:
+            return [], 0
+        return list(read_entries(response.value)), response.index
 
     async def put(self, key: str, value: bytes, *query: tuple[str, str]) -> bool:
         """Write a key. Return False if a `cas`, `acquire` or `release` condition failed."""
@@ -260,16 +243,6 @@ class SemaphoreKeys:
             if contender.session and key == f"{self._prefix}{contender.session}"
         }
         return [holder for holder in content["Holders"] if holder in alive], entry.modify_index
-
-
-def _entry(value: dict[str, Any]) -> KvEntry:
-    return KvEntry(
-        key=str(value["Key"]),
-        flags=int(value["Flags"]),
-        session=str(value.get("Session") or ""),
-        modify_index=int(value["ModifyIndex"]),
-        value=b64decode(value["Value"] or ""),
-    )
 
 
 def _decoded(entry: KvEntry) -> dict[str, Any]:

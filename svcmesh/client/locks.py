@@ -55,8 +55,10 @@ def clock_s() -> float:
 class Lock:
     """Single-use async context manager that acquires a lock on entry and releases it on exit.
 
-    Entering retries requests after transient errors, until `wait_s` has passed. If `wait_s` is
-    None, it retries only while it has a live session.
+    `wait_s` is how long entering waits for the lock. Until then, requests that fail with a
+    transient error are retried. If `wait_s` is None, entering waits for as long as another client
+    holds the lock. It then raises a request's error if the lock's session could not be created or
+    has expired, so that it does not wait forever for an agent that is down.
 
     If the lock was lost in the meantime, exiting raises `LockLostError`, unless another exception
     is already propagating. Work done after the loss was not protected by the lock.

@@ -14,11 +14,12 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from random import Random
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
+from svcmesh.client import arguments
 from svcmesh.client.errors import ClientError, NoInstanceError
 from svcmesh.client.instances import Instance
-from svcmesh.client.policies import Candidate, Policy, RoundRobin
+from svcmesh.client.policies import Candidate, Policy, checked_policy, checked_rng
 
 AVOID_TRIES: Final = 8
 """How often to retry the policy before choosing a non-avoided instance at random."""
@@ -26,21 +27,37 @@ AVOID_TRIES: Final = 8
 JITTER: Final = 0.2
 
 
+@arguments.field_aliases(
+    ejection_s_min="aside_s_min",
+    ejection_s_max="aside_s_max",
+    failures_to_eject="failures_to_set_aside",
+)
 @dataclass(frozen=True, kw_only=True, slots=True)
 class PickerConfig:
-    """Settings for temporarily ejecting instances that fail."""
+    """Settings for temporarily ejecting instances that fail.
 
+    Attributes:
+        ejection_s_min: The initial ejection time. It doubles with each further failure.
+        ejection_s_max: The longest ejection time.
+        failures_to_eject: The number of consecutive failures after which an instance is ejected.
+    """
+
+    if TYPE_CHECKING:
+        ejection_s_min: float = 1.0
+        ejection_s_max: float = 60.0
+        failures_to_eject: int = 1
+
+    # The former names of the same settings.
     aside_s_min: float = 1.0
-    """Initial ejection time. It doubles with each further failure, up to `aside_s_max`."""
     aside_s_max: float = 60.0
     failures_to_set_aside: int = 1
-    """Number of consecutive failures after which an instance is ejected."""
 
     def __post_init__(self) -> None:
-        if not 0 < self.aside_s_min <= self.aside_s_max or self.failures_to_set_aside < 1:
-            raise ValueError(
-                "expected 0 < aside_s_min <= aside_s_max and failures_to_set_aside >= 1"
-            )
+        least_s = arguments.seconds("ejection_s_min", self.ejection_s_min)
+        if not 0 < least_s <= arguments.seconds("ejection_s_max", self.ejection_s_max):
+            raise ValueError("expected 0 < ejection_s_min <= ejection_s_max")
+        failures = arguments.integer("failures_to_eject", self.failures_to_eject, least=1)
+        object.__setattr__(self, "failures_to_set_aside", failures)
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +85,12 @@ class InstanceStats:
     failures: int
     """The current number of consecutive failed calls."""
     aside_s: float
-    """Seconds until the instance's ejection ends, or 0 if it is not ejected."""
+    """The former name of `ejection_s`."""
+
+    @property
+    def ejection_s(self) -> float:
+        """Seconds until the instance's ejection ends, or 0 if it is not ejected."""
+        return self.aside_s
 
 
 @dataclass(slots=True, eq=False)
@@ -95,9 +117,12 @@ class Picker:
         config: PickerConfig = PickerConfig(),
         clock: Callable[[], float] = time.monotonic,
         rng: Random | None = None,
+        service: str = "",
     ) -> None:
-        self._policy = policy or RoundRobin()
-        self._config, self._clock, self._rng = config, clock, rng or Random()
+        """Create a picker without instances. `service` is the name to show in errors."""
+        self._policy, self._service = checked_policy(policy), service
+        self._config = arguments.instance_of("config", config, PickerConfig)
+        self._clock, self._rng = clock, checked_rng(rng)
         self._lock = threading.Lock()
         self._records: dict[tuple[str, str], _Record] = {}
         self._rtts_s: Mapping[str, float] = {}
@@ -110,6 +135,7 @@ class Picker:
 
     def update(self, instances: Sequence[Instance]) -> None:
         """Replace the instances. Each keeps its statistics unless its address or port changed."""
+        instances = arguments.one_or_many("instances", instances, Instance)
         with self._lock:
             records = {}
             for instance in instances:
@@ -148,7 +174,7 @@ class Picker:
         with self._lock:
             return tuple(record.candidate.instance for record in self._records.values())
 
-    def standings(self) -> list[InstanceStats]:
+    def stats(self) -> list[InstanceStats]:
         """Return the call statistics and ejection state of each instance."""
         with self._lock:
             now = self._clock()
@@ -162,6 +188,9 @@ class Picker:
                 )
                 for record in self._records.values()
             ]
+
+    # Former name, kept for backward compatibility.
+    standings = stats
 
     # -- picking ----------------------------------------------------------------------------
 
@@ -179,7 +208,7 @@ class Picker:
         self,
         *,
         avoid: Collection[Instance] = (),
-        failures: tuple[type[BaseException], ...] = (Exception,),
+        failures: type[BaseException] | Sequence[type[BaseException]] = (Exception,),
     ) -> Iterator[Instance]:
         """Choose an instance and track the `with` block as one pending call to it.
 
@@ -190,12 +219,13 @@ class Picker:
         Raises:
             NoInstanceError: No instance is known.
         """
+        failure_types = _exception_types(failures)
         with self._lock:
             record = self._choose(avoid)
             call = self._start_call(record)
         try:
             yield record.candidate.instance
-        except failures:
+        except failure_types:
             self._finish_call(record, call, is_success=False)
             raise
         except BaseException:
@@ -205,6 +235,7 @@ class Picker:
 
     def fail(self, instance: Instance) -> None:
         """Report a failed call that did not raise an exception, such as an HTTP 503 response."""
+        arguments.instance_of("instance", instance, Instance)
         with self._lock:
             record = self._records.get(instance.key)
             if record is not None:
@@ -213,12 +244,12 @@ class Picker:
     # -- internal helpers -------------------------------------------------------------------
 
     def _choose(self, avoid: Collection[Instance]) -> _Record:
+        avoided = {one.key for one in arguments.one_or_many("avoid", avoid, Instance)}
         if not self._records:
-            raise NoInstanceError("no service instance is available")
+            raise NoInstanceError(self._no_instance_message())
         now = self._clock()
         if now >= self._refresh_at:
             self._refresh_candidates(now)
-        avoided = {instance.key for instance in avoid}
         chosen = self._policy.choose()
         for _ in range(AVOID_TRIES):
             if chosen.instance.key not in avoided:
@@ -234,11 +265,17 @@ class Picker:
                 return self._rng.choice(others)
         return self._records[chosen.instance.key]
 
+    def _no_instance_message(self) -> str:
+        subject = f'instance of service "{self._service}"' if self._service else "service instance"
+        failure = self._freshness.failure
+        cause = "" if failure is None else f"; the last request to the agent failed: {failure}"
+        return f"no {subject} is available{cause}"
+
     def _start_call(self, record: _Record) -> int:
         self._calls += 1
         record.candidate.pending += 1
         record.calls += 1
-        if record.failures >= self._config.failures_to_set_aside:
+        if record.failures >= self._config.failures_to_eject:
             # This is the trial call. Eject the instance again so other calls avoid it meanwhile.
             record.ejected_until_at = self._clock() + self._ejection_s(record.failures)
             self._refresh_candidates(self._clock())
@@ -259,14 +296,14 @@ class Picker:
 
     def _record_failure(self, record: _Record, latest_call: int) -> None:
         record.failures += 1
-        if record.failures >= self._config.failures_to_set_aside:
+        if record.failures >= self._config.failures_to_eject:
             record.failed_after = latest_call
             record.ejected_until_at = self._clock() + self._ejection_s(record.failures)
             self._refresh_candidates(self._clock())
 
     def _ejection_s(self, failures: int) -> float:
-        doublings = min(failures - self._config.failures_to_set_aside, 32)
-        longest_s = min(self._config.aside_s_max, self._config.aside_s_min * 2.0**doublings)
+        doublings = min(failures - self._config.failures_to_eject, 32)
+        longest_s = min(self._config.ejection_s_max, self._config.ejection_s_min * 2.0**doublings)
         return longest_s * self._rng.uniform(1 - JITTER, 1)
 
     def _refresh_candidates(self, now: float) -> None:
@@ -277,6 +314,15 @@ class Picker:
             usable = [min(ejected, key=lambda one: one.ejected_until_at)]
         if usable:
             self._policy.replace([one.candidate for one in usable])
+
+
+def _exception_types(failures: object) -> tuple[type[BaseException], ...]:
+    found = []
+    for kind in arguments.one_or_many("failures", failures, type):
+        if not issubclass(kind, BaseException):
+            raise arguments.wrong_type("each item of failures", "an exception class", kind)
+        found.append(kind)
+    return tuple(found)
 
 
 def _has_moved(old: Instance, new: Instance) -> bool:

@@ -12,6 +12,7 @@ from itertools import accumulate
 from random import Random
 from typing import Final, Protocol
 
+from svcmesh.client import arguments
 from svcmesh.client.instances import Instance
 
 LEAST_PENDING_SAMPLE: Final = 16
@@ -62,7 +63,7 @@ class RoundRobin:
     """
 
     def __init__(self, rng: Random | None = None) -> None:
-        self._rng = rng or Random()
+        self._rng = checked_rng(rng)
         self._queue: list[tuple[float, float, Candidate]] = []
 
     def replace(self, candidates: Sequence[Candidate]) -> None:
@@ -89,7 +90,7 @@ class RandomChoice:
     """Random load balancing, with probabilities proportional to the weights."""
 
     def __init__(self, rng: Random | None = None) -> None:
-        self._rng = rng or Random()
+        self._rng = checked_rng(rng)
         self._candidates: Sequence[Candidate] = ()
         self._sums: list[int] = []
 
@@ -106,7 +107,7 @@ class LeastPending:
     """Load balancing by fewest pending calls relative to weight. Ties are broken at random."""
 
     def __init__(self, rng: Random | None = None) -> None:
-        self._rng = rng or Random()
+        self._rng = checked_rng(rng)
         self._candidates: Sequence[Candidate] = ()
 
     def replace(self, candidates: Sequence[Candidate]) -> None:
@@ -139,6 +140,19 @@ class Nearest:
     def choose(self) -> Candidate:
         """Return the least loaded of the nearest candidates."""
         return self._least_pending.choose()
+
+
+def checked_rng(rng: Random | None) -> Random:
+    return Random() if rng is None else arguments.instance_of("rng", rng, Random)
+
+
+def checked_policy(policy: Policy | None) -> Policy:
+    """Return `policy`, or round-robin if it is None."""
+    if policy is None:
+        return RoundRobin()
+    if isinstance(policy, type) or not (hasattr(policy, "replace") and hasattr(policy, "choose")):
+        raise arguments.wrong_type("policy", "a policy object such as RoundRobin()", policy)
+    return policy
 
 
 def weighted(candidates: Sequence[Candidate]) -> Sequence[Candidate]:

@@ -2,6 +2,7 @@
 
 from dataclasses import KW_ONLY, dataclass
 
+from svcmesh.client import arguments
 from svcmesh.client.errors import InvalidResponseError
 from svcmesh.client.instances import Instance, Json, read_instances
 
@@ -19,6 +20,15 @@ class PreparedQuery:
     """Sort by distance from this node, `_agent` or `_ip`. Overrides the query's own setting."""
     datacenter: str = ""
     """The datacenter that stores the query. Empty means the agent's datacenter."""
+
+    def __post_init__(self) -> None:
+        arguments.check_fields(
+            self,
+            name=arguments.nonempty_text,
+            limit=lambda name, value: arguments.integer(name, value or 0),
+            near=arguments.optional_text,
+            datacenter=arguments.optional_text,
+        )
 
     def parameters(self) -> list[tuple[str, str]]:
         """Return the URL query parameters for `/v1/query/NAME/execute`."""

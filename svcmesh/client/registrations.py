@@ -9,6 +9,9 @@
 | registered   | heartbeat | success               | registered; heartbeat within 1/3 of the TTL  |
 |              |           | rejected              | unregistered; register again immediately     |
 |              |           | no response           | registered; retry with backoff               |
+
+Processes that register the same service ID share the instance (`sharing.py`). Each of them sends
+heartbeats with the worst status of all, and the last one to leave deregisters the service.
 """
 
 import asyncio
@@ -17,10 +20,12 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field
 from random import Random
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
+from svcmesh.client import arguments
 from svcmesh.client.errors import ClientClosedError, ClientError, RequestRefusedError
-from svcmesh.client.instances import HealthStatus
+from svcmesh.client.instances import HealthStatus, checked_status, severity
+from svcmesh.client.sharing import LEAVING, Holder, HolderState
 from svcmesh.client.transport import Transport
 from svcmesh.client.watches import retry_pause_s
 from svcmesh.lib.golang.urls import path_segment
@@ -36,7 +41,13 @@ HEARTBEAT_S_MAX: Final = 5.0
 RETRY_S_MIN: Final = 0.25
 RETRY_S_MAX: Final = 5.0
 
+LEAVER_POLL_S: Final = 0.02
 
+STATUS_UPDATES_MAX: Final = 4
+"""Limits consecutive updates while other processes keep changing the status."""
+
+
+@arguments.field_aliases(keep_registered="stays")
 @dataclass(frozen=True, slots=True)
 class Registration:
     """The definition of a service instance to register with the agent."""
@@ -48,9 +59,9 @@ class Registration:
     port: int = 0
     address: str = ""
     """Service address. If empty, the node's address is used."""
-    tags: tuple[str, ...] = ()
+    tags: Sequence[str] = ()
     meta: Mapping[str, str] = field(default_factory=dict)
-    weights: tuple[int, int] | None = None
+    weights: Sequence[int] | None = None
     """Load balancing weights for the passing and the warning status."""
     ttl_s: float | None = 15.0
     """TTL of the heartbeat check: the agent marks the service critical after this long without a
@@ -64,12 +75,29 @@ class Registration:
     """
     checks: Sequence[Mapping[str, object]] = ()
     """Additional health check definitions, in the format of the agent's HTTP API."""
+    if TYPE_CHECKING:
+        keep_registered: bool = False
     stays: bool = False
-    """Leave the service registered on exit, so that it turns critical when its TTL expires."""
+    """Leave the service registered on exit, so that it turns critical when its TTL expires.
+
+    The preferred name is `keep_registered`.
+    """
 
     def __post_init__(self) -> None:
-        if not self.name:
-            raise ValueError("service name must not be empty")
+        arguments.check_fields(
+            self,
+            name=arguments.nonempty_text,
+            id=arguments.optional_text,
+            port=lambda name, value: arguments.integer(name, value or 0, most=65535),
+            address=arguments.optional_text,
+            tags=arguments.tags,
+            meta=lambda name, value: dict(arguments.text_pairs(name, value)),
+            weights=_checked_weights,
+            ttl_s=arguments.optional_seconds,
+            deregister_after_s=arguments.optional_seconds,
+            checks=_checked_checks,
+            stays=lambda _, value: arguments.boolean("keep_registered", value),
+        )
         if self.ttl_s is not None and self.ttl_s < 1:
             raise ValueError("ttl_s must be at least 1 second")
 
@@ -84,13 +112,18 @@ class Registration:
         return f"service:{self.service_id}"
 
     @property
-    def sign_s(self) -> float:
+    def heartbeat_interval_s(self) -> float:
         """The interval between heartbeats, in seconds."""
         return (
             HEARTBEAT_S_MAX
             if self.ttl_s is None
             else min(HEARTBEAT_S_MAX, self.ttl_s / HEARTBEATS_PER_TTL)
         )
+
+    @property
+    def sign_s(self) -> float:
+        """The former name of `heartbeat_interval_s`."""
+        return self.heartbeat_interval_s
 
     def body(self, status: str, output: str) -> dict[str, object]:
         """Return the `/v1/agent/service/register` request body.
@@ -101,7 +134,7 @@ class Registration:
         if self.ttl_s is not None:
             ttl: dict[str, object] = {
                 "CheckID": self.check_id,
-                "Name": f"Service '{self.name}' says that it is well",
+                "Name": f"Service '{self.name}' heartbeat",
                 "TTL": f"{self.ttl_s:g}s",
                 "Status": status,
                 "Notes": output,
@@ -121,6 +154,24 @@ class Registration:
         if self.weights is not None:
             body["Weights"] = {"Passing": self.weights[0], "Warning": self.weights[1]}
         return body
+
+
+def _checked_weights(name: str, value: object) -> tuple[int, ...] | None:
+    if value is None:
+        return None
+    expected = "two integers, for the passing and the warning status"
+    weights = arguments.items(name, value, expected)
+    if len(weights) != 2:
+        raise ValueError(f"{name} must be {expected}")
+    return tuple(arguments.integer(f"each item of {name}", weight) for weight in weights)
+
+
+def _checked_checks(name: str, value: object) -> tuple[object, ...]:
+    checks = (value,) if isinstance(value, Mapping) else arguments.items(name, value, "a list")
+    for check in checks:
+        if not isinstance(check, Mapping):
+            raise arguments.wrong_type(f"each item of {name}", "a dict", check)
+    return checks
 
 
 class RegistrationState:
@@ -155,8 +206,9 @@ class RegistrationState:
 class ServiceRegistration:
     """Async context manager that registers a service, sends heartbeats and deregisters on exit.
 
-    If `Registration.stays` is set, the service is not deregistered. If the agent restarts and loses
-    the registration, the service is registered again. Each object can be entered only once.
+    The service is not deregistered while another process holds the same registration, or if
+    `Registration.keep_registered` is set. If the agent restarts and loses the registration, the
+    service is registered again. Each object can be entered only once.
     """
 
     def __init__(
@@ -173,7 +225,8 @@ class ServiceRegistration:
         """The error from the last request to the agent, or None if it succeeded."""
         self._transport, self._waits = transport, waits
         self._timeout_s, self._rng = timeout_s, rng
-        self._status, self._output = HealthStatus.PASSING, ""
+        self._own = HolderState(HealthStatus.PASSING)
+        self._holder = Holder(transport.access, registration.service_id)
         self._state: RegistrationState | None = None
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
@@ -186,35 +239,86 @@ class ServiceRegistration:
     async def __aenter__(self) -> "ServiceRegistration":
         """Register the service and start sending heartbeats.
 
-        If `waits` is false, return immediately and register in the background.
+        If `wait` is false, return immediately and register in the background.
 
         Raises:
-            ClientError: `waits` is true and registration failed. No heartbeat task is started.
+            ClientError: `wait` is true and registration failed. No heartbeat task is started.
         """
         assert self._task is None, "a ServiceRegistration can be entered only once"
         now = asyncio.get_running_loop().time()
-        self._state = RegistrationState(self.registration.sign_s, now=now, rng=self._rng)
+        interval_s = self.registration.heartbeat_interval_s
+        self._state = RegistrationState(interval_s, now=now, rng=self._rng)
+        if self._holder.is_inherited:
+            self._holder = Holder(self._transport.access, self.registration.service_id)
+        self._holder.publish(self._own)
         if self._waits:
-            await self._register()
+            is_shared = bool(self._holder.others())
+            try:
+                await self._register()
+            except BaseException:
+                # Another process may have left the service registered because it saw this one.
+                await self._leave(deregisters=is_shared)
+                raise
         self._task = asyncio.create_task(
             self._keep_registered(self._state),
             name=f"svcmesh: keep {self.registration.service_id} registered",
         )
+        self._task.add_done_callback(self._close_holder)
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        """Stop sending heartbeats, and deregister the service.
+        """Stop sending heartbeats, and deregister the service unless another process holds it.
 
-        If `Registration.stays` is set, heartbeats still stop but the service stays registered. A
-        failure to deregister is only logged. In both cases the TTL check, if there is one, then
-        expires.
+        If `Registration.keep_registered` is set, the service stays registered. A failure to
+        deregister is only logged. In both cases the TTL check, if there is one, then expires.
         """
         assert self._task is not None
-        self._task.cancel()
-        with suppress(asyncio.CancelledError):
-            await self._task
-        if self.registration.stays:
+        if self._holder.is_inherited:
             return
+        self._task.remove_done_callback(self._close_holder)
+        self._task.cancel()
+        try:
+            with suppress(asyncio.CancelledError):
+                await self._task
+        finally:
+            await self._leave(deregisters=True)
+
+    async def set_status(self, status: HealthStatus | str, output: str = "") -> None:
+        """Set this process's status and output for the service's TTL check.
+
+        The check gets the worst status of the processes that share the registration. The update is
+        sent in the background, immediately or once the agent is reachable.
+
+        Raises:
+            ValueError: The registration has no TTL, or `status` is unknown or `MAINTENANCE`.
+        """
+        status = checked_status("status", status)
+        if self.registration.ttl_s is None:
+            raise ValueError("cannot set the status of a registration without a TTL")
+        if status is HealthStatus.MAINTENANCE:
+            raise ValueError("cannot set status to maintenance; use the agent's maintenance mode")
+        self._own = HolderState(status, arguments.optional_text("output", output))
+        self._changed.set()
+
+    def _close_holder(self, _: object) -> None:
+        """Stop counting as a holder when heartbeats end early because the client was closed."""
+        self._holder.close()
+
+    async def _leave(self, *, deregisters: bool) -> None:
+        was, self._own = self._own, LEAVING
+        try:
+            self._holder.publish(LEAVING)
+            remaining = self._shared_status()
+            if remaining is None and deregisters and not self.registration.keep_registered:
+                await self._deregister()
+        finally:
+            self._holder.close()
+        if remaining is not None and was != HolderState(HealthStatus.PASSING):
+            # Withdraw this process's status. If that fails, the next heartbeat of another does it.
+            with suppress(ClientError):
+                await self._update_check()
+
+    async def _deregister(self) -> None:
         service_id = self.registration.service_id
         try:
             await self._transport.put(
@@ -227,21 +331,6 @@ class ServiceRegistration:
         except ClientError as failure:
             logger.warning("cannot deregister service %s: %s", service_id, failure)
 
-    async def set_status(self, status: HealthStatus, output: str = "") -> None:
-        """Set the status and output of the service's TTL check.
-
-        The update is sent in the background, immediately or once the agent is reachable.
-
-        Raises:
-            ValueError: The registration has no TTL, or `status` is `MAINTENANCE`.
-        """
-        if self.registration.ttl_s is None:
-            raise ValueError("cannot set the status of a registration without a TTL")
-        if status is HealthStatus.MAINTENANCE:
-            raise ValueError("cannot set status to maintenance; use the agent's maintenance mode")
-        self._status, self._output = status, output
-        self._changed.set()
-
     async def _keep_registered(self, state: RegistrationState) -> None:
         clock = asyncio.get_running_loop().time
         with suppress(ClientClosedError):
@@ -250,6 +339,7 @@ class ServiceRegistration:
                     async with asyncio.timeout_at(state.due_at):
                         await self._changed.wait()
                 self._changed.clear()
+                self._holder.publish(self._own)
                 try:
                     await (self._send_heartbeat() if state.is_registered else self._register())
                 except ClientClosedError:
@@ -279,24 +369,69 @@ class ServiceRegistration:
         self.failure = error
 
     async def _register(self) -> None:
+        await self._wait_for_leavers()
+        shared = self._shared_status()
+        assert shared is not None
         await self._transport.put(
-            "/v1/agent/service/register",
-            self.registration.body(self._status.value, self._output),
-            timeout_s=self._timeout_s,
+            "/v1/agent/service/register", self.registration.body(*shared), timeout_s=self._timeout_s
         )
+        # If the check already existed, the agent has kept its status, which may be out of date.
+        with suppress(ClientError):
+            await self._update_check()
         self._handle_done()
+
+    async def _wait_for_leavers(self) -> None:
+        """Wait for a deregistration by another process, which must not undo this registration.
+
+        If that process hangs, continue after the timeout. A heartbeat repairs what it does later.
+        """
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self._timeout_s):
+                while any(other.status is None for other in self._holder.others()):
+                    await self._transport.pause(LEAVER_POLL_S)
 
     async def _send_heartbeat(self) -> None:
         if self.registration.ttl_s is None:
             service_id = path_segment(self.registration.service_id)
             await self._transport.get(f"/v1/agent/service/{service_id}", timeout_s=self._timeout_s)
         else:
+            await self._update_check()
+        self._handle_done()
+
+    async def _update_check(self) -> None:
+        """Send the shared status to the TTL check, if there is one.
+
+        If the status changed during the request, send it again, because this request may have
+        overwritten a newer update from another process.
+        """
+        if self.registration.ttl_s is None:
+            return
+        sent = None
+        for _ in range(STATUS_UPDATES_MAX):
+            shared = self._shared_status()
+            if shared is None or shared == sent:
+                return
             await self._transport.put(
                 f"/v1/agent/check/update/{path_segment(self.registration.check_id)}",
-                {"Status": self._status.value, "Output": self._output},
+                {"Status": shared[0], "Output": shared[1]},
                 timeout_s=self._timeout_s,
             )
-        self._handle_done()
+            sent = shared
+
+    def _shared_status(self) -> tuple[str, str] | None:
+        """Return the worst status of all holders and its output, or None if all are leaving.
+
+        The output breaks ties, so that every process sends the same one.
+        """
+        reports = [
+            (severity(state.status), state.output, state.status.value)
+            for state in (self._own, *self._holder.others())
+            if state.status is not None
+        ]
+        if not reports:
+            return None
+        _, output, status = max(reports)
+        return status, output
 
     def _handle_done(self) -> None:
         assert self._state is not None

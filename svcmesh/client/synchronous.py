@@ -5,21 +5,25 @@ Pickers are thread-safe, but each watch or registration must be used by one thre
 """
 
 import asyncio
+import os
 import threading
 from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import CancelledError
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, suppress
 from functools import wraps
 from inspect import signature
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast
 
+from svcmesh.client import arguments
 from svcmesh.client.asynchronous import AsyncClient, ClientConfig
 from svcmesh.client.errors import ClientClosedError, DeadlineExceededError
 from svcmesh.client.instances import HealthStatus, Instance, ServiceQuery
+from svcmesh.client.kv import AsyncKvStore
+from svcmesh.client.kv_entries import KvEntry
 from svcmesh.client.locks import Lock
 from svcmesh.client.picking import Picker
 from svcmesh.client.registrations import ServiceRegistration
-from svcmesh.client.watches import ServiceWatch
+from svcmesh.client.watches import AsyncWatch
 from svcmesh.net.api_connection import TlsFiles
 
 T = TypeVar("T")
@@ -71,7 +75,9 @@ class HeldLock:
         Raises:
             ClientClosedError: The client was closed before or during the wait.
         """
-        return self._loop_thread.run(self._wait_lost(timeout_s))
+        return self._loop_thread.run(
+            self._wait_lost(arguments.optional_deadline("timeout_s", timeout_s))
+        )
 
     async def _wait_lost(self, timeout_s: float | None) -> bool:
         try:
@@ -82,10 +88,10 @@ class HeldLock:
         return True
 
 
-class Watch:
-    """Blocking iterator that yields a service's instances after each change; see `ServiceWatch`."""
+class BlockingWatch(Generic[T]):
+    """Blocking iterator that yields a result now and after each change; see `AsyncWatch`."""
 
-    def __init__(self, loop_thread: "LoopThread", watch: ServiceWatch) -> None:
+    def __init__(self, loop_thread: "LoopThread", watch: AsyncWatch[T]) -> None:
         self._loop_thread, self._watch = loop_thread, watch
 
     @property
@@ -93,11 +99,11 @@ class Watch:
         """The error from the last request to the agent, or None if it succeeded."""
         return self._watch.failure
 
-    def __iter__(self) -> Iterator[tuple[Instance, ...]]:
+    def __iter__(self) -> Iterator[T]:
         return self
 
-    def __next__(self) -> tuple[Instance, ...]:
-        """Block until the instances differ from the previous result, and return them.
+    def __next__(self) -> T:
+        """Block until the result differs from the previous one, and return it.
 
         Raises:
             RequestRefusedError: The agent rejected the query with a permanent error.
@@ -108,16 +114,18 @@ class Watch:
         except (StopAsyncIteration, ClientClosedError):
             raise StopIteration from None
 
-    def next(self, *, timeout_s: float) -> tuple[Instance, ...]:
-        """Return the instances once they differ from the previous result, or time out.
+    def next(self, *, timeout_s: float) -> T:
+        """Return the result once it differs from the previous one, or time out.
 
         Raises:
             DeadlineExceededError: Nothing changed within `timeout_s`.
             ClientError: The agent rejected the query, or the client is closed.
         """
-        return self._loop_thread.run(self._next(timeout_s))
+        return self._loop_thread.run(
+            self._next(arguments.optional_deadline("timeout_s", timeout_s))
+        )
 
-    async def _next(self, timeout_s: float | None) -> tuple[Instance, ...]:
+    async def _next(self, timeout_s: float | None) -> T:
         try:
             async with asyncio.timeout(timeout_s):
                 return await anext(self._watch)
@@ -125,8 +133,12 @@ class Watch:
             raise ClientClosedError("the client is closed") from None
         except TimeoutError:
             raise DeadlineExceededError(
-                f"service instances: no change within {timeout_s} s"
+                f"{self._watch.subject}: no change within {timeout_s} s"
             ) from self.failure
+
+
+class Watch(BlockingWatch[tuple[Instance, ...]]):
+    """Blocking iterator that yields a service's full list of instances after each change."""
 
 
 class RegisteredService:
@@ -145,21 +157,30 @@ class RegisteredService:
         """The error from the last request to the agent, or None if it succeeded."""
         return self._registration.failure
 
-    def set_status(self, status: HealthStatus, output: str = "") -> None:
-        """Set the status and output of the service's TTL check.
+    def set_status(self, status: HealthStatus | str, output: str = "") -> None:
+        """Set this process's status and output for the service's TTL check.
 
-        The update is sent in the background, immediately or once the agent is reachable.
+        The check gets the worst status of the processes that share the registration. The update is
+        sent in the background, immediately or once the agent is reachable.
 
         Raises:
-            ValueError: The registration has no TTL, or `status` is `MAINTENANCE`.
+            ValueError: The registration has no TTL, or `status` is unknown or `MAINTENANCE`.
         """
         self._loop_thread.run(self._registration.set_status(status, output))
 
 
 class LoopThread:
-    """An event loop in a background thread, started on first use and stopped by `close`."""
+    """An event loop in a background thread, started on first use and stopped by `close`.
 
-    def __init__(self) -> None:
+    The thread does not exist in a forked child. There, the object behaves as if it were closed,
+    and leaves the parent's connections, registrations and locks alone.
+    """
+
+    def __init__(self, owner: object = None) -> None:
+        """Create the object. `owner` holds the connections that will use the loop."""
+        self._owner = owner
+        self._pid: int | None = None
+        """The process in which the thread was started."""
         self._lock = threading.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
@@ -206,6 +227,9 @@ class LoopThread:
 
         If the thread is not running, `last` is discarded.
         """
+        if self._is_inherited():
+            last.close()
+            return
         with self._lock:
             was_closed, self._is_closed = self._is_closed, True
             loop, thread = self._loop, self._thread
@@ -216,27 +240,36 @@ class LoopThread:
         loop.call_soon_threadsafe(loop.stop)
         thread.join()
 
+    def _is_inherited(self) -> bool:
+        return self._pid not in (None, os.getpid())
+
     def _running_loop(self) -> asyncio.AbstractEventLoop:
+        if self._is_inherited():
+            raise ClientClosedError("the client was used before a fork; create a new one")
         with self._lock:
             if self._is_closed:
                 raise ClientClosedError("the client is closed")
             if self._loop is None:
+                self._pid = os.getpid()
                 self._loop = asyncio.new_event_loop()
                 self._thread = threading.Thread(
-                    target=_run_loop, args=(self._loop,), name="svcmesh client", daemon=True
+                    target=_run_loop,
+                    args=(self._loop, self._owner),
+                    name="svcmesh client",
+                    daemon=True,
                 )
                 self._thread.start()
             return self._loop
 
 
 def _blocking_method(
-    method: Callable[Concatenate[AsyncClient, P], Coroutine[Any, Any, T]],
-) -> Callable[Concatenate["Client", P], T]:
-    """Wrap an `AsyncClient` coroutine method as a blocking `Client` method."""
+    method: Callable[Concatenate[M, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate["Client | KvStore", P], T]:
+    """Wrap a coroutine method of `AsyncClient` or `AsyncKvStore` as a blocking method."""
 
     @wraps(method)
-    def call(self: "Client", *args: P.args, **named: P.kwargs) -> T:
-        return self._loop_thread.run(method(self._client, *args, **named))
+    def call(self: "Client | KvStore", *args: P.args, **named: P.kwargs) -> T:
+        return self._loop_thread.run(method(cast(M, self._async), *args, **named))
 
     return call  # type: ignore[return-value]  # `self` is never passed by keyword
 
@@ -254,12 +287,34 @@ def _blocking_context(
     @wraps(method)
     @contextmanager
     def enter(self: "Client", *args: P.args, **kwargs: P.kwargs) -> Iterator[M]:
-        with self._loop_thread.entered(method(self._client, *args, **kwargs)) as value:
+        with self._loop_thread.entered(method(self._async, *args, **kwargs)) as value:
             yield wrap(self._loop_thread, value)
 
     public_signature = signature(method).replace(return_annotation=AbstractContextManager[kind])  # type: ignore[valid-type]  # shown by `help()`
     vars(enter)["__signature__"] = public_signature
     return enter  # type: ignore[return-value]  # as above
+
+
+class KvStore:
+    """The KV store, available as `Client.kv`. See `AsyncKvStore` for the errors."""
+
+    def __init__(self, loop_thread: LoopThread, store: AsyncKvStore) -> None:
+        self._loop_thread, self._async = loop_thread, store
+
+    def watch(self, key: str) -> BlockingWatch[KvEntry | None]:
+        """Return an iterator that yields a key's entry, or None, now and after each change."""
+        return BlockingWatch(self._loop_thread, self._async.watch(key))
+
+    def watch_prefix(self, prefix: str) -> BlockingWatch[tuple[KvEntry, ...]]:
+        """Return an iterator that yields all entries under a prefix now and after each change."""
+        return BlockingWatch(self._loop_thread, self._async.watch_prefix(prefix))
+
+    get = _blocking_method(AsyncKvStore.get)
+    list = _blocking_method(AsyncKvStore.list)
+    put = _blocking_method(AsyncKvStore.put)
+    delete = _blocking_method(AsyncKvStore.delete)
+    delete_prefix = _blocking_method(AsyncKvStore.delete_prefix)
+    transaction = _blocking_method(AsyncKvStore.transaction)
 
 
 class Client:
@@ -284,8 +339,10 @@ class Client:
         Raises:
             AccessError: The address is invalid, or a token or TLS file cannot be read.
         """
-        self._client = AsyncClient(address, token=token, tls=tls, config=config)
-        self._loop_thread = LoopThread()
+        self._async = AsyncClient(address, token=token, tls=tls, config=config)
+        self._loop_thread = LoopThread(self._async)
+        self.kv = KvStore(self._loop_thread, self._async.kv)
+        """The KV store."""
 
     def __enter__(self) -> Self:
         return self
@@ -298,11 +355,11 @@ class Client:
 
         Calls in progress in other threads raise `ClientClosedError`.
         """
-        self._loop_thread.close(self._client.close())
+        self._loop_thread.close(self._async.close())
 
     def watch(self, service: str | ServiceQuery) -> Watch:
         """Return an iterator that yields a service's instances now and after each change."""
-        return Watch(self._loop_thread, self._client.watch(service))
+        return Watch(self._loop_thread, self._async.watch(service))
 
     services = _blocking_method(AsyncClient.services)
     instances = _blocking_method(AsyncClient.instances)
@@ -324,7 +381,9 @@ async def _leave(context: AbstractAsyncContextManager[Any], error: BaseException
     await context.__aexit__(error_type, error, None)
 
 
-def _run_loop(loop: asyncio.AbstractEventLoop) -> None:
+def _run_loop(loop: asyncio.AbstractEventLoop, _owner: object) -> None:
+    # A forked child never releases this frame, so `_owner` is not finalized there. Its finalizers
+    # would remove the parent's connections from the epoll instance that both processes share.
     # On exit, the runner cancels any remaining tasks.
     with asyncio.Runner(loop_factory=lambda: loop):
         loop.run_forever()

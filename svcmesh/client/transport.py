@@ -15,6 +15,7 @@ from svcmesh.client.errors import (
     ClientClosedError,
     DeadlineExceededError,
     InvalidResponseError,
+    OutcomeUnknownError,
     RequestRefusedError,
 )
 from svcmesh.client.instances import Json
@@ -28,7 +29,12 @@ CHUNK_BYTES: Final = 1024 * 1024
 
 ERROR_TEXT_MAX: Final = 500
 
+OK: Final = 200
 FORBIDDEN: Final = 403
+NOT_FOUND: Final = 404
+
+NOT_APPLIED: Final = ("No cluster leader", "No known Consul servers")
+"""Texts of the 500 responses which prove that a write was not applied."""
 
 ALONE_HEADER: Final = "X-Svcmesh-Alone"
 """Response header set by an agent that cannot reach any other agent to sync its catalog from."""
@@ -42,6 +48,26 @@ class JsonResponse:
     index: int
     is_complete: bool = True
     """False if the agent has not finished syncing the catalog."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Request:
+    method: str
+    path: str
+    query: Sequence[tuple[str, str]]
+    body: bytes | None
+    timeout_s: float
+    accept: int = OK
+    """An error status whose response is returned like a success."""
+    follows_redirects: bool = True
+    middlewares: tuple[aiohttp.ClientMiddlewareType, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class _Response:
+    status: int
+    content: bytes
+    headers: Mapping[str, str]
 
 
 class Transport:
@@ -72,14 +98,26 @@ class Transport:
             await self._session.close()
 
     async def get(
-        self, path: str, query: Sequence[tuple[str, str]] = (), *, timeout_s: float
+        self,
+        path: str,
+        query: Sequence[tuple[str, str]] = (),
+        *,
+        timeout_s: float,
+        missing_ok: bool = False,
+        follows_redirects: bool = True,
     ) -> JsonResponse:
         """Send a GET request and return the decoded JSON response.
+
+        If `missing_ok` is true, a 404 response is returned with the value None.
 
         Raises:
             ClientError: The request failed, or the response is not JSON.
         """
-        content, headers = await self._request("GET", path, query, None, timeout_s)
+        accept = NOT_FOUND if missing_ok else OK
+        request = _Request("GET", path, query, None, timeout_s, accept, follows_redirects)
+        response = await self._request(request)
+        content = response.content if response.status == OK else b"null"
+        headers = response.headers
         try:
             value = json.loads(content) if self._decode is None else await self._decode(content)
         except ValueError as error:
@@ -101,7 +139,7 @@ class Transport:
             ClientError: The request failed.
         """
         content = None if body is None else json.dumps(body).encode()
-        await self._request("PUT", path, (), content, timeout_s)
+        await self._request(_Request("PUT", path, (), content, timeout_s))
 
     async def send(
         self,
@@ -111,17 +149,56 @@ class Transport:
         body: bytes = b"",
         *,
         timeout_s: float,
+        accept: int = OK,
     ) -> Json:
         """Send a request with a raw body and return the decoded JSON response.
+
+        A response with the status `accept` is returned like a success. If the connection breaks,
+        aiohttp may send the request a second time.
 
         Raises:
             ClientError: The request failed, or the response is not JSON.
         """
-        content, _ = await self._request(method, path, query, body, timeout_s)
+        return await self._send(_Request(method, path, query, body, timeout_s, accept))
+
+    async def send_once(
+        self,
+        method: str,
+        path: str,
+        query: Sequence[tuple[str, str]] = (),
+        body: bytes = b"",
+        *,
+        timeout_s: float,
+        accept: int = OK,
+    ) -> Json:
+        """Send a write that must not be applied twice. Unlike `send`, follow no redirect.
+
+        Raises:
+            OutcomeUnknownError: The write may have been applied, or may still be.
+            ClientError: The write was not applied.
+        """
+        if self.is_closed:
+            raise ClientClosedError("the client is closed")
+        request = _Request(
+            method,
+            path,
+            query,
+            body,
+            timeout_s,
+            accept,
+            follows_redirects=False,
+            middlewares=(_forbid_resending,),
+        )
         try:
-            return json.loads(content)
-        except ValueError as error:
-            raise InvalidResponseError(f"{path}: response is not JSON: {error}") from error
+            return await self._send(request)
+        except RequestRefusedError as error:
+            if error.status < 500 or error.is_final or _proves_not_applied(error.text):
+                raise
+            raise OutcomeUnknownError(error) from error
+        except (AgentUnreachableError, ClientClosedError, InvalidResponseError) as error:
+            if isinstance(error.__cause__, aiohttp.ClientConnectorError):
+                raise
+            raise OutcomeUnknownError(error) from error
 
     async def pause(self, seconds: float) -> None:
         """Sleep for `seconds`, or until the client is closed.
@@ -136,49 +213,43 @@ class Transport:
             return
         raise ClientClosedError("the client is closed")
 
-    async def _request(
-        self,
-        method: str,
-        path: str,
-        query: Sequence[tuple[str, str]],
-        body: bytes | None,
-        timeout_s: float,
-    ) -> tuple[bytes, Mapping[str, str]]:
+    async def _send(self, request: _Request) -> Json:
+        response = await self._request(request)
+        try:
+            return json.loads(response.content)
+        except ValueError as error:
+            raise InvalidResponseError(f"{request.path}: response is not JSON: {error}") from error
+
+    async def _request(self, request: _Request) -> _Response:
         headers = self.access.headers()
         try:
-            return await self._request_once(method, path, query, body, timeout_s, headers)
+            return await self._request_once(request, headers)
         except RequestRefusedError as error:
             # The token may have been rotated during the request. Retry if the token file changed.
             if error.status != FORBIDDEN or (new_headers := self.access.headers()) == headers:
                 raise
-        return await self._request_once(method, path, query, body, timeout_s, new_headers)
+        return await self._request_once(request, new_headers)
 
-    async def _request_once(
-        self,
-        method: str,
-        path: str,
-        query: Sequence[tuple[str, str]],
-        body: bytes | None,
-        timeout_s: float,
-        headers: Mapping[str, str],
-    ) -> tuple[bytes, Mapping[str, str]]:
+    async def _request_once(self, request: _Request, headers: Mapping[str, str]) -> _Response:
         if self.is_closed:
             raise ClientClosedError("the client is closed")
         if self._session is None:
             self._session = self._create_session()
-        access = self.access
+        access, timeout_s = self.access, request.timeout_s
         host = access.host or "localhost"
         base = URL.build(scheme=access.scheme, host=host, port=access.port or None)
         # Do not normalize the path, because a service can be named `..`.
-        url = base.with_path(f"{access.path}{path}", encoded=True)
+        url = base.with_path(f"{access.path}{request.path}", encoded=True)
         try:
             async with (
                 asyncio.timeout(timeout_s),
                 self._session.request(
-                    method,
+                    request.method,
                     url,
-                    params=list(query),
-                    data=body,
+                    params=list(request.query),
+                    data=request.body,
+                    allow_redirects=request.follows_redirects,
+                    middlewares=request.middlewares,
                     headers=headers,
                     ssl=self._current_tls() or True,
                     server_hostname=self.access.tls.server_name or None,
@@ -192,10 +263,10 @@ class Transport:
                 raise ClientClosedError("the client was closed during the call") from error
             reason = str(error) or type(error).__name__
             raise AgentUnreachableError(f"{url}: {reason}") from error
-        if response.status != 200:
+        if response.status not in (OK, request.accept):
             text = content.decode(errors="replace").strip()[:ERROR_TEXT_MAX]
             raise RequestRefusedError(response.status, text)
-        return content, response.headers
+        return _Response(response.status, content, response.headers)
 
     def _current_tls(self) -> ssl.SSLContext | None:
         """Return the TLS context (None without HTTPS), reloading it if its files have changed.
@@ -228,6 +299,23 @@ class Transport:
             timeout=aiohttp.ClientTimeout(total=None),
             read_bufsize=CHUNK_BYTES,
         )
+
+
+async def _forbid_resending(
+    request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
+) -> aiohttp.ClientResponse:
+    """Replace the errors after which aiohttp would repeat a PUT or DELETE on a new connection."""
+    try:
+        return await send(request)
+    except aiohttp.ClientConnectorError:
+        raise
+    except aiohttp.ClientConnectionError as error:
+        raise aiohttp.ClientError(str(error) or type(error).__name__) from error
+
+
+def _proves_not_applied(text: str) -> bool:
+    # svcmesh's errors about an unknown outcome can quote the reason that a leader was lost.
+    return any(part in text for part in NOT_APPLIED) and "may have happened" not in text
 
 
 async def _read_bounded(response: aiohttp.ClientResponse) -> bytes:

@@ -1,4 +1,4 @@
-"""Service watches, built on blocking queries.
+"""Watches of services and keys, built on blocking queries.
 
 `WatchState` decides when to send the next request, and with which index:
 
@@ -15,8 +15,9 @@ import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from random import Random
-from typing import Final, Generic, TypeVar
+from typing import Final, Generic, Self, TypeVar
 
+from svcmesh.client import arguments
 from svcmesh.client.errors import (
     AgentUnreachableError,
     ClientClosedError,
@@ -33,8 +34,7 @@ logger = logging.getLogger("svcmesh.client")
 T = TypeVar("T")
 
 KV_PATH: Final = "/v1/kv/"
-"""Under this path, a 404 is a valid result. It carries no index, so the key is polled."""
-NOT_FOUND: Final = 404
+"""Under this path, a 404 is a valid result. Elsewhere it means that the server is not an agent."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -55,6 +55,8 @@ class WatchConfig:
     retry_s_max: float = 15.0
 
     def __post_init__(self) -> None:
+        for name in ("wait_s", "pace_s", "poll_s", "retry_s_min", "retry_s_max"):
+            arguments.seconds(name, getattr(self, name))
         if not (0 < self.wait_s <= 600 and self.pace_s >= 0 and self.poll_s > 0):
             raise ValueError("expected 0 < wait_s <= 600, pace_s >= 0 and poll_s > 0")
         if not 0 < self.retry_s_min <= self.retry_s_max:
@@ -123,11 +125,12 @@ class BlockingQuery(Generic[T]):
         *,
         call_timeout_s: float,
         rng: Random,
+        follows_redirects: bool = True,
     ) -> None:
         """Create the query. `read` parses each response, or raises `InvalidResponseError`."""
         self._transport, self._path, self._query = transport, path, query
         self._read, self._config, self._rng = read, config, rng
-        self._call_timeout_s = call_timeout_s
+        self._call_timeout_s, self._follows_redirects = call_timeout_s, follows_redirects
         self._state: WatchState | None = None
 
     async def ask(self) -> tuple[T, int]:
@@ -147,7 +150,13 @@ class BlockingQuery(Generic[T]):
             # The agent adds up to 1/16 of the wait time as jitter.
             timeout_s += config.wait_s * 17 / 16
         try:
-            response = await self._get(query, timeout_s)
+            response = await self._transport.get(
+                self._path,
+                query,
+                timeout_s=timeout_s,
+                missing_ok=self._path.startswith(KV_PATH),
+                follows_redirects=self._follows_redirects,
+            )
             value = self._read(response)
         except ClientError:
             state.handle_failure(now=clock())
@@ -155,24 +164,68 @@ class BlockingQuery(Generic[T]):
         state.handle_response(response.index, now=clock())
         return value, response.index
 
-    async def _get(self, query: Sequence[tuple[str, str]], timeout_s: float) -> JsonResponse:
-        try:
-            return await self._transport.get(self._path, query, timeout_s=timeout_s)
-        except RequestRefusedError as error:
-            # A 404 on any other path means that the server is not an agent.
-            if error.status != NOT_FOUND or not self._path.startswith(KV_PATH):
-                raise
-            return JsonResponse(None, 0)
 
-
-class ServiceWatch:
-    """Async iterator that yields a service's full list of instances after each change.
+class AsyncWatch(Generic[T]):
+    """Async iterator that yields the result of a query now and after each change.
 
     It queries the agent only while a caller is waiting, and has no background task. A slow reader
     therefore skips intermediate states instead of falling behind. While the agent is down, the
     watch retries. Iteration stops when the watch or its client is closed. Use it from one task at a
     time.
     """
+
+    def __init__(self, blocking_query: BlockingQuery[T], subject: str) -> None:
+        self.subject = subject
+        """What is watched, as shown in messages."""
+        self.failure: ClientError | None = None
+        """The error from the last request to the agent, or None if it succeeded."""
+        self._blocking_query = blocking_query
+        self._last: tuple[T] | None = None
+        self._is_closed = False
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> T:
+        """Return the result once it changes. The first call returns the current result.
+
+        Raises:
+            RequestRefusedError: The agent rejected the query with a permanent error.
+            StopAsyncIteration: The watch or its client is closed.
+        """
+        while not self._is_closed:
+            try:
+                found = await self._query_once()
+            except ClientClosedError:
+                break
+            if found is not None and found != self._last:
+                self._last = found
+                return found[0]
+        raise StopAsyncIteration
+
+    def close(self) -> None:
+        """Stop the iteration before its next request. To stop immediately, cancel the task."""
+        self._is_closed = True
+
+    async def _query_once(self) -> tuple[T] | None:
+        """Return None after a transient error, or the result in a tuple, since it can be None."""
+        try:
+            result, _ = await self._blocking_query.ask()
+        except (AgentUnreachableError, InvalidResponseError, RequestRefusedError) as error:
+            if self.failure is None:
+                logger.warning("error watching %s: %s", self.subject, error)
+            self.failure = error
+            if isinstance(error, RequestRefusedError) and error.is_final:
+                raise
+            return None
+        if self.failure is not None:
+            logger.info("watching %s: the agent is responding again", self.subject)
+            self.failure = None
+        return (result,)
+
+
+class ServiceWatch(AsyncWatch[tuple[Instance, ...]]):
+    """Async iterator that yields a service's full list of instances now and after each change."""
 
     def __init__(
         self,
@@ -184,9 +237,7 @@ class ServiceWatch:
         rng: Random,
     ) -> None:
         self.query = query
-        self.failure: ClientError | None = None
-        """The error from the last request to the agent, or None if it succeeded."""
-        self._blocking_query = BlockingQuery(
+        blocking_query = BlockingQuery(
             transport,
             f"/v1/health/service/{path_segment(query.service)}",
             query.parameters(),
@@ -195,32 +246,7 @@ class ServiceWatch:
             call_timeout_s=call_timeout_s,
             rng=rng,
         )
-        self._last: tuple[Instance, ...] | None = None
-        self._is_closed = False
-
-    def __aiter__(self) -> "ServiceWatch":
-        return self
-
-    async def __anext__(self) -> tuple[Instance, ...]:
-        """Return the instances once they change. The first call returns the current ones.
-
-        Raises:
-            RequestRefusedError: The agent rejected the query with a permanent error.
-            StopAsyncIteration: The watch or its client is closed.
-        """
-        while not self._is_closed:
-            try:
-                instances = await self.ask()
-            except ClientClosedError:
-                break
-            if instances is not None and instances != self._last:
-                self._last = instances
-                return instances
-        raise StopAsyncIteration
-
-    def close(self) -> None:
-        """Stop the iteration before its next request. To stop immediately, cancel the task."""
-        self._is_closed = True
+        super().__init__(blocking_query, f"service {query.service}")
 
     async def ask(self) -> tuple[Instance, ...] | None:
         """Run one blocking query and return the instances, or None after a transient error.
@@ -232,16 +258,5 @@ class ServiceWatch:
             RequestRefusedError: The agent rejected the query permanently. The watch stays usable.
             ClientClosedError: The client is closed.
         """
-        try:
-            instances, _ = await self._blocking_query.ask()
-        except (AgentUnreachableError, InvalidResponseError, RequestRefusedError) as error:
-            if self.failure is None:
-                logger.warning("error watching service %s: %s", self.query.service, error)
-            self.failure = error
-            if isinstance(error, RequestRefusedError) and error.is_final:
-                raise
-            return None
-        if self.failure is not None:
-            logger.info("watching service %s: the agent is responding again", self.query.service)
-            self.failure = None
-        return instances
+        found = await self._query_once()
+        return None if found is None else found[0]

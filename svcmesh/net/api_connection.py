@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote, unquote, urlsplit
 
-from svcmesh.errors import ConfigError
+from svcmesh.errors import ClientError, ConfigError
 from svcmesh.lib.files import CREDENTIAL_FILE, check_size, read_limited
 from svcmesh.lib.golang.formats import os_reason, parse_bool
 from svcmesh.lib.redaction import redact_url
@@ -27,7 +27,7 @@ PREFIXES: Final = ("SVCMESH_", "CONSUL_")
 """Environment variable prefixes, in order of precedence."""
 
 
-class AccessError(ConfigError):
+class AccessError(ConfigError, ClientError):
     """The agent address, token or TLS files for an API connection are invalid or unreadable."""
 
 

@@ -13,7 +13,7 @@ from svcmesh.client.watches import BlockingQuery, WatchConfig
 logger = logging.getLogger("svcmesh.template")
 
 CONFIG: Final = WatchConfig(poll_s=1.0, retry_s_max=2.0)
-"""A missing key has no index to block on, so it is polled.
+"""A response without an index to block on is polled.
 
 The agent is local, so frequent retries are cheap and pick up changes soon after it returns.
 """

@@ -136,8 +136,6 @@ class Template:
 
     def _service(self, name: str, tag: str = "", health: Health = "passing") -> list[ServiceEntry]:
         query = ServiceQuery(name, tags=(tag,) if tag else (), health=health)
-        if health not in ("passing", "usable", "any"):
-            raise ValueError(f'health must be "passing", "usable" or "any", not "{health}"')
         answer = self._fetch(f"/v1/health/service/{path_segment(name)}", *query.parameters())
         found = query.read([] if answer is None else answer)
         entries = [_entry(one) for one in sorted(found, key=lambda one: (one.node, one.id))]

@@ -46,6 +46,9 @@ class FakeAgent:
         self.answers = asyncio.Event()
         """While this is clear, responses to session creation are held back."""
         self.answers.set()
+        self.deregistrations = asyncio.Event()
+        """While this is clear, deregistrations wait before they take effect."""
+        self.deregistrations.set()
         self.headers: dict[str, str] = {}
         """Extra headers for `/v1/health/service` responses."""
         self.port = 0
@@ -136,6 +139,7 @@ class FakeAgent:
                     self.statuses[check["CheckID"]] = check["Status"]
             self.put(body["ID"], body["Name"], body["Port"], **body)
         elif path.startswith("/v1/agent/service/deregister/"):
+            await self.deregistrations.wait()
             if name not in self.services:
                 return web.Response(status=404, text=f"Unknown service {name}")
             self.statuses.pop(f"service:{name}", None)
@@ -194,9 +198,10 @@ class FakeAgent:
             await self._hold(request)
             found = [each for name, each in sorted(self.keys.items())
                      if (name.startswith(key) if "recurse" in query else name == key)]  # fmt: skip
+            headers = {"X-Consul-Index": str(self.index)}
             if not found:
-                return web.Response(status=404)
-            return web.json_response(found, headers={"X-Consul-Index": str(self.index)})
+                return web.Response(status=404, headers=headers)
+            return web.json_response(found, headers=headers)
         modified = entry["ModifyIndex"] if entry else 0
         holder = entry["Session"] if entry else None
         done = int(query.get("cas", modified)) == modified

@@ -54,7 +54,7 @@ def test_body_matches_consul_register_api() -> None:
         "Meta": {"k": "v"}, "Weights": {"Passing": 10, "Warning": 1},
         "Checks": [
             {
-                "CheckID": "service:web-80", "Name": "Service 'web' says that it is well",
+                "CheckID": "service:web-80", "Name": "Service 'web' heartbeat",
                 "TTL": "15s", "Status": "passing", "Notes": "fine",
                 "DeregisterCriticalServiceAfter": "90s",
             },

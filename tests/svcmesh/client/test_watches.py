@@ -88,5 +88,5 @@ def test_backoff_is_bounded_after_any_number_of_failures(failures: int) -> None:
     [{"wait_s": 0}, {"wait_s": 601}, {"pace_s": -1}, {"poll_s": 0}, {"retry_s_min": 99}],
 )
 def test_invalid_config_is_rejected(wrong: dict[str, float]) -> None:
-    with pytest.raises(ValueError, match="expected"):
+    with pytest.raises(ValueError, match=r"expected|must be"):
         WatchConfig(**wrong)

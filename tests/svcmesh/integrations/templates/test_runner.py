@@ -41,7 +41,7 @@ class Agent(Transport):
         self._news.set()
 
     async def get(
-        self, path: str, query: Sequence[tuple[str, str]] = (), *, timeout_s: float
+        self, path: str, query: Sequence[tuple[str, str]] = (), *, timeout_s: float, **options: Any
     ) -> JsonResponse:
         self.asked += 1
         if dict(query).get("index") == str(self._index):
@@ -51,6 +51,8 @@ class Agent(Transport):
             raise AgentUnreachableError("away")
         name = path.rpartition("/")[2]
         if name not in self.answers:
+            if options.get("missing_ok"):
+                return JsonResponse(None, self._index)
             raise RequestRefusedError(404, "")
         return JsonResponse(self.answers[name], self._index, is_complete=self.is_whole)
 
@@ -192,12 +194,17 @@ def test_run_once_reports_whether_the_command_succeeded(
 def test_failing_dependency_does_not_block_other_files(tmp_path: Path) -> None:
     class NoKeys(Agent):
         async def get(
-            self, path: str, query: Sequence[tuple[str, str]] = (), *, timeout_s: float
+            self,
+            path: str,
+            query: Sequence[tuple[str, str]] = (),
+            *,
+            timeout_s: float,
+            **options: Any,
         ) -> JsonResponse:
             if "/kv/" in path:
                 raise RequestRefusedError(500, "No cluster leader")
             await asyncio.sleep(0.05)
-            return await super().get(path, query, timeout_s=timeout_s)
+            return await super().get(path, query, timeout_s=timeout_s, **options)
 
     async def scene() -> bool:
         jobs = []
