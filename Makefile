@@ -85,6 +85,7 @@ lint: $(INSTALLED)
 types: $(INSTALLED)
 	@echo "Checking types. The first run takes about half a minute."
 	$(BIN)/mypy
+	$(BIN)/mypy --strict examples/fastapi-app/*.py tests/svcmesh/client/typing_sample.py
 
 docs: $(INSTALLED)  ## Regenerate the reference pages from the code.
 	$(BIN)/python -m svcmesh.config.reference > docs/configuration.md
