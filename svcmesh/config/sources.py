@@ -243,17 +243,21 @@ class _FileReader:
             self.problems.append(str(error))
 
     def _check(self, raw: object, *, where: str) -> None:
-        self.source.checks.append(parse_check_definition(raw, where=where, strict=True))
+        definition = parse_check_definition(raw, where=where, strict=True)
+        self.source.checks.append(definition)
+        self.source.warnings += definition.warnings()
         self._warn_about_token(raw, where=where)
 
     def _service(self, raw: object, *, where: str) -> None:
         definition = parse_service_definition(raw, where=where, strict=True)
         try:
-            sidecar_of(definition, port=1)
+            sidecar = sidecar_of(definition, port=1)
         except FieldError as error:
             raise ConfigError(f"{where}.connect.sidecar_service: {error}") from None
         self.source.services.append(definition)
         self.source.warnings += definition_warnings(definition)
+        for check in (*definition.checks, *(sidecar.checks if sidecar else ())):
+            self.source.warnings += check.warnings()
         self._warn_about_token(raw, where=where)
 
     def _watch(self, raw: object, *, where: str) -> None:

@@ -22,6 +22,7 @@ from svcmesh.services.checks.runner import CheckEvent, CheckRunner
 from svcmesh.services.checks.table import CheckChanged, CheckConfig, CheckTable, ServiceExpired
 from svcmesh.services.definitions.checks import CheckDefinition
 from svcmesh.services.definitions.services import ServiceDefinition, with_default_locality
+from svcmesh.services.probes.dialing import Dialer
 from svcmesh.services.probes.kind import ProbeResult
 
 logger = logging.getLogger("agent.checks")
@@ -41,7 +42,7 @@ class ActiveServices:
         checks: CheckConfig,
         *,
         node_name: str,
-        docker_socket: str,
+        dialer: Dialer,
         rng: Random,
         on_checked: Callable[[str], object],
         on_expired: Callable[[str], object],
@@ -73,7 +74,7 @@ class ActiveServices:
         """Check IDs by service ID, in registration order. Node checks are under ""."""
         self._service_at_registration: dict[str, ServiceDefinition | None] = {}
         """By check ID, the definition that its service had when the check was registered."""
-        self._runner = CheckRunner(self.table, on_fact=self._on_fact, docker_socket=docker_socket)
+        self._runner = CheckRunner(self.table, on_fact=self._on_fact, dialer=dialer)
         nodes = CatalogNodes(catalog.view, catalog.readiness, own_name=node_name)
         self._aliases = AliasFollower(self, self._runner, nodes)
 

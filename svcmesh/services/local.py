@@ -15,7 +15,7 @@ are not persisted, because the files are read again at the next start.
 import asyncio
 import logging
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import chain
 from random import Random
@@ -31,6 +31,7 @@ from svcmesh.lib.disk.data_dir import FileChanges
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.lib.loop.time_slicing import run_sliced
+from svcmesh.net.tls.settings import CheckTls
 from svcmesh.services.active import ActiveServices
 from svcmesh.services.checks.maintenance import maintenance_check, maintenance_id
 from svcmesh.services.checks.table import CheckConfig
@@ -47,6 +48,7 @@ from svcmesh.services.persistence import (
     service_plan,
     service_removal,
 )
+from svcmesh.services.probes.dialing import Dialer
 from svcmesh.services.probes.kind import ProbeResult
 from svcmesh.services.sidecars import Sidecars
 from svcmesh.services.validation import ScriptPolicy, validate_check, validate_service
@@ -65,7 +67,7 @@ class LocalSettings(Struct, frozen=True):
     checks: CheckConfig = field(default_factory=CheckConfig)
     scripts: ScriptPolicy = field(default_factory=ScriptPolicy)
     docker_socket: str = ""
-    """The socket path for Docker checks. Empty means Docker's default."""
+    """The socket path for Docker checks. Empty means `DOCKER_HOST`, or Docker's default."""
     sidecar_ports: range = range(21000, 21256)
     """Ports assigned to sidecars that specify none. If empty, each must specify its port."""
     locality: Locality | None = None
@@ -82,6 +84,7 @@ class LocalState:
         settings: LocalSettings,
         *,
         rng: Random,
+        agent_tls: Callable[[], CheckTls | None] = lambda: None,
     ) -> None:
         self._committer = committer
         self._catalog, self._scripts = catalog, settings.scripts
@@ -89,7 +92,7 @@ class LocalState:
             catalog,
             settings.checks,
             node_name=settings.node_name,
-            docker_socket=settings.docker_socket,
+            dialer=Dialer(docker_socket=settings.docker_socket, agent_tls=agent_tls),
             locality=settings.locality,
             rng=rng,
             on_checked=lambda check_id: self._last_states.save_soon(check_id),
@@ -246,6 +249,7 @@ class LocalState:
                     services_logger.info("registered: service=%s", service.id)
                     for warning in definition_warnings(service):
                         services_logger.warning("%s", warning)
+                self._warn_about(service.checks)
                 self.running.put_service(service)
             for check_id in obsolete_checks:
                 self.running.drop_check(check_id)
@@ -309,7 +313,16 @@ class LocalState:
             with self._claiming([definition], service):
                 await self._committer.commit(check_plan(definition.id, definition))
             if not definition.service_id or definition.service_id in self.running.services:
+                self._warn_about([definition])
                 self._put_check(definition)
+
+    def _warn_about(self, checks: Iterable[CheckDefinition]) -> None:
+        """Log the warnings of new and changed checks."""
+        table = self.running.table
+        for check in checks:
+            if check.id not in table or table[check.id].definition != check:
+                for warning in check.warnings():
+                    logger.warning("%s", warning)
 
     async def deregister_check(self, check_id: str) -> None:
         """Remove a check. Do nothing if it does not exist.

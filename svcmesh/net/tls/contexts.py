@@ -24,6 +24,7 @@ from svcmesh.lib.files import CREDENTIAL_FILE, read_limited
 from svcmesh.net.rpc import Callers, IncomingTlsPolicy, OutgoingTlsPolicy
 from svcmesh.net.rpc.security import server_names
 from svcmesh.net.tls.certificate import Certificate
+from svcmesh.net.tls.client import ClientContext
 from svcmesh.net.tls.settings import TlsProfile, TlsSettings
 
 logger = logging.getLogger("agent.tls")
@@ -293,14 +294,16 @@ class _Files:
         """Build a client context for Consul's HTTPS API. Without CAs, trust the system's."""
         context = self.context(ssl.PROTOCOL_TLS_CLIENT, verifies=True)
         if not self._authorities:
-            context.load_default_certs()
+            assert isinstance(context, ClientContext)
+            context.trust_system()
             context.check_hostname = True
         return context
 
     def context(self, protocol: int, *, verifies: bool) -> ssl.SSLContext:
         """Build a client or server context. With `verifies`, the peer needs a valid certificate."""
         tls = self._tls
-        context = ssl.SSLContext(protocol)
+        is_client = protocol == ssl.PROTOCOL_TLS_CLIENT
+        context = ClientContext() if is_client else ssl.SSLContext(protocol)
         context.minimum_version = MINIMUM_VERSIONS[tls.min_version]
         # Server names are checked after the handshake, using `OutgoingTlsPolicy`.
         context.check_hostname = False

@@ -19,6 +19,16 @@ class TlsProfile(Struct, frozen=True, kw_only=True):
     """OpenSSL names. Empty means OpenSSL's defaults."""
 
 
+class CheckTls(Struct, frozen=True):
+    """The agent's certificate and CAs, for use by health checks."""
+
+    files: TlsProfile
+    server_name: str
+    """A name that is accepted in certificates besides the host name of a check's target."""
+    fingerprint: bytes
+    """Changes when a reload finds different files."""
+
+
 class TlsSettings(Struct, frozen=True, kw_only=True):
     """Everything that `TlsMaterial` needs."""
 

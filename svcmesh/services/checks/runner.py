@@ -42,13 +42,17 @@ class CheckRunner:
     """Starts and cancels probes for a `CheckTable`, and passes other effects to `on_fact`."""
 
     def __init__(
-        self, table: CheckTable, *, on_fact: Callable[[CheckEvent], None], docker_socket: str = ""
+        self,
+        table: CheckTable,
+        *,
+        on_fact: Callable[[CheckEvent], None],
+        dialer: Dialer | None = None,
     ) -> None:
         self.table = table
         self._on_fact = on_fact
         self._loop = asyncio.get_running_loop()
         self._alarm = DeadlineTimer(self._on_timer)
-        self._dialer = Dialer(docker_socket=docker_socket)
+        self._dialer = dialer or Dialer()
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._pause_count = 0
         self._monitor = LoopMonitor(self._on_stall)
@@ -58,6 +62,7 @@ class CheckRunner:
         self._alarm.close()
         self._monitor.close()
         await cancel_and_wait(self._tasks.values())
+        await cancel_and_wait(self._dialer.commands)
         self._dialer.close()
 
     def apply_effects(self, effects: Iterable[CheckEffect]) -> None:

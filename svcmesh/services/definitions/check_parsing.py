@@ -40,11 +40,12 @@ UNSUPPORTED: Final = {
 
 DURATIONS: Final = ("Interval", "Timeout", "TTL", "DeregisterCriticalServiceAfter")
 _DURATION_S_MIN: Final = 1e-3
-"""Minimum for all durations.
+"""A shorter duration is taken for a number without a unit, which a request reads as nanoseconds.
 
-Differs from Consul, which reads `"TTL": 60` in a request as 60 nanoseconds. That is never intended,
-and would leave the check permanently critical.
+Differs from Consul: such a timeout or TTL is rejected, because the check could never pass.
 """
+_RAISED: Final = ("Interval", "DeregisterCriticalServiceAfter")
+"""The durations that are raised to a minimum."""
 _STATUSES: Final = frozenset(HealthStatus)
 
 
@@ -136,6 +137,7 @@ def _definition(
     status = fields.string("Status")
     durations = {key: fields.duration_s(key) for key in DURATIONS}
     interval_s, timeout_s, ttl_s, deregister_s = durations.values()
+    unitless = [key for key, given_s in durations.items() if 0 < given_s < _DURATION_S_MIN]
     other = fields.string("AliasService"), fields.string("AliasNode")
     alias = Alias(*other) if any(other) else None
     probes = read_probes(fields)
@@ -159,6 +161,7 @@ def _definition(
         deregister_after_s=max(deregister_s, DEREGISTER_S_MIN) if deregister_s > 0 else 0.0,
         output_bytes_max=fields.integer("OutputMaxSize"),
         token=token,
+        unitless=tuple(key for key in unitless if key in _RAISED),
     )
     # Consul's clients echo these internal fields back.
     fields.skip("ProxyHTTP", "ProxyGRPC")
@@ -168,10 +171,9 @@ def _definition(
         raise fields.error("Missing check name")
     if status and status not in _STATUSES:
         raise fields.error(bad_status)
-    for key, given_s in durations.items():
-        if 0 < given_s < _DURATION_S_MIN:
-            text = f'{key} of {duration_string(given_s)} is too short: use a string such as "30s"'
-            raise fields.error(f"Invalid check: {text}")
+    if (key := "Timeout" if probes else "TTL") in unitless:
+        text = f"{key} of {duration_string(durations[key])} is too short"
+        raise fields.error(f'Invalid check: {text}: use a string such as "30s"')
     if interval_s > 0 and ttl_s > 0:
         problem = "Interval and TTL cannot both be specified"
     elif probes and interval_s <= 0:

@@ -88,6 +88,19 @@ class CheckDefinition(Struct, frozen=True):
     """Limit on the stored output. 0 means the agent's limit."""
     token: str = ""
     """Secret ID of the ACL token used to register the check in a Consul catalog."""
+    unitless: tuple[str, ...] = ()
+    """Fields whose duration evidently lacked a unit, and was raised to the field's minimum."""
+
+    def warnings(self) -> list[str]:
+        """Return warnings about a target that can never work and about durations without a unit."""
+        found = [
+            f'Check "{self.id}": {key} is below its minimum, which is used instead. A number '
+            'means nanoseconds: use a string such as "30s"'
+            for key in self.unitless
+        ]
+        if self.probe is not None and (problem := self.probe.problem()):
+            found.append(f'Check "{self.id}" can never pass: {problem}')
+        return found
 
     @property
     def type(self) -> str:

@@ -8,27 +8,46 @@ import socket
 import ssl
 from collections.abc import Callable
 from functools import partial
-from typing import Final, TypeVar
+from typing import Any, Protocol, TypeVar
 
-from dnsserver.addresses import pack_address
 from svcmesh.lib.golang.formats import join_host_port, os_reason
 from svcmesh.lib.loop.threads import in_thread
+from svcmesh.net.tls.settings import CheckTls
+from svcmesh.services.probes.addresses import literal_addresses, parse_address
 from svcmesh.services.probes.errors import ProbeError
 from svcmesh.services.probes.lookups import Lookups
+from svcmesh.services.probes.racing import connect_first, dial_error, socket_address
 
 P = TypeVar("P", bound=asyncio.BaseProtocol)
 
-DOCKER_SOCKET: Final = "/var/run/docker.sock"
-"""Docker's default socket path."""
+
+class TlsOptions(Protocol):
+    """The TLS fields of a probe."""
+
+    @property
+    def tls_server_name(self) -> str: ...
+
+    @property
+    def tls_skip_verify(self) -> bool: ...
 
 
 class Dialer:
-    """Resolves host names and opens connections for health check probes."""
+    """Resolves host names and opens connections for health check probes.
 
-    def __init__(self, *, docker_socket: str = "") -> None:
-        self.docker_socket = docker_socket or DOCKER_SOCKET
+    `agent_tls` returns the agent's current certificate and CAs if checks are to use them.
+    """
+
+    def __init__(
+        self, *, docker_socket: str = "", agent_tls: Callable[[], CheckTls | None] = lambda: None
+    ) -> None:
+        self.docker_socket = docker_socket
+        """The configured path of Docker's socket, if any."""
+        self.commands: dict[asyncio.Task[Any], object] = {}
+        """Commands that still run in a container after their probe ended, and that probe."""
         self._lookups = Lookups()
-        self._contexts: dict[tuple[bool, tuple[str, ...]], ssl.SSLContext] = {}
+        self._agent_tls = agent_tls
+        self._contexts: dict[object, ssl.SSLContext] = {}
+        self._contexts_made_with: CheckTls | None = None
 
     def close(self) -> None:
         """Cancel pending host name lookups."""
@@ -42,34 +61,31 @@ class Dialer:
         tls: ssl.SSLContext | None = None,
         server_name: str = "",
     ) -> P:
-        """Open a TCP connection to `host:port`, trying each of the host's addresses in order.
+        """Open a TCP connection to `host:port`, at whichever of its addresses accepts first.
 
         Raises:
             ProbeError: No address was reachable, or the TLS handshake failed.
         """
-        host, port = split_address(address)
-        number = port_number(port)
-        first_error: ProbeError | None = None
-        for ip in await self.lookup(host):
+        host, port = parse_address(address)
+        ips = await self.lookup(host)
+        name = None if tls is None else server_name or host or "localhost"
+        while True:
+            ip, sock = await connect_first(ips, port)
             try:
                 _, connection = await asyncio.get_running_loop().create_connection(
-                    protocol,
-                    ip,
-                    number,
-                    ssl=tls,
-                    server_hostname=(server_name or host) if tls is not None else None,
+                    protocol, sock=sock, ssl=tls, server_hostname=name
                 )
             except ssl.SSLError as error:
                 raise ProbeError(tls_failure(error)) from error
+            except ValueError as error:
+                sock.close()
+                raise ProbeError(f'tls: invalid server name "{name}"') from error
             except OSError as error:
-                where = join_host_port(ip, number)
-                first_error = first_error or ProbeError(
-                    f"dial tcp {where}: connect: {os_reason(error)}"
-                )
+                # The server closed the connection during the handshake.
+                if not (ips := [other for other in ips if other != ip]):
+                    raise dial_error(ip, port, error) from error
             else:
                 return connection
-        assert first_error is not None
-        raise first_error
 
     async def probe_tcp(
         self, address: str, *, tls: ssl.SSLContext | None = None, server_name: str = ""
@@ -84,44 +100,56 @@ class Dialer:
         Raises:
             ProbeError: The address is invalid or unreachable, or the port is closed.
         """
-        host, port = split_address(address)
-        ip, number = (await self.lookup(host, "udp"))[0], port_number(port)
-        family = socket.AF_INET6 if ":" in ip else socket.AF_INET
-        # Use a plain socket, because asyncio transports do not send empty datagrams.
-        with socket.socket(family, socket.SOCK_DGRAM) as sock:
-            sock.setblocking(False)
+        host, port = parse_address(address, "udp")
+        ips = await self.lookup(host, "udp")
+        for ip in ips:
+            family, has_route = socket.AF_INET6 if ":" in ip else socket.AF_INET, False
             try:
-                sock.connect((ip, number))
-                sock.send(b"")
-                async with asyncio.timeout(wait_s):
-                    await asyncio.get_running_loop().sock_recv(sock, 1)
+                # Use a plain socket, because asyncio transports do not send empty datagrams.
+                with socket.socket(family, socket.SOCK_DGRAM) as sock:
+                    sock.setblocking(False)
+                    sock.connect(socket_address(ip, port))
+                    has_route = True
+                    sock.send(b"")
+                    async with asyncio.timeout(wait_s):
+                        await asyncio.get_running_loop().sock_recv(sock, 1)
             except TimeoutError:
-                return
+                pass
             except OSError as error:
-                where = join_host_port(ip, number)
+                # A refusal is final. Otherwise, an address that drops packets would hide it.
+                if not has_route and ip != ips[-1]:
+                    continue
+                where = join_host_port(ip, port)
                 raise ProbeError(f"read udp {where}: {os_reason(error)}") from error
+            return
 
     async def lookup(self, host: str, network: str = "tcp") -> list[str]:
         """Return a host's IP addresses. Raise `ProbeError` if it cannot be resolved."""
-        if pack_address(host) is not None:
-            return [host]
+        if literal := literal_addresses(host):
+            return literal
         try:
             return await self._lookups.find(host or "localhost")
         except (OSError, UnicodeError) as error:
             raise ProbeError(f"dial {network}: lookup {host}: {_lookup_reason(error)}") from error
 
-    async def tls_context(
-        self, *, skip_verify: bool, protocols: tuple[str, ...] = ()
-    ) -> ssl.SSLContext:
+    async def tls_context(self, options: TlsOptions, *protocols: str) -> ssl.SSLContext:
         """Return a cached client TLS context that offers `protocols` through ALPN.
 
         It is created in a worker thread, because loading the system CA certificates is slow.
+
+        Raises:
+            ProbeError: The agent's certificate or CAs cannot be loaded.
         """
-        context = self._contexts.get((skip_verify, protocols))
-        if context is None:
-            context = await in_thread(partial(_tls_context, protocols, skip_verify=skip_verify))
-            self._contexts[skip_verify, protocols] = context
-        return context
+        if (agent := self._agent_tls()) != self._contexts_made_with:
+            self._contexts, self._contexts_made_with = {}, agent
+        contexts, skip_verify = self._contexts, options.tls_skip_verify
+        names = (agent.server_name,) if agent and not options.tls_server_name else ()
+        key = (skip_verify, protocols, names)
+        if key not in contexts:
+            contexts[key] = await in_thread(
+                partial(_tls_context, agent, protocols, names, skip_verify=skip_verify)
+            )
+        return contexts[key]
 
 
 class _Closing(asyncio.Protocol):
@@ -130,31 +158,6 @@ class _Closing(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
         self.transport = transport
-
-
-def split_address(address: str) -> tuple[str, str]:
-    """Split `host:port` or `[v6]:port`. Raise `ProbeError` if `address` is malformed."""
-    if address.startswith("["):
-        host, bracket, port = address[1:].partition("]:")
-        if bracket and port:
-            return host, port
-    host, colon, port = address.rpartition(":")
-    if not colon or not port:
-        raise ProbeError(f"dial tcp: address {address}: missing port in address")
-    if ":" in host:
-        raise ProbeError(f"dial tcp: address {address}: too many colons in address")
-    return host, port
-
-
-def port_number(port: str) -> int:
-    """Convert a numeric port or a service name to a number. Raise `ProbeError` if invalid."""
-    try:
-        number = int(port) if port.isascii() and port.isdigit() else socket.getservbyname(port)
-    except OSError:
-        raise ProbeError(f"dial tcp: lookup tcp/{port}: unknown port") from None
-    if number > 65535:
-        raise ProbeError(f"dial tcp: address {port}: invalid port")
-    return number
 
 
 def tls_failure(error: ssl.SSLError) -> str:
@@ -167,16 +170,34 @@ def tls_failure(error: ssl.SSLError) -> str:
     return f"tls: {reason}"
 
 
-def _tls_context(protocols: tuple[str, ...], *, skip_verify: bool) -> ssl.SSLContext:
+def _tls_context(
+    agent: CheckTls | None, protocols: tuple[str, ...], names: tuple[str, ...], *, skip_verify: bool
+) -> ssl.SSLContext:
     # Imported lazily: most agents have no checks that use TLS.
-    from svcmesh.net.api_connection import TlsFiles
+    from svcmesh.net.tls.client import ClientContext
 
-    context = TlsFiles(is_verified=not skip_verify).context()
+    context = ClientContext()
+    context.other_names = names
+    if skip_verify:
+        context.skip_verification()
+    else:
+        context.trust_system()
     # Like Go's client, accept TLS 1.0 and short keys. Such a service is outdated, not down.
     context.minimum_version = ssl.TLSVersion.MINIMUM_SUPPORTED
     context.set_ciphers("DEFAULT:@SECLEVEL=0")
     if protocols:
         context.set_alpn_protocols(list(protocols))
+    if agent is not None:
+        files = agent.files
+        try:
+            if files.ca_file:
+                context.trust_file(files.ca_file)
+            elif files.ca_path:
+                context.trust_directory(files.ca_path)
+            if files.cert_file:
+                context.load_cert_chain(files.cert_file, files.key_file)
+        except OSError as error:
+            raise ProbeError(f"tls: cannot load the agent's TLS files: {error}") from error
     return context
 
 

@@ -1,6 +1,6 @@
-"""A minimal client for the Docker and Podman API on a Unix socket, with bounded responses.
+"""A minimal client for the Docker and Podman API, with bounded responses.
 
-Access to that socket is equivalent to root on the host. Request paths therefore contain only IDs
+Access to that API is equivalent to root on the host. Request paths therefore contain only IDs
 that Docker returned or that a check specifies.
 """
 
@@ -23,6 +23,9 @@ Docker 29 rejects older versions, and other daemons reject versions newer than t
 advertise.
 """
 
+DEFAULT_SOCKET: Final = "/var/run/docker.sock"
+EXIT_POLL_S: Final = 0.25
+
 RESPONSE_BYTES_MAX: Final = 16 * 1024 * 1024
 EVENT_BYTES_MAX: Final = 1024 * 1024
 RESPONSE_TIMEOUT_S: Final = 10.0
@@ -39,11 +42,27 @@ class DockerError(SvcmeshError):
         """The HTTP status code of the error response, or 0 if there was none."""
 
 
+def default_address(environment: Mapping[str, str]) -> str:
+    """Return the socket path or `tcp://` address in `DOCKER_HOST`, or Docker's default socket.
+
+    Addresses that need SSH or TLS are not supported, and are meant for other Docker clients.
+    """
+    host = environment.get("DOCKER_HOST", "")
+    if host.startswith("tcp://") and not environment.get("DOCKER_TLS_VERIFY"):
+        return host
+    return host.removeprefix("unix://") if host.startswith("unix://") else DEFAULT_SOCKET
+
+
 class Docker:
-    """A Docker API client for one Unix socket. Connections are reused until `close`."""
+    """A Docker API client. Connections are reused until `close`.
+
+    `socket` is the path of a Unix socket, or `tcp://HOST:PORT`.
+    """
 
     def __init__(self, socket: str) -> None:
         self.socket = socket
+        self._is_tcp = socket.startswith("tcp://")
+        self._url = f"http{socket[3:].rstrip('/')}" if self._is_tcp else "http://docker"
         self._session: aiohttp.ClientSession | None = None
         self._prefix = ""
         """The path prefix with the negotiated API version."""
@@ -76,6 +95,18 @@ class Docker:
         async with self._request("POST", path, body=body) as response:
             return await _read_body(response, within_s)
 
+    async def exit_code(self, exec_id: str) -> Any:  # noqa: ANN401 -- decoded JSON
+        """Wait for a command in a container to exit, which can happen after its output has ended.
+
+        Raises:
+            DockerError, LookupError, TypeError, ValueError: The request or its response failed.
+        """
+        while True:
+            state = dict(json.loads(await self.get(f"/exec/{exec_id}/json")))
+            if not state.get("Running"):
+                return state["ExitCode"]
+            await asyncio.sleep(EXIT_POLL_S)
+
     @asynccontextmanager
     async def events(self, **filters: list[str]) -> AsyncIterator[AsyncIterator[Any]]:
         """Subscribe to Docker events, and provide an iterator of them as decoded JSON.
@@ -98,8 +129,7 @@ class Docker:
         if self._session is None:
             # No total timeout, because the event stream can be idle indefinitely.
             self._session = aiohttp.ClientSession(
-                "http://docker",
-                connector=aiohttp.UnixConnector(self.socket),
+                connector=None if self._is_tcp else aiohttp.UnixConnector(self.socket),
                 timeout=aiohttp.ClientTimeout(total=None, connect=RESPONSE_TIMEOUT_S),
             )
         try:
@@ -107,7 +137,7 @@ class Docker:
             params = {key: json.dumps(value) for key, value in (query or {}).items()}
             async with asyncio.timeout(RESPONSE_TIMEOUT_S):
                 response = await self._session.request(
-                    method, self._prefix + path, params=params, json=body
+                    method, self._url + self._prefix + path, params=params, json=body
                 )
             async with response:
                 if response.status >= 400:
@@ -122,7 +152,10 @@ class Docker:
             raise DockerError(f"{self.socket}: {reason}") from error
 
     async def _find_version(self, session: aiohttp.ClientSession) -> str:
-        async with asyncio.timeout(RESPONSE_TIMEOUT_S), session.get("/_ping") as response:
+        async with (
+            asyncio.timeout(RESPONSE_TIMEOUT_S),
+            session.get(f"{self._url}/_ping") as response,
+        ):
             text = response.headers.get("Api-Version", "")
         numbers = text.split(".")
         if len(numbers) != 2 or not all(number.isdecimal() for number in numbers):

@@ -4,6 +4,7 @@ from typing import ClassVar
 
 from msgspec import Struct, field
 
+from svcmesh.services.probes.addresses import target_problem
 from svcmesh.services.probes.kind import ProbeContext, ProbeResult
 
 
@@ -25,8 +26,11 @@ class GrpcProbe(Struct, frozen=True):
 
         # Imported lazily: most agents have no gRPC check, and HTTP/2 costs memory and time.
         calls = await import_in_thread("svcmesh.services.probes.grpc_call")
-        result: ProbeResult = await calls.probe_grpc(self, context.dialer)
+        result: ProbeResult = await calls.probe_grpc(self, context)
         return result
+
+    def problem(self) -> str:
+        return target_problem("GRPC", self.target)
 
     def timed_out(self, timeout_s: float) -> str:
         return "rpc error: code = DeadlineExceeded desc = context deadline exceeded"

@@ -8,17 +8,16 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
-import h2.config
-import h2.connection
+import h2.errors
 import h2.events
 import h2.exceptions
 
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.lib.golang.protobuf import MessageError, fields_untrusted, text
-from svcmesh.services.probes.dialing import Dialer
 from svcmesh.services.probes.errors import ProbeError
 from svcmesh.services.probes.grpc import GrpcProbe
-from svcmesh.services.probes.kind import ProbeResult
+from svcmesh.services.probes.http2 import Http2Client
+from svcmesh.services.probes.kind import ProbeContext, ProbeResult
 
 METHOD: Final = "/grpc.health.v1.Health/Check"
 RESPONSE_BYTES_MAX: Final = 64 * 1024
@@ -31,19 +30,33 @@ _CODES: Final = (
 )  # fmt: skip
 
 
-async def probe_grpc(probe: GrpcProbe, dialer: Dialer) -> ProbeResult:
+class _UnprocessedError(ProbeError):
+    """The server did not process the call, typically because it is draining the connection."""
+
+
+async def probe_grpc(probe: GrpcProbe, context: ProbeContext) -> ProbeResult:
     """Request the health of the service named in `probe.target`, or of the whole server.
 
     Raises:
         ProbeError: The RPC failed, or the status is not SERVING.
     """
-    address, _, service = probe.target.partition("/")
-    tls = None
-    if probe.uses_tls:
-        tls = await dialer.tls_context(skip_verify=probe.tls_skip_verify, protocols=("h2",))
     try:
-        call = await dialer.connect(
-            lambda: _Call(address, service, uses_tls=tls is not None),
+        status = await _call(probe, context)
+    except _UnprocessedError:
+        # Like grpc-go, retry once on a new connection.
+        status = await _call(probe, context)
+    if status != SERVING:
+        raise ProbeError("gRPC application didn't report service healthy")
+    return ProbeResult(HealthStatus.PASSING, f"gRPC check {probe.target}: success")
+
+
+async def _call(probe: GrpcProbe, context: ProbeContext) -> int:
+    address, _, service = probe.target.partition("/")
+    authority = f"localhost{address}" if address.startswith(":") else address
+    tls = await context.dialer.tls_context(probe, "h2") if probe.uses_tls else None
+    try:
+        call = await context.dialer.connect(
+            lambda: _Call(authority, service, context.timeout_s, uses_tls=probe.uses_tls),
             address,
             tls=tls,
             server_name=probe.tls_server_name,
@@ -56,12 +69,9 @@ async def probe_grpc(probe: GrpcProbe, dialer: Dialer) -> ProbeResult:
             f'desc = "transport: {what}{error}"'
         ) from error
     try:
-        status = await call.done
+        return await call.done
     finally:
         call.transport.abort()
-    if status != SERVING:
-        raise ProbeError("gRPC application didn't report service healthy")
-    return ProbeResult(HealthStatus.PASSING, f"gRPC check {probe.target}: success")
 
 
 class _Call(asyncio.Protocol):
@@ -69,12 +79,11 @@ class _Call(asyncio.Protocol):
 
     transport: asyncio.Transport
 
-    def __init__(self, address: str, service: str, *, uses_tls: bool) -> None:
+    def __init__(self, address: str, service: str, timeout_s: float, *, uses_tls: bool) -> None:
         self.done: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         self._address, self._service, self._uses_tls = address, service, uses_tls
-        self._h2 = h2.connection.H2Connection(
-            h2.config.H2Configuration(client_side=True, header_encoding="utf-8")
-        )
+        self._timeout_s = timeout_s
+        self._h2 = Http2Client()
         self._response = bytearray()
         self._headers: dict[str, str] = {}
 
@@ -91,6 +100,8 @@ class _Call(asyncio.Protocol):
             ("content-type", "application/grpc"),
             ("user-agent", "Consul Health Check"),
             ("te", "trailers"),
+            # The protocol allows at most eight digits.
+            ("grpc-timeout", f"{min(round(self._timeout_s * 1000), 99_999_999)}m"),
         ]
         self._h2.send_headers(stream, headers)
         self._h2.send_data(stream, _request(self._service), end_stream=True)
@@ -98,9 +109,9 @@ class _Call(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         try:
-            for event in self._h2.receive_data(data):
+            for event in self._h2.events(data):
                 self._handle(event)
-        except (h2.exceptions.H2Error, UnicodeDecodeError):
+        except h2.exceptions.H2Error:
             self._fail("Unavailable", "connection closed")
         if not self.transport.is_closing():
             self.transport.write(self._h2.data_to_send())
@@ -111,7 +122,8 @@ class _Call(asyncio.Protocol):
     def _handle(self, event: h2.events.Event) -> None:
         match event:
             case h2.events.ResponseReceived() | h2.events.TrailersReceived():
-                self._headers.update((str(name), str(value)) for name, value in event.headers or ())
+                for name, value in event.headers or ():
+                    self._headers[name.decode(errors="replace")] = value.decode(errors="replace")
             case h2.events.DataReceived():
                 self._response += event.data or b""
                 if len(self._response) > RESPONSE_BYTES_MAX:
@@ -123,9 +135,11 @@ class _Call(asyncio.Protocol):
             case h2.events.StreamEnded():
                 self._finish()
             case h2.events.StreamReset():
-                self._fail("Unavailable", "stream terminated by RST_STREAM")
-            case h2.events.ConnectionTerminated():
-                self._fail("Unavailable", "connection closed")
+                is_refused = event.error_code == h2.errors.ErrorCodes.REFUSED_STREAM
+                kind = _UnprocessedError if is_refused else ProbeError
+                self._fail("Unavailable", "stream terminated by RST_STREAM", kind)
+            case h2.events.ConnectionTerminated(last_stream_id=0):
+                self._fail("Unavailable", "the connection is draining", _UnprocessedError)
             case _:
                 return
 
@@ -141,9 +155,9 @@ class _Call(asyncio.Protocol):
         elif not self.done.done():
             self.done.set_result(_health_untrusted(bytes(self._response)))
 
-    def _fail(self, code: str, why: str) -> None:
+    def _fail(self, code: str, why: str, kind: type[ProbeError] = ProbeError) -> None:
         if not self.done.done():
-            self.done.set_exception(ProbeError(f"rpc error: code = {code} desc = {why}"))
+            self.done.set_exception(kind(f"rpc error: code = {code} desc = {why}"))
             self.done.exception()  # Mark as retrieved: the probe may have timed out.
 
 

@@ -5,6 +5,7 @@ from typing import ClassVar
 from msgspec import Struct, field
 
 from svcmesh.catalog.records import HealthStatus
+from svcmesh.services.probes.addresses import target_problem
 from svcmesh.services.probes.kind import ProbeContext, ProbeResult
 
 
@@ -27,6 +28,9 @@ class H2PingProbe(Struct, frozen=True):
         exchange = await import_in_thread("svcmesh.services.probes.h2ping_exchange")
         await exchange.ping(self, context.dialer)
         return ProbeResult(HealthStatus.PASSING, "HTTP2 ping was successful")
+
+    def problem(self) -> str:
+        return target_problem("H2PING", self.address)
 
     def timed_out(self, timeout_s: float) -> str:
         return f"HTTP2 ping {self.address}: context deadline exceeded"

@@ -3,13 +3,13 @@
 import asyncio
 from typing import Final
 
-import h2.connection
 import h2.events
 import h2.exceptions
 
 from svcmesh.services.probes.dialing import Dialer
 from svcmesh.services.probes.errors import ProbeError
 from svcmesh.services.probes.h2ping import H2PingProbe
+from svcmesh.services.probes.http2 import Http2Client
 
 PAYLOAD: Final = b"svcmesh."
 """The eight bytes that the acknowledgment must repeat."""
@@ -25,7 +25,7 @@ async def ping(probe: H2PingProbe, dialer: Dialer) -> None:
     """
     tls = None
     if probe.uses_tls:
-        tls = await dialer.tls_context(skip_verify=probe.tls_skip_verify, protocols=("h2",))
+        tls = await dialer.tls_context(probe, "h2")
     exchange = await dialer.connect(
         _Ping, probe.address, tls=tls, server_name=probe.tls_server_name
     )
@@ -44,7 +44,7 @@ class _Ping(asyncio.Protocol):
 
     def __init__(self) -> None:
         self.done: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
-        self._h2 = h2.connection.H2Connection()
+        self._h2 = Http2Client()
         self._read_bytes = 0
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -63,15 +63,14 @@ class _Ping(asyncio.Protocol):
             return
         self._read_bytes += len(data)
         try:
-            events = self._h2.receive_data(data)
+            for event in self._h2.events(data):
+                if isinstance(event, h2.events.PingAckReceived) and event.ping_data == PAYLOAD:
+                    self._finish(None)
+                elif isinstance(event, h2.events.ConnectionTerminated) and event.error_code:
+                    self._finish("the server sent GOAWAY")
         except h2.exceptions.H2Error:
             self._finish("the response is not valid HTTP/2")
             return
-        for event in events:
-            if isinstance(event, h2.events.PingAckReceived) and event.ping_data == PAYLOAD:
-                self._finish(None)
-            elif isinstance(event, h2.events.ConnectionTerminated):
-                self._finish("the server sent GOAWAY")
         if self._read_bytes > READ_BYTES_MAX:
             self._finish(f"no acknowledgment in the first {READ_BYTES_MAX} bytes")
         self.transport.write(self._h2.data_to_send())

@@ -5,6 +5,8 @@ from typing import ClassVar
 from msgspec import Struct, field
 
 from svcmesh.lib.redaction import redact_url
+from svcmesh.services.probes.addresses import address_problem
+from svcmesh.services.probes.errors import ProbeError
 from svcmesh.services.probes.kind import Header, ProbeContext, ProbeResult
 
 
@@ -24,21 +26,24 @@ class HttpProbe(Struct, frozen=True):
     disables_redirects: bool = field(default=False, name="DisableRedirects")
 
     async def probe(self, context: ProbeContext) -> ProbeResult:
-        from svcmesh.services.probes.http_exchange import HttpTarget, probe_http
+        from svcmesh.services.probes.http_exchange import probe_http
 
-        target = HttpTarget(
-            self.url,
-            self.method,
-            self.header,
-            self.body,
-            self.tls_server_name,
-            self.tls_skip_verify,
-            self.disables_redirects,
-        )
-        return await probe_http(target, context)
+        return await probe_http(self, context)
+
+    def problem(self) -> str:
+        from svcmesh.services.probes.http_request import build_request
+
+        shown = f'HTTP "{redact_url(self.url)}"'
+        if not self.url.lstrip(" ").lower().startswith(("http://", "https://")):
+            return f"{shown}: expected a URL that starts with http:// or https://"
+        try:
+            request = build_request(self.method, self.url, self.header, len(self.body.encode()))
+        except (ProbeError, UnicodeError) as error:
+            return f"invalid HTTP request: {error}"
+        return (reason := address_problem(request.address)) and f"{shown}: {reason}"
 
     def timed_out(self, timeout_s: float) -> str:
-        verb = self.method[:1].upper() + self.method[1:].lower()
+        verb = self.method.capitalize()
         return (
             f'{verb} "{redact_url(self.url)}": context deadline exceeded '
             "(Client.Timeout exceeded while awaiting headers)"

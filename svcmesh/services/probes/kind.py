@@ -50,5 +50,8 @@ class Probe(Protocol):
             ProbeError: The check is critical. The message becomes its output.
         """
 
+    def problem(self) -> str:
+        """Return why the check can never pass, naming the field, or "" if it might. No I/O."""
+
     def timed_out(self, timeout_s: float) -> str:
         """Return the check's output for a timeout, in Consul's wording where possible."""

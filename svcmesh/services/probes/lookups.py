@@ -57,7 +57,7 @@ class Lookups:
             UnicodeError: `host` is not a valid host name.
         """
         listed = await self._listed.get()
-        if found := listed.get(host.lower()):
+        if found := listed.get(host.lower().removesuffix(".")):
             return found
         if host not in self._names:
             if len(self._names) >= NAMES_MAX:
@@ -122,7 +122,6 @@ def _is_temporary_failure(error: BaseException | None) -> bool:
 
 def _resolve(host: str) -> Addresses:
     found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    # IPv4 first, as Go prefers when it tries addresses sequentially.
     found.sort(key=lambda info: info[0] != socket.AF_INET)
     return list(dict.fromkeys(str(info[4][0]) for info in found))
 
@@ -141,7 +140,7 @@ def _read_hosts() -> dict[str, Addresses]:
         except ValueError:
             continue
         for name in names:
-            known = listed.setdefault(name.lower(), [])
+            known = listed.setdefault(name.lower().removesuffix("."), [])
             known.insert(0 if is_v4 and known and ":" in known[0] else len(known), address)
     # `localhost` resolves even without an entry (RFC 6761, section 6.3).
     return {"localhost": ["127.0.0.1", "::1"], **listed}

@@ -1,5 +1,6 @@
 """Script checks, which run a command in its own process group and kill it on timeout."""
 
+from functools import partial
 from typing import ClassVar, Final
 
 from msgspec import Struct, field
@@ -11,7 +12,10 @@ from svcmesh.services.probes.errors import ProbeError
 from svcmesh.services.probes.kind import ProbeContext, ProbeResult, Texts
 
 READ_BYTES: Final = 4096
+CRLF_REASON: Final = "the script has Windows (CRLF) line endings: convert it with dos2unix"
 
+_NOT_EXECUTED: Final = (126, 127)
+"""The exit codes with which a shell or `env` reports that it could not start a program."""
 _STATUSES: Final = {0: HealthStatus.PASSING, 1: HealthStatus.WARNING}
 
 
@@ -28,6 +32,7 @@ class ScriptProbe(Struct, frozen=True):
         from asyncio.subprocess import DEVNULL, PIPE, STDOUT
 
         from svcmesh.lib.loop.children import managed_child
+        from svcmesh.lib.loop.threads import in_thread
 
         tail, total = bytearray(), 0
         try:
@@ -43,11 +48,27 @@ class ScriptProbe(Struct, frozen=True):
                 code = await process.wait()
         except (OSError, ValueError) as error:
             raise ProbeError(with_sandbox_hint(_start_failure(self.args[0], error))) from error
+        if code in _NOT_EXECUTED and await in_thread(partial(_has_crlf_shebang, self.args[0])):
+            raise ProbeError(f"fork/exec {self.args[0]}: {CRLF_REASON}")
         result = command_result(code, tail, total_bytes=total)
         return ProbeResult(result.status, with_sandbox_hint(result.output)) if code else result
 
+    def problem(self) -> str:
+        return command_problem(self.args)
+
     def timed_out(self, timeout_s: float) -> str:
         return command_timed_out(timeout_s)
+
+
+def command_problem(args: Texts) -> str:
+    """Return why a command can never be started, or ""."""
+    if not args[0] or any("\0" in argument for argument in args):
+        return "Args: expected a program name, and no NUL characters"
+    program, _, rest = args[0].partition(" ")
+    # A path can contain spaces, but hardly a space that is followed by an option or a URL.
+    if len(args) == 1 and rest and ("/" not in program or rest.startswith("-") or "://" in rest):
+        return "Args: expected the program and each of its arguments as separate strings"
+    return ""
 
 
 def command_timed_out(timeout_s: float) -> str:
@@ -61,6 +82,17 @@ def command_result(code: int, tail: bytes | bytearray, *, total_bytes: int) -> P
     if total_bytes > len(tail):
         output = f"Captured {len(tail)} of {total_bytes} bytes\n...\n{output}"
     return ProbeResult(_STATUSES.get(code, HealthStatus.CRITICAL), output)
+
+
+def _has_crlf_shebang(program: str) -> bool:
+    from shutil import which  # Imported lazily: it loads three compression modules.
+
+    try:
+        with open(which(program) or program, "rb") as file:
+            line = file.readline(READ_BYTES)
+    except OSError:
+        return False
+    return line.startswith(b"#!") and line.endswith(b"\r\n")
 
 
 def _start_failure(command: str, error: OSError | ValueError) -> str:

@@ -6,6 +6,7 @@ from typing import ClassVar
 from msgspec import Struct, field
 
 from svcmesh.catalog.records import HealthStatus
+from svcmesh.services.probes.addresses import target_problem
 from svcmesh.services.probes.errors import ProbeError
 from svcmesh.services.probes.kind import ProbeContext, ProbeResult
 from svcmesh.services.probes.localnet import is_local_address
@@ -26,10 +27,13 @@ class TcpProbe(Struct, frozen=True):
     async def probe(self, context: ProbeContext) -> ProbeResult:
         dialer, tls = context.dialer, None
         if self.uses_tls:
-            tls = await dialer.tls_context(skip_verify=self.tls_skip_verify)
+            tls = await dialer.tls_context(self)
         await dialer.probe_tcp(self.address, tls=tls, server_name=self.tls_server_name)
         protocol = "TCP+TLS" if self.uses_tls else "TCP"
         return ProbeResult(HealthStatus.PASSING, f"{protocol} connect {self.address}: Success")
+
+    def problem(self) -> str:
+        return target_problem("TCP", self.address)
 
     def timed_out(self, timeout_s: float) -> str:
         return f"dial tcp {self.address}: i/o timeout"

@@ -5,6 +5,7 @@ from typing import ClassVar, Final
 from msgspec import Struct, field
 
 from svcmesh.catalog.records import HealthStatus
+from svcmesh.services.probes.addresses import target_problem
 from svcmesh.services.probes.kind import ProbeContext, ProbeResult
 
 REPLY_WAIT_S: Final = 1.0
@@ -26,6 +27,9 @@ class UdpProbe(Struct, frozen=True):
             self.address, wait_s=min(REPLY_WAIT_S, context.timeout_s / 2)
         )
         return ProbeResult(HealthStatus.PASSING, f"UDP connect {self.address}: Success")
+
+    def problem(self) -> str:
+        return target_problem("UDP", self.address)
 
     def timed_out(self, timeout_s: float) -> str:
         """Return the check output for a timeout, which only a host name lookup can cause."""

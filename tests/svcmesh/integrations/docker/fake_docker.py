@@ -56,6 +56,9 @@ class Docker:
         self.socket = socket
         self.containers: dict[str, dict[str, Any]] = {}
         self.exit_code = 0
+        self.may_exit = asyncio.Event()
+        """Commands run until this is set."""
+        self.may_exit.set()
         self.inspections_to_fail = 0
         self.commands: list[list[str]] = []
         self._listeners: list[web.StreamResponse] = []
@@ -138,6 +141,7 @@ class Docker:
         return web.json_response({"Id": "run1"}, status=201)
 
     async def _start(self, _: web.Request) -> web.Response:
+        await self.may_exit.wait()
         return web.Response(body=b"all is well\n")
 
     async def _exit(self, _: web.Request) -> web.Response:

@@ -1,4 +1,4 @@
-"""The output of a Docker check that cannot connect to Docker."""
+"""How Docker checks find Docker, and what they do when it or the command does not respond."""
 
 import asyncio
 import errno
@@ -11,6 +11,9 @@ from svcmesh.services.checks.runner import run_probe
 from svcmesh.services.definitions.checks import CheckDefinition
 from svcmesh.services.probes.dialing import Dialer
 from svcmesh.services.probes.docker import DockerProbe
+from svcmesh.services.probes.docker_api import DEFAULT_SOCKET, default_address
+from tests.patience import until
+from tests.svcmesh.integrations.docker.fake_docker import Docker, container
 
 
 @pytest.mark.parametrize(("code", "has_hint"), [(errno.EACCES, True), (errno.ENOENT, False)])
@@ -29,3 +32,37 @@ async def test_denied_socket_access_suggests_the_docker_group(
     assert result.status == "critical"
     assert os.strerror(code) in result.output
     assert ("SupplementaryGroups=docker" in result.output) is has_hint
+
+
+@pytest.mark.parametrize(
+    ("environment", "address"),
+    [
+        ({}, DEFAULT_SOCKET),
+        ({"DOCKER_HOST": "unix:///run/user/1/docker.sock"}, "/run/user/1/docker.sock"),
+        ({"DOCKER_HOST": "tcp://h:2375"}, "tcp://h:2375"),
+        ({"DOCKER_HOST": "tcp://h:2376", "DOCKER_TLS_VERIFY": "1"}, DEFAULT_SOCKET),
+        ({"DOCKER_HOST": "ssh://h"}, DEFAULT_SOCKET),
+    ],
+)
+def test_docker_host_selects_the_daemon(environment: dict[str, str], address: str) -> None:
+    assert default_address(environment) == address
+
+
+async def test_no_command_starts_while_one_that_timed_out_is_running(tmp_path: Path) -> None:
+    docker, there = Docker(tmp_path / "docker.sock"), container("db")
+    await docker.start()
+    await docker.put(there)
+    docker.may_exit.clear()
+    dialer = Dialer(docker_socket=str(docker.socket))
+
+    async def status(timeout_s: float) -> str:
+        check = CheckDefinition("c", "c", DockerProbe(there["Id"], ("ping",)), timeout_s=timeout_s)
+        return (await run_probe(check, dialer, output_bytes_max=4096)).status
+
+    assert [await status(0.02) for _ in range(3)] == ["critical"] * 3
+    await until(lambda: docker.commands)
+    assert len(dialer.commands) == 1
+    docker.may_exit.set()
+    assert await status(60) == "passing"
+    assert (len(docker.commands), dialer.commands) == (2, {})
+    await docker.stop()

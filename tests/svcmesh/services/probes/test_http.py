@@ -7,7 +7,9 @@ from weakref import ref
 
 import pytest
 
+from svcmesh.net.http_response import InvalidResponseError
 from svcmesh.services.probes.http import HttpProbe
+from svcmesh.services.probes.http_reader import HEAD_BYTES_MAX, CheckResponse
 from tests.svcmesh.services.probes.probing import http, probe, run, serving
 
 
@@ -319,3 +321,12 @@ def test_http_output_omits_credentials(url: str, response: str) -> None:
                 assert "hunter2" not in output
 
     run(scenario())
+
+
+def test_response_is_parsed_byte_by_byte_and_headers_are_bounded() -> None:
+    response = CheckResponse(is_head=False)
+    for byte in b"\r\nHTTP/1.1 100 Continue\r\n\r\n" + http("200 OK", b"well"):
+        response.feed(bytes([byte]))
+    assert (response.status, response.body, response.is_complete) == (200, b"well", True)
+    with pytest.raises(InvalidResponseError, match="exceeded"):
+        CheckResponse(is_head=False).feed(b"HTTP/1.1 200 OK\r\n" + bytes(HEAD_BYTES_MAX))

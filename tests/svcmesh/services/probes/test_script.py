@@ -73,3 +73,10 @@ def test_timed_out_script_is_killed_with_its_children(tmp_path: Path) -> None:
     with LivenessPipe(tmp_path / "pipe") as pipe:
         run(scenario(pipe.path))
         wait_until(lambda: not pipe.is_held, what="the child is gone")
+
+
+async def test_script_with_crlf_line_endings_gets_a_clear_error(tmp_path: Path) -> None:
+    script = tmp_path / "check"
+    script.write_bytes(b"#!/usr/bin/env sh\r\nexit 0\r\n")
+    script.chmod(0o755)
+    assert "Windows (CRLF) line endings" in (await probe(ScriptProbe((str(script),)))).output

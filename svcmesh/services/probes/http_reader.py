@@ -1,0 +1,107 @@
+"""Reads the response to an HTTP check, and tolerates at least as much as Go's net/http. No I/O.
+
+Shell scripts and old devices send status lines and headers that httptools rejects. The result of a
+check depends only on the status code and `Location`, and the connection is not reused, so a lax
+parser is safe here.
+"""
+
+import re
+import zlib
+from contextlib import suppress
+from typing import Final
+
+from svcmesh.net.http_response import InvalidResponseError, ResponseReader
+
+HEAD_BYTES_MAX: Final = 10 * 1024 * 1024
+"""Limit on the status lines and headers, as in Go. Only a few headers are kept in memory."""
+KEPT_BYTES_MAX: Final = 256 * 1024
+"""Limit on each header line and on the body. The rest is ignored."""
+
+_STATUS_LINE: Final = re.compile(rb"[A-Z]+/\d+\.\d+ +(\d{3})(?: (.*))?", re.DOTALL)
+_STATUS_START: Final = re.compile(rb"\r?[A-Z]{0,4}|[A-Z]+/.*", re.DOTALL)
+_KEPT: Final = frozenset(
+    {b"location", b"content-length", b"transfer-encoding", b"content-encoding"}
+)
+
+
+class CheckResponse:
+    """One HTTP response, parsed incrementally."""
+
+    def __init__(self, *, is_head: bool) -> None:
+        self.status, self.reason = 0, b""
+        self.fields: dict[bytes, bytes] = {}
+        """The first value of each header in `_KEPT`."""
+        self.has_header = False
+        self.is_complete = False
+        """Whether the body has ended, is malformed or has reached its limit."""
+        self._is_head = is_head
+        self._line = b""
+        self._head_bytes = 0
+        self._body = ResponseReader(is_head=False, is_lenient=True)
+
+    @property
+    def body(self) -> bytes:
+        """The body so far, decompressed."""
+        body = bytes(self._body.body)
+        if self.fields.get(b"content-encoding", b"").lower() == b"gzip":
+            with suppress(zlib.error):
+                return zlib.decompressobj(16 + zlib.MAX_WBITS).decompress(body, KEPT_BYTES_MAX)
+        return body
+
+    def feed(self, data: bytes) -> None:
+        """Parse the next chunk of received data.
+
+        Raises:
+            InvalidResponseError: The status line is malformed, or the headers are too long.
+        """
+        start = 0
+        while not self.has_header:
+            end = data.find(b"\n", start) + 1
+            part = data[start : end or None]
+            self._line += part[: KEPT_BYTES_MAX - len(self._line)]
+            self._head_bytes += len(part)
+            if self._head_bytes > HEAD_BYTES_MAX:
+                raise InvalidResponseError("server response headers exceeded their limit")
+            if not end:
+                if not self.status and not _STATUS_START.fullmatch(self._line):
+                    raise InvalidResponseError("malformed HTTP response")
+                return
+            line, self._line, start = self._line.rstrip(b"\r\n"), b"", end
+            self._read_line(line)
+        self._read_body(data[start:])
+
+    def _read_line(self, line: bytes) -> None:
+        if not self.status:
+            if found := _STATUS_LINE.fullmatch(line):
+                self.status, self.reason = int(found[1]), found[2] or b""
+            elif line:
+                raise InvalidResponseError("malformed HTTP response")
+        elif line:
+            name, _, value = line.partition(b":")
+            if name.lower() in _KEPT:
+                self.fields.setdefault(name.lower(), value.strip())
+        elif 100 <= self.status < 200 and self.status != 101:
+            # The final response follows this interim one.
+            self.status, self.fields = 0, {}
+        else:
+            self.has_header = True
+            self._read_body(b"HTTP/1.1 200 OK\r\n" + self._framing() + b"\r\n")
+
+    def _framing(self) -> bytes:
+        """Return a well-formed header line that delimits the body, or b"" if closing does."""
+        if self._is_head or self.status in (101, 204, 304):
+            return b"Content-Length: 0\r\n"
+        if self.fields.get(b"transfer-encoding", b"").lower().endswith(b"chunked"):
+            return b"Transfer-Encoding: chunked\r\n"
+        length = self.fields.get(b"content-length", b"")
+        return b"Content-Length: %b\r\n" % length if length.isdigit() else b""
+
+    def _read_body(self, data: bytes) -> None:
+        if self.is_complete:
+            return
+        try:
+            self._body.feed(data)
+        except InvalidResponseError:
+            self.is_complete = True
+        else:
+            self.is_complete = self._body.is_complete or self._body.read_bytes > KEPT_BYTES_MAX
