@@ -1,0 +1,24 @@
+"""The number of visible checks, on which the interval for check output depends."""
+
+from svcmesh.catalog.records import (
+    CheckRecord,
+    HealthStatus,
+    ServiceRecord,
+)
+from svcmesh.catalog.replica.changes import (
+    OwnNode,
+)
+from tests.svcmesh.catalog.view.test_lookups import A, changed, view_of, web_on_a
+
+
+def test_count_follows_the_visible_checks() -> None:
+    view = view_of(web_on_a())
+    before = view.count_checks()
+    assert before == len([*view.checks_in_state("any")])
+    for record, more in (
+        (CheckRecord(id="c", name="c", status=HealthStatus.CRITICAL, service_id="db"), 0),
+        (ServiceRecord(id="db", name="db"), 1),
+        (CheckRecord(id="c", name="c", status=HealthStatus.PASSING, service_id="db"), 1),
+    ):
+        view.apply(changed(OwnNode(A), record))
+        assert view.count_checks() == before + more
