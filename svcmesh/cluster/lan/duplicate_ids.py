@@ -13,7 +13,7 @@ for a while. Consul and svcmesh 1.0.0 do not confirm notices.
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from ipaddress import ip_address
 from typing import Final
@@ -21,11 +21,11 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from gossip.errors import ConfigError
+from gossip.errors import ConfigError, StateError
 from gossip.serf.events import Member, MemberStatus, UserPayloadReceived
 from gossip.types import Address
 from svcmesh.cluster.lan.pool import GossipPool
-from svcmesh.cluster.lan.tags import DUPLICATE_TAG
+from svcmesh.cluster.lan.tags import DUPLICATE_TAG, is_server
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.golang.formats import PORT_MAX
@@ -39,6 +39,8 @@ PREFIX: Final = b"\xffduplicate-id"
 NOTICE_INTERVAL_S: Final = 5.0
 TAG_S: Final = 3 * NOTICE_INTERVAL_S
 """How long the original advertises a copy after its last notice."""
+JOIN_S: Final = 1.0
+"""The time for a join to complete, before the copy leaves again."""
 SHOWN_NAME_MAX: Final = 40
 """Gossip tags are small, so the copy's name is cut to this length."""
 
@@ -67,13 +69,14 @@ class DuplicateIds:
         *,
         is_server: bool,
         is_established: bool,
+        leave: Callable[[], Awaitable[None]],
     ) -> None:
         """Load the confirmation that an earlier run saved, if any.
 
         `is_established` means that this agent was a member at its current address before. It is
-        then the original, even if a copy has joined in its absence.
+        then the original, even if a copy has joined in its absence. `leave` leaves the pool.
         """
-        self._own, self._pool, self._disk = own, pool, disk
+        self._own, self._pool, self._disk, self._leave = own, pool, disk, leave
         self._is_server, self._is_established = is_server, is_established
         saved = disk.data_dir.load(FILE, _unpack_identity)
         self._original = saved if saved is not None and saved.node_id == own.node_id else None
@@ -82,6 +85,9 @@ class DuplicateIds:
         """The other agent with this node ID in the latest member list, until it is notified."""
         self._would_yield = False
         """Whether a confirmation makes this agent the copy."""
+        self.is_withdrawing = False
+        """Whether this copy admits members for a moment, so that its leave can reach them."""
+        self._is_saved = self._original is not None
         self._notifying: asyncio.Task[None] | None = None
         self._tag_timer: asyncio.TimerHandle | None = None
         self._tasks = BackgroundTasks()
@@ -108,9 +114,12 @@ class DuplicateIds:
         own = self._own
         for member in members:
             node_id = member.tags.get("id")
-            if member.address == own.address or member.status is not MemberStatus.ALIVE:
+            if member.status is not MemberStatus.ALIVE:
                 continue
-            if node_id == own.node_id:
+            if member.address == own.address:
+                if member.name == own.name:
+                    self._note_listed()
+            elif node_id == own.node_id:
                 self._notify(Identity(node_id, member.name, member.address), members)
             elif self._original is not None and member.name == self._original.name and node_id:
                 logger.info("%s has a new node ID, so this agent can join", member.name)
@@ -133,14 +142,33 @@ class DuplicateIds:
             event.reply(_pack(_Notice(self._own, is_confirmation=True)))
             self._advertise(sender)
 
+    def _note_listed(self) -> None:
+        """Handle a member list that has this agent as alive.
+
+        If the confirmation arrives in the middle of a join, the peer lists the copy although the
+        copy has refused the peer. The copy acks probes, so only a leave removes it.
+        """
+        original = self._original
+        if original is None or original.name == self._own.name:
+            return
+        if self._is_saved and not self.is_withdrawing:
+            self.is_withdrawing = True
+            self._tasks.spawn(self._withdraw(original, after_s=JOIN_S))
+
     def _notify(self, other: Identity, members: Sequence[Member]) -> None:
         self._listed = other
         if self._notifying is None or self._notifying.done():
             self._notifying = self._tasks.spawn(self._keep_notifying())
         # Two servers that are both alone cannot tell which one is the original.
         is_outnumbered = len(members) > 1 or not self._is_server
-        if is_outnumbered and not self._is_established and self._pool.present_count() < 2:
+        if is_outnumbered and not self._is_established and self._is_outside(members):
             self._would_yield = True
+
+    def _is_outside(self, members: Sequence[Member]) -> bool:
+        """Return whether this agent is alone, or has only met clients and `members` has servers."""
+        return self._pool.present_count() < 2 or (
+            _has_server(members) and not _has_server(self._pool.members())
+        )
 
     async def _keep_notifying(self) -> None:
         other = None
@@ -163,12 +191,24 @@ class DuplicateIds:
             FILE,
         )
         self._original = original
-        self._tasks.spawn(self._withdraw())
+        self._tasks.spawn(self._save_and_withdraw(original))
 
-    async def _withdraw(self) -> None:
-        # A copy that also has the original's name is admitted at first, like a host that moved.
-        is_saved = await self._save() and self._disk.data_dir.root is not None
-        if is_saved and self._pool.present_count() > 1:
+    async def _save_and_withdraw(self, original: Identity) -> None:
+        # Without the file, the agent would join again after its restart.
+        self._is_saved = await self._save() and self._disk.data_dir.root is not None
+        if self._is_saved:
+            await self._withdraw(original, after_s=0.0)
+
+    async def _withdraw(self, original: Identity, *, after_s: float) -> None:
+        # This agent may have joined already: through a member that does not know the original, or
+        # because it also has the original's name, like a host that moved.
+        await asyncio.sleep(after_s)
+        self.is_withdrawing = False
+        if self._pool.present_count() > 1:
+            # A leave under the original's name would remove the original.
+            if original.name != self._own.name:
+                with suppress(StateError):  # The agent is already leaving.
+                    await self._leave()
             self.restart()
 
     async def _save(self) -> bool:
@@ -192,6 +232,10 @@ class DuplicateIds:
     def _stop_advertising(self) -> None:
         self._tag_timer = None
         self._pool.set_tag(DUPLICATE_TAG, "")
+
+
+def _has_server(members: Sequence[Member]) -> bool:
+    return any(is_server(member.tags) for member in members)
 
 
 def _pack(notice: _Notice) -> bytes:

@@ -108,6 +108,7 @@ class LanPool:
             disk,
             is_server=config.server,
             is_established=state.former_address == self._address,
+            leave=self._leave,
         )
         self._log = PoolLog(logger, role="member", own_name=config.node_name)
         self._claims = NameClaims()
@@ -159,6 +160,11 @@ class LanPool:
         # Deferred, because the catalog reports a change while it is applying effects.
         members.readiness.listen(partial(asyncio.get_running_loop().call_soon, check))
 
+    async def _leave(self) -> None:
+        # Stop join attempts first, because a pool that is leaving rejects them.
+        await self.joiner.close()
+        await self.pool.gossip.leave()
+
     def _admit(self, admission: LanAdmission, members: Sequence[Member]) -> str | None:
         self.duplicate_ids.inspect(members)
         reason, refusal = admission(members), self.duplicate_ids.refusal
@@ -167,7 +173,7 @@ class LanPool:
             for member in members:
                 if member.status is MemberStatus.ALIVE and member.address != self._address:
                     self._meet_twin(member.address.host, member.tags)
-        return reason or refusal
+        return reason or (None if self.duplicate_ids.is_withdrawing else refusal)
 
     def _check_former_peers(self, catalog: Catalog) -> None:
         """Tell a partial catalog to stop waiting for peers once no former peer is missing.

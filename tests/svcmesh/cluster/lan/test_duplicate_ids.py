@@ -2,14 +2,16 @@
 
 import asyncio
 from pathlib import Path
-from unittest.mock import MagicMock
+from unittest.mock import AsyncMock, MagicMock
 
+import msgspec
 import pytest
 
 from gossip.serf.events import Member, MemberStatus, UserPayloadReceived
 from gossip.types import Address, Incarnation, MemberName
 from svcmesh.acl.authorizer import EVERYTHING
 from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.cluster.lan import duplicate_ids
 from svcmesh.cluster.lan.duplicate_ids import PREFIX, TAG_S, DuplicateIds, Identity
 from svcmesh.diagnostics.detectors.pool import duplicate_id_problems
 from svcmesh.diagnostics.member_summary import summarize_members
@@ -35,12 +37,14 @@ class Host:
         )
         self.pool = MagicMock(present_count=lambda: 1, set_tag=self.tags.__setitem__)
         self.disk = disk or GroupCommitter(DataDir(None))
+        self.leave = AsyncMock()
         self.ids = DuplicateIds(
             Identity(node_id, name, self.address),
             self.pool,
             self.disk,
             is_server=False,
             is_established=is_established,
+            leave=self.leave,
         )
 
     def connect(self, other: "Host") -> None:
@@ -109,17 +113,22 @@ def test_doctor_reports_the_copy_while_it_runs() -> None:
     virtual.run(main())
 
 
-async def test_copy_that_has_already_joined_restarts(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("name", "leaves"), [("s1", False), ("copy", True)])
+async def test_copy_that_has_only_met_clients_withdraws(
+    tmp_path: Path, name: str, leaves: bool
+) -> None:
     original, copy = (
         Host("s1", "10.0.0.1"),
-        Host("s1", "10.0.0.2", GroupCommitter(DataDir(tmp_path))),
+        Host(name, "10.0.0.2", GroupCommitter(DataDir(tmp_path))),
     )
     restarted = asyncio.Event()
     copy.ids.restart = restarted.set
     copy.connect(original)
-    copy.ids.inspect([original.member])
+    original.tags["role"] = "consul"
     copy.pool.present_count = lambda: 2
+    copy.ids.inspect([original.member])
     await asyncio.wait_for(restarted.wait(), 30)
+    assert copy.leave.called is leaves
     await asyncio.gather(copy.ids.close(), original.ids.close())
     copy.disk.data_dir.close()
 
@@ -131,3 +140,20 @@ def test_malformed_notice_is_ignored(body: bytes) -> None:
     host = Host("s1", "10.0.0.1")
     host.ids.receive(UserPayloadReceived(PREFIX + body, host.address, pytest.fail))
     assert host.tags == {"id": "id"}
+
+
+async def test_copy_that_a_peer_lists_joins_in_order_to_leave(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(duplicate_ids, "JOIN_S", 0.0)
+    data_dir, restarted = DataDir(tmp_path), asyncio.Event()
+    original = Identity("id", "s1", Address("10.0.0.1", 8301))
+    data_dir.commit({duplicate_ids.FILE: msgspec.json.encode(original)})
+    copy = Host("copy", "10.0.0.2", GroupCommitter(data_dir))
+    copy.ids.restart = restarted.set
+    copy.ids.inspect([copy.member])
+    assert copy.ids.is_withdrawing
+    copy.pool.present_count = lambda: 2
+    await asyncio.wait_for(restarted.wait(), 30)
+    assert copy.leave.called
+    data_dir.close()
