@@ -48,7 +48,7 @@ class Settings(BaseModel):
 
 @dataclass
 class Resources:
-    """What the requests of one worker process share."""
+    """The objects that all requests of one worker process share."""
 
     hello: Picker
     http: aiohttp.ClientSession

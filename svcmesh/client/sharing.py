@@ -47,7 +47,7 @@ _LOCAL: Final[dict[str, "Holder"]] = {}
 
 @dataclass(frozen=True, slots=True)
 class HolderState:
-    """What one holder reports about the service."""
+    """The status and check output that one holder reports."""
 
     status: HealthStatus | None
     """None while the holder is leaving, and may be deregistering the service."""
