@@ -20,6 +20,10 @@ TIMEOUT_S: Final = 600.0
 LOOP_LAG_MS_USUAL: Final = 250
 CLOCK_DRIFT_MS_USUAL: Final = 500
 _HEADER: Final = ("Node", "Address", "UDP", "TCP", "Datagram", "Encryption", "Problem")
+NO_SERVERS: Final = (
+    "This agent knows of no server. Service discovery works without servers, but keys, sessions "
+    "and locks do not: start an agent with -server -bootstrap-expect=N, or join one."
+)
 
 
 @command()
@@ -72,6 +76,8 @@ def _print(client: Client, report: dict[str, Json]) -> None:
     if unhealthy := [member for member in members if member["Problems"]]:
         print_table(_HEADER, [_row(member) for member in unhealthy])
         print_lines([Line()])
+    if not report.get("HasServers", True):  # Older agents do not send this field.
+        print_lines([Line(NO_SERVERS), Line()])
     hidden = report.get("HiddenMembers", 0)
     print_lines([Line(_summary(report.get("ProblemCount", len(found)), members, hidden))])
 

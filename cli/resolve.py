@@ -1,7 +1,8 @@
 """`svcmesh resolve`: queries the agent's DNS and explains why instances are excluded."""
 
 import socket
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
@@ -19,7 +20,7 @@ from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.golang.urls import path_segment
 
 from .client import CLIENT, Client, Json, failing, get_agent_self
-from .errors import CommandError
+from .errors import ApiError, CommandError
 from .flags import command
 from .output import echo
 from .tables import FORMAT, show, table
@@ -30,6 +31,10 @@ if TYPE_CHECKING:
 TIMEOUT_S: Final = 10.0
 """DNS timeout, long enough for a lookup in a remote datacenter."""
 TYPES: Final = ("A", "AAAA", "ANY", "CNAME", "NS", "PTR", "SOA", "SRV", "TXT")
+ACL_ADVICE: Final = (
+    "DNS queries use the agent's ACL token for DNS, not yours. It needs read access to services "
+    "and nodes: `svcmesh acl set-agent-token dns SECRET`."
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +46,8 @@ class Instance:
     where: str
     reasons: tuple[str, ...]
     addresses: ServiceAnswer
+    is_hidden: bool
+    """Whether ACLs are one of the reasons."""
 
 
 @command(arguments="NAME [TYPE]")
@@ -63,7 +70,7 @@ def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORM
     instances: list[Instance] = []
     if isinstance(parsed_name, ServiceName):
         with failing("Error retrieving service instances"):
-            instances = _instances(client, parsed_name, reply.q.qtype, settings["DNSOnlyPassing"])
+            instances = _instances(client, parsed_name, reply.q.qtype, settings)
     status = RCODE_NAMES.get(reply.header.rcode, str(reply.header.rcode))
     found = {
         "Name": name,
@@ -82,7 +89,9 @@ def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORM
             for instance in instances
         ],
         "Notes": [
-            *_notes(parsed_name, instances, status, settings), *_cname_notes(reply, settings)
+            *_existence_notes(client, parsed_name, instances, status, settings),
+            *_notes(parsed_name, instances, status, settings),
+            *_cname_notes(reply, settings),
         ],
     }  # fmt: skip
     show(found, lambda found: echo("\n".join(_report_lines(found))), as_json=as_json)
@@ -165,13 +174,16 @@ def _parse_query_name(name: str, type_: int, settings: Json) -> Name | None:
 
 
 def _instances(
-    client: Client, service_name: ServiceName, type_: int, only_passing: bool
+    client: Client, service_name: ServiceName, type_: int, settings: Json
 ) -> list[Instance]:
     query = [("dc", service_name.datacenter)] if service_name.datacenter else []
     kind = "connect" if service_name.service.startswith(CONNECT) else "service"
     name = service_name.service.removeprefix(CONNECT)
-    entries = client.get(f"/v1/health/{kind}/{path_segment(name)}", query)
-    found = [_instance(entry, service_name.tag, only_passing) for entry in entries]
+    entries = client.get(f"/v1/health/{kind}/{path_segment(name)}", [*query, ("uncounted", "")])
+    is_local = service_name.datacenter in (None, "", settings.get("Datacenter"))
+    hidden = _hidden_by_acls(client, entries) if is_local and settings.get("ACLsEnabled") else {}
+    only_passing = settings["DNSOnlyPassing"]
+    found = [_instance(entry, service_name.tag, only_passing, hidden) for entry in entries]
     if type_ in (A, AAAA):
         found = _exclude_by_address(found, type_)
     return sorted(
@@ -179,7 +191,21 @@ def _instances(
     )
 
 
-def _instance(entry: Json, tag: str | None, only_passing: bool) -> Instance:
+def _hidden_by_acls(client: Client, entries: Json) -> dict[tuple[str, str], str]:
+    """Ask the agent why ACLs hide instances from DNS. Return the reasons by node and service ID."""
+    hidden = {}
+    for name in {entry["Service"]["Service"] for entry in entries}:
+        # Without an explanation, `_existence_notes` still names ACLs as a possible cause.
+        with suppress(ApiError):
+            found = client.get(f"/v1/agent/why/service/{path_segment(name)}", [("by-name", "")])
+            for one in found["Instances"]:
+                hidden[one["Node"], one["ServiceID"]] = one.get("HiddenByACLs", "")
+    return hidden
+
+
+def _instance(
+    entry: Json, tag: str | None, only_passing: bool, hidden: Mapping[tuple[str, str], str]
+) -> Instance:
     node, service = entry["Node"], entry["Service"]
     reasons = [
         _exclusion_reason(item)
@@ -190,8 +216,11 @@ def _instance(entry: Json, tag: str | None, only_passing: bool) -> Instance:
         service_tag.lower() for service_tag in service["Tags"] or ()
     ]:
         reasons.append(f"it has no tag {tag}")
+    if denial := hidden.get((node["Node"], service["ID"])):
+        reasons.append(denial)
     where = join_host_port(service["Address"] or node["Address"], service["Port"])
-    return Instance(node["Node"], service["ID"], where, tuple(reasons), _addresses(node, service))
+    addresses = _addresses(node, service)
+    return Instance(node["Node"], service["ID"], where, tuple(reasons), addresses, bool(denial))
 
 
 def _exclude_by_address(instances: list[Instance], type_: int) -> list[Instance]:
@@ -248,22 +277,55 @@ def _addresses(node: Json, service: Json) -> ServiceAnswer:
     )
 
 
+def _existence_notes(
+    client: Client,
+    parsed_name: Name | None,
+    instances: Sequence[Instance],
+    status: str,
+    settings: Json,
+) -> Iterator[str]:
+    """Yield whether the name does not exist, or ACLs hide it from DNS or from the caller."""
+    has_acls, is_missing = bool(settings.get("ACLsEnabled")), status == "NXDOMAIN"
+    unless_hidden = ", or your ACL token cannot read it" if has_acls else ""
+    match parsed_name:
+        case ServiceName(service) if not instances:
+            mesh = " in the service mesh" if service.startswith(CONNECT) else ""
+            name = service.removeprefix(CONNECT)
+            if has_acls and status == "NOERROR":
+                yield f"Your ACL token cannot read the instances of service {name}."
+            else:
+                yield f"No instance of service {name} is registered{mesh}{unless_hidden}."
+        case ServiceName() if has_acls:
+            if any(one.is_hidden or (is_missing and not one.reasons) for one in instances):
+                yield ACL_ADVICE
+        case NodeName(node) if is_missing:
+            if has_acls and _node_exists(client, parsed_name):
+                yield f"Node {node} exists, but ACLs hide it from DNS. {ACL_ADVICE}"
+            else:
+                yield f"No node is named {node}{unless_hidden}."
+        case QueryName(query) if is_missing:
+            yield f"No prepared query is named {query}, or it matches no instance."
+            if has_acls:
+                yield f"If the query has no token of its own: {ACL_ADVICE}"
+        case _:
+            pass
+
+
+def _node_exists(client: Client, name: NodeName) -> bool:
+    query = [("dc", name.datacenter)] if name.datacenter else []
+    with failing("Error retrieving the node"):
+        return client.get(f"/v1/catalog/node/{path_segment(name.node)}", query) is not None
+
+
 def _notes(
     parsed_name: Name | None, instances: Sequence[Instance], status: str, settings: Json
 ) -> Iterator[str]:
-    """Yield additional explanations of the DNS response, such as why it is empty."""
+    """Yield additional explanations of the DNS response, such as its size limits."""
     answered = sum(not instance.reasons for instance in instances)
     match parsed_name:
         case None if status == "REFUSED":
             yield "The name is outside the agent's domains, and no recursors are configured."
-        case ServiceName(service) if not instances:
-            mesh = " in the service mesh" if service.startswith(CONNECT) else ""
-            yield f"No instance of service {service.removeprefix(CONNECT)} is registered{mesh}."
-        case NodeName(node) if status == "NXDOMAIN":
-            yield f"No node is named {node}."
-        case QueryName(query) if status == "NXDOMAIN":
-            yield f"No prepared query is named {query}, or it matches no instance."
-        case QueryName(query):
+        case QueryName(query) if status != "NXDOMAIN":
             path = f"/v1/query/{path_segment(query)}/explain"
             yield f"A prepared query selects the instances: see GET {path}."
         case _:

@@ -139,8 +139,11 @@ def service_report(found: dict[str, Json]) -> Iterator[str]:
             yield ""
         yield _headline(instance)
         excluding = [check for check in instance["Checks"] if check["Excludes"]]
+        # Older agents do not send this field.
+        if hidden := instance.get("HiddenByACLs"):
+            yield f"  because {hidden}"
         for position, check in enumerate(excluding):
-            yield f"  {'and' if position else 'because'} {_describe_check(check, found)}"
+            yield f"  {'and' if position or hidden else 'because'} {_describe_check(check, found)}"
             if check["Kind"] != "member":
                 yield from _output(check)
                 yield from _history(check)

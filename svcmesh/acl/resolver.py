@@ -61,6 +61,8 @@ UNKNOWN: Final = ResolvedToken("unknown token", Authorizer(()))
 """Stands in for an unknown token while ACLs are not enforced."""
 NOT_FOUND_YET: Final = ResolvedToken(ANONYMOUS_ACCESSOR, Authorizer(()))
 """Stands in for the anonymous token while ACLs are not enforced and it cannot be resolved."""
+DNS_DENIAL_S: Final = 900.0
+"""How long diagnostics report that ACLs hid a name from DNS."""
 LENIENT_MAX: Final = 10_000
 DENIED: Final = "Permission denied"
 NOT_FOUND: Final = "ACL not found"
@@ -192,6 +194,8 @@ class AclResolver:
         self._version = 0
         """Incremented whenever cached responses are invalidated."""
         self._has_hidden = False
+        self._dns_denial: tuple[RequiredAccess, float] | None = None
+        """The permission whose lack last hid a name from DNS, and when."""
         """Whether results were hidden from a tokenless client since the last invalidation."""
         self.tokens, self._source = tokens, source
         self._recovery = ResolvedToken("agent-master-token", _recovery_authorizer(node_name))
@@ -326,7 +330,16 @@ class AclResolver:
 
     def hide_from_dns(self, need: RequiredAccess) -> None:
         """Record that ACLs hid all results from a DNS client."""
+        self._dns_denial = need, time.monotonic()
         self._hide_from_watched(self.dns, need, "a DNS query")
+
+    def missing_for_dns(self) -> RequiredAccess | None:
+        """Return a permission that a recent DNS query needed and the DNS token still lacks."""
+        if self._dns_denial is None or (authorizer := self.dns.authorizer) is None:
+            return None
+        need, at = self._dns_denial
+        is_recent = time.monotonic() - at < DNS_DENIAL_S
+        return need if is_recent and not authorizer.allows(*need) else None
 
     def _hide_from_watched(
         self, watcher: AgentTokenWatcher, need: RequiredAccess, operation: str

@@ -261,6 +261,7 @@ class DiagnosticsCollector:
             # Older agents report this only to servers, not in a gossip tag.
             not_enforcing={*member_summary.not_enforcing, *self.access.lenient()},
             token_errors=self.access.problems,
+            missing_for_dns=self.access.resolver.missing_for_dns(),
         )
 
     async def _access(self, member_summary: MemberSummary) -> AclFacts | None:

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from gossip.serf.events import MemberStatus
 from gossip.swim.history import StateChange
+from svcmesh.acl.denials import PermissiveAuthorizer
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.api.common.authorization import is_token_unresolved, result_filter_of
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
@@ -22,6 +23,7 @@ from svcmesh.api.components import Call
 from svcmesh.api.problems import PROBLEMS_SHOWN, list_problems, problems_json
 from svcmesh.catalog.view.change_log import Change
 from svcmesh.catalog.view.queries import QueryRow
+from svcmesh.catalog.view.rows import ServiceRow
 from svcmesh.cluster.lan import suspicion_text
 from svcmesh.diagnostics.doctor import MemberReport, MemberStatusReport
 from svcmesh.diagnostics.instances import ExplainedCheck, ExplainedInstance
@@ -105,6 +107,8 @@ async def doctor(call: Call) -> Response:
         "Encryption": report.key,
         "Members": [_member_json(member) for member in members],
         "HiddenMembers": len(report.members) - len(members),
+        # A cluster without servers is valid, so this is not a problem.
+        "HasServers": components.upstream is not None or bool(components.store.known_servers()),
     }
     return await json_response(call, body)
 
@@ -156,9 +160,13 @@ def _step_json(at_utc: float, step: StateChange, acl_filter: ResultFilter) -> di
 
 
 async def why_service(call: Call) -> Response:
-    """Explain the health of the service instances whose ID or service name is in the path."""
+    """Explain the health of the service instances whose ID or service name is in the path.
+
+    With `?by-name`, the path is not compared with IDs.
+    """
     components, acl_filter = call.components, result_filter_of(call)
-    found = await components.explainer.instances(call.rest, acl_filter)
+    matches_id = call.param("by-name") is None
+    found = await components.explainer.instances(call.rest, acl_filter, matches_id=matches_id)
     if not found:
         raise ApiError(404, f'No service has the instance ID or name "{call.rest}"')
     problems = await components.findings.problems(acl_filter)
@@ -187,6 +195,7 @@ def _instance_json(
     report = None if instance.is_external else call.components.doctor.why(instance.node)
     node = call.components.view.node(instance.node)
     row = None if node is None else node.services.get(instance.service_id)
+    hidden = "" if row is None else _acl_exclusion(call, row)
     matching = (
         {"ID": query.record.id, "Name": name}
         for name, query, selection in queries
@@ -199,12 +208,33 @@ def _instance_json(
         "Address": instance.address,
         "Port": instance.port,
         "External": instance.is_external,
-        "Answered": instance.is_answered,
+        "Answered": instance.is_answered and not hidden,
+        "HiddenByACLs": hidden,
         "Checks": [_check_json(check, acl_filter) for check in instance.checks],
         "Queries": [*islice(matching, QUERIES_SHOWN)],
         "MoreQueries": any(matching),
         "Member": None if report is None else member_status_json(instance.node, report, acl_filter),
     }
+
+
+def _acl_exclusion(call: Call, row: ServiceRow) -> str:
+    """Return why ACLs hide an instance from DNS, or "" if they do not.
+
+    DNS queries use the agent's DNS token, whose permissions may differ from the caller's.
+    """
+    resolver = call.components.acl_resolver
+    if resolver is None:
+        return ""
+    authorizer = resolver.dns.authorizer
+    if authorizer is None:
+        return "the agent's ACL token for DNS cannot be resolved"
+    if isinstance(authorizer, PermissiveAuthorizer):
+        return ""  # It allows every read, and asking it would record a denial.
+    dns_filter = ResultFilter(authorizer)
+    if dns_filter.instances is None or dns_filter.instances(row):
+        return ""
+    need = dns_filter.missing_for(row)
+    return f'the agent\'s ACL token for DNS lacks {need.resource.value}:read on "{need.name}"'
 
 
 def _check_json(check: ExplainedCheck, acl_filter: ResultFilter) -> dict[str, object]:

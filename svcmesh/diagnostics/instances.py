@@ -69,7 +69,7 @@ class ExplainedInstance(Struct, frozen=True):
 
     @property
     def is_answered(self) -> bool:
-        """Whether DNS results include the instance."""
+        """Whether the instance is healthy enough for DNS results. ACLs may still hide it."""
         return not any(check.excludes for check in self.checks)
 
 
@@ -121,12 +121,16 @@ class Explainer:
         """Scan the catalog for instances whose checks do not test their advertised port."""
         return await run_sliced(find_port_mismatches(self._view))
 
-    async def instances(self, name: str, result_filter: ResultFilter) -> list[ExplainedInstance]:
+    async def instances(
+        self, name: str, result_filter: ResultFilter, *, matches_id: bool = True
+    ) -> list[ExplainedInstance]:
         """Explain the instances with service ID `name` or, if none, with service name `name`.
 
-        Instances that are excluded from DNS come first.
+        Instances that are excluded from DNS come first. Without `matches_id`, `name` is only
+        compared with service names.
         """
-        by_id = [row for node in self._view.nodes() if (row := node.services.get(name))]
+        nodes = self._view.nodes() if matches_id else ()
+        by_id = [row for node in nodes if (row := node.services.get(name))]
         rows: Sequence[ServiceRow] = by_id or self._view.service(name)
         visible = filter(result_filter.instances, rows)
         # A node can be removed while other instances are being explained.

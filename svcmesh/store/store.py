@@ -167,6 +167,8 @@ class ConsistentStore:
         """Return why this agent reaches no server although a leader may exist, or ""."""
         if self.server is not None:
             return self.server.cluster.isolation_reason
+        if not self._servers.known():
+            return "this agent knows of no server: start an agent with -server, or join one"
         return "" if (silent := self._diagnose_failed_servers()) is None else silent.cause
 
     async def unreachable_servers(self) -> dict[str, str]:

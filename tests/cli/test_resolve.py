@@ -120,3 +120,34 @@ def test_cname_that_needs_recursors_is_explained(run: Run, agent: dict[str, obje
     assert "Set `recursors`" in run("resolve", "db.node.svcmesh").out
     agent["DNSRecursors"] = ["192.0.2.53:53"]
     assert "recursors" not in run("resolve", "db.node.svcmesh").out
+
+
+def test_instance_that_acls_hide_from_dns_has_a_reason(
+    run: Run, api: StubApi, agent: dict[str, object]
+) -> None:
+    agent["ACLsEnabled"] = True
+    api.answer("/v1/health/service/web", [instance(1), instance(2)])
+    explained = [{"Node": "n2", "ServiceID": "web-2", "HiddenByACLs": "denied"}]
+    api.answer("/v1/agent/why/service/web", {"Instances": explained})
+
+    assert reasons(run, "web") == {"web-1": [], "web-2": ["denied"]}
+    assert "set-agent-token dns" in run("resolve", "web").out
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("n9.node.svcmesh", "Node n9 exists, but ACLs hide it from DNS"),
+        ("web", "Your ACL token cannot read the instances of service web."),
+        ("api", "set-agent-token dns"),
+    ],
+)
+def test_difference_between_dns_and_the_api_is_attributed_to_acls(
+    run: Run, api: StubApi, agent: dict[str, object], name: str, text: str
+) -> None:
+    agent["ACLsEnabled"] = True
+    api.answer("/v1/catalog/node/n9", {"Services": {}})
+    api.answer("/v1/health/service/web", [])
+    api.answer("/v1/health/service/api", [instance(1)])
+
+    assert text in run("resolve", name).out

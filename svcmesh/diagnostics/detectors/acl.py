@@ -7,7 +7,7 @@ from typing import Final
 from msgspec import Struct
 
 from svcmesh.acl.agent_tokens import TokenKind
-from svcmesh.acl.authorizer import Resource
+from svcmesh.acl.authorizer import RequiredAccess, Resource
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.member_summary import MemberSummary
 from svcmesh.diagnostics.problems import Problem, ProblemSource, Severity, Subject
@@ -49,6 +49,8 @@ class AclFacts(Struct, frozen=True, kw_only=True):
     replication_failure: AclReplicationFailure | None = None
     token_errors: Sequence[str] = ()
     """Messages that explain why this agent may be unable to resolve tokens."""
+    missing_for_dns: RequiredAccess | None = None
+    """A permission that the DNS token lacks, which recently hid a queried name."""
 
 
 def access_problems(facts: AclFacts, result_filter: ResultFilter, name: str) -> Iterator[Problem]:
@@ -97,6 +99,13 @@ def access_problems(facts: AclFacts, result_filter: ResultFilter, name: str) -> 
             Severity.WARNING if expiry_utc else Severity.DEGRADED,
             f"its token acl.tokens.{kind} {when}",
             f"Set a token that does not expire: `svcmesh acl set-agent-token {kind} SECRET`.",
+        )
+    if (need := facts.missing_for_dns) is not None:
+        named = f' on "{need.name}"' if result_filter.may_read(need.resource, need.name) else ""
+        yield agent.warning(
+            f"ACLs hid a name from DNS: the token for DNS lacks {need.resource.value}:read{named}",
+            "Unless that is intended, set a token that can read services and nodes: "
+            "`svcmesh acl set-agent-token dns SECRET`.",
         )
     # An expired agent token causes these errors, and has already been reported.
     has_expired = facts.token_expiry_utc.get(TokenKind.AGENT) == 0.0

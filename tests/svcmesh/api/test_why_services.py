@@ -1,5 +1,8 @@
 """`/v1/agent/why/service/...`."""
 
+from unittest.mock import MagicMock
+
+from svcmesh.acl.authorizer import Authorizer
 from svcmesh.api.why import QUERIES_SHOWN
 from svcmesh.catalog.records import (
     CheckRecord,
@@ -96,3 +99,13 @@ async def test_prepared_query_list_of_an_instance_is_truncated(
         agent.change(ExternalNode(""), query)
     (found,) = (await client.get("/v1/agent/why/service/web-1")).json["Instances"]
     assert (len(found["Queries"]), found["MoreQueries"]) == (QUERIES_SHOWN, True)
+
+
+async def test_instance_that_the_dns_token_cannot_read_is_not_answered(
+    client: Client, agent: FakeAgent
+) -> None:
+    agent.change(OWNER, ServiceRecord("web-1", "web", port=80))
+    agent.acl_resolver = MagicMock(dns=MagicMock(authorizer=Authorizer(())))
+    (found,) = (await client.get("/v1/agent/why/service/web?by-name")).json["Instances"]
+    assert not found["Answered"]
+    assert found["HiddenByACLs"].endswith('lacks service:read on "web"')

@@ -5,7 +5,7 @@ import pytest
 from msgspec.structs import replace
 
 from svcmesh.acl.agent_tokens import TokenKind
-from svcmesh.acl.authorizer import EVERYTHING, Authorizer
+from svcmesh.acl.authorizer import EVERYTHING, AccessLevel, Authorizer, RequiredAccess, Resource
 from svcmesh.acl.resolver import UNKNOWN, AclResolver, AclUnavailableError, ResolvedToken
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.detectors.acl import AclFacts, AclReplicationFailure, access_problems
@@ -119,3 +119,9 @@ def test_expired_agent_token_is_reported_once() -> None:
         len(detect(AclFacts(token_expiry_utc={TokenKind.AGENT: 5.0}, token_errors=["no right"])))
         == 2
     )
+
+
+def test_name_that_acls_hid_from_dns_is_shown_only_to_callers_that_can_read_it() -> None:
+    facts = AclFacts(missing_for_dns=RequiredAccess(Resource.SERVICE, AccessLevel.READ, "web"))
+    assert detect(facts)[0].text.endswith('lacks service:read on "web"')
+    assert detect(facts, Authorizer(()))[0].text.endswith("lacks service:read")
