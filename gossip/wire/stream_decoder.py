@@ -189,7 +189,13 @@ class StreamDecoder:
         first = yield from source.read(1)
         if first[0] != message_types.ENCRYPT:
             if self._keyring is not None and self._pool.verify_incoming:
-                detail = _described(first[0], source.buffer, "the sender has no gossip key")
+                is_gossip = first[0] in (*_REQUESTS, *_REPLIES, message_types.COMPRESS)
+                otherwise = (
+                    "the sender has no gossip key"
+                    if is_gossip
+                    else f"expected gossip, got byte {first[0]:#04x}"
+                )
+                detail = _described(first[0], source.buffer, otherwise)
                 raise StreamLayerError(reasons.NOT_ENCRYPTED, detail)
             source.buffer[:0] = first
             return source

@@ -1,5 +1,6 @@
 """Detects gossip pool problems: isolation, failed joins, and duplicate node names or IDs."""
 
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
@@ -80,7 +81,7 @@ def pool_problems(facts: PoolFacts, name: str, result_filter: ResultFilter) -> I
         yield agent.degraded(
             "cannot reach any other agent, and serves only its local state",
             _join_advice(facts.joins)
-            or "Check the network, and that retry_join lists a running agent.",
+            or "Check the network, and that retry_join lists a running agent's gossip port.",
             since_utc=facts.since_utc,
             causes=failures,
         )
@@ -138,22 +139,38 @@ def duplicate_id_problems(
 _COPIED: Final = (
     "The data_dir may have been copied. Delete node-id from one copy and restart there."
 )
+_GOSSIP_PORT: Final = (
+    "A join address needs the other agent's gossip port: by default 8301, or 8302 for "
+    "retry_join_wan."
+)
+_NO_KEY_HERE: Final = "The other agents have a gossip key, but it does not. Set encrypt."
+_NO_KEY_THERE: Final = "It has a gossip key, but the other agents do not. Check encrypt."
 _JOIN_ADVICE: Final = {
-    "decrypt": "Its gossip key differs from the cluster's. Correct encrypt, delete "
-    "serf/local.keyring in its data_dir (which takes precedence), and restart it.",
-    "not-encrypted": "It has a gossip key, but the other agents do not. Check encrypt.",
+    "expected gossip, got|unknown-type": f"That port does not serve gossip. {_GOSSIP_PORT}",
+    "decrypt-failed|bad-encryption|could decrypt": "Its gossip key differs from the cluster's. "
+    "Correct encrypt, delete serf/local.keyring in its data_dir (which takes precedence), and "
+    "restart it.",
+    # In a remote error, the sender is this agent.
+    "remote error: not-encrypted": _NO_KEY_HERE,
+    "remote error: unexpectedly-encrypted": _NO_KEY_THERE,
+    "not-encrypted": _NO_KEY_THERE,
+    "unexpectedly-encrypted": _NO_KEY_HERE,
     "conflicting node ID": _COPIED,
     "wrong datacenter": "Set datacenter to match the other agents. To join servers in a different "
     "datacenter, use retry_join_wan.",
+    r"tcp \S+:(8300|850[0-3]|8600): ": "By default, that port is for RPC, HTTP, gRPC or DNS. "
+    f"{_GOSSIP_PORT}",
+    "connection closed": "The other side closed the connection without a gossip reply. Check the "
+    f"port, and that agent's log. {_GOSSIP_PORT}",
 }
-"""Advice for a failed join, keyed by a substring of the error."""
+"""Advice for a failed join, keyed by a regular expression for the error. The first match wins."""
 
 
 def _join_advice(joins: Sequence[JoinFacts]) -> str:
     """Return advice for one of the join errors, or an empty string if none is recognized."""
     matches = (
         advice
-        for fragment, advice in _JOIN_ADVICE.items()
-        if any(fragment in join.reason for join in joins)
+        for pattern, advice in _JOIN_ADVICE.items()
+        if any(re.search(pattern, join.reason) for join in joins)
     )
     return next(matches, "")

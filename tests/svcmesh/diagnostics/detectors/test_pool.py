@@ -80,3 +80,21 @@ def test_agent_that_lost_its_name_or_id_reports_the_holder() -> None:
     assert text.startswith("n1: the agent at 10.0.0.3:8301 has the same node name")
     (text,) = messages(PoolFacts(is_ready=False, id_holder_name="n3"))
     assert text.startswith("n1: n3 has the same node ID")
+
+
+@pytest.mark.parametrize(
+    ("why", "advice"),
+    [
+        ("read tcp h:80: not-encrypted: expected gossip, got 'HTTP/1.1 400'", "not serve gossip"),
+        ("read tcp h:80: unknown-type: type 21 in a stream", "not serve gossip"),
+        ("read tcp h:8600: i/o timeout", "by default 8301"),
+        ("read tcp h:9300: connection closed", "by default 8301"),
+        ("read tcp h:8301: not-encrypted: the sender has no gossip key", "other agents do not"),
+        ("remote error: not-encrypted: the sender has no gossip key", "Set encrypt"),
+        ("read tcp h:8301: unexpectedly-encrypted: the stream is encrypted", "Set encrypt"),
+        ("lookup decrypt.example: no such host", "Check the network"),
+    ],
+)
+def test_join_advice_distinguishes_the_port_from_the_gossip_key(why: str, advice: str) -> None:
+    (text,) = messages(PoolFacts(is_alone=True, joins=[JoinFacts("the cluster", why, 100.0)]))
+    assert advice in text
