@@ -8,6 +8,10 @@ from .flags import command, flag, reject_empty_arguments
 from .output import echo
 
 EXPIRED_STATUS: Final = 2
+FRAGMENT_HINT: Final = (
+    "validate checks an agent's complete configuration. If this is only a part of it, such as a "
+    "service definition, pass the whole configuration directory."
+)
 
 
 @command(arguments="FILE_OR_DIRECTORY...")
@@ -39,7 +43,8 @@ def validate(
         # This also validates the content of the certificate files.
         certificates = TlsMaterial(tls_settings(config)).certificates
     except ConfigError as error:
-        raise CommandError(f"Config validation failed: {error}") from None
+        hint = f"\n{FRAGMENT_HINT}" if str(error) == "data_dir cannot be empty" else ""
+        raise CommandError(f"Config validation failed: {error}{hint}") from None
     for warning in config.warnings:
         echo(warning, err=True)
     now = datetime.now(UTC)

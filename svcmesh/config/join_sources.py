@@ -4,10 +4,12 @@
 """
 
 import shlex
+from collections.abc import Mapping
 from typing import Final
 
 from msgspec import Struct
 
+from gossip.driver.joins import TargetError, split_target
 from svcmesh.errors import ConfigError
 
 EXEC: Final = "exec="
@@ -65,6 +67,24 @@ def without_secrets(text: str) -> str:
         return text if len(words) < 2 else f"{EXEC}{words[0]} hidden"
     provider = next((word for word in words if word.startswith(PROVIDER)), None)
     return text if provider in (None, f"{PROVIDER}k8s") else f"{provider} hidden"
+
+
+def join_address_problem(address: str, other_ports: Mapping[int, str]) -> str:
+    """Return why a plain join address probably cannot work, or "".
+
+    `other_ports` has the setting names of this agent's ports that do not serve the pool to join.
+    """
+    if "," in address:
+        return "has a comma: make each address a separate list item"
+    if "://" in address:
+        return "is a URL: expected HOST or HOST:PORT, with the gossip port"
+    try:
+        _, port = split_target(address, default_port=0)
+    except TargetError:
+        return "is invalid: expected HOST or HOST:PORT, with a port from 1 to 65535"
+    if port and port in other_ports:
+        return f"has the port of {other_ports[port]}: expected the gossip port"
+    return ""
 
 
 def parse_join_source(text: str, *, at: str) -> Program | Pods | None:

@@ -12,7 +12,7 @@ from uuid import UUID
 from svcmesh.config.address_templates import expand
 from svcmesh.config.consul import resolve_consul
 from svcmesh.config.interfaces import InterfaceAddress
-from svcmesh.config.join_sources import parse_join_source
+from svcmesh.config.join_sources import join_address_problem, parse_join_source
 from svcmesh.config.network import (
     UNIX,
     check_listeners,
@@ -185,10 +185,10 @@ class Resolver:
             **tls,
             **resolve_consul(self._values, datacenter=self._datacenter(), data_dir=data_dir),
             "ports": ports,
-            "start_join": self._join_addresses("start_join"),
-            "retry_join": self._join_addresses("retry_join"),
-            "start_join_wan": self._join_addresses("start_join_wan"),
-            "retry_join_wan": self._join_addresses("retry_join_wan"),
+            "start_join": self._join_addresses("start_join", ports),
+            "retry_join": self._join_addresses("retry_join", ports),
+            "start_join_wan": self._join_addresses("start_join_wan", ports),
+            "retry_join_wan": self._join_addresses("retry_join_wan", ports),
             "leave_on_terminate": self._values.boolean("leave_on_terminate", not server),
             "restart_wait": self._values.all.get("restart_wait"),
             "skip_leave_on_interrupt": self._values.boolean("skip_leave_on_interrupt", server),
@@ -421,14 +421,22 @@ class Resolver:
             found[tag] = addresses[0]
         return found
 
-    def _join_addresses(self, path: str) -> tuple[str, ...]:
+    def _join_addresses(self, path: str, ports: Ports) -> tuple[str, ...]:
+        names = ["server", "http", "https", "dns", "grpc", "grpc_tls"]
+        if self._values.boolean("server"):
+            names.append("serf_lan" if path.endswith("_wan") else "serf_wan")
+        other_ports = {getattr(ports, name): f"ports.{name}" for name in names}
         addresses = self._values.texts(path)
         found: list[str] = []
         for address in addresses:
             if parse_join_source(address, at=path) is not None:
                 found.append(address)
-            else:
-                found += expand(address, self._host_addresses, at=path).split()
+                continue
+            for target in expand(address, self._host_addresses, at=path).split():
+                found.append(target)
+                # Not an error, because the agent can join through the other addresses.
+                if problem := join_address_problem(target, other_ports):
+                    self._warnings.append(f'{path}: "{target}" {problem}')
         return tuple(found)
 
     def _ports(self, tls: Mapping[str, object]) -> Ports:

@@ -217,12 +217,10 @@ class _FileReader:
     def _unknown(self, prefix: str, key: str, path: str) -> None:
         if path in DEFINITIONS:
             return
-        from difflib import get_close_matches  # rarely needed
+        from svcmesh.config.suggestions import key_hint  # rarely needed
 
         known = [*BY_KEY, *GROUPS, *UNSUPPORTED_BY_PATH, *DEFINITIONS]
-        close = get_close_matches(path, known, n=1, cutoff=0.8)
-        hint = f" (did you mean {close[0]}?)" if close else ""
-        self.problems.append(f"invalid config key {prefix}{key}{hint}")
+        self.problems.append(f"invalid config key {prefix}{key}{key_hint(path, known)}")
 
     def _one(self, raw: object, read: Callable[..., None], *, where: str) -> None:
         # Differs from Consul, which rejects repeated `service { }` blocks.

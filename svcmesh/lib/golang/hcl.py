@@ -105,7 +105,7 @@ class Scanner:
             return Token(TokenType.IDENT, ident[0], ident[0], at)
         if text.startswith("/*", at):
             raise self.error(at, "comment not terminated")
-        raise self.error(at, "illegal char")
+        raise self.error(at, f"illegal char {_describe_illegal(text[at])}")
 
     def _number(self, text: str, at: int) -> int | float:
         digits = text.removeprefix("-")
@@ -276,3 +276,13 @@ class _Parser:
                 )
         self._advance()
         return items
+
+
+def _describe_illegal(char: str) -> str:
+    """Name a character that cannot start a token. Pasted text often has invisible ones."""
+    from unicodedata import name  # rarely needed
+
+    shown = f"U+{ord(char):04X} ({name(char, 'unnamed').lower()})"
+    if char in "'`" or "QUOTATION MARK" in name(char, ""):
+        return f'{shown}: strings need straight double quotes (")'
+    return f"{shown}: replace it with a plain space" if char.isspace() else shown

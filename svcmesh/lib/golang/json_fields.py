@@ -6,6 +6,7 @@ the field's full path.
 """
 
 import json
+import re
 from collections.abc import Mapping
 from functools import lru_cache
 from typing import Final, TypeVar
@@ -32,6 +33,8 @@ _GO_TYPES: Final = {
     "object": "struct",
 }
 """Go type names for API errors, keyed by the type names used in configuration file errors."""
+
+_WORD_START: Final = re.compile(r"(?<=[a-z])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])")
 
 KEY_CHARS_MAX: Final = 64
 """Longer keys cannot name a field, so they are not normalized or cached."""
@@ -93,6 +96,8 @@ class JsonFields:
             FieldError: `value` is neither an object nor null.
         """
         self.options, self._at, self._snake = options, at, options.accepts_snake_case
+        self._known: list[str] = []
+        """The fields that the reader has asked for, to suggest one for a misspelled key."""
         self._unread: dict[str, tuple[str, object]] = {
             _normalize_key(key, self._snake) if len(key) <= KEY_CHARS_MAX else key: (key, inner)
             for key, inner in self._checked(value, dict, "object", "").items()
@@ -113,8 +118,15 @@ class JsonFields:
                 continue
             if self.options.where:
                 path = ".".join(filter(None, (self.options.where, self._at, key)))
-                raise FieldError(f"invalid config key {path}")
+                raise FieldError(f"invalid config key {path}{self._suggestion(key)}")
             raise FieldError(f'{self.options.failed}: json: unknown field "{key}"')
+
+    def _suggestion(self, key: str) -> str:
+        from difflib import get_close_matches  # rarely needed
+
+        known = [_WORD_START.sub("_", name).lower() for name in self._known]
+        close = get_close_matches(key.lower(), known, n=1, cutoff=0.7)
+        return f" (did you mean {close[0]}?)" if close and self._snake else ""
 
     def reject_unsupported(self, features: Mapping[str, tuple[str, ...]]) -> None:
         """Consume the fields of unsupported features, and check that they are empty.
@@ -144,6 +156,7 @@ class JsonFields:
 
     def has(self, key: str) -> bool:
         """Return whether an unread field is present, even if it is null, without consuming it."""
+        self._known.append(key)
         return _normalize_key(key, self._snake) in self._unread
 
     def is_string(self, key: str) -> bool:
@@ -156,6 +169,7 @@ class JsonFields:
 
     def raw(self, key: str) -> object:
         """Read a field of any type. Return None if it is absent."""
+        self._known.append(key)
         return self._unread.pop(_normalize_key(key, self._snake), ("", None))[1]
 
     def string(self, key: str) -> str:
