@@ -44,7 +44,8 @@ def run(config: AgentConfig) -> int:
 
     As in Consul, the code is 0 after a graceful leave, and 1 after a failure or a stop without
     leaving. Under a service manager, a signal that is configured not to leave gives 0, and a
-    configuration error gives 78 (see `startup_exit_code`). Stopping a standby agent gives 0.
+    configuration error gives 78 (see `startup_exit_code`). Stopping a standby agent or a `-dev`
+    agent gives 0.
     """
     console = AsyncLogSink(StandardOutput())
     console.write_text("==> Starting svcmesh agent...")
@@ -188,7 +189,7 @@ class _Process:
                 logger.info("Graceful shutdown disabled. Exiting")
                 await agent.announce_restart()
                 # Consul exits with 1 here, but a service manager would treat that as a failure.
-                return 0 if is_managed() else 1
+                return 0 if is_managed() or config.dev else 1
             leaving = asyncio.ensure_future(agent.leave())
             leaving.add_done_callback(_log_failure)
             # A second signal, other than SIGHUP, aborts the leave.
