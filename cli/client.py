@@ -153,6 +153,17 @@ class Client:
         """
         return self.read(path, query, shape).value
 
+    def is_missing(self, path: str, query: Parameters = ()) -> bool:
+        """Return True if a GET request gets a 404 or an empty list, and False if it fails.
+
+        The API reports success for deleting an object that does not exist, so commands ask first.
+        """
+        try:
+            with self._request("GET", path, query, None, TIMEOUT_S) as response:
+                return response.read(SHOWN_BYTES).strip() == b"[]"
+        except ApiError as error:
+            return isinstance(error, NotFoundError)
+
     def read(
         self,
         path: str,

@@ -90,6 +90,7 @@ def delete(
     if not (kind and name):
         raise FlagError(f"Missing required '-{'name' if kind else 'kind'}' flag")
     query = [("cas", str(modify_index))] if cas else []
+    is_missing = client.is_missing(_path(kind, name))
     with failing(f"Error deleting config entry {kind}/{name}"):
         deleted = client.send("DELETE", _path(kind, name), query)
     if deleted is False:
@@ -97,6 +98,8 @@ def delete(
     if cas and deleted is not True:
         echo("Warning: the agent is too old for -cas, and did not compare the index", err=True)
     echo(f"Config entry deleted: {kind}/{name}")
+    if is_missing:
+        echo(f"Nothing was deleted: there is no config entry {kind}/{name}", err=True)
 
 
 def _path(*segments: str | None) -> str:

@@ -24,6 +24,7 @@ F = TypeVar("F", bound=Callable[..., object])
 FLAGS_MAX: Final = 2**64 - 1
 EXACT: Final = ("exact", "")
 """Query parameter that preserves key bytes that are not valid UTF-8."""
+ONE_LEVEL: Final = (("keys", ""), ("separator", "/"))
 
 kv: Final = LazyGroup("kv", purpose="Read and write the KV store.")
 
@@ -142,11 +143,18 @@ def delete(
     failure = "Error deleting key"
     if recurse or cas:
         failure = f"Error! Did not delete {'prefix' if recurse else 'key'}"
+    is_missing = client.is_missing(key_path(key), ONE_LEVEL if recurse else ())
     with failing(f"{failure} {key}"):
         is_done = client.send("DELETE", key_path(key), query)
     if cas and not is_done:
         raise CommandError(f"Error! Did not delete key {key}: CAS failed")
     echo(f"Success! Deleted {'keys with prefix' if recurse else 'key'}: {key}")
+    if is_missing:
+        text = f"Nothing was deleted: no key {'begins with' if recurse else 'is named'} {key}"
+        prefix = f"{key.removesuffix('/')}/"
+        if not (recurse or client.is_missing(key_path(prefix), ONE_LEVEL)):
+            text += f". To delete the keys under it, use -recurse {prefix}"
+        echo(text, err=True)
 
 
 @kv.subcommand("Export the keys under a prefix as JSON", arguments="[KEY or PREFIX]")
@@ -199,13 +207,18 @@ def _parse_export(text: bytes) -> list[tuple[str, int, str]]:
         ValueError: `text` is not JSON, or a field has the wrong type.
     """
     # Lazy import: only `kv import` needs it.
-    from svcmesh.lib.golang.json_fields import JsonFields, json_kind
+    from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields, json_kind
 
     entries = parse_json(text)
     if entries is not None and not isinstance(entries, list):
         raise ValueError(f"json: cannot unmarshal {json_kind(entries)} into a list of keys")
-    rows = [JsonFields(entry) for entry in entries or []]
-    return [(row.string("key"), row.integer("flags"), row.string("value")) for row in rows]
+    rows = []
+    for number, entry in enumerate(entries or [], 1):
+        where = f"entry {number}"
+        key = JsonFields(entry, DecodeOptions(where=where)).string("key")
+        row = JsonFields(entry, DecodeOptions(where=f'{where} (key "{key}")'))
+        rows.append((key, row.integer("flags"), row.string("value")))
+    return rows
 
 
 def _write(

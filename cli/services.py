@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from svcmesh.lib.golang.urls import path_segment
+from svcmesh.lib.phrases import join_truncated
 
 from .client import READER, Client, failing, require_local_datacenter
 from .errors import ApiError, CommandError
@@ -19,6 +20,7 @@ from .tables import FORMAT, print_json
 if TYPE_CHECKING:
     from svcmesh.services.definitions.services import ServiceDefinition
 
+INSTANCES_SHOWN: Final = 5
 STDIN: Final = "-"
 """The file name that reads JSON from standard input. Consul's CLI does not support this."""
 
@@ -124,27 +126,28 @@ def exported_services(client: Client = READER, as_json: bool = FORMAT) -> None:
 def _deregister(client: Client, service_id: str) -> None:
     # Escape the ID, because a value such as `..` would change the path.
     escaped = path_segment(service_id)
-    other_nodes = _other_nodes_with(client, escaped, service_id)
+    is_missing = client.is_missing(f"/v1/agent/service/{escaped}")
     with failing(f'Error deregistering service "{service_id}"'):
         client.send("PUT", f"/v1/agent/service/deregister/{escaped}")
+    # Standard output and the exit code are the same as in Consul, because scripts rely on them.
     echo(f"Deregistered service: {service_id}")
-    if other_nodes:
-        # Consul's CLI reports success without this hint.
-        nodes = ", ".join(other_nodes)
-        text = f"This agent had no such service, but it exists on {nodes}: add -node=NAME."
-        echo(text, err=True)
+    if is_missing:
+        text = f'Nothing was deregistered: this agent has no service with the ID "{service_id}".'
+        echo(f"{text}{_deregistration_hint(client, service_id)}", err=True)
 
 
-def _other_nodes_with(client: Client, escaped: str, service_id: str) -> list[str]:
-    """Return the nodes that have this service ID, or [] if the queried agent has it or fails."""
+def _deregistration_hint(client: Client, given: str) -> str:
+    """Return the flags for the instances whose ID or service name is `given`, or ""."""
     try:
-        found = client.get(f"/v1/agent/why/service/{escaped}")
+        found = client.get(f"/v1/agent/why/service/{path_segment(given)}")
     except ApiError:
-        return []  # the service does not exist, or the token cannot read it
-    nodes = [
-        instance["Node"] for instance in found["Instances"] if instance["ServiceID"] == service_id
+        return ""  # the service does not exist, or the token cannot read it
+    flags = [
+        f"-id={one['ServiceID']}"
+        + ("" if one["Node"] == found["AskedOf"] else f" -node={one['Node']}")
+        for one in found["Instances"]
     ]
-    return [] if found["AskedOf"] in nodes else nodes
+    return f" Did you mean: {join_truncated(sorted(flags, key=len), INSTANCES_SHOWN)}"
 
 
 def _load(files: tuple[str, ...]) -> "tuple[ServiceDefinition, ...]":

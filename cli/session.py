@@ -64,8 +64,11 @@ def create(
 def destroy(args: tuple[str, ...], client: Client = READER) -> None:
     """Destroy a session, releasing or deleting its keys. A missing session is not an error."""
     session_id = only_argument(args, "ID")
+    is_missing = client.is_missing(f"/v1/session/info/{path_segment(session_id)}")
     _send(f"destroy/{path_segment(session_id)}", client, "destroying")
     echo(f"Success! Destroyed session: {session_id}")
+    if is_missing:
+        echo(f"Nothing was destroyed: no session has the ID {session_id}", err=True)
 
 
 @session.subcommand("Renew a session's TTL", arguments="ID")

@@ -160,7 +160,19 @@ def test_delete(run: Run, api: StubApi, args: tuple[str, ...], path: str, text: 
     api.answer(path.partition("?")[0], True)
     result = run("kv", "delete", *args)
     assert (result.status, result.out, result.err) == (0, f"Success! {text}\n", "")
-    assert [(r.method, r.path) for r in api.requests] == [("DELETE", path)]
+    assert [(r.method, r.path) for r in api.requests][1:] == [("DELETE", path)]
+
+
+def test_deleting_a_prefix_without_recurse_says_that_nothing_was_deleted(
+    run: Run, api: StubApi
+) -> None:
+    api.answer("/v1/kv/a", "", status=404)
+    api.then("/v1/kv/a", True)
+    api.answer("/v1/kv/a/", ["a/b"])
+    result = run("kv", "delete", "a")
+    assert result.status == 0
+    assert result.err.startswith("Nothing was deleted")
+    assert "-recurse a/" in result.err
 
 
 def test_export_and_import_round_trip(run: Run, api: StubApi, tmp_path: Path) -> None:
@@ -206,13 +218,13 @@ def test_import_decodes_json_like_go(run: Run, api: StubApi, text: str, path: st
 @pytest.mark.parametrize(
     ("text", "why"),
     [
-        ('[{"key": 1}]', "cannot unmarshal number into Go struct field .key of type string"),
+        ('[{"key": 1}]', "entry 1.key: expected string, got number"),
         (
             '[{"key": "a", "flags": "1"}]',
-            "string into Go struct field .flags of type int",
+            'entry 1 (key "a").flags: expected int',
         ),
         ('{"key": "a"}', "cannot unmarshal object into a list"),
-        ("[1]", "cannot unmarshal number into"),
+        ("[1]", "entry 1: expected object"),
     ],
 )
 def test_import_with_wrong_types_writes_nothing(

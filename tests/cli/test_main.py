@@ -325,3 +325,7 @@ def test_tables_are_colored_on_a_terminal_and_plain_in_a_pipe(api: StubApi) -> N
     os.close(secondary)
     assert b"\x1b[32malive" in shown
     assert b"[::1]:8301" in shown
+
+
+def test_help_command_shows_the_help_of_a_subcommand(run: Run) -> None:
+    assert run("help", "kv", "put") == run("kv", "put", "-help")

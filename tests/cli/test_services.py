@@ -52,26 +52,29 @@ def test_files_are_registered_service_by_service(
 
 def test_deregister_reads_ids_from_a_file(run: Run, api: StubApi, web_file: str) -> None:
     api.answer("/v1/agent/service/deregister/web-1", "")
+    api.answer("/v1/agent/service/web-1", {})
     assert run("services", "deregister", web_file).out == "Deregistered service: web-1\n"
 
 
 def test_deregister_escapes_the_id(run: Run, api: StubApi) -> None:
+    api.answer("/v1/agent/service/a%2Fb%20c", {})
     api.answer("/v1/agent/service/deregister/a%2Fb%20c", "")
     result = run("services", "deregister", "-id=a/b c")
     assert (result.status, result.out) == (0, "Deregistered service: a/b c\n")
     assert (api.requests[-1].method, result.err) == ("PUT", "")
 
 
-@pytest.mark.parametrize(("queried", "has_hint"), [("n1", True), ("n2", False)])
-def test_deregister_hints_at_an_instance_on_a_different_node(
-    run: Run, api: StubApi, queried: str, has_hint: bool
+@pytest.mark.parametrize(("queried", "hint"), [("n1", "-id=web-1 -node=n2"), ("n2", "-id=web-1")])
+def test_deregistering_an_unknown_id_says_so_and_suggests_instances(
+    run: Run, api: StubApi, queried: str, hint: str
 ) -> None:
     instance = {"Node": "n2", "ServiceID": "web-1", "Service": "web"}
-    api.answer("/v1/agent/why/service/web-1", {"AskedOf": queried, "Instances": [instance]})
-    api.answer("/v1/agent/service/deregister/web-1", "")
-    result = run("services", "deregister", "-id=web-1")
-    assert result.out == "Deregistered service: web-1\n"
-    assert ("it exists on n2" in result.err) is has_hint
+    api.answer("/v1/agent/why/service/web", {"AskedOf": queried, "Instances": [instance]})
+    api.answer("/v1/agent/service/deregister/web", "")
+    result = run("services", "deregister", "-id=web")
+    assert (result.status, result.out) == (0, "Deregistered service: web\n")
+    assert result.err.startswith("Nothing was deregistered")
+    assert result.err.endswith(f"Did you mean: {hint}\n")
 
 
 @pytest.mark.parametrize(

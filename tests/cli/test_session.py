@@ -65,3 +65,10 @@ def test_info_and_list(run: Run, api: StubApi) -> None:
 def test_session_id_is_required(run: Run, api: StubApi, command: str) -> None:
     result = run("session", command)
     assert (result.status, result.err) == (1, "Missing ID argument\n")
+
+
+def test_destroying_an_unknown_session_says_so(run: Run, api: StubApi) -> None:
+    api.answer(f"/v1/session/info/{ID}", [])
+    api.answer(f"/v1/session/destroy/{ID}", True)
+    result = run("session", "destroy", ID)
+    assert (result.status, "Nothing was destroyed" in result.err) == (0, True)
