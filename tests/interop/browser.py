@@ -4,7 +4,6 @@ Each page records console errors and requests to other hosts.
 """
 
 import base64
-import fcntl
 import json
 import os
 import select
@@ -27,27 +26,22 @@ class Browser:
     """A Chromium process. Each `Page` is one of its tabs."""
 
     def __init__(self, directory: Path) -> None:
-        # Chromium expects descriptors 3 and 4, so move the pipes to higher numbers first.
-        reads, our_writes = (fcntl.fcntl(one, fcntl.F_DUPFD_CLOEXEC, 10) for one in os.pipe())
-        our_reads, writes = (fcntl.fcntl(one, fcntl.F_DUPFD_CLOEXEC, 10) for one in os.pipe())
-
-        def connect() -> None:
-            os.dup2(reads, 3)
-            os.dup2(writes, 4)
-
+        (reads, our_writes), (our_reads, writes) = os.pipe(), os.pipe()
         with (directory / "chromium.log").open("wb") as log:
             self._process = subprocess.Popen(
                 [
+                    # Chromium expects the pipes as descriptors 3 and 4. A `preexec_fn` could move
+                    # them, but needs a fork, which can hang once a test has used grpcio.
+                    *("sh", "-c", 'exec "$@" 3<&0 4>&1 0</dev/null 1>&2', "sh"),
                     *(require_program("chromium"), "--headless=new", "--remote-debugging-pipe"),
                     *("--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage"),
                     *("--no-first-run", "--disable-extensions", "--disable-background-networking"),
                     *("--hide-scrollbars", "--lang=en-GB", f"--user-data-dir={directory}/chromium"),
                     "about:blank",
                 ],
-                stdout=log,
+                stdin=reads,
+                stdout=writes,
                 stderr=log,
-                preexec_fn=connect,
-                pass_fds=(3, 4),
             )
         os.close(reads)
         os.close(writes)
