@@ -11,6 +11,7 @@ import socket
 import time
 from typing import Final, cast
 
+from dnsserver import query_log
 from dnsserver.addresses import client_host
 from dnsserver.config import ServerLimits
 from dnsserver.counters import DnsCounters
@@ -242,14 +243,18 @@ class TcpConnection(asyncio.BufferedProtocol):
         """Return the response to a message, or None if it is dropped or deferred."""
         response = self._listener.responder.respond_tcp(packet, now_utc, self._client)
         if response is None or isinstance(response, bytes):
+            if query_log.is_enabled():
+                query_log.log_query(packet, response, self._client, "tcp")
             return response
-        task = self._listener.deferred.start(self._finish(response))
+        task = self._listener.deferred.start(self._finish(packet, response))
         self._pending.add(task)
         task.add_done_callback(self._on_finished)
         return None
 
-    async def _finish(self, pending: Pending) -> None:
+    async def _finish(self, packet: bytes, pending: Pending) -> None:
         response = await self._listener.deferred.finish(pending)
+        if query_log.is_enabled():
+            query_log.log_query(packet, response, self._client, "tcp")
         if not self._transport.is_closing():
             self._transport.write(len(response).to_bytes(LENGTH_BYTES, "big") + response)
 

@@ -14,6 +14,7 @@ from fcntl import ioctl
 from ipaddress import ip_address
 from typing import Final
 
+from dnsserver import query_log
 from dnsserver.addresses import client_host
 from dnsserver.binding import Address
 from dnsserver.config import ServerLimits
@@ -78,6 +79,7 @@ class UdpListener:
         respond = (
             self._responder.respond_udp if self._limiter is None else self._respond_rate_limited
         )
+        is_logged = query_log.is_enabled()
         for number in range(self._limits.batch_queries):
             try:
                 # The extra byte reveals that a query is oversized.
@@ -94,10 +96,12 @@ class UdpListener:
                 self._counters.dropped["udp_receive"] += 1
                 break
             response = respond(packet, now_utc, host)
+            if is_logged and (response is None or isinstance(response, bytes)):
+                query_log.log_query(packet, response, host, "udp")
             if isinstance(response, bytes):
                 answered.append((response, client, ancillary))
             elif response is not None:
-                self._finish_later(response, client, ancillary)
+                self._finish_later(packet, response, client, ancillary)
             # Usually only one query is waiting, and FIONREAD is cheaper than a BlockingIOError.
             # Under load it is called only once per batch.
             if not number and ioctl(self._sock, termios.FIONREAD, _NO_PACKET) == _NO_PACKET:
@@ -120,9 +124,13 @@ class UdpListener:
                 self._counters.dropped["rate_limit"] += 1
                 return None
 
-    def _finish_later(self, pending: Pending, client: Address, ancillary: Ancillary) -> None:
+    def _finish_later(
+        self, packet: bytes, pending: Pending, client: Address, ancillary: Ancillary
+    ) -> None:
         async def finish() -> None:
             response = await self._deferred.finish(pending)
+            if query_log.is_enabled():
+                query_log.log_query(packet, response, client_host(client[0]), "udp")
             if self._sock.fileno() >= 0:
                 self._send(response, client, ancillary)
 
