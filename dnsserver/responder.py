@@ -32,7 +32,7 @@ from dnsserver.message import (
     rotate_responses,
 )
 from dnsserver.query import Query, decode_query_untrusted
-from dnsserver.records import HEADER_BYTES, NOERROR, SERVFAIL, SRV, Record
+from dnsserver.records import HEADER_BYTES, NOERROR, REFUSED, SERVFAIL, SRV, Record
 
 TEMPLATES_MAX: Final = 1024
 """Maximum cached response templates per transport."""
@@ -42,6 +42,15 @@ CACHE_BYTES_MAX: Final = 64 * 1024 * 1024
 """Size limit of the response cache. The whole cache is cleared when it would be exceeded."""
 REPLY_BYTES_MIN: Final = 16_384
 """Minimum size charged for each cached name, which limits the cache to 4,096 names."""
+
+
+QueryObserver = Callable[[bytes, int, str, dict[str, int] | None], None]
+"""Receives the lowercase name, response code and client of each query for a served name.
+
+The client is the EDNS client subnet address, or else the source address. For a cached response, the
+last argument is a table of counts. While the observer keeps the client in it, the responder counts
+identical queries there instead of calling the observer, which is several times faster.
+"""
 
 
 class Forward(Struct, frozen=True):
@@ -94,6 +103,7 @@ class LookUp(Struct, frozen=True):
     packet: bytes
     form: ResponseTemplate
     awaited: Awaited
+    request: LookupRequest | None = None
 
 
 Pending = Forward | Resolve | LookUp
@@ -112,6 +122,8 @@ class Reply(Struct, gc=False):
     rcode: int
     stamp: CacheValidity
     expires_at_utc: float
+    repeats: dict[str, int] = {}
+    """Query counts by client. See `QueryObserver`."""
 
 
 class CachedQuery(Struct):
@@ -133,6 +145,7 @@ class Responder:
         rng: Random,
         recursors: CachedRecursors | None = None,
         on_unresolved: Callable[[bytes], None] = lambda _: None,
+        observer: QueryObserver | None = None,
     ) -> None:
         """Create the responder.
 
@@ -140,6 +153,7 @@ class Responder:
         recursion but gets no address because there are no recursors.
         """
         self._recursors, self._on_unresolved = recursors, on_unresolved
+        self._observer = observer
         self._config, self._counters, self._rng = config, counters, rng
         self._lookup = Lookup(directory, config, rng)
         self._by_udp: dict[bytes, CachedQuery] = {}
@@ -185,6 +199,8 @@ class Responder:
 
     def finish_look_up(self, pending: LookUp, plan: LookupResult | OutOfZone) -> bytes | Pending:
         """Return the response for a completed lookup, or more work if it needs recursors."""
+        if pending.request is not None:
+            self._observe(pending.request, plan)
         if isinstance(plan, OutOfZone) or plan.unresolved:
             return self._for_recursors(pending.packet, pending.form, plan)
         return self._finish(decode_query_untrusted(pending.packet), pending.form, plan)
@@ -247,6 +263,11 @@ class Responder:
                 counters = self._counters
                 counters.responses[reply.rcode] += 1
                 counters.shortened += is_truncated
+                client, repeats = cached.form.subnet or client, reply.repeats
+                if client in repeats:
+                    repeats[client] += 1
+                elif self._observer is not None:
+                    self._observer(name, reply.rcode, client, repeats)
                 question = packet[HEADER_BYTES : name_end + QUESTION_END_BYTES]
                 return b"".join((packet[:2], head, question, rest))
         if cached is None or not is_name_untrusted(name):
@@ -269,7 +290,8 @@ class Responder:
             found = self._lookup.look_up(request)
         except FetchRequiredError as missing:
             awaited = Awaited(partial(self._lookup.fetch, request, missing))
-            return LookUp(packet, template, awaited)
+            return LookUp(packet, template, awaited, request)
+        self._observe(request, found)
         if isinstance(found, OutOfZone) or found.unresolved:
             return self._for_recursors(packet, template, found)
         responses, cached_count = _responses(template, name, found, self._rng)
@@ -287,6 +309,12 @@ class Responder:
                 serial + 1.0 if found.soa else inf,
             )
         return sent
+
+    def _observe(self, request: LookupRequest, found: LookupResult | OutOfZone) -> None:
+        if self._observer is None or isinstance(found, OutOfZone):
+            return
+        if (rcode := found.answer.rcode) != REFUSED:
+            self._observer(request.name, rcode, request.client, None)
 
     def _for_recursors(
         self, packet: bytes, template: ResponseTemplate, found: LookupResult | OutOfZone

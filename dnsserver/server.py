@@ -15,7 +15,7 @@ from dnsserver.deferred import DeferredResolver
 from dnsserver.directory import Directory
 from dnsserver.ratelimit import RateLimiter
 from dnsserver.recursion import Failure, Recursors
-from dnsserver.responder import Responder
+from dnsserver.responder import QueryObserver, Responder
 from dnsserver.tcp import TcpConnection, TcpListener
 from dnsserver.udp import UdpListener
 
@@ -34,15 +34,16 @@ class DnsServer:
         *,
         rng: Random,
         limits: ServerLimits | None = None,
+        observer: QueryObserver | None = None,
         on_unresolved: Callable[[bytes], None] = lambda _: None,
     ) -> None:
         """Create the server without listening. `rng` shuffles records and must not be shared.
 
-        See `Responder` for `on_unresolved`.
+        See `Responder` for `on_unresolved` and `observer`.
         """
         self._on_unresolved = on_unresolved
         self.counters = DnsCounters()
-        self._directory, self._rng = directory, rng
+        self._directory, self._rng, self._observer = directory, rng, observer
         self._deferred = DeferredResolver()
         self._udp: list[UdpListener] = []
         self._tcp: list[TcpListener] = []
@@ -69,7 +70,13 @@ class DnsServer:
             self._recursors = Recursors(config.recursors, self.counters, SystemRandom())
         self.clear_recursor_cache()
         self._responder = Responder(
-            self._directory, config, self.counters, self._rng, self._recursors, self._on_unresolved
+            self._directory,
+            config,
+            self.counters,
+            self._rng,
+            self._recursors,
+            self._on_unresolved,
+            self._observer,
         )
         self._deferred.configure(self._responder, self._recursors)
         self._limiter = (

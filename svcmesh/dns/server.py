@@ -9,6 +9,7 @@ from typing import Final, Protocol
 from dnsserver import DnsServer
 from dnsserver.directory import Directory
 from dnsserver.labels import label_text, split_labels
+from dnsserver.responder import QueryObserver
 from gossip.types import Address
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer, RequiredAccess
 from svcmesh.acl.resolver import UNKNOWN, AclResolver
@@ -63,6 +64,7 @@ class DnsRuntime:
         remote: Calls,
         resolver: AclResolver | None = None,
         external: ExternalSource | None = None,
+        observer: QueryObserver | None = None,
     ) -> None:
         """Create the DNS server without listening.
 
@@ -73,6 +75,7 @@ class DnsRuntime:
             remote: The RPC client for other datacenters.
             resolver: Resolves the ACL token for DNS. None if ACLs are disabled.
             external: Resolves some names instead of the catalog.
+            observer: Counts the queries for the lookup statistics.
         """
         self._config, self._resolver = config, resolver
         self._readiness = DnsReadiness(catalog.readiness, resolver)
@@ -122,6 +125,7 @@ class DnsRuntime:
             config.dns_server_config(),
             rng=Random(),
             limits=config.dns_server_limits(),
+            observer=observer,
             on_unresolved=self._note_unresolved,
         )
         self._unresolved: tuple[bytes, float] | None = None

@@ -94,6 +94,10 @@ class ResponseStream(Protocol):
         """The ACL token that the client presented; empty if none."""
 
     @property
+    def client(self) -> str:
+        """The client's IP address."""
+
+    @property
     def is_room(self) -> bool:
         """Whether the send buffer is empty."""
 
@@ -109,7 +113,7 @@ class Translated:
 
     def __init__(self, call: ResponseStream, send: Callable[[bytes], None]) -> None:
         self.send, self.end, self.token = send, call.end, call.token
-        self._call = call
+        self._call, self.client = call, call.client
 
     @property
     def is_room(self) -> bool:
@@ -121,11 +125,19 @@ class Call:
     """One bidirectional streaming gRPC call."""
 
     def __init__(
-        self, connection: "Connection", stream: int, answer: "ListenerFactory", *, token: str
+        self,
+        connection: "Connection",
+        stream: int,
+        answer: "ListenerFactory",
+        *,
+        token: str,
+        client: str,
     ) -> None:
         self._connection, self._stream = connection, stream
         self.token = token
         """The ACL token that the client presented; empty if none."""
+        self.client = client
+        """The client's IP address."""
         self._received = bytearray()
         self.unsent = bytearray()
         """Data that is waiting for HTTP/2 flow control."""
@@ -347,7 +359,7 @@ class Connection(asyncio.Protocol):
             return
         self._h2.send_headers(stream, [(":status", "200"), ("content-type", "application/grpc")])
         token = headers.get(TOKEN_FIELD, b"").decode("utf-8", "replace")
-        self._calls[stream] = Call(self, stream, answer, token=token)
+        self._calls[stream] = Call(self, stream, answer, token=token, client=self._client or "")
 
     def end_call(self, stream: int, status: int, reason: str) -> None:
         """Close a call with a gRPC status, unless it is already closed."""

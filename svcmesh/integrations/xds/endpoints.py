@@ -7,7 +7,7 @@ instances or 1,000 clients does not block the event loop. `instances.py` looks u
 import asyncio
 import logging
 import re
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterable
 from itertools import count
 from time import thread_time
 from typing import Final
@@ -42,6 +42,11 @@ RETRY_S: Final = 1.0
 """The retry interval while a service's instances cannot be looked up."""
 FOLLOWED_MAX: Final = 16_384
 """The maximum number of subscriptions across all clients."""
+RECOUNT_S: Final = 60.0
+"""The interval at which a lasting subscription counts as another lookup."""
+
+LookupObserver = Callable[[ServiceName | QueryName, int, str], None]
+"""Receives a lookup's name, the response code that DNS would have for it, and the client."""
 
 _NAME: Final = re.compile(r"[A-Za-z0-9._-]+")
 
@@ -62,15 +67,26 @@ class Subscription:
         """The encoded `DiscoveryResponse` for the endpoints."""
         self.left_out: set[str] = set()
         """Instances that cannot be endpoints. Each is logged when it first appears."""
-        self.followers: dict[Callable[[Subscription], None], None] = {}
+        self.followers: dict[Callable[[Subscription], None], str] = {}
+        """Each subscriber's callback and IP address."""
+        self.has_endpoints = False
+        self.rcode: int | None = None
+        """The outcome of the latest lookup as a DNS response code; None before the first."""
         self.has_changed = asyncio.Event()
 
 
 class ServiceEndpoints:
     """Manages the endpoint subscriptions of all xDS clients."""
 
-    def __init__(self, config: AgentConfig, view: CatalogView, instances: Instances) -> None:
-        self._view, self._instances = view, instances
+    def __init__(
+        self,
+        config: AgentConfig,
+        view: CatalogView,
+        instances: Instances,
+        on_lookup: LookupObserver = lambda *_: None,
+    ) -> None:
+        self._view, self._instances, self._on_lookup = view, instances, on_lookup
+        self._recounting: asyncio.Task[None] | None = None
         self._zones = Zones(config.dns_server_config())
         self._followed: dict[tuple[str, str], Subscription] = {}
         """By name and token."""
@@ -108,12 +124,16 @@ class ServiceEndpoints:
         return found
 
     def follow(
-        self, name: str, on_update: Callable[[Subscription], None], token: str = ""
+        self,
+        name: str,
+        on_update: Callable[[Subscription], None],
+        token: str = "",
+        client: str = "",
     ) -> Subscription | None:
         """Call `on_update` whenever the endpoints of `name` change. Return the subscription.
 
         Returns None if `name` is not a valid service or query name. `token` filters the instances;
-        empty means the agent's default token.
+        empty means the agent's default token. `client` is the subscriber's IP address.
 
         Raises:
             CallError: A new subscription is needed, but `FOLLOWED_MAX` already exist.
@@ -128,7 +148,11 @@ class ServiceEndpoints:
                 raise CallError(RESOURCE_EXHAUSTED, text, bound="followed")
             followed = self._followed[name, token] = Subscription(name, found, token)
             followed.keeping = self._tasks.spawn(self._publish_changes(followed))
-        followed.followers[on_update] = None
+        followed.followers[on_update] = client
+        if followed.rcode is not None:
+            self._on_lookup(followed.of, followed.rcode, client)
+        if self._recounting is None or self._recounting.done():
+            self._recounting = self._tasks.spawn(self._recount())
         return followed
 
     def unsubscribe(
@@ -139,6 +163,25 @@ class ServiceEndpoints:
         if not followed.followers:
             del self._followed[followed.name, followed.token]
             followed.keeping.cancel()
+
+    async def _recount(self) -> None:
+        """Count every subscriber as a lookup once a minute, until there are none."""
+        while self._followed:
+            await asyncio.sleep(RECOUNT_S)
+            await run_sliced(self._count([*self._followed.values()]))
+
+    def _count(self, subscriptions: Iterable[Subscription]) -> Generator[None, None, None]:
+        for followed in subscriptions:
+            for client in [*followed.followers.values()]:
+                rcode = records.SERVFAIL if followed.rcode is None else followed.rcode
+                self._on_lookup(followed.of, rcode, client)
+                yield
+
+    def _set_outcome(self, followed: Subscription, rcode: int) -> None:
+        """Store the outcome of a lookup, and count the subscribers that waited for the first."""
+        is_first, followed.rcode = followed.rcode is None, rcode
+        for client in followed.followers.values() if is_first else ():
+            self._on_lookup(followed.of, rcode, client)
 
     def _refresh_all(self) -> None:
         for followed in self._followed.values():
@@ -155,12 +198,15 @@ class ServiceEndpoints:
                 found = await self._instances.find(followed.of, followed.token, index)
                 index, began_s = found.index, thread_time()
                 await self._publish(followed, await run_sliced(_pack(followed, found)))
+                rcode = records.NOERROR if followed.has_endpoints else records.NXDOMAIN
+                self._set_outcome(followed, rcode)
                 # Use CPU time, because wall-clock time would lengthen the pause on a busy host.
                 rested_at = clock() + PAUSE_SHARE * (thread_time() - began_s)
                 await self._wait_for_change(followed, found)
             except SvcmeshError as error:
                 # The previous endpoints remain in effect. A new token may not be replicated yet.
                 logger.debug("%s: %s", followed.name, error)
+                self._set_outcome(followed, records.SERVFAIL)
                 if isinstance(error, UnknownTokenError) and not is_noted:
                     is_noted = True
                     self._instances.note_unknown(followed.name, error)
@@ -212,7 +258,7 @@ def _pack(followed: Subscription, found: Found) -> Generator[None, None, bytes]:
         logger.warning(
             "%s: skipped instances because %s: %.500s", followed.name, why, ", ".join(newly_skipped)
         )
-    followed.left_out = left_out
+    followed.left_out, followed.has_endpoints = left_out, bool(endpoints)
     packed = (one for _, one in endpoints.values())
     return assignment(followed.name, locality(found.datacenter), packed)
 

@@ -183,7 +183,9 @@ class DiscoveryStream:
             self._due.pop(followed, None)
             self._endpoints.unsubscribe(followed, self._queue_update)
         for name in sorted(names - self._followed.keys()):
-            found = self._endpoints.follow(name, self._queue_update, self._call.token)
+            found = self._endpoints.follow(
+                name, self._queue_update, self._call.token, self._call.client
+            )
             if found is None:
                 logger.warning("an xDS client requested an invalid service name: %.100s", name)
                 continue

@@ -62,6 +62,9 @@ _CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 FastPathLookup = Callable[[FastPathKey], Response | None]
 """Returns the cached response to a GET request, or None if there is no current one."""
 
+GetObserver = Callable[[str, str], None]
+"""Receives the target and the client's address of each GET request, once, when it arrives."""
+
 
 class ServerContext:
     """Settings and state shared by all connections of an HTTP server."""
@@ -76,7 +79,9 @@ class ServerContext:
         headers: Mapping[str, str],
         *,
         has_tokens: bool,
+        on_get: GetObserver,
     ) -> None:
+        self.on_get = on_get
         self.handle, self.fast_path, self.limiter = handle, fast_path, limiter
         self.slow_path_headers, self.hosts, self.has_tokens = slow_path_headers, hosts, has_tokens
         self.headers = dict(headers)
@@ -301,6 +306,7 @@ class Connection(asyncio.Protocol):
         if response is None or not response.head:
             return False
         self._transport.write(b"".join((response.head, shared.date, b"\r\n", response.body)))
+        shared.on_get(key[0], self._client or "")
         return True
 
     def _enqueue(self, request: Request) -> None:
@@ -339,6 +345,8 @@ class Connection(asyncio.Protocol):
     def _start_request(self, request: Request) -> None:
         self._current = request
         self.response_state = RESPONSE_TRANSITIONS[self.response_state, Event.BEGUN]
+        if request.method == "GET":
+            self._shared.on_get(request.target, request.remote)
         answer = self._shared.handle(request)
         if isinstance(answer, DeferredResponse):
             self._task = answer

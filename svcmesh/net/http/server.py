@@ -12,7 +12,7 @@ from typing import Final
 from svcmesh.errors import ConfigError
 from svcmesh.lib.loop.accepting import start_accepting, stop_accepting
 from svcmesh.lib.loop.ticks import next_tick_at
-from svcmesh.net.http.connection import Connection, FastPathLookup, ServerContext
+from svcmesh.net.http.connection import Connection, FastPathLookup, GetObserver, ServerContext
 from svcmesh.net.http.limits import (
     BACKLOG,
     SHUTDOWN_S,
@@ -52,6 +52,7 @@ class HttpServer:
         unix_sockets: UnixSocketSettings,
         tls: ssl.SSLContext | None = None,
         handshake_timeout_s: float | None = None,
+        on_get: GetObserver = lambda _target, _client: None,
     ) -> None:
         """Create the server without listening yet.
 
@@ -67,9 +68,17 @@ class HttpServer:
             unix_sockets: The owner and mode of Unix sockets.
             tls: The context for addresses that serve TLS.
             handshake_timeout_s: The timeout of TLS handshakes.
+            on_get: Observes every GET request, including those on the fast path.
         """
         self._shared = ServerContext(
-            handle, fast_path, slow_path_headers, hosts, limiter, headers, has_tokens=has_tokens
+            handle,
+            fast_path,
+            slow_path_headers,
+            hosts,
+            limiter,
+            headers,
+            has_tokens=has_tokens,
+            on_get=on_get,
         )
         self._connect = partial(Connection, self._shared)
         self._unix_sockets = unix_sockets

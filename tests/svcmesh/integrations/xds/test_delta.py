@@ -20,7 +20,7 @@ from svcmesh.lib.golang.protobuf import (
 class Client:
     """A fake Envoy that applies delta responses."""
 
-    is_room, token = True, ""
+    is_room, token, client = True, "", "127.0.0.1"
 
     def __init__(self) -> None:
         self.has: dict[str, dict[str, str]] = {}

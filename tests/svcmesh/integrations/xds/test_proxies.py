@@ -36,7 +36,7 @@ Change = Callable[[FakeAgent], Awaitable[Any]]
 class Envoy:
     """A fake Envoy that stores the resources it receives."""
 
-    is_room, token = True, "of-web"
+    is_room, token, client = True, "of-web", "127.0.0.1"
 
     def __init__(self) -> None:
         self.has: dict[str, dict[str, bytes]] = {}

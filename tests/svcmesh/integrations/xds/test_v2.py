@@ -26,7 +26,7 @@ PROXY = "web-sidecar-proxy"
 class Client:
     """An Envoy's side of a call."""
 
-    is_room, token, answers_later = True, "of-web", False
+    is_room, token, client, answers_later = True, "of-web", "127.0.0.1", False
 
     def __init__(self) -> None:
         self.told: list[bytes] = []
