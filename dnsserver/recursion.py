@@ -51,7 +51,7 @@ from dnsserver.records import (
     record,
 )
 from dnsserver.recursor_cache import CachedResponse, Key, RecursorCache, cache_key
-from dnsserver.responder import Forward, Resolution, Resolve
+from dnsserver.responder import Forward, ForwardedResponses, Resolution, Resolve
 
 if TYPE_CHECKING:
     from dnslib.label import DNSBuffer
@@ -159,13 +159,28 @@ class Recursors:
         """Discard all cached responses, including those of the queries in flight."""
         self._cache = RecursorCache(time.monotonic) if is_enabled else None
 
-    def forward_cached(self, pending: Forward) -> bytes | None:
-        """Return the cached response to a query, or None if there is none that fits."""
-        entry = self._cached(cache_key(pending.query, pending.packet))
-        if entry is None or len(reply := entry.encode(pending.query)) > pending.room.bytes_max:
+    def responses_like(self, pending: Forward) -> ForwardedResponses | None:
+        """Return the cache lookup for all queries that differ from this one only in ID and name.
+
+        Return None if they are not cacheable. The lookup ignores a response that is too large.
+        """
+        key = cache_key(pending.query, pending.packet)
+        if key is None:
             return None
-        self._counters.recursor_cache_hits += 1
-        return reply
+        kind, edns, bytes_max = key[1:], pending.query.edns, pending.room.bytes_max
+
+        def look_up(name: bytes, id_: bytes, question: bytes) -> bytes | None:
+            entry = None if self._cache is None else self._cache.get((name, *kind))
+            if entry is None or len(reply := entry.encode(id_, question, edns)) > bytes_max:
+                return None
+            self._counters.recursor_cache_hits += 1
+            return reply
+
+        return look_up
+
+    def _forward_cached(self, pending: Forward) -> bytes | None:
+        query, look_up = pending.query, self.responses_like(pending)
+        return None if look_up is None else look_up(query.name.lower(), query.id, query.question)
 
     def resolve_cached(self, pending: Resolve) -> Resolution | None:
         """Return what `resolve` would, or None unless all responses are cached."""
@@ -177,14 +192,14 @@ class Recursors:
         self._counters.recursor_cache_hits += len(answers)
         return _resolution(questions, answers)
 
-    def _cached(self, key: Key | None) -> CachedResponse | None:
-        return None if key is None or self._cache is None else self._cache.get(key)
+    def _cached(self, key: Key) -> CachedResponse | None:
+        return None if self._cache is None else self._cache.get(key)
 
     def _cached_addresses(self, target: bytes, type_: int) -> DnsAnswer | None:
         entry = self._cached(_address_key(target, type_))
         if entry is not None and entry.parsed is None:
             query = _address_query(target, type_)
-            entry.parsed = self._read_addresses(entry.encode(query), query)
+            entry.parsed = self._read_addresses(entry.encode(query.id, query.question, None), query)
         return None if entry is None else entry.parsed
 
     async def forward(self, pending: Forward) -> bytes | None:
@@ -200,7 +215,7 @@ class Recursors:
         reply = await self._query(
             query,
             None if _is_probe(question) else cache_key(pending.query, pending.packet),
-            partial(self.forward_cached, pending),
+            partial(self._forward_cached, pending),
             is_tcp=pending.is_tcp,
             bytes_max=pending.room.bytes_max,
         )
@@ -224,7 +239,7 @@ class Recursors:
             if (entry := self._cached(key)) is None:
                 return None
             self._counters.recursor_cache_hits += 1
-            return entry.encode(asked)
+            return entry.encode(asked.id, asked.question, None)
 
         query = self._with_random_id(_QUERY_HEADER + asked.question, asked.question)
         reply = cached() or await self._query(

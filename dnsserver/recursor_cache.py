@@ -12,7 +12,7 @@ from typing import Final
 from msgspec import Struct
 
 from dnsserver.message import AA, AD, CD, RD, TC, DnsAnswer
-from dnsserver.query import DNSSEC_OK, OPTION_CLIENT_SUBNET, Query
+from dnsserver.query import DNSSEC_OK, OPTION_CLIENT_SUBNET, Edns, Query
 from dnsserver.records import (
     ANY,
     AXFR,
@@ -63,14 +63,14 @@ class CachedResponse(Struct):
     parsed: DnsAnswer | None = None
     """The records as decoded by `recursion.py`. Reset whenever the TTLs change."""
 
-    def encode(self, query: Query) -> bytes:
-        """Return the response with the ID, question and EDNS0 parameters of `query`."""
-        opt, edns = b"", query.edns
+    def encode(self, id_: bytes, question: bytes, edns: Edns | None) -> bytes:
+        """Return the response with the ID, question and EDNS0 parameters of a query."""
+        opt = b""
         if edns is not None:
             flags, options = DNSSEC_OK if edns.is_dnssec_ok else 0, self.subnet_option
             opt = b"\0" + _FIXED.pack(OPT, edns.udp_bytes, flags, len(options)) + options
         count = (self.additional_count + bool(opt)).to_bytes(2, "big")
-        return b"".join((query.id, self.head, count, query.question, self.records, opt))
+        return b"".join((id_, self.head, count, question, self.records, opt))
 
 
 def cache_key(query: Query, packet: bytes) -> Key | None:

@@ -82,10 +82,15 @@ class Resolution(Struct, frozen=True):
     """The response code and SOA record, if no hostname has an address."""
 
 
+ForwardedResponses = Callable[[bytes, bytes, bytes], bytes | None]
+"""Takes a query's lowercase name, ID and question, and returns a recursor's cached response."""
+
+
 class CachedRecursors(Protocol):
     """Completes work for the recursors from a cache. Each method returns None on a miss."""
 
-    def forward_cached(self, pending: Forward) -> bytes | None: ...
+    def responses_like(self, pending: Forward) -> ForwardedResponses | None:
+        """Return the cache lookup for all queries that differ from this one only in ID and name."""
 
     def resolve_cached(self, pending: Resolve) -> Resolution | None: ...
 
@@ -130,6 +135,8 @@ class CachedQuery(Struct):
     """The template and cached replies shared by queries that differ only in ID and name."""
 
     form: ResponseTemplate
+    forwarded: ForwardedResponses | None = None
+    """Set once such a query has been forwarded."""
     replies: dict[bytes, Reply] = {}
     """Keyed by lowercase query name."""
 
@@ -202,7 +209,7 @@ class Responder:
         if pending.request is not None:
             self._observe(pending.request, plan)
         if isinstance(plan, OutOfZone) or plan.unresolved:
-            return self._for_recursors(pending.packet, pending.form, plan)
+            return self._for_recursors(pending.packet, CachedQuery(pending.form), plan)
         return self._finish(decode_query_untrusted(pending.packet), pending.form, plan)
 
     def resume(
@@ -270,6 +277,11 @@ class Responder:
                     self._observer(name, reply.rcode, client, repeats)
                 question = packet[HEADER_BYTES : name_end + QUESTION_END_BYTES]
                 return b"".join((packet[:2], head, question, rest))
+            # A reverse name needs the lookup, because its address may have been registered since.
+            if cached.forwarded is not None and not name.endswith(b"\4arpa\0"):
+                question = packet[HEADER_BYTES : name_end + QUESTION_END_BYTES]
+                if forwarded := cached.forwarded(name, packet[:2], question):
+                    return forwarded
         if cached is None or not is_name_untrusted(name):
             try:
                 query = decode_query_untrusted(packet)
@@ -293,7 +305,7 @@ class Responder:
             return LookUp(packet, template, awaited, request)
         self._observe(request, found)
         if isinstance(found, OutOfZone) or found.unresolved:
-            return self._for_recursors(packet, template, found)
+            return self._for_recursors(packet, cached, found)
         responses, cached_count = _responses(template, name, found, self._rng)
         question = packet[HEADER_BYTES : HEADER_BYTES + len(name) + QUESTION_END_BYTES]
         sent = self._assemble(packet[:2], question, found.answer.rcode, responses)
@@ -317,13 +329,17 @@ class Responder:
             self._observer(request.name, rcode, request.client, None)
 
     def _for_recursors(
-        self, packet: bytes, template: ResponseTemplate, found: LookupResult | OutOfZone
+        self, packet: bytes, kind: CachedQuery, found: LookupResult | OutOfZone
     ) -> bytes | Forward | Resolve:
         """Return the work for the recursors, or the response if their answers are cached."""
-        query, cached = decode_query_untrusted(packet), self._recursors
+        query, template, cached = decode_query_untrusted(packet), kind.form, self._recursors
         if isinstance(found, OutOfZone):
             forward = Forward(query, packet, template.is_tcp, template.size_limit)
-            return (None if cached is None else cached.forward_cached(forward)) or forward
+            if kind.forwarded is None and cached is not None:
+                kind.forwarded = cached.responses_like(forward)
+            if kind.forwarded is None:
+                return forward
+            return kind.forwarded(query.name.lower(), query.id, query.question) or forward
         if not self._config.has_recursors:
             if query.flags & RD and query.type != SRV:
                 self._on_unresolved(found.unresolved[0])

@@ -49,7 +49,7 @@ class Cache:
         asked = decode_query_untrusted(packet)
         key = cache_key(asked, packet)
         entry = None if key is None else self._cache.get(key)
-        return None if entry is None else decode(entry.encode(asked))
+        return None if entry is None else decode(entry.encode(asked.id, asked.question, asked.edns))
 
 
 def test_cached_response_has_the_clients_question_and_reduced_ttls() -> None:
@@ -197,3 +197,15 @@ def test_clearing_the_cache_makes_the_next_query_reach_the_recursor() -> None:
         assert len(recursor.asked) == 2
 
     run(scenario, recursor, has_cache=True)
+
+
+def test_registered_address_takes_precedence_over_its_cached_reverse_name() -> None:
+    directory, packet = FakeDirectory(), query("1.0.0.10.in-addr.arpa", "PTR")
+
+    async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
+        await ask_udp(address, packet)
+        directory.add_node("n1", "10.0.0.1")
+        [(response, _)] = await ask_udp(address, packet)
+        assert decode(response).rcode == "NOERROR"
+
+    run(scenario, Recursor(negative(3)), directory=directory, has_cache=True)
