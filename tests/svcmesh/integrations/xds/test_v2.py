@@ -45,7 +45,7 @@ class Endpoints:
     def __init__(self) -> None:
         self.followed: Any = None
 
-    def follow(self, name: str, tell: Any, token: str) -> Any:
+    def follow(self, name: str, tell: Any, token: str, client: str) -> Any:
         assert (name, token) == ("db.connect.dc1", "of-web")
         self.tell = tell
         self.followed = Subscription(name, QueryName("", None), token)
