@@ -55,6 +55,7 @@ const rows = memoize((instances, overview) =>
       status,
       text,
       rank: RANKS.indexOf(status),
+      isChecked: checks.some((one) => one.CheckID !== "serfHealth"),
       isOut: ["maintenance", "failed", "critical"].includes(healthOf(checks)[0]),
       meta: Object.entries(service.Meta ?? {}).map((pair) => pair.join("=")),
       address: addressOf(node, service),
@@ -82,7 +83,8 @@ function summarize(all) {
   const out = all.filter((one) => one.isOut).length;
   if (out) return [out === all.length ? "outage" : "degraded", `${out} of ${count(all.length, "instance")} down`];
   const hasWarning = all.some((one) => one.status === "warning");
-  return [hasWarning ? "warning" : "healthy", `${count(all.length, "instance")} in use`];
+  const note = all.some((one) => one.isChecked) ? "" : ", but no health check tests the service";
+  return [hasWarning ? "warning" : "healthy", `${count(all.length, "instance")} in use${note}`];
 }
 
 export function view(context, { instances, overview, changes, everywhere }) {
