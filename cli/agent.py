@@ -1,7 +1,10 @@
 """`svcmesh agent`: runs an agent. Most flags are generated from the settings table."""
 
+from contextlib import ExitStack
 from typing import Final
 
+from gossip.driver.sockets import AddressFamily, listen
+from gossip.types import Address
 from svcmesh.config import AgentConfig, load_config
 from svcmesh.config.net_settings import http_listeners
 from svcmesh.config.settings.agent import SETTINGS
@@ -13,6 +16,8 @@ from svcmesh.net.http.listeners import listen_early
 
 from .errors import CommandError
 from .flags import HIDDEN, Flag, FlagKind, GoCommand
+
+LOOPBACK: Final = "127.0.0.1"
 
 _KINDS: Final[dict[Kind, FlagKind]] = {
     Kind.BOOLEAN: "bool",
@@ -49,7 +54,7 @@ _PROCESS_FLAGS: Final = (
         "dev",
         kind="bool",
         help="Development mode: run a standalone server on loopback that keeps all state in "
-        "memory.",
+        "memory. With it, -serf-lan-port=0 and -server-port=0 select free ports.",
     ),
 )
 
@@ -92,6 +97,20 @@ def _waits_for_consul(config: AgentConfig) -> bool:
     return takes_over(config)
 
 
+def _assign_free_ports(flags: dict[str, object]) -> None:
+    """Replace 0 in the gossip and RPC port flags with ports that are free on loopback.
+
+    The agent advertises these ports, so they must be known before it starts.
+    """
+    with ExitStack() as held:
+        for name in ("serf-lan-port", "server-port"):
+            if flags.get(name) == "0":
+                tcp, udp, port = listen(Address(LOOPBACK, 0), AddressFamily(LOOPBACK))
+                held.enter_context(tcp)
+                held.enter_context(udp)
+                flags[name] = str(port)
+
+
 def _run(args: tuple[str, ...], **values: object) -> int:
     if args:
         raise CommandError(f"==> Unexpected extra arguments: [{' '.join(args)}]")
@@ -99,6 +118,8 @@ def _run(args: tuple[str, ...], **values: object) -> int:
     flags = {names[name]: value for name, value in values.items() if value is not None}
     files = flags.pop("config-file")
     assert isinstance(files, tuple)
+    if flags.get("dev"):
+        _assign_free_ports(flags)
     try:
         config = load_config(flags, files)
     except ConfigError as error:
