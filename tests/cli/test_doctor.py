@@ -127,3 +127,9 @@ def test_problems_with_the_same_reason_are_one_entry(run: Run, api: StubApi) -> 
         "                      runbook: wiki",
         "",
     ]
+
+
+def test_cluster_without_servers_gets_a_note_and_exits_with_0(run: Run, api: StubApi) -> None:
+    api.answer("/v1/agent/doctor", {**REPORT, "HasServers": False})
+    result = run("doctor")
+    assert (result.status, "knows of no server" in result.out) == (0, True)

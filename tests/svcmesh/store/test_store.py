@@ -203,3 +203,19 @@ async def test_client_that_waits_for_a_lost_cluster_names_the_replacement() -> N
     found = await store.diagnose_no_leader()
     await store.close()
     assert "running on new. If it is the replacement, restore your backup" in found.reason
+
+
+def test_agent_that_knows_no_server_gives_that_as_the_cause(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(LeaderWaitPolicy, "should_retry", lambda _: False)
+
+    async def scenario() -> None:
+        node = LocalNode("n1", OUR_ID, "dc1", epoch=1, index_start=1, expects_peers=False)
+        catalog = Catalog(node, send=lambda *_: None, raise_epoch=lambda _: None)
+        store = ConsistentStore(OUR_ID, catalog, Servers(list), RpcPool(), None)
+        with pytest.raises(SvcmeshError, match=r"No cluster leader.*knows of no server"):
+            await store.operator.health()
+        await store.close()
+
+    asyncio.run(scenario())
