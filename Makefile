@@ -22,7 +22,7 @@ APT_INSTALL := $(shell [ "$$(id -u)" = 0 ] || echo sudo) .ci/install
 # List failed and skipped tests, with the reasons.
 PYTEST := $(BIN)/pytest -rfEs
 
-.PHONY: cluster datacenters test test-extended test-newest-python quick slow interop simulations nightly lint types docs
+.PHONY: cluster datacenters test test-extended test-newest-python quick slow interop simulations nightly lint types types-macos docs
 
 cluster: $(PROGRAM) dig  ## Start three agents on 127.0.0.2-4 and print commands to try.
 	$(BIN)/python examples/start.py local-cluster
@@ -34,7 +34,7 @@ test: $(INSTALLED)  ## Run the linters, the type checker and the quick tests, wh
 	@.ci/parts lint types quick
 
 test-extended: $(INSTALLED)  ## Install third-party programs, then run the slow tests and the interop tests.
-	@.ci/parts programs slow interop
+	@.ci/parts programs types-macos slow interop
 
 NEWEST_PYTHON := 3.14
 NEWEST := $(CURDIR)/.venv-$(NEWEST_PYTHON)
@@ -86,6 +86,9 @@ types: $(INSTALLED)
 	@echo "Checking types. The first run takes about half a minute."
 	$(BIN)/mypy
 	$(BIN)/mypy --strict examples/fastapi-app/*.py tests/svcmesh/client/typing_sample.py
+
+types-macos: $(INSTALLED)  ## Check that the code uses no Linux-only names outside svcmesh/lib/system.py.
+	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
 
 docs: $(INSTALLED)  ## Regenerate the reference pages from the code.
 	$(BIN)/python -m svcmesh.config.reference > docs/configuration.md

@@ -1,9 +1,11 @@
 """Command groups that import a command's module only when the command is used."""
 
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from importlib import import_module
 from types import MappingProxyType
+from typing import Final
 
 import click
 
@@ -12,6 +14,13 @@ from svcmesh.lib.loop.gc_tuning import freezing_new_objects
 from .errors import CommandError, did_you_mean
 from .flags import HELP_FLAGS, Flag, GoCommand, command
 from .output import echo
+
+UNIX_MODULES: Final = frozenset({"fcntl", "grp", "pwd", "resource", "syslog", "termios"})
+UNIX_COMMANDS: Final = frozenset({
+    "agent", "connect envoy", "consul-link", "init", "lock", "migrate", "snapshot agent",
+    "template", "watch",
+})  # fmt: skip
+"""Commands that need Unix signals, process groups or file modes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +119,18 @@ class LazyGroup(click.Group):
                 suggestion = did_you_mean(args[0], self.entries)
                 text += f"\n\n{ctx.command_path} has no command {args[0]}{suggestion}"
             raise CommandError(text, status=self._no_command_status)
+        path = " ".join([*ctx.command_path.split()[1:], args[0]])
+        if path in UNIX_COMMANDS and sys.platform == "win32":
+            raise _needs_unix(f"svcmesh {path}")
         return super().parse_args(ctx, args)
+
+    def invoke(self, ctx: click.Context) -> object:
+        try:
+            return super().invoke(ctx)
+        except ModuleNotFoundError as error:
+            if error.name in UNIX_MODULES:
+                raise _needs_unix("This command") from None
+            raise
 
     def get_help(self, ctx: click.Context) -> str:
         """Return the usage line and the list of subcommands."""
@@ -126,3 +146,7 @@ class LazyGroup(click.Group):
         return "\n".join(
             [f"Usage: {usage}", "", f"  {self._purpose}", "", "Subcommands:", *listing]
         )
+
+
+def _needs_unix(subject: str) -> CommandError:
+    return CommandError(f"{subject} does not run on Windows: use Linux, for example with WSL")

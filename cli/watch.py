@@ -13,6 +13,7 @@ from typing import Final, NoReturn
 from svcmesh.errors import ConfigError
 from svcmesh.lib.golang.formats import duration_string, parse_bool
 from svcmesh.lib.loop.child_reaper import register_child, unregister_child
+from svcmesh.lib.system import has_exited
 from svcmesh.services.definitions.watches import (
     Parameters,
     WatchRequest,
@@ -197,8 +198,7 @@ class _Child:
         ends_at = time.monotonic() + GRACE_S
         with suppress(OSError):
             os.killpg(self._group, signal.SIGTERM)
-            how = os.WEXITED | os.WNOHANG | os.WNOWAIT
-            while os.waitid(os.P_PID, self._group, how) is None and time.monotonic() < ends_at:
+            while not has_exited(self._group) and time.monotonic() < ends_at:
                 time.sleep(POLL_S / 50)
         with suppress(OSError):
             os.killpg(self._group, signal.SIGKILL)

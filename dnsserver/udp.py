@@ -8,6 +8,7 @@ counted. `recvmmsg` was tested: it was less than 10% faster and needed a page of
 import asyncio
 import socket
 import struct
+import sys
 import termios
 import time
 from fcntl import ioctl
@@ -53,7 +54,8 @@ class UdpListener:
         host, port = sock.getsockname()[:2]
         self.address: Address = (host, port)
         self._is_wildcard = ip_address(host).is_unspecified
-        if self._is_wildcard:
+        # Other systems number the options differently. There, routing selects the source address.
+        if self._is_wildcard and sys.platform == "linux":
             _enable_pktinfo(sock)
         asyncio.get_running_loop().add_reader(sock, self._read_batch)
 

@@ -18,6 +18,8 @@ _IP_RECVERR: Final = 11
 _IPV6_RECVERR: Final = 25
 _REPORTS: Final = ((socket.SOL_IP, _IP_RECVERR), (socket.IPPROTO_IPV6, _IPV6_RECVERR))
 """Linux socket options that report ICMP errors. Python 3.11 has no constants for them."""
+_MSG_ERRQUEUE: Final[int | None] = getattr(socket, "MSG_ERRQUEUE", None)
+"""None except on Linux. Other systems use the numbers in `_REPORTS` for different options."""
 _ORIGINS_ICMP: Final = (2, 3)
 _PORT_ATTEMPTS_MAX: Final = 50
 
@@ -102,7 +104,7 @@ def listen(bind: Address, family: AddressFamily) -> tuple[socket.socket, socket.
 
 def enable_icmp_errors(sock: socket.socket) -> None:
     """Queue ICMP errors on the socket for `next_refusal`. This works only on Linux."""
-    for level, option in _REPORTS:
+    for level, option in _REPORTS if _MSG_ERRQUEUE else ():
         with suppress(OSError):  # one of the options belongs to the other address family
             sock.setsockopt(level, option, 1)
 
@@ -116,7 +118,9 @@ def next_refusal(sock: socket.socket, family: AddressFamily) -> Address | None:
         BlockingIOError: The error queue is empty.
         OSError: The platform has no socket error queue.
     """
-    _, reports, _, sockaddr = sock.recvmsg(0, 512, socket.MSG_ERRQUEUE)
+    if _MSG_ERRQUEUE is None:
+        raise OSError(errno.ENOTSUP, "no socket error queue")
+    _, reports, _, sockaddr = sock.recvmsg(0, 512, _MSG_ERRQUEUE)
     for level, option, report in reports:
         if (level, option) in _REPORTS and len(report) >= _REPORT.size:
             number, origin = _REPORT.unpack_from(report)

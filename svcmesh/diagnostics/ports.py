@@ -24,8 +24,12 @@ def taken_ports(ports: Mapping[int, str]) -> list[str]:
     # Imported lazily: an agent that starts successfully does not need it.
     import psutil
 
+    try:
+        connections = psutil.net_connections("inet")
+    except (psutil.AccessDenied, OSError):
+        return []  # macOS shows them only to root, and Linux needs /proc.
     found: dict[int, str] = {}
-    for connection in psutil.net_connections("inet"):
+    for connection in connections:
         is_bound = connection.status in (psutil.CONN_LISTEN, psutil.CONN_NONE)
         port = connection.laddr.port if connection.laddr else 0
         if not is_bound or port not in ports or connection.pid == os.getpid():

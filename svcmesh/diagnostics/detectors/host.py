@@ -16,6 +16,7 @@ from typing import Final
 from msgspec import Struct
 
 from svcmesh.diagnostics.problems import Problem, ProblemSource, Subject
+from svcmesh.lib.system import open_descriptor_count
 
 FREE_SHARE_MIN: Final = 0.05
 FREE_BYTES_MIN: Final = 256 * 1024 * 1024
@@ -84,7 +85,7 @@ def measure(data_dir: Path | None, bind_addr: str) -> HostFacts:
     files_max, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return HostFacts(
         None if data_dir is None else _measure_disk(data_dir),
-        files_open=len(os.listdir("/proc/self/fd")),
+        files_open=open_descriptor_count(),
         files_max=files_max,
         lost_address="" if _has_address(bind_addr) else bind_addr,
     )

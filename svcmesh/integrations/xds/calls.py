@@ -22,6 +22,7 @@ import h2.settings
 from dnsserver.addresses import client_host
 from svcmesh.lib.golang.protobuf import MessageError
 from svcmesh.lib.loop.transports import break_transport_cycle, socket_transport
+from svcmesh.lib.system import TCP_KEEPIDLE
 from svcmesh.net.http.limits import ConnectionLimiter
 
 MESSAGE_BYTES_MAX: Final = 1024 * 1024
@@ -33,7 +34,7 @@ UNSENT_BYTES_MAX: Final = 4 * 1024 * 1024
 UNREAD_BYTES_MAX: Final = 1024 * 1024
 """A connection is aborted if its write buffer, including ping replies, exceeds this."""
 
-KEEPALIVE: Final = {socket.TCP_KEEPIDLE: 60, socket.TCP_KEEPINTVL: 10, socket.TCP_KEEPCNT: 6}
+KEEPALIVE: Final = {TCP_KEEPIDLE: 60, socket.TCP_KEEPINTVL: 10, socket.TCP_KEEPCNT: 6}
 """TCP keepalive settings (seconds and probe count) that detect a lost client host."""
 
 PREFIX_BYTES: Final = 5

@@ -22,6 +22,7 @@ from svcmesh.integrations.xds.sidecars import (
 )
 from svcmesh.integrations.xds.tls import CALLERS, ROOTS, inbound_tls
 from svcmesh.lib.golang.formats import join_host_port
+from svcmesh.lib.system import TCP_KEEPIDLE
 from svcmesh.mesh.drains import Generations
 
 ROUTE: Final = f"{TYPE}envoy.config.route.v3.RouteConfiguration"
@@ -49,7 +50,7 @@ _KEEPALIVE: Final = [
     {"level": level, "name": name, "int_value": value}
     for level, name, value in (
         (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
-        (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, defaults.KEEPALIVE_IDLE_S),
+        (socket.IPPROTO_TCP, TCP_KEEPIDLE, defaults.KEEPALIVE_IDLE_S),
         (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, defaults.KEEPALIVE_INTERVAL_S),
         (socket.IPPROTO_TCP, socket.TCP_KEEPCNT, defaults.KEEPALIVE_PROBES),
     )

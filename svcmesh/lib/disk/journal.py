@@ -22,6 +22,7 @@ from zlib import crc32
 
 from svcmesh.lib.disk.durable import fsync_directory, replace_file, write_all
 from svcmesh.lib.files import STATE_FILE, read_limited
+from svcmesh.lib.system import sync_data
 
 logger = logging.getLogger("agent")
 
@@ -114,7 +115,7 @@ class Journal:
         fd = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC)
         try:
             write_all(fd, data)
-            os.fdatasync(fd)
+            sync_data(fd)
         except OSError:
             # After a failed write or fsync, the content of the file's tail is unknown.
             os.ftruncate(fd, self._size_bytes)

@@ -26,6 +26,8 @@ Setting the limit between fork and exec would copy the agent's page tables with 
 WITH_LIMIT: Final = 'ulimit -Sn "$1" && shift && exec "$@"'
 """The shell command for hosts without `PRLIMIT`. Some shells drop variables such as `a.b`."""
 
+MACOS_OPEN_MAX: Final = 10_240
+
 KILL_WAIT_S: Final = 1.0
 """How long to wait for a process to exit after SIGKILL."""
 
@@ -37,7 +39,12 @@ def raise_descriptor_limit() -> None:
     """Raise this process's soft limit on open file descriptors to the hard limit."""
     global _original_soft_limit
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    try:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    except (ValueError, OSError):
+        # macOS reports an unlimited hard limit, but rejects that as the soft limit.
+        with suppress(ValueError, OSError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, MACOS_OPEN_MAX), hard))
     _original_soft_limit = soft if _original_soft_limit is None else _original_soft_limit
 
 

@@ -2,7 +2,9 @@
 
 import time
 
+from svcmesh.lib.system import SUSPEND_AWARE_CLOCK
+
 
 def boot_time() -> float:
     """Return monotonic seconds from a clock that keeps running while the host is suspended."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
+    return time.clock_gettime(SUSPEND_AWARE_CLOCK)

@@ -6,6 +6,8 @@ import struct
 import termios
 from typing import Final, NamedTuple
 
+from svcmesh.lib.system import enable_keepalive, tcp_info
+
 IDLE_S: Final = 15
 PROBES: Final = 4
 RETRANSMITS_MIN: Final = 2
@@ -30,24 +32,20 @@ class SendState(NamedTuple):
 
 def keep_alive(sock: socket.socket) -> None:
     """Enable TCP keepalive, so that the kernel detects a vanished peer in about a minute."""
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, IDLE_S)
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, IDLE_S)
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, PROBES)
+    enable_keepalive(sock, idle_s=IDLE_S, interval_s=IDLE_S, probes=PROBES)
 
 
 def send_state(sock: socket.socket) -> SendState:
     """Return the kernel's measurements of a connection. Those that it lacks are 0."""
     try:
-        info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+        info = tcp_info(sock, _TCP_INFO.size)
         (undelivered,) = _INT.unpack(fcntl.ioctl(sock, termios.TIOCOUTQ, bytes(_INT.size)))
     except OSError:
         return SendState()
-    rtt_us, acknowledged, unsent = _TCP_INFO.unpack(info.ljust(_TCP_INFO.size, b"\0"))
+    rtt_us, acknowledged, unsent = _TCP_INFO.unpack(info)
     return SendState(rtt_us / 1e6, acknowledged, unsent, undelivered)
 
 
 def is_unacknowledged(sock: socket.socket) -> bool:
     """Return whether the peer's host has failed to acknowledge repeated TCP retransmissions."""
-    info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _BACKOFF_AT + 1)
-    return info[_BACKOFF_AT] >= RETRANSMITS_MIN
+    return tcp_info(sock, _BACKOFF_AT + 1)[_BACKOFF_AT] >= RETRANSMITS_MIN

@@ -1,0 +1,96 @@
+"""The agent, the CLI and the client, with the parts that macOS and Windows lack removed."""
+
+import json
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.cli.conftest import Run
+
+MAIN = "from svcmesh_cli.main import main; sys.exit(main())"
+
+LIKE_MACOS = """
+import asyncio, errno, os, resource, socket, sys, time
+import psutil  # It has its own code for each platform.
+
+socket.TCP_KEEPALIVE = socket.TCP_KEEPIDLE
+for module, names in {
+    socket: "TCP_KEEPIDLE TCP_INFO TCP_USER_TIMEOUT TCP_CORK TCP_QUICKACK MSG_ERRQUEUE MSG_MORE "
+    "SO_PEERCRED SOCK_CLOEXEC SOCK_NONBLOCK",
+    os: "fdatasync getxattr setxattr listxattr sched_getaffinity pidfd_open pipe2 eventfd "
+    "memfd_create posix_fadvise posix_fallocate O_TMPFILE O_PATH",
+    time: "CLOCK_BOOTTIME",
+    resource: "prlimit",
+}.items():
+    for name in names.split():
+        vars(module).pop(name, None)
+
+def hide_proc(event, args):
+    if event in ("open", "os.listdir", "os.scandir") and str(args[0]).startswith("/proc"):
+        raise FileNotFoundError(errno.ENOENT, "No such file or directory", args[0])
+
+def setrlimit(kind, limits):
+    if limits[0] == resource.RLIM_INFINITY:
+        raise ValueError("current limit exceeds maximum limit")
+    files[:] = limits
+
+files = [256, resource.RLIM_INFINITY]
+sys.addaudithook(hide_proc)
+resource.getrlimit, resource.setrlimit = lambda kind: tuple(files), setrlimit
+sys.platform = "darwin"
+"""
+
+LIKE_WINDOWS = """
+import asyncio, os, signal, socket, ssl, sys, time
+import aiohttp, click  # They have their own code for each platform.
+
+sys.modules.update(dict.fromkeys(["fcntl", "grp", "pwd", "resource", "syslog", "termios"]))
+del signal.SIGHUP, signal.SIGKILL, os.fork, os.killpg, socket.AF_UNIX, time.CLOCK_MONOTONIC
+sys.platform = "win32"
+"""
+
+
+def python(script: str, *args: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-c", script, *args]
+    return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+
+
+@pytest.mark.slow
+def test_dev_agent_runs_without_linux_calls_and_proc(run: Run, tmp_path: Path) -> None:
+    address = f"unix://{tmp_path}/http"
+    flags = ["-dev", "-serf-lan-port=0", "-server-port=0", "-serf-wan-port=-1", "-dns-port=-1"]
+    hcl = f'-hcl=addresses {{ http = "{address}" }} ports {{ grpc = -1 }}'
+    command = [sys.executable, "-c", LIKE_MACOS + MAIN, "agent", *flags, hcl]
+    with subprocess.Popen(
+        command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+    ) as agent:
+        assert agent.stdout is not None
+        try:
+            log = ""
+            while "agent running!" not in log:
+                line = agent.stdout.readline()
+                assert line, log
+                log += line
+            at = f"-http-addr={address}"
+            assert python(LIKE_MACOS + MAIN, "kv", "put", at, "a", "b").stderr == ""
+            assert run("services", "register", at, "-name=web").status == 0
+            assert json.loads(run("doctor", at, "-format=json").out)["Problems"] == []
+        finally:
+            agent.send_signal(signal.SIGTERM)
+        log += agent.stdout.read()
+    assert "Traceback" not in log
+    assert agent.returncode == 0
+
+
+def test_client_imports_without_unix_modules() -> None:
+    assert python(f"{LIKE_WINDOWS}from svcmesh.client import *").stderr == ""
+
+
+@pytest.mark.parametrize("command", ["agent -dev", "lock a true", "snapshot agent"])
+def test_command_that_needs_unix_says_so_in_one_line(command: str) -> None:
+    result = python(LIKE_WINDOWS + MAIN, *command.split())
+    (line,) = result.stderr.splitlines()
+    assert (result.returncode, "does not run on Windows" in line) == (1, True)
