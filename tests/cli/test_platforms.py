@@ -90,7 +90,7 @@ def test_client_imports_without_unix_modules() -> None:
 
 
 @pytest.mark.parametrize("command", ["agent -dev", "lock a true", "snapshot agent"])
-def test_command_that_needs_unix_says_so_in_one_line(command: str) -> None:
+def test_command_that_needs_unix_prints_a_one_line_error(command: str) -> None:
     result = python(LIKE_WINDOWS + MAIN, *command.split())
     (line,) = result.stderr.splitlines()
     assert (result.returncode, "does not run on Windows" in line) == (1, True)

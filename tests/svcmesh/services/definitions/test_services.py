@@ -225,7 +225,9 @@ def test_token_is_stored_in_the_definition() -> None:
 
 def test_unknown_field_in_a_file_is_reported_with_its_full_path() -> None:
     obj = {"name": "x", "weights": {"pasing": 1}}
-    assert parse_error(obj, "services[2]") == "invalid config key services[2].Weights.pasing"
+    assert parse_error(obj, "services[2]") == (
+        "invalid config key services[2].Weights.pasing (did you mean passing?)"
+    )
 
 
 def test_omitted_weight_is_1_in_a_file_and_0_in_a_request() -> None:
