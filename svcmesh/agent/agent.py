@@ -178,7 +178,9 @@ class Agent:
             close=catalog.close,
             counters=lambda: {"catalog": catalog.replica.metrics},
         )
-        self.local = local = LocalState(disk, catalog, local_settings(config), rng=Random())
+        self.local = local = LocalState(
+            disk, catalog, local_settings(config), rng=Random(), agent_tls=self._tls.for_checks
+        )
         # Publish before gossip starts: loading thousands of definitions would delay probe acks.
         add(start=self._publish, close=local.close, failures=lambda: local.running.failures)
         self._created_on_demand = AsyncExitStack()

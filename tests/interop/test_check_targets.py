@@ -14,7 +14,7 @@ pytestmark = pytest.mark.interop
 ADDRESS = "127.0.97.1"
 
 
-@pytest.mark.parametrize("uses_agent_tls", [False], ids=["default"])
+@pytest.mark.parametrize("uses_agent_tls", [False, True], ids=["default", "agent-tls"])
 @pytest.mark.parametrize("program", ["consul", "svcmesh"])
 def test_every_target_has_the_expected_result(
     program: str, uses_agent_tls: bool, tmp_path: Path

@@ -67,6 +67,13 @@ class TlsConfig:
         doc="Enable verify_outgoing, and require server certificates to be valid for "
             "`server.DATACENTER.DOMAIN` (domain or alt_domain). With verify_incoming_rpc, only "
             "agents with such a certificate can act as servers.")
+    is_used_by_checks: bool = setting("enable_agent_tls_for_checks", BOOL, False, reloadable=True,
+        doc="Make health checks trust ca_file or ca_path in addition to the system's CAs, and "
+            "present cert_file if the target asks for a client certificate.")
+    server_name: str = setting("server_name", S, "", reloadable=True,
+        doc="With enable_agent_tls_for_checks, a name that checks without `tls_server_name` accept "
+            "in certificates besides their target's host. Default: the node name. Unlike in "
+            "Consul, RPC does not use it.")
     requests_certificate: bool = setting("auto_encrypt.tls", BOOL, False,
         doc="On a client agent, obtain and renew the certificate for RPC from the servers. "
             "Enables verify_outgoing. Requires ca_file, and an agent token with `node:write`.")

@@ -25,7 +25,7 @@ from svcmesh.net.rpc import Callers, IncomingTlsPolicy, OutgoingTlsPolicy
 from svcmesh.net.rpc.security import server_names
 from svcmesh.net.tls.certificate import Certificate
 from svcmesh.net.tls.client import ClientContext
-from svcmesh.net.tls.settings import TlsProfile, TlsSettings
+from svcmesh.net.tls.settings import CheckTls, TlsProfile, TlsSettings
 
 logger = logging.getLogger("agent.tls")
 
@@ -141,6 +141,13 @@ class TlsMaterial:
         if not has_certificate:
             profile = replace(profile, cert_file="", key_file="")
         return _Files(profile).context(protocol, verifies=verifies)
+
+    def for_checks(self) -> CheckTls | None:
+        """Return the files for health checks, or None without `enable_agent_tls_for_checks`."""
+        settings = self._settings
+        if not settings.is_used_by_checks:
+            return None
+        return CheckTls(settings.internal_rpc, settings.server_name, self._contexts.fingerprint)
 
     def consul_policy(self) -> OutgoingTlsPolicy:
         """Return the TLS policy for HTTPS requests to Consul servers."""

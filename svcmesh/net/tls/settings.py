@@ -43,6 +43,10 @@ class TlsSettings(Struct, frozen=True, kw_only=True):
     """Whether outgoing RPC connections use TLS."""
     verify_server_hostname: bool
     """Whether server certificates must be valid for `server.DATACENTER.DOMAIN`."""
+    is_used_by_checks: bool
+    """Whether health checks use the certificate and CAs of `internal_rpc`."""
+    server_name: str
+    """See `CheckTls`."""
     is_server: bool
     datacenter: str
     domains: tuple[str, ...]

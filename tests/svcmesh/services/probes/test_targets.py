@@ -7,12 +7,14 @@ from typing import Any
 import pytest
 
 from svcmesh.config.loading import load_config
+from svcmesh.config.net_settings import tls_settings
+from svcmesh.net.tls.contexts import TlsMaterial
 from svcmesh.services.checks.runner import run_probe
 from svcmesh.services.definitions.check_parsing import parse_check_definition
 from svcmesh.services.definitions.checks import CheckDefinition
 from svcmesh.services.probes import lookups, racing
 from svcmesh.services.probes.dialing import Dialer
-from tests.svcmesh.services.probes.targets import Target, running_targets
+from tests.svcmesh.services.probes.targets import NODE, Target, running_targets
 
 
 def parse(fields: dict[str, Any]) -> CheckDefinition:
@@ -28,8 +30,10 @@ async def test_every_target_has_the_expected_result(
         monkeypatch.setattr(racing, "ATTEMPT_DELAY_S", 0.01)
         for name, value in targets.environment.items():
             monkeypatch.setenv(name, value)
-        dialers = (Dialer(),)
-        targets.rows = [row for row in targets.rows if not row.uses_agent_tls]
+        hcl = f"""enable_agent_tls_for_checks = true ca_file = "{targets.ca_file}"
+            cert_file = "{targets.cert_file}" key_file = "{targets.cert_file}" """
+        config = load_config({"dev": True, "node": NODE, "hcl": (hcl,)}, [])
+        dialers = Dialer(), Dialer(agent_tls=TlsMaterial(tls_settings(config)).for_checks)
 
         async def mismatch(row: Target) -> str:
             definition = parse(row.definition)
