@@ -1,4 +1,4 @@
-"""How Docker checks find Docker, and what they do when it or the command does not respond."""
+"""Docker checks: daemon address, connection errors and commands that time out."""
 
 import asyncio
 import errno
