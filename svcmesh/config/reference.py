@@ -73,7 +73,7 @@ _SECTIONS: Final[Mapping[str, str]] = {
         "http_config.* ui_config.* default_query_time max_query_time discovery_max_stale"
     ),
     "DNS": "domain alt_domain recursors dns_config.*",
-    "Health checks": "enable_*script_checks check_* discard_check_output",
+    "Health checks": ("enable_*_checks server_name check_* discard_check_output"),
     "Containers": "docker.*",
     "Sessions and autopilot": "session_ttl_min autopilot.*",
     "Gossip encryption and TLS": (
