@@ -57,6 +57,7 @@ COMMANDS: Final = {
     "peering": Lazy(".peering", "peering", "List cluster peerings"),
     "reload": Lazy(".reload", "reload", "Reload the agent's configuration"),
     "resolve": Lazy(".resolve", "resolve", "Query the agent's DNS and explain the answer"),
+    "routing": Lazy(".routing", "routing", "Manage which instances a service name returns"),
     "rtt": Lazy(".rtt", "rtt", "Estimate the round-trip time between two nodes"),
     "services": Lazy(".services", "services", "Register and deregister services"),
     "session": Lazy(".session", "session", "Manage sessions"),

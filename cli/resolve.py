@@ -19,10 +19,11 @@ from svcmesh.catalog.view.rows import SERF_CHECK_ID
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.golang.urls import path_segment
 
-from .client import CLIENT, Client, Json, failing, get_agent_self
+from .client import CLIENT, Client, ForbiddenError, Json, NotFoundError, failing, get_agent_self
 from .errors import ApiError, CommandError
 from .flags import command
 from .output import echo
+from .routing import describe_policy
 from .tables import FORMAT, show, table
 
 if TYPE_CHECKING:
@@ -48,6 +49,8 @@ class Instance:
     addresses: ServiceAnswer
     is_hidden: bool
     """Whether ACLs are one of the reasons."""
+    target: str = ""
+    """The routing target that selects the instance, if any."""
 
 
 @command(arguments="NAME [TYPE]")
@@ -56,6 +59,7 @@ def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORM
 
     NAME is a domain name, an IP address or a service name. TYPE defaults to A, or PTR for an
     address. For a service, the output lists every instance and the reasons why any are excluded.
+    If the name has a routing policy, it also shows the step in effect and each target's share.
 
     The query uses TCP, which has the largest response size limit.
     """
@@ -68,10 +72,25 @@ def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORM
     reply = _query_dns(host, port, name, type_)
     parsed_name = _parse_query_name(name, reply.q.qtype, settings)
     instances: list[Instance] = []
+    routing: Json = None
     if isinstance(parsed_name, ServiceName):
         with failing("Error retrieving service instances"):
-            instances = _instances(client, parsed_name, reply.q.qtype, settings)
+            routing = _routing(client, parsed_name)
+            if routing is None:
+                instances = _instances(client, parsed_name, settings)
+            else:
+                instances = _routed_instances(client, routing.pop("Instances"), settings)
+        if reply.q.qtype in (A, AAAA):
+            instances = _exclude_by_address(instances, reply.q.qtype)
+        instances.sort(key=lambda one: (bool(one.reasons), one.node, one.service_id))
     status = RCODE_NAMES.get(reply.header.rcode, str(reply.header.rcode))
+    if routing is None:
+        notes = [
+            *_existence_notes(client, parsed_name, instances, status, settings),
+            *_notes(parsed_name, instances, status, settings),
+        ]
+    else:
+        notes = [*_routing_notes(routing, reply.q.qtype)]
     found = {
         "Name": name,
         "Type": type_,
@@ -83,16 +102,13 @@ def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORM
              "Data": str(record.rdata)}
             for record in reply.rr
         ],
+        "Routing": routing,
         "Instances": [
             {"Node": instance.node, "ServiceID": instance.service_id, "Address": instance.where,
              "Answered": not instance.reasons, "Reasons": instance.reasons}
             for instance in instances
         ],
-        "Notes": [
-            *_existence_notes(client, parsed_name, instances, status, settings),
-            *_notes(parsed_name, instances, status, settings),
-            *_cname_notes(reply, settings),
-        ],
+        "Notes": [*notes, *_cname_notes(reply, settings)],
     }  # fmt: skip
     show(found, lambda found: echo("\n".join(_report_lines(found))), as_json=as_json)
 
@@ -173,9 +189,7 @@ def _parse_query_name(name: str, type_: int, settings: Json) -> Name | None:
     return None if zone is None else parse_name(labels[: -len(zone.labels)], type_)
 
 
-def _instances(
-    client: Client, service_name: ServiceName, type_: int, settings: Json
-) -> list[Instance]:
+def _instances(client: Client, service_name: ServiceName, settings: Json) -> list[Instance]:
     query = [("dc", service_name.datacenter)] if service_name.datacenter else []
     kind = "connect" if service_name.service.startswith(CONNECT) else "service"
     name = service_name.service.removeprefix(CONNECT)
@@ -183,12 +197,44 @@ def _instances(
     is_local = service_name.datacenter in (None, "", settings.get("Datacenter"))
     hidden = _hidden_by_acls(client, entries) if is_local and settings.get("ACLsEnabled") else {}
     only_passing = settings["DNSOnlyPassing"]
-    found = [_instance(entry, service_name.tag, only_passing, hidden) for entry in entries]
-    if type_ in (A, AAAA):
-        found = _exclude_by_address(found, type_)
-    return sorted(
-        found, key=lambda instance: (bool(instance.reasons), instance.node, instance.service_id)
-    )
+    return [_instance(entry, service_name.tag, only_passing, hidden) for entry in entries]
+
+
+def _routing(client: Client, name: ServiceName) -> Json:
+    """Return the name's routing policy with its status, or None if it has no readable one."""
+    if name.datacenter or name.service.startswith(CONNECT):
+        return None
+    policy = ".".join(filter(None, (name.tag, name.service)))
+    try:
+        return client.get(
+            f"/v1/routing/{path_segment(policy)}", [("status", ""), ("instances", "")]
+        )
+    except (NotFoundError, ForbiddenError):
+        return None  # Consul and older agents also respond with 404.
+
+
+def _routed_instances(client: Client, verdicts: Json, settings: Json) -> list[Instance]:
+    """Combine a routing policy's verdict on each instance with the instance's health."""
+    services = {one["Service"].lower() for one in verdicts if not one["Datacenter"]}
+    local = {
+        (instance.node, instance.service_id): instance
+        for service in sorted(services)
+        for instance in _instances(client, ServiceName(service, None, None), settings)
+    }
+    found: list[Instance] = []
+    for one in verdicts:
+        if datacenter := one["Datacenter"]:
+            node, address, port = one["Node"], one["Address"], one["Port"]
+            answer = ServiceAnswer(NodeAnswer(node, address), one["Service"], address, port, 1)
+            where = join_host_port(address, port)
+            found.append(
+                Instance(f"{node}.{datacenter}", "", where, (), answer, False, one["Target"])
+            )
+        elif (instance := local.get((one["Node"], one["ServiceID"]))) is not None:
+            is_returned = one["Target"] and not instance.is_hidden
+            reasons = () if is_returned else (*instance.reasons, *filter(None, [one["Reason"]]))
+            found.append(replace(instance, reasons=reasons, target=one["Target"]))
+    return found
 
 
 def _hidden_by_acls(client: Client, entries: Json) -> dict[tuple[str, str], str]:
@@ -225,11 +271,13 @@ def _instance(
 
 def _exclude_by_address(instances: list[Instance], type_: int) -> list[Instance]:
     """Add a reason to each instance whose address cannot be in an A or AAAA response."""
-    has_ip = any(locate_all(one.addresses).packed for one in instances if not one.reasons)
+    with_ip = {
+        one.target for one in instances if not one.reasons and locate_all(one.addresses).packed
+    }
 
     def explain(one: Instance) -> Instance:
         is_named = locate_all(one.addresses).host is not None
-        if address_of(one.addresses, type_) is not None or (is_named and not has_ip):
+        if address_of(one.addresses, type_) is not None or (is_named and one.target not in with_ip):
             return one
         reason = (
             "it has a host name, and other instances have IP addresses"
@@ -336,6 +384,16 @@ def _notes(
         yield f"UDP responses without EDNS0 are limited to {limit} records (udp_answer_limit)."
 
 
+def _routing_notes(policy: Json, type_: int) -> Iterator[str]:
+    """Yield why one response of a routing policy has fewer instances than are selected."""
+    if type_ not in (A, AAAA):
+        return
+    if sum(target["Share"] > 0 for stage in policy["Stages"] for target in stage["Targets"]) > 1:
+        yield "Each response has the instances of one target, chosen at random by its share."
+    if policy["Weighted"]:
+        yield "Each response has one address, chosen at random by the instances' weights."
+
+
 def _cname_notes(reply: "DNSRecord", settings: Json) -> Iterator[str]:
     """Yield a note if the answer ends in a CNAME that the agent has no recursors to follow."""
     if reply.q.qtype not in (A, AAAA) or not reply.rr or settings["DNSRecursors"]:
@@ -356,10 +414,13 @@ def _report_lines(found: Json) -> Iterator[str]:
             (row["Name"], str(row["TTL"]), row["Type"], row["Data"]) for row in found["Answers"]
         ]
         yield table(("Name", "TTL", "Type", "Data"), rows)
+    if found["Routing"]:
+        yield ""
+        yield from describe_policy(found["Routing"])
     if found["Instances"]:
         yield ""
         shown = [
-            (row["ServiceID"], row["Node"], row["Address"], "; ".join(row["Reasons"]) or "-")
+            (row["ServiceID"] or "-", row["Node"], row["Address"], "; ".join(row["Reasons"]) or "-")
             for row in found["Instances"]
         ]
         yield table(("Instance", "Node", "Address", "Left out because"), shown)

@@ -5,7 +5,7 @@ section has only that type and CNAMEs, and a negative response has an SOA record
 `message.py` encodes the records and drops those that do not fit.
 """
 
-from collections.abc import Awaitable, Callable, Hashable, Iterable
+from collections.abc import Awaitable, Callable, Container, Hashable, Iterable, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
 from itertools import chain, zip_longest
@@ -55,8 +55,17 @@ from dnsserver.names import (
     parse_name,
 )
 from dnsserver.node_records import meta_records, nameserver_records
-from dnsserver.pool import HOST_ENCODING, Encoding, Row, ServicePool, address_encoding
+from dnsserver.pool import HOST_ENCODING, Encoding, Records, Row, ServicePool, address_encoding
 from dnsserver.records import HEADER_BYTES, QNAME_POINTER, Record, address_record, record
+from dnsserver.routes import (
+    ClientGroup,
+    Route,
+    RouteTarget,
+    RoutingDirectory,
+    SplitRow,
+    WeightedRow,
+    weighted_encoding,
+)
 from dnsserver.service_records import Target, target_encoding, without_host
 from dnsserver.zones import Zone, Zones
 
@@ -105,12 +114,16 @@ class LookupResult(Struct):
     """Shows whether the result is still valid. If None, the result must not be cached."""
     soa: bytes = b""
     """The encoded SOA record of a negative response, whose serial is the current time."""
-    addresses: Row[bytes] | None = None
-    targets: Row[Target] | None = None
+    addresses: Records[bytes] | None = None
+    targets: Records[Target] | None = None
     unresolved: tuple[bytes, ...] = ()
     """Hostnames outside the served zones, to be resolved through recursors if there are any."""
     cname_ttl_s: int | None = None
     """TTL for the records of CNAME targets. None keeps their original TTL."""
+    alternatives: Sequence[tuple[Records[bytes], int]] = ()
+    """Sets of address records with weights. Each response draws from one of them."""
+    client_group: ClientGroup | None = None
+    """Set if the result is valid only for the clients in the same group."""
 
 
 class OutOfZone(Struct, frozen=True):
@@ -142,6 +155,10 @@ class Lookup:
         self._early = directory.before_sync if isinstance(directory, StartingDirectory) else None
         self._partial = directory if isinstance(directory, PartialDirectory) else None
         self._delegating = directory if isinstance(directory, DelegatingDirectory) else None
+        self._routing = directory if isinstance(directory, RoutingDirectory) else None
+        self._routed_services: Container[str] = (
+            () if self._routing is None else self._routing.routed_services
+        )
 
     def look_up(self, request: LookupRequest) -> LookupResult | OutOfZone:
         """Resolve a question without blocking. Return `OutOfZone` if it needs a recursor.
@@ -219,6 +236,12 @@ class Lookup:
         tag: str | None = None,
         datacenter: str | None = None,
     ) -> LookupResult:
+        if (
+            service in self._routed_services
+            and datacenter is None
+            and (routed := self._routed(request, zone, service, tag)) is not None
+        ):
+            return routed
         datacenter = datacenter or self._directory.datacenter
         pool = self._pool(request, datacenter, service, tag)
         # Use the zone's SOA, as Consul does: resolvers do not forward `connect` on its own.
@@ -447,9 +470,7 @@ class Lookup:
             pool = without_host(pool, request.name)
             return self._instances(request, zone, pool, datacenter, ttl_s, None)
         if type_ == records.SRV:
-            has_metadata = self._config.enable_additional_node_meta_txt
-            encoding = target_encoding(zone, datacenter, ttl_s, has_metadata=has_metadata)
-            result.targets = _row(pool, encoding)
+            result.targets = self._srv_row(zone, pool, datacenter, ttl_s)
             if len(hosts):
                 self._follow_targets(request, result, result.targets)
             if result.targets is None or len(result.targets):
@@ -459,6 +480,10 @@ class Lookup:
             # name still has SRV records, so TTL 0 keeps a cached CNAME from hiding them.
             return self._alias(request, result, hosts.draw(1, self._rng)[0], 0)
         return _negative(request, zone, records.NOERROR, stamp)
+
+    def _srv_row(self, zone: Zone, pool: ServicePool, datacenter: str, ttl_s: int) -> Row[Target]:
+        has_metadata = self._config.enable_additional_node_meta_txt
+        return _row(pool, target_encoding(zone, datacenter, ttl_s, has_metadata=has_metadata))
 
     def _all_addresses(
         self, request: LookupRequest, result: LookupResult, rows: list[Row[bytes]]
@@ -473,9 +498,96 @@ class Lookup:
         result.answer.answers, result.stamp = found[: self._config.a_record_limit or None], None
         return result
 
-    def _draw(self, request: LookupRequest, addresses: Row[bytes]) -> list[Record]:
+    def _draw(self, request: LookupRequest, addresses: Records[bytes]) -> list[Record]:
         selected = addresses.draw(request.size_limit.addresses_needed, self._rng)
         return [Record(QNAME_POINTER, entry[len(QNAME_POINTER) :]) for entry in selected]
+
+    # -- routing policies ------------------------------------------------------------------------
+
+    def _routed(
+        self, request: LookupRequest, zone: Zone, service: str, tag: str | None
+    ) -> LookupResult | None:
+        """Resolve a service name by its routing policy. Return None if it has none."""
+        assert self._routing is not None
+        self._require_ready(request)
+        found = self._routing.route(service, tag, request.client)
+        route: Route | None = None
+        if found is not None:
+            route = self._unwrap(request, ("route", service, tag), found)
+        if route is None:
+            return None
+        if route.is_unreachable:
+            raise _UnavailableError
+        if route.targets:
+            result = self._route_instances(request, zone, route, self._ttls.ttl_s(service))
+        elif self._is_empty_non_terminal(service, tag, self._directory.datacenter):
+            result = _negative(request, zone, records.NOERROR, None)
+        else:
+            result = self._absent(request, zone, route.stamp)
+        if route.client_group is not None:
+            result.client_group = route.client_group
+            result.answer = replace(result.answer, is_for_subnet=True)
+        return result
+
+    def _route_instances(
+        self, request: LookupRequest, zone: Zone, route: Route, ttl_s: int
+    ) -> LookupResult:
+        """Build the lookup result for a route that has instances."""
+        targets, stamp = route.targets, route.stamp
+        has_room = request.size_limit.answers_max != 0 or self._config.enable_truncate
+        if has_room and request.type == records.SRV and route.is_split:
+            return self._split_srv(request, zone, route, ttl_s)
+        is_address = has_room and request.type in (records.A, records.AAAA)
+        if is_address and (len(targets) > 1 or route.is_weighted):
+            encoding = address_encoding(request.type, ttl_s)
+            direct = [one for one in targets if len(_row(one.pool, encoding))]
+            aliases = [one for one in targets if _is_alias(one.pool, ttl_s)]
+            if not direct and not aliases:
+                return _negative(request, zone, records.NOERROR, stamp)
+            if aliases:
+                target, stamp = self._choose([*direct, *aliases]), None
+                if target in aliases:
+                    return self._route_alias(request, zone, route, target, ttl_s)
+                direct = [target]
+            rows = [(_addresses_of(route, one.pool, encoding), one.weight) for one in direct]
+            return LookupResult(DnsAnswer(is_service=True), stamp, alternatives=rows)
+        if len(targets) > 1:
+            targets, stamp = [self._choose(targets)], None
+        return self._instances(request, zone, targets[0].pool, targets[0].datacenter, ttl_s, stamp)
+
+    def _choose(self, targets: Iterable[RouteTarget]) -> RouteTarget:
+        return WeightedRow((one, one.weight) for one in targets).choose(self._rng)
+
+    def _route_alias(
+        self, request: LookupRequest, zone: Zone, route: Route, target: RouteTarget, ttl_s: int
+    ) -> LookupResult:
+        """Build the lookup result for a target whose instances have only host names."""
+        pool = target.pool
+        if route.is_weighted:
+            weighted = ((one, one.weight) for one in target.pool.instances())
+            pool = pool.like([route.cached(pool, partial(WeightedRow, weighted)).choose(self._rng)])
+        return self._instances(request, zone, pool, target.datacenter, ttl_s, None)
+
+    def _split_srv(
+        self, request: LookupRequest, zone: Zone, route: Route, ttl_s: int
+    ) -> LookupResult:
+        """Build an SRV result with the instances of all targets."""
+        rows: list[tuple[Row[Target], int]] = []
+        has_hosts = False
+        for pool, datacenter, weight in route.targets:
+            hosts = _row(pool, HOST_ENCODING)
+            has_hosts |= len(hosts) > 0
+            if request.name in map(bytes.lower, hosts):
+                pool = without_host(pool, request.name)
+            rows.append((self._srv_row(zone, pool, datacenter, ttl_s), weight))
+        split = route.cached((request.name, ttl_s), partial(SplitRow, rows))
+        if not len(split):
+            return _negative(request, zone, records.NOERROR, route.stamp)
+        answer = DnsAnswer(is_service=True)
+        result = LookupResult(answer, route.stamp, targets=split, cname_ttl_s=ttl_s)
+        if has_hosts:
+            self._follow_targets(request, result, split)
+        return result
 
     # -- CNAMEs  ---------------------------------------------------------------------------------
 
@@ -497,7 +609,7 @@ class Lookup:
         return result
 
     def _follow_targets(
-        self, request: LookupRequest, result: LookupResult, targets: Row[Target]
+        self, request: LookupRequest, result: LookupResult, targets: Records[Target]
     ) -> None:
         """Select SRV records and add their targets' addresses, resolving hostname targets."""
         selected = targets.draw(request.size_limit.targets_needed, self._rng)
@@ -537,6 +649,7 @@ class Lookup:
             found = self._look_up(inner, zone, labels)
         except _UnavailableError:
             return DnsAnswer(records.SERVFAIL)
+        result.answer.is_for_subnet |= found.client_group is not None
         soa = Record(zone.name, zone.soa_data(request.serial))
         if found.soa:
             return DnsAnswer(found.answer.rcode, authority=[soa])
@@ -544,6 +657,8 @@ class Lookup:
         answers = found.answer.answers
         if found.addresses is not None:
             answers = self._draw(request, found.addresses)
+        elif found.alternatives:
+            answers = self._draw(request, WeightedRow(found.alternatives).choose(self._rng))
         elif found.targets is not None:
             selected = found.targets.draw(request.size_limit.targets_needed, self._rng)
             answers = [one.srv for one in selected]
@@ -687,6 +802,19 @@ def _address_rows(pool: ServicePool, ttl_s: int) -> list[Row[bytes]]:
     """Return the A and the AAAA records of a service, omitting a family that has none."""
     rows = (_row(pool, address_encoding(type_, ttl_s)) for type_ in (records.A, records.AAAA))
     return [row for row in rows if len(row)]
+
+
+def _is_alias(pool: ServicePool, ttl_s: int) -> bool:
+    """Return True if the instances have host names and no IP address, so that they get a CNAME."""
+    return len(_row(pool, HOST_ENCODING)) > 0 and not _address_rows(pool, ttl_s)
+
+
+def _addresses_of(route: Route, pool: ServicePool, encoding: Encoding[bytes]) -> Records[bytes]:
+    """Return the address records of one of a route's targets, which must have some."""
+    if not route.is_weighted:
+        return _row(pool, encoding)
+    row = _row(pool, weighted_encoding(encoding))
+    return route.cached((pool, encoding.key), lambda: WeightedRow(one[:2] for one in row))
 
 
 def _records_or_nodata(

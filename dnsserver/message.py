@@ -17,7 +17,7 @@ from typing import Final
 from msgspec import Struct
 
 from dnsserver.config import DnsConfig
-from dnsserver.pool import Row
+from dnsserver.pool import Records
 from dnsserver.query import DNSSEC_OK, Edns, Query
 from dnsserver.records import (
     BADVERS,
@@ -126,7 +126,7 @@ class ResponseTemplate:
         self._opt = _opt_record(query.edns, is_for_subnet=False)
 
     def addresses(
-        self, name: bytes, answer: DnsAnswer, row: Row[bytes], rng: Random
+        self, name: bytes, answer: DnsAnswer, row: Records[bytes], rng: Random
     ) -> Iterator[Response]:
         """Yield A/AAAA responses endlessly, each with the next selection of records in `row`.
 
@@ -140,7 +140,9 @@ class ResponseTemplate:
             unpacked_bytes = len(name) - len(QNAME_POINTER) + IPV4_RECORD_BYTES
             fitting = (SMALL_UNCOMPRESSED_BYTES_MAX - start_bytes) // unpacked_bytes
             count = min(answers_max, max(fitting, 1))
-        if count * IPV6_RECORD_BYTES > bytes_max and sum(map(len, row)) > bytes_max:
+        if count * IPV6_RECORD_BYTES > bytes_max and (
+            len(row) * IPV4_RECORD_BYTES > bytes_max or sum(map(len, row)) > bytes_max
+        ):
             is_ipv4 = self.type == A
             count = min(count, bytes_max // (IPV4_RECORD_BYTES if is_ipv4 else IPV6_RECORD_BYTES))
         is_truncated = count < wanted
@@ -149,7 +151,7 @@ class ResponseTemplate:
             yield head, b"".join(row.draw(count, rng)) + opt, is_truncated
 
     def targets(
-        self, name: bytes, answer: DnsAnswer, row: Row[Target], rng: Random
+        self, name: bytes, answer: DnsAnswer, row: Records[Target], rng: Random
     ) -> Iterator[Response]:
         """Yield SRV responses endlessly, each with the next selection of records in `row`.
 
@@ -160,7 +162,7 @@ class ResponseTemplate:
             yield self._encode_targets(name, answer, row, rng)
 
     def _encode_targets(
-        self, name: bytes, answer: DnsAnswer, row: Row[Target], rng: Random
+        self, name: bytes, answer: DnsAnswer, row: Records[Target], rng: Random
     ) -> Response:
         opt, answers_max = self._opt_for(answer), self.size_limit.answers_max
         start = HEADER_BYTES + len(name) + QUESTION_END_BYTES
@@ -216,10 +218,11 @@ class ResponseTemplate:
         head = self._head(answer, answer_count, 0, additional_count, sets_tc=sets_tc)
         return head, b"".join((answers, additional, opt)), is_truncated
 
-    def encode_negative(self, rcode: int, soa: bytes) -> Response:
+    def encode_negative(self, rcode: int, soa: bytes, *, is_for_subnet: bool = False) -> Response:
         """Return a negative response with only an SOA record, which always fits."""
         head = _HEAD.pack(self._flags | AA | rcode, 1, 0, 1, 1 if self._opt else 0)
-        return head, soa + self._opt, False
+        opt = _opt_record(self.edns, is_for_subnet=True) if is_for_subnet else self._opt
+        return head, soa + opt, False
 
     def encode(self, name: bytes, answer: DnsAnswer) -> Response:
         """Encode a response within the size limit, dropping records but never reordering them."""

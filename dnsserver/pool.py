@@ -8,7 +8,7 @@ on the number of instances.
 import asyncio  # noqa: TID251 -- only `make_row` uses it
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from random import Random
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
 from dnsserver.addresses import pack_address, preferred_address
 from dnsserver.instances import CacheValidity, ServiceAnswer
@@ -31,6 +31,17 @@ class Encoding(NamedTuple, Generic[T]):
     """Identifies every input of `encode` other than the instance."""
     encode: Callable[[ServiceAnswer], T | None]
     """Returns None if the instance has no record of this type."""
+
+
+class Records(Protocol[T]):
+    """DNS records from which each response draws some: a `Row`, or a weighted one (`routes.py`)."""
+
+    def __len__(self) -> int:
+        """Return the number of records in a response without a size limit."""
+
+    def __iter__(self) -> Iterator[T]: ...
+
+    def draw(self, count: int, rng: Random) -> list[T]: ...
 
 
 class Row(Generic[T]):

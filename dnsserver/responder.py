@@ -6,6 +6,7 @@ and each template caches the responses for each name until the directory invalid
 
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from functools import partial
+from itertools import repeat
 from math import inf
 from random import Random
 from typing import Final, Protocol
@@ -33,6 +34,7 @@ from dnsserver.message import (
 )
 from dnsserver.query import Query, decode_query_untrusted
 from dnsserver.records import HEADER_BYTES, NOERROR, REFUSED, SERVFAIL, SRV, Record
+from dnsserver.routes import ClientGroup, WeightedRow
 
 TEMPLATES_MAX: Final = 1024
 """Maximum cached response templates per transport."""
@@ -138,7 +140,9 @@ class CachedQuery(Struct):
     forwarded: ForwardedResponses | None = None
     """Set once such a query has been forwarded."""
     replies: dict[bytes, Reply] = {}
-    """Keyed by lowercase query name."""
+    """Keyed by lowercase query name, followed by the client group if the name has any."""
+    groups: dict[bytes, ClientGroup] = {}
+    """For each name whose response depends on the client, how clients are grouped."""
 
 
 class Responder:
@@ -261,6 +265,9 @@ class Responder:
         name = packet[HEADER_BYTES:name_end].lower()
         if cached is not None:
             reply = cached.replies.get(name)
+            if reply is None and name in cached.groups:
+                group = cached.groups[name](cached.form.subnet or client)
+                reply = cached.replies.get(name + group)
             if reply is not None and reply.stamp.is_current and now_utc < reply.expires_at_utc:
                 # Cache hit: the common case.
                 response = reply.responses
@@ -314,6 +321,10 @@ class Responder:
             if self._cached_bytes + size > CACHE_BYTES_MAX:
                 self._clear_cache()
             self._cached_bytes += size
+            if found.client_group is not None:
+                cached.groups[name] = found.client_group
+                cached.replies.pop(name, None)
+                name += found.client_group(request.client)
             cached.replies[name] = Reply(
                 responses,
                 found.answer.rcode,
@@ -394,13 +405,21 @@ def _responses(
     Also return the maximum number of responses that this keeps in memory. `name` must be lowercase.
     """
     if found.soa:
-        return template.encode_negative(found.answer.rcode, found.soa), 1
+        rcode, is_for_subnet = found.answer.rcode, found.answer.is_for_subnet
+        return template.encode_negative(rcode, found.soa, is_for_subnet=is_for_subnet), 1
     if found.addresses is not None:
         count = len(found.addresses)
         responses = template.addresses(name, found.answer, found.addresses, rng)
     elif found.targets is not None:
         count = len(found.targets)
         responses = template.targets(name, found.answer, found.targets, rng)
+    elif found.alternatives:
+        # A rotation of cached responses would be too short to express the weights.
+        each = WeightedRow(
+            (template.addresses(name, found.answer, row, rng), weight)
+            for row, weight in found.alternatives
+        )
+        return (next(each.choose(rng)) for _ in repeat(None)), 0
     else:
         return template.encode(name, found.answer), 1
     if template.is_tcp or count > ROTATION_MAX:

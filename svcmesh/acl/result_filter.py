@@ -8,6 +8,7 @@ from itertools import islice
 from typing import Any, Final, TypeVar
 
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
+from svcmesh.catalog.records import RoutingRecord
 from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.catalog.view.queries import QueryRow
 from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
@@ -74,6 +75,14 @@ class ResultFilter:
             # A tally includes the service's instances on all nodes.
             return self._all_nodes() and self.service(change.service)
         return self.node(change.node) and self.service(change.service)
+
+    def policy(self, policy: RoutingRecord) -> bool:
+        """Return whether the token can read a routing policy's service, as written or lowercase."""
+        return (
+            self._sees_services
+            or self._authorizer.allows(Resource.SERVICE, AccessLevel.READ, policy.service.lower())
+            or self.service(policy.service)
+        )
 
     def by_service(self, found: Mapping[str, T]) -> Mapping[str, T]:
         """Filter a mapping keyed by service name down to the services that the token can read."""

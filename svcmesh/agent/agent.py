@@ -80,6 +80,7 @@ from svcmesh.queries.execution import QueryEngine
 from svcmesh.queries.failover import QueryFailover
 from svcmesh.queries.prepared import PreparedQueries
 from svcmesh.queries.remote_methods import QueryMethods
+from svcmesh.routing.router import Router
 from svcmesh.services.local import LocalState
 from svcmesh.services.persistence import load_persisted
 from svcmesh.store.forwarding.rate import CallRate
@@ -408,18 +409,20 @@ class Agent:
             resolver=self.acl_resolver,
         )
         add(remote_methods=names.methods)
-        self._dns: DnsRuntime | None = None
-        if config.ports.dns <= 0:
-            return
         external = None
         if self.coexistence is not None:
             from svcmesh.migration.coexistence.dns_source import ConsulDnsSource
 
             external = ConsulDnsSource(self.coexistence)
-        self._dns = dns = DnsRuntime(
+        # Routing policies need its cache of other datacenters even if DNS is disabled.
+        self._names = dns = DnsRuntime(
             config, catalog, self.queries, self.remote, self.acl_resolver, external
         )
-        add(start=dns.start, close=dns.close, counters=lambda: {"dns": dns.counters()})
+        add(close=dns.close)
+        self.router = Router(self.view, dns.remote_targets, lambda: self.config.dns.only_passing)
+        self._dns = dns if config.ports.dns > 0 else None
+        if self._dns is not None:
+            add(start=dns.start, counters=lambda: {"dns": dns.counters()})
 
     def _create_diagnostics(self, config: AgentConfig) -> None:
         """Create the change history, and what collects the facts for `svcmesh doctor`."""
@@ -508,7 +511,7 @@ class Agent:
             self._access.tokens,
             watches,
             self._calls,
-            self._dns,
+            self._names,
             self._integrations,
         )
         self.reloading: Reloading = Reloading(

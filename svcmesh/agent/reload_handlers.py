@@ -61,7 +61,7 @@ class ReloadHandlers(Struct, frozen=True):
     tokens: AgentTokenStore
     watches: Watches
     calls: AgentRpc
-    dns: DnsRuntime | None
+    dns: DnsRuntime
     integrations: Sequence[Integration]
 
     def by_setting(self) -> Mapping[str, Apply]:
@@ -78,8 +78,7 @@ class ReloadHandlers(Struct, frozen=True):
         }
 
     def _reconfigure_dns(self, config: AgentConfig) -> None:
-        if self.dns is not None:
-            self.dns.reconfigure(config)
+        self.dns.reconfigure(config)
         for integration in self.integrations:
             integration.reconfigure(config)
 

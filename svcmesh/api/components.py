@@ -25,6 +25,7 @@ from svcmesh.mesh.mesh import Mesh
 from svcmesh.net.http import routing
 from svcmesh.net.tls.contexts import RpcStatus
 from svcmesh.queries.prepared import PreparedQueries
+from svcmesh.routing.router import Router
 from svcmesh.services.local import LocalState
 from svcmesh.store.store import ConsistentStore
 from svcmesh.telemetry.log_streams import LogStreams
@@ -79,6 +80,7 @@ class AgentComponents(Protocol):
     coordinates: NodeCoordinates
     store: ConsistentStore
     queries: PreparedQueries
+    router: Router
     remote: DatacenterRpc
     events: UserEvents
     wan: "WanPool | WanViaServers | WanDisabled"

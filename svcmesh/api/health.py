@@ -12,6 +12,7 @@ from svcmesh.api.common.endpoints import Endpoints
 from svcmesh.api.common.instances import instances
 from svcmesh.api.common.parameters import all_of, flag, near, node_meta, row_filter
 from svcmesh.api.common.permissions import CATALOG, KNOWN, ONE_NODE, ONE_SERVICE
+from svcmesh.api.common.routed import RoutedLists
 from svcmesh.api.common.rows import check_json, has_shown_node, health_json
 from svcmesh.api.components import Call
 from svcmesh.catalog.records import HealthStatus
@@ -29,7 +30,7 @@ from svcmesh.net.http.lists import Rows, RowTest
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    add_instance_list(endpoints, "/v1/health/service/", service)
+    add_instance_list(endpoints, "/v1/health/service/", RoutedLists(endpoints.reads, service).read)
     add_instance_list(endpoints, "/v1/health/connect/", connect)
     endpoints.add_read("/v1/health/ingress/", ingress, KNOWN, "service name")
     endpoints.add_read("/v1/health/node/", node, ONE_NODE, "node name")

@@ -89,6 +89,7 @@ LAZY_AREAS: Final = {
     "overview": ("/v1/agent/changes", "/v1/agent/datacenters", "/v1/agent/overview"),
     "peerings": ("/v1/exported-services", "/v1/imported-services", "/v1/peering"),
     "prepared_queries": ("/v1/query",),
+    "routing": ("/v1/routing",),
     "service_details": ("/v1/catalog/details",),
     "snapshot": ("/v1/snapshot",),
     "txn": ("/v1/txn",),

@@ -1,4 +1,4 @@
-"""The catalog's record types: nodes, services, checks and prepared queries.
+"""The catalog's record types: nodes, services, checks, prepared queries and routing policies.
 
 Records are immutable and always replaced as a whole. Field names follow Consul's HTTP API, in snake
 case. Field order is the wire format, so add new fields last, with a default. A new service field
@@ -6,7 +6,7 @@ goes at the end of `OptionalServiceFields`. `replica/` handles versioning and re
 """
 
 from enum import StrEnum
-from typing import Annotated, Final, NewType
+from typing import Annotated, Final, Literal, NamedTuple, NewType
 
 from msgspec import Meta, Struct, field
 
@@ -47,6 +47,7 @@ class Kind(StrEnum):
     SERVICE = "s"
     CHECK = "c"
     QUERY = "q"
+    ROUTING = "r"
 
 
 KINDS: Final[dict[str, Kind]] = {kind.value: kind for kind in Kind}
@@ -61,7 +62,7 @@ class HealthStatus(StrEnum):
 
 
 class Locality(Struct, frozen=True, gc=False, array_like=True):
-    """The region and zone in which a node or service runs. It has no effect on routing."""
+    """The region and zone in which a node or service runs. Routing policies can prefer it."""
 
     region: str
     zone: str = ""
@@ -217,4 +218,51 @@ class QueryRecord(Struct, frozen=True, kw_only=True, array_like=True):
     """Whether `datacenters` was specified as failover targets, as in newer Consul versions."""
 
 
-Body = NodeRecord | ServiceRecord | CheckRecord | QueryRecord
+ROUTING_LIST_MAX: Final = 8
+"""The most targets, failovers and nearest datacenters that a routing policy can have, each."""
+ROUTING_WEIGHT_MAX: Final = 10_000
+ROUTING_MIN_HEALTHY_MAX: Final = 10_000
+ROUTING_NAME_LETTERS_MAX: Final = 230
+"""Leaves room for `.service` and a domain in a DNS name."""
+
+RoutingName = Annotated[str, Meta(min_length=1, max_length=ROUTING_NAME_LETTERS_MAX)]
+Preference = Literal["", "node", "zone", "region"]
+
+
+class WeightedTarget(NamedTuple):
+    name: RoutingName
+    """`[TAG.]SERVICE` or `[TAG.]SERVICE.service.DATACENTER`, in lowercase."""
+    weight: Annotated[int, Meta(ge=0, le=ROUTING_WEIGHT_MAX)]
+
+
+class RoutingRecord(Struct, frozen=True, kw_only=True, array_like=True):
+    """A routing policy, which decides which instances a service name returns (`svcmesh.routing`).
+
+    It belongs to no node, so any agent can write it.
+    """
+
+    id: RoutingName
+    """The policy's name, `[TAG.]SERVICE`, in lowercase."""
+    service: str
+    """The service in `id`, spelled as it was written. ACL rules grant only their own spelling."""
+    targets: Annotated[tuple[WeightedTarget, ...], Meta(min_length=1, max_length=ROUTING_LIST_MAX)]
+    failover: Annotated[tuple[RoutingName, ...], Meta(max_length=ROUTING_LIST_MAX)] = ()
+    nearest_n: Annotated[int, Meta(ge=0, le=ROUTING_LIST_MAX)] = 0
+    min_healthy: Annotated[int, Meta(ge=1, le=ROUTING_MIN_HEALTHY_MAX)] = 1
+    prefer: Preference = ""
+    fails_open: bool = False
+    is_weighted: bool = False
+
+    def __post_init__(self) -> None:
+        if (
+            self.id != ".".join(filter(None, (self.tag, self.service))).lower()
+            or "." in self.service
+        ):
+            raise ValueError("the ID of a routing policy must be its lowercase tag and service")
+
+    @property
+    def tag(self) -> str | None:
+        return self.id.rpartition(".")[0] or None
+
+
+Body = NodeRecord | ServiceRecord | CheckRecord | QueryRecord | RoutingRecord

@@ -5,7 +5,7 @@ response therefore depends only on its size, and a change invalidates only that 
 A large service is loaded incrementally, and its queries wait until all instances are loaded.
 """
 
-from collections.abc import Awaitable, Callable, Collection, Generator, Iterable
+from collections.abc import Awaitable, Callable, Collection, Container, Generator, Iterable
 from itertools import islice
 from random import Random
 from typing import Final
@@ -23,29 +23,33 @@ from dnsserver.directory import (
 )
 from dnsserver.instances import CacheValidity, NodeAnswer, ServiceAnswer
 from dnsserver.pool import ServicePool
+from dnsserver.routes import Route
 from svcmesh.acl.authorizer import EVERYTHING, AccessLevel, Authorizer, RequiredAccess, Resource
 from svcmesh.acl.cache_key import permissions_key
 from svcmesh.acl.result_filter import ResultFilter
-from svcmesh.catalog.records import HealthStatus
+from svcmesh.catalog.records import HealthStatus, RoutingRecord
 from svcmesh.catalog.view.health import has_tags, instance_status, is_passing
 from svcmesh.catalog.view.rows import NodeRow, ServiceRow, group_keys
 from svcmesh.catalog.view.topics import QUERIES
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.dns.answers import health_weight, node_answer, weighted_answer
 from svcmesh.dns.queries import QueryNames
+from svcmesh.dns.routing import RoutedNames
 from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.queries.failover import Requester
 from svcmesh.queries.prepared import PreparedQueries
 from svcmesh.queries.selection import Selection
+from svcmesh.routing.remote import RemoteTargets
+from svcmesh.routing.selectors import Level, Selector, weight_of
 
 DIRECT_ROWS_MAX: Final = 256
 """Services with more instances are loaded incrementally, which takes a few milliseconds or more."""
 
 SELECTIONS_MAX: Final = 1024
-"""Maximum cached pools per service. Each tag and prepared query selection needs one."""
+"""Maximum cached pools per service. Each tag, prepared query and routing target needs one."""
 
-_Selector = str | Selection | None
-"""Selects a service's instances: by tag, by prepared query, or all of them if None."""
+_Selector = str | Selection | Selector | None
+"""Selects a service's instances: by tag, prepared query or routing target, or all if None."""
 
 _ToAnswer = Callable[[ServiceRow], ServiceAnswer | None]
 """Converts an instance to its DNS data, or returns None to exclude it."""
@@ -107,6 +111,7 @@ class CatalogDirectory:
         authorizer: Authorizer = EVERYTHING,
         queries: PreparedQueries | None = None,
         others: RemoteDirectory | None = None,
+        remote_targets: RemoteTargets | None = None,
         token: Callable[[], str] | None = None,
         prefers_wan: bool = False,
         max_stale_s: float = 0.0,
@@ -125,6 +130,7 @@ class CatalogDirectory:
             authorizer: The ACL permissions that apply to DNS queries.
             queries: The prepared queries, or None to serve none.
             others: Resolves names in other datacenters.
+            remote_targets: Fetches routing targets in other datacenters. None disables routing.
             token: Returns the ACL token for other datacenters. None if ACLs are disabled.
             prefers_wan: Use WAN addresses in prepared query results from other datacenters.
             max_stale_s: The maximum age of such a result while its datacenter is unreachable.
@@ -168,6 +174,12 @@ class CatalogDirectory:
             )
             self._watch_queries()
         view.listen(self._on_change)
+        self._routed: RoutedNames | None = None
+        self.routed_services: Container[str] = ()
+        if remote_targets is not None:
+            self._routed = RoutedNames(view, self._target_pool, remote_targets)
+            self.routed_services = view.routing.services
+            view.routing.listen(self._on_policy_change)
 
     def reconfigure(
         self, *, only_passing: bool, authorizer: Authorizer = EVERYTHING, max_stale_s: float = 0.0
@@ -179,6 +191,8 @@ class CatalogDirectory:
         self._may_read = self._filter.instances
         self._node_suffixes = None
         self._pools.clear()
+        if self._routed is not None:
+            self._routed.clear()
 
     @property
     def is_ready(self) -> bool:
@@ -266,6 +280,31 @@ class CatalogDirectory:
         """Return the pool of instances that match a prepared query's selection."""
         return self._pool_for(selection.service, selection, self._answer_selected(selection))
 
+    def route(
+        self, service: str, tag: str | None, client: str
+    ) -> Route | PendingLookup[Route] | None:
+        """Evaluate a name's routing policy. Return None if it has none that ACLs allow reading."""
+        policy = self._view.routing.find(service, tag)
+        if policy is None or self._routed is None:
+            return None
+        if not self._filter.policy(policy):
+            self._on_hidden(RequiredAccess(Resource.SERVICE, AccessLevel.READ, policy.service))
+            return None
+        return self._routed.route(policy, client)
+
+    def _target_pool(self, selector: Selector) -> ServicePool | PendingLookup[ServicePool]:
+        """Return the local instances of a routing target."""
+        if selector == Selector(selector.service, selector.tag):
+            return self.service(selector.service, selector.tag)
+        answer = self._answer_for_target(selector)
+        if selector.scope is None or selector.scope.level is not Level.NODE:
+            return self._pool_for(selector.service, selector, answer)
+        # A tracked pool for each client node would make every change to the service expensive.
+        node = self._view.node(selector.scope.node)
+        rows = () if node is None else node.services.values()
+        own = (row for row in rows if row.record.name.lower() == selector.service)
+        return ServicePool.of(filter(None, map(answer, own)), self._rng)
+
     def _pool_for(
         self, key: str, selector: _Selector, answer: _ToAnswer
     ) -> ServicePool | PendingLookup[ServicePool]:
@@ -323,7 +362,8 @@ class CatalogDirectory:
                 for tracked in self._pools.get(key, {}).values():
                     tracked.update(row)
                 if key in self._pools and not self._view.service_rows(key):
-                    del self._pools[key]
+                    for tracked in self._pools.pop(key).values():
+                        tracked.pool.renew()
 
     def _watch_queries(self) -> None:
         self._view.watch((QUERIES,), self._on_query_change)
@@ -336,6 +376,22 @@ class CatalogDirectory:
             for selector, tracked in pools.items():
                 if isinstance(selector, Selection):
                     tracked.pool.renew()
+
+    def _on_policy_change(self, policy: RoutingRecord) -> None:
+        """Invalidate the responses that were cached while the name had no routing policy."""
+        if tracked := self._pools.get(policy.service.lower(), {}).get(policy.tag):
+            tracked.pool.renew()
+
+    def _answer_for_target(self, selector: Selector) -> _ToAnswer:
+        def answer(row: ServiceRow) -> ServiceAnswer | None:
+            if not selector.matches(row, only_passing=self._only_passing) or (
+                self._may_read is not None and not self._may_read(row)
+            ):
+                return None
+            weight = weight_of(row, only_passing=self._only_passing)
+            return weighted_answer(row, self._node_answer(row.node), weight)
+
+        return answer
 
     def _answer_with(self, tag: str) -> _ToAnswer:
         tags = (tag,)

@@ -37,6 +37,7 @@ from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.tasks import SharedTasks, cancel_and_wait
 from svcmesh.net.rpc import Rpc, RpcError
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
+from svcmesh.routing.remote import RemoteName
 
 logger = logging.getLogger("dns.wan")
 
@@ -213,7 +214,24 @@ class RemoteNames:
         found: RemoteNode | RemoteLookupFailure | PendingLookup[RemoteNode] = self._find(key)
         return found
 
-    def _find(self, key: _Name) -> Any:  # noqa: ANN401 -- the type depends on `key.lookup`
+    def live_service(
+        self, name: RemoteName
+    ) -> ServicePool | RemoteLookupFailure | PendingLookup[ServicePool]:
+        """Like `service`, but report an unreachable datacenter instead of a stale result."""
+        found: ServicePool | RemoteLookupFailure | PendingLookup[ServicePool] = self._find(
+            self._key_of(name), allows_stale=False
+        )
+        return found
+
+    def last_known(self, name: RemoteName) -> ServicePool | None:
+        """Return a service's last result, if `dns_config.max_stale` allows serving it."""
+        found = self._last_result(self._key_of(name))
+        return found if isinstance(found, ServicePool) else None
+
+    def _key_of(self, name: RemoteName) -> _Name:
+        return _Name(name.datacenter, LookupService, *name[1:], self._generation)
+
+    def _find(self, key: _Name, *, allows_stale: bool = True) -> Any:  # noqa: ANN401 -- the type depends on `key.lookup`
         entry, now = self._cache.get(key), self._loop.time()
         if entry is not None:
             entry.queried_at = now
@@ -221,20 +239,27 @@ class RemoteNames:
             if entry.is_live or (not entry.is_stale and now < entry.current_at + FRESH_S):
                 return entry.result
             # The watch retries on its own, so another request would only delay the response.
+            if entry.watch_task is not None and not allows_stale:
+                return RemoteLookupFailure.UNREACHABLE
             if entry.watch_task is not None and (stale := self._stale(key)) is not None:
                 return stale
         miss = self._misses.get(key)
         if miss is not None and now < miss.expires_at:
-            return self._or_stale(key, miss.result)
-        return PendingLookup(lambda: self._fetch(key))
+            return self._or_stale(key, miss.result) if allows_stale else miss.result
+        return PendingLookup(lambda: self._fetch(key, allows_stale=allows_stale))
 
-    def _stale(self, key: _Name) -> RemoteResult | None:
-        """Return the name's last result, if `dns_config.max_stale` allows it, and count its use."""
+    def _last_result(self, key: _Name) -> RemoteResult | None:
+        """Return the name's last result, if `dns_config.max_stale` allows serving it."""
         entry = self._cache.get(key)
         if entry is None or self._loop.time() >= entry.current_at + self._max_stale_s:
             return None
-        self._counters["answered_stale"] += 1
         return entry.result
+
+    def _stale(self, key: _Name) -> RemoteResult | None:
+        """Return `_last_result`, and count its use."""
+        if (result := self._last_result(key)) is not None:
+            self._counters["answered_stale"] += 1
+        return result
 
     def _or_stale(
         self, key: _Name, result: RemoteResult | RemoteLookupFailure
@@ -245,17 +270,20 @@ class RemoteNames:
 
     # -- fetching -------------------------------------------------------------------------------
 
-    async def _fetch(self, key: _Name) -> RemoteResult | RemoteLookupFailure:
-        """Fetch a name. Return its last result instead if the fetch fails or is overdue."""
+    async def _fetch(self, key: _Name, *, allows_stale: bool) -> RemoteResult | RemoteLookupFailure:
+        """Fetch a name. If that fails or is overdue and `allows_stale`, return its last result."""
         datacenter = key.datacenter
         in_flight = sum(name.datacenter == datacenter for name in self._fetching)
         is_full = key not in self._fetching and in_flight >= FETCHING_MAX
         if self._waiting[datacenter] >= WAITING_MAX or is_full:
             self._counters["refused"] += 1
-            return self._or_stale(key, RemoteLookupFailure.UNREACHABLE)
+            failure = RemoteLookupFailure.UNREACHABLE
+            return self._or_stale(key, failure) if allows_stale else failure
         self._waiting[datacenter] += 1
         try:
             task = self._fetching.get_or_start(key, lambda: self._fetch_and_cache(key))
+            if not allows_stale:
+                return await asyncio.shield(task)
             # A client agent learns the round-trip time only after it has first asked for it.
             round_trip_s = self._remote.round_trip_s(datacenter)
             if key in self._cache:

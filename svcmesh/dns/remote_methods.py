@@ -88,6 +88,8 @@ class RemoteDnsEndpoint:
 
         The client agent then waits for its own catalog.
         """
+        if self._view.routing.find(name, tag) is not None:
+            return True
         tags = self._view.folded_tags(name)
         # The suffix of a dotted tag exists without records (RFC 8020).
         return tag is not None and tag not in tags and any(one.endswith(f".{tag}") for one in tags)

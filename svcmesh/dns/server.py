@@ -23,6 +23,7 @@ from svcmesh.dns.readiness import DnsReadiness
 from svcmesh.dns.remote import RemoteNames
 from svcmesh.dns.startup import StartupLookups
 from svcmesh.queries.prepared import PreparedQueries
+from svcmesh.routing.remote import RemoteTargets
 
 WARM_UP_S_MAX: Final = 10.0
 """Maximum time that the readiness notification to systemd waits for the DNS server to be ready.
@@ -100,6 +101,10 @@ class DnsRuntime:
             prefers_wan=config.translate_wan_addrs,
             token=token,
         )
+        failover = queries.failover
+        self.remote_targets = RemoteTargets(
+            self.others, failover.places, failover.knows_datacenters, Random()
+        )
         self._directory = CatalogDirectory(
             catalog.view,
             is_ready=self._readiness.is_ready,
@@ -109,6 +114,7 @@ class DnsRuntime:
             only_passing=config.dns.only_passing,
             queries=queries,
             others=self.others,
+            remote_targets=self.remote_targets,
             authorizer=self._authorizer or Authorizer(()),
             token=token,
             prefers_wan=config.translate_wan_addrs,
@@ -176,6 +182,7 @@ class DnsRuntime:
     async def close(self) -> None:
         """Stop the DNS server and cancel lookups in other datacenters."""
         await self._server.close()
+        await self.remote_targets.close()
         await self.others.close()
         await self._startup.close()
 

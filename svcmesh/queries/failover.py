@@ -102,8 +102,7 @@ class QueryFailover:
 
         `knows_datacenters` returns False while that list may be incomplete.
         """
-        self._remote, self._all_places = remote, places
-        self._knows_datacenters = knows_datacenters
+        self._remote, self.places, self.knows_datacenters = remote, places, knows_datacenters
         self._loop = asyncio.get_running_loop()
         self._others: Sequence[str] = ()
         self._others_at: float | None = None
@@ -226,8 +225,8 @@ class QueryFailover:
         """Return the names of the other datacenters, nearest first."""
         now = self._loop.time()
         if self._others_at is None or now - self._others_at > DATACENTER_ORDER_TTL_S:
-            self._others = [place.name for place in (await self._all_places())[1:]]
-            self._others_at = now if self._knows_datacenters() else None
+            self._others = [place.name for place in (await self.places())[1:]]
+            self._others_at = now if self.knows_datacenters() else None
         return self._others
 
 

@@ -54,6 +54,7 @@ QUERYING_COMMANDS = (
     "operator autopilot set-config -cleanup-dead-servers=true", "operator autopilot state",
     "operator raft list-peers", "operator raft recover", "operator raft remove-peer -id=1",
     "operator raft transfer-leader", "reload", "resolve web", "rtt n1", "rtt n1 n2",
+    "routing delete web", "routing list", "routing read web", "routing set web",
     "services deregister -id=web", "services register -name=web", "session create",
     "session destroy 1", "session info 1", "session list", "session renew 1",
     "snapshot restore {file}", "snapshot save {folder}/x",

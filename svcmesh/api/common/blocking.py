@@ -60,6 +60,8 @@ class Read(Struct, frozen=True):
     """Returns a JSON value, `Rows` or `IncrementalJson`. May raise `ApiError`."""
     is_cacheable: bool = True
     """False if the result also depends on data outside `topics`, so it must not be cached."""
+    respond: Callable[[], Awaitable[HandlerResult]] | None = None
+    """If set, this responds instead of `build`, and handles blocking itself."""
 
 
 Endpoint = Callable[[Call], Read]
@@ -89,7 +91,11 @@ class ReadService:
         """
         options = read_options(call)
         read = endpoint(call)
-        if not options.index or not self.waiting.should_block(read.topics, options.index):
+        if (
+            not options.index
+            or read.respond
+            or not self.waiting.should_block(read.topics, options.index)
+        ):
             return self.build(call, options, read)
         jitter_s = self._rng.uniform(0, options.wait_s / 16)
         deadline_at = asyncio.get_running_loop().time() + options.wait_s + jitter_s
@@ -105,6 +111,8 @@ class ReadService:
         Raises:
             ApiError: The endpoint failed, or the catalog did not sync (`NotReadyError`).
         """
+        if read.respond is not None:
+            return read.respond()
         readiness = call.components.readiness
         if not readiness.is_ready:
             return self._build_when_synced(call, options, read)

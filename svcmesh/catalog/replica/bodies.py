@@ -36,6 +36,7 @@ from svcmesh.catalog.records import (
     NodeRecord,
     OptionalServiceFields,
     QueryRecord,
+    RoutingRecord,
     ServiceRecord,
     TaggedAddress,
     TextMap,
@@ -73,6 +74,7 @@ _read_node: Final = msgspec.msgpack.Decoder(NodeRecord).decode
 _read_service: Final = msgspec.msgpack.Decoder(ServiceRecord).decode
 _read_mesh_service: Final = msgspec.msgpack.Decoder(MeshServiceRecord).decode
 _read_check: Final = msgspec.msgpack.Decoder(CheckRecord).decode
+_read_routing: Final = msgspec.msgpack.Decoder(RoutingRecord).decode
 _write: Final = msgspec.msgpack.Encoder().encode
 _pack: Final[Callable[[object], bytes]] = msgpack.Packer(
     use_bin_type=True, unicode_errors="surrogateescape"
@@ -83,7 +85,7 @@ def encode_body(body: Body) -> bytes:
     """Encode a record body as a msgpack array."""
     fields: object = body
     match body:
-        case CheckRecord():
+        case CheckRecord() | RoutingRecord():
             pass
         case ServiceRecord() | NodeRecord():
             fields = _canonical(body)
@@ -149,7 +151,7 @@ def replication_problem(body: Body) -> str | None:
 def body_key(body: Body, *, node: str = "") -> RecordKey:
     """Return the catalog key for `body`. `node` is the name of an external node, or empty.
 
-    `node` is ignored for a prepared query, which belongs to no node.
+    `node` is ignored for a prepared query or routing policy, which belongs to no node.
     """
     match body:
         case ServiceRecord():
@@ -160,6 +162,8 @@ def body_key(body: Body, *, node: str = "") -> RecordKey:
             return RecordKey(node, Kind.NODE, "")
         case QueryRecord():
             return RecordKey("", Kind.QUERY, body.id)
+        case RoutingRecord():
+            return RecordKey("", Kind.ROUTING, body.id)
 
 
 def decode_body_untrusted(kind: str, record_id: str, raw: bytes) -> Body | None:
@@ -247,6 +251,7 @@ _DECODERS: Final[dict[str, tuple[bytes, Callable[[bytes], Body]]]] = {
     Kind.SERVICE: (b"\x9b", _decode_service),
     Kind.CHECK: (b"\x9a", _decode_check),
     Kind.QUERY: (b"", _decode_query),
+    Kind.ROUTING: (b"\x99", _read_routing),
 }
 """For each record kind, the smallest valid array header (the first release's field count) and the
 decoder.

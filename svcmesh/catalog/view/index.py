@@ -26,6 +26,7 @@ from svcmesh.catalog.view.topics import (
     COORDINATES,
     INSTANCES,
     NODES,
+    POLICIES,
     QUERIES,
     SERVICES,
     Part,
@@ -63,6 +64,8 @@ class ShownRows:
         """The index of the last change to each part that has no key."""
         self._nodes_gone_index = self._services_gone_index = self.index
         """Index of the last removal of a node or service name, reported for missing ones."""
+        self._policy_indexes: dict[str, int] = {}
+        """The index of each routing policy. Missing ones have that of the last deletion."""
         self._watches = Watches()
         self._listeners: list[RowsListener] = []
         self._touched_rows: dict[ServiceRow, None] = {}
@@ -210,6 +213,8 @@ class ShownRows:
                 if group is None:
                     return self._services_gone_index
                 return group.rows_index if topic.part is Part.SERVICE else group.checks_index
+            case Part.POLICY:
+                return self._policy_indexes.get(topic.key) or self._indexes[Part.POLICY]
             case _:
                 return self._indexes[topic.part]
 
@@ -378,6 +383,24 @@ class ShownRows:
         self._indexes[Part.QUERIES] = self.index
         self._is_changed = True
         self._touch(QUERIES)
+
+    def touch_policy(self, name: str, *, exists: bool) -> None:
+        """Record that a routing policy was written or deleted at the current index."""
+        if exists:
+            self._policy_indexes[name] = self.index
+        else:
+            self._policy_indexes.pop(name, None)
+            self._indexes[Part.POLICY] = self.index
+        self._indexes[Part.POLICIES] = self.index
+        self._is_changed = True
+        self._touch(POLICIES, (Part.POLICY, name))
+
+    def advance_index(self) -> int:
+        """Return a new index, for a result that has changed although no topic has."""
+        self.begin()
+        self._is_changed = True
+        self.commit()
+        return self.index
 
     def _touch_node(self, node: NodeRow) -> None:
         node.modify_index = node.rows_index = self._indexes[Part.NODES] = self.index

@@ -34,10 +34,14 @@ class Part(StrEnum):
     """The network coordinates of all nodes."""
     QUERIES = "queries"
     """The prepared queries."""
+    POLICIES = "policies"
+    """All routing policies."""
+    POLICY = "policy"
+    """One routing policy."""
 
 
 class Topic(NamedTuple):
-    """A part of the catalog; `key` is a node or service name in lower case, or empty."""
+    """A part of the catalog; `key` is a node, service or policy name in lower case, or empty."""
 
     part: Part
     key: str = ""
@@ -49,6 +53,7 @@ INSTANCES = Topic(Part.INSTANCES)
 CHECKS = Topic(Part.CHECKS)
 COORDINATES = Topic(Part.COORDINATES)
 QUERIES = Topic(Part.QUERIES)
+POLICIES = Topic(Part.POLICIES)
 
 
 def node_topic(name: str) -> Topic:
@@ -69,6 +74,11 @@ def service_topic(name: str) -> Topic:
 def service_checks_topic(name: str) -> Topic:
     """Return the watch topic for the checks of one service's instances and of their nodes."""
     return Topic(Part.SERVICE_CHECKS, name.lower())
+
+
+def policy_topic(name: str) -> Topic:
+    """Return the watch topic for one routing policy, which need not exist."""
+    return Topic(Part.POLICY, name.lower())
 
 
 Watch = watches.Watch[tuple[Part, str]]

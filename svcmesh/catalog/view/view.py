@@ -23,6 +23,7 @@ from svcmesh.catalog.records import (
     NodeId,
     NodeRecord,
     QueryRecord,
+    RoutingRecord,
     ServiceRecord,
 )
 from svcmesh.catalog.replica.changes import (
@@ -37,6 +38,7 @@ from svcmesh.catalog.replica.changes import (
 )
 from svcmesh.catalog.view.index import ShownRows
 from svcmesh.catalog.view.queries import QueryTable
+from svcmesh.catalog.view.routing import RoutingTable
 from svcmesh.catalog.view.rows import (
     SERF_CHECK_ID,
     SERF_CRITICAL,
@@ -48,11 +50,11 @@ from svcmesh.catalog.view.rows import (
 )
 
 NO_NODE: Final = ExternalNode("")
-"""The owner of records that belong to no node, that is, prepared queries."""
+"""The owner of records that belong to no node, that is, prepared queries and routing policies."""
 
 
 class CatalogView:
-    """An indexed view of the catalog's nodes, services, checks and prepared queries.
+    """An indexed view of nodes, services, checks, prepared queries and routing policies.
 
     `index_start` is the initial blocking query index, which the agent keeps above those of earlier
     runs. The rows that a lookup returns can be modified by the next `apply`.
@@ -74,9 +76,11 @@ class CatalogView:
         self.checks_in_state, self.topic_index = rows.checks_in_state, rows.topic_index
         self.count_checks, self.count_not_passing = rows.count_checks, rows.count_not_passing
         self.watch, self.cancel_watch, self.listen = rows.watch, rows.cancel_watch, rows.listen
-        self.one_step = rows.one_step
+        self.one_step, self.advance_index = rows.one_step, rows.advance_index
         self.queries = QueryTable()
         """The prepared queries; their topic is `QUERIES`."""
+        self.routing = RoutingTable()
+        """The routing policies; their topics are `POLICIES` and `policy_topic`."""
 
     # -- lookups ----------------------------------------------------------------------------
 
@@ -152,12 +156,24 @@ class CatalogView:
             self.queries.put(new, index=self._rows.index)
         self._rows.touch_queries()
 
+    def _apply_policy(self, name: str, new: RoutingRecord | None) -> None:
+        if new is None:
+            self.routing.remove(name)
+        else:
+            self.routing.put(new, index=self._rows.index)
+        self._rows.touch_policy(name, exists=new is not None)
+
     def _apply_record(self, change: RecordChanged) -> None:
         if change.kind is Kind.QUERY:
             # Ignore a prepared query that claims to belong to a node; no agent writes those.
             if change.owner == NO_NODE:
                 assert change.new is None or isinstance(change.new, QueryRecord)
                 self._apply_query(change.id, change.new)
+            return
+        if change.kind is Kind.ROUTING:
+            if change.owner == NO_NODE:
+                assert change.new is None or isinstance(change.new, RoutingRecord)
+                self._apply_policy(change.id, change.new)
             return
         node = self._node_of(change.owner)
         new = change.new
@@ -169,8 +185,8 @@ class CatalogView:
             case CheckRecord():
                 if not (node.is_own and new.id == SERF_CHECK_ID):
                     self._set_check(node, new)
-            case QueryRecord():
-                raise AssertionError("a prepared query is not part of any node")
+            case QueryRecord() | RoutingRecord():
+                raise AssertionError("this record is not part of any node")
             case None:
                 self._remove(node, change.kind, change.id)
                 self._forget_if_empty(change.owner, node)
@@ -187,8 +203,8 @@ class CatalogView:
             case Kind.CHECK:
                 if not (node.is_own and record_id == SERF_CHECK_ID):
                     self._remove_check(node, record_id)
-            case Kind.QUERY:
-                raise AssertionError("a prepared query is not part of any node")
+            case Kind.QUERY | Kind.ROUTING:
+                raise AssertionError("this record is not part of any node")
             case _:
                 assert_never(kind)
 

@@ -49,6 +49,10 @@ CATALOG_VERSION: Final = 2
 BROADCAST_TREE_VERSION: Final = 2
 """The first catalog version whose agents take part in the broadcast tree."""
 
+ROUTING_TAG: Final = "routing"
+"""Marks an agent that follows routing policies, if its release does not already imply that."""
+_RELEASES_WITHOUT_ROUTING: Final = ("0.", "1.0.")
+
 
 def local_tags(
     *,
@@ -86,6 +90,8 @@ def local_tags(
         "acls": "1" if has_acls else "0",
         "svcmesh": version,
     }
+    if version.startswith(_RELEASES_WITHOUT_ROUTING):
+        tags[ROUTING_TAG] = "1"
     if has_acls and not enforces_acls:
         tags[ENFORCED_TAG] = "0"
     if is_server and is_coexisting:
@@ -108,7 +114,7 @@ def wan_tags(lan_tags: Mapping[str, str]) -> dict[str, str]:
 
     Consul only recognizes a server that advertises its Raft protocol version.
     """
-    left_out = ("wan_join_port", "wan_join_addr", COEXISTENCE_SERVER_TAG)
+    left_out = ("wan_join_port", "wan_join_addr", COEXISTENCE_SERVER_TAG, ROUTING_TAG)
     tags = {key: value for key, value in lan_tags.items() if key not in left_out}
     return tags | {"role": SERVER_ROLE, "raft_vsn": RAFT_VERSION}
 
@@ -142,6 +148,15 @@ def has_older_catalog(member: Member) -> bool:
         member.status is MemberStatus.ALIVE
         and "svcmesh" in member.tags
         and catalog_version(member.tags) < CATALOG_VERSION
+    )
+
+
+def ignores_routing(member: Member) -> bool:
+    """Return whether `member` is a live svcmesh agent of a release without routing policies."""
+    return (
+        member.status is MemberStatus.ALIVE
+        and member.tags.get("svcmesh", "").startswith(_RELEASES_WITHOUT_ROUTING)
+        and ROUTING_TAG not in member.tags
     )
 
 

@@ -5,7 +5,7 @@ go to the Consul servers. After the cutover they use the svcmesh catalog.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Container, Iterable
 from typing import Final
 
 from dnsserver.directory import (
@@ -20,6 +20,7 @@ from dnsserver.directory import (
 )
 from dnsserver.instances import CacheValidity, NodeAnswer, ServiceAnswer
 from dnsserver.pool import ServicePool
+from dnsserver.routes import Route
 from gossip.serf.events import Member, MemberStatus
 from svcmesh.cluster.lan.tags import is_consul_server
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
@@ -118,6 +119,16 @@ class CoexistenceDirectory:
     def service(self, name: str, tag: str | None) -> ServicePool | PendingLookup[ServicePool]:
         """Return the instances in the svcmesh catalog that no critical check excludes."""
         return self._own.service(name, tag)
+
+    @property
+    def routed_services(self) -> Container[str]:
+        return self._own.routed_services
+
+    def route(
+        self, service: str, tag: str | None, client: str
+    ) -> Route | PendingLookup[Route] | None:
+        """Evaluate the name's routing policy. None applies while Consul is authoritative."""
+        return None if self.asks_others else self._own.route(service, tag, client)
 
     def services_by_address(self, address: str) -> tuple[ServiceAnswer, ...]:
         """Return the instances with this service address. Only migrated hosts are searched."""

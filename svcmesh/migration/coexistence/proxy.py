@@ -43,7 +43,7 @@ from svcmesh.net.http.messages import (
 from svcmesh.net.rpc.token_context import ANONYMOUS
 
 EVENTS: Final = "/v1/event/"
-LOCAL_PREFIXES: Final = ("/v1/agent/", EVENTS, "/ui/", "/v1/operator/raft/recover")
+LOCAL_PREFIXES: Final = ("/v1/agent/", EVENTS, "/ui/", "/v1/operator/raft/recover", "/v1/routing")
 """Path prefixes that this agent handles itself. The last one does not exist in Consul."""
 STORE_PREFIXES: Final = (
     "/v1/kv/",

@@ -1,4 +1,4 @@
-"""Saves external nodes and prepared queries in snapshot archives, and restores them.
+"""Saves external nodes, prepared queries and routing policies in snapshots, and restores them.
 
 These records live in the catalog, not in the Raft store, and no agent would register them again in
 a new cluster. They are stored in the snapshot header, where the state machine and older releases
@@ -24,15 +24,15 @@ RECORDS_PER_STEP: Final = 50
 OTHER: Final = "Services and checks of nodes without an agent"
 SHOWN: Final[dict[str, str]] = {
     Kind.QUERY: "Prepared queries",
+    Kind.ROUTING: "Routing policies",
     Kind.NODE: "Nodes without an agent",
     Kind.SERVICE: OTHER,
 }
 
-IN_ORDER: Final = (Kind.NODE, Kind.CHECK, Kind.SERVICE, Kind.QUERY)
+IN_ORDER: Final = (Kind.ROUTING, Kind.NODE, Kind.CHECK, Kind.SERVICE, Kind.QUERY)
 """The publishing order.
 
-Nodes come first, and checks precede services so that no service briefly appears as passing without
-its checks.
+Routing policies and checks precede services, so that no service is briefly served without them.
 """
 
 Row = list[Any]

@@ -62,6 +62,7 @@ from svcmesh.telemetry.log_streams import LogStreams
 from svcmesh.telemetry.metrics import Metrics
 from tests.svcmesh.api.fake_store import FakeMeshStore, FakeStoreParts
 from tests.svcmesh.net.rpc.wire import on_the_wire
+from tests.svcmesh.routing.fakes import local_router
 
 NODE_ID = "11111111-2222-3333-4444-555555555555"
 
@@ -321,6 +322,7 @@ class FakeAgent:
             acl=self.acl_resolver,
         )
         self.remote = FakeRemote()
+        self.router = local_router(self.view, lambda: self.config.dns.only_passing)
         self.metrics = Metrics(self.counters, now_utc=0.0)
         self.change(
             OwnNode(NodeId(self.node_id)),

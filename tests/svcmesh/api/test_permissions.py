@@ -143,6 +143,7 @@ async def test_every_protected_endpoint_checks_permissions() -> None:
         query = {"Name": "q", "Service": {"Service": "web"}}
         stored = await call_as(client, "root", "POST", "/v1/query", query)
         intention = await call_as(client, "root", "POST", "/v1/connect/intentions", INTENTION)
+        await call_as(client, "root", "PUT", "/v1/routing/x", {})
         ids = {
             "/v1/health/state/": "passing",
             "/v1/session/node/": "n1",

@@ -54,7 +54,7 @@ def member(
 
 
 def without_svcmesh(its_tags: dict[str, str]) -> dict[str, str]:
-    return {key: value for key, value in its_tags.items() if key != "svcmesh"}
+    return {key: value for key, value in its_tags.items() if key not in ("svcmesh", "routing")}
 
 
 def admission(*, is_server: bool = False, is_coexisting: bool = False) -> LanAdmission:

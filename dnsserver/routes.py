@@ -1,0 +1,177 @@
+"""The instances that a routing policy has chosen for a name, and weighted selection among them.
+
+The directory evaluates the policy (`RoutingDirectory`), and `lookup.py` builds the response.
+"""
+
+from bisect import bisect
+from collections import Counter
+from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from itertools import accumulate
+from random import Random
+from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar, runtime_checkable
+
+from dnsserver.directory import PendingLookup
+from dnsserver.instances import CacheValidity, ServiceAnswer
+from dnsserver.pool import Encoding, Row, ServicePool
+from dnsserver.records import Record
+from dnsserver.service_records import Target
+
+T = TypeVar("T")
+
+SRV_WEIGHT_MAX: Final = 65_535
+_WEIGHT: Final = slice(12, 14)
+"""The position of the weight in an SRV record's `data`."""
+
+ClientGroup = Callable[[str], bytes]
+"""Maps a client's IP address to a non-empty key. Clients with equal keys get the same instances."""
+
+
+class RouteTarget(NamedTuple):
+    """Instances that receive a share of a name's traffic."""
+
+    pool: ServicePool
+    datacenter: str
+    """The datacenter of the instances, in lowercase."""
+    weight: int
+    """Above 0, and relative to the weights of the route's other targets."""
+
+
+@dataclass(frozen=True, slots=True)
+class Route:
+    """The result of a routing policy for one client."""
+
+    targets: Sequence[RouteTarget]
+    """The targets that have instances. If there are none, the response is negative."""
+    stamp: CacheValidity | None = None
+    """Must expire when any of the pools changes. If None, responses are not cached."""
+    is_unreachable: bool = False
+    """Whether a datacenter could not be asked, so that the name may have instances after all."""
+    is_split: bool = False
+    """Whether SRV weights express the targets' shares, instead of being the instances' own."""
+    is_weighted: bool = False
+    """Whether an A or AAAA response has one address, chosen by the instances' weights."""
+    client_group: ClientGroup | None = None
+    """Set if the route depends on the client."""
+    _rows: dict[Hashable, Any] = field(default_factory=dict, init=False)
+
+    def cached(self, key: Hashable, make: Callable[[], T]) -> T:
+        """Return the result of `make`, which is called only once for each `key`."""
+        if key not in self._rows:
+            self._rows[key] = make()
+        found: T = self._rows[key]
+        return found
+
+
+@runtime_checkable
+class RoutingDirectory(Protocol):
+    """Optional `Directory` members for routing policies. Names with a datacenter have none."""
+
+    @property
+    def routed_services(self) -> Container[str]:
+        """A live view of the lowercase services that `route` may have a policy for."""
+
+    def route(
+        self, service: str, tag: str | None, client: str
+    ) -> Route | PendingLookup[Route] | None:
+        """Evaluate the name's policy for the client IP `client`. Return None if it has none."""
+
+
+class WeightedRow(Generic[T]):
+    """Items of which each response has one, chosen by weight.
+
+    Weight 0 is chosen only if all weights are 0. There must be at least one item.
+    """
+
+    __slots__ = ("_items", "_sums")
+
+    def __init__(self, weighted: Iterable[tuple[T, int]]) -> None:
+        self._items, weights = zip(*weighted, strict=True)
+        self._sums = list(accumulate(weights if any(weights) else (1 for _ in weights)))
+
+    def __len__(self) -> int:
+        """Return the number of items in a response."""
+        return 1
+
+    def __iter__(self) -> Iterator[T]:
+        return iter(self._items)
+
+    def choose(self, rng: Random) -> T:
+        chosen: T = self._items[bisect(self._sums, int(rng.random() * self._sums[-1]))]
+        return chosen
+
+    def draw(self, count: int, rng: Random) -> list[T]:
+        return [self.choose(rng)] if count else []
+
+
+def weighted_encoding(encoding: Encoding[bytes]) -> Encoding[tuple[bytes, int, int]]:
+    """Return an encoding of instances as (record, weight, port).
+
+    The port keeps instances on one host apart, so that their weights add up.
+    """
+
+    def encode(instance: ServiceAnswer) -> tuple[bytes, int, int] | None:
+        record = encoding.encode(instance)
+        return None if record is None else (record, instance.weight, instance.port)
+
+    return Encoding((encoding.key, "weighted"), encode)
+
+
+class SplitRow:
+    """The SRV records of several targets, with weights that express the targets' shares.
+
+    A target's share is divided among its instances by their own weights. The largest weight is
+    scaled to 65,535, because HAProxy divides SRV weights by 256. It must not be used after the rows
+    change.
+    """
+
+    __slots__ = ("_ends", "_parts")
+
+    def __init__(self, rows: Iterable[tuple[Row[Target], int]]) -> None:
+        """`rows` has each target's records and weight."""
+        parts = [(row, _shares(row, weight)) for row, weight in rows if len(row)]
+        largest = max((max(shares.values()) for _, shares in parts), default=1.0)
+        self._parts = [
+            (row, {own: _scaled(share / largest) for own, share in shares.items()})
+            for row, shares in parts
+        ]
+        """Each row with its encoded SRV weights, by the instances' own encoded weights."""
+        self._ends = list(accumulate(len(row) for row, _ in parts))
+
+    def __len__(self) -> int:
+        return self._ends[-1] if self._ends else 0
+
+    def __iter__(self) -> Iterator[Target]:
+        return (_reweighted(one, weights) for row, weights in self._parts for one in row)
+
+    def draw(self, count: int, rng: Random) -> list[Target]:
+        """Return up to `count` records in random order. Each instance is equally likely."""
+        total, ends = len(self), self._ends
+        order = [bisect(ends, position) for position in rng.sample(range(total), min(count, total))]
+        drawn = {
+            part: iter(self._parts[part][0].draw(size, rng))
+            for part, size in Counter(order).items()
+        }
+        return [_reweighted(next(drawn[part]), self._parts[part][1]) for part in order]
+
+
+def _shares(row: Row[Target], weight: int) -> dict[bytes, float]:
+    """Return an instance's part of its target's `weight`, by the instance's own encoded weight."""
+    counts = Counter(one.srv.data[_WEIGHT] for one in row)
+    own = {encoded: int.from_bytes(encoded, "big") for encoded in counts}
+    total = sum(own[encoded] * count for encoded, count in counts.items())
+    return {
+        encoded: weight * (value / total if total else 1 / len(row))
+        for encoded, value in own.items()
+    }
+
+
+def _scaled(fraction: float) -> bytes:
+    """Encode a fraction of the largest SRV weight. Only 0 becomes 0, which means no traffic."""
+    return max(round(fraction * SRV_WEIGHT_MAX), fraction > 0).to_bytes(2, "big")
+
+
+def _reweighted(target: Target, weights: dict[bytes, bytes]) -> Target:
+    (owner, data, name), address, metadata, second_address = target
+    data = data[: _WEIGHT.start] + weights[data[_WEIGHT]] + data[_WEIGHT.stop :]
+    return Target(Record(owner, data, name), address, metadata, second_address)

@@ -1,0 +1,182 @@
+"""`/v1/health/service/NAME?routed`: the instances that the name's routing policy chooses.
+
+Without a policy, the response is the ordinary list. Consul and older agents ignore the parameter,
+so a client needs no fallback.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Hashable, Iterator
+from functools import partial
+from hashlib import blake2b
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from dnsserver.instances import ServiceAnswer
+from dnsserver.pool import ServicePool
+from svcmesh.api.common.authorization import authorizer_of, reauthorize
+from svcmesh.api.common.blocking import Endpoint, Read, ReadService, read_headers
+from svcmesh.api.common.parameters import flag, read_options
+from svcmesh.api.common.readiness import PartialCatalogError, wait_for_catalog_sync
+from svcmesh.api.common.rows import health_json
+from svcmesh.api.components import Call
+from svcmesh.catalog.records import RoutingRecord
+from svcmesh.catalog.view.topics import policy_topic
+from svcmesh.lib.golang.formats import join_host_port
+from svcmesh.lib.loop.bounded_dict import BoundedDict
+from svcmesh.lib.loop.time_slicing import collect, run_sliced
+from svcmesh.net.http.encoding import JSON_HEADERS
+from svcmesh.net.http.lists import Rows, encode
+from svcmesh.net.http.messages import ApiError, HandlerResult, Response, await_result
+from svcmesh.net.http.responses import maybe_compress_async
+from svcmesh.net.http.singleflight import SingleFlight
+from svcmesh.net.rpc.token_context import ANONYMOUS
+from svcmesh.routing.evaluation import Step
+from svcmesh.routing.router import Caller, Routed, Router
+from svcmesh.routing.selectors import locate_client
+
+PARAMETER: Final = "routed"
+_OTHER_SELECTIONS: Final = ("passing", "filter", "node-meta", "near", "merge-central-config")
+
+REMOTE_POLL_S: Final = 0.5
+"""How often a blocking query evaluates a policy that depends on another datacenter."""
+INDEXES_MAX: Final = 4096
+"""The number of lists whose index is remembered. A forgotten list gets a new index."""
+
+
+def caller_of(call: Call) -> Caller:
+    """Return the client and ACL token to evaluate a routing policy for."""
+    token = "" if call.identity is None else call.identity.secret or ANONYMOUS
+    return Caller(call.request.remote, authorizer_of(call), token)
+
+
+class _List(Struct, frozen=True):
+    body: bytes
+    headers: dict[str, str]
+    index: int
+    uses_remote: bool
+
+
+class RoutedLists:
+    """Adds `?routed` to the endpoint `plain`, which lists a service's instances with their checks.
+
+    A routed list can depend on other datacenters, which have no index here. It therefore gets the
+    catalog's next index whenever its content changes.
+    """
+
+    def __init__(self, reads: ReadService, plain: Endpoint) -> None:
+        self._reads, self._plain = reads, plain
+        self._lists = SingleFlight[_List]()
+        self._indexes: BoundedDict[Hashable, tuple[bytes, int]] = BoundedDict(INDEXES_MAX)
+        """The digest and index of each list's latest content."""
+
+    def read(self, call: Call) -> Read:
+        """Return the read for a request, with or without `?routed`."""
+        read = self._plain(call)
+        if PARAMETER not in call.params or not flag(call, PARAMETER):
+            return read
+        tags = call.params.get("tag", ())
+        if len(tags) > 1 or call.origin or any(name in call.params for name in _OTHER_SELECTIONS):
+            others = ", ".join(f"?{name}" for name in ("dc", *_OTHER_SELECTIONS))
+            raise ApiError(400, f"?routed accepts at most one ?tag, and none of {others}")
+        topics = (*read.topics, policy_topic(".".join((*tags, call.rest))))
+        # Until the catalog is in sync, it is unknown whether there is a policy.
+        is_plain = call.components.readiness.is_ready and _policy(call) is None
+        respond = None if is_plain else partial(self._respond, call)
+        return replace(read, topics=topics, respond=respond)
+
+    async def _respond(self, call: Call) -> HandlerResult:
+        view, router, waiting = call.components.view, call.components.router, self._reads.waiting
+        options, clock = read_options(call), asyncio.get_running_loop().time
+        deadline_at = clock() + options.wait_s
+        await wait_for_catalog_sync(call)
+        while (policy := _policy(call)) is not None:
+            topics = router.topics(policy)
+            seen = view.topic_index(topics)
+            found = await self._list(call, policy, (seen, clock() // REMOTE_POLL_S))
+            if found.index != options.index or waiting.is_closed or clock() >= deadline_at:
+                headers = read_headers(call, options, found.index)
+                return Response(found.body, {**JSON_HEADERS, **headers, **found.headers})
+            if view.topic_index(topics) == seen:
+                poll_at = clock() + REMOTE_POLL_S if found.uses_remote else deadline_at
+                await waiting.next_change(topics, min(poll_at, deadline_at))
+            await reauthorize(call)
+        return await await_result(self._reads.build(call, options, self.read(call)))
+
+    def _list(self, call: Call, policy: RoutingRecord, version: object) -> Awaitable[_List]:
+        """Return the current list. Requests that would get the same one share the work."""
+        caller, request = caller_of(call), call.request
+        client = locate_client(call.components.view, caller.address) if policy.prefer else None
+        key = policy.id, client, caller.token, request.visibility, "pretty" in call.params
+        build = partial(self._build, call, policy, caller, key)
+        return self._lists.get((key, request.accepts_gzip), version, build)
+
+    async def _build(
+        self, call: Call, policy: RoutingRecord, caller: Caller, key: Hashable
+    ) -> _List:
+        view, router = call.components.view, call.components.router
+        written_at = view.topic_index((policy_topic(policy.id),))
+        routed = await router.route(policy, caller)
+        if routed.decision.step is Step.UNREACHABLE:
+            problem = (
+                "has no healthy instance, and a datacenter of its routing policy is unreachable"
+            )
+            raise ApiError(500, f"{policy.id} {problem}")
+        if not routed.decision.choices and call.components.readiness.is_partial:
+            raise PartialCatalogError
+        entries = await collect(_entries(router, routed))
+        body = await run_sliced(encode(Rows(entries, dict), pretty="pretty" in call.params))
+        digest = blake2b(body, digest_size=16, salt=written_at.to_bytes(16, "big")).digest()
+        known, index = self._indexes.get(key, (b"", 0))
+        if digest != known:
+            index = view.advance_index()
+        self._indexes[key] = digest, index
+        body, headers = await maybe_compress_async(call, body)
+        return _List(body, dict(headers), index, routed.uses_remote)
+
+
+def _policy(call: Call) -> RoutingRecord | None:
+    return call.components.router.policy(call.rest, call.param("tag"), authorizer_of(call))
+
+
+def _entries(router: Router, routed: Routed) -> Iterator[dict[str, object]]:
+    """Yield each chosen instance as a health entry with the additional field `Routing`."""
+    decision = routed.decision
+    for choice in decision.choices:
+        target = choice.of.target
+        routing = {"Step": decision.step, "Target": target.name, "Share": decision.share(choice)}
+        if isinstance(choice.instances, ServicePool):
+            for one in sorted(choice.instances.instances(), key=_remote_order):
+                entry = _remote_json(one, target.datacenter)
+                yield {**entry, "Routing": {**routing, "Weight": one.weight}}
+            continue
+        for row in choice.instances:
+            if row.is_shown:
+                yield {**health_json(row), "Routing": {**routing, "Weight": router.weight(row)}}
+
+
+def _remote_order(instance: ServiceAnswer) -> tuple[str, str, int]:
+    return instance.node.name, instance.address, instance.port
+
+
+def _remote_json(instance: ServiceAnswer, datacenter: str) -> dict[str, object]:
+    """Render an instance in another datacenter, of which only the data for DNS is known."""
+    node = instance.node
+    authority = join_host_port(instance.address or node.address, instance.port)
+    return {
+        "Node": {
+            "Node": node.name,
+            "Address": node.address,
+            "Datacenter": datacenter,
+            "Meta": node.meta,
+        },
+        "Service": {
+            "ID": f"{datacenter}/{instance.service}/{authority}",
+            "Service": instance.service,
+            "Tags": instance.tags,
+            "Address": instance.address,
+            "Port": instance.port,
+        },
+        "Checks": [],
+    }

@@ -1,0 +1,150 @@
+"""`/v1/routing`: listing, reading, writing and deleting routing policies. Not in Consul.
+
+With `?status`, a read also evaluates the policies for the client, and reports the step in effect.
+"""
+
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+
+from svcmesh.acl.authorizer import AccessLevel, Resource
+from svcmesh.api.common.authorization import authorizer_of, require, result_filter_of
+from svcmesh.api.common.blocking import Read
+from svcmesh.api.common.catalog_version import require_routing_support
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
+from svcmesh.api.common.hash_blocking import with_hash_blocking
+from svcmesh.api.common.parameters import flag
+from svcmesh.api.common.permissions import checked_by_handler
+from svcmesh.api.common.readiness import PartialCatalogError, wait_for_catalog_sync
+from svcmesh.api.common.routed import caller_of
+from svcmesh.api.components import Call
+from svcmesh.catalog.records import Kind
+from svcmesh.catalog.view.routing import RoutingRow
+from svcmesh.catalog.view.topics import POLICIES, policy_topic
+from svcmesh.lib.loop.time_slicing import collect
+from svcmesh.net.http.bodies import read_json
+from svcmesh.net.http.lists import Rows
+from svcmesh.net.http.messages import ApiError, HandlerResult, Response
+from svcmesh.net.http.responses import empty_response, json_response
+from svcmesh.routing.definition import POLICIES_MAX, check_policy_name, parse_policy, policy_json
+from svcmesh.routing.status import instances_json, status_json
+
+
+def add_routes(endpoints: Endpoints) -> None:
+    def reader(
+        plain: Callable[[Call], Read], status: Callable[[Call], Awaitable[Response]]
+    ) -> Callable[[Call], HandlerResult | Awaitable[HandlerResult]]:
+        blocking_status = with_hash_blocking(endpoints.reads, status)
+        return lambda call: (
+            blocking_status(call) if flag(call, "status") else endpoints.reads.answer(call, plain)
+        )
+
+    resources = Resource.SERVICE, Resource.NODE
+    may_read = checked_by_handler(*resources, check=partial(_require, AccessLevel.READ))
+    may_write = checked_by_handler(Resource.SERVICE, check=partial(_require, AccessLevel.WRITE))
+    dc, add = DcForwarding.CATALOG, partial(endpoints.add, argument="policy name")
+    endpoints.add(
+        "GET", "/v1/routing", reader(list_, list_status), checked_by_handler(*resources), dc
+    )
+    add("GET", "/v1/routing/", reader(read, read_status), may_read, dc)
+    add("PUT", "/v1/routing/", write, may_write, dc)
+    add("DELETE", "/v1/routing/", delete, may_write, dc)
+
+
+def list_(call: Call) -> Read:
+    """List the policies that the token may read, optionally only those of `?service=`."""
+    return Read(
+        (POLICIES,),
+        lambda: Rows([*call.components.view.routing], _row_json, keep=_is_listed(call)),
+    )
+
+
+async def list_status(call: Call) -> Response:
+    """List policies like `list_`, each with its step and stages."""
+    await wait_for_catalog_sync(call)
+    router, caller = call.components.router, caller_of(call)
+    rows = await collect(call.components.view.routing, _is_listed(call))
+    if not rows and call.components.readiness.is_partial:
+        raise PartialCatalogError
+    results = await router.route_all([row.record for row in rows], caller)
+    listed = [
+        _row_json(row) | await status_json(router, routed, caller.authorizer)
+        for row, routed in zip(rows, results, strict=True)
+    ]
+    return await json_response(call, Rows(listed, dict))
+
+
+def read(call: Call) -> Read:
+    """Return the policy whose name is in the path."""
+    return Read((policy_topic(call.rest),), lambda: _row_json(_row(call)))
+
+
+async def read_status(call: Call) -> Response:
+    """Return a policy with its step and stages. `?instances` adds the verdict on each instance."""
+    await wait_for_catalog_sync(call)
+    router, caller, row = call.components.router, caller_of(call), _row(call)
+    routed = await router.route(row.record, caller)
+    head = _row_json(row) | await status_json(router, routed, caller.authorizer)
+    if not flag(call, "instances"):
+        return await json_response(call, head)
+    found: Sequence[object] = await instances_json(call.components.view, routed, caller.authorizer)
+    return await json_response(call, Rows(found, dict, head=head, name="Instances"))
+
+
+async def write(call: Call) -> Response:
+    """Create or replace the policy whose name is in the path, and return it."""
+    record = parse_policy(call.rest, await read_json(call.request))
+    await wait_for_catalog_sync(call)
+    require_routing_support(call)
+    catalog, policies = call.components.catalog, call.components.view.routing
+    if len(policies) >= POLICIES_MAX and policies.get(record.id) is None:
+        raise ApiError(400, f"A datacenter holds at most {POLICIES_MAX} routing policies")
+    catalog.check_identity()
+    catalog.put_external("", record)
+    # Another agent's write can replace or delete the policy while this one is being saved.
+    written = _row_json(_row(call))
+    await catalog.saved()
+    return await json_response(call, written)
+
+
+async def delete(call: Call) -> Response:
+    """Delete the policy whose name is in the path. An unknown policy is not an error."""
+    check_policy_name(call.rest)
+    await wait_for_catalog_sync(call)
+    catalog = call.components.catalog
+    catalog.check_identity()
+    # Written even for an unknown policy, so that it wins over a write that has not arrived yet.
+    catalog.delete_external("", Kind.ROUTING, call.rest.lower())
+    await catalog.saved()
+    return empty_response()
+
+
+def _require(access: AccessLevel, call: Call) -> None:
+    """Require `access` to the policy's service, spelled as in the path or in lowercase."""
+    service = call.rest.rpartition(".")[2]
+    if not authorizer_of(call).allows(Resource.SERVICE, access, service.lower()):
+        require(call, Resource.SERVICE, access, service)
+
+
+def _is_listed(call: Call) -> Callable[[RoutingRow], bool]:
+    service, acl_filter = (call.param("service") or "").lower(), result_filter_of(call)
+    return lambda row: service in ("", row.record.service.lower()) and acl_filter.policy(row.record)
+
+
+def _row(call: Call) -> RoutingRow:
+    """Return the policy whose name is in the path.
+
+    Raises:
+        ApiError: 404 if there is none, with an index that a blocking query can wait on.
+    """
+    view = call.components.view
+    if (row := view.routing.row(call.rest)) is not None:
+        return row
+    if call.components.readiness.is_partial:
+        raise PartialCatalogError
+    index = {"X-Consul-Index": str(view.topic_index((policy_topic(call.rest),)))}
+    raise ApiError(404, f"No routing policy is named {call.rest!r:.100}", index)
+
+
+def _row_json(row: RoutingRow) -> dict[str, object]:
+    indexes = {"CreateIndex": row.create_index, "ModifyIndex": row.modify_index}
+    return policy_json(row.record) | indexes

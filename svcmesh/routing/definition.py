@@ -1,0 +1,133 @@
+"""Parsing, validation and JSON output of routing policies."""
+
+from typing import Final, get_args
+
+from svcmesh.catalog.records import (
+    ROUTING_LIST_MAX,
+    ROUTING_MIN_HEALTHY_MAX,
+    ROUTING_WEIGHT_MAX,
+    Preference,
+    RoutingRecord,
+    WeightedTarget,
+)
+from svcmesh.errors import SvcmeshError
+from svcmesh.lib.golang.json_fields import JsonFields
+from svcmesh.routing.names import is_valid_name, split_name
+
+POLICIES_MAX: Final = 10_000
+"""The maximum number of policies in a datacenter."""
+
+_READ_ONLY: Final = ("CreateIndex", "ModifyIndex", "Step", "Stages")
+"""Fields of responses. They are skipped, so that a policy that was read can be written back."""
+
+
+class PolicyError(SvcmeshError):
+    """A routing policy is invalid. Nothing has changed."""
+
+    http_status = 400
+
+    def __init__(self, field: str, problem: str) -> None:
+        super().__init__(f"Invalid routing policy: {field}: {problem}")
+
+
+def check_policy_name(name: str) -> None:
+    """Raise `PolicyError` unless `name` has the form `[TAG.]SERVICE`."""
+    if not is_valid_name(name):
+        raise PolicyError("Name", f"expected [TAG.]SERVICE, got {name!r:.100}")
+    if split_name(name).datacenter:
+        problem = "expected [TAG.]SERVICE without a domain or datacenter"
+        raise PolicyError("Name", f"{problem}, got {name!r:.100}")
+
+
+def parse_policy(name: str, body: object) -> RoutingRecord:
+    """Parse the JSON definition of the policy `name`.
+
+    Raises:
+        FieldError: A field is unknown or has the wrong type.
+        PolicyError: A value is invalid.
+    """
+    check_policy_name(name)
+    fields = JsonFields(body)
+    given = fields.string("Name")
+    if given and given.lower() != name.lower():
+        raise PolicyError("Name", f"expected {name!r} as in the URL, got {given!r:.100}")
+    record = RoutingRecord(
+        id=name.lower(),
+        service=name.rpartition(".")[2],
+        targets=_targets(fields) or (WeightedTarget(name.lower(), 1),),
+        failover=_failover(fields),
+        nearest_n=_number(fields, "NearestN", "NearestN", 0, ROUTING_LIST_MAX, default=0),
+        min_healthy=_number(
+            fields, "MinHealthy", "MinHealthy", 1, ROUTING_MIN_HEALTHY_MAX, default=1
+        ),
+        prefer=_preference(fields.string("Prefer")),
+        fails_open=fields.boolean("FailOpen"),
+        is_weighted=fields.boolean("Weighted"),
+    )
+    fields.skip(*_READ_ONLY)
+    fields.finish()
+    return record
+
+
+def policy_json(record: RoutingRecord) -> dict[str, object]:
+    """Return a routing policy in the JSON form of the HTTP API."""
+    return {
+        "Name": record.id,
+        "Targets": [{"Name": target.name, "Weight": target.weight} for target in record.targets],
+        "Failover": record.failover,
+        "NearestN": record.nearest_n,
+        "MinHealthy": record.min_healthy,
+        "Prefer": record.prefer,
+        "FailOpen": record.fails_open,
+        "Weighted": record.is_weighted,
+    }
+
+
+def _targets(fields: JsonFields) -> tuple[WeightedTarget, ...]:
+    given = fields.nested_list("Targets")
+    _check_length("Targets", len(given))
+    targets: list[WeightedTarget] = []
+    for position, entry in enumerate(given):
+        path, entry = f"Targets[{position}]", entry or JsonFields({})
+        name = entry.string("Name")
+        weight = _number(entry, "Weight", f"{path}.Weight", 0, ROUTING_WEIGHT_MAX, default=1)
+        entry.finish()
+        targets.append(WeightedTarget(_target_name(f"{path}.Name", name), weight))
+    if targets and not any(target.weight for target in targets):
+        raise PolicyError("Targets", "expected at least one Weight above 0")
+    return tuple(targets)
+
+
+def _failover(fields: JsonFields) -> tuple[str, ...]:
+    names = fields.strings("Failover")
+    _check_length("Failover", len(names))
+    return tuple(_target_name(f"Failover[{position}]", name) for position, name in enumerate(names))
+
+
+def _check_length(path: str, length: int) -> None:
+    if length > ROUTING_LIST_MAX:
+        raise PolicyError(path, f"expected at most {ROUTING_LIST_MAX} entries, got {length}")
+
+
+def _target_name(path: str, name: str) -> str:
+    if not is_valid_name(name):
+        expected = "[TAG.]SERVICE or [TAG.]SERVICE.service.DATACENTER"
+        raise PolicyError(path, f"expected {expected}, got {name!r:.100}")
+    return name.lower()
+
+
+def _number(
+    fields: JsonFields, key: str, path: str, lowest: int, highest: int, *, default: int
+) -> int:
+    value = fields.integer(key) if fields.is_given(key) else default
+    if not lowest <= value <= highest:
+        raise PolicyError(path, f"expected {lowest} to {highest}, got {value!s:.30}")
+    return value
+
+
+def _preference(given: str) -> Preference:
+    known: tuple[Preference, ...] = get_args(Preference)
+    for preference in known:
+        if given == preference:
+            return preference
+    raise PolicyError("Prefer", f"expected node, zone or region, got {given!r:.100}")

@@ -1,0 +1,285 @@
+"""Evaluates a routing policy: chooses a stage, then narrows its targets by `Prefer`. No I/O.
+
+The stages are all targets together, each failover, and each of the nearest datacenters. The first
+rule that applies decides:
+
+| rule | step |
+| --- | --- |
+| the first stage with `MinHealthy` healthy instances, else with any | `targets` or `failover` |
+| with `FailOpen`, the failing instances of the local targets | `fail-open` |
+| the first stage with last known instances in an unreachable datacenter | `stale` |
+| a datacenter could not be asked | `unreachable` |
+| otherwise | `none` |
+
+The caller supplies the instances through a `Source`, and builds its response from the `Decision`.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence, Sized
+from enum import StrEnum
+from functools import lru_cache
+from typing import Generic, Protocol, TypeVar
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from dnsserver.pool import ServicePool
+from svcmesh.catalog.records import RoutingRecord
+from svcmesh.routing.names import Target, split_name
+from svcmesh.routing.selectors import LEVELS, Client, Level, Scope, Selector, scope_of
+
+Local = TypeVar("Local", bound=Sized)
+"""A source's collection of local instances. Evaluation uses only its length."""
+Local_co = TypeVar("Local_co", bound=Sized, covariant=True)
+
+
+class Step(StrEnum):
+    """The rule of a routing policy that is in effect."""
+
+    TARGETS = "targets"
+    FAILOVER = "failover"
+    FAIL_OPEN = "fail-open"
+    STALE = "stale"
+    UNREACHABLE = "unreachable"
+    NONE = "none"
+
+
+class StageKind(StrEnum):
+    TARGETS = "targets"
+    FAILOVER = "failover"
+    NEAREST = "nearest"
+
+
+class StageTarget(Struct, frozen=True):
+    """A target with its weight in a stage."""
+
+    target: Target
+    """Its `datacenter` is empty if it is the local one, even if the policy names it."""
+    weight: int
+    selector: Selector
+
+
+class Stage(Struct, frozen=True):
+    """Targets that share traffic. A target with weight 0 is listed, but never looked up."""
+
+    kind: StageKind
+    targets: tuple[StageTarget, ...]
+
+
+class Unreachable(Struct, frozen=True):
+    """The result for a target whose datacenter could not be asked."""
+
+    last_known: ServicePool | None = None
+
+
+class Source(Protocol[Local_co]):
+    """Provides instances to `evaluate`. A method returns None if its result is not there yet."""
+
+    @property
+    def datacenter(self) -> str:
+        """The local datacenter, in lowercase."""
+
+    def local(self, selector: Selector) -> Local_co | None:
+        """Return the selected local instances that the caller may read."""
+
+    def remote(self, datacenter: str, selector: Selector) -> ServicePool | Unreachable | None:
+        """Return the selected instances in another datacenter. An unknown datacenter has none."""
+
+    def nearest(self) -> Sequence[str] | Unreachable | None:
+        """Return the other datacenters, nearest first."""
+
+
+class Found(Struct, Generic[Local], frozen=True):
+    """The result of looking up one target."""
+
+    of: StageTarget
+    result: Local | ServicePool | Unreachable
+
+    @property
+    def healthy_count(self) -> int:
+        return 0 if isinstance(self.result, Unreachable) else len(self.result)
+
+
+class Choice(Struct, Generic[Local], frozen=True):
+    """A target that receives traffic, with its instances. There is at least one."""
+
+    of: StageTarget
+    instances: Local | ServicePool
+    """A `ServicePool` if the target is in another datacenter."""
+    scope: Scope | None = None
+    """The node, zone or region that `Prefer` has narrowed the target to."""
+
+
+class Decision(Struct, Generic[Local], frozen=True):
+    """The result of evaluating a routing policy for one client."""
+
+    step: Step
+    choices: tuple[Choice[Local], ...]
+    """Empty for the steps `unreachable` and `none`."""
+    stage: Stage | None
+    """The stage that the choices belong to."""
+    reached: tuple[tuple[Stage, tuple[Found[Local], ...]], ...]
+    """The stages that were looked up, in order, with their results."""
+
+    @property
+    def is_split(self) -> bool:
+        """Whether the stage has several targets, even if only one has instances now."""
+        return self.stage is not None and sum(one.weight > 0 for one in self.stage.targets) > 1
+
+    def share(self, choice: Choice[Local]) -> float:
+        """Return the fraction of the traffic that `choice` receives."""
+        return choice.of.weight / sum(one.of.weight for one in self.choices)
+
+
+def evaluate(
+    policy: RoutingRecord, source: Source[Local], client: Client
+) -> Decision[Local] | None:
+    """Decide which instances a client gets. Return None if `source` has to fetch some first.
+
+    A stage is looked up only if the earlier ones do not have enough healthy instances.
+    """
+    reached: list[tuple[Stage, tuple[Found[Local], ...]]] = []
+    knows_all_stages = True
+
+    def decide(step: Step, stage: Stage, chosen: list[Choice[Local]]) -> Decision[Local] | None:
+        narrowed = [_narrow(policy, source, client, choice, step) for choice in chosen]
+        choices = tuple(choice for choice in narrowed if choice is not None)
+        return (
+            Decision(step, choices, stage, tuple(reached)) if len(choices) == len(chosen) else None
+        )
+
+    def use(stage: Stage, found: Iterable[Found[Local]]) -> Decision[Local] | None:
+        step = Step.TARGETS if stage.kind is StageKind.TARGETS else Step.FAILOVER
+        return decide(step, stage, _with_instances(found))
+
+    for stage in _all_stages(policy, source):
+        if stage is None:
+            return None
+        if isinstance(stage, Unreachable):
+            knows_all_stages = False
+            break
+        found = _look_up(source, (one for one in stage.targets if one.weight))
+        if found is None:
+            return None
+        reached.append((stage, found))
+        if sum(one.healthy_count for one in found) >= policy.min_healthy:
+            return use(stage, found)
+    for stage, found in reached:
+        if any(one.healthy_count for one in found):
+            return use(stage, found)
+    if policy.fails_open:
+        stage = reached[0][0]
+        local = (one for one in stage.targets if one.weight and not one.target.datacenter)
+        found = _look_up(source, local, includes_failing=True)
+        if found is None:
+            return None
+        if failing := _with_instances(found):
+            return decide(Step.FAIL_OPEN, stage, failing)
+    for stage, found in reached:
+        stale: list[Choice[Local]] = [
+            Choice(one.of, one.result.last_known)
+            for one in found
+            if isinstance(one.result, Unreachable) and one.result.last_known
+        ]
+        if stale:
+            return decide(Step.STALE, stage, stale)
+    is_complete = knows_all_stages and not any(
+        isinstance(one.result, Unreachable) for _, found in reached for one in found
+    )
+    return Decision(Step.NONE if is_complete else Step.UNREACHABLE, (), None, tuple(reached))
+
+
+@lru_cache(maxsize=1024)
+def stages_of(policy: RoutingRecord, datacenter: str) -> tuple[Stage, ...]:
+    """Return the stages of the targets and failovers. `datacenter` is the local one."""
+
+    def resolved(name: str) -> Target:
+        target = split_name(name)
+        return replace(target, datacenter="") if target.datacenter == datacenter else target
+
+    targets: list[StageTarget] = []
+    for name, weight in policy.targets:
+        target = resolved(name)
+        earlier = tuple(
+            one.target.tag
+            for one in targets
+            if (one.target.service, one.target.datacenter) == (target.service, target.datacenter)
+        )
+        targets.append(StageTarget(target, weight, Selector(target.service, target.tag, earlier)))
+    failovers = (_stage_for(StageKind.FAILOVER, resolved(name)) for name in policy.failover)
+    return Stage(StageKind.TARGETS, tuple(targets)), *failovers
+
+
+def nearest_stages(policy: RoutingRecord, others: Sequence[str]) -> list[Stage]:
+    """Return the stages for `NearestN`. `others` lists the other datacenters, nearest first."""
+    own = split_name(policy.id)
+    return [
+        _stage_for(StageKind.NEAREST, replace(own, datacenter=name))
+        for name in others[: policy.nearest_n]
+    ]
+
+
+def local_services(policy: RoutingRecord, datacenter: str) -> tuple[str, ...]:
+    """Return the local services whose instances the policy can select."""
+    targets = (one.target for stage in stages_of(policy, datacenter) for one in stage.targets)
+    return tuple({target.service: None for target in targets if not target.datacenter})
+
+
+def _stage_for(kind: StageKind, target: Target) -> Stage:
+    return Stage(kind, (StageTarget(target, 1, Selector(target.service, target.tag)),))
+
+
+def _all_stages(
+    policy: RoutingRecord, source: Source[Local]
+) -> Iterator[Stage | Unreachable | None]:
+    """Yield the stages in order. The nearest datacenters are requested only when reached."""
+    yield from stages_of(policy, source.datacenter)
+    if policy.nearest_n:
+        others = source.nearest()
+        if others is None or isinstance(others, Unreachable):
+            yield others
+        else:
+            yield from nearest_stages(policy, others)
+
+
+def _look_up(
+    source: Source[Local], targets: Iterable[StageTarget], *, includes_failing: bool = False
+) -> tuple[Found[Local], ...] | None:
+    """Look up all targets, so that missing ones are fetched together. Return None if any is."""
+    found: list[Found[Local]] = []
+    is_complete = True
+    for one in targets:
+        selector = replace(one.selector, includes_failing=includes_failing)
+        datacenter = one.target.datacenter
+        result = source.remote(datacenter, selector) if datacenter else source.local(selector)
+        if result is None:
+            is_complete = False
+        else:
+            found.append(Found(one, result))
+    return tuple(found) if is_complete else None
+
+
+def _with_instances(found: Iterable[Found[Local]]) -> list[Choice[Local]]:
+    return [
+        Choice(one.of, one.result)
+        for one in found
+        if not isinstance(one.result, Unreachable) and len(one.result)
+    ]
+
+
+def _narrow(
+    policy: RoutingRecord, source: Source[Local], client: Client, choice: Choice[Local], step: Step
+) -> Choice[Local] | None:
+    """Restrict a local target to the closest level that has enough instances."""
+    if not policy.prefer or choice.of.target.datacenter:
+        return choice
+    for level in LEVELS[LEVELS.index(Level(policy.prefer)) :]:
+        if (scope := scope_of(client, level)) is None:
+            continue
+        near = source.local(
+            replace(choice.of.selector, includes_failing=step is Step.FAIL_OPEN, scope=scope)
+        )
+        if near is None:
+            return None
+        if len(near) >= (1 if level is Level.NODE else policy.min_healthy):
+            return Choice(choice.of, near, scope)
+    return choice

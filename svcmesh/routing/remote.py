@@ -1,0 +1,237 @@
+"""Fetches the targets of routing policies in other datacenters, without holding up lookups.
+
+Instances come from the cache of cross-datacenter DNS. A lookup waits at most `WAIT_S` for each
+datacenter, while the fetch continues. After a fetch has failed, no lookup waits for that datacenter
+until a retry in the background succeeds.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Hashable, Sequence
+from functools import partial
+from math import inf
+from random import Random
+from typing import Final, NamedTuple, Protocol
+
+from dnsserver.directory import PendingLookup, RemoteLookupFailure
+from dnsserver.pool import ServicePool
+from svcmesh.cluster.wan.topology import DATACENTERS_MAX, DcPlace
+from svcmesh.lib.loop.bounded_dict import BoundedDict
+from svcmesh.lib.loop.tasks import SharedTasks, cancel_and_wait
+from svcmesh.routing.evaluation import Unreachable
+from svcmesh.routing.selectors import Selector
+
+WAIT_S: Final = 1.0
+"""How long one lookup waits for one datacenter in total."""
+WAITING_MAX: Final = 2048
+"""Maximum number of fetches that lookups wait for. Further lookups go on to their next stage."""
+RETRY_S: Final = 2.0
+ORDER_FRESH_S: Final = 5.0
+"""After this long, the list of datacenters is refreshed in the background when it is used."""
+ORDER_VALID_S: Final = 30.0
+"""After this long, a lookup also waits for that refresh."""
+SUBSETS_MAX: Final = 64
+"""Maximum cached subsets of remote services, for targets that exclude an earlier target's tag."""
+
+_Fetched = ServicePool | RemoteLookupFailure
+
+
+class RemoteName(NamedTuple):
+    """A service in another datacenter, with the ACL token to look it up with."""
+
+    datacenter: str
+    service: str
+    tag: str | None
+    token: str = ""
+    """Empty means the agent's token for DNS."""
+    permissions: Hashable = None
+    """The `permissions_key` of `token`, if it is not empty."""
+
+
+class RemoteServices(Protocol):
+    """The cache of services in other datacenters (`svcmesh/dns/remote.py`)."""
+
+    def live_service(self, name: RemoteName) -> _Fetched | PendingLookup[ServicePool]:
+        """Return the healthy instances. An unreachable datacenter never yields a stale result."""
+
+    def last_known(self, name: RemoteName) -> ServicePool | None:
+        """Return the last result, if `dns_config.max_stale` allows serving it."""
+
+
+class RemoteTargets:
+    """The state that all lookups share: running fetches, outages and the order of datacenters."""
+
+    def __init__(
+        self,
+        services: RemoteServices,
+        places: Callable[[], Awaitable[Sequence[DcPlace]]],
+        knows_datacenters: Callable[[], bool],
+        rng: Random,
+    ) -> None:
+        """`places` returns the known datacenters: the local one first, then by distance.
+
+        `knows_datacenters` returns False while that list may be incomplete.
+        """
+        self._services, self._places, self._knows_datacenters = services, places, knows_datacenters
+        self._empty = ServicePool(rng)
+        self._fetches = SharedTasks[RemoteName, _Fetched]()
+        self._retries = SharedTasks[str, None]()
+        """One task for each datacenter that is known to be unreachable."""
+        self._subsets: BoundedDict[tuple[ServicePool, Selector], ServicePool]
+        self._subsets = BoundedDict(SUBSETS_MAX)
+        self._ordering = SharedTasks[None, None]()
+        self._others: Sequence[str] | Unreachable = Unreachable()
+        self._ordered_at = -inf
+        self._is_ordering_slow = False
+        self._waiting = 0
+
+    async def close(self) -> None:
+        """Cancel all fetches and retries."""
+        await cancel_and_wait([*self._fetches.values(), *self._ordering.values()])
+        await cancel_and_wait(self._retries.values())
+
+    def find(self, name: RemoteName) -> "_Fetched | asyncio.Task[_Fetched]":
+        """Return a remote service's instances, or the fetch that a lookup may wait for."""
+        found = self._services.live_service(name)
+        if isinstance(found, PendingLookup):
+            fetch = self._fetches.get_or_start(name, partial(self._fetch, name, found))
+            return RemoteLookupFailure.UNREACHABLE if name.datacenter in self._retries else fetch
+        if found is RemoteLookupFailure.UNREACHABLE:
+            self._note_unreachable(name)
+        return found
+
+    def select(
+        self, name: RemoteName, found: _Fetched, selector: Selector
+    ) -> ServicePool | Unreachable:
+        """Return the part of a result from `find` that belongs to one target."""
+        if isinstance(found, ServicePool):
+            return self._subset(found, selector)
+        if found is RemoteLookupFailure.UNKNOWN:
+            return self._empty
+        stale = self._services.last_known(name)
+        return Unreachable(None if stale is None else self._subset(stale, selector))
+
+    @property
+    def others(self) -> Sequence[str] | Unreachable:
+        """The other datacenters in lowercase, nearest first, as of the last refresh."""
+        return self._others
+
+    def refresh_others(self) -> "asyncio.Task[None] | None":
+        """Refresh `others` if that is due. Return the task if a lookup should wait for it."""
+        age_s = asyncio.get_running_loop().time() - self._ordered_at
+        is_known = not isinstance(self._others, Unreachable)
+        if age_s < (ORDER_FRESH_S if is_known else WAIT_S):
+            return None
+        task = self._ordering.get_or_start(None, self._order)
+        is_usable = is_known and age_s < ORDER_VALID_S
+        return None if is_usable or self._is_ordering_slow else task
+
+    async def wait(self, task: "asyncio.Task[object]", timeout_s: float) -> None:
+        """Wait for a task from `find` or `refresh_others`, unless too many lookups are waiting."""
+        if self._waiting < WAITING_MAX:
+            self._waiting += 1
+            try:
+                await asyncio.wait([task], timeout=timeout_s)
+            finally:
+                self._waiting -= 1
+
+    def _subset(self, pool: ServicePool, selector: Selector) -> ServicePool:
+        if not selector.without:
+            return pool
+        # A remote pool never changes: each update replaces it.
+        subset = self._subsets.get((pool, selector))
+        if subset is None:
+            instances = (one for one in pool.instances() if selector.has_tags(one.tags))
+            subset = self._subsets[pool, selector] = pool.like(instances)
+        return subset
+
+    async def _fetch(self, name: RemoteName, pending: PendingLookup[ServicePool]) -> _Fetched:
+        found = await pending.fetch()
+        if found is RemoteLookupFailure.UNREACHABLE:
+            self._note_unreachable(name)
+        elif (retry := self._retries.get(name.datacenter)) is not None:
+            retry.cancel()
+        return found
+
+    def _note_unreachable(self, name: RemoteName) -> None:
+        if len(self._retries) < DATACENTERS_MAX:
+            self._retries.get_or_start(name.datacenter, partial(self._retry, name))
+
+    async def _retry(self, name: RemoteName) -> None:
+        """Look up `name` repeatedly until its datacenter responds or is no longer known."""
+        while True:
+            await asyncio.sleep(RETRY_S)
+            found = self._services.live_service(name)
+            if isinstance(found, PendingLookup):
+                found = await found.fetch()
+            if found is not RemoteLookupFailure.UNREACHABLE:
+                return
+
+    def _note_slow_ordering(self) -> None:
+        self._is_ordering_slow = True
+
+    async def _order(self) -> None:
+        loop = asyncio.get_running_loop()
+        began_at, slow = loop.time(), loop.call_later(WAIT_S, self._note_slow_ordering)
+        try:
+            places = await self._places()
+        finally:
+            slow.cancel()
+        self._ordered_at = loop.time()
+        self._is_ordering_slow = self._ordered_at - began_at >= WAIT_S
+        if self._knows_datacenters():
+            self._others = [place.name.lower() for place in places[1:]]
+
+
+class RemoteLookup:
+    """The remote half of an `evaluation.Source`, for one lookup.
+
+    After `remote` or `nearest` has returned None, await `wait` and evaluate again.
+    """
+
+    def __init__(
+        self, targets: RemoteTargets, token: str = "", permissions: Hashable = None
+    ) -> None:
+        """`token` and `permissions` are as in `RemoteName`."""
+        self._targets, self._token, self._permissions = targets, token, permissions
+        self._results: dict[RemoteName, _Fetched] = {}
+        self._fetches: dict[RemoteName, asyncio.Task[_Fetched]] = {}
+        self._left_s: dict[str, float] = {}
+        """How much longer this lookup may wait for each datacenter."""
+        self._ordering: asyncio.Task[None] | None = None
+        self._has_ordered = False
+        self.is_used = False
+        """Whether the result depends on other datacenters, whose changes no topic reports."""
+
+    def remote(self, datacenter: str, selector: Selector) -> ServicePool | Unreachable | None:
+        self.is_used = True
+        name = RemoteName(
+            datacenter, selector.service, selector.tag, self._token, self._permissions
+        )
+        found = self._results[name] if name in self._results else self._targets.find(name)
+        if isinstance(found, asyncio.Task):
+            self._fetches[name] = found
+            return None
+        self._results[name] = found
+        return self._targets.select(name, found, selector)
+
+    def nearest(self) -> Sequence[str] | Unreachable | None:
+        self.is_used = True
+        if not self._has_ordered:
+            self._has_ordered, self._ordering = True, self._targets.refresh_others()
+        return self._targets.others if self._ordering is None else None
+
+    async def wait(self) -> None:
+        """Wait for the fetches that the last evaluation started, or until they are overdue."""
+        if self._ordering is not None:
+            await self._targets.wait(self._ordering, WAIT_S)
+            self._ordering = None
+        fetches, self._fetches = self._fetches, {}
+        await asyncio.gather(*(self._wait_for(name, task) for name, task in fetches.items()))
+
+    async def _wait_for(self, name: RemoteName, fetch: "asyncio.Task[_Fetched]") -> None:
+        clock, datacenter = asyncio.get_running_loop().time, name.datacenter
+        ends_at = clock() + self._left_s.setdefault(datacenter, WAIT_S)
+        await self._targets.wait(fetch, max(0.0, ends_at - clock()))
+        self._left_s[datacenter] = min(self._left_s[datacenter], ends_at - clock())
+        is_done = fetch.done() and not fetch.cancelled()
+        self._results[name] = fetch.result() if is_done else RemoteLookupFailure.UNREACHABLE

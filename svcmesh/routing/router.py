@@ -1,0 +1,196 @@
+"""Evaluates routing policies on catalog rows, for callers that bring their own ACL token."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from svcmesh.acl.authorizer import EVERYTHING, Authorizer
+from svcmesh.acl.cache_key import permissions_key
+from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.catalog.records import RoutingRecord
+from svcmesh.catalog.view.rows import ServiceRow
+from svcmesh.catalog.view.topics import (
+    NODES,
+    Topic,
+    policy_topic,
+    service_checks_topic,
+    service_topic,
+)
+from svcmesh.catalog.view.view import CatalogView
+from svcmesh.lib.loop.time_slicing import TimeSlicer, collect
+from svcmesh.routing.evaluation import Decision, Unreachable, evaluate, local_services
+from svcmesh.routing.remote import RemoteLookup, RemoteTargets
+from svcmesh.routing.selectors import Client, Selector, locate_client, weight_of
+
+DIRECT_ROWS_MAX: Final = 256
+"""Larger services are scanned in time slices."""
+CONCURRENT_MAX: Final = 64
+"""How many policies of a list wait for other datacenters at the same time."""
+
+Rows = Sequence[ServiceRow]
+
+
+class Caller(Struct, frozen=True):
+    """The client that a policy is evaluated for. The default is this agent, without ACLs."""
+
+    address: str = ""
+    """The client's IP address. If it is empty, the client is on the agent's own node."""
+    authorizer: Authorizer = EVERYTHING
+    token: str = ""
+    """The ACL token for other datacenters. Empty means the agent's token for DNS."""
+
+
+class Routed(Struct, frozen=True):
+    """A routing policy with the result of its evaluation."""
+
+    policy: RoutingRecord
+    decision: Decision[Rows]
+    client: Client
+    uses_remote: bool
+    """Whether other datacenters were consulted. The result must then be polled for changes."""
+
+
+class Router:
+    """Evaluates routing policies for xDS, the HTTP API and the diagnostics."""
+
+    def __init__(
+        self, view: CatalogView, remote: RemoteTargets, only_passing: Callable[[], bool]
+    ) -> None:
+        self._view, self._remote, self._only_passing = view, remote, only_passing
+        self.datacenter = view.datacenter.lower()
+
+    @property
+    def only_passing(self) -> bool:
+        """Whether instances with a warning count as unhealthy."""
+        return self._only_passing()
+
+    @property
+    def other_datacenters(self) -> Sequence[str]:
+        """The other datacenters, nearest first, as far as they are known without waiting."""
+        self._remote.refresh_others()
+        others = self._remote.others
+        return () if isinstance(others, Unreachable) else others
+
+    def policy(self, service: str, tag: str | None, authorizer: Authorizer) -> RoutingRecord | None:
+        """Return the policy for a name, or None if there is none that `authorizer` may read."""
+        found = self._view.routing.find(service, tag)
+        return found if found is not None and ResultFilter(authorizer).policy(found) else None
+
+    def topics(self, policy: RoutingRecord) -> tuple[Topic, ...]:
+        """Return the catalog topics that the result of a policy depends on."""
+        services = local_services(policy, self.datacenter)
+        return (
+            policy_topic(policy.id),
+            *map(service_topic, services),
+            *map(service_checks_topic, services),
+            *((NODES,) if policy.prefer else ()),
+        )
+
+    def weight(self, row: ServiceRow) -> int:
+        """Return the weight of a chosen instance within its target."""
+        return weight_of(row, only_passing=self.only_passing)
+
+    async def route(self, policy: RoutingRecord, caller: Caller) -> Routed:
+        """Evaluate a policy, waiting briefly for other datacenters if it reaches them."""
+        return await self._evaluation(policy, caller).finish()
+
+    async def route_all(self, policies: Sequence[RoutingRecord], caller: Caller) -> list[Routed]:
+        """Evaluate many policies in time slices. The results have the order of `policies`."""
+        results: dict[str, Routed] = {}
+        waiting: list[_Evaluation] = []
+        slicer = TimeSlicer()
+        for number, policy in enumerate(policies, 1):
+            if slicer.should_pause:
+                await slicer.pause()
+            evaluation = self._evaluation(policy, caller)
+            if (routed := evaluation.attempt()) is None:
+                waiting.append(evaluation)
+            else:
+                results[policy.id] = routed
+            if len(waiting) == CONCURRENT_MAX or number == len(policies):
+                for routed in await asyncio.gather(*(one.finish() for one in waiting)):
+                    results[routed.policy.id] = routed
+                waiting.clear()
+        return [results[policy.id] for policy in policies]
+
+    async def select(self, selector: Selector, authorizer: Authorizer) -> Rows:
+        """Return the local instances that `selector` selects and `authorizer` may read."""
+        is_selected = _row_test(selector, authorizer, only_passing=self.only_passing)
+        return await collect(self._view.service(selector.service), is_selected)
+
+    def _evaluation(self, policy: RoutingRecord, caller: Caller) -> "_Evaluation":
+        permissions = permissions_key(caller.authorizer) if caller.token else None
+        return _Evaluation(
+            policy,
+            self._view,
+            RemoteLookup(self._remote, caller.token, permissions),
+            locate_client(self._view, caller.address),
+            caller.authorizer,
+            only_passing=self.only_passing,
+        )
+
+
+class _Evaluation:
+    """One evaluation of a policy, and its `evaluation.Source`."""
+
+    def __init__(
+        self,
+        policy: RoutingRecord,
+        view: CatalogView,
+        lookup: RemoteLookup,
+        client: Client,
+        authorizer: Authorizer,
+        *,
+        only_passing: bool,
+    ) -> None:
+        self.datacenter = view.datacenter.lower()
+        self.remote, self.nearest = lookup.remote, lookup.nearest
+        self._policy, self._view, self._lookup, self._client = policy, view, lookup, client
+        self._authorizer, self._only_passing = authorizer, only_passing
+        self._selected: dict[Selector, Rows] = {}
+        self._unscanned: dict[Selector, Rows] = {}
+        """The candidates for the selectors that need a scan in time slices."""
+
+    def local(self, selector: Selector) -> Rows | None:
+        if selector not in self._selected:
+            rows = self._selected.get(replace(selector, scope=None))
+            if rows is None:
+                rows = self._view.service(selector.service)
+            if len(rows) > DIRECT_ROWS_MAX:
+                self._unscanned[selector] = rows
+                return None
+            self._selected[selector] = list(filter(self._test(selector), rows))
+        return self._selected[selector]
+
+    def attempt(self) -> Routed | None:
+        """Return the result, or None if instances must be fetched or scanned first."""
+        decision = evaluate(self._policy, self, self._client)
+        if decision is None:
+            return None
+        return Routed(self._policy, decision, self._client, self._lookup.is_used)
+
+    async def finish(self) -> Routed:
+        while (routed := self.attempt()) is None:
+            await self._lookup.wait()
+            while self._unscanned:
+                selector, rows = self._unscanned.popitem()
+                self._selected[selector] = await collect(rows, self._test(selector))
+        return routed
+
+    def _test(self, selector: Selector) -> Callable[[ServiceRow], bool]:
+        return _row_test(selector, self._authorizer, only_passing=self._only_passing)
+
+
+def _row_test(
+    selector: Selector, authorizer: Authorizer, *, only_passing: bool
+) -> Callable[[ServiceRow], bool]:
+    may_read = ResultFilter(authorizer).instances
+    # An instance can be removed while a scan is paused.
+    return lambda row: (
+        row.is_shown
+        and (may_read is None or may_read(row))
+        and selector.matches(row, only_passing=only_passing)
+    )

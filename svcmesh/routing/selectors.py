@@ -1,0 +1,134 @@
+"""Which instances belong to a routing target, and where a client is. No I/O."""
+
+from enum import StrEnum
+from ipaddress import ip_address
+from typing import Final
+
+from msgspec import Struct
+
+from svcmesh.catalog.records import HealthStatus, Locality, is_maintenance
+from svcmesh.catalog.view.health import instance_status, is_passing
+from svcmesh.catalog.view.rows import SERF_CHECK_ID, NodeRow, ServiceRow
+from svcmesh.catalog.view.view import CatalogView
+
+
+class Level(StrEnum):
+    """A value of `Prefer`, from the closest to the widest."""
+
+    NODE = "node"
+    ZONE = "zone"
+    REGION = "region"
+
+
+LEVELS: Final = tuple(Level)
+
+
+class Client(Struct, frozen=True):
+    """The location of a client."""
+
+    node: str = ""
+    """The lowercase node name, or empty if it is unknown."""
+    locality: Locality | None = None
+
+
+class Scope(Struct, frozen=True):
+    """One node, zone or region."""
+
+    level: Level
+    node: str = ""
+    region: str = ""
+    zone: str = ""
+
+    @property
+    def text(self) -> str:
+        """A label such as `zone eu/b`."""
+        return f"{self.level} {self.node or '/'.join(filter(None, (self.region, self.zone)))}"
+
+
+class Selector(Struct, frozen=True):
+    """Selects the instances of one target. Names and tags are lowercase."""
+
+    service: str
+    tag: str | None = None
+    without: tuple[str | None, ...] = ()
+    """The tags of earlier targets for the same service. None stands for one without a tag."""
+    includes_failing: bool = False
+    """Whether to select instances with failing checks too, for fail-open."""
+    scope: Scope | None = None
+
+    def has_tags(self, tags: tuple[str, ...]) -> bool:
+        """Return whether an instance with these tags belongs to the target, not an earlier one."""
+        if self.tag is None and not self.without:
+            return True
+        folded = {None, *map(str.lower, tags)}
+        return self.tag in folded and folded.isdisjoint(self.without)
+
+    def matches(self, row: ServiceRow, *, only_passing: bool) -> bool:
+        """Return whether an instance of the service is selected. ACLs are left to the caller."""
+        if not self.has_tags(row.record.tags):
+            return False
+        if self.scope is not None and scope_of(location_of(row), self.scope.level) != self.scope:
+            return False
+        if self.includes_failing:
+            return _may_fail_open(row)
+        return is_healthy(row, only_passing=only_passing)
+
+
+def is_healthy(row: ServiceRow, *, only_passing: bool) -> bool:
+    """Return whether a DNS lookup without a policy returns the instance."""
+    return is_passing(row) if only_passing else instance_status(row) is not HealthStatus.CRITICAL
+
+
+def weight_of(row: ServiceRow, *, only_passing: bool) -> int:
+    """Return a selected instance's own weight. An unhealthy instance has its passing weight."""
+    is_warning = not only_passing and instance_status(row) is HealthStatus.WARNING
+    return row.record.weight_warning if is_warning else row.record.weight_passing
+
+
+def location_of(row: ServiceRow) -> Client:
+    """Return an instance's node, with the instance's own locality or else the node's."""
+    return Client(row.node.key, row.record.locality or row.node.body.locality)
+
+
+def scope_of(place: Client, level: Level) -> Scope | None:
+    """Return the node, zone or region that contains `place`, or None if it has none."""
+    locality = place.locality
+    if level is Level.NODE:
+        return Scope(level, place.node) if place.node else None
+    if locality is None:
+        return None
+    if level is Level.REGION:
+        return Scope(level, region=locality.region)
+    return Scope(level, region=locality.region, zone=locality.zone) if locality.zone else None
+
+
+def locate_client(view: CatalogView, address: str) -> Client:
+    """Return the location of the node with this IP address.
+
+    For an empty or loopback address, or one that no node has, return the agent's own node.
+    """
+    own = view.node(view.node_name(view.local_node_id))
+    nodes = () if _is_loopback(address) else view.nodes_by_address(address)
+    # Every agent must choose the same node if several share the address.
+    node = own if not nodes or own in nodes else min(nodes, key=_agents_first)
+    return Client() if node is None else Client(node.key, node.body.locality)
+
+
+def _agents_first(node: NodeRow) -> tuple[bool, str]:
+    return not node.is_own, node.key
+
+
+def _is_loopback(address: str) -> bool:
+    try:
+        return ip_address(address).is_loopback
+    except ValueError:
+        return False
+
+
+def _may_fail_open(row: ServiceRow) -> bool:
+    """Return False if the instance is in maintenance, or its agent has failed."""
+    return not any(
+        is_maintenance(check.record.id)
+        or (check.record.id == SERF_CHECK_ID and check.record.status == HealthStatus.CRITICAL)
+        for check in (*row.node.node_checks, *row.checks)
+    )
