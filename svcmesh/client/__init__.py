@@ -19,7 +19,7 @@ from svcmesh.client.errors import (
     RequestRefusedError,
     TransactionError,
 )
-from svcmesh.client.instances import Health, HealthStatus, Instance, ServiceQuery
+from svcmesh.client.instances import Health, HealthStatus, Instance, Routing, ServiceQuery
 from svcmesh.client.kv import AsyncKvStore
 from svcmesh.client.kv_entries import KvEntry, KvOp
 from svcmesh.client.lock_lease import LockConfig
@@ -81,6 +81,7 @@ __all__ = [
     "Registration",
     "RequestRefusedError",
     "RoundRobin",
+    "Routing",
     "ServiceQuery",
     "ServiceRegistration",
     "ServiceWatch",

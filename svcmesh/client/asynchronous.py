@@ -154,12 +154,16 @@ class AsyncClient:
 
     def watch(self, service: str | ServiceQuery) -> ServiceWatch:
         """Return an iterator that yields a service's instances now and after each change."""
+        return self._watch(_query(service), is_routed=False)
+
+    def _watch(self, query: ServiceQuery, *, is_routed: bool) -> ServiceWatch:
         return ServiceWatch(
             self._transport,
-            _query(service),
+            query,
             self._config.watch,
             call_timeout_s=self._config.timeout_s,
             rng=self._child_rng(),
+            is_routed=is_routed,
         )
 
     def register(
@@ -215,6 +219,9 @@ class AsyncClient:
         `Picker.freshness` reports them as stale. Share one picker per service, because it tracks
         the pending calls of each instance.
 
+        For a name with at most one tag and no other selection, the picker follows the name's
+        routing policy: it chooses a target by its share, and applies `policy` within the target.
+
         Args:
             service: A service name or a query.
             policy: The load balancing policy, round-robin by default. Each picker needs its own.
@@ -233,7 +240,7 @@ class AsyncClient:
         )
         cache_dir = self._config.cache_dir
         feed = Feed(
-            self.watch(query),
+            self._watch(query, is_routed=query.is_routable),
             picker,
             self._transport,
             cache_file=None if cache_dir is None else CacheFile(Path(cache_dir), query),

@@ -56,6 +56,22 @@ def checked_status(name: str, value: object) -> HealthStatus:
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
+class Routing:
+    """How a routing policy has chosen an instance."""
+
+    step: str
+    """The policy's step in effect: `targets`, `failover`, `fail-open` or `stale`."""
+    target: str
+    """The name of the target that the instance belongs to, such as `canary.web`."""
+    share: float
+    """The fraction of all calls that go to that target. It is above 0."""
+
+    def __post_init__(self) -> None:
+        if not 0 < self.share <= 1:
+            raise ValueError(f"share must be above 0 and at most 1, not {self.share}")
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
 class Instance:
     """One instance of a service, with its address, health status and metadata."""
 
@@ -75,6 +91,8 @@ class Instance:
     meta: Mapping[str, str] = field(default_factory=dict, hash=False)
     node_meta: Mapping[str, str] = field(default_factory=dict, hash=False)
     datacenter: str = ""
+    routing: Routing | None = field(default=None, repr=False)
+    """Set for a picker's instances if the service name has a routing policy."""
 
     if TYPE_CHECKING:
         # The constructor accepts more types than the attributes have.
@@ -92,6 +110,7 @@ class Instance:
             meta: Mapping[str, str] = ...,
             node_meta: Mapping[str, str] = ...,
             datacenter: str = ...,
+            routing: Routing | None = ...,
         ) -> None: ...
 
     def __post_init__(self) -> None:
@@ -142,6 +161,12 @@ class ServiceQuery:
             datacenter=arguments.optional_text,
         )
 
+    @property
+    def is_routable(self) -> bool:
+        """Whether the query is a name with at most one tag, to which a routing policy can apply."""
+        others = self.near, self.node_meta, self.filter, self.datacenter
+        return len(self.tags) <= 1 and self.health == "usable" and not any(others)
+
     def parameters(self) -> list[tuple[str, str]]:
         """Return the URL query parameters for `/v1/health/service`."""
         parameters = [("tag", tag) for tag in self.tags]
@@ -157,14 +182,15 @@ class ServiceQuery:
     def read(self, answer: Json) -> tuple[Instance, ...]:
         """Parse a `/v1/health/service` response into instances, preserving their order.
 
-        If `health` is `usable`, instances that are critical or in maintenance are dropped.
+        If `health` is `usable`, instances that are critical or in maintenance are dropped, unless a
+        routing policy has chosen them.
 
         Raises:
             InvalidResponseError: The response is malformed.
         """
         instances = read_instances(answer)
         if self.health == "usable":
-            return tuple(instance for instance in instances if instance.status.is_usable)
+            return tuple(one for one in instances if one.status.is_usable or one.routing)
         return instances
 
 
@@ -198,6 +224,12 @@ def _instance(entry: Json) -> Instance:
     status = _status(entry["Checks"] or ())
     weights = service.get("Weights") or {}
     is_warning = status is HealthStatus.WARNING
+    weight, routing = weights.get("Warning" if is_warning else "Passing", 1), None
+    if routed := entry.get("Routing"):
+        weight = routed["Weight"]
+        routing = Routing(
+            step=str(routed["Step"]), target=str(routed["Target"]), share=float(routed["Share"])
+        )
     return Instance(
         service=str(service["Service"]),
         id=str(service["ID"]),
@@ -205,11 +237,12 @@ def _instance(entry: Json) -> Instance:
         address=str(service.get("Address") or node["Address"]),
         port=int(service.get("Port") or 0),
         status=status,
-        weight=int(weights.get("Warning" if is_warning else "Passing", 1)),
+        weight=int(weight),
         tags=tuple(map(str, service.get("Tags") or ())),
         meta=dict(service.get("Meta") or {}),
         node_meta=dict(node.get("Meta") or {}),
         datacenter=str(node.get("Datacenter") or ""),
+        routing=routing,
     )
 
 

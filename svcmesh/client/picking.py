@@ -20,6 +20,7 @@ from svcmesh.client import arguments
 from svcmesh.client.errors import ClientError, NoInstanceError
 from svcmesh.client.instances import Instance
 from svcmesh.client.policies import Candidate, Policy, checked_policy, checked_rng
+from svcmesh.client.shares import ByTarget
 
 AVOID_TRIES: Final = 8
 """How often to retry the policy before choosing a non-avoided instance at random."""
@@ -120,9 +121,9 @@ class Picker:
         service: str = "",
     ) -> None:
         """Create a picker without instances. `service` is the name to show in errors."""
-        self._policy, self._service = checked_policy(policy), service
         self._config = arguments.instance_of("config", config, PickerConfig)
         self._clock, self._rng = clock, checked_rng(rng)
+        self._policy, self._service = ByTarget(checked_policy(policy), self._rng), service
         self._lock = threading.Lock()
         self._records: dict[tuple[str, str], _Record] = {}
         self._rtts_s: Mapping[str, float] = {}

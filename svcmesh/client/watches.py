@@ -235,12 +235,15 @@ class ServiceWatch(AsyncWatch[tuple[Instance, ...]]):
         *,
         call_timeout_s: float,
         rng: Random,
+        is_routed: bool = False,
     ) -> None:
+        """With `is_routed`, yield the instances that the name's routing policy chooses, if any."""
         self.query = query
         blocking_query = BlockingQuery(
             transport,
             f"/v1/health/service/{path_segment(query.service)}",
-            query.parameters(),
+            # Consul and agents without routing policies ignore the parameter.
+            [*query.parameters(), *([("routed", "1")] if is_routed else [])],
             lambda answer: query.read(answer.value),
             config,
             call_timeout_s=call_timeout_s,
