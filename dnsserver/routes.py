@@ -5,7 +5,7 @@ The directory evaluates the policy (`RoutingDirectory`), and `lookup.py` builds 
 
 from bisect import bisect
 from collections import Counter
-from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import accumulate
 from random import Random
@@ -120,20 +120,18 @@ def weighted_encoding(encoding: Encoding[bytes]) -> Encoding[tuple[bytes, int, i
 class SplitRow:
     """The SRV records of several targets, with weights that express the targets' shares.
 
-    A target's share is divided among its instances by their own weights. The largest weight is
-    scaled to 65,535, because HAProxy divides SRV weights by 256. It must not be used after the rows
-    change.
+    It must not be used after the rows change.
     """
 
     __slots__ = ("_ends", "_parts")
 
     def __init__(self, rows: Iterable[tuple[Row[Target], int]]) -> None:
         """`rows` has each target's records and weight."""
-        parts = [(row, _shares(row, weight)) for row, weight in rows if len(row)]
-        largest = max((max(shares.values()) for _, shares in parts), default=1.0)
+        parts = [(row, weight) for row, weight in rows if len(row)]
+        scaled = split_weights([(weight, _weight_counts(row)) for row, weight in parts])
         self._parts = [
-            (row, {own: _scaled(share / largest) for own, share in shares.items()})
-            for row, shares in parts
+            (row, {own.to_bytes(2): weight.to_bytes(2) for own, weight in weights.items()})
+            for (row, _), weights in zip(parts, scaled, strict=True)
         ]
         """Each row with its encoded SRV weights, by the instances' own encoded weights."""
         self._ends = list(accumulate(len(row) for row, _ in parts))
@@ -155,20 +153,27 @@ class SplitRow:
         return [_reweighted(next(drawn[part]), self._parts[part][1]) for part in order]
 
 
-def _shares(row: Row[Target], weight: int) -> dict[bytes, float]:
-    """Return an instance's part of its target's `weight`, by the instance's own encoded weight."""
+def split_weights(targets: Sequence[tuple[int, Mapping[int, int]]]) -> list[dict[int, int]]:
+    """Return, for each target, the weights that express its share, by its instances' own weights.
+
+    `targets` has each target's weight, and how many of its instances have each weight of their own.
+    A target's share is divided by those weights, or evenly if all are 0. The largest result is
+    65,535, because HAProxy divides SRV weights by 256. Only a weight of 0 can become 0.
+    """
+    shares: list[dict[int, float]] = []
+    for weight, counts in targets:
+        total = sum(own * count for own, count in counts.items())
+        shares.append({own: weight * (own / total if total else 1 / counts[0]) for own in counts})
+    scale = SRV_WEIGHT_MAX / max((max(each.values()) for each in shares), default=1.0)
+    return [
+        {own: max(round(share * scale), int(share > 0)) for own, share in each.items()}
+        for each in shares
+    ]
+
+
+def _weight_counts(row: Row[Target]) -> dict[int, int]:
     counts = Counter(one.srv.data[_WEIGHT] for one in row)
-    own = {encoded: int.from_bytes(encoded, "big") for encoded in counts}
-    total = sum(own[encoded] * count for encoded, count in counts.items())
-    return {
-        encoded: weight * (value / total if total else 1 / len(row))
-        for encoded, value in own.items()
-    }
-
-
-def _scaled(fraction: float) -> bytes:
-    """Encode a fraction of the largest SRV weight. Only 0 becomes 0, which means no traffic."""
-    return max(round(fraction * SRV_WEIGHT_MAX), fraction > 0).to_bytes(2, "big")
+    return {int.from_bytes(encoded): count for encoded, count in counts.items()}
 
 
 def _reweighted(target: Target, weights: dict[bytes, bytes]) -> Target:

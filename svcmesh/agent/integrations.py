@@ -69,7 +69,7 @@ def integrations(
             external = ConsulXdsCatalog(coexistence.reads)
         view = agent.view
         instances = Instances(
-            config, view, resolver, readiness, agent.queries, remote_names, external
+            config, view, resolver, readiness, agent.queries, remote_names, external, agent.router
         )
         endpoints = ServiceEndpoints(config, view, instances)
         proxies = Proxies(

@@ -7,7 +7,8 @@ instances or 1,000 clients does not block the event loop. `instances.py` looks u
 import asyncio
 import logging
 import re
-from collections.abc import Callable, Generator, Iterable
+from collections import Counter
+from collections.abc import Callable, Container, Generator, Iterable
 from itertools import count
 from time import thread_time
 from typing import Final
@@ -16,14 +17,15 @@ from dnsserver import records
 from dnsserver.addresses import normalize_address
 from dnsserver.labels import encode_name, split_labels
 from dnsserver.names import EmptyNonTerminal, Name, QueryName, ServiceName, parse_name
+from dnsserver.routes import split_weights
 from dnsserver.zones import Zones
 from svcmesh.acl.resolver import UnknownTokenError
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.config import AgentConfig
 from svcmesh.errors import SvcmeshError
 from svcmesh.integrations.xds.calls import RESOURCE_EXHAUSTED, CallError
-from svcmesh.integrations.xds.instances import TOKEN_S, Found, Instances
-from svcmesh.integrations.xds.messages import ENDPOINTS, assignment, endpoint, locality, response
+from svcmesh.integrations.xds.instances import TOKEN_S, Found, Instance, Instances, Share
+from svcmesh.integrations.xds.messages import ENDPOINTS, assignment_of, endpoint, locality, response
 from svcmesh.lib.golang.formats import PORT_MAX, join_host_port
 from svcmesh.lib.loop.events import is_set_within
 from svcmesh.lib.loop.tasks import BackgroundTasks
@@ -49,6 +51,9 @@ LookupObserver = Callable[[ServiceName | QueryName, int, str], None]
 """Receives a lookup's name, the response code that DNS would have for it, and the client."""
 
 _NAME: Final = re.compile(r"[A-Za-z0-9._-]+")
+
+_Weights = dict[tuple[str, int], int]
+"""The weights of endpoints, by IP address and port."""
 
 
 class Subscription:
@@ -238,10 +243,49 @@ def _pack(followed: Subscription, found: Found) -> Generator[None, None, bytes]:
     Instances without an IP address and a port are logged and skipped, because one invalid endpoint
     makes clients reject them all.
     """
-    endpoints: dict[tuple[str, int], tuple[int, bytes]] = {}
-    # Duplicate addresses are not allowed, so the one with the highest weight is used.
     left_out = set[str]()
-    for one in found.instances:
+    endpoints: _Weights = {}
+    localities: list[tuple[bytes, _Weights]] = []
+    if found.shares:
+        # gRPC ignores the weights of endpoints, and Envoy by default those of localities.
+        targets: list[tuple[Share, _Weights]] = []
+        for share in found.shares:
+            weights = yield from _endpoint_weights(share.instances, endpoints, left_out)
+            endpoints |= weights
+            if weights:
+                targets.append((share, weights))
+        scaled = split_weights([(share.weight, Counter(each.values())) for share, each in targets])
+        for (share, weights), scale in zip(targets, scaled, strict=True):
+            where = locality(share.datacenter, share.target, share.weight)
+            localities.append((where, {at: scale[weight] for at, weight in weights.items()}))
+    if not localities:
+        endpoints = yield from _endpoint_weights(found.instances, (), left_out)
+        localities.append((locality(found.datacenter), endpoints))
+    if newly_skipped := sorted(left_out - followed.left_out):
+        why = "xDS requires an IP address and a port"
+        logger.warning(
+            "%s: skipped instances because %s: %.500s", followed.name, why, ", ".join(newly_skipped)
+        )
+    followed.left_out, followed.has_endpoints = left_out, bool(endpoints)
+    packed: list[tuple[bytes, list[bytes]]] = []
+    for where, weights in localities:
+        packed.append((where, []))
+        for (address, port), weight in weights.items():
+            packed[-1][1].append(endpoint(address, port, weight))
+            yield
+    return assignment_of(followed.name, packed)
+
+
+def _endpoint_weights(
+    instances: Iterable[Instance | None], taken: Container[tuple[str, int]], left_out: set[str]
+) -> Generator[None, None, _Weights]:
+    """Return the instances' weights by address and port, and add invalid ones to `left_out`.
+
+    Clients reject duplicate addresses, so those in `taken` are omitted. Of several instances with
+    one address, the one with the highest weight is used.
+    """
+    weights: _Weights = {}
+    for one in instances:
         yield
         if one is None:
             continue
@@ -249,18 +293,9 @@ def _pack(followed: Subscription, found: Found) -> Generator[None, None, bytes]:
         spelled = normalize_address(address)
         if spelled is None or not 0 < port <= PORT_MAX:
             left_out.add(f"{instance} at {join_host_port(address, port)}")
-            continue
-        known = endpoints.get((spelled, port))
-        if known is None or known[0] < weight:
-            endpoints[spelled, port] = weight, endpoint(spelled, port, weight)
-    if newly_skipped := sorted(left_out - followed.left_out):
-        why = "xDS requires an IP address and a port"
-        logger.warning(
-            "%s: skipped instances because %s: %.500s", followed.name, why, ", ".join(newly_skipped)
-        )
-    followed.left_out, followed.has_endpoints = left_out, bool(endpoints)
-    packed = (one for _, one in endpoints.values())
-    return assignment(followed.name, locality(found.datacenter), packed)
+        elif (spelled, port) not in taken:
+            weights[spelled, port] = max(weight, weights.get((spelled, port), 0))
+    return weights
 
 
 def _notify(followed: Subscription) -> Generator[None, None, None]:

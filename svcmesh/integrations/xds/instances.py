@@ -3,7 +3,7 @@
 ACL filtering of endpoints also happens here.
 """
 
-from collections.abc import Callable, Hashable, Iterable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from typing import Final, Protocol
 
 from msgspec import Struct
@@ -17,10 +17,16 @@ from svcmesh.acl.cache_key import permissions_key
 from svcmesh.acl.resolver import AclResolver, AclUnavailableError, UnknownTokenError
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.readiness import Readiness
-from svcmesh.catalog.records import HealthStatus
+from svcmesh.catalog.records import HealthStatus, RoutingRecord
 from svcmesh.catalog.view.health import has_tags, instance_status, is_passing
 from svcmesh.catalog.view.rows import ServiceRow
-from svcmesh.catalog.view.topics import QUERIES, Topic, service_checks_topic, service_topic
+from svcmesh.catalog.view.topics import (
+    QUERIES,
+    Topic,
+    policy_topic,
+    service_checks_topic,
+    service_topic,
+)
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.config import AgentConfig
 from svcmesh.errors import SvcmeshError
@@ -29,6 +35,8 @@ from svcmesh.queries.definition import QueryError, mesh_service
 from svcmesh.queries.execution import QueryNotFoundError, QuerySource
 from svcmesh.queries.failover import has_failover
 from svcmesh.queries.prepared import PreparedQueries
+from svcmesh.routing.evaluation import Choice, Step
+from svcmesh.routing.router import Caller, Router, Rows
 
 REMOTE_S: Final = 1.0
 """The polling interval for a service in a remote datacenter."""
@@ -37,6 +45,15 @@ TOKEN_S: Final = 5.0
 
 Instance = tuple[str, str, int, int]
 """An instance's name, address, port and weight."""
+
+
+class Share(Struct, frozen=True):
+    """The instances of one of several routing targets, with the target's weight."""
+
+    datacenter: str
+    target: str
+    weight: int
+    instances: Iterable[Instance | None]
 
 
 class Found(Struct, frozen=True):
@@ -51,6 +68,8 @@ class Found(Struct, frozen=True):
     """The delay before polling again; None if changes trigger a notification."""
     index: int = 0
     """The result's index, if the next lookup can be a blocking query."""
+    shares: Sequence[Share] = ()
+    """Replaces `instances` if a routing policy splits the traffic among several targets."""
 
 
 class OtherDatacenters(Protocol):
@@ -123,15 +142,17 @@ class Instances:
         queries: PreparedQueries,
         others: OtherDatacenters | None = None,
         external: ExternalCatalog | None = None,
+        router: Router | None = None,
     ) -> None:
         """Create the lookup.
 
         `resolver` is None if ACLs are disabled. `others` provides remote datacenters, and is None
         if DNS is disabled. `external` takes precedence for the datacenters that it serves.
+        Without a `router`, routing policies do not apply.
         """
         self._view, self._resolver, self._readiness = view, resolver, readiness
         self._queries, self._others, self._external = queries, others, external
-        self._datacenter = view.datacenter.lower()
+        self._datacenter, self._router = view.datacenter.lower(), router
         self.only_passing = config.dns.only_passing
 
     def listen(self, on_change: Callable[[], None]) -> None:
@@ -150,9 +171,14 @@ class Instances:
 
     def topics(self, name: ServiceName | QueryName) -> tuple[Topic, ...]:
         """Return the catalog topics that the instances of `name` depend on."""
-        if isinstance(name, ServiceName):
-            return _topics(name.service)
-        return (QUERIES, *_topics(CONNECT + self._own_query(name.query)))
+        if isinstance(name, QueryName):
+            return (QUERIES, *_topics(CONNECT + self._own_query(name.query)))
+        topics = _topics(name.service)
+        if self._router is None or name.datacenter or name.service.startswith(CONNECT):
+            return topics
+        if (policy := self._policy(name, EVERYTHING)) is not None:
+            return (*topics, *self._router.topics(policy))
+        return (*topics, policy_topic(".".join(filter(None, (name.tag, name.service)))))
 
     async def service_behind(self, query: str, token: str) -> str:
         """Return the service that a prepared query selects, or "" if the query does not exist.
@@ -210,14 +236,47 @@ class Instances:
         authorizer = await self.authorizer(token)
         if isinstance(name, QueryName):
             found = await self._execute(name.query, token, authorizer)
+        elif (policy := self._policy(name, authorizer)) is not None:
+            found = await self._route(policy, token, authorizer)
         else:
             await self._note_hidden(name, token, authorizer)
             found = Found(self._view.datacenter, self._in_catalog(name, authorizer), authorizer)
-        if self._readiness.is_partial:
+        if self._readiness.is_partial and not found.shares:
             found = replace(found, instances=[*found.instances])
             if not any(found.instances):
                 raise SvcmeshError("this agent has reached none of its former peers")
         return found
+
+    def _policy(self, name: ServiceName, authorizer: Authorizer) -> RoutingRecord | None:
+        if self._router is None or name.datacenter:
+            return None
+        return self._router.policy(name.service, name.tag, authorizer)
+
+    async def _route(self, policy: RoutingRecord, token: str, authorizer: Authorizer) -> Found:
+        """Return the instances that a routing policy chooses for a client on this agent's node."""
+        router = self._router
+        assert router is not None
+        if self._resolver is not None:
+            token = token or self._resolver.tokens.default or ANONYMOUS
+        routed = await router.route(policy, Caller("", authorizer, token))
+        decision, again_s = routed.decision, REMOTE_S if routed.uses_remote else None
+        if decision.step is Step.UNREACHABLE:
+            raise SvcmeshError("no instance is healthy, and a datacenter is unreachable")
+
+        def to_share(choice: Choice[Rows]) -> Share:
+            target, chosen = choice.of.target, choice.instances
+            instances: Iterable[Instance | None] = (
+                _remote_instances(chosen)
+                if isinstance(chosen, ServicePool)
+                else ((*_instance(row)[:3], router.weight(row)) for row in chosen)
+            )
+            datacenter = target.datacenter or self._view.datacenter
+            return Share(datacenter, target.name, choice.of.weight, instances)
+
+        shares = [to_share(choice) for choice in decision.choices]
+        if len(shares) == 1 and not decision.is_split:
+            return Found(shares[0].datacenter, shares[0].instances, authorizer, again_s)
+        return Found(self._view.datacenter, (), authorizer, again_s, shares=shares)
 
     async def _note_hidden(self, service: ServiceName, token: str, authorizer: Authorizer) -> None:
         """Record the missing permission if ACLs make a service look empty."""
@@ -259,11 +318,7 @@ class Instances:
             found = await found.fetch()
         if isinstance(found, RemoteLookupFailure):
             raise SvcmeshError(f"datacenter {datacenter}: {found.value}")
-        instances = sorted(
-            (one.node.name, one.address or one.node.address, one.port, one.weight)
-            for one in found.instances()
-        )
-        return Found(datacenter, instances, again_s=REMOTE_S)
+        return Found(datacenter, _remote_instances(found), again_s=REMOTE_S)
 
     async def _execute_remotely(self, name: str, datacenter: str, token: str) -> Found:
         """Execute a prepared query in a remote datacenter and return its mesh instances.
@@ -334,6 +389,13 @@ class Instances:
 
 def _topics(service: str) -> tuple[Topic, ...]:
     return service_topic(service), service_checks_topic(service)
+
+
+def _remote_instances(pool: ServicePool) -> list[Instance]:
+    return sorted(
+        (one.node.name, one.address or one.node.address, one.port, one.weight)
+        for one in pool.instances()
+    )
 
 
 def _sorted(rows: Iterable[ServiceRow]) -> list[ServiceRow]:

@@ -104,10 +104,13 @@ def cluster(name: str) -> bytes:
     return text(1, name) + number(2, _EDS) + over_this_stream + as_many_calls_as_wanted
 
 
-def locality(datacenter: str) -> bytes:
-    """Encode the locality fields of a `LocalityLbEndpoints` message."""
-    # Clients ignore a locality that has no weight.
-    return message(1, text(1, datacenter)) + message(3, number(1, 1))
+def locality(datacenter: str, target: str = "", weight: int = 1) -> bytes:
+    """Encode the locality fields of a `LocalityLbEndpoints` message.
+
+    The name of a routing target becomes the sub-zone. Clients ignore a locality that has no weight.
+    """
+    sub_zone = text(3, target) if target else b""
+    return message(1, text(1, datacenter), sub_zone) + message(3, number(1, weight))
 
 
 @lru_cache(maxsize=ENDPOINT_CACHE_SIZE)
@@ -120,7 +123,12 @@ def endpoint(address: str, port: int, weight: int) -> bytes:
 
 def assignment(name: str, where: bytes, endpoints: Iterable[bytes]) -> bytes:
     """Encode a `ClusterLoadAssignment` from an encoded locality and endpoints."""
-    return text(1, name) + message(2, where, *endpoints)
+    return assignment_of(name, [(where, endpoints)])
+
+
+def assignment_of(name: str, localities: Iterable[tuple[bytes, Iterable[bytes]]]) -> bytes:
+    """Encode a `ClusterLoadAssignment` from encoded localities, each with its endpoints."""
+    return text(1, name) + b"".join(message(2, where, *each) for where, each in localities)
 
 
 def _any(type_url: str, value: bytes) -> bytes:

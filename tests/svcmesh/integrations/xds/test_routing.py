@@ -1,0 +1,59 @@
+"""xDS endpoints follow routing policies."""
+
+import asyncio
+
+from svcmesh.catalog.records import HealthStatus, ServiceRecord
+from svcmesh.integrations.xds.messages import assignment, assignment_of, endpoint, locality
+from tests.svcmesh.integrations.xds.test_endpoints import following
+from tests.svcmesh.routing.fakes import delete_policy
+from tests.svcmesh.routing.world import World, in_world
+
+A, B, C = (f"10.1.0.{number}" for number in range(1, 4))
+
+
+def plain(name: str, *addresses: str, datacenter: str = "dc1", weight: int = 1) -> bytes:
+    return assignment(name, locality(datacenter), [endpoint(one, 80, weight) for one in addresses])
+
+
+@in_world
+async def test_each_target_is_a_locality_and_endpoints_have_the_srv_weights(world: World) -> None:
+    world.add(A, "canary")
+    world.add(B)
+    world.add(C, weight_passing=3)
+    # A second instance at the canary's address would make clients reject all endpoints.
+    world.put(1, ServiceRecord("twin", "web", (), 80, A))
+    subject = following(world.view, router=world.router)
+    routed, direct = (subject.follow(name, lambda _: None) for name in ("web", "web.service.dc1"))
+    await asyncio.sleep(0.2)
+    before = routed.packed, direct.packed
+    world.policy("web", "canary.web=20", "web=80")
+    await asyncio.sleep(0.2)
+    assert routed.packed == assignment_of(
+        "web",
+        [
+            (locality("dc1", "canary.web", 20), [endpoint(A, 80, 21845)]),
+            (locality("dc1", "web", 80), [endpoint(B, 80, 21845), endpoint(C, 80, 65535)]),
+        ],
+    )
+    assert direct.packed == before[1]
+    delete_policy(world.view, "web")
+    await asyncio.sleep(0.2)
+    assert routed.packed == before[0]
+    await subject.close()
+
+
+@in_world
+async def test_alias_follows_the_health_of_its_target_and_fails_over(world: World) -> None:
+    world.add(A, name="orders")
+    world.policy("shop", "orders=1", Failover=["web.service.dc2"], FailOpen=True)
+    subject = following(world.view, router=world.router)
+    followed = subject.follow("shop", lambda _: None)
+    for change, expected in (
+        (lambda: None, plain("shop", A)),
+        (lambda: world.check("critical", A), plain("shop", "10.0.0.1", datacenter="dc2", weight=5)),
+        (lambda: world.there.check(HealthStatus.CRITICAL), plain("shop", A)),
+    ):
+        change()
+        await asyncio.sleep(1.5)
+        assert followed.packed == expected
+    await subject.close()
