@@ -22,14 +22,14 @@ def changes(
     since: str = flag("Start of the period: 30m, 24h, 7d or a timestamp.", "time", default="24h"),
     until: str | None = flag("End of the period. Default: now.", "time"),
     about: str | None = flag(
-        "Comma-separated subjects to list: health, versions, registrations, nodes, keys, "
+        "Comma-separated subjects to list: health, versions, registrations, routing, nodes, keys, "
         "intentions, agent.",
         "subjects",
     ),
     limit: str = flag("Maximum number of changes to list, up to 2000.", "number", default="200"),
     as_json: bool = FORMAT,
 ) -> int:
-    """Show recent changes to versions, services, nodes, keys, intentions and health.
+    """Show recent changes to versions, services, routing, nodes, keys, intentions and health.
 
     A summary is followed by the individual changes that the queried agent observed, latest first.
     The agent retains 7 days of history and reports its own downtime.
@@ -170,6 +170,10 @@ def describe_change(change: dict[str, Json]) -> str:
             others = describe_edits(edit for edit in edits if edit["What"] != "version")
             text = f" ({others})" if others else ""
             return f"{describe_edit(services, change['From'], change['To'])}{where}{text}{away}"
+        case "routing", _:
+            return (
+                f"{services} {describe_edits(edits) or 'routing policy changed and changed back'}"
+            )
         case "nodes", noun:
             text = f" ({describe_edits(edits)})" if edits else ""
             return f"{nodes} {noun.removeprefix('node ')}{text}{away}"

@@ -92,7 +92,7 @@ def describe_preceding(change: Change, own_name: str, authors: Mapping[str, str]
     if subject == "node":
         return f"node {text} on {_nodes(change) if len(names) == 1 else _names(names, 'node')}"
     prefix = "" if names == [own_name] else f"{_names(names, 'service')}: "
-    if len(names) > 1:
+    if len(names) > 1 or not change["NodeCount"]:
         return prefix + text
     return f"{prefix}{text} on {_nodes(change)}" + (f"; {note}" if note else "")
 

@@ -74,6 +74,8 @@ class ResultFilter:
         if change.what is ChangeKind.TALLY and change.service:
             # A tally includes the service's instances on all nodes.
             return self._all_nodes() and self.service(change.service)
+        if change.what is ChangeKind.ROUTING:
+            return self.service(change.service)
         return self.node(change.node) and self.service(change.service)
 
     def policy(self, policy: RoutingRecord) -> bool:

@@ -460,6 +460,8 @@ class Agent:
             dns=lambda: None if self._dns is None else self._dns.facts(),
             mesh=lambda: mesh_facts(self.mesh, has_access_control=self.acl_resolver is not None),
             datacenters=dc_health.all,
+            view=self.view,
+            router=self.router,
             services=self.local.running.service_records,
         )
         connectivity = ConnectivityMonitor(

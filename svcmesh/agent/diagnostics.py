@@ -22,6 +22,7 @@ from svcmesh.agent.acl import AccessControl
 from svcmesh.agent.rpc import older_servers
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.records import ServiceRecord
+from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.lan.lan import LanPool
 from svcmesh.cluster.wan.health import DcHealth
 from svcmesh.config import AgentConfig
@@ -58,6 +59,7 @@ from svcmesh.lib.loop.ticks import next_tick
 from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.net.rpc import RpcPool
 from svcmesh.net.tls.contexts import TlsMaterial
+from svcmesh.routing.router import Router
 from svcmesh.services.checks.table import CheckTable
 from svcmesh.services.definitions.watches import ScriptHandler
 from svcmesh.services.probes.script import ScriptProbe
@@ -202,6 +204,8 @@ class DiagnosticsCollector:
     """Returns the status of the service mesh and its certificates."""
     datacenters: Callable[[], Awaitable[Sequence[DcHealth]]]
     """Returns the health of each datacenter, the local one first."""
+    view: CatalogView
+    router: Router
     services: Callable[[], Sequence[ServiceRecord]]
     """The services that are registered with this agent."""
     _minutes: UnhealthyMinutes = field(default_factory=UnhealthyMinutes)
@@ -212,16 +216,19 @@ class DiagnosticsCollector:
 
     async def gather(self) -> "Facts":
         """Collect all current facts. A source that fails is logged and omitted."""
+        from svcmesh.diagnostics.detectors.routing import RoutingFacts, routing_facts
         from svcmesh.diagnostics.findings import Facts  # loads all detectors; rarely needed
 
         # The result is shared by all requests, so it must not depend on this caller's token.
         self.access.act_as_agent()
         member_summary = await run_sliced(summarize_members(self.lan.members()))
-        store, access, host, datacenters = await asyncio.gather(
+        policies = routing_facts(self.view, self.router, member_summary.without_routing)
+        store, access, host, datacenters, routing = await asyncio.gather(
             _try_collect(store_facts(self.store, self.coexistence), "the store"),
             _try_collect(self._access(member_summary), "ACLs"),
             _try_collect(self._measured_host(), "the host"),
             _try_collect(self.datacenters(), "datacenters"),
+            _try_collect(policies, "routing policies"),
         )
         return Facts(
             node=self.node,
@@ -243,6 +250,7 @@ class DiagnosticsCollector:
             failures=_try_collect_sync(self.failures, "agent components") or {},
             agreement=_try_collect_sync(self.consistency.report, "catalog consistency"),
             mesh=_try_collect_sync(self.mesh, "the service mesh"),
+            routing=routing or RoutingFacts(),
             is_snapshot_agent_unregistered=is_unregistered(self.services()),
         )
 

@@ -69,7 +69,7 @@ def about_nodes(problems: Iterable[Problem], names: Collection[str]) -> list[Pro
     return [
         problem
         for problem in problems
-        if problem.subject is not Subject.SERVICE
+        if problem.subject not in (Subject.SERVICE, Subject.ROUTING)
         and any(
             name.lower() in names
             for name in (problem.name, *(cause.node for cause in problem.causes))
@@ -91,7 +91,7 @@ async def doctor(call: Call) -> Response:
     # Unhealthy services and nodes do not make the cluster itself unhealthy.
     is_healthy = all(
         problem.severity is Severity.MAINTENANCE
-        or problem.subject in (Subject.SERVICE, Subject.NODE)
+        or problem.subject in (Subject.SERVICE, Subject.ROUTING, Subject.NODE)
         for problem in problems
     )
     body = {

@@ -29,6 +29,11 @@ from svcmesh.diagnostics.detectors.hardening import HardeningFacts, hardening_pr
 from svcmesh.diagnostics.detectors.host import HostFacts, host_problems, reported_disk_problems
 from svcmesh.diagnostics.detectors.mesh import MeshFacts, mesh_problems
 from svcmesh.diagnostics.detectors.pool import PoolFacts, duplicate_id_problems, pool_problems
+from svcmesh.diagnostics.detectors.routing import (
+    RoutingFacts,
+    fallback_problems,
+    ignoring_agent_problems,
+)
 from svcmesh.diagnostics.detectors.server_connectivity import contact_problems
 from svcmesh.diagnostics.detectors.store import StoreFacts, store_problems
 from svcmesh.diagnostics.failure_cause import FailureCause
@@ -72,6 +77,7 @@ class Facts(Struct, frozen=True, kw_only=True):
     """The error of each failing agent component, by component name."""
     agreement: Report | None = None
     mesh: MeshFacts | None = None
+    routing: RoutingFacts = RoutingFacts()
     is_snapshot_agent_unregistered: bool = False
 
 
@@ -118,6 +124,7 @@ def problems_of(
     if facts.mesh is not None:
         yield from mesh_problems(facts.mesh, result_filter, facts.node, now_utc=facts.at_utc)
     yield from version_problems(facts.members.builds, result_filter)
+    yield from ignoring_agent_problems(facts.routing, result_filter)
     if facts.agreement is not None:
         yield from disagreements(facts.agreement, now_utc=facts.at_utc)
 
@@ -224,6 +231,7 @@ class Findings:
         catalog = self._explainer.problems(self._verdict, result_filter, now_utc=facts.at_utc)
         found = [as_backups(problem) for problem in await catalog.find()]
         found += port_problems(self._port_mismatches, result_filter)
+        found += fallback_problems(facts.routing, result_filter)
         found += [
             problem if is_token_unresolved else _redact(problem, result_filter, facts.node)
             for problem in problems_of(facts, result_filter, catalog.failures)

@@ -11,6 +11,7 @@ from svcmesh.cluster.lan.tags import (
     CUT_OFF_TAG,
     DUPLICATE_TAG,
     ENFORCED_TAG,
+    ignores_routing,
     number_of,
 )
 
@@ -31,6 +32,8 @@ class MemberSummary(Struct, frozen=True, kw_only=True):
 
     builds: Mapping[str, Sequence[str]] = {}
     """Agent names by build version."""
+    without_routing: Sequence[str] = ()
+    """Agents of a release that ignores routing policies."""
     acls_disabled: Sequence[str] = ()
     """Agents with ACLs disabled."""
     acls_enabled: frozenset[str] = frozenset()
@@ -55,6 +58,7 @@ def summarize_members(members: Iterable[Member]) -> Generator[None, None, Member
     acls_disabled, acls_enabled, not_enforcing = list[str](), set[str](), list[str]()
     cut_off: dict[str, str] = {}
     backups_denied: list[str] = []
+    without_routing: list[str] = []
     duplicates: dict[str, str] = {}
     disks: dict[str, str] = {}
     expiries: dict[tuple[str, str], int] = {}
@@ -68,6 +72,8 @@ def summarize_members(members: Iterable[Member]) -> Generator[None, None, Member
             # The version in `build` is Consul's, and the same for many svcmesh releases.
             revision = tags.get("build", "").partition(":")[2]
             builds.setdefault(f"{tags['svcmesh']}:{revision}", []).append(name)
+        if ignores_routing(member):
+            without_routing.append(name)
         if reason := tags.get(CUT_OFF_TAG):
             cut_off[name] = reason
         if copy := tags.get(DUPLICATE_TAG):
@@ -87,6 +93,7 @@ def summarize_members(members: Iterable[Member]) -> Generator[None, None, Member
                 not_enforcing.append(name)
     return MemberSummary(
         builds=builds,
+        without_routing=without_routing,
         acls_disabled=acls_disabled,
         acls_enabled=frozenset(acls_enabled),
         not_enforcing=not_enforcing,

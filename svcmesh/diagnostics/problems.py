@@ -27,6 +27,8 @@ class Subject(StrEnum):
 
     STORE = "store"
     SERVICE = "service"
+    ROUTING = "routing"
+    """A routing policy."""
     NODE = "node"
     """A node, as seen by its checks and by other agents."""
     DNS = "dns"
@@ -81,7 +83,7 @@ class Problem(Struct, frozen=True):
     severity: Severity
     subject: Subject
     name: str
-    """The service, node or datacenter name. For an agent, DNS or ACL problem, the node name.
+    """The service, policy, node or datacenter name. For an agent, DNS or ACLs, the node name.
 
     Empty if the problem concerns the whole local datacenter.
     """
@@ -150,6 +152,8 @@ class ProblemSource(NamedTuple):
 
 def subject_label(subject: str, name: str) -> str:
     """Return a label for a problem's subject, such as `DNS on n1`. It may be empty."""
+    if subject == Subject.ROUTING:
+        return f"routing policy {name}"
     return " on ".join(filter(None, (_SUBJECT_LABELS.get(subject, ""), name)))
 
 

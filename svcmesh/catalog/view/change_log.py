@@ -5,6 +5,7 @@ unchanged. The same entries serve both the history of a check and the list of re
 Frequent changes to one subject are merged. `svcmesh/diagnostics/history/` persists the log.
 """
 
+from collections import deque
 from collections.abc import Iterable, Iterator
 from enum import StrEnum
 from itertools import islice, takewhile
@@ -19,6 +20,7 @@ from svcmesh.catalog.records import (
     MeshServiceRecord,
     NodeId,
     NodeRecord,
+    RoutingRecord,
     ServiceRecord,
     is_maintenance,
 )
@@ -32,7 +34,14 @@ from svcmesh.catalog.replica.changes import (
     RecordChanged,
     ViewChange,
 )
-from svcmesh.catalog.view.edits import Edit, check_edits, merge_edits, node_edits, service_edits
+from svcmesh.catalog.view.edits import (
+    Edit,
+    check_edits,
+    merge_edits,
+    node_edits,
+    policy_edit,
+    service_edits,
+)
 from svcmesh.catalog.view.flapping import FlapDetector
 from svcmesh.catalog.view.rows import SERF_CHECK_ID
 from svcmesh.catalog.view.versions import version_of
@@ -55,6 +64,8 @@ OUTPUT_LETTERS_MAX: Final = 200
 
 DEREGISTERED_MAX: Final = 256
 """Number of deregistered instances retained, to compare with their next registration."""
+POLICY_CHANGES_MAX: Final = 500
+"""Number of recent routing policy changes that are searched for those that preceded a problem."""
 
 
 class ChangeKind(StrEnum):
@@ -72,6 +83,8 @@ class ChangeKind(StrEnum):
     """A field of a service changed, such as its address, port, tags or metadata."""
     HEALTH = "health"
     """A check's status changed."""
+    ROUTING = "routing policy"
+    """A routing policy was written or deleted. `service_id` has its name, and `node` is empty."""
     AWAY = "agent away"
     """This agent was not running, and observed nothing."""
     TALLY = "tally"
@@ -141,6 +154,8 @@ class ChangeLog:
         self._by_service: dict[str, dict[Subject, None]] = {}
         """The instances that have entries, by lowercase service name."""
         self._deregistered: BoundedDict[Subject, ServiceRecord] = BoundedDict(DEREGISTERED_MAX)
+        self.policy_changes: deque[Change] = deque(maxlen=POLICY_CHANGES_MAX)
+        """The latest changes to routing policies, oldest first."""
         self._busy: set[Subject] = set()
         """Subjects with enough entries for `settle` to merge."""
         self.unsteady = FlapDetector()
@@ -225,6 +240,8 @@ class ChangeLog:
         numbers.append(self.last_number)
         if subject[1] == "s":
             self._by_service.setdefault(change.service.lower(), {})[subject] = None
+        if change.what is ChangeKind.ROUTING:
+            self.policy_changes.append(change)
         if len(numbers) > DETAILED + 1:
             self._busy.add(subject)
         if change.check_id and not change.was_present:
@@ -373,6 +390,13 @@ class ChangeLog:
             case NodeRecord() if is_synced and isinstance(change.owner, ExternalNode):
                 what = ChangeKind.NODE_LEFT if change.new is None else ChangeKind.NODE_JOINED
                 self.add(Change(at_utc, what, change.owner.name))
+            case RoutingRecord() as policy if is_synced:
+                old, new = (
+                    one if isinstance(one, RoutingRecord) else None
+                    for one in (change.old, change.new)
+                )
+                entry = Change(at_utc, ChangeKind.ROUTING, "", "", policy.service, policy.id)
+                self.add(replace(entry, edits=(policy_edit(policy.id, old, new),)))
 
     def _note_edits(self, change: RecordChanged, edits: tuple[Edit, ...], at_utc: float) -> None:
         """Record the redefinition of a node or check in the history, if any value changed."""
@@ -499,6 +523,8 @@ def _subject_of(change: Change) -> Subject:
         return change.node, "t", change.service
     if change.what is ChangeKind.AWAY:
         return owner, "a", str(change.at_utc)
+    if change.what is ChangeKind.ROUTING:
+        return "", "r", change.service_id
     if change.check_id:
         return owner, "c", change.check_id
     return owner, "s" if change.service_id else "n", change.service_id

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
-from svcmesh.catalog.records import CheckRecord, NodeRecord, ServiceRecord
+from svcmesh.catalog.records import CheckRecord, NodeRecord, RoutingRecord, ServiceRecord
 from svcmesh.catalog.view.versions import version_of
 
 EDITS_MAX: Final = 6
@@ -86,6 +86,36 @@ def check_edits(old: CheckRecord, new: CheckRecord) -> tuple[Edit, ...]:
         for check in (old, new)
     )
     return _differences(before, after)
+
+
+def policy_edit(name: str, old: RoutingRecord | None, new: RoutingRecord | None) -> Edit:
+    """Return the change to the routing policy `name`. A missing policy has an empty value."""
+    before, after = ([] if policy is None else _policy_parts(policy) for policy in (old, new))
+    if before and after and max(len(", ".join(parts)) for parts in (before, after)) > LETTERS_MAX:
+        # Truncating the full lists could cut off the parts that changed.
+        same = set(before) & set(after)
+        before, after = (
+            [*(one for one in each if one not in same), "…"] for each in (before, after)
+        )
+    label = f"routing policy {name}" if "." in name else "routing policy"
+    return Edit(*map(shorten, (label, ", ".join(before), ", ".join(after))))
+
+
+def _policy_parts(policy: RoutingRecord) -> list[str]:
+    """Return a routing policy's settings in the words of the flags of `svcmesh routing set`."""
+    has_weights = len(policy.targets) > 1
+    parts = [f"{name}={weight}" if has_weights else name for name, weight in policy.targets]
+    if not has_weights:
+        parts = [f"target {name}" for name in parts if name != policy.id]
+    parts += [f"failover {name}" for name in policy.failover]
+    optional = {
+        f"nearest {policy.nearest_n}": policy.nearest_n,
+        f"min-healthy {policy.min_healthy}": policy.min_healthy > 1,
+        f"prefer {policy.prefer}": policy.prefer,
+        "fail-open": policy.fails_open,
+        "weighted": policy.is_weighted,
+    }
+    return [*parts, *(text for text, is_set in optional.items() if is_set)] or ["defaults"]
 
 
 def merge_edits(earlier: Iterable[Edit], later: Iterable[Edit]) -> tuple[Edit, ...]:

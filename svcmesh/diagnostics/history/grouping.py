@@ -30,6 +30,7 @@ class Subject(StrEnum):
     HEALTH = "health"
     VERSIONS = "versions"
     REGISTRATIONS = "registrations"
+    ROUTING = "routing"
     NODES = "nodes"
     AGENT = "agent"
 
@@ -70,6 +71,7 @@ _SUBJECTS: Final = {
     ChangeKind.REGISTERED: Subject.REGISTRATIONS,
     ChangeKind.DEREGISTERED: Subject.REGISTRATIONS,
     ChangeKind.REDEFINED: Subject.REGISTRATIONS,
+    ChangeKind.ROUTING: Subject.ROUTING,
     ChangeKind.HEALTH: Subject.HEALTH,
     ChangeKind.AWAY: Subject.AGENT,
 }

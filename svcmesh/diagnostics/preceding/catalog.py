@@ -17,6 +17,7 @@ from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.preceding.changes import PrecedingChange, Proximity, Window
 from svcmesh.diagnostics.problems import Problem, Severity, Subject
 from svcmesh.lib.golang.formats import parse_duration
+from svcmesh.routing.evaluation import local_services
 
 DETECTION_S_MAX: Final = 3600.0
 
@@ -61,6 +62,7 @@ class CatalogChanges:
         if self._problem.subject is Subject.SERVICE:
             yield from self._classify_instances()
             found = yield from self._of_service(name, is_own=True)
+            found += self._of_policies(dependencies)
             hosts = list(dict.fromkeys(row.node for row in self._failing.values()))
         else:
             node = self._view.node(name)
@@ -121,6 +123,24 @@ class CatalogChanges:
                     found.append(change)
             yield
         return found
+
+    def _of_policies(self, dependencies: Collection[str]) -> Iterator[PrecedingChange]:
+        """Yield the changes to routing policies that are for the service or send traffic to it.
+
+        Those of `dependencies` count too, because they decide which instances the service calls.
+        """
+        name, datacenter = self._problem.name.lower(), self._view.datacenter.lower()
+        for change in self._log.policy_changes:
+            if not (change.edits and self.window.includes(change.at_utc)):
+                continue
+            service, policy = change.service.lower(), self._view.routing.get(change.service_id)
+            targets = () if policy is None else local_services(policy, datacenter)
+            is_own = name in (service, *targets)
+            if (is_own or service in dependencies) and self._filter.change(change):
+                proximity = Proximity.SERVICE if is_own else Proximity.DEPENDENCY
+                yield PrecedingChange(
+                    proximity, change.at_utc, "service", change.service, change.edits[0]
+                )
 
     def _relate(self, change: PrecedingChange, changed: set[_Instance]) -> list[PrecedingChange]:
         """Set the proximity of a service change, given the instances that it `changed`.

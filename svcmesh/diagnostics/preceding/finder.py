@@ -118,7 +118,7 @@ class PrecedingChanges:
             (topics.service_topic(own), topics.service_checks_topic(own))
             if is_service
             else (topics.node_topic(own), topics.node_checks_topic(own))
-        ) + tuple(map(topics.service_topic, names))
+        ) + (topics.POLICIES, *map(topics.service_topic, names))
         index = self._view.topic_index(watched)
         catalog = CatalogChanges(self._view, self._log, result_filter, problem)
         found = yield from catalog.find(sorted(names))

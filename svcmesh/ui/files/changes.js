@@ -157,7 +157,7 @@ function change(dc, entry) {
     at(entry.At),
     h(
       "p",
-      service ? [service, " on ", node] : node,
+      service ? [service, entry.Node && [" on ", node]] : node,
       " ",
       values
         ? [entry.What === "registered" && "registered with ", values]

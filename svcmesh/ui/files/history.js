@@ -15,6 +15,7 @@ const ABOUT = {
   health: "Health",
   versions: "Versions",
   registrations: "Registrations",
+  routing: "Routing",
   nodes: "Nodes",
   keys: "Keys",
   intentions: "Intentions",

@@ -357,6 +357,9 @@ const PARTS = { store: "The store", dns: "DNS", access: "Access control", backup
 function subject(dc, { Subject: about, Name: name }) {
   const part = PARTS[about];
   if (!name) return part ?? "";
+  if (about === "routing") {
+    return ["Routing policy ", h("a", { href: to(dc, "services", [name.split(".").at(-1)]) }, name)];
+  }
   if (about === "datacenter") return h("a", { href: to(name, "now") }, name);
   const href = to(dc, about === "service" ? "services" : "nodes", [name]);
   return [part && `${part} on `, h("a", { href }, name)];

@@ -85,7 +85,7 @@ function describe(context, change, ownName) {
   return [
     !(isOne && name === ownName) && [named(names, names.length, "service"), ": "],
     text,
-    isOne && [" on ", nodes, note && h("span.about", `; ${note}`)],
+    isOne && change.NodeCount > 0 && [" on ", nodes, note && h("span.about", `; ${note}`)],
   ];
 }
 

@@ -43,6 +43,7 @@ from svcmesh.config import AgentConfig, load_config
 from svcmesh.config.reloading import DefinitionChanges, Reload
 from svcmesh.diagnostics.consistency import PeerReport, Report
 from svcmesh.diagnostics.detectors.agent import AgentFacts
+from svcmesh.diagnostics.detectors.routing import routing_facts
 from svcmesh.diagnostics.doctor import DoctorReport, MemberStatusReport
 from svcmesh.diagnostics.failure_cause import FailureCause
 from svcmesh.diagnostics.findings import Facts, Findings
@@ -341,7 +342,10 @@ class FakeAgent:
             await store_facts(self.store, self.coexistence),
             self.consistency.report(),
         )
-        return replace(self.facts, at_utc=time.time(), store=store, agreement=agreement)
+        routing = await routing_facts(self.view, self.router, ())
+        return replace(
+            self.facts, at_utc=time.time(), store=store, agreement=agreement, routing=routing
+        )
 
     def change(self, owner: Owner, body: Body) -> None:
         key = body_key(body)

@@ -1,0 +1,102 @@
+"""Detects routing policies that hide an outage from clients, and agents that ignore policies."""
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.catalog.records import RoutingRecord
+from svcmesh.catalog.view.view import CatalogView
+from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Ref, Subject
+from svcmesh.diagnostics.redaction import redact_nodes
+from svcmesh.lib.phrases import format_count
+from svcmesh.routing.evaluation import Found, Step, Unreachable
+from svcmesh.routing.names import split_name
+from svcmesh.routing.router import Caller, Routed, Router, Rows
+
+_TEXTS: Final = {
+    Step.FAILOVER: "has failed over to {}",
+    Step.FAIL_OPEN: "is failing open: it returns instances whose checks fail",
+    Step.STALE: "is stale: it returns the last known instances of {}",
+}
+
+
+class RoutingFacts(Struct, frozen=True):
+    fallbacks: Sequence[tuple[RoutingRecord, Problem]] = ()
+    """The policies whose step is `failover`, `fail-open` or `stale`, each with its problem."""
+    ignoring_agents: Sequence[str] = ()
+    """The live agents of earlier releases, if there is any policy for them to ignore."""
+
+
+async def routing_facts(
+    view: CatalogView, router: Router, ignoring_agents: Sequence[str]
+) -> RoutingFacts:
+    """Evaluate the policies that have a fallback, as for a client on this agent's node."""
+    policies = [row.record for row in view.routing if _has_fallback(row.record)]
+    results = await router.route_all(policies, Caller())
+    return RoutingFacts(
+        [(one.policy, _problem(one)) for one in results if one.decision.step in _TEXTS],
+        ignoring_agents if len(view.routing) else (),
+    )
+
+
+def fallback_problems(facts: RoutingFacts, result_filter: ResultFilter) -> Iterator[Problem]:
+    """Yield the problems of the policies that the caller can read."""
+    for policy, problem in facts.fallbacks:
+        if result_filter.policy(policy):
+            causes = tuple(one for one in problem.causes if result_filter.service(one.service))
+            yield replace(problem, causes=causes)
+
+
+def ignoring_agent_problems(facts: RoutingFacts, result_filter: ResultFilter) -> Iterator[Problem]:
+    if facts.ignoring_agents:
+        yield ProblemSource(Subject.AGENT).warning(
+            "agents of an earlier release ignore routing policies",
+            "They answer with all healthy instances of a name, and no policy can be set. Upgrade "
+            "them.",
+            causes=(Cause(redact_nodes(facts.ignoring_agents, result_filter)),),
+        )
+
+
+def _has_fallback(policy: RoutingRecord) -> bool:
+    is_remote = any(split_name(target.name).datacenter for target in policy.targets)
+    return bool(policy.failover or policy.nearest_n or policy.fails_open or is_remote)
+
+
+def _problem(routed: Routed) -> Problem:
+    """Describe a policy that has left its normal targets, and blame their services.
+
+    It is a warning, because clients still get an answer. The outage has a problem of its own.
+    """
+    policy, decision = routed.policy, routed.decision
+    lacking: list[Found[Rows]] = []
+    for stage, found in decision.reached:
+        if decision.step is Step.FAILOVER and stage is decision.stage:
+            break
+        lacking += found
+    chosen = " and ".join(choice.of.target.name for choice in decision.choices)
+    problem = ProblemSource(Subject.ROUTING, policy.id).warning(
+        _TEXTS[decision.step].format(chosen),
+        f"Its clients still get an answer. See `svcmesh routing read {policy.id}`.",
+        causes=tuple(_cause(one, policy.min_healthy) for one in lacking),
+    )
+    blames = [
+        Ref(Subject.DATACENTER, one.of.target.datacenter)
+        if one.of.target.datacenter
+        else Ref(Subject.SERVICE, one.of.target.service)
+        for one in lacking
+    ]
+    return replace(problem, blames=tuple(dict.fromkeys(blames)))
+
+
+def _cause(found: Found[Rows], min_healthy: int) -> Cause:
+    target, count = found.of.target, found.healthy_count
+    if isinstance(found.result, Unreachable):
+        text = "is in a datacenter that does not answer"
+    elif count:
+        text = f"has {format_count(count, 'healthy instance')}, and its stage needs {min_healthy}"
+    else:
+        text = "has no healthy instance"
+    return Cause(f"{target.name} {text}", service=target.service)
