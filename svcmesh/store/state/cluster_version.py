@@ -50,7 +50,10 @@ CA_ROOT_SETTINGS: Final = 7
 ACL_TEMPLATES: Final = 7
 """Templated policies, binding rules that grant policies, and `builtin/global-read-only`."""
 
-LATEST: Final = SEQUENCE_PRUNING
+JOIN_TOKENS: Final = 8
+"""Join tokens, in the log and in snapshots."""
+
+LATEST: Final = JOIN_TOKENS
 """The highest cluster version that this release supports."""
 
 
@@ -70,6 +73,7 @@ USES_ACL_TEMPLATES: Final = VersionedFeature(
 USES_INITIAL_TOKENS: Final = VersionedFeature(
     INITIAL_TOKENS, "permanent deletion of tokens from the configuration"
 )
+USES_JOIN_TOKENS: Final = VersionedFeature(JOIN_TOKENS, "join tokens")
 USES_MESH: Final = VersionedFeature(MESH, "the service mesh")
 USES_CUTOVER: Final = VersionedFeature(CUTOVER, "store cutover from Consul")
 USES_RAW_NAMES: Final = VersionedFeature(RAW_NAMES, "a name that is not valid UTF-8")
@@ -83,6 +87,8 @@ ACL_TEMPLATES_KEY: Final = "acl-templates"
 """Snapshot header key that is present if an ACL record needs `ACL_TEMPLATES`."""
 INITIAL_TOKENS_KEY: Final = "made-tokens"
 """Snapshot header key for the tokens created from the configuration."""
+JOIN_TOKENS_KEY: Final = "join-tokens"
+"""Snapshot header key for the join tokens."""
 KEY_AUDIT_KEY: Final = "marks-of-changes"
 """Snapshot header key for the number of modification metadata rows."""
 MESH_KEY: Final = "mesh-records"
@@ -98,6 +104,7 @@ SNAPSHOT_FEATURES: Final = {
     ACCESS_KEY: USES_ACLS,
     ACL_TEMPLATES_KEY: USES_ACL_TEMPLATES,
     INITIAL_TOKENS_KEY: USES_INITIAL_TOKENS,
+    JOIN_TOKENS_KEY: USES_JOIN_TOKENS,
     KEY_AUDIT_KEY: VersionedFeature(KEY_AUDIT, "a snapshot with key modification times"),
     MESH_KEY: USES_MESH,
     RAW_NAMES_KEY: USES_RAW_NAMES,

@@ -14,6 +14,7 @@ from svcmesh.acl.authorizer import (
     RequiredPrefixAccess,
     Resource,
 )
+from svcmesh.acl.join_tokens import JoinTokenRecord
 from svcmesh.acl.records import GLOBAL_READ_ONLY, Role, Token, decode_record_untrusted, newer_field
 from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.net.rpc.packing import Packed, pack, typed_decoder
@@ -352,6 +353,24 @@ class InitialTokenCreated(Command[bool], frozen=True):
 
     digest: str
     """The digest of the token's secret ID."""
+
+
+class JoinTokenCreate(Command[int], frozen=True):
+    """Stores a join token. The result is the command's index, or 0 if the ID is in use."""
+
+    KIND = "join-token.create"
+    FEATURE = cluster_version.USES_JOIN_TOKENS
+
+    record: JoinTokenRecord
+
+
+class JoinTokenDelete(Command[bool], frozen=True):
+    """Deletes join tokens. The result is whether any existed."""
+
+    KIND = "join-token.delete"
+    FEATURE = cluster_version.USES_JOIN_TOKENS
+
+    ids: list[str]
 
 
 # -- the service mesh -----------------------------------------------------------------------------

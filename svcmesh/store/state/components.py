@@ -7,6 +7,7 @@ from svcmesh.store.state.autopilot_component import AutopilotComponent
 from svcmesh.store.state.component import Head, StateComponent
 from svcmesh.store.state.cutover_component import CutoverComponent
 from svcmesh.store.state.initial_tokens_component import InitialTokensComponent
+from svcmesh.store.state.join_token_component import JoinTokenComponent
 from svcmesh.store.state.key_component import KeyComponent
 from svcmesh.store.state.mesh_component import MeshComponent
 from svcmesh.store.state.session_component import SessionComponent
@@ -17,6 +18,7 @@ COMPONENTS: Final[tuple[type[StateComponent], ...]] = (
     AutopilotComponent,
     AclComponent,
     InitialTokensComponent,
+    JoinTokenComponent,
     CutoverComponent,
     MeshComponent,
 )

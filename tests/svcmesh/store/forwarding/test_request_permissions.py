@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from svcmesh.acl.authorizer import Authorizer
+from svcmesh.acl.join_tokens import JoinRole, JoinTokenRecord
 from svcmesh.acl.rules import parse_policy
 from svcmesh.mesh.records import Intention, pack_records
 from svcmesh.net.rpc import RpcError
@@ -71,6 +72,8 @@ DENIED = [
     (commands.AclDelete("token", []), ACL_WRITE),
     (commands.AclBootstrap(b"", 0), ACL_WRITE),
     (commands.InitialTokenCreated(""), ACL_WRITE),
+    (commands.JoinTokenCreate(JoinTokenRecord("", JoinRole.CLIENT, b"", "")), ACL_WRITE),
+    (commands.JoinTokenDelete([]), ACL_WRITE),
     (commands.MeshChange(pack_records([]), [], []), ACL_WRITE),
     (commands.RestoreBegin("r"), ACL_WRITE),
     (commands.RestorePart("r", b""), ACL_WRITE),
