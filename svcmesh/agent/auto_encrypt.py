@@ -1,8 +1,8 @@
 """`auto_encrypt`: servers issue TLS certificates to client agents, which renew them.
 
 A client without a certificate opens an enrollment connection (`net/rpc/security.py`), on which the
-server offers only `Enroll`. The private key never leaves the client. `net/tls/client_ca.py`
-describes what the certificates are valid for.
+server offers only `Enroll` and the RPCs of `enrollment/`. The private key never leaves the client.
+`net/tls/client_ca.py` describes what the certificates are valid for.
 """
 
 import asyncio
@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
+from svcmesh.acl.resolver import NOT_FOUND
 from svcmesh.acl.rpc_methods import NodeRpc
 from svcmesh.agent.rpc import AgentRpc
 from svcmesh.errors import SvcmeshError
@@ -41,6 +42,10 @@ RENEW_AT: Final = (0.5, 0.7)
 """The range of a certificate's lifetime in which it is renewed."""
 REJECTIONS: Final = ("refused-by-peer", "hung-up", "tls-error")
 """The reasons for a failed connection that can mean that a server rejected the certificate."""
+JOIN_AGAIN: Final = (
+    "The agent token does not exist. Set a valid one, or if `svcmesh init` set up this host, join "
+    "again: stop the agent, delete svcmesh.hcl, and run `svcmesh init -join` with a join token"
+)
 
 
 class Issued(Struct, frozen=True, array_like=True):
@@ -205,7 +210,8 @@ class CertificateRenewer:
             if is_needed:
                 self._rpc.use_certificate(issued.certificate + private_key)
         except SvcmeshError as error:
-            failures = {"auto_encrypt": f"cannot obtain a certificate: {error}"}
+            advice = f". {JOIN_AGAIN}" if NOT_FOUND in str(error) else ""
+            failures = {"auto_encrypt": f"cannot obtain a certificate: {error}{advice}"}
             if failures != self.failures:
                 logger.error("auto_encrypt: %s", failures["auto_encrypt"])
             self.failures = failures
@@ -238,4 +244,6 @@ class CertificateRenewer:
         ordered = [errors[server] for server in sorted(errors)]
         if responses := [error for error in ordered if isinstance(error, RpcError)]:
             raise responses[0]
-        raise SvcmeshError(f"{ordered[0]} (the servers need auto_encrypt.allow_tls and cert_file)")
+        raise SvcmeshError(
+            f"{ordered[0]} (the servers need auto_encrypt.allow_tls and a certificate)"
+        )

@@ -60,13 +60,17 @@ class AgentRpc:
         self._issued = b""
         """On a client agent, the certificate and key from `auto_encrypt` in PEM, or empty."""
         self.pool = RpcPool(policy=self._dial_rules())
+        settings = current.config.tls
+        self.pool.awaits_certificate = (
+            settings.requests_certificate and not settings.internal_rpc.cert_file
+        )
 
     def create_server(
         self, offers: RpcMethods, enrollment: RpcMethods, resolver: AclResolver | None
     ) -> None:
         """Create the RPC server for the methods in `offers`, authorized by `resolver`.
 
-        `enrollment` has the methods for client agents that request a certificate.
+        `enrollment` has the methods for hosts that have no certificate yet.
         """
         self.server = RpcServer(
             authorized_methods(offers, resolver),
@@ -90,7 +94,7 @@ class AgentRpc:
             ConfigError: The certificate is unusable. The previous one stays in use.
         """
         self.pool.reconfigure(self._dial_rules(pem))
-        self._issued = pem
+        self._issued, self.pool.awaits_certificate = pem, False
 
     def enrollment_policy(self) -> OutgoingTlsPolicy:
         """Return the policy for requesting a certificate, which verifies servers as usual."""

@@ -55,6 +55,8 @@ class RpcPool:
     ) -> None:
         self.counters: Counter[str] = Counter()
         self.watchdog = Watchdog(self, transferred_at=self.transferred_at)
+        self.awaits_certificate = False
+        """Whether this agent is still waiting for its certificate, so that servers reject it."""
         self._limits = limits
         self._policy = policy or OutgoingTlsPolicy()
         self._warnings = ThrottledLog(asyncio.get_running_loop().time)
@@ -366,12 +368,13 @@ class RpcPool:
     def _rejection_error(self, to: Address, rejection: ConnectionRejection) -> RpcRefusedError:
         self.counters[f"not_connected.{rejection.reason}"] += 1
         where = join_host_port(*to)
-        self._warnings.warn(where, rejection.reason, f"no connection to {where}: {rejection.text}")
-        return RpcRefusedError(
-            f"no connection to {where}: {rejection.text}",
-            is_listening=True,
-            reason=rejection.reason,
-        )
+        if self.awaits_certificate and rejection.reason in ("refused-by-peer", "hung-up"):
+            # This is normal at startup. If no certificate arrives, `auto_encrypt` logs why.
+            text = f"no connection to {where}: this agent has no certificate yet (auto_encrypt)"
+        else:
+            text = f"no connection to {where}: {rejection.text}"
+            self._warnings.warn(where, rejection.reason, text)
+        return RpcRefusedError(text, is_listening=True, reason=rejection.reason)
 
     def _on_lost(self, lost: Connection) -> None:
         peer = self._connections.pop(lost)
