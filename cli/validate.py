@@ -30,18 +30,16 @@ def validate(
     expired certificate, which other agents reject.
     """
     # Lazy import: not needed for the help or for flag errors.
+    from svcmesh.agent.server_certificate import check_tls_files
     from svcmesh.config import load_config
-    from svcmesh.config.net_settings import tls_settings
     from svcmesh.errors import ConfigError
-    from svcmesh.net.tls.contexts import TlsMaterial
 
     reject_empty_arguments(args, "FILE_OR_DIRECTORY")
     if not args:
         raise CommandError("Must specify at least one config file or directory")
     try:
         config = load_config({"config-format": config_format}, args)
-        # This also validates the content of the certificate files.
-        certificates = TlsMaterial(tls_settings(config)).certificates
+        certificates = check_tls_files(config)
     except ConfigError as error:
         hint = f"\n{FRAGMENT_HINT}" if str(error) == "data_dir cannot be empty" else ""
         raise CommandError(f"Config validation failed: {error}{hint}") from None

@@ -37,6 +37,7 @@ from svcmesh.agent.persistent_state import OwnState
 from svcmesh.agent.reload_handlers import ReloadHandlers
 from svcmesh.agent.reloading import CurrentConfig, Reloading
 from svcmesh.agent.rpc import AgentRpc
+from svcmesh.agent.server_certificate import ServerCertificate
 from svcmesh.agent.settings import (
     local_node,
     local_settings,
@@ -94,6 +95,7 @@ from svcmesh.ui import Page
 
 if TYPE_CHECKING:
     from svcmesh.agent.cutover import Cutover
+    from svcmesh.agent.enrollment.endpoint import Enrollment
     from svcmesh.api.extensions import Upstream
     from svcmesh.cluster.wan.wan import WanPool
     from svcmesh.diagnostics.doctor import Doctor
@@ -135,6 +137,7 @@ class Agent:
         self._current, self._data_dir = CurrentConfig(config), data_dir
         self.metrics = Metrics(self.counters, now_utc=time.time())
         declare_initial_series(self.metrics, is_server=config.server)
+        self._certificate = ServerCertificate(config)
         self._tls = TlsMaterial(tls_settings(config))
         self._disk = GroupCommitter(data_dir)
         self._tokens = AgentTokenStore(config.acl, self._disk)
@@ -148,6 +151,7 @@ class Agent:
         self._create_acls()
         self._create_cutover(config)
         self._create_mesh(config)
+        self._create_enrollment(config)
         self._create_remote_commands(config)
         self._create_queries(config)
         self._create_dns(config)
@@ -353,6 +357,26 @@ class Agent:
             remote_methods=primary_methods(store, mesh, resolver),
         )
 
+    def _create_enrollment(self, config: AgentConfig) -> None:
+        """On a server, create what admits hosts that have a join token."""
+        self.enrollment: Enrollment | None = None
+        if not (config.server and (config.acl.enabled or config.tls.issues_certificates)):
+            return
+        # Imported lazily: only these servers need it.
+        from svcmesh.agent.enrollment import endpoint
+
+        self.enrollment = endpoint.Enrollment(
+            lambda: self.config,
+            self._certificate,
+            self.store,
+            self.view,
+            self.lan.pool,
+            None if self._wan_pool is None else self._wan_pool.pool,
+            self._tokens,
+        )
+        cleanup = self.enrollment.cleanup
+        self._components.add(tasks=lambda: [cleanup.run()], methods=cleanup.methods)
+
     def _create_remote_commands(self, config: AgentConfig) -> None:
         """Create what sends and receives maintenance and deregistration commands."""
         name, calls, servers = config.node_name, self._calls.pool, self._servers
@@ -513,6 +537,7 @@ class Agent:
             self._access.tokens,
             watches,
             self._calls,
+            self._certificate,
             self._names,
             self._integrations,
         )
@@ -523,6 +548,12 @@ class Agent:
             read=partial(reload_config, installed_keys=self._installed_keys),
             installed_keys=self._installed_keys,
         )
+        if config.server:
+            certificate = self._certificate
+            add(
+                tasks=lambda: [certificate.run(self._current, self._calls, self.reloading.lock)],
+                failures=lambda: certificate.failures,
+            )
         if config.auto_reload_config:
             add(
                 tasks=lambda: [reload_on_change(self._current, self.reloading)],
@@ -533,7 +564,9 @@ class Agent:
         """Create the RPC server for the methods that all components offer."""
         self._remote_serving = RemoteServing(self.remote, self._components.remote_methods())
         self.offers: RpcMethods = {**self._components.methods(), **self._remote_serving.methods}
-        self._calls.create_server(self.offers, self._create_auto_encrypt(), self.acl_resolver)
+        joining = {} if self.enrollment is None else self.enrollment.methods
+        unauthenticated = {**self._create_auto_encrypt(), **joining}
+        self._calls.create_server(self.offers, unauthenticated, self.acl_resolver)
         self.calls = RpcStatus(self._tls, self._calls.server.callers)
 
     def _installed_keys(self, setting: str) -> tuple[bytes, ...]:

@@ -10,6 +10,7 @@ from svcmesh.agent.integrations import Integration
 from svcmesh.agent.joining import Joining
 from svcmesh.agent.reloading import Apply, applied_with_files, read_at_use
 from svcmesh.agent.rpc import AgentRpc
+from svcmesh.agent.server_certificate import ServerCertificate
 from svcmesh.agent.settings import node_record
 from svcmesh.agent.watches import Watches
 from svcmesh.api.components import AgentComponents
@@ -61,6 +62,7 @@ class ReloadHandlers(Struct, frozen=True):
     tokens: AgentTokenStore
     watches: Watches
     calls: AgentRpc
+    certificate: ServerCertificate
     dns: DnsRuntime
     integrations: Sequence[Integration]
 
@@ -90,7 +92,10 @@ class ReloadHandlers(Struct, frozen=True):
         Raises:
             ConfigError: The new files cannot be applied.
         """
+        ca = await self.certificate.prepare(config)
         certificates = await self.calls.prepare(config)
         await self.agent.local.reconfigure(config.services, config.checks)
         self.watches.run(config)
+        self.dns.clear_recursor_cache()
+        self.certificate.ca = ca
         return self.calls.apply_tls(config, certificates)

@@ -58,7 +58,8 @@ class Reloading:
         assert not unserved, f"declared reloadable, or applied, but not both: {unserved}"
         self._current = current
         self._appliers, self._apply_files, self._read = appliers, apply_files, read
-        self._lock = asyncio.Lock()
+        self.lock = asyncio.Lock()
+        """Held during a reload."""
         self._reloads = self._failures = 0
         self._installed_keys = installed_keys
         self._unapplied: tuple[str, ...] = ()
@@ -74,7 +75,7 @@ class Reloading:
             ConfigError: The new configuration is invalid. Nothing has changed.
         """
         # Serialize reloads, so that the most recently read configuration wins.
-        async with self._lock:
+        async with self.lock:
             return await self._reload(is_retry=is_retry)
 
     async def _reload(self, *, is_retry: bool) -> Reload:

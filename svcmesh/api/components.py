@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from msgspec import Struct
 
+from svcmesh.acl.join_tokens import JoinRole
 from svcmesh.acl.reports import DenialReports
 from svcmesh.acl.resolver import AclResolver
 from svcmesh.api.extensions import SnapshotConverter, Upstream
@@ -66,6 +67,21 @@ class AclReplicationStatus(Struct):
     failing_since_ns_utc: int = 0
 
 
+class JoinTokenIssuer(Protocol):
+    """What a server knows about the join tokens that it can create."""
+
+    def unavailable_reason(self, role: JoinRole) -> str:
+        """Return why this server cannot create or accept join tokens for `role`, or ""."""
+
+    @property
+    def pin(self) -> str:
+        """The hash of the CA's certificate."""
+
+    @property
+    def shares_gossip_key(self) -> bool:
+        """Whether the WAN pool accepts the LAN key, which clients receive."""
+
+
 class AgentComponents(Protocol):
     """The components of a running agent, and the operations that span several of them."""
 
@@ -122,6 +138,10 @@ class AgentComponents(Protocol):
     """ACL replication status, on a server in a secondary datacenter."""
     acl_resolver: AclResolver | None
     """Resolves ACL tokens to permissions. None if ACLs are disabled."""
+
+    @property
+    def enrollment(self) -> JoinTokenIssuer | None:
+        """Set on a server with ACLs. None on a client agent."""
 
     @property
     def reloading(self) -> Reloads: ...

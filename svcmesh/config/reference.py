@@ -77,8 +77,8 @@ _SECTIONS: Final[Mapping[str, str]] = {
     "Containers": "docker.*",
     "Sessions and autopilot": "session_ttl_min autopilot.*",
     "Gossip encryption and TLS": (
-        "encrypt* disable_keyring_file cert_file key_file ca_file ca_path verify_* tls_* tls.*"
-        " auto_encrypt.*"
+        "encrypt* disable_keyring_file cert_file key_file ca_file ca_path ca_key_file verify_*"
+        " tls_* tls.* auto_encrypt.*"
     ),
     "ACLs": "acl.* primary_datacenter",
     "Service mesh": "connect.* default_intention_policy",

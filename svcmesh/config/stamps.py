@@ -37,12 +37,12 @@ def take_stamps(paths: Iterable[Path]) -> Stamps:
 
 def tls_paths(tls: TlsConfig) -> list[Path]:
     """Return the certificate files, key files and CA directories that the settings refer to."""
-    return [
-        Path(name)
+    names = [
+        name
         for files in (tls.internal_rpc, tls.https, tls.grpc)
         for name in (files.ca_file, files.ca_path, files.cert_file, files.key_file)
-        if name
     ]
+    return [Path(name) for name in (*names, tls.ca_key_file) if name]
 
 
 def _files(path: Path) -> list[Path]:

@@ -1,11 +1,16 @@
 """Resolves the certificates, TLS versions and cipher suites for RPC, HTTPS and xDS."""
 
+from pathlib import Path
 from typing import Final
 
 from svcmesh.config.setting import settings_of
+from svcmesh.config.settings.agent import AgentConfig
 from svcmesh.config.settings.tls import TlsFiles
 from svcmesh.config.values import TypedValues
 from svcmesh.errors import ConfigError
+
+OWN_CERTIFICATE: Final = "server.pem"
+"""The file in `data_dir` with the certificate and key of a server that signs its own."""
 
 OPENSSL_NAMES: Final = {
     "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256": "ECDHE-ECDSA-AES128-GCM-SHA256",
@@ -39,14 +44,29 @@ def resolve_tls(values: TypedValues) -> dict[str, object]:
 
     Raises:
         ConfigError: A required CA, certificate or key is not set, a cipher is unknown, or
-            `auto_encrypt.tls` is set on a server.
+            `auto_encrypt.tls` or `ca_key_file` is set on the wrong type of agent.
     """
     if values.boolean("auto_encrypt.tls") and values.boolean("server"):
         raise ConfigError("auto_encrypt.tls can only be used on a client")
+    if values.text("ca_key_file") and (not values.boolean("server") or not values.text("data_dir")):
+        raise ConfigError("ca_key_file can only be used on a server that has a data_dir")
     known = _tls_files(values, "tls.internal_rpc", "verify_incoming_rpc", verifies_servers=True)
     known |= _tls_files(values, "tls.https", "verify_incoming_https", verifies_servers=False)
     known |= _tls_files(values, "tls.grpc", "", verifies_servers=False)
     return known | _tls_formats(values, "")
+
+
+def own_certificate_file(config: AgentConfig) -> Path | None:
+    """Return the file in which this server keeps the certificate that it signs, or None."""
+    name = _own_certificate(TypedValues(config.values))
+    return Path(name) if name else None
+
+
+def _own_certificate(values: TypedValues) -> str:
+    configured = values.all.get("tls.internal_rpc.cert_file", values.all.get("cert_file"))
+    if configured or not values.text("ca_key_file"):
+        return ""
+    return str(Path(values.text("data_dir"), OWN_CERTIFICATE))
 
 
 def _tls_files(
@@ -60,6 +80,8 @@ def _tls_files(
     found: dict[str, object] = {
         path: values.all.get(f"{place}.{path}", values.all[path]) for path in paths
     }
+    if not (found["cert_file"] or found["key_file"]):
+        found["cert_file"] = found["key_file"] = _own_certificate(values)
     verify_paths = [path for path in ("verify_incoming", incoming) if path and values.boolean(path)]
     if (override := values.all.get(f"{place}.verify_incoming")) is not None:
         verify_paths = [f"{place}.verify_incoming"] if override else []
@@ -68,6 +90,7 @@ def _tls_files(
         "verify_outgoing": found["verify_outgoing"],
         "verify_server_hostname": values.boolean("verify_server_hostname"),
         "auto_encrypt.tls": values.boolean("auto_encrypt.tls"),
+        "ca_key_file": values.text("ca_key_file"),
     }
     verified = verify_paths + [
         path for path, is_on in outgoing.items() if is_on and verifies_servers

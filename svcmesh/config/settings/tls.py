@@ -74,12 +74,15 @@ class TlsConfig:
         doc="With enable_agent_tls_for_checks, a name that checks without `tls_server_name` accept "
             "in certificates besides their target's host. Default: the node name. Unlike in "
             "Consul, RPC does not use it.")
+    ca_key_file: str = setting("ca_key_file", S, "", reloadable=True,
+        doc="On a server, the private key of a CA in ca_file. It is needed for join tokens. "
+            "Without cert_file, the server signs and renews its own certificate with it.")
     requests_certificate: bool = setting("auto_encrypt.tls", BOOL, False,
         doc="On a client agent, obtain and renew the certificate for RPC from the servers. "
             "Enables verify_outgoing. Requires ca_file, and an agent token with `node:write`.")
     issues_certificates: bool = setting("auto_encrypt.allow_tls", BOOL, False,
         doc="On a server, issue certificates to client agents that set auto_encrypt.tls. Enables "
-            "connect.enabled. Requires cert_file.")
+            "connect.enabled. Requires cert_file or ca_key_file.")
 
     @property
     def verifies_outgoing(self) -> bool:

@@ -1,0 +1,136 @@
+"""Leader task that deletes the agent tokens of vanished ephemeral nodes, and old join tokens."""
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from gossip.serf.events import Member, MemberStatus
+from svcmesh.acl.join_tokens import is_ephemeral
+from svcmesh.acl.records import Token
+from svcmesh.errors import SvcmeshError
+from svcmesh.net.rpc import Rpc, RpcMethods
+from svcmesh.store.forwarding.forwarder import for_rpc
+from svcmesh.store.state.acl_component import AclComponent
+from svcmesh.store.state.commands import AclDelete, JoinTokenDelete
+from svcmesh.store.state.join_token_component import JoinTokenComponent
+
+if TYPE_CHECKING:
+    from svcmesh.store.server.server import StoreServer
+    from svcmesh.store.store import ConsistentStore
+
+logger = logging.getLogger("agent.enrollment")
+
+CHECK_S: Final = 5.0
+VANISHED_S: Final = 86_400.0
+"""An ephemeral node that the leader has not seen for this long loses its agent token."""
+EXPIRED_S: Final = 7 * 86_400
+"""How long an expired join token is kept, so that the error for it can say "expired"."""
+
+
+class GetUnseen(Rpc[float], frozen=True):
+    """Asks the leader for how many seconds it has not seen an ephemeral node alive."""
+
+    METHOD = "enrollment.unseen"
+
+    accessor: str
+    modify_index: int
+    """Identifies the version of the node's agent token. The response for another version is 0."""
+    hops: int = 0
+
+
+class _Sighting(NamedTuple):
+    node: str
+    at: float
+    """When the node was last seen alive, or else when this leader first saw its token."""
+
+
+class EnrollmentCleanup:
+    """Tracks when ephemeral nodes were last alive.
+
+    The times are monotonic and restart with each new leader, so no wrong clock or election can make
+    a node's absence seem longer than it was.
+    """
+
+    def __init__(
+        self,
+        store: "ConsistentStore",
+        server: "StoreServer",
+        members: Callable[[], Iterable[Member]],
+        *,
+        datacenter: str,
+    ) -> None:
+        self._store, self._consensus, self._members = store, server.consensus, members
+        self._datacenter = datacenter
+        self._acls = server.state.part(AclComponent)
+        self._join_tokens = server.state.part(JoinTokenComponent)
+        self._seen: dict[tuple[str, int], _Sighting] = {}
+        """By the accessor ID and modify index of each ephemeral node's agent token."""
+        self._term = self._acl_version = -1
+        """The Raft term and ACL state to which `_seen` belongs."""
+
+    @property
+    def methods(self) -> RpcMethods:
+        return GetUnseen.handled_by(lambda request, _: for_rpc(self.unseen_s(request)))
+
+    async def unseen_s(self, request: GetUnseen) -> float:
+        """Return the leader's response to `request`.
+
+        Raises:
+            NoLeaderError, StoreError: The leader did not respond.
+        """
+        if not self._consensus.is_leader:
+            return await self._store.access.forward(request, is_write=False)
+        now = self._observe()
+        sighting = self._seen.get((request.accessor, request.modify_index))
+        return 0.0 if sighting is None else now - sighting.at
+
+    async def run(self) -> None:
+        """Clean up while this server is the leader, until canceled."""
+        while True:
+            await asyncio.sleep(CHECK_S)
+            # Holding the lease implies that all writes of earlier leaders are applied.
+            if self._consensus.has_lease:
+                try:
+                    await self._delete_vanished_nodes()
+                    await self._delete_expired_join_tokens()
+                except SvcmeshError as error:
+                    logger.warning("failed to delete unused tokens, will retry: %s", error)
+
+    def _observe(self) -> float:
+        """Bring `_seen` up to date, and return the current time."""
+        now = asyncio.get_running_loop().time()
+        if self._term != self._consensus.raft.term:
+            self._term, self._acl_version, self._seen = self._consensus.raft.term, -1, {}
+        if self._acl_version != self._acls.version:
+            self._acl_version = self._acls.version
+            tokens = (one for one in self._acls.all(Token) if is_ephemeral(one, self._datacenter))
+            new = {(one.id, one.modify_index): _Sighting(one.nodes[0].node, now) for one in tokens}
+            self._seen = {key: self._seen.get(key, first) for key, first in new.items()}
+        if self._seen:
+            members = self._members()
+            alive = {one.name.lower() for one in members if one.status is MemberStatus.ALIVE}
+            for key, sighting in self._seen.items():
+                if sighting.node in alive:
+                    self._seen[key] = _Sighting(sighting.node, now)
+        return now
+
+    async def _delete_vanished_nodes(self) -> None:
+        now = self._observe()
+        vanished = {
+            accessor: sighting.node
+            for (accessor, _), sighting in self._seen.items()
+            if now - sighting.at >= VANISHED_S
+        }
+        if vanished:
+            await self._store.service.write(AclDelete("token", list(vanished)))
+        for node in vanished.values():
+            logger.info("deleted the agent token of an ephemeral node that is gone: node=%s", node)
+
+    async def _delete_expired_join_tokens(self) -> None:
+        before_ns = time.time_ns() - EXPIRED_S * 10**9
+        if ids := [
+            one.id for one in self._join_tokens.all() if one.is_expired(now_ns_utc=before_ns)
+        ]:
+            await self._store.service.write(JoinTokenDelete(ids))
