@@ -14,6 +14,7 @@ from .flags import flag, only_argument
 from .groups import Lazy, LazyGroup
 from .output import echo
 from .tables import FORMAT, print_json
+from .times import age_s
 
 PATH: Final = "/v1/snapshot"
 UNVERIFIED: Final = ".unverified"
@@ -107,7 +108,7 @@ def restore(
             is_from_consul = is_consul_snapshot_untrusted(file)
             if skip and not is_from_consul:
                 raise FlagError("-skip applies only to Consul snapshots, and this is not one")
-            before = _tokens(client)
+            before, join_tokens = _tokens(client), _join_tokens(client)
             file.seek(0)
             notes = client.upload(PATH, file, [("skip", kind) for kind in skip])
     except ApiError as error:
@@ -119,12 +120,28 @@ def restore(
         after = _tokens(client)
         # The tokens in a Consul snapshot are new to this cluster, not revoked.
         _show_revived_tokens((after or {}) if is_from_consul else before, after)
+    if join_tokens is not None:
+        for id_, role in (_join_tokens(client) or {}).items():
+            if id_ not in join_tokens:
+                echo(f"Join token {id_} ({role}) had been revoked and is now valid again")
 
 
 def _tokens(client: Client) -> dict[str, str] | None:
     """Return token descriptions by accessor ID, or None if the tokens cannot be listed."""
     try:
         return {token["AccessorID"]: token["Description"] for token in client.get("/v1/acl/tokens")}
+    except ApiError:
+        return None
+
+
+def _join_tokens(client: Client) -> dict[str, str] | None:
+    """Return the roles of the unexpired join tokens by ID, or None if they cannot be listed."""
+    try:
+        return {
+            token["ID"]: token["Role"]
+            for token in client.get("/v1/acl/join-tokens")
+            if token["ExpirationTime"] is None or age_s(token["ExpirationTime"]) < 0
+        }
     except ApiError:
         return None
 

@@ -25,12 +25,13 @@ NO_SUCH_AGENT = "-http-addr=127.0.0.1:1"
 NO_UTF8 = "\udcff"
 LONG_RUNNING = {
     ("agent",),
+    ("init",),
     ("simulate",),
     ("template",),
     ("snapshot", "agent"),
     ("migrate", "store"),
 }
-"""Commands that run indefinitely or for a long time."""
+"""Commands that run indefinitely or for a long time, or that would set up this host."""
 SLOW_TO_IMPORT = (
     "asyncio", "aiohttp", "cryptography", "dnslib", "dnsserver", "gossip", "msgpack", "orjson",
     "rich", "svcmesh.catalog", "svcmesh.config",

@@ -18,6 +18,7 @@ OFFLINE_COMMANDS = {
 """Commands that do not query an agent."""
 
 EXEMPT_COMMANDS = {
+    "init": "it sets up the host, and talks only to agents that it starts",
     "migrate host": "it waits for a svcmesh agent first",
     "migrate check": "without an agent it reads Consul's files",
     "template": "it has a test of its own",
@@ -46,6 +47,7 @@ QUERYING_COMMANDS = (
     "intention create a b", "intention create -replace a b", "intention delete a b",
     "intention get a b", "intention list", "intention match web", "intention seen",
     "intention try a b", "join 127.0.0.1", "keyring -list", "keyring -use=x", "kv delete a",
+    "join-token create -role=client", "join-token list", "join-token revoke 7c1f09ab",
     "kv export", "kv get a", "kv get -keys a", "kv get -detailed a", "kv import {rows}",
     "kv put a b", "leave", "lock a true",
     "login -method=m -bearer-token-file={file} -token-sink-file={folder}/x", "logout", "maint",

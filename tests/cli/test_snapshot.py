@@ -134,6 +134,21 @@ def test_restore_lists_revoked_tokens_that_are_valid_again(
     assert out.splitlines() == ["Restored snapshot", back]
 
 
+def test_restore_lists_join_tokens_that_are_valid_again(
+    run: Run, api: StubApi, folder: Path
+) -> None:
+    (folder / "s.snap").write_bytes(archive())
+    api.answer("/v1/snapshot", "")
+    kept, revoked, expired = (
+        {"ID": id_, "Role": "server", "ExpirationTime": expires}
+        for id_, expires in (("a", None), ("b", None), ("c", "2020-01-01T00:00:00Z"))
+    )
+    api.answer("/v1/acl/join-tokens", [kept])
+    api.then("/v1/acl/join-tokens", [kept, revoked, expired])
+    back = "Join token b (server) had been revoked and is now valid again"
+    assert run("snapshot", "restore", "s.snap").out.splitlines() == ["Restored snapshot", back]
+
+
 def test_consul_snapshot_is_inspected_and_restored(run: Run, api: StubApi, folder: Path) -> None:
     (folder / "c.snap").write_bytes(CONSUL_SNAPSHOT.read_bytes())
     lines = run("snapshot", "inspect", "c.snap").out.splitlines()

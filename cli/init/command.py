@@ -1,0 +1,74 @@
+"""The flags and help of `svcmesh init`."""
+
+from pathlib import Path
+
+from ..flags import command, flag
+
+
+@command()
+def init(
+    join: tuple[str, ...] = flag(
+        "Join the datacenter of this server. Can be repeated.", "host[:8300]"
+    ),
+    join_wan: tuple[str, ...] = flag(
+        "Create a secondary datacenter, given a server of the primary one. Requires -datacenter. "
+        "Can be repeated.",
+        "host[:8300]",
+    ),
+    server: bool = flag("With -join, become a server instead of a client."),
+    join_token_file: str | None = flag(
+        "File that contains the join token, or - for standard input. Default: the environment "
+        "variable SVCMESH_JOIN_TOKEN.",
+        "path",
+    ),
+    config_dir: str = flag("Directory for the configuration.", "path", default="/etc/svcmesh.d"),
+    data_dir: str = flag("Directory for the agent's state.", "path", default="/var/lib/svcmesh"),
+    no_start: bool = flag("Do not start the agent with systemd."),
+    forward_dns: bool = flag("Forward the svcmesh and consul domains from systemd-resolved."),
+    node: str | None = flag(
+        "Name of this node. Default: the host name in lowercase, up to its first dot.", "name"
+    ),
+    datacenter: str | None = flag(
+        "Name of the datacenter. Default: dc1, or with -join that of the join token.", "name"
+    ),
+    bind: str | None = flag(
+        "Address for gossip and RPC. Default: the host's private address, or with -join the "
+        "address from which it reaches the server.",
+        "address",
+    ),
+    advertise: str | None = flag("Address that other agents use for this one.", "address"),
+    advertise_wan: str | None = flag(
+        "Address that other datacenters use for this server.", "address"
+    ),
+    client: str | None = flag("Address for the HTTP API and DNS. Default: 127.0.0.1.", "address"),
+) -> None:
+    """Set up this host with gossip encryption, mutual TLS and ACLs, and start its agent.
+
+    Without -join or -join-wan, create a new cluster with this host as its first server, and print
+    the commands that add more hosts. Those need a join token (see `svcmesh join-token`).
+
+    The command writes ordinary configuration files. If it fails or is interrupted, repeat it. Once
+    it has succeeded, repeating it changes nothing. See docs/deployment.md.
+    """
+    # Lazy import: not needed for the help or for flag errors.
+    from .options import Options
+    from .steps import set_up
+
+    set_up(
+        Options(
+            join=join,
+            join_wan=join_wan,
+            server=server,
+            join_token_file=join_token_file or "",
+            config_dir=Path(config_dir).absolute(),
+            data_dir=Path(data_dir).absolute(),
+            no_start=no_start,
+            forward_dns=forward_dns,
+            node=node or "",
+            datacenter=(datacenter or "").lower(),
+            bind=bind or "",
+            advertise=advertise or "",
+            advertise_wan=advertise_wan or "",
+            client=client or "",
+        )
+    )

@@ -1,0 +1,211 @@
+"""The files and directories that `svcmesh init` reads and writes."""
+
+import fcntl
+import os
+import pwd
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final
+from uuid import uuid4
+
+import msgspec
+from msgspec import Struct
+
+from svcmesh.acl.token_sync import is_random
+from svcmesh.cluster.lan.peers import LAN_FILES, WAN_FILES
+from svcmesh.config.sources import read_files
+from svcmesh.lib.disk.config_dir import list_config_files
+from svcmesh.lib.disk.durable import fsync_directory, write_all
+from svcmesh.lib.files import CREDENTIAL_FILE, read_limited
+
+from ..errors import CommandError
+from .progress import NotYetError, keep_trying
+
+AGENT_USER: Final = "svcmesh"
+AGENT_STATE: Final = ("node-id", "epoch", "raft", "serf")
+"""Files that show that an agent has used a data directory."""
+
+
+class Identity(Struct, frozen=True, kw_only=True):
+    """What a host is in its cluster. The secrets in `State` are valid for one identity."""
+
+    pin: str
+    datacenter: str
+    is_server: bool
+    node: str
+
+
+class State(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The content of `init.state`, from which a repeated command continues."""
+
+    identity: Identity
+    agent_secret: str
+    is_finished: bool = False
+    """Whether the command has ever succeeded. It stays set while the host joins again."""
+    settings_hash: str = ""
+    """The hash of `svcmesh.hcl`, saved before that file so that it is recognized as this run's."""
+    is_first_server: bool = False
+    # The remaining fields are used only while a datacenter is being created.
+    acl_secret: str = ""
+    """The management token, or in a secondary datacenter the replication token."""
+    lan_key: bytes = b""
+    wan_key: bytes = b""
+    ca_certificate: bytes = b""
+    ca_key: bytes = b""
+
+    def __repr__(self) -> str:
+        """Omit the secrets, because the result may be printed."""
+        return f"State({self.identity})"
+
+
+def new_secret() -> str:
+    """Return a secret ID for an ACL token. A few UUIDs do not look random enough to be accepted."""
+    return next(secret for secret in iter(lambda: str(uuid4()), "") if is_random(secret))
+
+
+class Host:
+    """One host's configuration directory and data directory. Methods raise `OSError`."""
+
+    def __init__(self, config_dir: Path, data_dir: Path) -> None:
+        self.config_dir, self.data_dir = config_dir, data_dir
+        self.settings_file = config_dir / "svcmesh.hcl"
+        self.ca_file = config_dir / "tls/ca.pem"
+        self.ca_key_file = config_dir / "tls/ca-key.pem"
+        self.management_file = config_dir / "private/management.token"
+        self.state_file = config_dir / "private/init.state"
+
+    @property
+    def agent_user(self) -> tuple[int, int] | None:
+        """The user and group ID of the agent. None if it runs as the current user."""
+        if os.geteuid() != 0:
+            return None
+        with suppress(KeyError):
+            user = pwd.getpwnam(AGENT_USER)
+            return user.pw_uid, user.pw_gid
+        found = self.data_dir.stat() if self.data_dir.exists() else None
+        return (found.st_uid, found.st_gid) if found is not None and found.st_uid else None
+
+    @contextmanager
+    def locked(self) -> Iterator[int]:
+        """Lock the configuration directory, creating it if necessary. Yield the lock's descriptor.
+
+        A child process that inherits the descriptor holds the lock until it exits.
+        """
+        _create_directory(self.config_dir, 0o755)
+        fd = os.open(self.config_dir, os.O_RDONLY | os.O_DIRECTORY)
+
+        def lock() -> None:
+            try:
+                fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                raise NotYetError("another `svcmesh init` is using it") from None
+
+        try:
+            keep_trying(lock, what=str(self.config_dir), advice="Try again when it has exited.")
+            yield fd
+        finally:
+            os.close(fd)
+
+    def read(self, path: Path) -> bytes | None:
+        """Return a file's content, or None if it does not exist."""
+        try:
+            return read_limited(path, CREDENTIAL_FILE)
+        except (FileNotFoundError, NotADirectoryError):
+            return None
+
+    def load_state(self) -> State | None:
+        content = self.read(self.state_file)
+        try:
+            return None if content is None else msgspec.json.decode(content, type=State)
+        except msgspec.DecodeError:
+            raise CommandError(
+                f"{self.state_file} is damaged. Restore it, or delete it to start over."
+            ) from None
+
+    def file_with_settings(self) -> Path | None:
+        """Return a configuration file that has more than service and check definitions, if any.
+
+        Raises:
+            ConfigError: A file is invalid.
+        """
+        for path in list_config_files(self.config_dir):
+            is_loaded = path.suffix in (".hcl", ".json")
+            if is_loaded and any(source.values for source in read_files([path], None)):
+                return path
+        return None
+
+    @property
+    def has_agent_state(self) -> bool:
+        return any((self.data_dir / name).exists() for name in AGENT_STATE)
+
+    def create_directories(self) -> None:
+        _create_directory(self.ca_file.parent, 0o755)
+        _create_directory(self.state_file.parent, 0o700)
+        self.state_file.parent.chmod(0o700)
+        _create_directory(self.data_dir, 0o700)
+        if (user := self.agent_user) is not None:
+            os.chown(self.data_dir, *user)
+        for directory in (self.config_dir, self.ca_file.parent, self.data_dir):
+            if not os.access(directory, os.W_OK):
+                raise CommandError(f"{directory} is not writable. Run the command as root.")
+
+    def delete_keyrings(self) -> None:
+        """Delete the stored gossip keys, which would take precedence over the configured ones."""
+        for files in (LAN_FILES, WAN_FILES):
+            (self.data_dir / files.keyring).unlink(missing_ok=True)
+        if (self.data_dir / LAN_FILES.keyring).parent.exists():
+            fsync_directory((self.data_dir / LAN_FILES.keyring).parent)
+
+    def save_state(self, state: State) -> None:
+        self.write_private(self.state_file, msgspec.json.encode(state))
+
+    def write_private(self, path: Path, content: bytes) -> None:
+        """Write a file that only the current user can read."""
+        _write(path, content, 0o600)
+
+    def write_for_agent(self, path: Path, content: bytes) -> None:
+        """Write a file that only the agent can read. Applications may be in the agent's group."""
+        user = self.agent_user
+        if user is None:
+            _write(path, content, 0o600)
+        else:
+            _write(path, content, 0o400, owner=user[0])
+
+
+def write_public(path: Path, content: bytes) -> None:
+    """Write a file that all users can read, creating its directory if necessary."""
+    _create_directory(path.parent, 0o755)
+    _write(path, content, 0o644)
+
+
+def _write(path: Path, content: bytes, mode: int, *, owner: int = -1) -> None:
+    """Atomically and durably replace a file. It has its mode before it has any content."""
+    temporary = path.with_name(f".{path.name}.tmp")
+    temporary.unlink(missing_ok=True)
+    fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+    try:
+        # The umask may have removed permissions.
+        os.fchmod(fd, mode)
+        os.fchown(fd, owner, -1)
+        write_all(fd, content)
+        os.fsync(fd)
+        temporary.replace(path)
+    except OSError as error:
+        temporary.unlink(missing_ok=True)
+        raise OSError(error.errno, error.strerror, str(path)) from error
+    finally:
+        os.close(fd)
+    fsync_directory(path.parent)
+
+
+def _create_directory(path: Path, mode: int) -> None:
+    """Create a directory and its parents, with modes that do not depend on the umask."""
+    if not path.is_dir():
+        _create_directory(path.parent, 0o755)
+        umask = os.umask(0)
+        try:
+            path.mkdir(mode, exist_ok=True)
+        finally:
+            os.umask(umask)
+        fsync_directory(path.parent)

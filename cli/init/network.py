@@ -1,0 +1,93 @@
+"""Chooses the agent's addresses, and checks that it will be able to listen on them."""
+
+import socket
+from contextlib import suppress
+from errno import EADDRINUSE
+from ipaddress import ip_address
+from typing import Final
+
+from svcmesh.config import AgentConfig, load_config
+from svcmesh.config.address_templates import expand
+from svcmesh.config.interfaces import host_addresses
+from svcmesh.config.network import UNIX
+from svcmesh.lib.golang.formats import join_host_port, os_reason
+
+from ..errors import CommandError
+from .options import Options
+
+PRIVATE_IP: Final = "{{ GetPrivateIP }}"
+
+
+def default_bind(options: Options) -> str:
+    """Return the `bind_addr` to use without `-bind`, or "" to keep the agent's default.
+
+    A template is preferred, because it still works after the host's address has changed.
+    """
+    if options.advertise:
+        return "::" if ":" in options.advertise else ""
+    private = expand(PRIVATE_IP, host_addresses, at="bind_addr").strip()
+    routed = _source_address(*options.servers[0]) if options.join else ""
+    if routed and routed != private:
+        return routed
+    return PRIVATE_IP if private else ""
+
+
+def _source_address(host: str, port: int) -> str:
+    """Return the non-loopback address from which this host reaches `host`, or "" if unknown."""
+    with suppress(OSError):
+        family, kind, _, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)[0]
+        with socket.socket(family, kind) as sock:
+            # This only selects a route. No packet is sent.
+            sock.connect(address)
+            source = ip_address(sock.getsockname()[0])
+            if not (source.is_loopback or source.is_link_local):
+                return str(source)
+    return ""
+
+
+def check_addresses(options: Options) -> AgentConfig:
+    """Return a configuration with the resolved addresses, if all of the agent's ports are free.
+
+    Raises:
+        ConfigError: An address is invalid, or none can be chosen.
+        CommandError: An address is not this host's, or a port is in use.
+    """
+    flags = {
+        "data-dir": str(options.data_dir),
+        "server": options.is_server,
+        "bind": options.bind or None,
+        "advertise": options.advertise or None,
+        "advertise-wan": options.advertise_wan or None,
+        "client": options.client or None,
+    }
+    config = load_config(flags, [])
+    ports, tcp, udp = config.ports, socket.SOCK_STREAM, socket.SOCK_DGRAM
+    listeners = [("-bind", config.bind_addr, ports.serf_lan, kind) for kind in (tcp, udp)]
+    if config.server:
+        listeners += [("-bind", config.bind_addr, ports.serf_wan, kind) for kind in (tcp, udp)]
+        listeners.append(("-bind", config.bind_addr, ports.server, tcp))
+    listeners += [("-client", one, ports.http, tcp) for one in config.http_addrs]
+    listeners += [("-client", one, ports.dns, k) for one in config.dns_addrs for k in (tcp, udp)]
+    for flag, address, port, kind in listeners:
+        if not address.startswith(UNIX):
+            _check_listener(flag, address, port, kind)
+    return config
+
+
+def _check_listener(flag: str, address: str, port: int, kind: socket.SocketKind) -> None:
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, kind) as sock:
+            if kind is socket.SOCK_STREAM:
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            sock.bind((address, port))
+    except OSError as error:
+        advice = f"Set {flag} to an address of this host."
+        if error.errno == EADDRINUSE:
+            advice = "Stop the agent or other program that uses the port, and try again."
+        where = join_host_port(address, port)
+        raise CommandError(f"Cannot listen on {where}: {os_reason(error)}. {advice}") from None
+
+
+def local_address(address: str) -> str:
+    """Return the address at which this host reaches its own listener on `address`."""
+    return {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(address, address)  # noqa: S104 -- not bound

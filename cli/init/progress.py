@@ -1,0 +1,50 @@
+"""Waiting that shows its reasons."""
+
+import time
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+from ..errors import CommandError
+from ..output import echo
+
+WAIT_S: Final = 60.0
+QUIET_S: Final = 2.0
+"""By default, reasons are not printed for this long, because a short wait is normal."""
+
+T = TypeVar("T")
+
+
+class NotYetError(Exception):
+    """An attempt failed for a reason that may pass."""
+
+
+def keep_trying(
+    attempt: Callable[[], T],
+    *,
+    what: str,
+    advice: str,
+    pause_s: float = 0.1,
+    quiet_s: float = QUIET_S,
+) -> T:
+    """Call `attempt` until it does not raise `NotYetError`, and print each new reason.
+
+    `what` completes "Waiting for". `advice` ends the error.
+
+    Raises:
+        CommandError: `WAIT_S` has passed.
+    """
+    started_at, printed = time.monotonic(), set[str]()
+    while True:
+        try:
+            return attempt()
+        except NotYetError as error:
+            reason = str(error).strip().rstrip(".")
+        waited_s = time.monotonic() - started_at
+        if waited_s >= WAIT_S:
+            raise CommandError(
+                f"Gave up waiting for {what} after {WAIT_S:.0f} s: {reason}. {advice}"
+            )
+        if waited_s >= quiet_s and reason not in printed:
+            printed.add(reason)
+            echo(f"Waiting for {what}: {reason}", err=True)
+        time.sleep(pause_s)

@@ -1,0 +1,82 @@
+"""Renders `svcmesh.hcl`. A client's file uses only settings that version 1.0.0 has."""
+
+import json
+from base64 import b64encode
+from collections.abc import Mapping, Sequence
+
+from svcmesh.agent.enrollment.messages import Grant
+
+from .host import Host, Identity
+from .options import Options
+
+
+def render_settings(
+    host: Host, options: Options, identity: Identity, grant: Grant, *, agent_token: str
+) -> str:
+    """Return the agent's configuration.
+
+    It never has `bootstrap` or `bootstrap_expect`, with which a server that has lost its disk could
+    start a second cluster.
+    """
+    server = grant.server
+    is_secondary = grant.primary_datacenter != identity.datacenter
+    lan_names, wan_names = (
+        (options.server_names, []) if options.join else ([], options.server_names)
+    )
+    node = {
+        "node_name": identity.node,
+        "datacenter": identity.datacenter,
+        "primary_datacenter": grant.primary_datacenter,
+        "data_dir": str(host.data_dir),
+        "server": server is not None,
+        # A client's services stay in DNS while its agent restarts.
+        "leave_on_terminate": None if server else False,
+    }
+    network = {
+        "bind_addr": options.bind,
+        "advertise_addr": options.advertise,
+        "advertise_addr_wan": options.advertise_wan,
+        "client_addr": options.client or "127.0.0.1",
+        "retry_join": _join_list(grant.lan_addresses, lan_names, default_port=8301),
+        "retry_join_wan": server and _join_list(server.wan_addresses, wan_names, default_port=8302),
+        "ui_config": {"enabled": True},
+        "dns_config": {"enable_truncate": True},
+    }
+    gossip = {
+        "encrypt": b64encode(grant.lan_key).decode(),
+        "encrypt_wan": server and b64encode(server.wan_key).decode(),
+    }
+    tls = {
+        "ca_file": str(host.ca_file),
+        "ca_key_file": server and str(host.ca_key_file),
+        "verify_incoming": server and True,
+        "verify_outgoing": True,
+        "verify_server_hostname": True,
+        "auto_encrypt": {"allow_tls" if server else "tls": True},
+    }
+    acl = {
+        "enabled": True,
+        "default_policy": "deny",
+        "enable_token_persistence": True,
+        "enable_token_replication": True if server and is_secondary else None,
+        "tokens": {"agent": agent_token, "replication": server and server.replication_token},
+    }
+    header = "# Written by `svcmesh init`. You can edit this file. It contains secrets."
+    sections = (node, network, gossip, tls, {"acl": acl})
+    return "\n\n".join([header, *("\n".join(_lines(section)) for section in sections)]) + "\n"
+
+
+def _join_list(addresses: Sequence[str], names: Sequence[str], *, default_port: int) -> list[str]:
+    short = (one if "[" in one else one.removesuffix(f":{default_port}") for one in addresses)
+    return list(dict.fromkeys([*short, *names]))
+
+
+def _lines(settings: Mapping[str, object]) -> list[str]:
+    """Return the settings as HCL, without those that are None or empty."""
+    lines: list[str] = []
+    for name, value in settings.items():
+        if isinstance(value, Mapping):
+            lines += [f"{name} {{", *(f"  {line}" for line in _lines(value)), "}"]
+        elif value not in (None, "", []):
+            lines.append(f"{name} = {json.dumps(value, ensure_ascii=False)}")
+    return lines

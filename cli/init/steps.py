@@ -1,0 +1,310 @@
+"""The steps of `svcmesh init`, in an order that lets the command be repeated after any of them.
+
+Secrets are saved in `init.state` before a server learns them. `svcmesh.hcl` is written last, so a
+host that has this file is complete.
+"""
+
+import logging
+import secrets
+import shlex
+from contextlib import suppress
+from hashlib import sha256
+from typing import Final
+
+from msgspec.structs import replace
+
+from svcmesh.acl.join_tokens import JoinRole, JoinToken
+from svcmesh.agent.enrollment.messages import Grant, Join, ServerSecrets
+from svcmesh.config import load_config
+from svcmesh.errors import ConfigError
+from svcmesh.lib.golang.formats import os_reason
+from svcmesh.net.tls.cluster_ca import certificates_by_pin, create_cluster_ca
+
+from ..errors import CommandError
+from ..keygen import KEY_BYTES
+from ..output import echo
+from . import systemd
+from .bootstrap import bootstrap
+from .host import Host, Identity, State, new_secret, write_public
+from .joining import join
+from .network import check_addresses, default_bind
+from .options import TOKEN_VARIABLE, Options
+from .settings import render_settings
+from .temporary_agent import temporary_agent
+
+DEFAULT_DATACENTER: Final = "dc1"
+
+
+def set_up(options: Options) -> None:
+    """Configure the host unless it is configured already, and start its agent.
+
+    Raises:
+        CommandError: A step failed. The same command can be repeated.
+    """
+    # The RPC client logs what this command reports itself.
+    logging.getLogger().addHandler(logging.NullHandler())
+    options.check()
+    if options.forward_dns:
+        systemd.check_resolver()
+    host = Host(options.config_dir, options.data_dir)
+    try:
+        with host.locked() as lock_fd:
+            if host.settings_file.exists():
+                _confirm(host, options)
+            else:
+                _configure(host, options, lock_fd)
+        _start(host, options)
+    except ConfigError as error:
+        raise CommandError(f"{error}\nCorrect the flags or the files, and try again.") from None
+    except OSError as error:
+        where = f"{error.filename}: " if error.filename else ""
+        advice = "Run it as root" if isinstance(error, PermissionError) else "Fix that"
+        raise CommandError(
+            f"svcmesh init failed: {where}{os_reason(error)}. {advice}, and try again."
+        ) from None
+
+
+def _confirm(host: Host, options: Options) -> None:
+    """Succeed if an earlier run wrote `svcmesh.hcl` for the same role, name and CA."""
+    state = host.load_state()
+    is_own = state is not None and (
+        state.is_finished or state.settings_hash == _hash(host.read(host.settings_file) or b"")
+    )
+    if state is None or not is_own or not _was_asked_for(host, options, state):
+        raise CommandError(
+            f"{host.settings_file} already configures this host. Nothing was changed."
+        )
+    if not state.is_finished:
+        _finish(host, state)
+    identity = state.identity
+    role = "server" if identity.is_server else "client"
+    echo(f"This host is already set up as the {role} {identity.node} in {identity.datacenter}.")
+    if options.creates_datacenter:
+        echo("To add hosts, run: svcmesh join-token create -role=client (or -role=server)")
+
+
+def _was_asked_for(host: Host, options: Options, state: State) -> bool:
+    identity, token = state.identity, None
+    # A finished host needs no token, and the file that it was in may be gone.
+    with suppress(CommandError):
+        token = options.read_token()
+    if token is not None:
+        trusted = certificates_by_pin(host.read(host.ca_file) or b"")
+        if token.pin not in (identity.pin, *trusted):
+            return False
+    datacenter = options.datacenter or (token.datacenter if token else identity.datacenter)
+    return (
+        (identity.node, identity.datacenter) == (options.node_name, datacenter)
+        and identity.is_server == options.is_server
+        and (state.is_first_server or not options.creates_datacenter)
+    )
+
+
+def _configure(host: Host, options: Options, lock_fd: int) -> None:
+    token, saved = options.read_token(), host.load_state()
+    state = _next_state(options, token, saved)
+    _check_host(host, options, saved, state)
+    options = replace(options, bind=options.bind or default_bind(options))
+    addresses = check_addresses(options)
+    host.create_directories()
+
+    grant = _own_grant(state) if token is None else _enroll(host, options, token, state)
+    if options.creates_datacenter:
+        assert grant.server is not None
+        state = replace(state, ca_key=grant.server.ca_key)
+        host.save_state(state)
+        if token is not None:
+            server = replace(grant.server, replication_token=state.acl_secret)
+            grant = replace(grant, lan_key=state.lan_key, server=server)
+
+    host.delete_keyrings()
+    write_public(host.ca_file, grant.ca_certificates)
+    join_tokens: dict[JoinRole, str] = {}
+    try:
+        if grant.server is not None:
+            host.write_for_agent(host.ca_key_file, grant.server.ca_key)
+        if options.creates_datacenter:
+            settings = render_settings(host, options, state.identity, grant, agent_token="")
+            with temporary_agent(settings, user=host.agent_user, lock_fd=lock_fd) as agent:
+                join_tokens = bootstrap(agent, state, is_primary=token is None)
+        if token is None:
+            host.write_private(host.management_file, f"{state.acl_secret}\n".encode())
+        text = render_settings(host, options, state.identity, grant, agent_token=state.agent_secret)
+        host.save_state(replace(state, settings_hash=_hash(text.encode())))
+        host.write_for_agent(host.settings_file, text.encode())
+    except (CommandError, OSError):
+        # A repeated command writes the key again, from `init.state` or from a server.
+        if grant.server is not None and not (state.is_finished or host.settings_file.exists()):
+            host.ca_key_file.unlink(missing_ok=True)
+        raise
+    _finish(host, state)
+    _report(host, state.identity, grant, addresses.advertise_addr, join_tokens)
+
+
+def _next_state(options: Options, token: JoinToken | None, saved: State | None) -> State:
+    """Return the state to continue with. It keeps saved secrets only for the same identity.
+
+    A secret that was generated for one cluster is thus never sent to another.
+    """
+    datacenter = options.datacenter or (token.datacenter if token else DEFAULT_DATACENTER)
+    identity = Identity(
+        pin=token.pin if token else "",
+        datacenter=datacenter,
+        is_server=options.is_server,
+        node=options.node_name,
+    )
+    if not options.creates_datacenter:
+        # Only a finished first server can join as what it already is.
+        if (
+            saved
+            and saved.identity == identity
+            and (saved.is_finished or not saved.is_first_server)
+        ):
+            return saved
+        is_finished = saved is not None and saved.is_finished
+        return State(identity=identity, agent_secret=new_secret(), is_finished=is_finished)
+    if saved is not None and saved.is_first_server and not saved.is_finished:
+        own_pin = saved.identity.pin if saved.ca_certificate else ""
+        identity = replace(identity, pin=identity.pin or own_pin)
+        if saved.identity == identity:
+            return saved
+        if replace(saved.identity, node=identity.node) == identity:
+            # The datacenter and its keys do not depend on the name of its first server.
+            return replace(saved, identity=identity, agent_secret=new_secret())
+    state = State(
+        identity=identity,
+        agent_secret=new_secret(),
+        is_first_server=True,
+        acl_secret=new_secret(),
+        lan_key=secrets.token_bytes(KEY_BYTES),
+    )
+    if token is not None:
+        return state
+    ca = create_cluster_ca()
+    (pin,) = certificates_by_pin(ca.certificate)
+    return replace(
+        state,
+        identity=replace(identity, pin=pin),
+        wan_key=secrets.token_bytes(KEY_BYTES),
+        ca_certificate=ca.certificate,
+        ca_key=ca.key,
+    )
+
+
+def _check_host(host: Host, options: Options, saved: State | None, state: State) -> None:
+    """Refuse a host whose files do not belong to the cluster and identity in `state`."""
+    was_finished = saved is not None and saved.is_finished
+    continues_datacenter = (
+        saved is not None and state.is_first_server and state.acl_secret == saved.acl_secret
+    )
+    if options.creates_datacenter:
+        key = host.read(host.ca_key_file)
+        if was_finished or key not in (None, state.ca_key):
+            evidence = host.state_file if was_finished else host.ca_key_file
+            raise CommandError(
+                f"{evidence} shows that this host has been part of a cluster, so no new datacenter "
+                "was created. To join that cluster again, use: svcmesh init -join=SERVER -server. "
+                f"To start over, empty {host.config_dir} and {host.data_dir}."
+            )
+        if host.management_file.exists() and not continues_datacenter:
+            raise CommandError(f"{host.management_file} belongs to another cluster. Move it away.")
+    if not was_finished and (path := host.file_with_settings()) is not None:
+        raise CommandError(f"{path} already configures this host. Nothing was changed.")
+    # The CA may have been rotated since the host first joined.
+    joins_again = (
+        saved is not None
+        and was_finished
+        and replace(saved.identity, pin=state.identity.pin) == state.identity
+    )
+    if host.has_agent_state and not (continues_datacenter or joins_again):
+        raise CommandError(
+            f"{host.data_dir} has the state of another agent, or of another role, name or "
+            "datacenter. Nothing was changed. If that state is no longer needed, empty the "
+            "directory and try again."
+        )
+
+
+def _own_grant(state: State) -> Grant:
+    """Return what the first server of a new cluster has generated for itself."""
+    server = ServerSecrets(state.ca_key, state.wan_key, wan_addresses=())
+    return Grant(state.identity.datacenter, state.ca_certificate, state.lan_key, server=server)
+
+
+def _enroll(host: Host, options: Options, token: JoinToken, state: State) -> Grant:
+    def request() -> Join:
+        host.save_state(state)
+        if token.role is JoinRole.DATACENTER:
+            name, secret = state.identity.datacenter, state.acl_secret
+        else:
+            name, secret = state.identity.node, state.agent_secret
+        return Join(token.id, token.secret, token.role, name, secret)
+
+    return join(options.servers, token, request)
+
+
+def _finish(host: Host, state: State) -> None:
+    """Mark the state as finished. Keep only the agent token, with which the host can join again."""
+    host.save_state(
+        State(
+            identity=state.identity,
+            agent_secret=state.agent_secret,
+            is_finished=True,
+            is_first_server=state.is_first_server,
+        )
+    )
+
+
+def _report(
+    host: Host, identity: Identity, grant: Grant, address: str, join_tokens: dict[JoinRole, str]
+) -> None:
+    datacenter, node = identity.datacenter, f"{identity.node} ({address})"
+    if not join_tokens:
+        if grant.server is None:
+            echo(f"Joined {datacenter} as the client {node}.")
+        else:
+            echo(f"Joined {datacenter} as the server {node}. {_tolerance(grant)}")
+        return
+    created = f"Created datacenter {datacenter} with the server {node}."
+    is_primary = grant.primary_datacenter == datacenter
+    if is_primary:
+        echo(f"{created} Gossip is encrypted, RPC uses mutual TLS, and ACLs deny by default.")
+        echo(
+            f"Back up {host.config_dir}. It has the CA's key and the management token, which you "
+            "use like this:"
+        )
+        echo(f"    export CONSUL_HTTP_TOKEN_FILE={shlex.quote(str(host.management_file))}")
+    else:
+        echo(
+            f"{created} It replicates ACLs from {grant.primary_datacenter}, whose management token "
+            "works here."
+        )
+    command = f"svcmesh init -join={address}"
+    echo("Add two more servers (valid for 1 hour):")
+    echo(f"    {TOKEN_VARIABLE}={join_tokens[JoinRole.SERVER]} {command} -server")
+    echo("Add clients (valid for 24 hours):")
+    echo(f"    {TOKEN_VARIABLE}={join_tokens[JoinRole.CLIENT]} {command}")
+    if is_primary:
+        echo(
+            f"Services in {host.config_dir} need no token. For an application that registers "
+            "itself, run:\n    svcmesh acl token create -service-identity=NAME"
+        )
+
+
+def _tolerance(grant: Grant) -> str:
+    count = len(grant.lan_addresses) + 1
+    if count < 3:
+        return f"With {count} servers, no server may fail: add a third."
+    return f"With {count} servers, {(count - 1) // 2} may fail."
+
+
+def _start(host: Host, options: Options) -> None:
+    if options.forward_dns:
+        systemd.forward_dns(load_config({}, [host.config_dir]))
+    if not options.no_start and systemd.can_start(host):
+        systemd.start(load_config({}, [host.config_dir]))
+    else:
+        echo(f"Start the agent: svcmesh agent -config-dir={shlex.quote(str(host.config_dir))}")
+
+
+def _hash(content: bytes) -> str:
+    return sha256(content).hexdigest()

@@ -1,0 +1,124 @@
+"""Starts the agent with systemd, and forwards DNS queries to it from systemd-resolved."""
+
+import asyncio
+import subprocess
+from pathlib import Path
+from typing import Final
+
+from svcmesh.config import AgentConfig
+from svcmesh.config.net_settings import http_listeners, tls_settings
+from svcmesh.errors import SvcmeshError
+from svcmesh.lib.golang.formats import join_host_port
+from svcmesh.net.api_connection import resolve_api_connection
+from svcmesh.net.http.listeners import TcpAddress, UnixAddress
+from svcmesh.net.rpc import RpcPool
+from svcmesh.net.tls.contexts import TlsMaterial
+from svcmesh.store.forwarding.operator_messages import GetConfiguration
+from svcmesh.store.results import ConsistencyMode
+
+from ..client import Client
+from ..errors import ApiError, CommandError
+from ..manual import expand_manual_paths
+from ..output import echo
+from .host import Host, write_public
+from .network import local_address
+from .progress import NotYetError, keep_trying
+
+UNIT: Final = "svcmesh"
+UNIT_DIRECTORIES: Final = (Path("/etc/svcmesh.d"), Path("/var/lib/svcmesh"))
+RESOLVED: Final = "systemd-resolved"
+RESOLVED_FILE: Final = Path("/etc/systemd/resolved.conf.d/svcmesh.conf")
+ADVICE: Final = f"The host is configured. See `journalctl -u {UNIT}`, and repeat the command."
+
+
+def can_start(host: Host) -> bool:
+    """Return whether systemd is running, and has a unit that uses the host's directories."""
+    return (
+        (host.config_dir, host.data_dir) == UNIT_DIRECTORIES
+        and _is_running()
+        and _systemctl("cat", UNIT).returncode == 0
+    )
+
+
+def start(config: AgentConfig) -> None:
+    """Enable and start the unit. Wait until the agent has a leader and, on a server, a vote.
+
+    Raises:
+        CommandError: The unit failed, or the agent was not ready in time.
+    """
+    echo(f"Starting the agent: systemctl enable --now {UNIT}")
+    if (done := _systemctl("enable", "--now", UNIT)).returncode:
+        raise CommandError(f"{done.stderr.strip()}\nThe agent did not start. {ADVICE}")
+    if config.server:
+        what, attempt = "this server's vote", lambda: asyncio.run(_require_vote(config))
+    else:
+        what, attempt = "a leader", lambda: _require_leader(config)
+    keep_trying(attempt, what=what, advice=ADVICE, pause_s=0.5)
+    echo("The agent is running.")
+
+
+def _require_leader(config: AgentConfig) -> None:
+    for listener in http_listeners(config):
+        match listener:
+            case UnixAddress():
+                address = f"unix://{listener.path}"
+            case TcpAddress(is_tls=False):
+                address = join_host_port(local_address(listener.host), listener.port)
+            case _:
+                continue
+        try:
+            if Client(resolve_api_connection(address, environ={})).get("/v1/status/leader"):
+                return
+        except ApiError as error:
+            raise NotYetError(str(error)) from None
+        raise NotYetError("the agent has not reached a server that has one")
+
+
+async def _require_vote(config: AgentConfig) -> None:
+    # The HTTP API would need a token with operator:read, which this host does not have. The
+    # server's own certificate is enough for the RPC.
+    try:
+        pool = RpcPool(policy=TlsMaterial(tls_settings(config)).outgoing_policy())
+        try:
+            address = local_address(config.bind_addr), config.ports.server
+            request = GetConfiguration((ConsistencyMode.DEFAULT,), hops=0)
+            found = await pool.call(address, request, timeout_s=5.0)
+        finally:
+            await pool.close()
+    except SvcmeshError as error:
+        raise NotYetError(str(error)) from None
+    if not any(server.name == config.node_name and server.is_voter for server in found.servers):
+        raise NotYetError("a new server is promoted after ten healthy seconds")
+
+
+def check_resolver() -> None:
+    """Raise `CommandError` unless systemd-resolved is running."""
+    if not _is_running() or _systemctl("is-active", "--quiet", RESOLVED).returncode:
+        raise CommandError(
+            f"-forward-dns needs {RESOLVED}, which is not running. Omit the flag, and configure "
+            + expand_manual_paths("your resolver as described in docs/dns.md.")
+        )
+
+
+def forward_dns(config: AgentConfig) -> None:
+    """Make systemd-resolved send the queries for the agent's domains to the agent."""
+    if not config.dns_addrs or config.ports.dns <= 0:
+        raise CommandError(
+            "-forward-dns: the agent serves no DNS. Set addresses.dns and ports.dns."
+        )
+    address = join_host_port(local_address(config.dns_addrs[0]), config.ports.dns)
+    domains = [name.rstrip(".") for name in (config.domain, config.alt_domain) if name]
+    routes = " ".join(f"~{domain}" for domain in domains)
+    write_public(RESOLVED_FILE, f"[Resolve]\nDNS={address}\nDomains={routes}\nDNSSEC=no\n".encode())
+    if (done := _systemctl("restart", RESOLVED)).returncode:
+        raise CommandError(f"{done.stderr.strip()}\nFix {RESOLVED}, and repeat the command.")
+    echo(f"{RESOLVED} forwards the domains {' and '.join(domains)} to the agent.")
+
+
+def _is_running() -> bool:
+    return Path("/run/systemd/system").is_dir()
+
+
+def _systemctl(*arguments: str) -> "subprocess.CompletedProcess[str]":
+    command = ["systemctl", "--no-pager", *arguments]
+    return subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603 -- fixed arguments

@@ -1,0 +1,90 @@
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from gossip.serf.events import MemberStatus
+from svcmesh.acl.join_tokens import JoinRole, JoinTokenRecord, agent_accessor, token_description
+from svcmesh.acl.records import NodeIdentity, Role, TemplatedPolicy, Token
+from svcmesh.agent.enrollment.names import (
+    NodeName,
+    datacenter_name_conflict,
+    node_name_conflict,
+    tokens_of_node,
+)
+
+CLIENT = JoinTokenRecord("00000001", JoinRole.CLIENT, b"", "")
+EPHEMERAL = JoinTokenRecord("00000002", JoinRole.CLIENT, b"", "", is_ephemeral=True)
+SERVER = JoinTokenRecord("00000003", JoinRole.SERVER, b"", "")
+MANUAL = Token("manual", nodes=(NodeIdentity("web", "dc1"),))
+
+
+def member(status: str, name: str = "web", **tags: str) -> Any:
+    address = SimpleNamespace(host="10.0.0.7")
+    return SimpleNamespace(name=name, status=MemberStatus(status), address=address, tags=tags)
+
+
+def agent_token(used: JoinTokenRecord, node: str = "web") -> Token:
+    description = token_description(f"Agent token of {node}", used)
+    return Token(agent_accessor(node, "dc1"), node, description, nodes=(NodeIdentity(node, "dc1"),))
+
+
+def conflict(used: JoinTokenRecord, status: str, *tokens: Token, **more: Any) -> str:
+    members = [member(status)] if status else []
+    name = NodeName(name="web", datacenter="dc1", members=members, tokens=tokens, **more)
+    return node_name_conflict(name, used)
+
+
+@pytest.mark.parametrize("status", ["", "alive", "leaving", "failed", "left"])
+@pytest.mark.parametrize("used", [CLIENT, EPHEMERAL, SERVER])
+@pytest.mark.parametrize("earlier", [None, CLIENT, EPHEMERAL, SERVER])
+def test_only_the_listed_cases_free_a_name(
+    earlier: JoinTokenRecord | None, used: JoinTokenRecord, status: str
+) -> None:
+    free = [
+        *((None, one, state) for one in (CLIENT, EPHEMERAL, SERVER) for state in ("", "left")),
+        (CLIENT, SERVER, "left"),
+        (SERVER, SERVER, "left"),
+        (EPHEMERAL, EPHEMERAL, "failed"),
+        (EPHEMERAL, EPHEMERAL, "left"),
+    ]
+    tokens = [] if earlier is None else [agent_token(earlier)]
+    assert (conflict(used, status, *tokens) == "") is ((earlier, used, status) in free)
+    assert conflict(used, status, *tokens, MANUAL)
+    assert conflict(used, status, *tokens, is_raft_peer=True)
+    assert conflict(used, status, *tokens, is_external=True)
+
+
+def test_only_an_ephemeral_node_loses_its_name_after_ten_minutes_unseen() -> None:
+    assert conflict(EPHEMERAL, "", agent_token(EPHEMERAL), unseen_s=599.0)
+    assert not conflict(EPHEMERAL, "", agent_token(EPHEMERAL), unseen_s=600.0)
+    assert conflict(EPHEMERAL, "alive", agent_token(EPHEMERAL), unseen_s=600.0)
+    assert conflict(CLIENT, "", agent_token(EPHEMERAL), unseen_s=600.0)
+    assert conflict(EPHEMERAL, "", agent_token(CLIENT), unseen_s=600.0)
+
+
+def test_error_has_the_commands_that_free_the_name() -> None:
+    assert conflict(CLIENT, "failed", MANUAL).endswith(
+        "svcmesh force-leave web && svcmesh acl token delete -id=manual"
+    )
+    assert "force-leave" not in conflict(CLIENT, "left", MANUAL)
+    assert "svcmesh" not in conflict(CLIENT, "alive", MANUAL)
+
+
+def test_node_identity_is_found_in_roles_and_templates() -> None:
+    tokens = [
+        MANUAL,
+        Token("by-role", roles=("role",)),
+        Token("by-template", templates=(TemplatedPolicy("builtin/node", "web"),)),
+        Token("elsewhere", nodes=(NodeIdentity("web", "dc2"),)),
+    ]
+    found = tokens_of_node("web", "dc1", tokens, [Role("role", "role", nodes=MANUAL.nodes)])
+    assert found == tokens[:3]
+
+
+def test_datacenter_name_is_in_use_while_it_has_a_member_or_a_replication_token() -> None:
+    assert "exists" in datacenter_name_conflict("dc2", [member("alive", dc="dc2")], None)
+    failed = member("failed", "t1.dc2", dc="dc2")
+    assert "force-leave t1.dc2" in datacenter_name_conflict("dc2", [failed], None)
+    assert "-id=manual" in datacenter_name_conflict("dc2", [], MANUAL)
+    assert not datacenter_name_conflict("dc2", [member("left", dc="dc2"), member("alive")], None)
