@@ -74,7 +74,7 @@ def packaged_cluster(folder: Path, package: Path, *, shared: Path) -> Iterator[l
             for name, address in addresses.items()
         ]
         stack.enter_context(temporary_network())
-        _connect(hosts)
+        connect(hosts)
         with ThreadPoolExecutor(len(hosts)) as pool:
             list(pool.map(lambda host: _provision(host, package), hosts))
         hosts[0].wait_until_servers_are_healthy()
@@ -125,7 +125,7 @@ def _settings(name: str) -> dict[str, Any]:
     return settings
 
 
-def _connect(hosts: list[Host]) -> None:
+def connect(hosts: list[Host]) -> None:
     """Attach every host to a bridge in the current network namespace."""
     commands = ["link add switch up type bridge", "address add 192.0.2.1/24 dev switch"]
     commands += [

@@ -1,0 +1,252 @@
+"""`svcmesh init` with real agents. Each test runs in a network namespace of its own."""
+
+import itertools
+import json
+import os
+import re
+import signal
+import subprocess
+import sys
+import tarfile
+import urllib.request
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import psutil
+import pytest
+
+from svcmesh.lib.golang.formats import join_host_port
+from tests.interop.processes import Child, fetch, killed_on_exit, require_program, wait_until
+from tests.interop.releases import RELEASE_1_0_0, earlier_release
+from tests.networks import needs_ipv6, temporary_network
+
+pytestmark = pytest.mark.interop
+
+SVCMESH = [sys.executable, "-m", "svcmesh_cli"]
+KILLED_AT_STEP = """
+import os, sys
+from svcmesh_cli.main import main
+import svcmesh_cli.init.steps
+
+steps_left = int(sys.argv.pop(1))
+
+def count(event, arguments):
+    global steps_left
+    if event in ("os.rename", "socket.connect"):
+        steps_left -= 1
+        if not steps_left:
+            os.kill(os.getpid(), 9)
+
+sys.addaudithook(count)
+sys.exit(main())
+"""
+"""Runs `svcmesh`, and kills it just before its Nth connection or replacement of a file."""
+
+
+class Host:
+    def __init__(self, cluster: "Cluster", name: str, address: str) -> None:
+        self.cluster, self.name, self.address = cluster, name, address
+        self.etc, self.data = (cluster.folder / address / part for part in ("etc", "data"))
+
+    def init_command(self, *flags: str) -> list[str]:
+        addresses = () if self.address == "default" else ("bind", "client")
+        return [
+            *("init", f"-node={self.name}", f"-config-dir={self.etc}", f"-data-dir={self.data}"),
+            *(f"-{flag}={self.address}" for flag in addresses),
+            *flags,
+        ]
+
+    def try_init(
+        self, token: str, *flags: str, program: list[str] = SVCMESH
+    ) -> subprocess.CompletedProcess[str]:
+        command, variables = self.init_command(*flags), {"SVCMESH_JOIN_TOKEN": token}
+        return subprocess.run(
+            [*program, *command], env=os.environ | variables, capture_output=True, text=True
+        )
+
+    def init(self, token: str = "", *flags: str) -> str:
+        done = self.try_init(token, *flags)
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    def start(self, *, tree: Path | None = None) -> None:
+        """Start the agent, from the source `tree` of another release if that is given."""
+        program = SVCMESH if tree is None else [sys.executable, "-m", "cli"]
+        command = [*program, "agent", f"-config-dir={self.etc}"]
+        self.agent = Child(command, self.etc.with_name("log"), cwd=tree)
+        self.cluster.cleanup.enter_context(killed_on_exit(self.agent))
+
+    def http(self, path: str, body: object = None) -> Any:  # JSON
+        address = "127.0.0.1" if self.address == "default" else self.address
+        request = urllib.request.Request(
+            f"http://{join_host_port(address, 8500)}/v1/{path}",
+            method="GET" if body is None else "PUT",
+            data=None if body is None else json.dumps(body).encode(),
+            headers={"X-Consul-Token": self.cluster.management},
+        )
+        return json.loads(fetch(request).strip() or "null")
+
+    def wait_for_write(self) -> None:
+        wait_until(lambda: self.http("kv/probe", 1), what=self.agent.output)
+
+    def members(self) -> dict[str, tuple[str, int]]:
+        return {one["Name"]: (one["Addr"], one["Status"]) for one in self.http("agent/members")}
+
+
+class Cluster:
+    def __init__(self, folder: Path, cleanup: ExitStack) -> None:
+        self.folder, self.cleanup, self.management = folder, cleanup, ""
+        self.tokens: dict[str, str] = {}
+
+    def first_server(self, address: str = "127.0.0.1", *flags: str) -> Host:
+        host = Host(self, "s1", address)
+        self.output = host.init("", *flags)
+        self.tokens = {
+            found[1]: found[0] for found in re.finditer(r"svcmesh1\.(\w+)\S+", self.output)
+        }
+        self.management = (host.etc / "private/management.token").read_text().strip()
+        host.start()
+        host.wait_for_write()
+        return host
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
+    if os.geteuid() != 0:
+        pytest.skip("network namespaces need root")
+    with temporary_network(), ExitStack() as cleanup:
+        yield Cluster(tmp_path, cleanup)
+
+
+def ip(*commands: str) -> None:
+    program = require_program("ip")
+    subprocess.run([program, "-batch", "-"], input="\n".join(commands), text=True, check=True)
+
+
+def test_default_address_is_the_private_one_and_advertise_overrides_it(cluster: Cluster) -> None:
+    ip("link add eth0 up type veth peer eth1", "link set eth1 up", "addr add 10.9.0.1/24 dev eth0")
+    server = cluster.first_server("default")
+    assert "init -join=10.9.0.1 -server" in cluster.output
+    assert "{{ GetPrivateIP }}" in (server.etc / "svcmesh.hcl").read_text()
+    # The client listens on 10.9.0.2. Nothing forwards the advertised address to it.
+    ip("addr add 10.9.0.2/24 dev eth0")
+    client = Host(cluster, "c1", "10.9.0.2")
+    output = client.init(cluster.tokens["client"], "-join=10.9.0.1", "-advertise=10.9.0.77")
+    assert "client c1 (10.9.0.77)" in output
+    client.start()
+    client.wait_for_write()
+    assert {name: one[0] for name, one in server.members().items()} == {
+        "s1": "10.9.0.1",
+        "c1": "10.9.0.77",
+    }
+    assert "may not accept this agent's certificate" not in client.agent.output()
+
+
+@needs_ipv6
+def test_hosts_and_datacenters_join_over_ipv6(cluster: Cluster) -> None:
+    ip(*(f"addr add fd00::{number}/128 dev lo nodad" for number in (1, 2, 3)))
+    first = cluster.first_server("fd00::1")
+    client, remote = Host(cluster, "c1", "fd00::2"), Host(cluster, "t1", "fd00::3")
+    client.init(cluster.tokens["client"], "-join=fd00::1")
+    token = first.http("acl/join-token", {"Role": "datacenter"})["Token"]
+    remote.init(token, "-join-wan=[fd00::1]:8300", "-datacenter=dc2")
+    client.start()
+    remote.start()
+    wait_until(lambda: client.http("kv/probe?dc=dc2", 1), what=client.agent.output)
+
+
+def test_join_that_is_killed_at_any_step_can_be_repeated(cluster: Cluster) -> None:
+    first, flags = cluster.first_server(), ("-join=127.0.0.1", "-server")
+    for step in itertools.count(1):
+        host = Host(cluster, f"n{step}", f"127.0.1.{step}")
+        program = [sys.executable, "-c", KILLED_AT_STEP, str(step)]
+        status = host.try_init(cluster.tokens["server"], *flags, program=program).returncode
+        if status == 0:
+            break
+        assert status == -signal.SIGKILL
+        host.init(cluster.tokens["server"], *flags)
+        (token,) = (one for one in first.http("acl/tokens") if f" n{step} " in one["Description"])
+        secret = first.http(f"acl/token/{token['AccessorID']}")["SecretID"]
+        assert secret in (host.etc / "svcmesh.hcl").read_text()
+        files = sorted(path.name for path in host.etc.rglob("*") if path.is_file())
+        assert files == ["ca-key.pem", "ca.pem", "init.state", "svcmesh.hcl"]
+    # Two connections, three versions of the state, and three other files.
+    assert step > 8
+
+
+def test_killed_init_takes_its_agent_along_and_shows_no_secret(cluster: Cluster) -> None:
+    host = Host(cluster, "s1", "127.0.0.1")
+    init = Child([*SVCMESH, *host.init_command()], cluster.folder / "init.log")
+    with killed_on_exit(init):
+        wait_until((host.data / "raft").exists, what=init.output, every_s=0.005)
+        (agent,) = psutil.Process(init.process.pid).children()
+        visible = " ".join([*agent.cmdline(), *agent.environ().values()])
+    state = json.loads((host.etc / "private/init.state").read_text())
+    for name in ("acl_secret", "agent_secret", "lan_key", "wan_key"):
+        assert state[name] not in visible
+    wait_until(
+        lambda: not agent.is_running() or agent.status() == psutil.STATUS_ZOMBIE,
+        what="the temporary agent has exited",
+    )
+
+    cluster.first_server()
+    assert cluster.management == state["acl_secret"]
+    archive, variables = cluster.folder / "debug", {"CONSUL_HTTP_TOKEN": cluster.management}
+    debug = ["debug", "-duration=10s", "-interval=5s", f"-output={archive}"]
+    subprocess.run([*SVCMESH, *debug], env=os.environ | variables, check=True)
+    key = (host.etc / "tls/ca-key.pem").read_bytes().splitlines()[1][-40:]
+    with tarfile.open(f"{archive}.tar.gz") as files:
+        assert not any(key in file.read() for file in map(files.extractfile, files) if file)
+
+
+def test_ephemeral_host_takes_the_name_of_one_that_failed(cluster: Cluster) -> None:
+    first = cluster.first_server()
+    token = first.http("acl/join-token", {"Role": "client", "Ephemeral": True})["Token"]
+    old, new = Host(cluster, "web", "127.0.0.2"), Host(cluster, "web", "127.0.0.3")
+    old.init(token, "-join=127.0.0.1")
+    assert "has an ACL token" in new.try_init(token, "-join=127.0.0.1").stderr
+    old.start()
+    old.wait_for_write()
+    assert "live node" in new.try_init(token, "-join=127.0.0.1").stderr
+    old.agent.kill()
+    wait_until(lambda: first.members()["web"][1] == 4, what="web has failed")
+    assert "failed node" in new.try_init(cluster.tokens["client"], "-join=127.0.0.1").stderr
+    new.init(token, "-join=127.0.0.1")
+    new.start()
+    new.wait_for_write()
+    wait_until(lambda: first.members()["web"] == ("127.0.0.3", 1), what=first.agent.output)
+
+    # The first host comes back after its successor has gone, and finds its token replaced.
+    new.http("agent/leave", "")
+    old.start()
+    wait_until(lambda: "svcmesh init -join" in old.agent.output(), what=old.agent.output)
+
+
+def test_join_tokens_wait_for_servers_of_1_0_0_but_its_clients_work(cluster: Cluster) -> None:
+    old = earlier_release(RELEASE_1_0_0, cluster.folder)
+    first = cluster.first_server()
+    client, server = Host(cluster, "c1", "127.0.0.2"), Host(cluster, "s2", "127.0.0.3")
+    client.init(cluster.tokens["client"], "-join=127.0.0.1")
+    client.start(tree=old)
+    client.wait_for_write()
+
+    server.init(cluster.tokens["server"], "-join=127.0.0.1", "-server")
+    server.start()
+    server.wait_for_write()
+    server.agent.kill()
+    settings, pem = server.etc / "svcmesh.hcl", server.data / "server.pem"
+    manual = f'cert_file = "{pem}"\nkey_file = "{pem}"'
+    settings.write_text(re.sub("ca_key_file.*", manual, settings.read_text()))
+    subprocess.run(["rm", "-r", server.data / "raft"], check=True)
+    server.start(tree=old)
+
+    def refusal() -> str:
+        create = [*SVCMESH, "join-token", "create", "-role=client", f"-token={cluster.management}"]
+        return subprocess.run(create, capture_output=True, text=True).stderr
+
+    wait_until(lambda: "Upgrade s2" in refusal(), what=refusal, every_s=0.5)
+    done = Host(cluster, "c2", "127.0.0.4").try_init(cluster.tokens["client"], "-join=127.0.0.3")
+    assert "127.0.0.3 does not accept join tokens" in done.stderr
+    assert first.agent.process.poll() is None
