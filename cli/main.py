@@ -51,6 +51,7 @@ COMMANDS: Final = {
     "lock": Lazy(".lock", "lock", "Run a command while holding a lock"),
     "login": Lazy(".login", "login", "Exchange a JWT for an ACL token"),
     "logout": Lazy(".login", "logout", "Destroy an ACL token created by login"),
+    "lookups": Lazy(".lookups", "lookups", "Show which clients use a service"),
     "maint": Lazy(".maint", "maint", "Control node or service maintenance mode"),
     "members": Lazy(".members", "members", "List the members of the cluster"),
     "migrate": Lazy(".migrate", "migrate", "Migrate a running Consul cluster to svcmesh"),

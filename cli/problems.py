@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Final
 
-from svcmesh.diagnostics.problems import subject_label
+from svcmesh.diagnostics.problems import format_clients, subject_label
 from svcmesh.lib.phrases import format_count
 
 from .client import Json
@@ -13,6 +13,7 @@ from .terminal import Line
 from .times import parse_timestamp
 
 SEVERITY_COLUMNS: Final = 12
+CLIENT_LINES_MAX: Final = 5
 MARGIN: Final = " " * 22
 """The width of the severity and time columns."""
 _COLORS: Final = {"outage": "red", "degraded": "yellow", "flapping": "yellow"}
@@ -62,6 +63,12 @@ def _entry_lines(entry: Entry) -> Iterator[Line]:
     details = [*_causes(entry)]
     if len(entry) > 1:
         details.append(", ".join(sorted(problem["Name"] for problem in entry)))
+    # Older agents do not send `Clients`.
+    details += [
+        (f"{problem['Name']}: " if len(entry) > 1 else "")
+        + format_clients(problem["Clients"], problem["ClientCount"])
+        for problem in [one for one in entry if one.get("Clients")][:CLIENT_LINES_MAX]
+    ]
     # Metadata is shown only if it applies to the whole entry.
     details += [
         f"{name}: {value}"

@@ -73,6 +73,7 @@ SHAPES: Final[dict[str, Shape]] = {
     "GET /v1/exported-services": [{"Service": str}],
     "GET /v1/health/": [({"CheckID": str}, {"Checks": list})],
     "GET /v1/kv/": [{"Key": str}],
+    "GET /v1/lookups": {"Lookups": [{"Name": str}], "Unused": [str]},
     "GET /v1/operator/autopilot/configuration": {"ModifyIndex": int},
     "GET /v1/operator/autopilot/state": {"Servers": OBJECT},
     "GET /v1/operator/keyring": [{"NumNodes": int}],

@@ -67,6 +67,7 @@ from svcmesh.config.net_settings import http_listeners, tls_settings
 from svcmesh.config.reloading import reload_config
 from svcmesh.diagnostics.consistency import CatalogConsistency
 from svcmesh.diagnostics.history.recorder import HistoryRecorder
+from svcmesh.diagnostics.lookups.stats import LookupStats
 from svcmesh.dns.remote_methods import RemoteDnsEndpoint
 from svcmesh.dns.server import DnsRuntime
 from svcmesh.errors import JoinError
@@ -154,6 +155,7 @@ class Agent:
         self._create_enrollment(config)
         self._create_remote_commands(config)
         self._create_queries(config)
+        self._create_lookup_stats(config)
         self._create_dns(config)
         self._create_diagnostics(config)
         self._create_apis(config)
@@ -423,6 +425,26 @@ class Agent:
         )
         add(tasks=self._query_maintenance, close=failover.close, remote_methods=offered.methods)
 
+    def _create_lookup_stats(self, config: AgentConfig) -> None:
+        self.lookups = lookups = LookupStats(
+            lambda: self.config,
+            self.queries.engine,
+            self.readiness,
+            self._disk,
+            self._calls.pool,
+            servers=lambda: [
+                one.address
+                for one in self._servers.alive()
+                if one.accepts_lookups and one.name != config.node_name
+            ],
+            act_as_agent=self._access.act_as_agent,
+            is_paused=lambda: self._access.is_consul_authoritative,
+            rng=Random(),
+        )
+        self._components.add(
+            tasks=lambda: [lookups.run()], close=lookups.close, methods=lookups.methods
+        )
+
     def _create_dns(self, config: AgentConfig) -> None:
         add, catalog = self._components.add, self.catalog
         names = RemoteDnsEndpoint(
@@ -440,7 +462,13 @@ class Agent:
             external = ConsulDnsSource(self.coexistence)
         # Routing policies need its cache of other datacenters even if DNS is disabled.
         self._names = dns = DnsRuntime(
-            config, catalog, self.queries, self.remote, self.acl_resolver, external
+            config,
+            catalog,
+            self.queries,
+            self.remote,
+            self.acl_resolver,
+            external,
+            self.lookups.counts.count_dns,
         )
         add(close=dns.close)
         self.router = Router(self.view, dns.remote_targets, lambda: self.config.dns.only_passing)
@@ -796,7 +824,9 @@ class Agent:
         """The list of current problems."""
         from svcmesh.diagnostics.findings import Findings
 
-        findings = Findings(self.explainer, self.doctor.verdict, self._facts.gather)
+        findings = Findings(
+            self.explainer, self.doctor.verdict, self._facts.gather, self.lookups.failing_clients
+        )
         self._created_on_demand.push_async_callback(findings.close)
         return findings
 

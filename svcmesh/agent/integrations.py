@@ -71,7 +71,7 @@ def integrations(
         instances = Instances(
             config, view, resolver, readiness, agent.queries, remote_names, external, agent.router
         )
-        endpoints = ServiceEndpoints(config, view, instances)
+        endpoints = ServiceEndpoints(config, view, instances, agent.lookups.counts.count_xds)
         proxies = Proxies(
             agent.local.running, view, agent.mesh, resolver, instances, node_name=config.node_name
         )

@@ -16,6 +16,7 @@ from svcmesh.catalog.records import RECORD_BYTES_MAX
 from svcmesh.catalog.view.change_log import CHANGES_MAX, DETAILED
 from svcmesh.diagnostics.history.log_file import FILE_BYTES_MAX as HISTORY_BYTES_MAX
 from svcmesh.diagnostics.history.recorder import RETENTION_S, WRITE_S
+from svcmesh.diagnostics.lookups import collector, counts, messages, table
 from svcmesh.dns.remote_codec import INSTANCES_MAX
 from svcmesh.integrations.xds.calls import MESSAGE_BYTES_MAX, UNSENT_BYTES_MAX
 from svcmesh.integrations.xds.endpoints import FOLLOWED_MAX
@@ -118,6 +119,28 @@ Snapshots are processed in chunks; their limit is listed above.
 | File | Maximum size |
 | --- | --- |
 {FILE_ROWS}
+
+## Lookup statistics
+
+| Item | Limit | If exceeded |
+| --- | --- | --- |
+| Rows per agent, for names that have existed | {table.EXISTING_ROWS_MAX:,} \
+| the least recently used row is dropped |
+| Rows per agent, for names that never existed | {table.UNKNOWN_ROWS_MAX:,} \
+| the least recently used row is dropped |
+| Age of a row's last lookup | {table.RETENTION_S // 86_400} days | the row is dropped |
+| Length of a name | {table.NAME_CHARS_MAX} characters | the name is shortened |
+| Distinct lookups per agent and second \
+| {counts.UNCHECKED_KEYS_MAX:,}, or {counts.UNCHECKED_FAILURES_MAX} failed DNS queries \
+| only names that exist or have existed are counted |
+| The same, including names that exist | {counts.KEYS_MAX:,} | further ones are not counted |
+| Rows of all agents on a server | {format_size(collector.REPORTS_BYTES_MAX)}, about 800,000 rows \
+| the rows of silent agents are dropped first, then reports are rejected |
+| Clients named in all problems together | {messages.FAILING_CLIENTS_MAX:,} \
+| the most recent ones are counted |
+
+[`KnownSince` or `NoReport`](lookups.md#when-unused-can-be-trusted) shows when a limit \
+has affected a registered service.
 
 ## Change history on disk
 

@@ -22,6 +22,7 @@ from svcmesh.cluster.wan.wan_client import WanDisabled, WanViaServers
 from svcmesh.config import AgentConfig
 from svcmesh.config.reloading import Reload
 from svcmesh.diagnostics.consistency import CatalogConsistency
+from svcmesh.diagnostics.lookups.stats import LookupStats
 from svcmesh.mesh.mesh import Mesh
 from svcmesh.net.http import routing
 from svcmesh.net.tls.contexts import RpcStatus
@@ -102,6 +103,7 @@ class AgentComponents(Protocol):
     wan: "WanPool | WanViaServers | WanDisabled"
     local: LocalState
     logs: LogStreams
+    lookups: LookupStats
     changes: ChangeLog
     consistency: CatalogConsistency
     remote_commands: Delivery

@@ -84,6 +84,8 @@ def problem_json(problem: Problem, before: tuple[PrecedingChange, ...]) -> dict[
         "Causes": [_cause_json(cause) for cause in problem.causes],
         "CauseCount": problem.cause_count,
         "Services": list(problem.services),
+        "Clients": problem.clients,
+        "ClientCount": problem.client_count,
         "Advice": problem.advice,
         "About": problem.about,
         "Changes": problem.changes,

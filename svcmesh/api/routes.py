@@ -82,6 +82,7 @@ LAZY_AREAS: Final = {
     "host": ("/v1/agent/host",),
     "internal": ("/v1/internal/ui/",),
     "keyring": ("/v1/agent/force-leave/", "/v1/operator/keyring"),
+    "lookups": ("/v1/lookups",),
     "mesh": ("/v1/agent/connect/", "/v1/config", "/v1/connect/"),
     "monitor": ("/v1/agent/monitor",),
     "node": ("/v1/node/",),
@@ -165,6 +166,7 @@ class HttpApi:
             unix_sockets=unix_socket_settings(config),
             tls=tls,
             handshake_timeout_s=config.limits.https_handshake_timeout_s,
+            on_get=components.lookups.counts.count_http,
         )
         components.metrics.gauges[Series("http.blocking_queries")] = self._count_blocking
 
@@ -368,7 +370,7 @@ def _is_datacenter_wide(endpoint: Endpoint) -> bool:
 
 
 def _is_leader_endpoint(endpoint: Endpoint) -> bool:
-    return endpoint.path.startswith(("/v1/acl/", "/v1/connect/", "/v1/config"))
+    return endpoint.path.startswith(("/v1/acl/", "/v1/connect/", "/v1/config", "/v1/lookups"))
 
 
 _NO_PAGE: Final = b"svcmesh agent. The API is under /v1/; start it with -ui for the web UI.\n"

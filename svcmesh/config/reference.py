@@ -84,7 +84,7 @@ _SECTIONS: Final[Mapping[str, str]] = {
     "Service mesh": "connect.* default_intention_policy",
     "Migration from Consul": "consul.*",
     "Limits": "limits.*",
-    "Logging": "log_* enable_syslog syslog_facility",
+    "Logging": "log_* enable_syslog syslog_facility disable_lookup_stats",
     "Gossip tuning": "gossip_lan.* gossip_wan.* disable_coordinates",
 }
 """Section titles, each with glob patterns of setting paths. A setting goes in the first match."""

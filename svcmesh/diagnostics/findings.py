@@ -5,7 +5,9 @@ detector.
 """
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from math import inf
 from typing import Final
 
 from msgspec import Struct
@@ -27,6 +29,7 @@ from svcmesh.diagnostics.detectors.dns import DnsFacts, dns_problems
 from svcmesh.diagnostics.detectors.failures import failure_problems
 from svcmesh.diagnostics.detectors.hardening import HardeningFacts, hardening_problems
 from svcmesh.diagnostics.detectors.host import HostFacts, host_problems, reported_disk_problems
+from svcmesh.diagnostics.detectors.lookups import LookupFacts, deregistered_problems, with_clients
 from svcmesh.diagnostics.detectors.mesh import MeshFacts, mesh_problems
 from svcmesh.diagnostics.detectors.pool import PoolFacts, duplicate_id_problems, pool_problems
 from svcmesh.diagnostics.detectors.routing import (
@@ -38,6 +41,7 @@ from svcmesh.diagnostics.detectors.server_connectivity import contact_problems
 from svcmesh.diagnostics.detectors.store import StoreFacts, store_problems
 from svcmesh.diagnostics.failure_cause import FailureCause
 from svcmesh.diagnostics.instances import Explainer
+from svcmesh.diagnostics.lookups.messages import FailingClient
 from svcmesh.diagnostics.member_summary import MemberSummary
 from svcmesh.diagnostics.problems import Cause, Problem, Ref, Severity, Subject
 from svcmesh.diagnostics.root_cause import arrange_problems
@@ -201,6 +205,7 @@ class Findings:
         explainer: Explainer,
         verdict: Callable[[str, ResultFilter], FailureCause],
         gather: Callable[[], Awaitable[Facts]],
+        failing_clients: Callable[[], Awaitable[Sequence[FailingClient]]] | None = None,
     ) -> None:
         """Create the list without gathering facts yet.
 
@@ -208,12 +213,15 @@ class Findings:
             explainer: Finds the problems of services and nodes.
             verdict: Returns why the named member was declared failed.
             gather: Collects all other facts. It can take seconds if servers do not respond.
+            failing_clients: Fetches the clients of failing services from a server.
         """
         self._explainer, self._verdict, self._gather = explainer, verdict, gather
         self._facts: Facts | None = None
         self._port_mismatches: Sequence[PortMismatch] = ()
         self._gathered_at = 0.0
-        self._renewing = SharedTasks[None, None]()
+        self._failing_clients = failing_clients
+        self._lookups, self._lookups_at = LookupFacts(), -inf
+        self._renewing = SharedTasks[str, None]()
 
     async def problems(
         self,
@@ -221,15 +229,27 @@ class Findings:
         *,
         age_s_max: float = STALE_S,
         is_token_unresolved: bool = False,
+        has_clients: bool = True,
     ) -> list[Problem]:
         """Return the problems that the caller is allowed to see, the most severe first.
 
         Cached facts are used if they are at most `age_s_max` old. `is_token_unresolved` means
-        that no server is available to resolve the caller's token.
+        that no server is available to resolve the caller's token. Without `has_clients`, the lookup
+        statistics are left out.
         """
-        facts = await self._latest(age_s_max)
+        lookups = LookupFacts()
+        if has_clients:
+            facts, lookups = await asyncio.gather(
+                self._latest(age_s_max), self._latest_lookups(age_s_max)
+            )
+        else:
+            facts = await self._latest(age_s_max)
         catalog = self._explainer.problems(self._verdict, result_filter, now_utc=facts.at_utc)
-        found = [as_backups(problem) for problem in await catalog.find()]
+        found = [
+            with_clients(as_backups(problem), lookups, result_filter)
+            for problem in await catalog.find()
+        ]
+        found += deregistered_problems(lookups, result_filter)
         found += port_problems(self._port_mismatches, result_filter)
         found += fallback_problems(facts.routing, result_filter)
         found += [
@@ -253,8 +273,11 @@ class Findings:
         return found
 
     async def all_problems(self, *, age_s_max: float = STALE_S) -> list[Problem]:
-        """Return all problems without ACL filtering, the most severe first."""
-        return await self.problems(ResultFilter(EVERYTHING), age_s_max=age_s_max)
+        """Return all problems without ACL filtering, the most severe first, for the metrics.
+
+        Clients are left out, because every agent would fetch them from a server for each scrape.
+        """
+        return await self.problems(ResultFilter(EVERYTHING), age_s_max=age_s_max, has_clients=False)
 
     @property
     def facts(self) -> Facts | None:
@@ -272,11 +295,24 @@ class Findings:
     async def _latest(self, age_s_max: float) -> Facts:
         age_s = asyncio.get_running_loop().time() - self._gathered_at
         if self._facts is None or age_s > min(FRESH_S, age_s_max):
-            renewing = self._renewing.get_or_start(None, self._renew)
+            renewing = self._renewing.get_or_start("facts", self._renew)
             if self._facts is None or age_s > age_s_max:
                 await asyncio.shield(renewing)
         assert self._facts is not None
         return self._facts
+
+    async def _latest_lookups(self, age_s_max: float) -> LookupFacts:
+        age_s = asyncio.get_running_loop().time() - self._lookups_at
+        if age_s > min(FRESH_S, age_s_max):
+            renewing = self._renewing.get_or_start("lookups", self._renew_lookups)
+            if age_s > age_s_max:
+                await asyncio.shield(renewing)
+        return self._lookups
+
+    async def _renew_lookups(self) -> None:
+        if self._failing_clients is not None:
+            self._lookups = LookupFacts.of(await self._failing_clients(), at_utc=time.time())
+        self._lookups_at = asyncio.get_running_loop().time()
 
     async def _renew(self) -> None:
         self._port_mismatches = await self._explainer.port_mismatches()

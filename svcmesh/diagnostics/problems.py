@@ -1,10 +1,12 @@
 """The `Problem` type and its text form. `root_cause.py` orders problems."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from enum import StrEnum
 from typing import Final, NamedTuple, TypedDict, Unpack
 
 from msgspec import Struct
+
+from svcmesh.lib.phrases import format_count, join_truncated
 
 
 class Severity(StrEnum):
@@ -109,6 +111,9 @@ class Problem(Struct, frozen=True):
     """The problem that caused this one (`root_cause.py`)."""
     repeats: bool = False
     """True if the previous problem in the list has the same reason, so both form one entry."""
+    clients: tuple[str, ...] = ()
+    """The first few nodes or addresses that have looked up the service since the problem began."""
+    client_count: int = 0
 
     @property
     def ref(self) -> Ref:
@@ -164,8 +169,16 @@ def format_problem(problem: Problem) -> str:
     if problem.more_causes:
         causes.append(f"and {problem.more_causes} more")
     text = f"{label}: {problem.text}" if label else problem.text
+    if problem.clients:
+        causes.append(format_clients(problem.clients, problem.client_count))
     text += f" ({'; '.join(causes)})" if causes else ""
     return f"{text}. {problem.advice}" if problem.advice else text
+
+
+def format_clients(names: Sequence[str], count: int) -> str:
+    """Describe the `count` clients that a problem affects, of which `names` are the first few."""
+    listed = join_truncated(names, len(names), count=count)
+    return f"looked up by {format_count(count, 'client')} since then: {listed}"
 
 
 def _format_cause(cause: Cause) -> str:

@@ -22,6 +22,7 @@ from svcmesh.cluster.wan.health import GetDcHealth
 from svcmesh.cluster.wan.summaries.listing import ListGlobalServices
 from svcmesh.cluster.wan.topology import ListPlaces
 from svcmesh.cluster.wan.wan_keys import KeyChange
+from svcmesh.diagnostics.lookups.messages import ListFailingClients, LookupReport
 from svcmesh.dns.remote_codec import LookupLocalService, LookupNode, LookupService
 from svcmesh.mesh.certificates import make_key, public_key
 from svcmesh.mesh.connection_reports import ConnectionReport
@@ -51,6 +52,8 @@ ADDED_AFTER_1_0 = {
     "dc.outcome",
     "dc.route",
     "dc.write",
+    "lookups.failing",
+    "lookups.report",
     "names.local",
 }
 """The methods that are not in the recording of 1.0.0."""
@@ -90,6 +93,8 @@ AUTHORIZED = [
     (KeyChange(KeyOperation.LIST, b"", 0, False), just("keyring", "", "read")),
     (KeyChange(KeyOperation.USE, b"key", 0, False), just("keyring", "", "write")),
     (ConnectionReport("n1", b""), NODE_WRITE),
+    (LookupReport("n1", 1, True, 0, b""), NODE_WRITE),
+    (ListFailingClients("n1"), NODE_WRITE),
     (PollMesh("n1", 1, 2), NODE_WRITE),
     (SignLeaf("web", b"key", False), just("service", "web", "write")),
     (cutover.BeginRollback(CutoverRequest("token"), 1), ACL_WRITE),

@@ -48,6 +48,7 @@ from svcmesh.diagnostics.doctor import DoctorReport, MemberStatusReport
 from svcmesh.diagnostics.failure_cause import FailureCause
 from svcmesh.diagnostics.findings import Facts, Findings
 from svcmesh.diagnostics.instances import Explainer
+from svcmesh.diagnostics.lookups.stats import LookupStats
 from svcmesh.diagnostics.preceding.finder import PrecedingChanges
 from svcmesh.errors import JoinError, JoinUnreachableError, UnknownMemberError
 from svcmesh.lib.disk.data_dir import DataDir
@@ -291,7 +292,12 @@ class FakeAgent:
         self.facts = Facts(node="n1")
         """Diagnostic facts set by the test. Store and consistency facts are added when gathered."""
         self.preceding = PrecedingChanges(self.view, self.changes)
-        self.findings = Findings(self.explainer, self.doctor.verdict, self._gather)
+        self.findings = Findings(
+            self.explainer,
+            self.doctor.verdict,
+            self._gather,
+            lambda: self.lookups.failing_clients(),
+        )
         self.coordinates = NodeCoordinates(self.view, moves=lambda: self.agent_coordinates.items())
         self.pool = FakePool()
         self.lan = FakeLan(self)
@@ -321,6 +327,17 @@ class FakeAgent:
             self.store,
             failover=None,
             acl=self.acl_resolver,
+        )
+        self.lookups = LookupStats(
+            lambda: self.config,
+            self.queries.engine,
+            self.readiness,
+            GroupCommitter(DataDir(None)),
+            Any,
+            servers=list,
+            act_as_agent=lambda: None,
+            is_paused=lambda: False,
+            rng=Random(),
         )
         self.remote = FakeRemote()
         self.router = local_router(self.view, lambda: self.config.dns.only_passing)

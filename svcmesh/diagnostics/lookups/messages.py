@@ -1,0 +1,50 @@
+"""The RPCs of the lookup statistics, from agents to servers."""
+
+from typing import Annotated, Final
+
+from msgspec import Meta, Struct
+
+from svcmesh.acl.rpc_methods import LenientNodeRpc
+from svcmesh.diagnostics.lookups.table import Text, Time
+
+FAILING_CLIENTS_MAX: Final = 10_000
+
+
+class LookupReport(LenientNodeRpc[bool], frozen=True):
+    """Reports an agent's rows to a server, or only that nothing has changed.
+
+    The response is False if the server lacks an earlier report and therefore needs all rows.
+    """
+
+    METHOD = "lookups.report"
+
+    number: int
+    """One more than in the previous report. An agent starts at a random number."""
+    is_complete: bool
+    """Whether the report has all rows, instead of those that changed since the previous one."""
+    now_utc: Time
+    """The agent's clock, from which the server converts the report's times to its own."""
+    packed: bytes
+    """A packed `Snapshot`. Empty if the agent has stopped recording and deleted its rows."""
+
+
+class FailingClient(Struct, frozen=True, array_like=True, gc=False):
+    """A client whose latest lookup was for a service that is down or was deregistered."""
+
+    service: Text
+    is_deregistered: bool
+    client: Text
+    node: str
+    """The client's node, or empty if it has none."""
+    agent: str
+    age_s: Annotated[int, Meta(ge=0)]
+    """The time since the lookup."""
+
+
+class ListFailingClients(LenientNodeRpc[list[FailingClient]], frozen=True):
+    """Asks a server for the most recent `FAILING_CLIENTS_MAX` failing clients, for diagnostics.
+
+    The calling agent filters them by the token of each request that it serves.
+    """
+
+    METHOD = "lookups.failing"

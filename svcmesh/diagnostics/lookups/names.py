@@ -1,0 +1,208 @@
+"""Interprets counted lookups: which name and service they were for, and with which result."""
+
+import re
+from collections.abc import Iterable, Mapping
+from itertools import chain, islice
+from typing import Final
+
+from dnsserver.config import DnsConfig
+from dnsserver.labels import label_text, split_labels
+from dnsserver.names import CONNECT, Name, QueryName, ServiceName, parse_name
+from dnsserver.records import NOERROR, NXDOMAIN, A
+from dnsserver.zones import Zones
+from svcmesh.catalog.readiness import Readiness
+from svcmesh.catalog.view.health import is_passing
+from svcmesh.catalog.view.view import CatalogView
+from svcmesh.diagnostics.lookups.counts import (
+    CONNECT_PATHS,
+    QUERY_PATH,
+    ROUTED,
+    SERVICE_PATHS,
+    UNCOUNTED,
+    Key,
+    Protocol,
+)
+from svcmesh.diagnostics.lookups.table import NAME_CHARS_MAX, Result, Row
+from svcmesh.net.http.messages import ApiError
+from svcmesh.net.http.routing import split_target
+from svcmesh.queries.definition import QueryError
+from svcmesh.queries.execution import QueryEngine, QueryNotFoundError
+from svcmesh.routing.evaluation import local_services
+
+INSTANCES_EXAMINED: Final = 256
+"""A service counts as down if this many of its instances include no passing one."""
+QUERY_SUFFIX: Final = ".query"
+_EXECUTE: Final = "/execute"
+_QUERY_ID: Final = re.compile(r"([0-9a-f]{8})(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+
+_LOOKUP_NAMES: Final = (ServiceName, QueryName)
+_DNS, _HTTP = Protocol.DNS, Protocol.HTTP
+_OK, _EMPTY, _UNKNOWN, _ERROR = Result.OK, Result.EMPTY, Result.UNKNOWN, Result.ERROR
+
+
+def printable(name: str) -> str:
+    """Return a name as rows store it: with unprintable characters escaped, and of bounded size."""
+    if not name.isprintable():
+        name = "".join(c if c.isprintable() else ascii(c)[1:-1] for c in name[:NAME_CHARS_MAX])
+    return name[:NAME_CHARS_MAX]
+
+
+def _client_text(address: str) -> str:
+    """Return a client's address as rows store it: empty for a loopback address."""
+    return "" if address == "::1" or address.startswith("127.") else address
+
+
+def is_down(view: CatalogView, service: str) -> bool:
+    """Return whether a service is registered but has no passing instance."""
+    rows = view.service_rows(service)
+    return bool(rows) and not any(map(is_passing, islice(rows, INSTANCES_EXAMINED)))
+
+
+class LookupNames:
+    """Converts the keys of `LookupCounts` to rows, according to the current catalog."""
+
+    def __init__(self, engine: QueryEngine, readiness: Readiness, dns: DnsConfig) -> None:
+        self._engine, self._view, self._readiness = engine, engine.view, readiness
+        self._zones = Zones(dns)
+        self.service_suffixes = self._zones.by_service_suffix
+        self._datacenter = engine.view.datacenter.lower()
+
+    def is_registered(self, row: Row) -> bool:
+        """Return whether a row is about a local service that is registered or has a policy."""
+        service = row.service
+        return not row.is_remote and (
+            bool(self._view.service_rows(service)) or service in self._view.routing.services
+        )
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether the catalog is in sync, so that keys can be interpreted."""
+        return self._readiness.is_ready
+
+    def all(self) -> Iterable[str]:
+        """Return the names of the services that are registered or have a routing policy."""
+        return chain(self._view.service_tags(), self._view.routing.services)
+
+    def row(self, key: Key, count: int, now_utc: int) -> Row | None:
+        """Return the row for `count` lookups of `key`, or None if `key` is not a lookup."""
+        protocol, subject, client, rcode = key
+        name: Name | None
+        follows_policy = True
+        if isinstance(subject, bytes):
+            name = self._parse_dns(subject)
+        elif isinstance(subject, str):
+            name, follows_policy = _parse_http(subject)
+        else:
+            name = subject
+        if not isinstance(name, _LOOKUP_NAMES):
+            return None
+        is_remote = name.datacenter is not None and name.datacenter != self._datacenter
+        policy, tag = None, None
+        if isinstance(name, QueryName):
+            text, group = self._query(name, is_remote=is_remote)
+            is_suffix = not (group or is_remote)
+        else:
+            text, group, tag = _service_text(name, is_remote=is_remote), name.service, name.tag
+            is_suffix = group[:1] == "_" and tag is None
+            if follows_policy and name.datacenter is None:
+                policy = self._view.routing.find(group, tag)
+        service, rows = group.removeprefix(CONNECT), self._view.service_rows
+        is_registered = policy is not None or (not is_remote and bool(rows(service) or rows(group)))
+        # An HTTP request is counted before its response is known.
+        is_answered = rcode == NOERROR and protocol is not _HTTP
+        if is_suffix and is_answered and not is_registered:
+            # `_tcp.service` and the end of a dotted query name exist only as parts of longer names.
+            return None
+        if is_answered or (protocol is _HTTP and (is_registered or is_remote)):
+            result = _OK
+        else:
+            result = self._failure(rcode, is_registered=is_registered)
+        has_existed = is_answered or policy is not None
+        if is_registered and not has_existed:
+            has_existed = tag is None or tag in self._view.folded_tags(service)
+        if policy is not None:
+            services = service, *local_services(policy, self._datacenter)
+            hides_outage = any(is_down(self._view, one) for one in services)
+        else:
+            hides_outage = protocol is _HTTP and is_registered and is_down(self._view, service)
+        return Row(
+            name=printable(text),
+            client=_client_text(client),
+            protocol=protocol,
+            service=printable(service),
+            is_remote=is_remote,
+            has_existed=has_existed,
+            result=result,
+            is_down=hides_outage,
+            count=count,
+            failed=0 if result is _OK else count,
+            first_utc=now_utc,
+            last_utc=now_utc,
+        )
+
+    def _failure(self, rcode: int, *, is_registered: bool) -> Result:
+        """Return the result of a lookup that found no instance."""
+        if rcode not in (NOERROR, NXDOMAIN):
+            return _ERROR
+        if is_registered:
+            return _EMPTY
+        return _ERROR if self._readiness.is_partial else _UNKNOWN
+
+    def _parse_dns(self, name: bytes) -> Name | None:
+        end = 1 + name[0]
+        if name[end:] in self.service_suffixes:
+            return ServiceName(label_text(name[1:end]), None, None)
+        labels = split_labels(name)
+        zone = self._zones.find(labels)
+        return None if zone is None else parse_name(labels[: -len(zone.labels)], A)
+
+    def _query(self, name: QueryName, *, is_remote: bool) -> tuple[str, str]:
+        """Return the name to show for a prepared query, and its service or "" if it is unknown."""
+        text, service = name.query, ""
+        if not is_remote:
+            try:
+                query, found = self._engine.resolve(text)
+            except (QueryNotFoundError, QueryError):
+                pass
+            else:
+                service = query.service.lower()
+                if not found.is_template:
+                    text = query.name.lower() or text
+        # The ID of a query is a secret: it allows executing the query with its stored token.
+        text = _QUERY_ID.sub(r"\1", text) + QUERY_SUFFIX
+        return f"{text}.{name.datacenter}" if is_remote else text, _QUERY_ID.sub(r"\1", service)
+
+
+def _service_text(name: ServiceName, *, is_remote: bool) -> str:
+    """Format a service name as an xDS target, such as `replica.db` or `db.service.dc2`."""
+    if name.service.startswith(CONNECT):
+        text = f"{name.service.removeprefix(CONNECT)}.connect"
+        return f"{text}.{name.datacenter}" if is_remote else text
+    text = name.service if name.tag is None else f"{name.tag}.{name.service}"
+    return f"{text}.service.{name.datacenter}" if is_remote else text
+
+
+def _parse_http(target: str) -> tuple[ServiceName | QueryName | None, bool]:
+    """Return the name that a GET request looks up, or None, and whether it follows policies."""
+    try:
+        path, _, params = split_target(target)
+    except ApiError:
+        return None, False
+    return None if UNCOUNTED in params else _http_name(path, params), ROUTED in params
+
+
+def _http_name(path: str, params: Mapping[str, list[str]]) -> ServiceName | QueryName | None:
+    datacenter = params["dc"][0].lower() or None if "dc" in params else None
+    if path.startswith(QUERY_PATH):
+        name = path.removeprefix(QUERY_PATH)
+        is_execution = name.endswith(_EXECUTE)
+        return QueryName(name.removesuffix(_EXECUTE).lower(), datacenter) if is_execution else None
+    is_connect = path.startswith(CONNECT_PATHS)
+    if not (is_connect or path.startswith(SERVICE_PATHS)):
+        return None
+    if not (service := path.split("/", 4)[4].lower()):
+        return None
+    if is_connect:
+        return ServiceName(CONNECT + service, None, datacenter)
+    tags = params.get("tag", ())
+    return ServiceName(service, tags[0].lower() or None if len(tags) == 1 else None, datacenter)

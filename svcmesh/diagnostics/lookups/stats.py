@@ -1,0 +1,205 @@
+"""Runs an agent's lookup statistics: records them every second, saves them and reports them."""
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from math import inf
+from random import Random
+from typing import TYPE_CHECKING, Final
+
+from svcmesh.catalog.readiness import Readiness
+from svcmesh.config import AgentConfig
+from svcmesh.diagnostics.lookups.messages import FailingClient, ListFailingClients
+from svcmesh.diagnostics.lookups.names import LookupNames
+from svcmesh.diagnostics.lookups.recorder import LookupRecorder
+from svcmesh.diagnostics.lookups.reporter import LookupReporter
+from svcmesh.diagnostics.lookups.table import Snapshot
+from svcmesh.errors import DecodeError, StorageError, SvcmeshError
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.lib.loop.tasks import SharedTasks, cancel_and_wait
+from svcmesh.lib.loop.ticks import next_tick
+from svcmesh.lib.loop.time_slicing import run_sliced
+from svcmesh.net.rpc import Address, RpcMethods, RpcPool
+from svcmesh.queries.execution import QueryEngine
+
+if TYPE_CHECKING:
+    from svcmesh.diagnostics.lookups.serving import LookupServer
+
+logger = logging.getLogger("agent.lookups")
+
+FILE: Final = "lookups"
+RECORD_S: Final = 1.0
+SAVE_S: Final = 60.0
+CLOCK_STEP_S: Final = 60.0
+"""If the wall clock jumps by this much, the rows' times are moved with it."""
+LAST_REPORT_S: Final = 0.5
+"""How long shutdown waits for the servers to accept new rows."""
+FAILING_TIMEOUT_S: Final = 1.0
+ID_BITS: Final = 31
+
+
+class LookupStats:
+    """The lookup statistics of one agent. The DNS, HTTP and xDS servers feed `counts`."""
+
+    def __init__(
+        self,
+        config: Callable[[], AgentConfig],
+        engine: QueryEngine,
+        readiness: Readiness,
+        disk: GroupCommitter,
+        calls: RpcPool,
+        *,
+        servers: Callable[[], Sequence[Address]],
+        act_as_agent: Callable[[], None],
+        is_paused: Callable[[], bool],
+        rng: Random,
+        wall_clock: Callable[[], float] = time.time,
+    ) -> None:
+        """Load the rows of earlier runs, and start counting. Blocks on disk I/O.
+
+        Args:
+            config: Returns the current configuration.
+            engine: Provides the catalog and resolves prepared queries.
+            readiness: Lookups are not interpreted until the catalog is in sync.
+            disk: Stores the rows.
+            calls: The RPC client.
+            servers: Returns the other live servers that accept reports.
+            act_as_agent: Makes the current task's RPCs use the agent token.
+            is_paused: Returns True while Consul servers hold the catalog. Nothing is recorded then.
+            rng: Chooses identifiers, and the server to query.
+            wall_clock: Returns Unix time.
+        """
+        self._config, self._readiness, self._disk, self._calls = config, readiness, disk, calls
+        self._servers, self._act_as_agent, self._is_paused = servers, act_as_agent, is_paused
+        self._rng, self._wall_clock = rng, wall_clock
+        name = self._node_name = config().node_name
+        self._recorder = LookupRecorder(
+            LookupNames(engine, readiness, config().dns_server_config())
+        )
+        self.counts = self._recorder.counts
+        self._reporter = LookupReporter(
+            self._recorder,
+            calls,
+            servers,
+            node_name=name,
+            first_number=rng.getrandbits(ID_BITS),
+            wall_clock=wall_clock,
+        )
+        self.server: LookupServer | None = None
+        """Answers queries about the whole datacenter. None on a client agent."""
+        if config().server:
+            # Imported lazily: only servers need it.
+            from svcmesh.diagnostics.lookups import serving
+
+            self.server = serving.LookupServer(
+                self._recorder, engine, node_name=name, wall_clock=wall_clock
+            )
+        self._tasks = SharedTasks[str, None]()
+        self._saved_at = -inf
+        self._clock_offset_s: float | None = None
+        self._saved_version = self._load()
+        self._apply_setting()
+
+    @property
+    def methods(self) -> RpcMethods:
+        return {} if self.server is None else self.server.methods
+
+    async def run(self) -> None:
+        """Record, save and report the lookups until canceled."""
+        clock = asyncio.get_running_loop().time
+        while True:
+            await next_tick(RECORD_S)
+            # Rounded, so that the jitter of the timer cannot delay a report by a whole tick.
+            now = round(clock() / RECORD_S) * RECORD_S
+            self._follow_clock_step(now)
+            self._apply_setting()
+            if self._readiness.is_ready:
+                await run_sliced(self._recorder.record(now_utc=round(self._wall_clock())))
+            # Separate tasks, so that a slow server or disk does not delay the recording.
+            if "report" not in self._tasks and self._reporter.is_due(now):
+                self._tasks.get_or_start("report", partial(self._report, now))
+            is_due = now - self._saved_at >= SAVE_S or not self.counts.is_enabled
+            if is_due and self._saved_version != self._recorder.version:
+                self._saved_at = now
+                self._tasks.get_or_start("save", self._save)
+
+    async def close(self) -> None:
+        """Save the rows, and try briefly to report the new ones."""
+        await cancel_and_wait(self._tasks.values())
+        if self.server is not None:
+            await self.server.close()
+        await run_sliced(self._recorder.record(now_utc=round(self._wall_clock())))
+        if self._saved_version != self._recorder.version:
+            await self._save()
+        if self._reporter.has_news:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(LAST_REPORT_S):
+                    await asyncio.create_task(self._report(asyncio.get_running_loop().time()))
+
+    async def failing_clients(self) -> Sequence[FailingClient]:
+        """Return the clients of services that are down or deregistered, unfiltered by ACLs.
+
+        The result is empty if no server responds. This sets the current task's ACL token.
+        """
+        if self.server is not None:
+            return await self.server.failing_clients()
+        if not (servers := self._servers()) or self._is_paused():
+            return ()
+        self._act_as_agent()
+        request = ListFailingClients(self._node_name)
+        try:
+            server = self._rng.choice(servers)
+            return await self._calls.call(server, request, timeout_s=FAILING_TIMEOUT_S)
+        except SvcmeshError as error:
+            logger.debug("failed to fetch the clients of failing services: %s", error)
+            return ()
+
+    def _load(self) -> int:
+        """Load the saved rows. Return the version of the recorder that matches the file."""
+        try:
+            if (packed := self._disk.data_dir.load(FILE, bytes)) is None:
+                return self._recorder.version
+            snapshot = Snapshot.unpack_untrusted(packed)
+        except (DecodeError, StorageError) as error:
+            logger.warning("ignoring the file %s in the data directory: %s", FILE, error)
+            return -1
+        snapshot.shift(0, now_utc=round(self._wall_clock()))
+        self._recorder.start(snapshot)
+        self._reporter.assume_reported(snapshot.table_id)
+        return self._recorder.version
+
+    def _apply_setting(self) -> None:
+        """Start or stop recording, according to `disable_lookup_stats`."""
+        is_wanted = not (self._config().disable_lookup_stats or self._is_paused())
+        if is_wanted and not self.counts.is_enabled:
+            table_id = self._rng.getrandbits(ID_BITS)
+            self._recorder.start(Snapshot(table_id, round(self._wall_clock()), []))
+        elif self.counts.is_enabled and not is_wanted:
+            self._recorder.stop()
+
+    def _follow_clock_step(self, now: float) -> None:
+        """Keep the ages of the rows if the wall clock was set, so that they do not expire early."""
+        now_utc = self._wall_clock()
+        before_s, self._clock_offset_s = self._clock_offset_s, now_utc - now
+        step_s = 0.0 if before_s is None else now_utc - now - before_s
+        if abs(step_s) >= CLOCK_STEP_S and self.counts.is_enabled:
+            snapshot = self._recorder.snapshot()
+            snapshot.shift(round(step_s), now_utc=round(now_utc))
+            self._recorder.start(snapshot)
+
+    async def _report(self, now: float) -> None:
+        self._act_as_agent()
+        await self._reporter.report(now)
+
+    async def _save(self) -> None:
+        version = self._recorder.version
+        packed = self._recorder.snapshot().pack() if self.counts.is_enabled else None
+        try:
+            await self._disk.commit({FILE: packed})
+        except StorageError as error:
+            logger.debug("failed to save the lookup statistics: %s", error)
+        else:
+            self._saved_version = version

@@ -1,0 +1,85 @@
+"""`/v1/lookups`, and the counting of HTTP requests."""
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from gossip.serf.events import MemberStatus
+from svcmesh.catalog.records import NodeRecord
+from svcmesh.catalog.replica.changes import ExternalNode
+from tests.dnsserver.fakes import wire_name
+from tests.svcmesh.api.client import serving, waiting
+from tests.svcmesh.api.fakes import FakeAgent, member
+from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls, call_as
+from tests.svcmesh.diagnostics.lookups.cluster import register
+
+
+async def test_cached_and_blocking_requests_count_once_each() -> None:
+    agent = FakeAgent()
+    register(agent, "db")
+    async with serving(agent) as client:
+        for _ in range(5):
+            await client.get("/v1/health/service/db")
+        blocked = await waiting(client, "/v1/health/service/db")
+        register(agent, "db", "changed")
+        await asyncio.wait_for(blocked, 30)
+        await agent.lookups.close()
+        (row,) = (await client.get("/v1/lookups")).json["Lookups"]
+    assert row.pop("First") == row.pop("Last")
+    assert row == {
+        "Service": "db", "Name": "db", "Client": "", "Node": "n1", "Agent": "n1",
+        "Protocol": "http", "Count": 7, "Failed": 0, "Result": "ok",
+    }  # fmt: skip
+
+
+async def test_live_and_failed_agents_without_a_report_are_listed() -> None:
+    agent = FakeAgent()
+    agent.table += [
+        member("old", role="node"),
+        member("failed", MemberStatus.FAILED, role="consul"),
+        member("left", MemberStatus.LEFT, role="node"),
+        member("plain-serf"),
+    ]
+    async with serving(agent) as client:
+        assert (await client.get("/v1/lookups")).json["NoReport"] == ["failed", "old"]
+
+
+@pytest.mark.parametrize(
+    ("since", "status"),
+    [("7d", 200), ("90m", 200), ("8d", 400), ("0s", 400), ("-1h", 400), ("", 400), ("soon", 400)],
+)
+async def test_since_must_be_a_duration_of_up_to_seven_days(since: str, status: int) -> None:
+    async with serving(FakeAgent()) as client:
+        assert (await client.get(f"/v1/lookups?since={since}")).status == status
+
+
+async def test_acls_hide_rows_without_making_their_service_unused() -> None:
+    services = "service:r:Billing service:r:idle"
+    tokens = {
+        "all": "service:r:* node:r:*",
+        "client": f"{services} node:r:n1 node:r:app",
+        "no-client": f"{services} node:r:n1",
+        "no-agent": f"{services} node:r:app",
+        "no-service": "node:r:*",
+    }
+    agent = agent_with_acls(Tokens(tokens))
+    agent.table.append(member("old", role="node"))
+    for name in ("Billing", "idle", "secret"):
+        register(agent, name)
+    agent.change(ExternalNode("app"), NodeRecord(name="app", address="10.7.0.7", datacenter="dc1"))
+    agent.lookups.counts.count_dns(wire_name("billing.service.consul"), 0, "10.7.0.7", None)
+    await agent.lookups.close()
+    async with serving(agent) as client:
+
+        async def seen(token: str) -> tuple[Any, ...]:
+            found = (await call_as(client, token, "GET", "/v1/lookups")).json
+            return [row["Node"] for row in found["Lookups"]], found["Unused"], found["NoReport"]
+
+        assert {token: await seen(token) for token in tokens} == {
+            "all": (["app"], ["idle", "secret"], ["old"]),
+            "client": (["app"], ["idle"], []),
+            "no-client": ([], ["idle"], []),
+            "no-agent": ([], ["idle"], []),
+            "no-service": ([], [], ["old"]),
+        }

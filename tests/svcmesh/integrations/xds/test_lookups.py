@@ -1,0 +1,38 @@
+"""xDS subscriptions count as lookups."""
+
+from asyncio import sleep
+
+from dnsserver.names import ServiceName
+from dnsserver.records import NOERROR, NXDOMAIN
+from svcmesh.integrations.xds.endpoints import ServiceEndpoints, Subscription
+from svcmesh.integrations.xds.instances import Instances
+from tests.svcmesh.api.fakes import FakeAgent
+from tests.svcmesh.diagnostics.lookups.cluster import register
+from tests.virtual import run
+
+
+def test_subscription_counts_at_its_start_and_once_a_minute_while_it_lasts() -> None:
+    def first(_: Subscription) -> None: ...
+
+    def second(_: Subscription) -> None: ...
+
+    async def scenario() -> None:
+        agent, counted, db = FakeAgent(), list[object](), ServiceName("db", None, None)
+        register(agent, "db")
+        instances = Instances(agent.config, agent.view, None, agent.readiness, agent.queries)
+        subject = ServiceEndpoints(
+            agent.config, agent.view, instances, lambda *lookup: counted.append(lookup)
+        )
+        followed = subject.follow("db", first, client="10.7.0.1")
+        assert followed is not None
+        await sleep(1)
+        subject.follow("db", second, client="10.7.0.2")
+        assert counted == [(db, NOERROR, "10.7.0.1"), (db, NOERROR, "10.7.0.2")]
+        counted.clear()
+        subject.unsubscribe(followed, first)
+        register(agent, "db", status="critical")
+        await sleep(130)
+        assert counted == [(db, NXDOMAIN, "10.7.0.2")] * 2
+        await subject.close()
+
+    run(scenario())
