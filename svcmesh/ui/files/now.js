@@ -26,7 +26,7 @@ const withDefaults = memoize((overview) => ({
   ...{ Datacenters: [], Each: [], Single: [], SingleCount: 0 },
   ...overview,
   Problems: overview.Problems.map((one) => ({
-    ...{ About: {}, Before: [], BeforeCount: 0, ...one },
+    ...{ About: {}, Before: [], BeforeCount: 0, Clients: [], ...one },
     Causes: one.Causes.map((cause) => ({ Count: 1, Names: [], ...cause })),
   })),
 }));
@@ -236,7 +236,7 @@ function list(context, overview, shown) {
     { "aria-label": "Problems, root cause first", onpointerenter: hold.begin, onpointerleave: hold.end },
     shown.map((entry) => {
       const { one, then } = entry;
-      const isBrief = lines > FULL_LINES && !then.length && one.Causes.length < 2 && !one.Advice;
+      const isBrief = lines > FULL_LINES && !then.length && one.Causes.length < 2 && !one.Advice && !one.Clients.length;
       lines += linesOf(entry);
       return problem(context, entry, overview.RemembersSince, isBrief);
     }),
@@ -329,9 +329,28 @@ function details(dc, entry) {
   const link = (name) => h("a", { href: to(dc, "services", [name]) }, name);
   return [
     causes(dc, entry),
+    affectedClients(dc, entry),
     services.length ? h("p.about", "Runs ", some(services, link)) : null,
     advice ? h("p.advice", withCode(advice)) : null,
   ];
+}
+
+const CLIENT_LINES_MAX = 5;
+
+/** Render the clients that have looked up each service of an entry since its problem began. */
+function affectedClients(dc, { all }) {
+  return all
+    .filter((one) => one.Clients.length)
+    .slice(0, CLIENT_LINES_MAX)
+    .map(({ Name: name, Clients: names, ClientCount: total }) =>
+      h(
+        "p.about.affected",
+        all.length > 1 ? `${name}: looked up by ` : "Looked up by ",
+        h("a", { href: to(dc, "services", [name]) }, count(total, "client")),
+        ` since then: ${names.join(", ")}`,
+        total > names.length ? ` and ${total - names.length} more` : null,
+      ),
+    );
 }
 
 /** Render the runbook, dashboard and team that all problems of an entry share. */

@@ -2,6 +2,7 @@
 
 import { path } from "./api.js";
 import { latest } from "./changes.js";
+import { clients } from "./clients.js";
 import { h } from "./dom.js";
 import { lastHour } from "./hours.js";
 import { byText, chooser, list, memoize } from "./list.js";
@@ -31,7 +32,11 @@ export const title = name;
 export function sources(context) {
   const { params } = context;
   return {
-    instances: { at: path`/v1/health/service/${name(context)}`, params, wait: true },
+    instances: {
+      at: path`/v1/health/service/${name(context)}`,
+      params: { ...params, uncounted: true }, // Looking at a service does not make it used.
+      wait: true,
+    },
     overview: { at: "/v1/agent/overview", params, or: null, everyMs: REFRESH_MS },
     changes: { at: "/v1/agent/changes", params: { ...params, service: name(context) }, or: [] },
     everywhere: { at: "/v1/catalog/services", params: { global: true }, or: [] },
@@ -154,6 +159,7 @@ export function view(context, { instances, overview, changes, everywhere }) {
           ],
         })),
         all.length ? null : emptyMessage(context, "There are no instances"),
+        clients(context, service),
       ),
       latest(dc, changes),
     ),
