@@ -32,6 +32,8 @@ class SyncPhase(IntEnum):
     """Just started; has only its own records and those received so far."""
     MEETING = 2
     """Was serving without peers, and is now syncing with the first one it found."""
+    PARTIAL = 3
+    """Lacks the records of a peer that failed during the first sync. 1.0.0 reads it as `READY`."""
 
     @classmethod
     def _missing_(cls, _: object) -> "SyncPhase":

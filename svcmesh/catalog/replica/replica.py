@@ -151,7 +151,7 @@ class Replica:
         self._sync = SyncState(
             config,
             peers=lambda: self._bindings.peers,
-            has_records=lambda peer: self._state.own.log(self._bindings.node_id(peer)) is not None,
+            epoch_of=self._epoch_of,
             expects_peers=expects_peers,
             known=(peer for peer in known if peer != name),
             now=now,
@@ -412,6 +412,10 @@ class Replica:
         self._sync.forget(name)
         self._follow_up(now=now)
         return self._take_effects()
+
+    def _epoch_of(self, peer: str) -> int | None:
+        log = self._state.own.log(self._bindings.node_id(peer))
+        return None if log is None else log.origin.epoch
 
     def _update_tree(self, name: str, *, is_older: bool = False) -> None:
         self._older_peers.discard(name)

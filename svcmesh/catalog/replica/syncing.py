@@ -9,7 +9,8 @@
 
 A timeout never completes the first sync. While gossip lists an alive peer that may have records
 which this agent lacks, the agent stays not ready. If all such peers fail, it serves what it has as
-a *partial* catalog. Only an agent whose catalog was complete before stops waiting after a timeout.
+a *partial* catalog, and so does an agent that then syncs with it. Only an agent whose catalog was
+complete before stops waiting after a timeout.
 
 Agents that start together must not wait for each other, so each reports its sync phase. Agreement
 with peers that are not ready is enough once all peers have been compared, including those known
@@ -37,7 +38,7 @@ class SyncState:
         config: ReplicaConfig,
         *,
         peers: Callable[[], Sequence[str]],
-        has_records: Callable[[str], bool],
+        epoch_of: Callable[[str], int | None],
         expects_peers: bool,
         known: Iterable[str],
         now: float,
@@ -47,7 +48,7 @@ class SyncState:
         Args:
             config: The timeouts.
             peers: Returns the names of the alive peers.
-            has_records: Returns whether any record of an alive peer's own node has arrived.
+            epoch_of: Returns an alive peer's run number, or None until its own records arrive.
             expects_peers: Whether there is a cluster to sync with.
             known: Names of the peers known before the last restart.
             now: Monotonic seconds.
@@ -56,7 +57,7 @@ class SyncState:
         self.is_alone = False
         """Whether peers are expected but none has been heard from recently."""
         self._config, self._peers, self._expects_peers = config, peers, expects_peers
-        self._has_records = has_records
+        self._epoch_of = epoch_of
         self._has_served = self.is_ready
         self._needs_sync = expects_peers
         """Whether the catalog may lack records that the cluster had before this agent joined."""
@@ -75,6 +76,13 @@ class SyncState:
 
         They have reported that they are ready, or have not replied to a comparison.
         """
+        self._partial_peers: dict[str, int | None] = {}
+        """The run number of each peer that had a partial catalog when this agent synced with it.
+
+        These runs were partial before this agent, so none of them waits for this agent in turn.
+        """
+        self._has_served_partial = False
+        """Whether the agent has ever become ready while still waiting for a peer's records."""
         self._asked: set[str] = set()
         """Peers with which a comparison was started during this sync."""
         self._buckets: set[int] = set()
@@ -90,12 +98,18 @@ class SyncState:
         """The sync phase that this agent reports to its peers."""
         if self.is_ready and not self.is_partial:
             return SyncPhase.READY
+        if self._has_served_partial and self._awaits_records:
+            return SyncPhase.PARTIAL
         return SyncPhase.MEETING if self._has_served else SyncPhase.STARTING
 
     @property
     def is_partial(self) -> bool:
         """Whether the agent serves a catalog that it could not finish syncing."""
         return self.is_ready and self._needs_sync and self._knows_of_peers
+
+    @property
+    def _awaits_records(self) -> bool:
+        return bool(self._sources or self._partial_peers)
 
     @property
     def is_syncing(self) -> bool:
@@ -141,6 +155,7 @@ class SyncState:
         if any_more or not self._has_peers:
             self._has_peers = self._expects_peers = self.is_alone = self._needs_sync = False
             self._sources.clear()
+            self._partial_peers.clear()
             self._become_ready()
 
     def meet(self, peer: str, *, now: float) -> None:
@@ -151,9 +166,10 @@ class SyncState:
 
     def forget(self, peer: str) -> None:
         """Stop waiting for the records of a peer that has left or was removed."""
-        if peer in self._sources:
-            self._sources.remove(peer)
-            if self.is_ready and not (self.is_alone or self._sources):
+        if peer in self._sources or peer in self._partial_peers:
+            self._sources.discard(peer)
+            self._partial_peers.pop(peer, None)
+            if self.is_ready and not (self.is_alone or self._awaits_records):
                 self._complete()
 
     def note_contact(self, *, now: float) -> bool:
@@ -190,6 +206,8 @@ class SyncState:
         """
         if self.is_ready:
             return
+        if phase is SyncPhase.PARTIAL and not self._has_synced:
+            self._needs_sync = True
         if phase is SyncPhase.READY and not self._has_synced:
             self._needs_sync = True
             self._sources.add(peer)
@@ -222,8 +240,13 @@ class SyncState:
         if phase is SyncPhase.READY:
             self._complete()
             return
-        # The peer is not ready, so it does not have the complete catalog, even if it once had.
-        self.forget(peer)
+        if phase is SyncPhase.PARTIAL and self._depends_on(peer):
+            self._needs_sync = True
+            self._sources.discard(peer)
+            self._partial_peers[peer] = self._epoch_of(peer)
+        else:
+            # The peer is not ready, so it does not have the complete catalog, even if it once had.
+            self.forget(peer)
         if self.is_ready:
             return
         if not self._compared:
@@ -231,6 +254,12 @@ class SyncState:
         self._compared.add(peer)
         if not self._missing and self._compared.issuperset(self._peers()):
             self._settle()
+
+    def _depends_on(self, partial_peer: str) -> bool:
+        """Return whether this catalog counts as partial for as long as that peer's does."""
+        if partial_peer in self._partial_peers:
+            return self._partial_peers[partial_peer] == self._epoch_of(partial_peer)
+        return not (self.is_ready or self._has_synced or self._has_served_partial)
 
     def next_peer(self, rng: Random, *, now: float) -> str | None:
         """Return a random peer that the sync still depends on, or None if any peer will do."""
@@ -268,12 +297,12 @@ class SyncState:
             peer
             for peer in self._peers()
             if peer not in self._compared
-            and (peer in self._asked or peer in self._sources or not self._has_records(peer))
+            and (peer in self._asked or peer in self._sources or self._epoch_of(peer) is None)
         ]
 
     def _settle(self) -> None:
         """Become ready because the alive peers, none of which is ready, have nothing more."""
-        if self._sources:
+        if self._awaits_records:
             self._become_ready()
         else:
             self._complete()
@@ -282,6 +311,7 @@ class SyncState:
         if not self._is_shut_out:
             self._needs_sync, self._has_synced = False, True
             self._sources.clear()
+            self._partial_peers.clear()
             self._become_ready()
 
     def _become_ready(self, *, is_silent: bool = False) -> None:
@@ -290,6 +320,7 @@ class SyncState:
         if is_silent:
             self._has_peers, self.is_alone = False, self._expects_peers
         self.is_ready = self._has_served = True
+        self._has_served_partial |= self._awaits_records
         self._silence_check_at = self.heard_at + self._config.silent_s if self._has_peers else inf
         self._forget_comparisons()
 

@@ -95,6 +95,45 @@ def test_catalog_is_partial_if_a_peer_fails_without_having_replied() -> None:
     assert not any(agent.is_partial for agent in agents)
 
 
+def partial_after_a_crash() -> tuple[Cluster, Agent, Agent]:
+    """Return a cluster, its crashed agent, and an agent that has half of that agent's records."""
+    cluster, old = established()
+    first = cluster.start("first")
+    run_until_midway(cluster, first)
+    cluster.crash(old)
+    cluster.run(20.0)
+    assert first.is_partial
+    return cluster, old, first
+
+
+@pytest.mark.parametrize("expects_peers", [False, True])
+@pytest.mark.parametrize("count", [1, 3])
+def test_agents_that_sync_with_a_partial_agent_are_partial_until_its_peer_is_removed(
+    count: int, expects_peers: bool
+) -> None:
+    cluster, old, _ = partial_after_a_crash()
+    for round_ in range(2):
+        for number in range(count):
+            cluster.start(f"new{round_}-{number}", expects_peers=expects_peers)
+        cluster.run(20.0)
+        assert all(agent.is_ready and agent.is_partial for agent in cluster.running)
+    cluster.reap(old)
+    cluster.run_until(lambda: not any(a.is_partial for a in cluster.running), limit_s=30.0)
+
+
+@pytest.mark.parametrize("event", ["leave", "restart"])
+def test_agents_do_not_wait_for_each_other_once_the_first_partial_agent_is_gone(event: str) -> None:
+    cluster, old, first = partial_after_a_crash()
+    for name in ("second", "third"):
+        cluster.start(name)
+        cluster.run(10.0)
+    getattr(cluster, event)(first)
+    cluster.reap(old)
+    cluster.run_until(
+        lambda: all(a.is_ready and not a.is_partial for a in cluster.running), limit_s=30.0
+    )
+
+
 def test_sync_continues_with_another_peer_if_one_fails_midway() -> None:
     cluster, old = established()
     run_until_synced(cluster, cluster.start("second"))
@@ -164,7 +203,7 @@ def test_peer_whose_records_have_not_arrived_is_asked_before_the_sync_ends() -> 
     sync = SyncState(
         ReplicaConfig(),
         peers=lambda: ["starting", "unheard"],
-        has_records=lambda peer: peer == "starting",
+        epoch_of={"starting": 1}.get,
         expects_peers=True,
         known=(),
         now=0.0,
@@ -174,3 +213,25 @@ def test_peer_whose_records_have_not_arrived_is_asked_before_the_sync_ends() -> 
     sync.handle_timer(now=60.0)
     assert not sync.is_ready
     assert "unheard" in {sync.next_peer(Random(seed), now=60.0) for seed in range(20)}
+
+
+def test_partial_agent_does_not_wait_for_a_peer_that_became_partial_later() -> None:
+    peers = ["old"]
+    sync = SyncState(
+        ReplicaConfig(),
+        peers=lambda: peers,
+        epoch_of=lambda _: 1,
+        expects_peers=True,
+        known=(),
+        now=0.0,
+    )
+    sync.meet("old", now=0.0)
+    sync.note_asked("old")
+    peers.clear()
+    sync.handle_timer(now=60.0)
+    peers.append("new")
+    sync.meet("new", now=61.0)
+    sync.note_agreement("new", SyncPhase.PARTIAL, now=62.0)
+    phase_before = sync.phase
+    sync.forget("old")
+    assert (phase_before, sync.phase) == (SyncPhase.PARTIAL, SyncPhase.READY)
