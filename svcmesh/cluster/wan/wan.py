@@ -95,10 +95,8 @@ class WanPool:
         self._unreached = {_datacenter_of(peer.name) for peer in state.known_peers}
         """The datacenters that the previous run knew, and that gossip has not reported yet."""
         self._unreached.discard(config.datacenter)
-        self._knew_others = bool(self._unreached)
-        """Whether the previous run knew a server of another datacenter."""
-        self._expects_others = self._knew_others or bool(
-            config.start_join_wan or config.retry_join_wan
+        self._expects_others = bool(
+            self._unreached or config.start_join_wan or config.retry_join_wan
         )
         self._has_seen_others = False
         self.name: Final = wan_name(config.node_name, config.datacenter)
@@ -206,9 +204,11 @@ class WanPool:
     @property
     def knows_datacenters(self) -> bool:
         """False while this server expects other datacenters, but has not reached any yet."""
+        if self._has_seen_others:
+            return True
+        self._update_unreached()
         is_starting = asyncio.get_running_loop().time() < self._discovery_until
-        is_waiting = is_starting or self._knew_others or self.joiner.failure is not None
-        return self._has_seen_others or not is_waiting
+        return not (is_starting or self._unreached or self.joiner.failure is not None)
 
     def datacenters(self) -> list[str]:
         """Return all datacenters: the local one, others by distance, then unreachable ones."""
@@ -217,12 +217,14 @@ class WanPool:
 
     def _remembered(self) -> list[str]:
         """Return the datacenters from before the restart that have no member in the pool yet."""
+        self._update_unreached()
+        return sorted(self._unreached) if self.pool.is_started else []
+
+    def _update_unreached(self) -> None:
         if self._unreached and self.pool.is_started:
             # `force-leave` removes a server from the missing peers.
             self._unreached &= set(map(_datacenter_of, self.pool.missing_peers()))
             self._unreached -= {one.datacenter for one in self._servers()}
-            return sorted(self._unreached)
-        return []
 
     def failures(self) -> dict[str, str]:
         """Return the federation problems that datacenter health does not show, for `doctor`."""

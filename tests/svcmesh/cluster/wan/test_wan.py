@@ -31,6 +31,7 @@ async def test_datacenters_are_not_known_while_expected_ones_are_missing(
     state = MagicMock(known_peers=[SimpleNamespace(name=known_peer)])
     pool = wan.WanPool(config, MagicMock(), MagicMock(), MagicMock(), state)
     pool.joiner.failure = join_failure
+    pool.pool.missing_peers.return_value = [known_peer]
     assert pool.knows_datacenters is expected
 
 
@@ -60,6 +61,15 @@ async def test_datacenter_from_before_a_restart_is_listed_until_it_is_removed(
     assert [*pool.failures()] == ["datacenter dc2"]
     pool.pool.missing_peers.return_value = []
     assert (pool.datacenters(), pool.failures()) == (["dc1", "dc3"], {})
+
+
+async def test_datacenters_are_known_once_the_only_other_one_is_removed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    pool = restarted(monkeypatch)
+    is_known_at_first = pool.knows_datacenters
+    pool.pool.missing_peers.return_value = []
+    assert (is_known_at_first, pool.knows_datacenters) == (False, True)
 
 
 @pytest.mark.parametrize(("cluster", "is_reported"), [("a", False), ("", False), ("b", True)])
