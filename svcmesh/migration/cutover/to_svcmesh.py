@@ -12,6 +12,7 @@ from svcmesh.migration.cutover.consul import ConsulCluster
 from svcmesh.migration.cutover.copying import StoreCopy
 from svcmesh.migration.cutover.datacenters import primary_notice, secondary_notice, wrong_primary
 from svcmesh.migration.cutover.hosts import ConsulHosts
+from svcmesh.migration.cutover.mesh_changes import changed_mesh_records, read_mesh_indexes
 from svcmesh.migration.cutover.preflight import (
     NAMED_MAX,
     agents_to_pause,
@@ -75,6 +76,8 @@ class StoreCutover:
         """The Consul version of each Consul member, by node name."""
         self._term = 0
         """The term of the last entry in Consul's Raft log."""
+        self._mesh_indexes: dict[str, int] = {}
+        """The indexes of Consul's service mesh records before the snapshot."""
         self._attempt: Attempt | None = None
         self._time = asyncio.get_running_loop().time
 
@@ -166,6 +169,7 @@ class StoreCutover:
     async def _copy_all(self) -> float:
         """Copy the snapshot and catch up on changes. Return the last pass's duration in seconds."""
         began_at = self._time()
+        self._mesh_indexes = await read_mesh_indexes(self._consul, at=self._leader)
         await self._copy.begin()
         self._report.add_line(
             f"Copied {len(self._copy.keys)} keys in {self._time() - began_at:.1f} s"
@@ -258,6 +262,7 @@ class StoreCutover:
             for peer in self._consul.peers
         ]
         await self._copy.finish(at=self._leader, term=self._term, voters=voters)
+        await self._check_mesh_unchanged()
         if (
             self._is_single
             and await self._copy.catch_up(at=self._leader)
@@ -267,3 +272,13 @@ class StoreCutover:
                 f"a client is writing directly to the only Consul server, {self._leader}, and its "
                 "last writes would be lost: stop that client, or pass -yes"
             )
+
+    async def _check_mesh_unchanged(self) -> None:
+        """Abort if service mesh records changed after the snapshot. With `-yes`, only warn."""
+        changed = await changed_mesh_records(self._consul, self._mesh_indexes, at=self._leader)
+        if not changed:
+            return
+        problem = f"{' and '.join(changed)} changed in Consul during the cutover"
+        if not self._request.is_sure:
+            raise SvcmeshError(f"{problem}, and the changes would be lost: try again, or pass -yes")
+        self._report.add_line(f"Warning: {problem}. Repeat those changes, which were not copied")
