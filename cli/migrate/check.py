@@ -25,7 +25,7 @@ from svcmesh.migration.host.preflight import (
 )
 from svcmesh.migration.host.raft_dir import RaftDir
 from svcmesh.migration.host.sandbox import sandbox_risks
-from svcmesh.migration.host.sidecars import restart_advice, sidecar_losses
+from svcmesh.migration.host.sidecars import restart_advice, sidecar_losses, unchecked_upstreams
 from svcmesh.migration.snapshot.acl import JWT
 from svcmesh.migration.snapshot.oidc import OIDC
 from svcmesh.net.api_connection import TlsFiles
@@ -104,6 +104,8 @@ def check(
         to_do += [*advice(config), *_expired(config)]
         chains = {} if agent is None else chains_of(agent, services)
         to_do += sidecar_losses(config, services, {}, chains)
+        if agent is not None:
+            agent_errors += unchecked_upstreams(services.values(), chains)
         changes += differences(config)
     notes += _overridden(services)
     if agent is not None:

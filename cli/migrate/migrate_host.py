@@ -13,7 +13,7 @@ from svcmesh.migration.host.handover import Go, LastCheckResult
 from svcmesh.migration.host.preflight import expired_certificates
 from svcmesh.migration.host.raft_dir import RaftDir
 from svcmesh.migration.host.sandbox import sandbox_risks
-from svcmesh.migration.host.sidecars import restart_advice
+from svcmesh.migration.host.sidecars import restart_advice, unchecked_upstreams
 from svcmesh.net.tls.contexts import TlsMaterial
 
 from ..errors import ApiError, CommandError
@@ -81,8 +81,11 @@ def check_preconditions(context: HostContext) -> RunningConsul:
         raise CommandError(f"This host was not migrated, because something would be lost:{lines}")
     _check_certificates(context)
     context.check_servers()
-    unverified = unverified_protections(context.config, running)
-    for warning in (*unverified, *RaftDir(context.consul_dir).rollback_warnings()):
+    for warning in (
+        *unverified_protections(context.config, running),
+        *unchecked_upstreams(running.services.values(), running.chains),
+        *RaftDir(context.consul_dir).rollback_warnings(),
+    ):
         echo(f"Warning: {warning}", err=True)
     return running
 

@@ -73,6 +73,19 @@ def sidecar_losses(
             )
 
 
+def unchecked_upstreams(
+    services: Iterable[JsonObject], chains: Mapping[str, JsonObject]
+) -> Iterator[str]:
+    """Yield a warning for each upstream service whose discovery chain is missing from `chains`."""
+    for name in upstream_services(services):
+        if name not in chains:
+            yield (
+                f'upstream "{name}": cannot read its discovery chain from Consul. Make sure that '
+                "it has no service-router, service-splitter or service-resolver, which svcmesh "
+                "does not support"
+            )
+
+
 def _is_plain(chain: JsonObject) -> bool:
     """Return whether a discovery chain consists of only the default resolver."""
     nodes = [*(chain.get("Nodes") or {}).values()]

@@ -152,3 +152,13 @@ def test_list_that_cannot_be_read_is_reported_as_unchecked(
     result = run("migrate", "check", f"-http-addr={api.address}", f"-config-dir={files}")
     assert "/v1/acl/auth-methods was not checked" in result.out
     assert result.out.count("was not checked") == 1
+
+
+def test_unreadable_discovery_chain_is_reported(run: Run, api: StubApi, files: Path) -> None:
+    proxy = {"Upstreams": [{"DestinationName": "db"}]}
+    api.answer("/v1/agent/self", {})
+    api.answer("/v1/catalog/service/consul", [])
+    api.answer("/v1/agent/services", {"side": SIDECAR["Service"] | {"Proxy": proxy}})
+    api.answer("/v1/discovery-chain/db", "Permission denied", status=403)
+    result = run("migrate", "check", f"-http-addr={api.address}", f"-config-dir={files}")
+    assert 'upstream "db": cannot read its discovery chain' in result.out

@@ -375,3 +375,16 @@ def test_corrupt_file_is_reported_before_the_preconditions_are_checked(
     answer(api, Datacenter="dc9")
     result = run("migrate", "host", *flags(tmp_path, config))
     assert result.err.startswith("Warning: services/ffff in Consul's data directory is corrupt")
+
+
+@pytest.mark.usefixtures("waiting")
+def test_unreadable_discovery_chain_gives_a_warning(
+    run: Run, api: StubApi, config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("cli.migrate.migrate_host.losses", lambda *_: ())
+    proxy = {"Kind": "connect-proxy", "Proxy": {"Upstreams": [{"DestinationName": "db"}]}}
+    answer(api)
+    api.answer("/v1/agent/services", {"worker-7": SERVICES["worker-7"] | proxy})
+    api.answer("/v1/discovery-chain/db", "Permission denied", status=403)
+    result = run("migrate", "host", f"-config-file={config}", "-stop=false", "-start=true")
+    assert 'Warning: upstream "db": cannot read its discovery chain' in result.err
