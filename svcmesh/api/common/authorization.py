@@ -251,8 +251,8 @@ def require_all(call: Call, needs: Iterable[RequiredAccess]) -> None:
     Raises:
         ApiError: 403, naming the first missing permission.
     """
-    for need in needs if call.identity is not None else ():
-        require(call, *need)
+    if call.identity is not None and (need := authorizer_of(call).first_missing(needs)):
+        raise ApiError(403, record_denial(call, need))
 
 
 def denied(call: Call, resource: Resource, access: AccessLevel, name: str = "") -> ApiError:
