@@ -1,6 +1,7 @@
 """Authorizes and executes remote commands on the target agent."""
 
 from collections.abc import Awaitable
+from typing import Final
 
 from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
 from svcmesh.acl.catalog_permissions import service_permissions
@@ -11,6 +12,11 @@ from svcmesh.errors import StorageError, UnknownServiceError
 from svcmesh.net.rpc import ErrorCode
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.services.local import LocalState
+
+NOT_REPLICATED_HINT: Final = (
+    ": the target agent knows only replicated tokens. If the token is new, try again. If its "
+    "secret ID is not a random UUID, use another token, or run the command on that agent"
+)
 
 
 class CommandExecutor:
@@ -31,7 +37,8 @@ class CommandExecutor:
             if accessor is None:
                 token = await resolved_token(resolver.find(TOKEN.get() or ""))
             else:
-                token = await resolved_token(resolver.find_accessor(accessor or ANONYMOUS))
+                lookup = resolver.find_accessor(accessor or ANONYMOUS)
+                token = await resolved_token(lookup, hint=NOT_REPLICATED_HINT)
             self._authorize(command, token, resolver)
         await self._apply(command)
 
@@ -68,8 +75,10 @@ class CommandExecutor:
             raise RemoteCommandError(ErrorCode.FAILED, f"{self._node_name}: {error}") from error
 
 
-async def resolved_token(lookup: Awaitable[ResolvedToken]) -> ResolvedToken:
+async def resolved_token(lookup: Awaitable[ResolvedToken], *, hint: str = "") -> ResolvedToken:
     """Await an ACL token lookup and return the resolved token.
+
+    `hint` is appended to the error message if the token cannot be resolved.
 
     Raises:
         RemoteCommandError: The token is unknown or cannot be resolved.
@@ -79,4 +88,4 @@ async def resolved_token(lookup: Awaitable[ResolvedToken]) -> ResolvedToken:
     except UnknownTokenError as error:
         raise RemoteCommandError(ErrorCode.DENIED, str(error)) from error
     except AclUnavailableError as error:
-        raise RemoteCommandError(ErrorCode.FAILED, str(error)) from error
+        raise RemoteCommandError(ErrorCode.FAILED, f"{error}{hint}") from error

@@ -10,7 +10,7 @@ import msgpack
 import pytest
 
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess
-from svcmesh.acl.resolver import ResolvedToken
+from svcmesh.acl.resolver import AclUnavailableError, ResolvedToken
 from svcmesh.catalog.records import MeshServiceRecord, ServiceRecord
 from svcmesh.cluster.remote_commands import delivery
 from svcmesh.cluster.remote_commands.command import (
@@ -67,6 +67,8 @@ class FakeResolver:
         return ResolvedToken(f"of-{secret}", Allowed(secret))
 
     async def find_accessor(self, accessor: str) -> ResolvedToken:
+        if accessor == "of-root":
+            raise AclUnavailableError
         return await self.find(accessor.removeprefix("of-"))
 
     deny = staticmethod(lambda bearer, need, what: f"{bearer.accessor} may not")
@@ -187,6 +189,17 @@ def test_target_agent_authorizes_by_accessor_id() -> None:
             "of-other-secret may not",
         )
         assert cluster.local["c2"].done == []
+        waiting.cancel()
+
+    play(story)
+
+
+def test_error_explains_that_a_client_agent_needs_a_replicated_token() -> None:
+    async def story(cluster: Cluster) -> None:
+        waiting = await cluster.wait_at("s1", "c2")
+        TOKEN.set("root")
+        with pytest.raises(RemoteCommandError, match="not a random UUID"):
+            await cluster.agents["s1"].send(RemoteCommand("c2", Action.END_MAINTENANCE))
         waiting.cancel()
 
     play(story)
