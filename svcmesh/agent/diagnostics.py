@@ -136,6 +136,7 @@ def pool_facts(lan: LanPool, wan: "WanPool | None", catalog: Catalog) -> PoolFac
     return PoolFacts(
         is_ready=readiness.is_ready,
         is_alone=readiness.is_alone,
+        is_partial=readiness.is_partial,
         awaited_peers=lan.pool.missing_peers() if readiness.is_partial else (),
         since_utc=readiness.since_utc,
         joins=[

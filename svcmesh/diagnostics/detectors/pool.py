@@ -41,6 +41,8 @@ class PoolFacts(Struct, frozen=True, kw_only=True):
     """True if the agent has synchronized its catalog with its peers, or runs alone."""
     is_alone: bool = False
     """True if the agent expects peers but cannot reach any."""
+    is_partial: bool = False
+    """True if the agent serves a catalog that it could not finish syncing."""
     awaited_peers: Sequence[str] = ()
     """The agent's former peers, if it has reached none of them since it restarted."""
     since_utc: float = 0.0
@@ -82,6 +84,15 @@ def pool_problems(facts: PoolFacts, name: str, result_filter: ResultFilter) -> I
             "cannot reach any other agent, and serves only its local state",
             _join_advice(facts.joins)
             or "Check the network, and that retry_join lists a running agent's gossip port.",
+            since_utc=facts.since_utc,
+            causes=failures,
+        )
+    elif facts.is_partial:
+        yield agent.degraded(
+            "has synced only with agents whose catalog is incomplete, and returns an error "
+            "(500, SERVFAIL) where the result would be empty",
+            "Run `svcmesh doctor` on the other agents to find the one that lost its peers "
+            "during the catalog sync, and follow its advice.",
             since_utc=facts.since_utc,
             causes=failures,
         )

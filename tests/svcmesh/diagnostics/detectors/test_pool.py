@@ -62,6 +62,13 @@ def test_member_of_a_running_cluster_is_told_that_retry_join_is_outdated(
     assert ("update retry_join" in text) is ("retry_join" in summary)
 
 
+def test_catalog_that_is_partial_because_of_a_peer_is_reported() -> None:
+    lan = MagicMock(joiner=MagicMock(failure=None), **{"pool.missing_peers.return_value": []})
+    readiness = MagicMock(is_ready=True, is_alone=False, is_partial=True, since_utc=100.0)
+    (text,) = messages(pool_facts(lan, None, MagicMock(readiness=readiness, lost_identity=None)))
+    assert "synced only with agents whose catalog is incomplete" in text
+
+
 def test_conflicting_node_id_suggests_a_copied_data_dir() -> None:
     why = "10.0.0.1: Member 'c1' has conflicting node ID '6238b4cf-47ae-457b-b8eb-a2cda246f50c'"
     (text,) = messages(PoolFacts(is_alone=True, joins=[JoinFacts("the cluster", why, 100.0)]))
