@@ -25,7 +25,13 @@ from svcmesh.net.http.bodies import read_json
 from svcmesh.net.http.lists import Rows
 from svcmesh.net.http.messages import ApiError, HandlerResult, Response
 from svcmesh.net.http.responses import empty_response, json_response
-from svcmesh.routing.definition import POLICIES_MAX, check_policy_name, parse_policy, policy_json
+from svcmesh.routing.definition import (
+    POLICIES_MAX,
+    check_policy_name,
+    parse_policy,
+    policy_json,
+    reject_domains,
+)
 from svcmesh.routing.status import instances_json, status_json
 
 
@@ -93,6 +99,9 @@ async def read_status(call: Call) -> Response:
 async def write(call: Call) -> Response:
     """Create or replace the policy whose name is in the path, and return it."""
     record = parse_policy(call.rest, await read_json(call.request))
+    dns, datacenters = call.components.config.dns_server_config(), call.components.wan.datacenters()
+    domains = {domain.lower().rstrip(".") for domain in (dns.domain, dns.alt_domain)}
+    reject_domains(record, domains - {name.lower() for name in datacenters})
     await wait_for_catalog_sync(call)
     require_routing_support(call)
     catalog, policies = call.components.catalog, call.components.view.routing

@@ -1,5 +1,6 @@
 """Parsing, validation and JSON output of routing policies."""
 
+from collections.abc import Collection
 from typing import Final, get_args
 
 from svcmesh.catalog.records import (
@@ -67,6 +68,19 @@ def parse_policy(name: str, body: object) -> RoutingRecord:
     fields.skip(*_READ_ONLY)
     fields.finish()
     return record
+
+
+def reject_domains(record: RoutingRecord, domains: Collection[str]) -> None:
+    """Raise `PolicyError` for a target such as `web.service.consul`, whose datacenter is a domain.
+
+    It would be valid, and take the name out of service because the datacenter is unknown.
+    """
+    targets = [target.name for target in record.targets]
+    for field, names in ("Targets", targets), ("Failover", record.failover):
+        for name in names:
+            if (datacenter := split_name(name).datacenter) and datacenter in domains:
+                short = name.removesuffix(f".service.{datacenter}")
+                raise PolicyError(field, f"expected {short!r} without the DNS domain, got {name!r}")
 
 
 def policy_json(record: RoutingRecord) -> dict[str, object]:

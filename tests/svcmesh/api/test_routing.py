@@ -8,11 +8,12 @@ from svcmesh.catalog.records import CheckRecord, Kind, ServiceRecord
 from svcmesh.catalog.replica.bodies import decode_body_untrusted, encode_body
 from svcmesh.routing.definition import parse_policy
 from tests.svcmesh.api.client import Client, serving, waiting
-from tests.svcmesh.api.fakes import FakeAgent, member
+from tests.svcmesh.api.fakes import FakeAgent, config, member
 from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls, call_as
 from tests.svcmesh.routing.fakes import delete_policy, set_policy
 
 CANARY = {"Targets": [{"Name": "canary.web", "Weight": 10}, {"Name": "web", "Weight": 90}]}
+COEXISTENCE = 'consul { servers = ["127.0.0.9:8500"] } bind_addr = "127.0.0.9"'
 
 
 def add(agent: FakeAgent, id_: str, *tags: str, name: str = "web", status: str = "passing") -> None:
@@ -71,6 +72,7 @@ async def test_list_is_sorted_and_delete_accepts_an_unknown_policy(agent: FakeAg
         ("web", {"Failover": ["db", "a..b"]}, "Failover[1]"),
         ("web", {"Failover": ["db.query"]}, "Failover[0]"),
         ("web", {"Failover": ["db.service.dc1.consul"]}, "Failover[0]"),
+        ("web", {"Targets": [{"Name": "web.service.consul"}]}, "Targets"),
         ("web", {"Targets": [None]}, "Targets[0].Name"),
         ("web", {"Targets": [{"Name": "a", "Weight": 10_001}]}, "Targets[0].Weight"),
         ("web", {"Targets": [{"Name": "a", "Weight": -1}]}, "Targets[0].Weight"),
@@ -106,6 +108,13 @@ async def test_write_is_rejected_while_a_live_agent_would_ignore_it(agent: FakeA
         assert (answer.status, answer.text.split()[-2:]) == (400, ["Upgrade", "old"])
         agent.table.pop()
         assert (await api.put("/v1/routing/web", {})).status == 200
+
+
+async def test_write_is_rejected_in_coexistence_mode() -> None:
+    agent = FakeAgent(config(dev=False, hcl=[COEXISTENCE, 'data_dir = "/unused"']))
+    async with serving(agent) as api:
+        answer = await api.put("/v1/routing/web", {})
+    assert (answer.status, "coexistence mode" in answer.text) == (400, True)
 
 
 def test_record_round_trips_and_a_mismatched_one_is_ignored() -> None:
