@@ -17,9 +17,9 @@ from svcmesh.routing.names import split_name
 from svcmesh.routing.router import Caller, Routed, Router, Rows
 
 _TEXTS: Final = {
-    Step.FAILOVER: "has failed over to {}",
-    Step.FAIL_OPEN: "is failing open: it returns instances whose checks fail",
-    Step.STALE: "is stale: it returns the last known instances of {}",
+    Step.FAILOVER: "failover to {} is in effect",
+    Step.FAIL_OPEN: "fail-open is in effect, so instances with failing checks are returned",
+    Step.STALE: "stale instances of {} are returned",
 }
 
 

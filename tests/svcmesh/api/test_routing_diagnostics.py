@@ -33,8 +33,8 @@ async def test_fallback_is_listed_under_the_outage_that_caused_it(agent: FakeAge
     ]  # fmt: skip
     text = "\n".join(line.text for line in problem_lines(problems))
     assert "routing policy shop" in text
-    assert "has failed over to spare" in text
-    assert "is failing open" in text
+    assert "failover to spare is in effect" in text
+    assert "fail-open is in effect" in text
 
 
 async def test_problems_and_changes_of_a_policy_need_read_access_to_its_service() -> None:
