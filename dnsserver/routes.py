@@ -117,6 +117,27 @@ def weighted_encoding(encoding: Encoding[bytes]) -> Encoding[tuple[bytes, int, i
     return Encoding((encoding.key, "weighted"), encode)
 
 
+class _Reweighted:
+    """One target's SRV records with new weights. Each is rewritten when it is first drawn."""
+
+    __slots__ = ("_done", "_weights", "row")
+
+    def __init__(self, row: Row[Target], weights: Mapping[int, int]) -> None:
+        self.row, self._weights = row, weights
+        self._done: dict[Target, Target] = {}
+
+    def draw(self, count: int, rng: Random) -> list[Target]:
+        done = self._done.get
+        return [done(one) or self.of(one) for one in self.row.draw(count, rng)]
+
+    def of(self, target: Target) -> Target:
+        owner, data, name = target.srv
+        weight = self._weights[int.from_bytes(data[_WEIGHT])].to_bytes(2)
+        srv = Record(owner, data[: _WEIGHT.start] + weight + data[_WEIGHT.stop :], name)
+        found = self._done[target] = target._replace(srv=srv)
+        return found
+
+
 class SplitRow:
     """The SRV records of several targets, with weights that express the targets' shares.
 
@@ -130,27 +151,24 @@ class SplitRow:
         parts = [(row, weight) for row, weight in rows if len(row)]
         scaled = split_weights([(weight, _weight_counts(row)) for row, weight in parts])
         self._parts = [
-            (row, {own.to_bytes(2): weight.to_bytes(2) for own, weight in weights.items()})
-            for (row, _), weights in zip(parts, scaled, strict=True)
+            _Reweighted(row, weights) for (row, _), weights in zip(parts, scaled, strict=True)
         ]
-        """Each row with its encoded SRV weights, by the instances' own encoded weights."""
         self._ends = list(accumulate(len(row) for row, _ in parts))
 
     def __len__(self) -> int:
         return self._ends[-1] if self._ends else 0
 
     def __iter__(self) -> Iterator[Target]:
-        return (_reweighted(one, weights) for row, weights in self._parts for one in row)
+        return (part.of(one) for part in self._parts for one in part.row)
 
     def draw(self, count: int, rng: Random) -> list[Target]:
         """Return up to `count` records in random order. Each instance is equally likely."""
         total, ends = len(self), self._ends
         order = [bisect(ends, position) for position in rng.sample(range(total), min(count, total))]
         drawn = {
-            part: iter(self._parts[part][0].draw(size, rng))
-            for part, size in Counter(order).items()
+            part: iter(self._parts[part].draw(size, rng)) for part, size in Counter(order).items()
         }
-        return [_reweighted(next(drawn[part]), self._parts[part][1]) for part in order]
+        return [next(drawn[part]) for part in order]
 
 
 def split_weights(targets: Sequence[tuple[int, Mapping[int, int]]]) -> list[dict[int, int]]:
@@ -174,9 +192,3 @@ def split_weights(targets: Sequence[tuple[int, Mapping[int, int]]]) -> list[dict
 def _weight_counts(row: Row[Target]) -> dict[int, int]:
     counts = Counter(one.srv.data[_WEIGHT] for one in row)
     return {int.from_bytes(encoded): count for encoded, count in counts.items()}
-
-
-def _reweighted(target: Target, weights: dict[bytes, bytes]) -> Target:
-    (owner, data, name), address, metadata, second_address = target
-    data = data[: _WEIGHT.start] + weights[data[_WEIGHT]] + data[_WEIGHT.stop :]
-    return Target(Record(owner, data, name), address, metadata, second_address)
