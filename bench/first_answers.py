@@ -1,14 +1,18 @@
 """Measure the CPU time per DNS and HTTP query when the queries vary.
 
-    first_answers.py [--bin .venv/bin/svcmesh] [--bin consul] [--only dns,http]
+    first_answers.py [--bin .venv/bin/svcmesh] [--bin consul] [--only dns,http,routed]
 
 Sends 30,000 random DNS queries of each type, and random HTTP queries, for 2,000 services with three
 instances each. Repeating the same few queries would mostly measure caches. Unlike request rates,
 CPU time is fairly stable on a busy machine. The second column is relative to a baseline: a ten-line
 DNS server that only receives and sends. Requires dnsperf and wrk.
+
+`routed` repeats one query for a service with 3 instances and one with 3,000, under several routing
+policies. Its second column is relative to the same query without a policy, which is cached.
 """
 
 import argparse
+import json
 import re
 import subprocess
 import sys
@@ -16,6 +20,7 @@ import tempfile
 import time
 from collections.abc import Callable
 from random import Random
+from urllib.error import HTTPError
 
 from agents import Agent, Program, cpu_s, running, until
 
@@ -71,6 +76,14 @@ HTTP = {
     "health, filter": f"'/v1/health/service/{ANY}?filter=Service.Port%20==%208000'",
     "catalog, near": f"'/v1/catalog/service/{ANY}?near=_agent'",
 }
+POLICIES: dict[str, dict[str, object]] = {
+    "zone": {"Prefer": "zone"},
+    "split": {"Targets": [{"Name": "canary.{}", "Weight": 5}, {"Name": "{}", "Weight": 95}]},
+    "failover": {"Targets": [{"Name": "gone.{}"}], "Failover": ["{}"]},
+    "weighted": {"Weighted": True},
+}
+"""`{}` stands for the service's name."""
+ZONE = '-hcl=locality { region = "eu", zone = "z0" }'
 
 
 def fill(agent: Agent) -> None:
@@ -126,6 +139,44 @@ def http_cost_us(pid: int, path: str) -> float:
     return spent_s / int(output.partition(" requests in")[0].split()[-1]) * 1e6
 
 
+def fill_zones(agent: Agent, name: str, count: int) -> None:
+    """Register `count` instances in three zones. The first has the tag `canary`."""
+    for number in range(count):
+        service = {
+            "ID": f"{name}-{number}", "Service": name, "Port": 8000,
+            "Address": f"10.7.{number // 250}.{number % 250 + 1}",
+            "Tags": [] if number else ["canary"],
+        }  # fmt: skip
+        zone = f"z{number % 3}"
+        node = {"Node": zone, "Address": "10.1.2.1", "Locality": {"Region": "eu", "Zone": zone}}
+        agent.http("/v1/catalog/register", "PUT", {**node, "Service": service})
+
+
+def print_routed_costs(command: str) -> None:
+    with running(1, Program(command, extra_flags=(ZONE,))) as [agent]:
+        until(lambda one: bool(one.http("/v1/status/leader")), [agent], time.monotonic(), 30)
+        for count in 3, 3000:
+            name = f"of{count}"
+            fill_zones(agent, name, count)
+            for type_ in "A", "SRV":
+                query = f"{name}.service.consul {type_}"
+                plain = dns_cost_us(agent.process.pid, query.format)
+                print(f"  {f'{type_} of {count}':20} {plain:6.1f} us", flush=True)
+                for kind, policy in POLICIES.items():
+                    body = json.loads(json.dumps(policy).replace("{}", name))
+                    agent.http(f"/v1/routing/{name}", "PUT", body)
+                    cost = dns_cost_us(agent.process.pid, query.format)
+                    print(f"    {kind:18} {cost:6.1f} us {cost / plain:5.1f}", flush=True)
+                agent.http(f"/v1/routing/{name}", "DELETE")
+
+
+def has_routing(agent: Agent) -> bool:
+    try:
+        return agent.http("/v1/routing") == []
+    except (HTTPError, ValueError):
+        return False
+
+
 def baseline_us() -> float:
     server = subprocess.Popen([sys.executable, "-c", BASELINE_SERVER])
     try:
@@ -139,20 +190,24 @@ def baseline_us() -> float:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--bin", action="append", help="may be repeated")
-    parser.add_argument("--only", default="dns,http")
+    parser.add_argument("--only", default="dns,http,routed")
     options = parser.parse_args()
     floor = baseline_us()
     print(f"baseline {floor:.1f} us")
     for command in options.bin or [Program.command]:
         with running(1, Program(command)) as [agent]:
             until(lambda one: bool(one.http("/v1/status/leader")), [agent], time.monotonic(), 30)
-            fill(agent)
+            if options.only != "routed":
+                fill(agent)
             print(command)
             for kind, ask in DNS.items() if "dns" in options.only else ():
                 cost = dns_cost_us(agent.process.pid, ask)
                 print(f"  {kind:20} {cost:6.1f} us {cost / floor:5.1f}", flush=True)
             for kind, path in HTTP.items() if "http" in options.only else ():
                 print(f"  {kind:20} {http_cost_us(agent.process.pid, path):6.1f} us", flush=True)
+            is_routed = "routed" in options.only and has_routing(agent)
+        if is_routed:
+            print_routed_costs(command)
 
 
 main()
