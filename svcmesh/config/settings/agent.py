@@ -79,7 +79,7 @@ class AgentConfig:
         doc="Node metadata, at most 64 pairs. The flag takes `key:value`.")
     locality_region: str = setting("locality.region", S, "",
         doc="Region in which this node runs. Its services inherit the locality unless they set "
-            "their own. It is published in the catalog and has no effect on routing.")
+            "their own. A routing policy with `-prefer` uses it to keep traffic close.")
     locality_zone: str = setting("locality.zone", S, "",
         doc="Zone in which this node runs. Requires locality.region.")
     datacenter: str = setting("datacenter", S, "dc1", flag="datacenter",

@@ -24,8 +24,9 @@ from svcmesh.services.definitions.mesh_modes import (
 
 RESOLVER: Final = "service-resolver"
 GLOBAL: Final = "global"
+TRAFFIC_KINDS: Final = ("service-router", "service-splitter", RESOLVER)
 UNSUPPORTED_KINDS: Final = (
-    "service-router", "service-splitter", RESOLVER, "ingress-gateway",
+    *TRAFFIC_KINDS, "ingress-gateway",
     "terminating-gateway", "mesh", "exported-services", "sameness-group", "api-gateway",
     "http-route", "tcp-route", "inline-certificate", "file-system-certificate", "jwt-provider",
     "control-plane-request-limit",
@@ -208,10 +209,12 @@ def kind_problem(kind: str) -> str:
     if kind in KINDS:
         return ""
     if kind in UNSUPPORTED_KINDS:
-        hint = ": for failover to another datacenter, use a prepared query as the upstream"
-        return (
-            f"config entries of kind {kind!r} are not supported{hint if kind == RESOLVER else ''}"
-        )
+        hint = ""
+        if kind in TRAFFIC_KINDS:
+            hint = ": outside the mesh, use routing policies (`svcmesh routing set`)"
+        if kind == RESOLVER:
+            hint += "; for failover to another datacenter, use a prepared query as the upstream"
+        return f"config entries of kind {kind!r} are not supported{hint}"
     return f"invalid config entry kind: {kind!r}"
 
 
