@@ -47,7 +47,13 @@ if TYPE_CHECKING:
     )
     from gossip.serf.lamport import LamportTimes
     from gossip.serf.queries import QueryOptions
-    from gossip.swim.effects import MessageDropped, NameConflict, PushPullFinished
+    from gossip.swim.effects import (
+        MessageDropped,
+        NameConflict,
+        PushPullFinished,
+        SuspicionConfirmed,
+        SuspicionEnded,
+    )
     from gossip.types import Address, Incarnation, LamportTime, MemberName, Peer
     from gossip.wire import Keyring
     from gossip.wire.messages import Coordinate
@@ -92,6 +98,8 @@ __all__ = [
     "QueryReceived",
     "SerfConfig",
     "StateError",
+    "SuspicionConfirmed",
+    "SuspicionEnded",
     "SwimConfig",
     "TooLargeError",
     "UserEventReceived",

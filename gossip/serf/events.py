@@ -13,6 +13,8 @@ from gossip.swim.effects import (
     NameConflict,
     PushPullFinished,
     StallNoticed,
+    SuspicionConfirmed,
+    SuspicionEnded,
 )
 from gossip.types import Address, Incarnation, LamportTime, MemberName, Peer
 
@@ -194,6 +196,8 @@ Event = (
     | NameVoteFinished
     | NameConflict
     | StallNoticed
+    | SuspicionConfirmed
+    | SuspicionEnded
     | PushPullFinished
     | MessageDropped
     | LeaveFinished

@@ -48,6 +48,8 @@ from gossip.swim.effects import (
     PushPullFinished,
     SendPacket,
     StallNoticed,
+    SuspicionConfirmed,
+    SuspicionEnded,
 )
 from gossip.swim.events import (
     NodeGone,
@@ -529,7 +531,7 @@ class Serf:
                 case NameConflict():
                     self._effects.append(effect)
                     self._handle_name_conflict(effect, now=now)
-                case MessageDropped() | StallNoticed():
+                case MessageDropped() | StallNoticed() | SuspicionConfirmed() | SuspicionEnded():
                     self._effects.append(effect)
                 case _:
                     assert_never(effect)

@@ -73,6 +73,24 @@ class StallNoticed(Struct, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
+class SuspicionConfirmed:
+    """A second member suspects `name`, which has probably failed but can still refute.
+
+    `SuspicionEnded` always follows. Pools of fewer than four members report no confirmations, and
+    neither does the suspicion of a member that announced a restart.
+    """
+
+    name: MemberName
+
+
+@dataclass(frozen=True, slots=True)
+class SuspicionEnded:
+    """A confirmed suspicion is over, because the member refuted it, failed or left."""
+
+    name: MemberName
+
+
+@dataclass(frozen=True, slots=True)
 class NameConflict:
     """Two addresses claim one name; the first holder keeps it (gossip protocol, 8.4 step 5)."""
 

@@ -10,6 +10,8 @@ from gossip.swim.effects import (
     NameConflict,
     PushPullFinished,
     StallNoticed,
+    SuspicionConfirmed,
+    SuspicionEnded,
 )
 from gossip.types import Address
 from gossip.wire.messages import PushPullNode
@@ -47,6 +49,15 @@ class UserStateReceived(Struct, frozen=True):
 
 
 SwimEvent = NodeJoined | NodeUpdated | NodeGone | UserMessageReceived | UserStateReceived
-SwimEffect = IoRequest | PushPullFinished | MessageDropped | NameConflict | StallNoticed | SwimEvent
+SwimEffect = (
+    IoRequest
+    | PushPullFinished
+    | MessageDropped
+    | NameConflict
+    | StallNoticed
+    | SuspicionConfirmed
+    | SuspicionEnded
+    | SwimEvent
+)
 
 Emit = Callable[[SwimEffect], None]

@@ -90,6 +90,7 @@ class StateMerger:
             tcp_pinger=tcp_pinger,
             handler=self,
             restart_grace_s=self._restart_grace_s,
+            emit=emit,
         )
 
     def announce(self, meta: bytes, *, now: float) -> RumorNo | None:

@@ -12,13 +12,15 @@ the suspicion sooner, and is compatible with members that do not implement it:
 """
 
 from collections.abc import Callable
-from typing import Protocol
+from typing import Final, Protocol
 
 from msgspec import Struct
 
 from gossip.swim.context import SwimContext
 from gossip.swim.crash_evidence import CrashEvidence, choose_witnesses
 from gossip.swim.deadlines import Deadline
+from gossip.swim.effects import SuspicionConfirmed, SuspicionEnded
+from gossip.swim.events import Emit
 from gossip.swim.history import Step
 from gossip.swim.piggyback import PacketBuilder
 from gossip.swim.suspicion import Suspicion, confirmations_wanted, suspicion_s_min
@@ -26,6 +28,9 @@ from gossip.swim.table import MemberEntry
 from gossip.swim.tcp_ping import TcpPinger
 from gossip.types import MemberName, MemberState
 from gossip.wire.messages import Dead, Suspect
+
+REPORTING_MEMBERS_MIN: Final = 4
+"""Smaller pools never emit `SuspicionConfirmed`. By default, they count no confirmations at all."""
 
 
 class _ActiveSuspicion(Struct, eq=False):
@@ -37,6 +42,8 @@ class _ActiveSuspicion(Struct, eq=False):
     """Armed once the crash evidence is sufficient."""
     postponed_until: float = 0.0
     """The suspicion must not time out before this time, because the local process stalled."""
+    is_reported: bool = False
+    """Whether `SuspicionConfirmed` has been emitted."""
 
 
 class SuspicionHandler(Protocol):
@@ -63,9 +70,10 @@ class SuspicionTracker:
         tcp_pinger: TcpPinger,
         handler: SuspicionHandler,
         restart_grace_s: Callable[[bytes], float],
+        emit: Emit,
     ) -> None:
         """`restart_grace_s` returns the restart grace period in a member's metadata."""
-        self._restart_grace_s = restart_grace_s
+        self._restart_grace_s, self._emit = restart_grace_s, emit
         self._config, self._own_name = context.config.swim, context.name
         self._context, self._table, self._history = context, context.table, context.history
         self._last_contact, self._deadlines = context.last_contact, context.deadlines
@@ -96,6 +104,9 @@ class SuspicionTracker:
                 # of the suspicion.
                 at = max(at, now + self._config.probe_interval_s)
             self._arm_timeout(case, at)
+            if not case.is_reported and len(self._table) >= REPORTING_MEMBERS_MIN:
+                case.is_reported = True
+                self._emit(SuspicionConfirmed(suspect.node))
         return self._record_refusal(case, suspect, now=now) or confirms
 
     def extend(self, lost_s: float, *, now: float) -> None:
@@ -117,6 +128,8 @@ class SuspicionTracker:
             for deadline in (case.timeout, case.final_ping):
                 if deadline is not None:
                     self._deadlines.cancel(deadline)
+            if case.is_reported:
+                self._emit(SuspicionEnded(name))
 
     def investigate(self, entry: MemberEntry, *, now: float) -> None:
         """Check by TCP whether a member has crashed, after its UDP port was reported unreachable.
