@@ -21,6 +21,7 @@ import {
   tools,
 } from "./parts.js";
 import { to } from "./router.js";
+import { routing } from "./routing.js";
 import { REFRESH_MS, healthOf, instanceHealth, serviceProblems } from "./verdicts.js";
 
 const TAGS_SHOWN = 3;
@@ -39,6 +40,7 @@ export function sources(context) {
     },
     overview: { at: "/v1/agent/overview", params, or: null, everyMs: REFRESH_MS },
     changes: { at: "/v1/agent/changes", params: { ...params, service: name(context) }, or: [] },
+    policies: { at: "/v1/routing", params: { ...params, status: true, service: name(context) }, or: [] },
     everywhere: { at: "/v1/catalog/services", params: { global: true }, or: [] },
   };
 }
@@ -92,7 +94,7 @@ function summarize(all) {
   return [hasWarning ? "warning" : "healthy", `${count(all.length, "instance")} in use${note}`];
 }
 
-export function view(context, { instances, overview, changes, everywhere }) {
+export function view(context, { instances, overview, changes, policies, everywhere }) {
   const { about, dc, query } = context;
   const service = name(context);
   const all = rows(instances, overview);
@@ -142,6 +144,7 @@ export function view(context, { instances, overview, changes, everywhere }) {
           ),
       ],
     ]),
+    routing(context, policies),
     overview && all.length ? lastHour(all, changes, overview) : null,
     h(
       "div.sides",

@@ -1,0 +1,120 @@
+// Draws a service's routing policies: the stages in order, with the one in effect highlighted.
+
+import { h } from "./dom.js";
+import { count, mark } from "./parts.js";
+import { to } from "./router.js";
+
+/** The state, title and explanation of each step. */
+const STEPS = {
+  targets: ["healthy", "Normal", "The targets receive the traffic."],
+  failover: ["degraded", "Failover", "The targets have too few healthy instances."],
+  "fail-open": ["outage", "Fail open", "Nothing is healthy, so failing instances are returned."],
+  stale: ["outage", "Stale", "The last known instances of an unreachable datacenter are returned."],
+  unreachable: ["outage", "Unreachable", "Nothing is healthy, and a datacenter is unreachable."],
+  none: ["outage", "No answer", "No instance is healthy."],
+};
+const KINDS = { targets: "Targets", failover: "Failover", nearest: "Nearest datacenter" };
+
+/** "5%". A share is rounded to neither 0 nor 100% unless it is exactly that. */
+function percent(share) {
+  const isExtreme = share < 0.001 || share > 0.999;
+  return `${Number((share * 100).toFixed(isExtreme ? 4 : 1))}%`;
+}
+
+function healthOf(target, isServing) {
+  if (target.Unreachable) return ["failed", isServing ? `unreachable, ${target.Selected} last known` : "unreachable"];
+  if (target.Healthy === null) return ["unknown", target.Weight ? "looked up when needed" : "not looked up"];
+  return target.Healthy ? ["healthy", `${target.Healthy} healthy`] : ["critical", "none healthy"];
+}
+
+/** Render a target. `share` is its current share, or null if its stage is not in effect. */
+function target(dc, one, share, [status, ...notes]) {
+  return h(
+    "li",
+    h("a", { href: to(one.Datacenter || dc, "services", [one.Service]) }, one.Name),
+    h("strong", share !== null && percent(share)),
+    share !== null && h("span.share", { css: { "--share": percent(share) } }),
+    h("span.about", mark(status), " ", notes.filter(Boolean).join(" · ")),
+  );
+}
+
+const scopeOf = ({ Scope: scope, Selected: selected }) =>
+  scope && `${selected} ${scope.startsWith("node ") ? "on" : "in"} ${scope}`;
+
+function targets(dc, all, isActive) {
+  const total = all.reduce((sum, one) => sum + one.Weight, 0);
+  return all.map((one) => {
+    const planned = one.Weight / total;
+    const isPlanned = isActive ? Math.abs(one.Share - planned) < 1e-5 : all.length === 1;
+    return target(dc, one, isActive ? one.Share : null, [
+      ...healthOf(one, one.Share > 0),
+      isActive && scopeOf(one),
+      !isPlanned && `set to ${percent(planned)}`,
+    ]);
+  });
+}
+
+/** Return the stages as `{title, isActive, rows}`, followed by the fail-open rule. */
+function stagesOf(dc, policy) {
+  // The API attributes the failing instances to the first stage.
+  const isOpen = policy.Step === "fail-open";
+  const stages = policy.Stages.map((stage) => {
+    const isActive = stage.Active && !isOpen;
+    return { title: KINDS[stage.Kind], isActive, rows: targets(dc, stage.Targets, isActive) };
+  });
+  if (policy.NearestN && !policy.Stages.some((stage) => stage.Kind === "nearest")) {
+    stages.push({ title: KINDS.nearest, rows: h("li.about", "No other datacenter is known") });
+  }
+  if (policy.FailOpen) {
+    const failing = policy.Stages[0].Targets.filter((one) => isOpen && one.Selected).map((one) =>
+      target(dc, one, one.Share, ["critical", scopeOf(one) || count(one.Selected, "failing instance")]),
+    );
+    const rows = isOpen ? failing : h("li.about", "Failing instances, if nothing is healthy");
+    stages.push({ title: "Fail open", isActive: isOpen, rows });
+  }
+  return stages;
+}
+
+function picture({ dc, about }, policy) {
+  const [status, title, explanation] = STEPS[policy.Step] ?? ["unknown", policy.Step, ""];
+  const stages = stagesOf(dc, policy);
+  const active = stages.findIndex((stage) => stage.isActive);
+  const options = [
+    policy.Prefer && `Prefers the client's ${policy.Prefer}.`,
+    policy.MinHealthy > 1 && `Needs ${policy.MinHealthy} healthy instances.`,
+    policy.Weighted && "Returns one address, chosen by the instances' weights.",
+  ].filter(Boolean);
+  return h(
+    "figure.routing",
+    { key: policy.Name, class: status },
+    h(
+      "figcaption",
+      h("h2", `Routing of ${policy.Name}.service.${about.domain}`),
+      h("p", mark(status), " ", h("strong", { class: status }, `${title}.`), ` ${explanation} `, options.join(" ")),
+    ),
+    h(
+      "ol",
+      stages.map((stage, place) =>
+        h(
+          "li",
+          { "aria-current": stage.isActive && "step" },
+          h(
+            "h3",
+            stage.title,
+            h("span", stage.isActive ? "In effect" : place > active && active >= 0 ? "Standby" : "Skipped"),
+          ),
+          h("ul", stage.rows),
+        ),
+      ),
+    ),
+  );
+}
+
+/** Render the policies that `GET /v1/routing?status` returns, those for tags last. */
+export function routing(context, policies) {
+  const sorted = [...policies].sort((one, other) => one.Name.includes(".") - other.Name.includes("."));
+  return h(
+    "div",
+    sorted.map((policy) => picture(context, policy)),
+  );
+}
