@@ -1,7 +1,8 @@
 """`svcmesh resolve`: queries the agent's DNS and explains why instances are excluded."""
 
 import socket
-from collections.abc import Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from ipaddress import ip_address
@@ -13,6 +14,7 @@ from dnsserver.labels import encode_name, split_labels
 from dnsserver.names import CONNECT, Name, NodeName, QueryName, ServiceName, parse_name
 from dnsserver.pool import address_of, locate_all
 from dnsserver.records import AAAA, CNAME, NOERROR, RCODE_NAMES, A
+from dnsserver.suspects import may_omit
 from dnsserver.zones import Zones
 from svcmesh.catalog.records import NODE_MAINTENANCE, SERVICE_MAINTENANCE_PREFIX
 from svcmesh.catalog.view.rows import SERF_CHECK_ID
@@ -36,6 +38,7 @@ ACL_ADVICE: Final = (
     "DNS queries use the agent's ACL token for DNS, not yours. It needs read access to services "
     "and nodes: `svcmesh acl set-agent-token dns SECRET`."
 )
+SUSPECTED: Final = "its node is suspected to have failed"
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +83,8 @@ def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORM
                 instances = _instances(client, parsed_name, settings)
             else:
                 instances = _routed_instances(client, routing.pop("Instances"), settings)
+            if _omits_suspects(parsed_name, settings):
+                instances = _exclude_suspected(client, instances)
         if reply.q.qtype in (A, AAAA):
             instances = _exclude_by_address(instances, reply.q.qtype)
         instances.sort(key=lambda one: (bool(one.reasons), one.node, one.service_id))
@@ -239,14 +244,42 @@ def _routed_instances(client: Client, verdicts: Json, settings: Json) -> list[In
 
 def _hidden_by_acls(client: Client, entries: Json) -> dict[tuple[str, str], str]:
     """Ask the agent why ACLs hide instances from DNS. Return the reasons by node and service ID."""
-    hidden = {}
-    for name in {entry["Service"]["Service"] for entry in entries}:
-        # Without an explanation, `_existence_notes` still names ACLs as a possible cause.
+    # Without an explanation, `_existence_notes` still names ACLs as a possible cause.
+    explained = _explain(client, (entry["Service"]["Service"] for entry in entries))
+    return {key: one.get("HiddenByACLs", "") for key, one in explained.items()}
+
+
+def _explain(client: Client, services: Iterable[str]) -> dict[tuple[str, str], Json]:
+    """Return the agent's explanations of these services' instances, by node and service ID."""
+    explained: dict[tuple[str, str], Json] = {}
+    for name in set(services):
         with suppress(ApiError):
             found = client.get(f"/v1/agent/why/service/{path_segment(name)}", [("by-name", "")])
-            for one in found["Instances"]:
-                hidden[one["Node"], one["ServiceID"]] = one.get("HiddenByACLs", "")
-    return hidden
+            explained |= {(one["Node"], one["ServiceID"]): one for one in found["Instances"]}
+    return explained
+
+
+def _omits_suspects(name: ServiceName, settings: Json) -> bool:
+    is_plain = not name.datacenter and not name.service.startswith(CONNECT)
+    return is_plain and bool(settings.get("DNSOmitSuspectedNodes"))
+
+
+def _exclude_suspected(client: Client, instances: list[Instance]) -> list[Instance]:
+    """Add a reason to each chosen instance that DNS omits because its node is suspected."""
+    # Instances in other datacenters have no service ID.
+    chosen = [one for one in instances if not one.reasons and one.service_id]
+    explained = _explain(client, (one.addresses.service for one in chosen))
+    suspected = {key for key, one in explained.items() if one.get("Suspected")}
+    totals = Counter(one.target for one in chosen)
+    counts = Counter(one.target for one in chosen if (one.node, one.service_id) in suspected)
+    return [
+        replace(one, reasons=(SUSPECTED,))
+        if not one.reasons
+        and (one.node, one.service_id) in suspected
+        and may_omit(counts[one.target], totals[one.target])
+        else one
+        for one in instances
+    ]
 
 
 def _instance(

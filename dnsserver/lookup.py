@@ -67,6 +67,7 @@ from dnsserver.routes import (
     weighted_encoding,
 )
 from dnsserver.service_records import Target, target_encoding, without_host
+from dnsserver.suspects import SuspectingDirectory
 from dnsserver.zones import Zone, Zones
 
 T = TypeVar("T")
@@ -159,6 +160,8 @@ class Lookup:
         self._routed_services: Container[str] = (
             () if self._routing is None else self._routing.routed_services
         )
+        self._suspecting = directory if isinstance(directory, SuspectingDirectory) else None
+        self._suspects = () if self._suspecting is None else self._suspecting.suspects
 
     def look_up(self, request: LookupRequest) -> LookupResult | OutOfZone:
         """Resolve a question without blocking. Return `OutOfZone` if it needs a recursor.
@@ -242,6 +245,7 @@ class Lookup:
             and (routed := self._routed(request, zone, service, tag)) is not None
         ):
             return routed
+        omits_suspects = self._suspects and datacenter is None and not service.startswith(CONNECT)
         datacenter = datacenter or self._directory.datacenter
         pool = self._pool(request, datacenter, service, tag)
         # Use the zone's SOA, as Consul does: resolvers do not forward `connect` on its own.
@@ -250,6 +254,8 @@ class Lookup:
             return self._absent(request, zone, uses_zone_soa=uses_zone_soa)
         stamp = pool.stamp if pool.is_complete and pool.is_cacheable else None
         if len(pool):
+            if omits_suspects and self._suspecting is not None:
+                pool = self._suspecting.without_suspects(pool)
             ttl_s = self._ttls.ttl_s(service)
             return self._instances(request, zone, pool, datacenter, ttl_s, stamp)
         if self._is_empty_non_terminal(service, tag, datacenter):

@@ -6,7 +6,7 @@ on the number of instances.
 """
 
 import asyncio  # noqa: TID251 -- only `make_row` uses it
-from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Sequence
 from random import Random
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
@@ -105,6 +105,16 @@ class Row(Generic[T]):
             self._uses[item] = uses - 1
         elif uses:
             self._items.remove(item)
+
+    def without(self, items: Iterable[T]) -> "Row[T]":
+        """Return a copy from which each of `items` has been discarded once."""
+        uses = self._uses.copy()
+        for item in items:
+            if (count := uses.pop(item, 0)) > 1:
+                uses[item] = count - 1
+        row = Row[T]((), is_ordered=self._is_ordered)
+        row._uses, row._items = uses, list(uses)
+        return row
 
 
 class Location(NamedTuple):
@@ -232,6 +242,14 @@ class ServicePool:
         """Return a new pool of `instances` that is ordered or shuffled like this one."""
         return ServicePool.of(instances, self._rng)
 
+    def keys_on(self, nodes: Container[str]) -> list[Hashable]:
+        """Return the keys of the instances on the named nodes."""
+        return [key for key, one in self._instances.items() if one.node.name in nodes]
+
+    def without(self, keys: Iterable[Hashable]) -> "ServicePool":
+        """Return a read-only subset of this pool, which is valid until this pool changes."""
+        return _Subset(self, keys)
+
     def renew(self) -> None:
         """Invalidate all cached responses that were built from this pool."""
         self.stamp.is_current = False
@@ -290,6 +308,31 @@ class ServicePool:
     def hosts(self) -> Sequence[ServiceAnswer]:
         """The instances whose address is a hostname."""
         return [instance for instance in self._instances.values() if locate_all(instance).host]
+
+
+class _Subset(ServicePool):
+    """A pool without some instances. Its rows are copied, which is much cheaper than encoding."""
+
+    __slots__ = ("_omitted", "_whole")
+
+    def __init__(self, whole: ServicePool, omitted_keys: Iterable[Hashable]) -> None:
+        super().__init__(whole._rng, whole._instances.copy())
+        self._whole = whole
+        self._omitted = [self._instances.pop(key) for key in omitted_keys]
+        self.is_complete, self.is_cacheable = whole.is_complete, whole.is_cacheable
+        self.stamp = whole.stamp
+
+    def has_row(self, encoding: Encoding[T]) -> bool:
+        return encoding.key in self._rows or self._whole.has_row(encoding)
+
+    def row(self, encoding: Encoding[T]) -> Row[T]:
+        if encoding.key not in self._rows:
+            omitted = (item for item in map(encoding.encode, self._omitted) if item is not None)
+            self._rows[encoding.key] = encoding, self._whole.row(encoding).without(omitted)
+        return super().row(encoding)
+
+    async def make_row(self, encoding: Encoding[T]) -> None:
+        await self._whole.make_row(encoding)
 
 
 def address_encoding(type_: int, ttl_s: int) -> Encoding[bytes]:

@@ -65,6 +65,7 @@ def debug_config(config: AgentConfig, *, node_id: str, version: str) -> dict[str
         "DNSMaxStale": duration_string(dns.max_stale_s),
         "DNSNodeMetaTXT": dns.enable_additional_node_meta_txt,
         "DNSNodeTTL": duration_string(dns.node_ttl_s),
+        "DNSOmitSuspectedNodes": dns.omit_suspected_nodes,
         "DNSOnlyPassing": dns.only_passing,
         "DNSPort": ports.dns,
         "DNSRecursorTimeout": duration_string(dns.recursor_timeout_s),

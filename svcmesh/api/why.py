@@ -210,11 +210,19 @@ def _instance_json(
         "External": instance.is_external,
         "Answered": instance.is_answered and not hidden,
         "HiddenByACLs": hidden,
+        "Suspected": _is_suspected(call, instance.node),
         "Checks": [_check_json(check, acl_filter) for check in instance.checks],
         "Queries": [*islice(matching, QUERIES_SHOWN)],
         "MoreQueries": any(matching),
         "Member": None if report is None else member_status_json(instance.node, report, acl_filter),
     }
+
+
+def _is_suspected(call: Call, node: str) -> bool:
+    """Return True if the node has a confirmed suspicion, unless DNS uses Consul's catalog."""
+    upstream = call.components.upstream
+    is_local_catalog = upstream is None or not upstream.is_authoritative
+    return is_local_catalog and node in call.components.view.suspects.names
 
 
 def _acl_exclusion(call: Call, row: ServiceRow) -> str:

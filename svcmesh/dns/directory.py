@@ -35,6 +35,7 @@ from svcmesh.catalog.view.view import CatalogView
 from svcmesh.dns.answers import health_weight, node_answer, weighted_answer
 from svcmesh.dns.queries import QueryNames
 from svcmesh.dns.routing import RoutedNames
+from svcmesh.dns.suspects import SuspectFilter
 from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.queries.failover import Requester
 from svcmesh.queries.prepared import PreparedQueries
@@ -108,6 +109,7 @@ class CatalogDirectory:
         is_partial: Callable[[], bool] = lambda: False,
         rng: Random,
         only_passing: bool = False,
+        omits_suspects: bool = True,
         authorizer: Authorizer = EVERYTHING,
         queries: PreparedQueries | None = None,
         others: RemoteDirectory | None = None,
@@ -127,6 +129,7 @@ class CatalogDirectory:
             is_partial: Returns whether the catalog lacks the records of other nodes.
             rng: Shuffles instances.
             only_passing: Exclude instances with a warning as well as critical ones.
+            omits_suspects: Omit the instances on nodes with a confirmed suspicion.
             authorizer: The ACL permissions that apply to DNS queries.
             queries: The prepared queries, or None to serve none.
             others: Resolves names in other datacenters.
@@ -174,15 +177,25 @@ class CatalogDirectory:
             )
             self._watch_queries()
         view.listen(self._on_change)
+        self._suspect_filter = SuspectFilter(view, self._invalidate, is_enabled=omits_suspects)
+        self.suspects: Collection[str] = self._suspect_filter.names
+        self.without_suspects = self._suspect_filter.apply
         self._routed: RoutedNames | None = None
         self.routed_services: Container[str] = ()
         if remote_targets is not None:
-            self._routed = RoutedNames(view, self._target_pool, remote_targets)
+            self._routed = RoutedNames(
+                view, self._target_pool, remote_targets, self.without_suspects
+            )
             self.routed_services = view.routing.services
             view.routing.listen(self._on_policy_change)
 
     def reconfigure(
-        self, *, only_passing: bool, authorizer: Authorizer = EVERYTHING, max_stale_s: float = 0.0
+        self,
+        *,
+        only_passing: bool,
+        omits_suspects: bool = True,
+        authorizer: Authorizer = EVERYTHING,
+        max_stale_s: float = 0.0,
     ) -> None:
         """Apply new settings and permissions. The caller must discard cached responses."""
         self._requester = Requester(None, permissions_key(authorizer), max_stale_s)
@@ -191,6 +204,7 @@ class CatalogDirectory:
         self._may_read = self._filter.instances
         self._node_suffixes = None
         self._pools.clear()
+        self._suspect_filter.reconfigure(is_enabled=omits_suspects)
         if self._routed is not None:
             self._routed.clear()
 
@@ -364,6 +378,14 @@ class CatalogDirectory:
                 if key in self._pools and not self._view.service_rows(key):
                     for tracked in self._pools.pop(key).values():
                         tracked.pool.renew()
+
+    def _invalidate(self, rows: Collection[ServiceRow]) -> None:
+        """Invalidate the cached responses for the services of these instances."""
+        for key in {row.record.name.lower() for row in rows}:
+            for tracked in self._pools.get(key, {}).values():
+                tracked.pool.renew()
+        if self._routed is not None:
+            self._routed.drop_dependents(rows)
 
     def _watch_queries(self) -> None:
         self._view.watch((QUERIES,), self._on_query_change)

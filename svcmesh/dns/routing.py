@@ -40,8 +40,18 @@ class _Location(NamedTuple):
 class RoutedNames:
     """Resolves the service names that have a routing policy."""
 
-    def __init__(self, view: CatalogView, pools: _Pools, remote: RemoteTargets) -> None:
-        """`pools` returns the local instances for a selector, filtered by the ACL token for DNS."""
+    def __init__(
+        self,
+        view: CatalogView,
+        pools: _Pools,
+        remote: RemoteTargets,
+        without_suspects: Callable[[ServicePool], ServicePool],
+    ) -> None:
+        """`pools` returns the local instances for a selector, filtered by the ACL token for DNS.
+
+        `without_suspects` is applied to the local instances that the evaluation has chosen.
+        """
+        self._without_suspects = without_suspects
         self._view, self._pools, self._remote = view, pools, remote
         self._datacenter = view.datacenter.lower()
         self._routes: dict[str, dict[bytes, Route]] = {}
@@ -78,6 +88,12 @@ class RoutedNames:
             self._drop(name)
         self._dependents.clear()
 
+    def drop_dependents(self, rows: Iterable[ServiceRow]) -> None:
+        """Drop the routes that depend on the services of these instances."""
+        for row in rows if self._dependents else ():
+            for name in self._dependents.pop(row.record.name.lower(), ()):
+                self._drop(name)
+
     async def _finish(self, policy: RoutingRecord, source: "_PoolSource", client: Client) -> Route:
         while True:
             await source.wait()
@@ -88,7 +104,9 @@ class RoutedNames:
         self, policy: RoutingRecord, decision: Decision[ServicePool], stamp: CacheValidity | None
     ) -> Route:
         targets = [
-            RouteTarget(one.instances, one.of.target.datacenter or self._datacenter, one.of.weight)
+            RouteTarget(one.instances, datacenter, one.of.weight)
+            if (datacenter := one.of.target.datacenter)
+            else RouteTarget(self._without_suspects(one.instances), self._datacenter, one.of.weight)
             for one in decision.choices
         ]
         return Route(
@@ -149,9 +167,7 @@ class RoutedNames:
     def _on_change(self, rows: Iterable[ServiceRow], nodes: Iterable[str]) -> None:
         if self._locations and any(True for _ in nodes):
             self._locations.clear()
-        for row in rows if self._dependents else ():
-            for name in self._dependents.pop(row.record.name.lower(), ()):
-                self._drop(name)
+        self.drop_dependents(rows)
 
 
 class _PoolSource:

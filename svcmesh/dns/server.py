@@ -112,6 +112,7 @@ class DnsRuntime:
             is_partial=lambda: catalog.readiness.is_partial,
             rng=Random(),
             only_passing=config.dns.only_passing,
+            omits_suspects=config.dns.omit_suspected_nodes,
             queries=queries,
             others=self.others,
             remote_targets=self.remote_targets,
@@ -192,6 +193,7 @@ class DnsRuntime:
         self._startup.clear()
         self._directory.reconfigure(
             only_passing=config.dns.only_passing,
+            omits_suspects=config.dns.omit_suspected_nodes,
             authorizer=self._authorizer or Authorizer(()),
             max_stale_s=_max_stale_s(config),
         )

@@ -151,3 +151,33 @@ def test_difference_between_dns_and_the_api_is_attributed_to_acls(
     api.answer("/v1/health/service/api", [instance(1)])
 
     assert text in run("resolve", name).out
+
+
+@pytest.mark.parametrize(
+    ("name", "is_enabled", "suspected", "omitted"),
+    [
+        ("web", True, [1], ["web-1"]),
+        ("web", True, [1, 2], []),
+        ("web", False, [1], []),
+        ("web.service.dc1.consul", True, [1], []),
+    ],
+)
+def test_instance_that_dns_omits_because_of_a_suspicion_has_a_reason(
+    run: Run,
+    api: StubApi,
+    agent: dict[str, object],
+    name: str,
+    is_enabled: bool,
+    suspected: list[int],
+    omitted: list[str],
+) -> None:
+    agent["DNSOmitSuspectedNodes"] = is_enabled
+    entries = [instance(1), instance(2), instance(3), instance(4, ("tcp", "critical"))]
+    api.answer("/v1/health/service/web", entries)
+    explained = [{"Node": f"n{n}", "ServiceID": f"web-{n}", "Suspected": True} for n in suspected]
+    api.answer("/v1/agent/why/service/web", {"Instances": explained})
+
+    found = reasons(run, name)
+    assert [
+        id_ for id_ in found if found[id_] == ["its node is suspected to have failed"]
+    ] == omitted

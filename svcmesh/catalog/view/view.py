@@ -48,6 +48,7 @@ from svcmesh.catalog.view.rows import (
     ServiceRow,
     group_keys,
 )
+from svcmesh.catalog.view.suspects import Suspects
 
 NO_NODE: Final = ExternalNode("")
 """The owner of records that belong to no node, that is, prepared queries and routing policies."""
@@ -81,6 +82,7 @@ class CatalogView:
         """The prepared queries; their topic is `QUERIES`."""
         self.routing = RoutingTable()
         """The routing policies; their topics are `POLICIES` and `policy_topic`."""
+        self.suspects = Suspects()
 
     # -- lookups ----------------------------------------------------------------------------
 

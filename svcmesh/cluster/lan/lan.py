@@ -27,7 +27,7 @@ from gossip.serf.events import (
     UserPayloadReceived,
 )
 from gossip.serf.restart_grace import AWAY_TAG
-from gossip.swim.effects import NameConflict
+from gossip.swim.effects import NameConflict, SuspicionConfirmed, SuspicionEnded
 from gossip.types import Address, MemberName
 from gossip.wire import decode_tags_untrusted
 from gossip.wire.messages import Coordinate
@@ -314,6 +314,9 @@ class LanPool:
             self._on_member_event(event, members)
         elif isinstance(event, QueryReceived):
             self.on_query(event.query)
+        elif isinstance(event, SuspicionConfirmed | SuspicionEnded):
+            is_suspected = isinstance(event, SuspicionConfirmed)
+            members.view.suspects.update(event.name, is_suspected=is_suspected)
 
     def _on_member_event(self, event: MemberEvent, members: Catalog) -> None:
         member = event.member

@@ -48,6 +48,10 @@ class DnsConfig:
         doc="Set the TC flag when records are omitted from a UDP response.")
     only_passing: bool = setting("dns_config.only_passing", BOOL, False, reloadable=True,
         doc="Also exclude instances that have a check in the warning state.")
+    omit_suspected_nodes: bool = setting("dns_config.omit_suspected_nodes", BOOL, True,
+        reloadable=True,
+        doc="Omit a node's instances from service lookups as soon as two agents suspect that it "
+            "has failed, instead of when it is declared failed. Not available in Consul.")
     enable_additional_node_meta_txt: bool = setting(
         "dns_config.enable_additional_node_meta_txt", BOOL, True, reloadable=True,
         doc="Add TXT records with node metadata to the additional section.")

@@ -5,7 +5,7 @@ go to the Consul servers. After the cutover they use the svcmesh catalog.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Container, Iterable
+from collections.abc import Awaitable, Callable, Collection, Container, Iterable
 from typing import Final
 
 from dnsserver.directory import (
@@ -129,6 +129,14 @@ class CoexistenceDirectory:
     ) -> Route | PendingLookup[Route] | None:
         """Evaluate the name's routing policy. None applies while Consul is authoritative."""
         return None if self.asks_others else self._own.route(service, tag, client)
+
+    @property
+    def suspects(self) -> Collection[str]:
+        return self._own.suspects
+
+    def without_suspects(self, pool: ServicePool) -> ServicePool:
+        """Omit the instances on suspected nodes, except while Consul is authoritative."""
+        return pool if self.asks_others else self._own.without_suspects(pool)
 
     def services_by_address(self, address: str) -> tuple[ServiceAnswer, ...]:
         """Return the instances with this service address. Only migrated hosts are searched."""

@@ -109,3 +109,13 @@ async def test_instance_that_the_dns_token_cannot_read_is_not_answered(
     (found,) = (await client.get("/v1/agent/why/service/web?by-name")).json["Instances"]
     assert not found["Answered"]
     assert found["HiddenByACLs"].endswith('lacks service:read on "web"')
+
+
+async def test_confirmed_suspicion_of_the_node_is_reported(
+    client: Client, agent: FakeAgent
+) -> None:
+    agent.change(OWNER, ServiceRecord("web-1", "web", port=80))
+    for is_suspected in (True, False):
+        agent.view.suspects.update("n1", is_suspected=is_suspected)
+        (found,) = (await client.get("/v1/agent/why/service/web")).json["Instances"]
+        assert found["Suspected"] is is_suspected

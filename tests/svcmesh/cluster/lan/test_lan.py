@@ -16,8 +16,9 @@ from gossip.serf.events import (
     MemberStatus,
     MemberUpdated,
 )
-from gossip.swim.effects import StallNoticed
+from gossip.swim.effects import StallNoticed, SuspicionConfirmed, SuspicionEnded
 from gossip.types import Address, Incarnation, MemberName
+from svcmesh.catalog.view.suspects import Suspects
 from svcmesh.cluster.lan import pool
 from svcmesh.cluster.lan.lan import LanPool, gossip_config
 from svcmesh.config import load_config
@@ -86,6 +87,18 @@ async def pool_after(monkeypatch: pytest.MonkeyPatch, *events: Event) -> LanPool
     for event in events:
         gossip.tell(event)
     return lan
+
+
+async def test_confirmed_suspicions_reach_the_catalog_view(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pool, "Gossip", FakeGossip)
+    lan = LanPool(load_config({"dev": True}, []), GroupCommitter(DataDir(None)), "id", MagicMock())
+    catalog = MagicMock(view=MagicMock(suspects=Suspects()))
+    await lan.start(catalog, MagicMock())
+    gossip: Any = lan.pool.gossip
+    gossip.tell(SuspicionConfirmed(MemberName("a")))
+    gossip.tell(SuspicionConfirmed(MemberName("b")))
+    gossip.tell(SuspicionEnded(MemberName("a")))
+    assert catalog.view.suspects.names == {"b"}
 
 
 def test_process_stall_is_logged(
