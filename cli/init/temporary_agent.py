@@ -25,6 +25,8 @@ from ..errors import CommandError
 
 STOP_S: Final = 15.0
 LOG_LINES: Final = 5
+WITHHELD: Final = ("SVCMESH_JOIN_TOKEN", "NOTIFY_SOCKET")
+"""Variables that are meant for `init`. The agent's user could read them in the agent's process."""
 
 
 class TemporaryAgent:
@@ -76,7 +78,7 @@ def temporary_agent(
             stderr=log,
             bufsize=0,
             cwd="/",
-            env={name: value for name, value in os.environ.items() if name != "NOTIFY_SOCKET"},
+            env={name: value for name, value in os.environ.items() if name not in WITHHELD},
             pass_fds=[lock_fd],
             user=user and user[0],
             group=user and user[1],

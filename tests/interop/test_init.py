@@ -201,12 +201,28 @@ def test_killed_init_takes_its_agent_along_and_shows_no_secret(cluster: Cluster)
         assert not any(key in file.read() for file in map(files.extractfile, files) if file)
 
 
+def test_temporary_agent_does_not_inherit_the_join_token(cluster: Cluster) -> None:
+    token = cluster.first_server().http("acl/join-token", {"Role": "datacenter"})["Token"]
+    host = Host(cluster, "t1", "127.0.0.2")
+    command = [*SVCMESH, *host.init_command("-join-wan=127.0.0.1", "-datacenter=dc2")]
+    init = Child(["env", f"SVCMESH_JOIN_TOKEN={token}", *command], cluster.folder / "init.log")
+    with killed_on_exit(init):
+        wait_until((host.data / "raft").exists, what=init.output, every_s=0.005)
+        (agent,) = psutil.Process(init.process.pid).children()
+        assert token not in agent.environ().values()
+    host.init(token, "-join-wan=127.0.0.1", "-datacenter=dc2")
+
+
 def test_ephemeral_host_takes_the_name_of_one_that_failed(cluster: Cluster) -> None:
     first = cluster.first_server()
     token = first.http("acl/join-token", {"Role": "client", "Ephemeral": True})["Token"]
     old, new = Host(cluster, "web", "127.0.0.2"), Host(cluster, "web", "127.0.0.3")
     old.init(token, "-join=127.0.0.1")
-    assert "has an ACL token" in new.try_init(token, "-join=127.0.0.1").stderr
+    # A server that is not the leader asks the leader how long the node has been absent.
+    second = Host(cluster, "s2", "127.0.0.4")
+    second.init(cluster.tokens["server"], "-join=127.0.0.1", "-server")
+    second.start()
+    assert "has an ACL token" in new.try_init(token, "-join=127.0.0.4").stderr
     old.start()
     old.wait_for_write()
     assert "live node" in new.try_init(token, "-join=127.0.0.1").stderr
