@@ -24,7 +24,7 @@ join_token: Final = LazyGroup(
 def create(
     client: Client = READER,
     role: str = flag(
-        "What a host that uses the token becomes. A server or datacenter token gives full control "
+        "Role of the hosts that use the token. A server or datacenter token gives full control "
         "of all datacenters.",
         "client|server|datacenter",
         required=True,

@@ -28,7 +28,7 @@ AGENT_STATE: Final = ("node-id", "epoch", "raft", "serf")
 
 
 class Identity(Struct, frozen=True, kw_only=True):
-    """What a host is in its cluster. The secrets in `State` are valid for one identity."""
+    """A host's cluster, role and name. The secrets in `State` are valid for one identity."""
 
     pin: str
     datacenter: str
@@ -44,7 +44,7 @@ class State(Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_finished: bool = False
     """Whether the command has ever succeeded. It stays set while the host joins again."""
     settings_hash: str = ""
-    """The hash of `svcmesh.hcl`, saved before that file so that it is recognized as this run's."""
+    """The hash of `svcmesh.hcl`. It is saved first, so that a repeated run recognizes the file."""
     is_first_server: bool = False
     # The remaining fields are used only while a datacenter is being created.
     acl_secret: str = ""

@@ -30,7 +30,7 @@ _EPHEMERAL: Final = re.compile(rf".* \(ephemeral join token {ID.pattern}\)")
 
 
 class JoinRole(StrEnum):
-    """What a host becomes when it joins."""
+    """The role that a join token gives a host."""
 
     CLIENT = "client"
     SERVER = "server"

@@ -69,7 +69,7 @@ class AclReplicationStatus(Struct):
 
 
 class JoinTokenIssuer(Protocol):
-    """What a server knows about the join tokens that it can create."""
+    """The server state that is needed to create a join token."""
 
     def unavailable_reason(self, role: JoinRole) -> str:
         """Return why this server cannot create or accept join tokens for `role`, or ""."""

@@ -26,13 +26,13 @@ class Hello(Rpc[Greeting], frozen=True):
 
 
 class ServerSecrets(Struct, frozen=True, array_like=True):
-    """What only servers receive. It gives full control of all datacenters."""
+    """The secrets that only servers receive. They give full control of all datacenters."""
 
     ca_key: bytes
     wan_key: bytes
     """Empty if WAN gossip is disabled."""
     wan_addresses: tuple[str, ...]
-    """The WAN gossip addresses of the servers in other datacenters than the new server's."""
+    """The WAN gossip addresses of the servers outside the new server's datacenter."""
     replication_token: str = ""
     """Set for a server that joins a secondary datacenter."""
 
@@ -46,7 +46,7 @@ class Grant(Struct, frozen=True, array_like=True):
 
     primary_datacenter: str
     ca_certificates: bytes
-    """All of `ca_file`."""
+    """All certificates in `ca_file`."""
     lan_key: bytes = b""
     """Empty for a new datacenter, which generates its own."""
     lan_addresses: tuple[str, ...] = ()
@@ -72,7 +72,7 @@ class Join(Rpc[Grant], frozen=True):
     token_secret: str
     role: JoinRole
     name: str
-    """The node's name, or for the role `datacenter` the new datacenter's."""
+    """The node name, or for the role `datacenter` the name of the new datacenter."""
     acl_secret: str
     """The secret ID for the node's agent token, or for the datacenter's replication token."""
 

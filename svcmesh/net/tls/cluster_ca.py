@@ -69,7 +69,7 @@ class ClusterCa:
         """The SHA-256 hash of the CA's certificate in DER format, in hexadecimal."""
         self.certificate = _pem(self._certificate)
         self.trusted = b"".join(map(_pem, certificates))
-        """All trusted certificates. They are encoded anew, because a file may contain a key too."""
+        """All trusted certificates. They are re-encoded, because a file may contain a key too."""
 
     def export_key(self) -> bytes:
         """Return the CA's private key in PEM format."""
