@@ -128,8 +128,7 @@ class LimitsConfig:
         doc="Timeout for the TLS handshake of an HTTPS or xDS client.")
     kv_max_value_size: int = setting("limits.kv_max_value_size", INT, 512 * 1024,
         within=BODY, reloadable=True,
-        doc="Maximum size of a KV value in bytes. Exceeding the default requires all servers to "
-            "run this version. Large values delay other writes.")
+        doc="Maximum size of a KV value in bytes. Large values delay other writes.")
     txn_max_req_len: int = setting("limits.txn_max_req_len", INT, 512 * 1024,
         within=BODY, reloadable=True,
         doc="Maximum size of a transaction request body in bytes. If kv_max_value_size is larger, "
