@@ -15,6 +15,7 @@ import click
 from svcmesh.lib.golang.formats import parse_bool, parse_duration
 
 from .errors import CommandError, FlagError, did_you_mean
+from .examples import example_of
 from .manual import expand_manual_paths
 from .output import echo
 
@@ -230,12 +231,14 @@ class GoCommand(click.Command):
             raise
 
     def get_help(self, ctx: click.Context) -> str:
-        """Return the usage line, the description and the flags grouped by section."""
+        """Return the usage line, the description, an example and the flags by section."""
         parts = [self._usage_line(ctx)]
         parts += [
             textwrap.fill(paragraph, _WIDTH, initial_indent="  ", subsequent_indent="  ")
             for paragraph in expand_manual_paths(inspect.cleandoc(self.help or "")).split("\n\n")
         ]
+        if example := example_of(ctx.command_path):
+            parts += ["Example", textwrap.indent(example, "  ")]
         for section in (HTTP_OPTIONS, COMMAND_OPTIONS):
             flags = [p for p in self.params if isinstance(p, Flag) and p.section == section]
             if flags:

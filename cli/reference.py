@@ -12,6 +12,7 @@ from typing import Final
 
 import click
 
+from .examples import example_of
 from .flags import COMMAND_OPTIONS, HTTP_OPTIONS, Flag, GoCommand
 from .groups import LazyGroup
 from .main import ROOT
@@ -80,6 +81,8 @@ def _describe(path: str, command: GoCommand, client_rows: list[str]) -> Iterator
     """Yield the paragraphs for one command, naming its client flags without describing them."""
     yield f"Usage: `{f'{path} [options] {command.arguments}'.strip()}`"
     yield _markdown(inspect.cleandoc(command.help or ""))
+    if example := example_of(path):
+        yield f"```console\n{example}\n```"
     accepted = [*flags(command, COMMAND_OPTIONS), *flags(command, HTTP_OPTIONS)]
     if rows := [row for flag in accepted if (row := _row(flag)) not in client_rows]:
         yield _table(rows)

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import click
 
+from cli.examples import example_of
 from cli.flags import COMMAND_OPTIONS, HTTP_OPTIONS, GoCommand
 from cli.main import ROOT
 from cli.manual import PAGE
@@ -57,6 +58,8 @@ def describe(command: click.Command, path: str) -> Iterator[str]:
     for name, leaf in walk(command, path):
         yield f".SH {roff(name.upper())}\n.B {roff(name)}\n[options] {roff(leaf.arguments)}\n.PP"
         yield paragraphs(leaf.help or "")
+        if example := example_of(name):
+            yield f".SS Example\n.nf\n{roff(example)}\n.fi"
         yield from options(leaf)
 
 
