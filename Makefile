@@ -94,6 +94,7 @@ docs: $(INSTALLED)  ## Regenerate the reference pages from the code.
 	$(BIN)/python -m svcmesh.config.reference > docs/configuration.md
 	$(BIN)/python -m svcmesh.agent.limits_reference > docs/limits.md
 	$(BIN)/python -m svcmesh_cli.reference > docs/cli.md
+	$(BIN)/python -m tests.references.endpoints > docs/endpoints.md
 
 .PHONY: deb
 deb: $(PROGRAM)  ## Build a Debian package of the last commit in dist/.

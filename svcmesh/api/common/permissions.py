@@ -14,6 +14,8 @@ performs no check.
 from collections.abc import Callable
 from typing import Final
 
+from msgspec import Struct
+
 from svcmesh.acl.authorizer import (
     AccessLevel,
     Authorizer,
@@ -33,11 +35,22 @@ from svcmesh.api.components import Call
 READ, WRITE = AccessLevel.READ, AccessLevel.WRITE
 
 
+class AccessCheck(Struct, frozen=True):
+    """A `Check` of one permission, which the endpoint reference can read."""
+
+    resource: Resource
+    access: AccessLevel
+    name: Callable[[Call], str]
+
+    def __call__(self, call: Call) -> None:
+        require(call, self.resource, self.access, self.name(call))
+
+
 def requires(
     resource: Resource, access: AccessLevel, name: Callable[[Call], str] = lambda _: ""
 ) -> Permission:
     """Return a permission that requires `access` to the resource named by `name(call)`."""
-    return Permission(lambda call: require(call, resource, access, name(call)))
+    return Permission(AccessCheck(resource, access, name))
 
 
 def checked_by_handler(
