@@ -23,3 +23,7 @@ def test_descriptions_do_not_override_a_declared_permission() -> None:
     for route, endpoint in ENDPOINTS.items():
         if isinstance(endpoint.permission.check, AccessCheck):
             assert not any(one.permission for one in DESCRIBED.get(route, ())), route
+
+
+def test_every_description_belongs_to_a_route() -> None:
+    assert set(DESCRIBED) - set(ENDPOINTS) == set()
