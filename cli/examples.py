@@ -68,6 +68,10 @@ EXAMPLES: Final = {
     "force-leave": """
         $ svcmesh force-leave app-1
     """,
+    "init": """
+        $ svcmesh init
+        $ svcmesh init -join=10.0.0.1 -join-token-file=join.token
+    """,
     "intention check": """
         $ svcmesh intention check web api
         Allowed
@@ -84,6 +88,9 @@ EXAMPLES: Final = {
     "join": """
         $ svcmesh join 127.0.0.2
         Successfully joined cluster by contacting 1 nodes.
+    """,
+    "join-token create": """
+        $ svcmesh join-token create -role=client -ttl=1h > join.token
     """,
     "kv delete": """
         $ svcmesh kv delete app/db/port
@@ -115,6 +122,12 @@ EXAMPLES: Final = {
     "lock": """
         $ svcmesh lock jobs/report echo running
         running
+    """,
+    "lookups": """
+        $ svcmesh lookups
+        Service  Clients  Lookups  Failed  Last
+        web      1        3        0       0 s ago
+        ...
     """,
     "maint": """
         $ svcmesh maint -enable -service=web -reason='disk swap' -for=2h
@@ -149,6 +162,22 @@ EXAMPLES: Final = {
 
         Instance  Node      Address         Left out because
         web       server-1  127.0.0.1:8080  -
+    """,
+    "routing delete": """
+        $ svcmesh routing delete web
+        Success! Deleted routing policy: web
+    """,
+    "routing list": """
+        $ svcmesh routing list
+        Name  Step     Flags
+        web   targets  -target=v1.web=90 -target=v2.web=10
+    """,
+    "routing set": """
+        $ svcmesh routing set -target=v1.web=90 -target=v2.web=10 web
+        ...
+        Stage    Target  Healthy  Share  Returned
+        targets  v1.web  1        90%    1
+        targets  v2.web  1        10%    1
     """,
     "rtt": """
         $ svcmesh rtt app-1
