@@ -1,6 +1,6 @@
 // The clients of one service, from the lookup statistics.
 
-import { get } from "./api.js";
+import { get, token } from "./api.js";
 import { h } from "./dom.js";
 import { at, count, since } from "./parts.js";
 import { to } from "./router.js";
@@ -14,7 +14,7 @@ const RESULTS = { empty: "no usable instance", unknown: "not registered", error:
 let latest = {};
 
 function refresh({ dc, params, redraw }, service) {
-  const key = JSON.stringify([dc, service]);
+  const key = JSON.stringify([dc, service, token.get()]);
   if (latest.key !== key) latest = { key };
   const mine = latest;
   if (mine.isWaiting) return mine;
