@@ -1,11 +1,16 @@
 """Which lookups are recorded, under which name, and with which result."""
 
 from asyncio import sleep
+from urllib.parse import quote
+
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
 
 from dnsserver.records import NXDOMAIN, SERVFAIL
 from svcmesh.catalog.records import MeshServiceRecord, QueryRecord, RoutingRecord
 from svcmesh.catalog.view.view import NO_NODE
 from svcmesh.diagnostics.lookups.table import Result
+from tests.dnsserver.fakes import wire_name
 from tests.svcmesh.diagnostics.lookups.cluster import (
     HOST,
     Cluster,
@@ -161,3 +166,36 @@ async def test_lookups_wait_for_the_catalog_before_they_are_interpreted(cluster:
     assert await counts(cluster) == {}
     cluster.catalog.is_ready = True
     assert await counts(cluster) == {"db": 1}
+
+
+@settings(max_examples=25, deadline=None)
+@given(st.lists(st.binary(min_size=1, max_size=60), max_size=20))
+@example([b"\xff", b"\0", b"_", b"\xed\xa0\x80", b"/", b"${"])
+def test_any_name_can_be_recorded_and_reported(labels: list[bytes]) -> None:
+    @in_cluster
+    async def scenario(cluster: Cluster) -> None:
+        template = QueryRecord(
+            id=QUERY_ID, name="", claim=1, service="${match(1)}",
+            template_type="name_prefix_match", template_regexp="^(.*)$",
+        )  # fmt: skip
+        cluster.catalog.change(NO_NODE, template)
+        for label in labels:
+            text, escaped = label.decode("latin-1"), quote(label, safe="")
+            for name in (f"{text}.service", f"{text}.query", f"db.service.{text}"):
+                cluster.client.dns(name, NXDOMAIN)
+            cluster.client.http(f"/v1/query/{escaped}/execute")
+            cluster.client.http(f"/v1/health/service/{escaped}?tag={escaped}&dc={escaped}")
+        cluster.client.dns("legacy.service")
+        await sleep(10)
+        assert "legacy" not in await cluster.unused()
+
+    scenario()
+
+
+@in_cluster
+async def test_queries_that_the_dns_cache_counts_are_added_once(cluster: Cluster) -> None:
+    repeats: dict[str, int] = {}
+    cluster.server.stats.counts.count_dns(wire_name("db.service.consul"), 0, "10.7.0.7", repeats)
+    repeats["10.7.0.7"] += 4
+    assert await counts(cluster) == {"db": 5}
+    assert repeats == {}
