@@ -35,6 +35,7 @@ RNG = Random(1)
 SERVICES = [f"service-{RNG.getrandbits(48):012x}" for _ in range(2000)]
 """Random names of 20 characters, which compress worse than real ones."""
 QUERIES_IN_FLIGHT = 50
+IDLE_S = 15
 
 
 class ReportingAgent:
@@ -74,7 +75,10 @@ async def measure_reports(server: Agent, count: int, rows: int, seconds: int) ->
     view = CatalogView(local_node_id=NodeId("bench"), datacenter="dc1", index_start=1)
     engine = QueryEngine(view, NodeCoordinates(view, moves=tuple), node_name="", rng=RNG)
     names = LookupNames(engine, Readiness(is_ready=True), DnsConfig())
-    before_mb = server.rss_mb()
+    await asyncio.sleep(2)
+    began_cpu_s = server.cpu_s()
+    await asyncio.sleep(IDLE_S)
+    idle_share, before_mb = (server.cpu_s() - began_cpu_s) / IDLE_S, server.rss_mb()
     agents = [ReportingAgent(number, rows, names, server) for number in range(count)]
     for number, agent in enumerate(agents):
         # Date the last refresh and heartbeat back, as if the agents had started at different times.
@@ -91,7 +95,9 @@ async def measure_reports(server: Agent, count: int, rows: int, seconds: int) ->
         await asyncio.sleep(0.05)
     print(f"{count:,} agents with {rows} rows each cost the server:")
     print(f"  traffic  {(loopback_bytes() - began_bytes) / now / 1000:.1f} kB/s")
-    print(f"  CPU      {(server.cpu_s() - began_cpu_s) / now:.2%} of a core, including idle work")
+    print(
+        f"  CPU      {(server.cpu_s() - began_cpu_s) / now - idle_share:.2%} of a core above idle"
+    )
     print(f"  memory   {server.rss_mb() - before_mb:.1f} MB, including the connections")
     began_cpu_s = server.cpu_s()
     found = server.http(f"/v1/lookups?service={SERVICES[0]}")["Lookups"]
