@@ -184,7 +184,13 @@ def _stdin_as_file(cleanup: ExitStack) -> Path:
 def _body(definition: "ServiceDefinition") -> dict[str, object]:
     from svcmesh.services.definitions.services import definition_to_json
 
-    return definition_to_json(definition)
+    body = definition_to_json(definition)
+    if definition.sidecar is not None:
+        # The stored form omits the sidecar, which the agent creates from this field.
+        connect = body.setdefault("Connect", {})
+        assert isinstance(connect, dict)
+        connect["SidecarService"] = definition.sidecar
+    return body
 
 
 def _address_and_port(text: str) -> dict[str, object]:

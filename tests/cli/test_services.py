@@ -1,6 +1,7 @@
 """Tests for `svcmesh services`. Expected output was recorded from Consul 1.8.7."""
 
 import io
+import json
 from pathlib import Path
 
 import pytest
@@ -48,6 +49,20 @@ def test_files_are_registered_service_by_service(
     body = api.requests[0].body
     assert isinstance(body, dict)
     assert (body["ID"], body["Name"], body["Port"], body["Tags"]) == ("web-1", "web", 80, ["t"])
+
+
+@pytest.mark.parametrize("sidecar", [{}, {"port": 21007}])
+def test_sidecar_in_a_file_is_sent_with_its_service(
+    run: Run, api: StubApi, tmp_path: Path, sidecar: dict[str, int]
+) -> None:
+    file = tmp_path / "web.json"
+    service = {"name": "web", "port": 80, "connect": {"sidecar_service": sidecar}}
+    file.write_text(json.dumps({"service": service}))
+    api.answer(REGISTER, "")
+    assert run("services", "register", str(file)).status == 0
+    body = api.requests[0].body
+    assert isinstance(body, dict)
+    assert body["Connect"] == {"SidecarService": sidecar}
 
 
 def test_deregister_reads_ids_from_a_file(run: Run, api: StubApi, web_file: str) -> None:
