@@ -3,8 +3,9 @@
     python examples/start.py local-cluster
 
 Each JSON file in the example's directory configures one agent. Every agent uses the default ports
-on its own loopback address and a temporary data directory. `try.txt` is printed once every agent
-lists all datacenters and all services of its own datacenter.
+on its own loopback address and a temporary data directory. For each service with a `check`,
+`demo_service.py` runs at the agent's address. `try.txt` is printed once every agent lists all
+datacenters, and all instances in its own datacenter are passing.
 """
 
 import argparse
@@ -17,11 +18,13 @@ import tempfile
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Mapping
+from collections import Counter
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
 HERE = Path(__file__).parent
+PROGRAM = [sys.executable, "-m", "svcmesh_cli"]
 START_S = 60.0
 
 Config = dict[str, Any]
@@ -39,33 +42,46 @@ def get(config: Config, path: str) -> Any:  # noqa: ANN401  # JSON
 
 
 def is_up(config: Config, configs: Mapping[str, Config]) -> bool:
-    """Return True if the agent lists all datacenters and all services of its own datacenter."""
-    local_datacenter = datacenter(config)
-    services = {
+    """Return True if the agent lists all datacenters, and all local instances as passing."""
+    instance_counts = Counter(
         service["name"]
         for other in configs.values()
-        if datacenter(other) == local_datacenter
+        if datacenter(other) == datacenter(config)
         for service in other["services"]
-    }
+    )
     with contextlib.suppress(urllib.error.URLError, OSError):
         known = set(get(config, "/v1/catalog/datacenters"))
-        return known == {datacenter(other) for other in configs.values()} and services <= set(
-            get(config, "/v1/catalog/services")
+        return known == {datacenter(other) for other in configs.values()} and all(
+            len(get(config, f"/v1/health/service/{name}?passing")) == count
+            for name, count in instance_counts.items()
         )
     return False
 
 
+def command_lines(
+    files: Mapping[str, Path], configs: Mapping[str, Config], data: Path
+) -> Iterator[tuple[str, list[str]]]:
+    """Yield the name and command line of each demo service and agent."""
+    for name, config in configs.items():
+        for service in config["services"]:
+            if "check" in service:
+                arguments = [service["id"], config["bind_addr"], str(service["port"])]
+                yield service["id"], [sys.executable, str(HERE / "demo_service.py"), *arguments]
+        flags = ["-config-file", str(files[name]), "-data-dir", str(data / name)]
+        yield name, [*PROGRAM, "agent", *flags]
+
+
 def wait_until_up(
-    configs: Mapping[str, Config], agents: Mapping[str, subprocess.Popen[bytes]], logs: Path
+    configs: Mapping[str, Config], processes: Mapping[str, subprocess.Popen[bytes]], logs: Path
 ) -> None:
-    """Wait until all agents are ready. Exit with an error if one stops or `START_S` elapses."""
+    """Wait until all agents are ready. Exit if a process stops or `START_S` elapses."""
     deadline = time.monotonic() + START_S
     waiting = set(configs)
     while waiting:
-        for name, process in agents.items():
+        for name, process in processes.items():
             if process.poll() is not None:
                 log = (logs / f"{name}.log").read_text()
-                sys.exit(f"{log}\n{name} has stopped; is another agent using its address?")
+                sys.exit(f"{log}\n{name} has stopped; is another program using its address?")
         if time.monotonic() > deadline:
             sys.exit(f"not ready after {START_S:.0f} s: {', '.join(sorted(waiting))}; see {logs}")
         waiting = {name for name in waiting if not is_up(configs[name], configs)}
@@ -73,8 +89,7 @@ def wait_until_up(
 
 
 def run(directory: Path, data: Path) -> None:
-    """Start the agents, print the commands to try, and wait for Ctrl-C."""
-    program = [sys.executable, "-m", "svcmesh_cli"]
+    """Start the agents and services, print the commands to try, and wait for Ctrl-C."""
     executable = Path(sys.executable).with_name("svcmesh")
     files = {path.stem: path for path in sorted(directory.glob("*.json"))}
     configs = {name: json.loads(path.read_text()) for name, path in files.items()}
@@ -83,33 +98,32 @@ def run(directory: Path, data: Path) -> None:
         with contextlib.suppress(OSError):
             get(config, "/v1/status/leader")
             sys.exit(f"an agent is already running at {config['client_addr']}")
-    agents: dict[str, subprocess.Popen[bytes]] = {}
+    processes: dict[str, subprocess.Popen[bytes]] = {}
     try:
-        for name, path in files.items():
-            flags = ["-config-file", str(path), "-data-dir", str(data / name)]
+        for name, command_line in command_lines(files, configs, data):
             with (data / f"{name}.log").open("wb") as log:
-                agents[name] = subprocess.Popen(
-                    [*program, "agent", *flags],
+                processes[name] = subprocess.Popen(
+                    command_line,
                     stdout=log,
                     stderr=subprocess.STDOUT,
-                    # Only this script receives Ctrl-C. It then stops the agents itself.
+                    # Only this script receives Ctrl-C. It then stops the processes itself.
                     start_new_session=True,
                 )
-        wait_until_up(configs, agents, data)
+        wait_until_up(configs, processes, data)
         text = (directory / "try.txt").read_text()
-        command = str(executable) if executable.exists() else " ".join(program)
-        pids = {name: process.pid for name, process in agents.items()}
+        command = str(executable) if executable.exists() else " ".join(PROGRAM)
+        pids = {name: process.pid for name, process in processes.items()}
         print("\n" + text.format(svcmesh=command, pid=pids))
-        print(f"Logs and data: {data}\nPress Ctrl-C to stop all agents.", flush=True)
+        print(f"Logs and data: {data}\nPress Ctrl-C to stop everything.", flush=True)
         while True:
             signal.pause()
     except KeyboardInterrupt:
         print("stopping")
     finally:
-        for process in agents.values():
+        for process in processes.values():
             if process.poll() is None:
                 process.send_signal(signal.SIGTERM)
-        for process in agents.values():
+        for process in processes.values():
             try:
                 process.wait(timeout=15)
             except subprocess.TimeoutExpired:
