@@ -21,19 +21,27 @@ ROOT = Path(__file__).parents[1]
 # cli.md is generated from the commands, and its usage lines contain placeholders.
 PAGES = [ROOT / "README.md", *sorted(set(ROOT.glob("docs/*.md")) - {ROOT / "docs/cli.md"})]
 ENDPOINTS = [path for _, path in all_endpoints()]
+FENCED = re.compile(r"^ *```(\w*)\n(.*?)^ *```", re.DOTALL | re.MULTILINE)
 every_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
 
 
 def blocks(page: Path) -> Iterator[str]:
-    """Code that stands by itself, without prompts and with its lines whole."""
-    for block in re.findall(r"(?<=\n\n) {4,}\S.*(?:\n(?: {4}.*)?)*", page.read_text()):
-        yield re.sub(r"\\\n\s*", "", re.sub(r"^\$ ", "", dedent(block), flags=re.MULTILINE))
+    """Yield code blocks with continued lines joined, and without prompts and console output."""
+    text = re.sub(r"\\\n\s*", "", page.read_text())
+    for language, block in FENCED.findall(text):
+        if language == "console":
+            yield from re.findall(r"^ *\$ (.*)", block, re.MULTILINE)
+        elif language in ("sh", "bash", "hcl"):
+            yield dedent(block)
+    for block in re.findall(r"(?<=\n\n) {4,}\S.*(?:\n(?: {4}.*)?)*", FENCED.sub("", text)):
+        yield re.sub(r"^\$ ", "", dedent(block), flags=re.MULTILINE)
 
 
 def commands(page: Path) -> Iterator[list[str]]:
     """The words of every `svcmesh ...`, in blocks and in sentences."""
     lines = [line for block in blocks(page) for line in block.splitlines()]
-    for line in [*lines, *re.findall(r"`([^`]+)`", page.read_text().replace("\n", " "))]:
+    prose = FENCED.sub("", page.read_text()).replace("\n", " ")
+    for line in [*lines, *re.findall(r"`([^`]+)`", prose)]:
         if line.startswith("svcmesh "):
             words = shlex.split(line, comments=True)
             yield [word for word in words[1:] if word != "..."]
