@@ -97,7 +97,7 @@ class PrimaryMesh:
             await self._endpoint.authority()
         except SvcmeshError as error:
             raise RpcError(ErrorCode.UNSIGNED, str(error)) from error
-        await wait_for(self._store, lambda table: table.edition != revision, wait_s=WAIT_S)
+        await wait_for(self._store, lambda table: table.revision != revision, wait_s=WAIT_S)
         return await packed_update(self._store, revision)
 
     async def _certify(self, request: SignIntermediate, _: float) -> str:

@@ -30,7 +30,7 @@ _ENROLLMENT_PURPOSE: Final = b"svcmesh auto_encrypt: "
 def older_servers(servers: Iterable[KnownServer]) -> list[str]:
     """Return the alive servers whose version predates ACLs and server authentication."""
     alive = (server for server in servers if server.presence is ServerLiveness.ALIVE)
-    return sorted(server.name for server in alive if server.store.reads < ACCESS)
+    return sorted(server.name for server in alive if server.store.version_max < ACCESS)
 
 
 class AgentRpc:

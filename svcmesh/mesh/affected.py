@@ -18,7 +18,7 @@ class AffectedServices:
     def __init__(self, known: MeshState) -> None:
         self._known = known
         self._watches: WatchRegistry[str] = WatchRegistry()
-        self._edition = NOTHING
+        self._revision = NOTHING
         self._destinations: dict[Key, str] = {}
         """Each intention's destination at the last notification."""
         self._on_mesh_change()
@@ -33,12 +33,12 @@ class AffectedServices:
     def _on_mesh_change(self) -> None:
         self._known.watch(self._on_mesh_change)
         table = self._known.table
-        if table.edition == self._edition:
+        if table.revision == self._revision:
             # The table may have been replaced, or may have become unavailable.
             self._watches.fire((_ALL_SERVICES,))
             return
-        changed = table.changed_since(self._edition)
-        self._edition = table.edition
+        changed = table.changed_since(self._revision)
+        self._revision = table.revision
         if changed is None:
             found = (one for one in table.every() if isinstance(one, Intention))
             self._destinations = {("intention", one.id): one.destination for one in found}

@@ -86,11 +86,11 @@ class MeshReplica:
                 denied the request.
         """
         self._used.set()
-        if self.table.edition == NOTHING:
+        if self.table.revision == NOTHING:
             await wait_for(
-                self, lambda table: table.edition != NOTHING or self._is_denied, wait_s=FIRST_S
+                self, lambda table: table.revision != NOTHING or self._is_denied, wait_s=FIRST_S
             )
-        if self.table.edition == NOTHING:
+        if self.table.revision == NOTHING:
             raise MeshUnknownError(f"this agent has no service mesh state: {self._why}")
         return self.table
 
@@ -106,7 +106,7 @@ class MeshReplica:
     @property
     def revision(self) -> StateRevision:
         """The replica's current revision."""
-        return self.table.edition
+        return self.table.revision
 
     def handle_error(self, error: SvcmeshError, *, is_refused: bool) -> None:
         """Record a failed replication request. The existing records remain in effect."""
@@ -133,7 +133,7 @@ class MeshReplica:
         await self._save()
 
     async def _save(self) -> None:
-        snapshot = MeshUpdate(self.table.edition, True, pack_records(self.table.every()), [])
+        snapshot = MeshUpdate(self.table.revision, True, pack_records(self.table.every()), [])
         await self._file.save(msgspec.msgpack.encode(snapshot))
 
 

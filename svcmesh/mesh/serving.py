@@ -248,7 +248,7 @@ class NotEnabledError(SvcmeshError):
 
 
 def _is_other(revision: tuple[int, int]) -> Callable[[MeshTable], bool]:
-    return lambda table: table.edition != revision
+    return lambda table: table.revision != revision
 
 
 async def packed_update(store: MeshStore, revision: tuple[int, int]) -> bytes:
@@ -284,4 +284,4 @@ def update_since(table: MeshTable, revision: tuple[int, int]) -> replica.MeshUpd
     redacted = [
         replace(one, key="") if isinstance(one, CertificateAuthority) else one for one in records
     ]
-    return replica.MeshUpdate(table.edition, changed is None, pack_records(redacted), gone)
+    return replica.MeshUpdate(table.revision, changed is None, pack_records(redacted), gone)

@@ -45,8 +45,8 @@ class Decision(Struct, frozen=True):
 class MeshTable:
     """Mesh records by key, with intentions also indexed by destination and source."""
 
-    def __init__(self, edition: StateRevision = (0, 0), records: Iterable[Record] = ()) -> None:
-        self.edition = edition
+    def __init__(self, revision: StateRevision = (0, 0), records: Iterable[Record] = ()) -> None:
+        self.revision = revision
         self._records: dict[Key, Record] = {}
         self._by_pair: dict[str, dict[str, list[Intention]]] = {}
         """By lowercase destination and source: every spelling, in order of precedence."""
@@ -54,7 +54,7 @@ class MeshTable:
         """By lowercase ID: every spelling, sorted by name."""
         self._changes: BoundedDict[StateRevision, list[Key]] = BoundedDict(CHANGES_MAX)
         """The keys changed by each revision, starting with the initial revision."""
-        self._changes[edition] = []
+        self._changes[revision] = []
         for record in records:
             self._put(record)
 
@@ -63,7 +63,7 @@ class MeshTable:
     @property
     def index(self) -> int:
         """The Raft index of the last change to any record; 0 if there was none."""
-        return self.edition[0]
+        return self.revision[0]
 
     @property
     def authority(self) -> CertificateAuthority | None:
@@ -133,27 +133,27 @@ class MeshTable:
         found = (one for one in self._records.values() if isinstance(one, ConfigEntry))
         return sorted((one for one in found if one.kind == kind), key=lambda one: one.name)
 
-    def changed_since(self, edition: StateRevision) -> set[Key] | None:
-        """Return the keys changed since revision `edition`, or None if it is not retained."""
-        if edition not in self._changes:
+    def changed_since(self, revision: StateRevision) -> set[Key] | None:
+        """Return the keys changed since `revision`, or None if it is not retained."""
+        if revision not in self._changes:
             return None
-        later = takewhile(lambda revision: revision != edition, reversed(self._changes))
+        later = takewhile(lambda made: made != revision, reversed(self._changes))
         return {key for made in later for key in self._changes[made]}
 
     # -- changing -------------------------------------------------------------------------------
 
     def change(
-        self, edition: StateRevision, written: Iterable[Record], gone: Iterable[Key]
+        self, revision: StateRevision, written: Iterable[Record], gone: Iterable[Key]
     ) -> None:
-        """Delete the keys in `gone`, store `written`, and set the revision to `edition`."""
-        changed = self._changes.setdefault(edition, [])
+        """Delete the keys in `gone`, store `written`, and advance to `revision`."""
+        changed = self._changes.setdefault(revision, [])
         for key in gone:
             self._drop(key)
             changed.append(key)
         for record in written:
             self._put(record)
             changed.append(key_of(record))
-        self.edition = edition
+        self.revision = revision
 
     def _put(self, record: Record) -> None:
         key = key_of(record)

@@ -144,8 +144,8 @@ class ConsistentStore:
         """Return messages on why servers are not taking part in this agent's Raft cluster."""
         if self.server is None:
             return problems_of(self._servers.alive(), self._servers.known())
-        twin = self.server.duplicate_ids.problem
-        return self.server.cluster.membership_problems if twin is None else [twin]
+        duplicate = self.server.duplicate_ids.problem
+        return self.server.cluster.membership_problems if duplicate is None else [duplicate]
 
     def _diagnose_failed_servers(self) -> NoLeaderDiagnosis | None:
         """Explain a missing leader on a client agent that may be partitioned from the servers.

@@ -85,7 +85,7 @@ class SelectedCluster:
 
 def _group_of(tag: StoreTag) -> str:
     # A version without the tag may have a store, which has no cluster ID.
-    return tag.group if tag.reads else STATE_WITHOUT_GROUP
+    return tag.group if tag.version_max else STATE_WITHOUT_GROUP
 
 
 def _largest(groups: Mapping[str, Collection[str]]) -> str:

@@ -26,24 +26,24 @@ class PoolKeyring:
         *,
         setting: str,
         default: Keyring | None = None,
-        is_kept: bool = True,
+        is_persisted: bool = True,
     ) -> None:
         """Load the keyring file, or initialize it from `configured` or else from `default`.
 
         If the file exists and lacks `configured`, a warning says that `setting` is ignored. If
-        `is_kept` is False, the keys are held in memory only.
+        `is_persisted` is False, the keys are held in memory only.
 
         Raises:
             StorageError: The data directory cannot be read or written.
         """
-        self._committer, self._pool, self._is_kept = committer, pool, is_kept
+        self._committer, self._pool, self._is_persisted = committer, pool, is_persisted
         data_dir = committer.data_dir
         data_dir.restrict_permissions(pool.keyring)
-        keys = (data_dir.load(pool.keyring, _unpack) or []) if is_kept else []
+        keys = (data_dir.load(pool.keyring, _unpack) or []) if is_persisted else []
         if not keys:
             first = () if default is None else default.keys
             keys = list(first) if configured is None else [configured]
-            data_dir.commit(_plan(pool, keys) if keys and is_kept else {})
+            data_dir.commit(_plan(pool, keys) if keys and is_persisted else {})
         elif configured is not None and configured not in keys:
             logger.warning(
                 "%s: ignored because the keyring in data_dir/%s takes precedence and lacks this "
@@ -60,7 +60,7 @@ class PoolKeyring:
         Raises:
             OSError: The write failed.
         """
-        if not self._is_kept:
+        if not self._is_persisted:
             return
         try:
             await self._committer.commit(_plan(self._pool, keys))

@@ -87,7 +87,7 @@ class LanPool:
                 LAN_FILES,
                 config.encrypt,
                 setting="encrypt",
-                is_kept=not config.disable_keyring_file,
+                is_persisted=not config.disable_keyring_file,
             ),
         )
         missing = MissingMembers(
@@ -112,7 +112,7 @@ class LanPool:
         )
         self._log = PoolLog(logger, role="member", own_name=config.node_name)
         self._claims = NameClaims()
-        self._on_twin: list[Callable[[tuple[str, int]], None]] = []
+        self._on_duplicate_id: list[Callable[[tuple[str, int]], None]] = []
         self.on_query: Callable[[IncomingQuery], None] = lambda _query: None
         """Called with each Serf query that the gossip library does not handle itself."""
         self._on_change: list[Callable[[], None]] = [state.note_change]
@@ -144,7 +144,9 @@ class LanPool:
             datacenter=config.datacenter,
             is_server=config.server,
             is_coexisting=self._is_coexisting,
-            on_twin=lambda member: self._meet_twin(member.address.host, member.tags),
+            on_duplicate_id=lambda member: self._report_duplicate_id(
+                member.address.host, member.tags
+            ),
         )
         await self.pool.start(
             gossip_config(config),
@@ -172,7 +174,7 @@ class LanPool:
             # A copy with the original's name must stop Raft too, but never sees a name conflict.
             for member in members:
                 if member.status is MemberStatus.ALIVE and member.address != self._address:
-                    self._meet_twin(member.address.host, member.tags)
+                    self._report_duplicate_id(member.address.host, member.tags)
         return reason or (None if self.duplicate_ids.is_withdrawing else refusal)
 
     def _check_former_peers(self, catalog: Catalog) -> None:
@@ -205,14 +207,14 @@ class LanPool:
         """Call `on_change` whenever a member joins, changes, fails, leaves or is reaped."""
         self._on_change.append(on_change)
 
-    def listen_for_duplicate_ids(self, on_twin: Callable[[tuple[str, int]], None]) -> None:
-        """Call `on_twin` with the RPC address of any other server that uses this node's ID."""
-        self._on_twin.append(on_twin)
+    def listen_for_duplicate_ids(self, on_duplicate_id: Callable[[tuple[str, int]], None]) -> None:
+        """Call `on_duplicate_id` with the RPC address of any other server with this node's ID."""
+        self._on_duplicate_id.append(on_duplicate_id)
 
-    def _meet_twin(self, host: str, tags: Mapping[str, str]) -> None:
+    def _report_duplicate_id(self, host: str, tags: Mapping[str, str]) -> None:
         if tags.get("id") == self.node_id and is_server(tags):
-            for on_twin in self._on_twin:
-                on_twin((host, server_port(tags)))
+            for on_duplicate_id in self._on_duplicate_id:
+                on_duplicate_id((host, server_port(tags)))
 
     def members(self) -> Sequence[Member]:
         """Return all members of the pool, including this agent."""
@@ -307,7 +309,7 @@ class LanPool:
             if event.name == self._config.node_name:
                 host = Address.from_packed(claimant.addr, claimant.port).host
                 with suppress(DecodeError):
-                    self._meet_twin(host, decode_tags_untrusted(claimant.meta))
+                    self._report_duplicate_id(host, decode_tags_untrusted(claimant.meta))
         elif isinstance(event, UserEventReceived):
             events.receive(event)
         elif isinstance(event, MemberEvent):

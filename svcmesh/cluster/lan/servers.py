@@ -184,6 +184,10 @@ def known_server(member: Member) -> KnownServer | None:
     )
 
 
-def levels_read(servers: Iterable[KnownServer]) -> dict[str, int]:
+def supported_versions(servers: Iterable[KnownServer]) -> dict[str, int]:
     """Return the highest cluster version supported by each server that has not left, by name."""
-    return {one.name: one.store.reads for one in servers if one.presence is not ServerLiveness.LEFT}
+    return {
+        one.name: one.store.version_max
+        for one in servers
+        if one.presence is not ServerLiveness.LEFT
+    }

@@ -24,7 +24,7 @@ STORE_TAG: Final = "store"
 STATE_WITHOUT_GROUP: Final = "-"
 """The placeholder cluster ID of a store that was created before cluster IDs existed."""
 FORMER_IDS_MAX: Final = 2
-READS_DIGITS: Final = 6
+VERSION_DIGITS: Final = 6
 CLIENT_ROLE: Final = "node"
 COEXISTENCE_SERVER_TAG: Final = "svcmesh_server"
 """Marks a svcmesh server in coexistence mode.
@@ -170,7 +170,7 @@ class StoreTag(NamedTuple):
     The format is "1", "1:ID" or "1:ID:FORMER,FORMER", because gossip metadata is small.
     """
 
-    reads: int = 0
+    version_max: int = 0
     """The highest cluster version that the server supports; 0 if it predates this tag."""
     group: str = ""
     """The server's cluster ID; empty if it has none yet."""
@@ -179,17 +179,19 @@ class StoreTag(NamedTuple):
 
     def pack(self) -> str:
         """Encode the fields as a tag value."""
-        fields = [str(self.reads), self.group, ",".join(self.former[-FORMER_IDS_MAX:])]
+        fields = [str(self.version_max), self.group, ",".join(self.former[-FORMER_IDS_MAX:])]
         return ":".join(fields).rstrip(":")
 
     @classmethod
     def unpack(cls, value: str) -> "StoreTag":
         """Parse an untrusted tag value. Return the defaults if it is malformed."""
-        reads, _, rest = value.partition(":")
+        version_max, _, rest = value.partition(":")
         group, _, former = rest.partition(":")
-        if not (reads.isascii() and reads.isdecimal() and len(reads) < READS_DIGITS):
+        if not (
+            version_max.isascii() and version_max.isdecimal() and len(version_max) < VERSION_DIGITS
+        ):
             return cls()
-        return cls(int(reads), group, tuple(filter(None, former.split(","))))
+        return cls(int(version_max), group, tuple(filter(None, former.split(","))))
 
 
 NO_STORE_TAG: Final = StoreTag()
@@ -242,15 +244,15 @@ class LanAdmission:
         datacenter: str,
         is_server: bool,
         is_coexisting: bool = False,
-        on_twin: Callable[[Member], None] = lambda _: None,
+        on_duplicate_id: Callable[[Member], None] = lambda _: None,
     ) -> None:
         """Create the check for the agent that `name`, `node_id` and `address` identify.
 
-        `on_twin` is called with a member that is rejected for using this agent's node ID.
+        `on_duplicate_id` is called with a member that is rejected for using this agent's node ID.
         `is_coexisting` is True in coexistence mode.
         """
         self._name, self._node_id, self._address = name, node_id, address
-        self._on_twin = on_twin
+        self._on_duplicate_id = on_duplicate_id
         self._datacenter, self._shuns_consul = datacenter, is_server and not is_coexisting
 
     def __call__(self, members: Sequence[Member]) -> str | None:
@@ -269,7 +271,7 @@ class LanAdmission:
         # A member at this agent's address, or restarting, is this agent under a former name.
         is_former = member.address == self._address or AWAY_TAG in tags
         if is_other and member.status is MemberStatus.ALIVE and not is_former:
-            self._on_twin(member)
+            self._on_duplicate_id(member)
             return f"Member '{member.name}' has conflicting node ID '{self._node_id}'"
         if self._shuns_consul and is_consul_server(tags):
             # A real Consul server would make us a Raft voter.

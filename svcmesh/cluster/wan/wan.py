@@ -87,7 +87,7 @@ class WanPool:
             config.encrypt_wan,
             setting="encrypt_wan",
             default=lan.pool.keys,
-            is_kept=not config.disable_keyring_file,
+            is_persisted=not config.disable_keyring_file,
         )
         self._config, self._lan, self._state = config, lan, state
         self._discovery_until = 0.0

@@ -66,7 +66,7 @@ class StoreEdits:
         older = [
             server.name
             for server in self._store.known_servers()
-            if server.presence is ServerLiveness.ALIVE and server.store.reads < EDIT_HISTORY
+            if server.presence is ServerLiveness.ALIVE and server.store.version_max < EDIT_HISTORY
         ]
         if older:
             raise StoreError(f"not every server records them yet. Upgrade {', '.join(older)}")

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from msgspec.structs import replace
 
-from svcmesh.cluster.lan.servers import KnownServer, levels_read
+from svcmesh.cluster.lan.servers import KnownServer, supported_versions
 from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.lib.loop.callbacks import Done
 from svcmesh.net.rpc import (
@@ -210,12 +210,14 @@ class Forwarder:
         self._refresh_servers()
         if not self._has_older_servers:
             return None
-        return rejection_reason(request.features(), version=None, reads=levels_read(self._known))
+        return rejection_reason(
+            request.features(), version=None, supported=supported_versions(self._known)
+        )
 
     def upgrade_needed(self, version: int) -> str | None:
         """Return a message that names the live servers too old for cluster `version`, or None."""
         self._refresh_servers()
-        return upgrade_needed(version, levels_read(self._known))
+        return upgrade_needed(version, supported_versions(self._known))
 
     def begin_writes(self, writes: list[bytes], done: Done) -> bool:
         """Forward `store.writes` without a task, if a connection to the target server is open.
@@ -304,7 +306,9 @@ class Forwarder:
             self._others = [server for server in self._known if server.id != own_id]
             addresses = {server.address for server in self._others}
             self._unacknowledged = set(filter(self._pool.is_unacknowledged, addresses))
-            self._has_older_servers = any(server.store.reads < LATEST for server in self._known)
+            self._has_older_servers = any(
+                server.store.version_max < LATEST for server in self._known
+            )
             self._refresh_at = now + REFRESH_S
 
 

@@ -359,9 +359,9 @@ TRANSFER_TIMEOUT_S: Final = 2.0
 class UpgradeLeaderTransfer:
     """Requests a leadership transfer to this server if the leader runs an older version."""
 
-    def __init__(self, consensus: Consensus, pool: RpcPool, *, reads: int = LATEST) -> None:
-        """Create the task. `reads` is the highest cluster version that this server supports."""
-        self._consensus, self._pool, self._reads = consensus, pool, reads
+    def __init__(self, consensus: Consensus, pool: RpcPool, *, version_max: int = LATEST) -> None:
+        """`version_max` is the highest cluster version that this server supports."""
+        self._consensus, self._pool, self._version_max = consensus, pool, version_max
         self._leader, self._since = "", 0.0
 
     async def maybe_request_transfer(self, servers: Sequence[KnownServer], *, now: float) -> None:
@@ -382,8 +382,10 @@ class UpgradeLeaderTransfer:
             if server.id in voters and server.presence is ServerLiveness.ALIVE
         }
         older = alive.get(leader)
-        newest = [id_ for id_, server in alive.items() if server.store.reads >= self._reads]
-        if older is None or older.store.reads >= self._reads:
+        newest = [
+            id_ for id_, server in alive.items() if server.store.version_max >= self._version_max
+        ]
+        if older is None or older.store.version_max >= self._version_max:
             return
         if min(newest, default="") != self._consensus.id:
             return

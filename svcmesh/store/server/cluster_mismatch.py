@@ -36,17 +36,17 @@ class ClusterMismatch(Enum):
 
 
 def find_mismatch(
-    own: ClusterMeta, state: ClusterMeta | None, reads: int
+    own: ClusterMeta, state: ClusterMeta | None, version_max: int
 ) -> ClusterMismatch | None:
     """Return why another server cannot be in the local Raft cluster, or None if it can.
 
     Args:
         own: The local cluster metadata. The local server must have Raft state.
         state: The other server's cluster metadata, or None if it has no Raft state.
-        reads: The highest cluster version that the other server supports.
+        version_max: The highest cluster version that the other server supports.
     """
     mismatch = None if state is None else _between(own, state)
-    return mismatch or (ClusterMismatch.OLDER_RELEASE if reads < own.version else None)
+    return mismatch or (ClusterMismatch.OLDER_RELEASE if version_max < own.version else None)
 
 
 def _between(own: ClusterMeta, other: ClusterMeta) -> ClusterMismatch | None:

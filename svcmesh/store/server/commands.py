@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final
 
-from svcmesh.cluster.lan.servers import KnownServer, levels_read
+from svcmesh.cluster.lan.servers import KnownServer, supported_versions
 from svcmesh.lib.loop.callbacks import Done, callback_to_future
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.state import CommandAnswer, encode_command
@@ -64,7 +64,7 @@ class Commands:
         new = command.features() if cluster_version < LATEST else ()
         if new and self._consensus.is_leader:
             reason = rejection_reason(
-                new, version=cluster_version, reads=levels_read(self._servers())
+                new, version=cluster_version, supported=supported_versions(self._servers())
             )
             if reason is not None:
                 done(["error", reason])

@@ -15,7 +15,7 @@ from svcmesh.raft.types import LogIndex, Membership, ServerId
 
 
 def next_cluster_meta(
-    own: ClusterMeta, reads: Iterable[int], new_cluster_id: ClusterId
+    own: ClusterMeta, supported: Iterable[int], new_cluster_id: ClusterId
 ) -> ClusterMeta | None:
     """Return the cluster metadata that the leader should propose next, or None.
 
@@ -24,10 +24,10 @@ def next_cluster_meta(
 
     Args:
         own: The current metadata.
-        reads: The highest cluster version supported by each current or prospective member.
+        supported: The highest cluster version supported by each current or prospective member.
         new_cluster_id: The ID to assign if the cluster has none.
     """
-    version = min(reads, default=0)
+    version = min(supported, default=0)
     if version <= own.version:
         return None
     if own.cluster_id:

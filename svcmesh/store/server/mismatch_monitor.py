@@ -140,7 +140,7 @@ def bootstrap_problem(servers: Iterable[KnownServer]) -> str | None:
     for server in servers:
         if server.presence is ServerLiveness.LEFT:
             continue
-        if server.store.group or not server.store.reads:  # 0.1.0 has no such tag
+        if server.store.group or not server.store.version_max:  # 0.1.0 has no such tag
             return None
         if server.presence is ServerLiveness.ALIVE:
             expecting.setdefault(server.expects, []).append(server.name)
@@ -191,7 +191,7 @@ def _find_mismatches(
     for server in servers:
         if server.id == own_id or server.presence is not ServerLiveness.ALIVE:
             continue
-        mismatch = find_mismatch(own, cluster_meta_from_tag(server.store), server.store.reads)
+        mismatch = find_mismatch(own, cluster_meta_from_tag(server.store), server.store.version_max)
         # If the replaced cluster still has a leader, both clusters are accepting writes.
         is_split_brain = (mismatch is ClusterMismatch.SUCCESSOR and own_id in led) or (
             mismatch is ClusterMismatch.PREDECESSOR and server.id in led

@@ -44,7 +44,7 @@ class PeerObservation(Struct, frozen=True):
             return False
         tag = self.server.store
         # An older version without the gossip tag is assumed to have it.
-        return not tag.reads or tag.group == (own.cluster_id or STATE_WITHOUT_GROUP)
+        return not tag.version_max or tag.group == (own.cluster_id or STATE_WITHOUT_GROUP)
 
     def may_be_alive(self, *, most_clients_alive: bool) -> bool:
         """Return True if the server is unreachable but there is no evidence that it is down."""

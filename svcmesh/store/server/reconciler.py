@@ -64,14 +64,14 @@ class MembershipReconciler:
         *,
         expects: int,
         new_cluster_id: Callable[[], ClusterId],
-        reads: int = LATEST,
+        version_max: int = LATEST,
     ) -> None:
         """Create the reconciler. `expects` is `bootstrap_expect`; 0 waits to be added."""
-        self._id, self._expects, self._new_cluster_id, self._reads = (
+        self._id, self._expects, self._new_cluster_id, self._version_max = (
             own_id,
             expects,
             new_cluster_id,
-            reads,
+            version_max,
         )
         self._now = 0.0
         """The time of the last `update_servers` call."""
@@ -144,7 +144,9 @@ class MembershipReconciler:
             if status is None:
                 # The server's Raft state is not known yet.
                 is_outside = not is_member
-            elif find_mismatch(raft.cluster_meta, status.state, self._known[server].store.reads):
+            elif find_mismatch(
+                raft.cluster_meta, status.state, self._known[server].store.version_max
+            ):
                 is_outside = True
             else:
                 # With two clusters present, a server without state could be meant for either.
@@ -165,7 +167,7 @@ class MembershipReconciler:
             present |= {id_ for id_, at in self._failed_since.items() if self._now - at < FAILED_S}
         tags = [self._known[id_].store for id_ in present]
         return any(
-            find_mismatch(raft.cluster_meta, cluster_meta_from_tag(tag), tag.reads)
+            find_mismatch(raft.cluster_meta, cluster_meta_from_tag(tag), tag.version_max)
             in (ClusterMismatch.UNRELATED, ClusterMismatch.SUCCESSOR)
             for tag in tags
         )
@@ -226,9 +228,9 @@ class MembershipReconciler:
 
     def _levels_of_all(self) -> list[int]:
         return [
-            self._reads,
+            self._version_max,
             *(
-                server.store.reads
+                server.store.version_max
                 for server in self._known.values()
                 if server.id != self._id and server.presence is not ServerLiveness.LEFT
             ),
@@ -278,12 +280,12 @@ class MembershipReconciler:
 
     def _next_cluster_meta(self, raft: Raft, *, now: float) -> ClusterMeta | None:
         excluded = self.outsiders(raft)
-        reads = [self._reads] + [
-            server.store.reads
+        supported = [self._version_max] + [
+            server.store.version_max
             for id_, server in self._known.items()
             if id_ != self._id
             and id_ not in excluded
             and now - self._left_since.get(id_, now) < RESTART_S
         ]
-        reads += [0 for server in raft.members.servers if server not in self._known]
-        return next_cluster_meta(raft.cluster_meta, reads, self._new_cluster_id())
+        supported += [0 for server in raft.members.servers if server not in self._known]
+        return next_cluster_meta(raft.cluster_meta, supported, self._new_cluster_id())

@@ -123,24 +123,24 @@ def value_features(values: Iterable[bytes]) -> list[VersionedFeature]:
 
 
 def rejection_reason(
-    new: Sequence[VersionedFeature], *, version: int | None, reads: Mapping[str, int]
+    new: Sequence[VersionedFeature], *, version: int | None, supported: Mapping[str, int]
 ) -> str | None:
     """Return why a command that uses the features `new` is rejected, or None if it is allowed.
 
-    `version` is the cluster version. `reads` maps each server's name to the highest version that it
+    `version` is the cluster version. `supported` maps each server name to the highest version it
     supports. If `version` is None, the lowest of those is used.
     """
     if version is None:
-        version = min(reads.values(), default=LATEST)
+        version = min(supported.values(), default=LATEST)
     found = next((feature for feature in new if feature.version > version), None)
     if found is None:
         return None
-    reason = upgrade_needed(found.version, reads)
+    reason = upgrade_needed(found.version, supported)
     reason = reason or "the servers have just been upgraded, try again in a moment"
     return f"{found.description}: {reason}"
 
 
-def upgrade_needed(version: int, reads: Mapping[str, int]) -> str | None:
+def upgrade_needed(version: int, supported: Mapping[str, int]) -> str | None:
     """Return a message that names the servers that do not support `version`, or None if all do."""
-    behind = sorted(name for name, supported in reads.items() if supported < version)
+    behind = sorted(name for name, highest in supported.items() if highest < version)
     return f"not every server can read that yet. Upgrade {', '.join(behind)}" if behind else None

@@ -45,7 +45,7 @@ class MeshComponent:
         """
         if not self.table.index:
             return {}
-        frozen = (*self.table.edition, pack_records(self.table.every()))
+        frozen = (*self.table.revision, pack_records(self.table.every()))
         head = {MESH_KEY: msgspec.msgpack.encode(frozen)}
         if self.edits:
             head[INTENTION_EDITS_KEY] = msgspec.msgpack.encode([*self.edits])

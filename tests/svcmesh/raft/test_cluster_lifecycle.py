@@ -159,14 +159,14 @@ def test_clusters_stay_separate_and_complete_for_many_seeds(start: int) -> None:
             raise AssertionError(f"seed {1000 + seed}: {error}") from error
 
 
-def grown(seed: int, *, reads: int = LATEST) -> tuple[World, GroupServer]:
+def grown(seed: int, *, version_max: int = LATEST) -> tuple[World, GroupServer]:
     """Return a three-server cluster and the server that bootstrapped it alone."""
     world = World(seed, {"a": 1, "": 2})
     first, *others = world.groups
     for server in others:
         server.pool, server.expects = "a", 0
     for server in world.groups:
-        server.set_release(reads)
+        server.set_release(version_max)
     world.run_until(lambda: world.is_whole(world.groups), within_s=30.0)
     return world, first
 
@@ -261,7 +261,7 @@ def test_server_with_copied_disk_yields_without_data_loss(seed: int) -> None:
 
 def upgraded(seed: int) -> World:
     """Return a cluster that predates cluster IDs, after a rolling upgrade under load."""
-    world, first = grown(seed, reads=0)
+    world, first = grown(seed, version_max=0)
     assert first.founder is not None
     for client in range(3):
         world.start_client(client, asks=is_of(first.founder))
@@ -286,7 +286,7 @@ def test_cluster_gets_its_id_once_the_last_server_is_upgraded(seed: int) -> None
 
 def away_while_it_is_named(seed: int) -> None:
     """Scenario: a member is down while the others are ready to assign the cluster ID."""
-    world, first = grown(seed, reads=0)
+    world, first = grown(seed, version_max=0)
     for server in world.groups:
         server.set_release(LATEST)
     away = Random(seed).choice(world.groups)
@@ -328,7 +328,7 @@ def test_new_server_learns_cluster_id_despite_crashes(seed: int) -> None:
 
 
 def test_server_with_state_that_predates_cluster_id_is_excluded() -> None:
-    world, first = grown(1, reads=0)
+    world, first = grown(1, version_max=0)
     gone = next(server for server in world.groups if server not in world.leaders)
     gone.crash()
     gone.has_left = True
@@ -337,7 +337,7 @@ def test_server_with_state_that_predates_cluster_id_is_excluded() -> None:
         server.set_release(LATEST)
     world.run_until(lambda: world.is_whole(others), within_s=60.0)
     put(world, first.founder, "k", 1)
-    gone.reads = LATEST
+    gone.version_max = LATEST
     gone.start()
     world.run(10.0)
     assert world.is_whole(others)

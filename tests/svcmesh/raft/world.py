@@ -78,7 +78,7 @@ class GroupServer(SimServer):
 
     def __init__(self, cluster: "SimCluster", server_id: ServerId, members: Membership) -> None:
         super().__init__(cluster, server_id, members)
-        self.pool, self.expects, self.reads = "", 0, LATEST
+        self.pool, self.expects, self.version_max = "", 0, LATEST
         self.founder: Founder | None = None
         """Identifies the bootstrap from which this server's log originates."""
         self.foundings = 0
@@ -100,13 +100,13 @@ class GroupServer(SimServer):
             self.id,
             expects=self.expects,
             new_cluster_id=lambda: ClusterId(f"g{rng.getrandbits(64):016x}"),
-            reads=self.reads,
+            version_max=self.version_max,
         )
         self._cluster.clock.post(rng.uniform(0, RECONCILE_INTERVAL_S), self._reconcile, self._life)
 
-    def set_release(self, reads: int) -> None:
-        """Restart as a version that supports cluster versions up to `reads`."""
-        self.reads = reads
+    def set_release(self, version_max: int) -> None:
+        """Restart as a version that supports cluster versions up to `version_max`."""
+        self.version_max = version_max
         self.crash()
         self.start()
 
@@ -155,7 +155,7 @@ class GroupServer(SimServer):
         if self.has_left:
             presence = ServerLiveness.LEFT
         cluster_id = other._seen_group.get(self.id, NO_CLUSTER_ID)
-        store = StoreTag(self.reads, cluster_id, other._seen_predecessors.get(self.id, ()))
+        store = StoreTag(self.version_max, cluster_id, other._seen_predecessors.get(self.id, ()))
         return KnownServer(self.id, self.id, ("", 0), self.expects, presence, store=store)
 
     # -- reconciliation -------- ------------------------------------------------------------------
@@ -203,7 +203,7 @@ class GroupServer(SimServer):
     # -- incoming messages ----- -------------------------------------------------------------------
 
     def receive(self, sender: ServerId, message: Message, heading: ClusterHeader | None) -> None:
-        if not self.reads and (heading is not None or _is_new(message)):
+        if not self.version_max and (heading is not None or _is_new(message)):
             # Behave like a version that predates cluster headers and metadata entries.
             members = self._cluster.servers[sender].machine.members if self.is_running else None
             assert members is None or self.id not in members.servers, "a member cannot read that"
@@ -286,7 +286,7 @@ class World(SimCluster):
             if (
                 leader.id in ids
                 and set(raft.members.voters) == ids
-                and raft.cluster_meta.version == min(server.reads for server in members)
+                and raft.cluster_meta.version == min(server.version_max for server in members)
                 and all((raft.match_of(id_) or 0) >= max(1, last_index - LAG) for id_ in ids)
             ):
                 return True

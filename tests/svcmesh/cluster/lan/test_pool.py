@@ -20,7 +20,7 @@ def new_pool() -> GossipPool:
         rejoin_after_leave=False,
         note_change=lambda: None,
     )
-    keyring = PoolKeyring(disk, WAN_FILES, None, setting="encrypt_wan", is_kept=False)
+    keyring = PoolKeyring(disk, WAN_FILES, None, setting="encrypt_wan", is_persisted=False)
     return GossipPool(state, keyring)
 
 

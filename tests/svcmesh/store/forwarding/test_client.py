@@ -107,7 +107,7 @@ def test_large_value_is_not_forwarded_to_older_servers() -> None:
     async def main() -> None:
         address = ("127.0.0.1", 8300)
         old = KnownServer(
-            "id", "s1", address, 0, ServerLiveness.ALIVE, store=StoreTag(reads=ACCESS)
+            "id", "s1", address, 0, ServerLiveness.ALIVE, store=StoreTag(version_max=ACCESS)
         )
         forwarder = Forwarder(RpcPool(), lambda: [old], None, Random(1))
         service = StoreClient(forwarder, None)
@@ -122,7 +122,9 @@ def test_large_value_is_not_forwarded_to_older_servers() -> None:
 def test_query_for_a_non_utf_8_name_is_not_forwarded_to_older_servers() -> None:
     async def main() -> None:
         address = ("127.0.0.1", 8300)
-        old = KnownServer("id", "s1", address, 0, ServerLiveness.ALIVE, store=StoreTag(reads=MESH))
+        old = KnownServer(
+            "id", "s1", address, 0, ServerLiveness.ALIVE, store=StoreTag(version_max=MESH)
+        )
         service = StoreClient(Forwarder(RpcPool(), lambda: [old], None, Random(1)), None)
         with pytest.raises(StoreError, match=r"a name that is not valid UTF-8: .* Upgrade s1"):
             await service.query(KvGet("caf\udce9"))

@@ -24,7 +24,9 @@ from tests import virtual
 from tests.svcmesh.net.rpc.simulated_pool import SimulatedPool, outcome_of
 
 SERVERS = [
-    KnownServer(name, name, (name, 8300), 0, ServerLiveness.ALIVE, store=StoreTag(reads=LATEST))
+    KnownServer(
+        name, name, (name, 8300), 0, ServerLiveness.ALIVE, store=StoreTag(version_max=LATEST)
+    )
     for name in ("s0", "s1", "s2")
 ]
 

@@ -137,7 +137,7 @@ def test_snapshot_that_an_older_server_cannot_read_is_not_uploaded() -> None:
     class Service:
         def rejection_reason(self, command: AnyCommand) -> str | None:
             return rejection_reason(
-                command.features(), version=None, reads={"s1": LATEST, "s2": IDENTITY}
+                command.features(), version=None, supported={"s1": LATEST, "s2": IDENTITY}
             )
 
         async def query(self, *_: object) -> ReadResult:

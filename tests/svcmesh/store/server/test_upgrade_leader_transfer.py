@@ -51,7 +51,7 @@ def test_one_upgraded_server_requests_transfer_from_older_leader(
 
     async def scenario() -> None:
         newest = UpgradeLeaderTransfer(
-            cast("Consensus", consensus), cast("RpcPool", calls), reads=NEW
+            cast("Consensus", consensus), cast("RpcPool", calls), version_max=NEW
         )
         for now in (100.0, 100.0 + STEADY_S / 2, 100.0 + STEADY_S, 101.0 + STEADY_S):
             await newest.maybe_request_transfer(servers, now=now)

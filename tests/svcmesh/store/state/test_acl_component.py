@@ -187,5 +187,5 @@ def test_restored_tokens_with_the_same_secret_can_be_updated_and_deleted(world: 
 )
 def test_records_that_older_servers_misread_need_an_upgrade(record: Record, is_new: bool) -> None:
     features = AclSet(encode_record(record), 0).features()
-    reason = rejection_reason(features, version=None, reads={"s1": 7, "s2": 6})
+    reason = rejection_reason(features, version=None, supported={"s1": 7, "s2": 6})
     assert (reason or "").endswith("Upgrade s2") == is_new

@@ -51,7 +51,7 @@ PLAIN, NEW = [], [VersionedFeature(2, "a transaction with get-or-empty")]
 def test_feature_above_the_cluster_version_is_rejected(
     new: list[VersionedFeature], level: int, reads: dict[str, int], why: str | None
 ) -> None:
-    assert rejection_reason(new, version=level, reads=reads) == why
+    assert rejection_reason(new, version=level, supported=reads) == why
 
 
 @pytest.mark.parametrize(
@@ -65,7 +65,9 @@ def test_feature_above_the_cluster_version_is_rejected(
     ],
 )
 def test_large_values_are_rejected_until_all_servers_support_them(command: AnyCommand) -> None:
-    why = rejection_reason(command.features(), version=ACCESS, reads={"s1": LATEST, "s2": ACCESS})
+    why = rejection_reason(
+        command.features(), version=ACCESS, supported={"s1": LATEST, "s2": ACCESS}
+    )
     assert why == "a value of more than 512 KiB: not every server can read that yet. Upgrade s2"
     assert KvSet("k", LARGE[1:], 0).features() == []
 
@@ -75,7 +77,7 @@ def test_snapshot_with_tokens_is_rejected_until_all_servers_support_acls() -> No
 
     def why() -> str | None:
         new = RestorePart("id", b"".join(store.freeze())).features()
-        return rejection_reason(new, version=IDENTITY, reads={"s1": IDENTITY})
+        return rejection_reason(new, version=IDENTITY, supported={"s1": IDENTITY})
 
     store.apply(1, encode_command(KvSet("access", b"access", 0), wall_ms=0))
     assert why() is None
@@ -88,7 +90,9 @@ def test_non_utf_8_key_is_rejected_until_all_servers_support_it() -> None:
     store = StoreState()
 
     def why(command: AnyCommand) -> str | None:
-        return rejection_reason(command.features(), version=MESH, reads={"s1": LATEST, "s2": MESH})
+        return rejection_reason(
+            command.features(), version=MESH, supported={"s1": LATEST, "s2": MESH}
+        )
 
     refused = "a name that is not valid UTF-8: not every server can read that yet. Upgrade s2"
     operation = KvOperation("get", "caf\udce9", b"", 0, 0, "")

@@ -41,7 +41,7 @@ def test_metadata_is_in_snapshots_and_requires_upgraded_servers() -> None:
     other.restore(other.load([frozen]))
     assert other.key_audit.find("k", 1) == (1000, "ci")
     new = RestorePart("id", frozen).features()
-    why = rejection_reason(new, version=LARGE_VALUES, reads={"s1": LATEST, "s2": LARGE_VALUES})
+    why = rejection_reason(new, version=LARGE_VALUES, supported={"s1": LATEST, "s2": LARGE_VALUES})
     assert why == (
         "a snapshot with key modification times: not every server can read that yet. Upgrade s2"
     )

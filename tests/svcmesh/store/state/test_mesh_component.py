@@ -55,7 +55,7 @@ def test_snapshot_has_mesh_records_only_after_the_first_change():
     head, copy = log.part.snapshot_header(), Log().part
     copy.check_untrusted(head)
     copy.restore(head)
-    assert copy.table.edition == log.part.table.edition
+    assert copy.table.revision == log.part.table.revision
     assert copy.table.intentions() == log.part.table.intentions()
 
 

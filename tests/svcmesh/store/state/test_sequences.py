@@ -76,5 +76,5 @@ def test_snapshot_with_high_water_mark_is_rejected_while_a_server_is_older(log: 
     log.do(PruneSequences())
     new = RestorePart("r", b"".join(log.store.freeze())).features()
     assert "Upgrade s2" in str(
-        rejection_reason(new, version=RAW_NAMES, reads={"s1": LATEST, "s2": RAW_NAMES})
+        rejection_reason(new, version=RAW_NAMES, supported={"s1": LATEST, "s2": RAW_NAMES})
     )
