@@ -31,10 +31,15 @@ from svcmesh.net.rpc import OutcomeUnknownError, RpcError
 from svcmesh.store.results import NoLeaderError
 
 TIMEOUT_S: Final = 10.0
+LEADER_PATHS: Final = ("/v1/acl/", "/v1/connect/", "/v1/config")
+"""The paths that a leader serves for other agents. An older leader rejects paths added here."""
 
 
 def at_leader(handler: Handler) -> Handler:
-    """Wrap `handler` to run on the leader, forwarding the request there if necessary."""
+    """Wrap `handler` to run on the leader, forwarding the request there if necessary.
+
+    The endpoint's path must be under one of `LEADER_PATHS`.
+    """
 
     def handle(call: Call) -> HandlerResult | Awaitable[HandlerResult]:
         if call.components.store.access.is_leader:
