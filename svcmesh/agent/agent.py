@@ -50,6 +50,7 @@ from svcmesh.agent.watches import Watches
 from svcmesh.api import HttpApi
 from svcmesh.catalog import confirmation
 from svcmesh.catalog.catalog import Catalog
+from svcmesh.catalog.policy_file import PolicyFile
 from svcmesh.catalog.view.coordinates import SNAPSHOT_INTERVAL_S, NodeCoordinates
 from svcmesh.cluster.lan.events import UserEvents
 from svcmesh.cluster.lan.lan import LanPool, gossip_config
@@ -185,6 +186,13 @@ class Agent:
             close=catalog.close,
             counters=lambda: {"catalog": catalog.replica.metrics},
         )
+        if not config.server:
+            policies = PolicyFile(disk, catalog, has_server=lambda: bool(self._servers.alive()))
+            add(
+                start=policies.start,
+                tasks=lambda: [policies.await_current(), policies.keep_saved()],
+                close=policies.save,
+            )
         self.local = local = LocalState(
             disk, catalog, local_settings(config), rng=Random(), agent_tls=self._tls.for_checks
         )
