@@ -4,7 +4,7 @@ import pytest
 
 from dnsserver.pool import DIRECT_MAX, ServicePool, address_encoding
 from dnsserver.records import A
-from svcmesh.catalog.records import HealthStatus, NodeId
+from svcmesh.catalog.records import HealthStatus, MeshServiceRecord, NodeId
 from svcmesh.catalog.replica.changes import NodeHealthChanged
 from tests.svcmesh.routing.world import World, in_world
 
@@ -80,6 +80,17 @@ async def test_names_with_a_datacenter_and_node_names_are_not_affected(world: Wo
     assert await world.answer() == addresses(2)
     assert await world.answer("web.service.dc1.consul.") == addresses(2, 3)
     assert await world.answer("n3.node.consul.") == "10.9.0.3"
+
+
+@in_world
+async def test_connect_names_are_not_affected(world: World) -> None:
+    for number in (2, 3):
+        world.node(number)
+        address = addresses(number)
+        world.put(number, MeshServiceRecord("db", "db", (), 80, address, stands_for="db"))
+    suspect(world, 3)
+    assert await world.answer("db") == addresses(2)
+    assert await world.answer("db.connect.consul.") == addresses(2, 3)
 
 
 @in_world
