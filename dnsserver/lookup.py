@@ -358,7 +358,7 @@ class Lookup:
         addresses = host_addresses(node.address, node.lan_ipv4, node.lan_ipv6)
         is_alias = not addresses and node.address and pack_address(node.address) is None
         if is_alias and (host := encode_name(node.address)) is not None:
-            return self._alias(request, LookupResult(DnsAnswer()), host, ttl_s)
+            return self._alias(request, LookupResult(DnsAnswer(), stamp), host, ttl_s)
         found = self._address_records(request, addresses)
         if request.type in (records.TXT, records.ANY):
             found += meta_records(node, QNAME_POINTER, ttl_s)
@@ -484,6 +484,8 @@ class Lookup:
         elif len(hosts) and not _address_rows(pool, ttl_s) and not is_srv_name(request.name):
             # A CNAME applies to every type, so a name with any IP address must not have one. The
             # name still has SRV records, so TTL 0 keeps a cached CNAME from hiding them.
+            if len(hosts) > 1:
+                result.stamp = None  # Each response has the next host.
             return self._alias(request, result, hosts.draw(1, self._rng)[0], 0)
         return _negative(request, zone, records.NOERROR, stamp)
 
@@ -610,8 +612,10 @@ class Lookup:
             target = self._follow(request, result, host, request.type)
             answer.answers = [*answer.answers, *target.answers]
             answer.rcode, answer.authority = target.rcode, target.authority
-        # Do not cache: the target's records can change independently.
-        result.stamp = None
+        if result.unresolved != (host,) or len(answer.answers) > 1:
+            # Do not cache: a target in the served zones can change independently. For other
+            # targets, the responder knows how long the recursors' records last.
+            result.stamp = None
         return result
 
     def _follow_targets(

@@ -25,11 +25,13 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from importlib import import_module
+from math import inf
 from random import Random
 from threading import Thread
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from dnsserver.binding import Address, address_text
 from dnsserver.config import RecursorConfig
@@ -184,23 +186,21 @@ class Recursors:
 
     def resolve_cached(self, pending: Resolve) -> Resolution | None:
         """Return what `resolve` would, or None unless all responses are cached."""
-        questions, answers = _questions(pending), []
+        questions, answers, changes_at = _questions(pending), [], inf
         for target, type_ in questions:
-            if (answer := self._cached_addresses(target, type_)) is None:
+            if (entry := self._cached(_address_key(target, type_))) is None:
                 return None
-            answers.append(answer)
+            if entry.parsed is None:
+                query = _address_query(target, type_)
+                reply = entry.encode(query.id, query.question, None)
+                entry.parsed = self._read_addresses(reply, query)
+            answers.append(entry.parsed)
+            changes_at = min(changes_at, entry.stored_at + entry.age_s + 1)
         self._counters.recursor_cache_hits += len(answers)
-        return _resolution(questions, answers)
+        return replace(_resolution(questions, answers), unchanged_s=changes_at - time.monotonic())
 
     def _cached(self, key: Key) -> CachedResponse | None:
         return None if self._cache is None else self._cache.get(key)
-
-    def _cached_addresses(self, target: bytes, type_: int) -> DnsAnswer | None:
-        entry = self._cached(_address_key(target, type_))
-        if entry is not None and entry.parsed is None:
-            query = _address_query(target, type_)
-            entry.parsed = self._read_addresses(entry.encode(query.id, query.question, None), query)
-        return None if entry is None else entry.parsed
 
     async def forward(self, pending: Forward) -> bytes | None:
         """Forward a query to the recursors, and return the first usable response or None.

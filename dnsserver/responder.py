@@ -82,6 +82,8 @@ class Resolution(Struct, frozen=True):
     rcode: int
     authority: Sequence[Record]
     """The response code and SOA record, if no hostname has an address."""
+    unchanged_s: float = 0.0
+    """How much longer the recursor cache returns these records with the same TTLs."""
 
 
 ForwardedResponses = Callable[[bytes, bytes, bytes], bytes | None]
@@ -129,6 +131,8 @@ class Reply(Struct, gc=False):
     rcode: int
     stamp: CacheValidity
     expires_at_utc: float
+    stored_at_utc: float
+    """Checked as well, so that setting the clock back does not extend the reply's lifetime."""
     repeats: dict[str, int] = {}
     """Query counts by client. See `QueryObserver`."""
 
@@ -213,7 +217,10 @@ class Responder:
         if pending.request is not None:
             self._observe(pending.request, plan)
         if isinstance(plan, OutOfZone) or plan.unresolved:
-            return self._for_recursors(pending.packet, CachedQuery(pending.form), plan)
+            work = self._for_recursors(pending.packet, CachedQuery(pending.form), plan)
+            if isinstance(work, Resolve) and (resolved := self._resolve_cached(work)):
+                return self._complete(work, resolved)
+            return work
         return self._finish(decode_query_untrusted(pending.packet), pending.form, plan)
 
     def resume(
@@ -233,17 +240,7 @@ class Responder:
         return self._complete(pending, Resolution(found, rcode, authority))
 
     def _complete(self, pending: Resolve, resolved: Resolution) -> bytes:
-        answer, ttl_s = pending.found.answer, pending.found.cname_ttl_s
-        found = resolved.records
-        records = [record for target in pending.targets for record in found.get(target, ())]
-        records = [one.with_owner(one.owner, ttl_s) for one in records]
-        if pending.query.type == SRV:
-            answer.additional = [*answer.additional, *records]
-        else:
-            answer.answers = [*answer.answers, *records]
-            # A resolver that does not ask for recursion follows the CNAME itself.
-            if pending.query.flags & RD:
-                answer.rcode, answer.authority = resolved.rcode, resolved.authority
+        _add_resolved(pending, resolved)
         return self._finish(pending.query, pending.form, pending.found)
 
     def fail(self, query: Query, room: SizeLimit | None = None) -> bytes:
@@ -257,6 +254,11 @@ class Responder:
             query, ResponseTemplate(query, self._config, is_tcp=False), LookupResult(answer)
         )
 
+    def clear_cache(self) -> None:
+        self._by_udp.clear()
+        self._by_tcp.clear()
+        self._cached_bytes = 0
+
     def _respond(
         self, packet: bytes, now_utc: float, client: str, cache: dict[bytes, CachedQuery]
     ) -> bytes | Pending | None:
@@ -268,7 +270,11 @@ class Responder:
             if reply is None and name in cached.groups:
                 group = cached.groups[name](cached.form.subnet or client)
                 reply = cached.replies.get(name + group)
-            if reply is not None and reply.stamp.is_current and now_utc < reply.expires_at_utc:
+            if (
+                reply is not None
+                and reply.stamp.is_current
+                and reply.stored_at_utc <= now_utc < reply.expires_at_utc
+            ):
                 # Cache hit: the common case.
                 response = reply.responses
                 head, rest, is_truncated = (
@@ -311,25 +317,29 @@ class Responder:
             awaited = Awaited(partial(self._lookup.fetch, request, missing))
             return LookUp(packet, template, awaited, request)
         self._observe(request, found)
-        if isinstance(found, OutOfZone) or found.unresolved:
+        if isinstance(found, OutOfZone):
             return self._for_recursors(packet, cached, found)
+        expires_at_utc = serial + 1.0 if found.soa else inf
+        if found.unresolved:
+            work = self._for_recursors(packet, cached, found)
+            if not isinstance(work, Resolve) or not (resolved := self._resolve_cached(work)):
+                return work
+            _add_resolved(work, resolved)
+            expires_at_utc = now_utc + resolved.unchanged_s
         responses, cached_count = _responses(template, name, found, self._rng)
         question = packet[HEADER_BYTES : HEADER_BYTES + len(name) + QUESTION_END_BYTES]
         sent = self._assemble(packet[:2], question, found.answer.rcode, responses)
         if found.stamp is not None:
             size = max(cached_count * len(sent), REPLY_BYTES_MIN)
             if self._cached_bytes + size > CACHE_BYTES_MAX:
-                self._clear_cache()
+                self.clear_cache()
             self._cached_bytes += size
             if found.client_group is not None:
                 cached.groups[name] = found.client_group
                 cached.replies.pop(name, None)
                 name += found.client_group(request.client)
             cached.replies[name] = Reply(
-                responses,
-                found.answer.rcode,
-                found.stamp,
-                serial + 1.0 if found.soa else inf,
+                responses, found.answer.rcode, found.stamp, expires_at_utc, now_utc
             )
         return sent
 
@@ -342,7 +352,7 @@ class Responder:
     def _for_recursors(
         self, packet: bytes, kind: CachedQuery, found: LookupResult | OutOfZone
     ) -> bytes | Forward | Resolve:
-        """Return the work for the recursors, or the response if their answers are cached."""
+        """Return the work for the recursors, or the response if there is nothing to ask them."""
         query, template, cached = decode_query_untrusted(packet), kind.form, self._recursors
         if isinstance(found, OutOfZone):
             forward = Forward(query, packet, template.is_tcp, template.size_limit)
@@ -355,9 +365,10 @@ class Responder:
             if query.flags & RD and query.type != SRV:
                 self._on_unresolved(found.unresolved[0])
             return self._finish(query, template, found)
-        resolve = Resolve(query, template, found, found.unresolved)
-        resolved = None if cached is None else cached.resolve_cached(resolve)
-        return resolve if resolved is None else self._complete(resolve, resolved)
+        return Resolve(query, template, found, found.unresolved)
+
+    def _resolve_cached(self, pending: Resolve) -> Resolution | None:
+        return None if self._recursors is None else self._recursors.resolve_cached(pending)
 
     def _reject(self, packet: bytes, rejection: QueryRejectedError) -> bytes | None:
         self._counters.rejected[rejection.reason] += 1
@@ -374,14 +385,9 @@ class Responder:
         rest = packet[HEADER_BYTES + len(query.name) :]
         if len(rest) <= TEMPLATE_BYTES_MAX:
             if len(cache) >= TEMPLATES_MAX:
-                self._clear_cache()
+                self.clear_cache()
             cache[packet[2:HEADER_BYTES] + rest] = cached
         return cached
-
-    def _clear_cache(self) -> None:
-        self._by_udp.clear()
-        self._by_tcp.clear()
-        self._cached_bytes = 0
 
     def _finish(self, query: Query, template: ResponseTemplate, found: LookupResult) -> bytes:
         responses, _ = _responses(template, query.name.lower(), found, self._rng)
@@ -395,6 +401,21 @@ class Responder:
         self._counters.responses[rcode] += 1
         self._counters.shortened += is_truncated
         return b"".join((id_, head, question, rest))
+
+
+def _add_resolved(pending: Resolve, resolved: Resolution) -> None:
+    """Add the recursors' records to the answer in `pending`."""
+    answer, ttl_s = pending.found.answer, pending.found.cname_ttl_s
+    found = resolved.records
+    records = [record for target in pending.targets for record in found.get(target, ())]
+    records = [one.with_owner(one.owner, ttl_s) for one in records]
+    if pending.query.type == SRV:
+        answer.additional = [*answer.additional, *records]
+    else:
+        answer.answers = [*answer.answers, *records]
+        # A resolver that does not ask for recursion follows the CNAME itself.
+        if pending.query.flags & RD:
+            answer.rcode, answer.authority = resolved.rcode, resolved.authority
 
 
 def _responses(

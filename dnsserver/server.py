@@ -68,7 +68,6 @@ class DnsServer:
             if self._recursors is not None:
                 self._recursors.close()
             self._recursors = Recursors(config.recursors, self.counters, SystemRandom())
-        self.clear_recursor_cache()
         self._responder = Responder(
             self._directory,
             config,
@@ -78,6 +77,7 @@ class DnsServer:
             self._on_unresolved,
             self._observer,
         )
+        self.clear_recursor_cache()
         self._deferred.configure(self._responder, self._recursors)
         self._limiter = (
             RateLimiter(limits.responses_per_s, limits.slip) if limits.responses_per_s else None
@@ -90,6 +90,8 @@ class DnsServer:
     def clear_recursor_cache(self) -> None:
         if self._recursors is not None:
             self._recursors.reset_cache(is_enabled=self._config.enable_recursor_cache)
+        # Its responses include the addresses of CNAME targets.
+        self._responder.clear_cache()
 
     async def start(self, addresses: Sequence[Address]) -> None:
         """Listen on UDP and TCP at each (IP, port).

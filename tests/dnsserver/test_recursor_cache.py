@@ -1,6 +1,8 @@
 """The cache of recursor responses."""
 
 import asyncio
+from random import Random
+from unittest.mock import Mock
 
 import pytest
 from dnslib import RR, DNSRecord
@@ -8,8 +10,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dnsserver import DnsServer, recursor_cache
+from dnsserver.config import DnsConfig, RecursorConfig
+from dnsserver.counters import DnsCounters
+from dnsserver.instances import CacheValidity
 from dnsserver.query import decode_query_untrusted
 from dnsserver.recursor_cache import RecursorCache, cache_key
+from dnsserver.responder import CachedRecursors, Resolution, Responder
 from tests.dnsserver.fakes import FakeDirectory, Seen, decode, opt_record, query
 from tests.dnsserver.test_recursion import EXAMPLE, Recursor, negative, run
 from tests.dnsserver.test_server import ask_udp, framed, read_framed
@@ -209,3 +215,46 @@ def test_registered_address_takes_precedence_over_its_cached_reverse_name() -> N
         assert decode(response).rcode == "NOERROR"
 
     run(scenario, Recursor(negative(3)), directory=directory, has_cache=True)
+
+
+class CacheableDirectory(FakeDirectory):
+    """Has the node `db`, whose address is a host name, and lets its responses be cached."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.add_node("db", NAME)
+        self.stamp = CacheValidity()
+
+    def node_stamp(self, name: str) -> CacheValidity:
+        return self.stamp
+
+
+def test_cached_cname_response_follows_the_directory_and_the_recursor_cache() -> None:
+    recursor, directory, packet = Recursor(EXAMPLE), CacheableDirectory(), query("db.node.consul")
+
+    async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
+        for _ in range(3):
+            await ask_udp(address, packet)
+        server.clear_recursor_cache()
+        for _ in range(3):
+            await ask_udp(address, packet)
+        assert len(recursor.asked) == 2
+        directory.nodes.clear()
+        directory.add_node("db", "10.0.0.9")
+        directory.stamp.is_current = False
+        [(response, _)] = await ask_udp(address, packet)
+        assert decode(response).answer == ["db.node.consul. 0 IN A 10.0.0.9"]
+
+    run(scenario, recursor, directory=directory, has_cache=True)
+
+
+def test_cname_response_is_reused_only_while_the_recursors_records_are_unchanged() -> None:
+    directory, recursors = CacheableDirectory(), Mock(CachedRecursors)
+    recursors.resolve_cached.return_value = Resolution({}, 0, (), unchanged_s=0.5)
+    config = DnsConfig(recursors=RecursorConfig(addresses=(("127.0.0.1", 53),)))
+    responder = Responder(directory, config, DnsCounters(), Random(1), recursors)
+    lookups = []
+    for now_utc in 100.0, 100.4, 100.5, 50.0:
+        responder.respond_udp(query("db.node.consul"), now_utc)
+        lookups.append(recursors.resolve_cached.call_count)
+    assert lookups == [1, 1, 2, 3]
