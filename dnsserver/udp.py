@@ -51,6 +51,8 @@ class UdpListener:
     ) -> None:
         self._sock, self._deferred, self._counters = sock, deferred, counters
         self.configure(responder, limits, limiter)
+        self._waiting = bytearray(_NO_PACKET)
+        """Receives the FIONREAD result. `ioctl` is faster with a mutable buffer."""
         host, port = sock.getsockname()[:2]
         self.address: Address = (host, port)
         self._is_wildcard = ip_address(host).is_unspecified
@@ -106,8 +108,10 @@ class UdpListener:
                 self._finish_later(packet, response, client, ancillary)
             # Usually only one query is waiting, and FIONREAD is cheaper than a BlockingIOError.
             # Under load it is called only once per batch.
-            if not number and ioctl(self._sock, termios.FIONREAD, _NO_PACKET) == _NO_PACKET:
-                break
+            if not number:
+                ioctl(self._sock, termios.FIONREAD, self._waiting)
+                if self._waiting == _NO_PACKET:
+                    break
             if not number & 7 and time.monotonic() >= deadline_at:
                 break
         return answered
