@@ -25,8 +25,6 @@ Many small servers wait for the client to close the connection, and some respons
 _REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})
 _SECRETS: Final = frozenset({"authorization", "www-authenticate", "cookie", "cookie2"})
 """Headers that follow a redirect only to the check's own host and its subdomains."""
-_WRONG_HOST: Final = frozenset({400, 401, 403, 404, 421})
-"""Status codes with which servers reject a Host header that they do not serve."""
 
 
 async def probe_http(probe: HttpProbe, context: ProbeContext) -> ProbeResult:
@@ -35,41 +33,63 @@ async def probe_http(probe: HttpProbe, context: ProbeContext) -> ProbeResult:
     Raises:
         ProbeError: The request is invalid or no final response arrived.
     """
-    verb = probe.method.capitalize()
-    method, url, header, body = probe.method, probe.url, probe.header, probe.body.encode()
     body_until = asyncio.get_running_loop().time() + BODY_SHARE * context.timeout_s
+    chain, result = _RedirectChain(probe, context, body_until), None
+    try:
+        result = await chain.follow(keeps_host=False)
+    except ProbeError:
+        if not chain.has_dropped_host:
+            raise
+    if result is not None and (result.status is HealthStatus.PASSING or not chain.has_dropped_host):
+        return result
+    # Go drops a configured Host header at a redirect to an absolute URL. A server that redirects
+    # to its own IP address may still require the header, and can refuse the request in any way.
+    try:
+        second = await chain.follow(keeps_host=True)
+    except ProbeError:
+        if result is None:
+            raise
+        return result
+    return second if result is None or second.status is not HealthStatus.CRITICAL else result
 
-    async def send(header: Header) -> CheckResponse:
-        request = build_request(method, url, header, len(body))
-        try:
-            return await _exchange(request, body, probe, context, body_until)
-        except ProbeError as error:
-            raise ProbeError(f'{verb} "{request.shown_url}": {error}') from error
 
-    drops_host = False
-    for _ in range(REDIRECTS_MAX + 1):
-        sent = _without(header, {"host"}) if drops_host else header
-        response = await send(sent)
-        if sent != header and response.status in _WRONG_HOST:
-            # Go drops a configured Host header at a redirect to an absolute URL. A server that
-            # redirects to its own IP address may still require the header.
-            drops_host, response = False, await send(header)
-        if response.status not in _REDIRECTS or probe.disables_redirects:
-            return _result(probe, response, context.output_bytes_max)
-        failed = f'{verb} "{redact_url(url)}"'
-        if not (location := _location(response)):
-            raise ProbeError(f"{failed}: {response.status} response missing Location header")
-        try:
-            former, url = url, urljoin(url, location)
-            header = _redirected_header(probe, former, url)
-            drops_host = drops_host or bool(urlsplit(location).scheme)
-        except ValueError:
-            raise ProbeError(
-                f'{failed}: failed to parse Location header "{redact_url(location)}"'
-            ) from None
-        if response.status < 307 and method != "HEAD":
-            method, body = "GET", b""
-    raise ProbeError(f'{verb} "{redact_url(url)}": stopped after {REDIRECTS_MAX} redirects')
+class _RedirectChain:
+    """The requests of one probe, from the check's URL to the final response."""
+
+    def __init__(self, probe: HttpProbe, context: ProbeContext, body_until: float) -> None:
+        self._probe, self._context, self._body_until = probe, context, body_until
+        self.has_dropped_host = False
+        """Whether a request was sent without the check's Host header."""
+
+    async def follow(self, *, keeps_host: bool) -> ProbeResult:
+        probe, context = self._probe, self._context
+        verb = probe.method.capitalize()
+        method, url, header, body = probe.method, probe.url, probe.header, probe.body.encode()
+        drops_host = False
+        for _ in range(REDIRECTS_MAX + 1):
+            sent = _without(header, {"host"}) if drops_host and not keeps_host else header
+            self.has_dropped_host |= sent != header
+            request = build_request(method, url, sent, len(body))
+            failed = f'{verb} "{request.shown_url}"'
+            try:
+                response = await _exchange(request, body, probe, context, self._body_until)
+            except ProbeError as error:
+                raise ProbeError(f"{failed}: {error}") from error
+            if response.status not in _REDIRECTS or probe.disables_redirects:
+                return _result(probe, response, context.output_bytes_max)
+            if not (location := _location(response)):
+                raise ProbeError(f"{failed}: {response.status} response missing Location header")
+            try:
+                former, url = url, urljoin(url, location)
+                header = _redirected_header(probe, former, url)
+                drops_host = drops_host or bool(urlsplit(location).scheme)
+            except ValueError:
+                raise ProbeError(
+                    f'{failed}: failed to parse Location header "{redact_url(location)}"'
+                ) from None
+            if response.status < 307 and method != "HEAD":
+                method, body = "GET", b""
+        raise ProbeError(f'{verb} "{redact_url(url)}": stopped after {REDIRECTS_MAX} redirects')
 
 
 def _location(response: CheckResponse) -> str:

@@ -191,6 +191,14 @@ class Targets:
         yield row("drops Host", f"http://other.test:{port}/", host)
         port = self._requiring({"host": "virtual"})
         yield row("needs Host", f"http://app.test:{port}/", host, passes_in_consul=False)
+        for name, refusal in {
+            "503": b"HTTP/1.1 503 No backend\r\n\r\n",
+            "no response": b"",
+            "a loop": b"HTTP/1.1 301 X\r\nLocation: /\r\n\r\n",
+        }.items():
+            port = self._http(lambda _, got, no=refusal: OK if got["host"] == "virtual" else no)
+            url = f"http://app.test:{port}/"
+            yield row(f"gets {name} without Host", url, host, passes_in_consul=False)
         port = self._requiring({"authorization": None})
         yield row("drops secrets", f"http://other.test:{port}/", secret)
         port = self._requiring({}, "GET /%E9 ")
