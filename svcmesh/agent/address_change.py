@@ -7,7 +7,8 @@ the state in its data directory.
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -49,10 +50,13 @@ class AddressMonitor:
         if not _depends_on_host(self._config()):
             await asyncio.Event().wait()
         address = ""
+        at_start: list[InterfaceAddress] = []
+        with suppress(OSError):
+            at_start = await in_thread(host_addresses)
         while not address:
             await next_tick(POLL_S)
             try:
-                address = await in_thread(partial(new_address, self._config()))
+                address = await in_thread(partial(new_address, self._config(), at_start))
             except OSError as error:
                 logger.debug("cannot list the host's addresses: %s", error)
         logger.warning("host address changed to %s: restarting to advertise it", address)
@@ -60,6 +64,7 @@ class AddressMonitor:
 
 def new_address(
     config: AgentConfig,
+    at_start: Sequence[InterfaceAddress] = (),
     *,
     addresses_of_host: Callable[[], list[InterfaceAddress]] = host_addresses,
 ) -> str:
@@ -67,7 +72,7 @@ def new_address(
 
     Return "" if the host still has the current addresses or lacks a new one, or if a restart is not
     safe because the configuration files were edited or are invalid. This rereads them, so it blocks
-    on I/O.
+    on I/O. `at_start` has the host's addresses at the time when the agent started.
     """
     addresses = addresses_of_host()
     current = {str(address.ip) for address in addresses if address.is_forwardable}
@@ -85,7 +90,26 @@ def new_address(
     if reloaded.values != config.values:
         return ""  # A restart would apply the edits prematurely.
     pairs = zip(_advertised(config), _advertised(reloaded), strict=True)
-    return next((new for old, new in pairs if old not in current and new in current), "")
+    for old, new in pairs:
+        if old not in current and new in _replacements(old, at_start, addresses):
+            return new
+    return ""
+
+
+def _replacements(
+    lost: str, at_start: Sequence[InterfaceAddress], addresses: Sequence[InterfaceAddress]
+) -> set[str]:
+    """Return those of the host's `addresses` that may be advertised in place of `lost`.
+
+    While the uplink is down, a local bridge such as docker0 can have the only private address.
+    The host never loses that address, so an agent that switched to it would stay unreachable.
+    """
+    uplinks = {one.name for one in at_start if one.is_default and str(one.ip) == lost}
+    return {
+        str(one.ip)
+        for one in addresses
+        if one.is_forwardable and (not uplinks or one.is_default or one.name in uplinks)
+    }
 
 
 def _advertised(config: AgentConfig) -> tuple[str, str]:

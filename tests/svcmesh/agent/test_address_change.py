@@ -56,6 +56,18 @@ def test_address_change_is_ignored_if_the_configuration_was_edited(tmp_path: Pat
     assert new_address(config, addresses_of_host=lambda: now) == ""
 
 
+@pytest.mark.parametrize(
+    ("name", "is_default", "expected"),
+    [("docker0", False, ""), ("wlan0", True, "10.1.0.1"), ("eth0", False, "10.1.0.1")],
+)
+def test_lost_uplink_address_is_not_replaced_by_a_local_bridge(
+    name: str, is_default: bool, expected: str
+) -> None:
+    uplink = on_interface("eth0", "10.0.0.2/24", is_default=True)
+    now = [on_interface(name, "10.1.0.1/16", is_default=is_default)]
+    assert new_address(started(uplink), [uplink], addresses_of_host=lambda: now) == expected
+
+
 def test_changed_wan_address_is_detected() -> None:
     lan = on_interface("eth0", "10.0.0.2/24")
     hcl = 'advertise_addr = "10.0.0.2"\nadvertise_addr_wan = "{{ GetInterfaceIP \\"eth1\\" }}"'
@@ -67,7 +79,7 @@ def test_changed_wan_address_is_detected() -> None:
 async def test_detected_address_is_polled_until_it_changes(monkeypatch: pytest.MonkeyPatch) -> None:
     results = ["", "10.0.0.3"]
     monkeypatch.setattr(address_change, "POLL_S", 0.01)
-    monkeypatch.setattr(address_change, "new_address", lambda _: results.pop(0))
+    monkeypatch.setattr(address_change, "new_address", lambda *_: results.pop(0))
     config = started(LOOPBACK)
     await asyncio.wait_for(AddressMonitor(lambda: config).wait_for_change(), 30)
     assert results == []
