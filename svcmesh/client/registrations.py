@@ -16,6 +16,7 @@ heartbeats with the worst status of all, and the last one to leave deregisters t
 
 import asyncio
 import logging
+import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field
@@ -45,6 +46,8 @@ LEAVER_POLL_S: Final = 0.02
 
 STATUS_UPDATES_MAX: Final = 4
 """Limits consecutive updates while other processes keep changing the status."""
+
+_HOST_AND_PORT: Final = re.compile(r"([^:/]*|\[.*\]):[0-9]+")
 
 
 @arguments.field_aliases(keep_registered="stays")
@@ -100,6 +103,11 @@ class Registration:
         )
         if self.ttl_s is not None and self.ttl_s < 1:
             raise ValueError("ttl_s must be at least 1 second")
+        # A URL without `port` can serve an application that reads `Instance.address` itself.
+        if _HOST_AND_PORT.fullmatch(self.address) or (self.port and "://" in self.address):
+            raise ValueError(
+                "address must be an IP address or a host name, without a scheme or a port"
+            )
 
     @property
     def service_id(self) -> str:
