@@ -80,7 +80,7 @@ def lock(
     """
     if len(args) < 2:
         raise CommandError("Key prefix and child command must be specified")
-    reject_empty_arguments(args[:1], "Key prefix")
+    reject_empty_arguments([args[0].strip("/")], "Key prefix")
     reject_empty_arguments(args[1:2], "Child command")
     if n <= 0:
         raise CommandError("Lock holder limit must be positive")

@@ -12,7 +12,7 @@ from tests.cli.conftest import Result, StubApi
     [
         "lock _ true", "lock a _", "watch -type=nodes _", "validate _", "join _", "force-leave _",
         "services register _", "services deregister _", "session destroy _", "snapshot save _",
-        "snapshot agent _", "intention create _ db",
+        "snapshot agent _", "intention create _ db", "lock / true",
     ],
 )  # fmt: skip
 def test_empty_argument_is_rejected(api: StubApi, run: Callable[..., Result], line: str) -> None:
