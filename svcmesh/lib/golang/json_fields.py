@@ -103,10 +103,11 @@ class JsonFields:
             for key, inner in self._checked(value, dict, "object", "").items()
         }
 
-    def finish(self) -> None:
+    def finish(self, *, misplaced: Mapping[str, str] | None = None) -> None:
         """Reject the fields that have not been read, as unknown.
 
         If decoding is not strict, they are ignored, except for nonempty ones with `is_lossless`.
+        `misplaced` maps keys that belong in a nested block to the path that the error suggests.
 
         Raises:
             FieldError: A field is rejected.
@@ -118,12 +119,16 @@ class JsonFields:
                 continue
             if self.options.where:
                 path = ".".join(filter(None, (self.options.where, self._at, key)))
-                raise FieldError(f"invalid config key {path}{self._suggestion(key)}")
+                raise FieldError(
+                    f"invalid config key {path}{self._suggestion(key, misplaced or {})}"
+                )
             raise FieldError(f'{self.options.failed}: json: unknown field "{key}"')
 
-    def _suggestion(self, key: str) -> str:
+    def _suggestion(self, key: str, misplaced: Mapping[str, str]) -> str:
         from difflib import get_close_matches  # rarely needed
 
+        if key.lower() in misplaced:
+            return f" (did you mean {misplaced[key.lower()]}?)"
         known = [_WORD_START.sub("_", name).lower() for name in self._known]
         close = get_close_matches(key.lower(), known, n=1, cutoff=0.7)
         return f" (did you mean {close[0]}?)" if close and self._snake else ""

@@ -55,6 +55,11 @@ UNSUPPORTED: Final = {
 }
 """Consul fields that must be empty, by the unsupported feature that they belong to."""
 
+_MISPLACED: Final = {
+    key: f"check.{key}" for key in ("http", "tcp", "grpc", "ttl", "interval", "timeout", "args")
+} | {"sidecar_service": "connect.sidecar_service", "upstreams": "proxy.upstreams"}
+"""Keys of nested blocks that are often written directly in the service."""
+
 
 class ServiceDefinition(Struct, frozen=True):
     """A validated definition of a service instance on this agent."""
@@ -239,7 +244,7 @@ def read_service(
         raise fields.error("Invalid SocketPath: it cannot be combined with Port or Ports")
     record = with_role(record, fields, is_native=is_native)
     fields.reject_unsupported(UNSUPPORTED)
-    fields.finish()
+    fields.finish(misplaced=_MISPLACED)
     return record
 
 

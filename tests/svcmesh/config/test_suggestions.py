@@ -16,6 +16,7 @@ from tests.svcmesh.config.conftest import Write, load, load_error
         ('bind = "10.0.0.1"', "did you mean bind_addr?"),
         ('node = "a"', "did you mean node_name?"),
         ("port = 80", "service.port"),
+        ('service { name = "a" http = "http://a/" }', "did you mean check.http?"),
         ('service { name = "a" prot = 80 }', "did you mean port?"),
         ('service { name = "a" tagged_adresses {} }', "did you mean tagged_addresses?"),
         ("node_name = 'a'", "strings need straight double quotes"),
