@@ -19,7 +19,7 @@ STEPS: Final = {
     "failover": "the targets have too few healthy instances, so a failover serves",
     "fail-open": "nothing is healthy, so failing instances are returned",
     "stale": "the last known instances of an unreachable datacenter are returned",
-    "unreachable": "nothing is healthy, and a datacenter cannot be asked",
+    "unreachable": "nothing is healthy, and a datacenter is unreachable",
     "none": "no instance is healthy",
 }
 

@@ -46,7 +46,7 @@ class Route:
     stamp: CacheValidity | None = None
     """Must expire when any of the pools changes. If None, responses are not cached."""
     is_unreachable: bool = False
-    """Whether a datacenter could not be asked, so that the name may have instances after all."""
+    """Whether a datacenter is unreachable, so that the name may have instances after all."""
     is_split: bool = False
     """Whether SRV weights express the targets' shares, instead of being the instances' own."""
     is_weighted: bool = False

@@ -8,7 +8,7 @@ rule that applies decides:
 | the first stage with `MinHealthy` healthy instances, else with any | `targets` or `failover` |
 | with `FailOpen`, the failing instances of the local targets | `fail-open` |
 | the first stage with last known instances in an unreachable datacenter | `stale` |
-| a datacenter could not be asked | `unreachable` |
+| a datacenter is unreachable | `unreachable` |
 | otherwise | `none` |
 
 The caller supplies the instances through a `Source`, and builds its response from the `Decision`.
@@ -66,7 +66,7 @@ class Stage(Struct, frozen=True):
 
 
 class Unreachable(Struct, frozen=True):
-    """The result for a target whose datacenter could not be asked."""
+    """The result for a target whose datacenter is unreachable."""
 
     last_known: ServicePool | None = None
 

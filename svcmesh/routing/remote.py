@@ -23,7 +23,7 @@ from svcmesh.routing.selectors import Selector
 WAIT_S: Final = 1.0
 """How long one lookup waits for one datacenter in total."""
 WAITING_MAX: Final = 2048
-"""Maximum number of fetches that lookups wait for. Further lookups go on to their next stage."""
+"""Maximum number of fetches that lookups wait for. Further lookups skip to their next stage."""
 RETRY_S: Final = 2.0
 ORDER_FRESH_S: Final = 5.0
 """After this long, the list of datacenters is refreshed in the background when it is used."""

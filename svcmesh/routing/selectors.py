@@ -1,4 +1,4 @@
-"""Which instances belong to a routing target, and where a client is. No I/O."""
+"""Selects the instances of a routing target, and locates clients. No I/O."""
 
 from enum import StrEnum
 from ipaddress import ip_address
