@@ -46,9 +46,11 @@ def test_probe_definition_round_trips_through_json(kind: type[Probe]) -> None:
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_check_type_is_documented(kind: type[Probe]) -> None:
-    manual = Path(__file__).parents[4] / "docs/services.md"
+    manual = Path(__file__).parents[4] / "docs/service-definitions.md"
     settings = {name.replace("_", "") for name in re.findall(r"`(\w+)`", manual.read_text())}
-    assert fields(kind)[0].encode_name.lower() in settings, "add a row to docs/services.md"
+    assert fields(kind)[0].encode_name.lower() in settings, (
+        "add a row to docs/service-definitions.md"
+    )
 
 
 def test_importing_probe_types_does_not_import_asyncio() -> None:
