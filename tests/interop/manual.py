@@ -1,20 +1,28 @@
-"""What the manual tells people to write, for tests that do so."""
+"""Read the examples in docs/integrations.md, so that tests run what the manual shows."""
 
 import re
 from pathlib import Path
 from textwrap import dedent
 
 PAGE = Path(__file__).parents[2] / "docs" / "integrations.md"
+FENCED = re.compile(r"^ *```(\w+)\n(.*?)^ *```", re.DOTALL | re.MULTILINE)
+COMMAND = re.compile(r"^\$ ((?:.*\\\n)*.*\n)", re.MULTILINE)
 
 
 def snippets(heading: str, address: str) -> list[str]:
-    """The blocks of a section, with the agent at another address."""
+    """Return a section's code blocks, with the agent at `address`.
+
+    A console block is reduced to its commands, without prompts or output.
+    """
     section = PAGE.read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
-    found = re.findall(r"(?:^ {4}.*\n?)+", section, re.MULTILINE)
+    found = [
+        "".join(COMMAND.findall(dedent(block))) if language == "console" else dedent(block)
+        for language, block in FENCED.findall(section)
+    ]
     assert found, heading
-    return [dedent(block).replace("127.0.0.1", address) for block in found]
+    return [block.replace("127.0.0.1", address) for block in found]
 
 
 def snippet(heading: str, address: str) -> str:
-    """The first of them."""
+    """Return a section's first code block."""
     return snippets(heading, address)[0]
