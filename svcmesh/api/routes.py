@@ -39,6 +39,7 @@ from svcmesh.api.common.forwarded_messages import (
     PrimaryRequest,
 )
 from svcmesh.api.common.kv_cache import KvResponseCache
+from svcmesh.api.common.leader import LEADER_PATHS
 from svcmesh.api.common.parameters import TENANCY_HEADERS
 from svcmesh.api.common.permissions import OPEN
 from svcmesh.api.common.readiness import NotReadyError
@@ -370,7 +371,7 @@ def _is_datacenter_wide(endpoint: Endpoint) -> bool:
 
 
 def _is_leader_endpoint(endpoint: Endpoint) -> bool:
-    return endpoint.path.startswith(("/v1/acl/", "/v1/connect/", "/v1/config", "/v1/lookups"))
+    return endpoint.path.startswith(LEADER_PATHS)
 
 
 _NO_PAGE: Final = b"svcmesh agent. The API is under /v1/; start it with -ui for the web UI.\n"

@@ -31,7 +31,7 @@ from svcmesh.net.rpc import OutcomeUnknownError, RpcError
 from svcmesh.store.results import NoLeaderError
 
 TIMEOUT_S: Final = 10.0
-LEADER_PATHS: Final = ("/v1/acl/", "/v1/connect/", "/v1/config")
+LEADER_PATHS: Final = ("/v1/acl/", "/v1/connect/", "/v1/config", "/v1/lookups")
 """The paths that a leader serves for other agents. An older leader rejects paths added here."""
 
 
