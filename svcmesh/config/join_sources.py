@@ -9,7 +9,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from gossip.driver.joins import TargetError, split_target
+from gossip.targets import TargetError, split_target
 from svcmesh.errors import ConfigError
 
 EXEC: Final = "exec="
