@@ -90,7 +90,7 @@ def delete(
     if not (kind and name):
         raise FlagError(f"Missing required '-{'name' if kind else 'kind'}' flag")
     query = [("cas", str(modify_index))] if cas else []
-    is_missing = client.is_missing(_path(kind, name))
+    is_missing = not cas and client.is_missing(_path(kind, name))
     with failing(f"Error deleting config entry {kind}/{name}"):
         deleted = client.send("DELETE", _path(kind, name), query)
     if deleted is False:
