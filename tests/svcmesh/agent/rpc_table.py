@@ -7,11 +7,14 @@ from pathlib import Path
 
 import svcmesh
 from gossip import KeyOperation
+from svcmesh.acl.join_tokens import JoinRole
 from svcmesh.acl.reports import DenialReport
 from svcmesh.acl.token_cache import FetchSecrets, ResolveToken, ResolveTokenAtIndex
 from svcmesh.acl.token_sync import PollTokens
 from svcmesh.agent.acl_replication import FetchRecords, GetReplicationFailure, ListDigests
 from svcmesh.agent.auto_encrypt import Enroll
+from svcmesh.agent.enrollment.cleanup import GetUnseen
+from svcmesh.agent.enrollment.messages import Hello, Join
 from svcmesh.agent.mesh_replication import PollPrimaryMesh, SignIntermediate
 from svcmesh.api.common.forwarded_messages import LeaderRequest, PackedRequest, PrimaryRequest
 from svcmesh.catalog.confirmation import ConfirmRecords
@@ -52,6 +55,9 @@ ADDED_AFTER_1_0 = {
     "dc.outcome",
     "dc.route",
     "dc.write",
+    "enrollment.hello",
+    "enrollment.join",
+    "enrollment.unseen",
     "lookups.failing",
     "lookups.report",
     "names.local",
@@ -81,6 +87,7 @@ SERVERS_ONLY = [
     SnapshotChunk("s1", 2, 0, b"chunk", True),
     ClaimNodeId("s1", True, False, 1),
     Ping(),
+    GetUnseen("accessor", 1),
 ]
 
 AUTHORIZED = [
@@ -147,6 +154,7 @@ OPEN_TO_ALL = [
     ResolveTokenAtIndex(ResolveToken("secret", "s"), 7),
     ReadSnapshot("id", 0),
     CloseSnapshot("id"),
+    Join("id", "secret", JoinRole.CLIENT, "n1", "secret"),
     cutover.BeginCutover(CutoverRequest("token"), 1),
     cutover.FollowProgress(("id", 0), 1),
     wan.Cancel(b"id"),
@@ -160,6 +168,7 @@ OPEN_TO_ALL = [
     GetReplicationFailure(None, 1),
     ConfirmRecords("node-id", 1, 2),
     PollCutoverState("n1", "0:", False, 1),
+    Hello(),
     GetRaftStatus(),
     GetDcHealth(),
     ListPlaces(),

@@ -51,7 +51,14 @@ class Walk:
         self.wire, self.pending = Wire(), list[DeferredResponse]()
         bounds = ConnectionLimiter()
         shared = ServerContext(
-            self.handle, lambda _: None, frozenset(), None, bounds, {}, has_tokens=False
+            self.handle,
+            lambda _: None,
+            frozenset(),
+            None,
+            bounds,
+            {},
+            has_tokens=False,
+            on_get=lambda *_: None,
         )
         self.connection = Connection(shared)
         self.connection.connection_made(self.wire)
