@@ -171,18 +171,19 @@ class Recursors:
             return None
         kind, edns, bytes_max = key[1:], pending.query.edns, pending.room.bytes_max
 
-        def look_up(name: bytes, id_: bytes, question: bytes) -> bytes | None:
+        def look_up(name: bytes, id_: bytes, question: bytes) -> tuple[bytes, float] | None:
             entry = None if self._cache is None else self._cache.get((name, *kind))
             if entry is None or len(reply := entry.encode(id_, question, edns)) > bytes_max:
                 return None
             self._counters.recursor_cache_hits += 1
-            return reply
+            return reply, entry.changes_at - time.monotonic()
 
         return look_up
 
     def _forward_cached(self, pending: Forward) -> bytes | None:
         query, look_up = pending.query, self.responses_like(pending)
-        return None if look_up is None else look_up(query.name.lower(), query.id, query.question)
+        hit = None if look_up is None else look_up(query.name.lower(), query.id, query.question)
+        return None if hit is None else hit[0]
 
     def resolve_cached(self, pending: Resolve) -> Resolution | None:
         """Return what `resolve` would, or None unless all responses are cached."""
@@ -195,7 +196,7 @@ class Recursors:
                 reply = entry.encode(query.id, query.question, None)
                 entry.parsed = self._read_addresses(reply, query)
             answers.append(entry.parsed)
-            changes_at = min(changes_at, entry.stored_at + entry.age_s + 1)
+            changes_at = min(changes_at, entry.changes_at)
         self._counters.recursor_cache_hits += len(answers)
         return replace(_resolution(questions, answers), unchanged_s=changes_at - time.monotonic())
 

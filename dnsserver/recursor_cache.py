@@ -63,6 +63,11 @@ class CachedResponse(Struct):
     parsed: DnsAnswer | None = None
     """The records as decoded by `recursion.py`. Reset whenever the TTLs change."""
 
+    @property
+    def changes_at(self) -> float:
+        """When the TTLs next count down, or the response expires."""
+        return self.stored_at + self.age_s + 1
+
     def encode(self, id_: bytes, question: bytes, edns: Edns | None) -> bytes:
         """Return the response with the ID, question and EDNS0 parameters of a query."""
         opt = b""

@@ -86,8 +86,11 @@ class Resolution(Struct, frozen=True):
     """How much longer the recursor cache returns these records with the same TTLs."""
 
 
-ForwardedResponses = Callable[[bytes, bytes, bytes], bytes | None]
-"""Takes a query's lowercase name, ID and question, and returns a recursor's cached response."""
+ForwardedResponses = Callable[[bytes, bytes, bytes], tuple[bytes, float] | None]
+"""Takes a query's lowercase name, ID and question, and returns a recursor's cached response.
+
+The second value is the number of seconds until its TTLs count down.
+"""
 
 
 class CachedRecursors(Protocol):
@@ -143,6 +146,12 @@ class CachedQuery(Struct):
     form: ResponseTemplate
     forwarded: ForwardedResponses | None = None
     """Set once such a query has been forwarded."""
+    recent: dict[bytes, tuple[float, float, bytes, bytes]] = {}
+    """Results of `forwarded` by lowercase name, for reuse until their TTLs count down.
+
+    Each has the start and end of its validity in Unix time, the header after the ID, and the
+    records.
+    """
     replies: dict[bytes, Reply] = {}
     """Keyed by lowercase query name, followed by the client group if the name has any."""
     groups: dict[bytes, ClientGroup] = {}
@@ -290,10 +299,13 @@ class Responder:
                     self._observer(name, reply.rcode, client, repeats)
                 question = packet[HEADER_BYTES : name_end + QUESTION_END_BYTES]
                 return b"".join((packet[:2], head, question, rest))
-            # A reverse name needs the lookup, because its address may have been registered since.
-            if cached.forwarded is not None and not name.endswith(b"\4arpa\0"):
+            if cached.forwarded is not None:
                 question = packet[HEADER_BYTES : name_end + QUESTION_END_BYTES]
-                if forwarded := cached.forwarded(name, packet[:2], question):
+                recent = cached.recent.get(name)
+                if recent is not None and recent[0] <= now_utc < recent[1]:
+                    self._counters.recursor_cache_hits += 1
+                    return b"".join((packet[:2], recent[2], question, recent[3]))
+                if forwarded := self._forward_cached(cached, name, packet[:2], question, now_utc):
                     return forwarded
         if cached is None or not is_name_untrusted(name):
             try:
@@ -330,10 +342,7 @@ class Responder:
         question = packet[HEADER_BYTES : HEADER_BYTES + len(name) + QUESTION_END_BYTES]
         sent = self._assemble(packet[:2], question, found.answer.rcode, responses)
         if found.stamp is not None:
-            size = max(cached_count * len(sent), REPLY_BYTES_MIN)
-            if self._cached_bytes + size > CACHE_BYTES_MAX:
-                self.clear_cache()
-            self._cached_bytes += size
+            self._reserve(cached_count * len(sent))
             if found.client_group is not None:
                 cached.groups[name] = found.client_group
                 cached.replies.pop(name, None)
@@ -342,6 +351,29 @@ class Responder:
                 responses, found.answer.rcode, found.stamp, expires_at_utc, now_utc
             )
         return sent
+
+    def _forward_cached(
+        self, cached: CachedQuery, name: bytes, id_: bytes, question: bytes, now_utc: float
+    ) -> bytes | None:
+        """Return the response from the recursor cache, if any, and keep it in `cached.recent`."""
+        assert cached.forwarded is not None
+        # A reverse name needs the lookup, because its address may have been registered since.
+        if name.endswith(b"\4arpa\0") or (found := cached.forwarded(name, id_, question)) is None:
+            return None
+        response, unchanged_s = found
+        if len(response) <= REPLY_BYTES_MIN:
+            if name not in cached.recent:
+                self._reserve(len(response))
+            head, rest = response[2:HEADER_BYTES], response[HEADER_BYTES + len(question) :]
+            cached.recent[name] = now_utc, now_utc + unchanged_s, head, rest
+        return response
+
+    def _reserve(self, size_bytes: int) -> None:
+        """Account for another cached name, and clear the cache first if it would not fit."""
+        size_bytes = max(size_bytes, REPLY_BYTES_MIN)
+        if self._cached_bytes + size_bytes > CACHE_BYTES_MAX:
+            self.clear_cache()
+        self._cached_bytes += size_bytes
 
     def _observe(self, request: LookupRequest, found: LookupResult | OutOfZone) -> None:
         if self._observer is None or isinstance(found, OutOfZone):
@@ -360,7 +392,8 @@ class Responder:
                 kind.forwarded = cached.responses_like(forward)
             if kind.forwarded is None:
                 return forward
-            return kind.forwarded(query.name.lower(), query.id, query.question) or forward
+            hit = kind.forwarded(query.name.lower(), query.id, query.question)
+            return forward if hit is None else hit[0]
         if not self._config.has_recursors:
             if query.flags & RD and query.type != SRV:
                 self._on_unresolved(found.unresolved[0])

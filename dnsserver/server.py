@@ -90,7 +90,7 @@ class DnsServer:
     def clear_recursor_cache(self) -> None:
         if self._recursors is not None:
             self._recursors.reset_cache(is_enabled=self._config.enable_recursor_cache)
-        # Its responses include the addresses of CNAME targets.
+        # The responder keeps copies of recent responses from the recursor cache.
         self._responder.clear_cache()
 
     async def start(self, addresses: Sequence[Address]) -> None:

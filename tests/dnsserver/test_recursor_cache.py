@@ -196,7 +196,8 @@ def test_clearing_the_cache_makes_the_next_query_reach_the_recursor() -> None:
     recursor = Recursor(EXAMPLE)
 
     async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
-        await ask_udp(address, WWW)
+        for _ in range(3):
+            await ask_udp(address, WWW)
         server.clear_recursor_cache()
         for _ in range(2):
             await ask_udp(address, WWW)
@@ -258,3 +259,15 @@ def test_cname_response_is_reused_only_while_the_recursors_records_are_unchanged
         responder.respond_udp(query("db.node.consul"), now_utc)
         lookups.append(recursors.resolve_cached.call_count)
     assert lookups == [1, 1, 2, 3]
+
+
+def test_forwarded_response_is_reused_only_until_its_ttls_count_down() -> None:
+    look_up, recursors = Mock(return_value=(reply(ADDRESS), 0.5)), Mock(CachedRecursors)
+    recursors.responses_like.return_value = look_up
+    config = DnsConfig(recursors=RecursorConfig(addresses=(("127.0.0.1", 53),)))
+    responder = Responder(FakeDirectory(), config, DnsCounters(), Random(1), recursors)
+    lookups = []
+    for now_utc in 100.0, 100.0, 100.4, 100.5, 50.0:
+        assert responder.respond_udp(WWW, now_utc) == reply(ADDRESS)
+        lookups.append(look_up.call_count)
+    assert lookups == [1, 2, 2, 3, 4]
