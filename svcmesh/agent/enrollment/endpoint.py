@@ -75,7 +75,7 @@ class Enrollment:
         self._config, self._certificate, self._store = config, certificate, store
         self._view, self._lan, self._wan, self._agent_tokens = view, lan, wan, agent_tokens
         self._datacenter = datacenter = config().datacenter
-        self._consensus = store.server.consensus
+        self._cluster = store.server.cluster
         self._acls = store.server.state.part(AclComponent)
         self._join_tokens = store.server.state.part(JoinTokenComponent)
         self._reads = SharedReads(
@@ -204,15 +204,12 @@ class Enrollment:
     def _uses_of(self, name: str, unseen_s: float) -> NodeName:
         acls, wall_ms = self._acls, time.time_ns() // 1_000_000
         tokens = (token for token in acls.all(Token) if not token.is_expired(wall_ms=wall_ms))
-        peers = self._consensus.raft.members.servers
         return NodeName(
             name=name,
             datacenter=self._datacenter,
             members=[member for member in self._lan.members() if member.name.lower() == name],
             tokens=tokens_of_node(name, self._datacenter, tokens, acls.all(Role)),
-            is_raft_peer=any(
-                one.name.lower() == name and one.id in peers for one in self._store.known_servers()
-            ),
+            is_raft_peer=name in map(str.lower, self._cluster.member_names()),
             is_external=self._view.external_node(name) is not None,
             unseen_s=unseen_s,
         )

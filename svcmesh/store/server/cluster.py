@@ -130,6 +130,10 @@ class RaftCluster:
         """Whether this server considers itself the leader."""
         return self.consensus.is_leader
 
+    def member_names(self) -> set[str]:
+        """Return the Raft members' node names, including those that gossip no longer lists."""
+        return self._discovery.member_names()
+
     def change_members(self, members: Membership) -> str | None:
         """Propose a new Raft membership. Return the reason if it is rejected, otherwise None.
 

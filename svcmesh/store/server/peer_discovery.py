@@ -89,6 +89,12 @@ class PeerDiscovery:
             except OSError as error:
                 logger.debug("cannot write %s: %s", path, error)  # `doctor` reports disk problems
 
+    def member_names(self) -> set[str]:
+        """Return the Raft members' node names, including those that gossip no longer lists."""
+        members = self._consensus.raft.members.servers
+        known = {peer.name for peer in self._servers() if peer.id in members}
+        return known | {peer.name for id_, peer in self._saved_peers.items() if id_ in members}
+
     async def diagnose(self) -> NoLeaderDiagnosis:
         """Probe the other voters and return a diagnosis of why there is no leader."""
         raft = self._consensus.raft

@@ -15,6 +15,7 @@ from svcmesh.agent.enrollment.endpoint import SharedReads
 from svcmesh.agent.enrollment.messages import Grant
 from svcmesh.net.rpc import RpcError
 from svcmesh.net.tls.cluster_ca import create_cluster_ca
+from tests.patience import until
 from tests.svcmesh.agent.enrollment.server import LAN_KEY, MANAGEMENT, WAN_KEY, running_server
 from tests.virtual import run
 
@@ -215,3 +216,15 @@ def test_shared_read_starts_after_its_callers_and_at_a_bounded_rate() -> None:
 
     run(scenario())
     assert len(started) <= 11
+
+
+async def test_raft_peer_keeps_its_name_when_gossip_has_forgotten_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with running_server(tmp_path) as server:
+        token, store = await server.token("client"), server.agent.store
+        await until((tmp_path / "data/raft/servers.json").exists)
+        monkeypatch.setattr(server.agent.lan.pool, "members", lambda: ())
+        monkeypatch.setattr(store, "known_servers", lambda: ())
+        with pytest.raises(RpcError, match="belongs to a Raft peer"):
+            await server.join(token, "s1")
