@@ -43,7 +43,7 @@ class Server:
             response = await asyncio.to_thread(fetch, Request(url, content, headers, method=method))
         except HTTPError as error:
             raise ApiError(f"{error.code} {error.read().decode()}") from None
-        return response if path == "/v1/snapshot" else json.loads(response)
+        return response if path == "/v1/snapshot" else json.loads(response or "null")
 
     async def token(self, role: str, **fields: object) -> JoinToken:
         created = await self.http("PUT", "/v1/acl/join-token", {"Role": role, **fields})

@@ -3,6 +3,7 @@
 import asyncio
 import gzip
 import logging
+from base64 import b64encode
 from pathlib import Path
 
 import pytest
@@ -228,3 +229,13 @@ async def test_raft_peer_keeps_its_name_when_gossip_has_forgotten_it(
         monkeypatch.setattr(store, "known_servers", lambda: ())
         with pytest.raises(RpcError, match="belongs to a Raft peer"):
             await server.join(token, "s1")
+
+
+async def test_client_token_yields_no_wan_key_after_a_key_rotation(tmp_path: Path) -> None:
+    async with running_server(tmp_path) as server:
+        new = b"n" * 32
+        for method in ("POST", "PUT"):
+            await server.http(method, "/v1/operator/keyring", {"Key": b64encode(new).decode()})
+        assert (await server.join(await server.token("client"), "web1")).lan_key == new
+        rings = await server.http("GET", "/v1/operator/keyring?wan")
+        assert [*rings[0]["Keys"]] == [b64encode(WAN_KEY).decode()]
