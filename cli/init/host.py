@@ -139,6 +139,10 @@ class Host:
     def has_agent_state(self) -> bool:
         return any((self.data_dir / name).exists() for name in AGENT_STATE)
 
+    @property
+    def has_raft_state(self) -> bool:
+        return (self.data_dir / "raft").exists()
+
     def create_directories(self) -> None:
         _create_directory(self.ca_file.parent, 0o755)
         _create_directory(self.state_file.parent, 0o700)

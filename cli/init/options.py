@@ -84,6 +84,9 @@ class Options(Struct, frozen=True, kw_only=True):
             raise CommandError(f"No flag takes a join token. Put it in {TOKEN_VARIABLE}.")
         if not f"{self.config_dir}{self.data_dir}{self.client}".isprintable():
             raise CommandError("-config-dir, -data-dir and -client: expected printable UTF-8.")
+        if os.path.realpath(self.config_dir) == os.path.realpath(self.data_dir):
+            # The agent would own `private/`'s parent, and load its state files as configuration.
+            raise CommandError("-config-dir and -data-dir must be different directories.")
         if self.datacenter and not DATACENTER.fullmatch(self.datacenter):
             raise CommandError("-datacenter: expected at most 63 of a-z, 0-9, _ and -.")
         if not IDENTITY.fullmatch(self.node_name):

@@ -222,6 +222,16 @@ def _check_host(host: Host, options: Options, saved: State | None, state: State)
             "datacenter. Nothing was changed. If that state is no longer needed, empty the "
             "directory and try again."
         )
+    if saved is not None and saved.identity.pin != state.identity.pin and host.has_raft_state:
+        # In another cluster, this server would keep its own Raft log, and could lead beside the
+        # real leader. That would happen if `init` was first run here without `-join`.
+        trusted = certificates_by_pin(host.read(host.ca_file) or b"")
+        if state.identity.pin not in trusted:
+            raise CommandError(
+                f"{host.data_dir} has the Raft data of a cluster with a different CA. Nothing was "
+                "changed. To join another cluster, empty the directory and try again. If this "
+                f"cluster's CA was rotated, copy ca.pem from another server to {host.ca_file}."
+            )
 
 
 def _own_grant(state: State) -> Grant:

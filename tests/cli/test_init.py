@@ -249,6 +249,24 @@ def test_finished_host_contacts_no_server_and_can_join_again(init: Init) -> None
     assert len({request.acl_secret for request in init.requests}) == 1
 
 
+def test_server_does_not_take_its_raft_data_to_another_cluster(init: Init) -> None:
+    assert init("-join=a", "-server", token=SERVER_TOKEN).status == 0
+    (init.etc / "svcmesh.hcl").unlink()
+    (init.data / "raft").mkdir()
+    other = replace(SERVER_TOKEN, pin=OTHER.pin)
+    state = (init.etc / "private/init.state").read_bytes()
+    assert "a different CA" in init("-join=a", "-server", token=other).err
+    assert (len(init.requests), (init.etc / "private/init.state").read_bytes()) == (1, state)
+    # After a rotation, the host trusts the new CA.
+    (init.etc / "tls/ca.pem").write_bytes(OTHER.certificate)
+    assert init("-join=a", "-server", token=other).status == 0
+
+
+def test_data_directory_cannot_be_the_configuration_directory(init: Init) -> None:
+    assert "different directories" in init("-join=a", f"-data-dir={init.etc}/").err
+    assert not init.etc.exists()
+
+
 def test_no_datacenter_is_created_beside_a_foreign_ca_key(init: Init) -> None:
     (init.etc / "tls").mkdir(parents=True)
     (init.etc / "tls/ca-key.pem").write_text("key")
