@@ -313,6 +313,8 @@ class RpcPool:
         to = (host, port)
         tls, names = policy.tls, policy.server_names(datacenter)
         loop = asyncio.get_running_loop()
+        # The certificate can arrive during the handshake, which does not use it.
+        rejected = partial(self._rejection_error, to, awaits_certificate=self.awaits_certificate)
         self.counters["dialled"] += 1
         # Any: `create_connection` takes either a socket, or a host and a port.
         target: dict[str, Any] = {"host": host, "port": port}
@@ -338,22 +340,18 @@ class RpcPool:
             )
         except OSError as error:
             if tls is not None and not isinstance(error, ConnectionRefusedError):
-                raise self._rejection_error(
-                    to, policy.explain_failure(error, now_utc=time.time())
-                ) from error
+                raise rejected(policy.explain_failure(error, now_utc=time.time())) from error
             raise
         try:
             keep_alive(transport.get_extra_info("socket"))
             found = dns_names(transport.get_extra_info("peercert"))
             if names and set(names).isdisjoint(found):
                 text = f"its certificate is for {', '.join(found)}, not for {' or '.join(names)}"
-                raise self._rejection_error(to, ConnectionRejection("wrong-name", text))
+                raise rejected(ConnectionRejection("wrong-name", text))
             try:
                 await connection.ready()
             except (RpcRefusedError, OSError) as error:
-                raise self._rejection_error(
-                    to, policy.explain_failure(error, now_utc=time.time())
-                ) from error
+                raise rejected(policy.explain_failure(error, now_utc=time.time())) from error
             if datacenter != policy.datacenter.lower():
                 connection.accept_parts()
                 if tls is None:
@@ -365,10 +363,12 @@ class RpcPool:
             raise
         return connection
 
-    def _rejection_error(self, to: Address, rejection: ConnectionRejection) -> RpcRefusedError:
+    def _rejection_error(
+        self, to: Address, rejection: ConnectionRejection, *, awaits_certificate: bool
+    ) -> RpcRefusedError:
         self.counters[f"not_connected.{rejection.reason}"] += 1
         where = join_host_port(*to)
-        if self.awaits_certificate and rejection.reason in ("refused-by-peer", "hung-up"):
+        if awaits_certificate and rejection.reason in ("refused-by-peer", "hung-up"):
             # This is normal at startup. If no certificate arrives, `auto_encrypt` logs why.
             text = f"no connection to {where}: this agent has no certificate yet (auto_encrypt)"
         else:
