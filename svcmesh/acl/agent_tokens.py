@@ -26,6 +26,12 @@ RECOVERY: Final = "agent_recovery"
 SAVE_S: Final = 2.0
 SAVE_RETRY_S: Final = 60.0
 
+JOIN_AGAIN: Final = (
+    "If `svcmesh init` set up this host, join again: stop the agent, delete svcmesh.hcl, and run "
+    "`svcmesh init -join` with a join token"
+)
+MISSING_TOKEN: Final = f"The agent token does not exist, so set a valid one. {JOIN_AGAIN}"
+
 
 class TokenKind(StrEnum):
     """The purpose of an agent token, as named in `acl.tokens` and in Consul's API."""

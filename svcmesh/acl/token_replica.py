@@ -20,8 +20,9 @@ from zlib import crc32
 import msgspec
 from msgspec import Struct
 
+from svcmesh.acl.agent_tokens import MISSING_TOKEN
 from svcmesh.acl.authorizer import AccessLevel, Authorizer
-from svcmesh.acl.resolver import AclUnavailableError, ResolvedToken
+from svcmesh.acl.resolver import NOT_FOUND, AclUnavailableError, ResolvedToken
 from svcmesh.acl.server_sync import ServerSync
 from svcmesh.acl.token_cache import TokenCache, unpack_rules_untrusted
 from svcmesh.acl.token_sync import (
@@ -282,7 +283,8 @@ class TokenReplica:
             return
         if not self._is_refused:
             self._is_refused = True
-            logger.warning("this agent %s", REFUSED)
+            advice = f". {MISSING_TOKEN}" if NOT_FOUND in str(error) else ""
+            logger.warning("this agent %s%s", REFUSED, advice)
         if self._entries:
             self._entries, self._accessors, self._found = {}, {}, {}
             self._is_saved = False

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
+from svcmesh.acl.agent_tokens import MISSING_TOKEN
 from svcmesh.acl.resolver import NOT_FOUND
 from svcmesh.acl.rpc_methods import NodeRpc
 from svcmesh.agent.rpc import AgentRpc
@@ -42,10 +43,6 @@ RENEW_AT: Final = (0.5, 0.7)
 """The range of a certificate's lifetime in which it is renewed."""
 REJECTIONS: Final = ("refused-by-peer", "hung-up", "tls-error")
 """The reasons for a failed connection that can mean that a server rejected the certificate."""
-JOIN_AGAIN: Final = (
-    "The agent token does not exist. Set a valid one, or if `svcmesh init` set up this host, join "
-    "again: stop the agent, delete svcmesh.hcl, and run `svcmesh init -join` with a join token"
-)
 
 
 class Issued(Struct, frozen=True, array_like=True):
@@ -210,7 +207,7 @@ class CertificateRenewer:
             if is_needed:
                 self._rpc.use_certificate(issued.certificate + private_key)
         except SvcmeshError as error:
-            advice = f". {JOIN_AGAIN}" if NOT_FOUND in str(error) else ""
+            advice = f". {MISSING_TOKEN}" if NOT_FOUND in str(error) else ""
             failures = {"auto_encrypt": f"cannot obtain a certificate: {error}{advice}"}
             if failures != self.failures:
                 logger.error("auto_encrypt: %s", failures["auto_encrypt"])

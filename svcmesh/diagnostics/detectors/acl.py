@@ -6,7 +6,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.acl.agent_tokens import TokenKind
+from svcmesh.acl.agent_tokens import JOIN_AGAIN, TokenKind
 from svcmesh.acl.authorizer import RequiredAccess, Resource
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.member_summary import MemberSummary
@@ -95,10 +95,13 @@ def access_problems(facts: AclFacts, result_filter: ResultFilter, name: str) -> 
             if expiry_utc
             else "has expired or was deleted"
         )
+        advice = f"Set a token that does not expire: `svcmesh acl set-agent-token {kind} SECRET`."
+        if kind is TokenKind.AGENT and not expiry_utc:
+            advice += f" {JOIN_AGAIN}."
         yield agent.problem(
             Severity.WARNING if expiry_utc else Severity.DEGRADED,
             f"its token acl.tokens.{kind} {when}",
-            f"Set a token that does not expire: `svcmesh acl set-agent-token {kind} SECRET`.",
+            advice,
         )
     if (need := facts.missing_for_dns) is not None:
         named = f' on "{need.name}"' if result_filter.may_read(need.resource, need.name) else ""

@@ -518,3 +518,12 @@ async def test_replica_is_bypassed_until_it_has_a_write_made_through_this_agent(
     assert lookups == [[["secret", SECRET], server.state.index]]
     await server.sync(replica)
     assert may_read(replica, OTHER)
+
+
+@pytest.mark.parametrize("reason", ["ACL not found", "Permission denied"])
+async def test_log_says_how_to_join_again_if_the_agent_token_was_deleted(
+    reason: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    replica = new_replica(FullDisk(DataDir(None)))
+    replica.handle_error(RpcError("refused", reason), is_refused=True)
+    assert ("svcmesh init -join" in caplog.text) is (reason == "ACL not found")

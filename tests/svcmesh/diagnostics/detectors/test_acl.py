@@ -125,3 +125,8 @@ def test_name_that_acls_hid_from_dns_is_shown_only_to_callers_that_can_read_it()
     facts = AclFacts(missing_for_dns=RequiredAccess(Resource.SERVICE, AccessLevel.READ, "web"))
     assert detect(facts)[0].text.endswith('lacks service:read on "web"')
     assert detect(facts, Authorizer(()))[0].text.endswith("lacks service:read")
+
+
+def test_advice_for_a_deleted_agent_token_says_how_to_join_again() -> None:
+    (problem,) = detect(AclFacts(token_expiry_utc={TokenKind.AGENT: 0.0}))
+    assert "svcmesh init -join" in repr(problem)
