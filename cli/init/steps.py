@@ -223,8 +223,8 @@ def _check_host(host: Host, options: Options, saved: State | None, state: State)
             "directory and try again."
         )
     if saved is not None and saved.identity.pin != state.identity.pin and host.has_raft_state:
-        # In another cluster, this server would keep its own Raft log, and could lead beside the
-        # real leader. That would happen if `init` was first run here without `-join`.
+        # In another cluster, this server would keep its own Raft log, and could become a second
+        # leader. That would happen if `init` was first run here without `-join`.
         trusted = certificates_by_pin(host.read(host.ca_file) or b"")
         if state.identity.pin not in trusted:
             raise CommandError(
