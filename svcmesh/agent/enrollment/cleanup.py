@@ -3,10 +3,10 @@
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from gossip.serf.events import Member, MemberStatus
+from gossip.errors import StateError
+from gossip.serf.events import MemberStatus
 from svcmesh.acl.join_tokens import is_ephemeral
 from svcmesh.acl.records import Token
 from svcmesh.errors import SvcmeshError
@@ -17,6 +17,7 @@ from svcmesh.store.state.commands import AclDelete, JoinTokenDelete
 from svcmesh.store.state.join_token_component import JoinTokenComponent
 
 if TYPE_CHECKING:
+    from svcmesh.cluster.lan.pool import GossipPool
     from svcmesh.store.server.server import StoreServer
     from svcmesh.store.store import ConsistentStore
 
@@ -57,11 +58,11 @@ class EnrollmentCleanup:
         self,
         store: "ConsistentStore",
         server: "StoreServer",
-        members: Callable[[], Iterable[Member]],
+        lan: "GossipPool",
         *,
         datacenter: str,
     ) -> None:
-        self._store, self._consensus, self._members = store, server.consensus, members
+        self._store, self._consensus, self._lan = store, server.consensus, lan
         self._datacenter = datacenter
         self._acls = server.state.part(AclComponent)
         self._join_tokens = server.state.part(JoinTokenComponent)
@@ -95,7 +96,7 @@ class EnrollmentCleanup:
                 try:
                     await self._delete_vanished_nodes()
                     await self._delete_expired_join_tokens()
-                except SvcmeshError as error:
+                except (SvcmeshError, StateError) as error:
                     logger.warning("failed to delete unused tokens, will retry: %s", error)
 
     def _observe(self) -> float:
@@ -109,7 +110,7 @@ class EnrollmentCleanup:
             new = {(one.id, one.modify_index): _Sighting(one.nodes[0].node, now) for one in tokens}
             self._seen = {key: self._seen.get(key, first) for key, first in new.items()}
         if self._seen:
-            members = self._members()
+            members = self._lan.members()
             alive = {one.name.lower() for one in members if one.status is MemberStatus.ALIVE}
             for key, sighting in self._seen.items():
                 if sighting.node in alive:
@@ -124,6 +125,13 @@ class EnrollmentCleanup:
             if now - sighting.at >= VANISHED_S
         }
         if vanished:
+            # Without the token, nothing shows that a failed member was ephemeral. It would keep its
+            # name from new hosts until `reconnect_timeout`.
+            nodes = set(vanished.values())
+            failed = [one for one in self._lan.members() if one.status is MemberStatus.FAILED]
+            for member in failed:
+                if member.name.lower() in nodes:
+                    self._lan.force_leave(member.name, prune=False)
             await self._store.service.write(AclDelete("token", list(vanished)))
         for node in vanished.values():
             logger.info("deleted the agent token of an ephemeral node that is gone: node=%s", node)

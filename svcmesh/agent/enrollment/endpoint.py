@@ -82,7 +82,7 @@ class Enrollment:
             lambda: store.service.wait_until_current(ConsistencyMode.CONSISTENT)
         )
         self._refusals = ThrottledLog(asyncio.get_running_loop().time)
-        self.cleanup = EnrollmentCleanup(store, store.server, lan.members, datacenter=datacenter)
+        self.cleanup = EnrollmentCleanup(store, store.server, lan, datacenter=datacenter)
 
     @property
     def methods(self) -> RpcMethods:

@@ -14,7 +14,13 @@ from svcmesh.store.state.acl_component import AclComponent
 from svcmesh.store.state.commands import AclSet, AnyCommand, JoinTokenCreate
 from svcmesh.store.state.join_token_component import JoinTokenComponent
 from svcmesh.store.state.machine import StoreState
-from tests.svcmesh.agent.enrollment.test_names import CLIENT, EPHEMERAL, agent_token, member
+from tests.svcmesh.agent.enrollment.test_names import (
+    CLIENT,
+    EPHEMERAL,
+    agent_token,
+    conflict,
+    member,
+)
 from tests.virtual import run
 
 HOUR_S = 3600.0
@@ -27,7 +33,11 @@ class Leader:
         consensus = SimpleNamespace(is_leader=True, has_lease=True, raft=self.raft)
         store: Any = SimpleNamespace(service=self)
         server: Any = SimpleNamespace(state=self.state, consensus=consensus)
-        self.cleanup = EnrollmentCleanup(store, server, lambda: self.members, datacenter="dc1")
+        lan: Any = SimpleNamespace(members=lambda: self.members, force_leave=self._force_leave)
+        self.cleanup = EnrollmentCleanup(store, server, lan, datacenter="dc1")
+
+    def _force_leave(self, name: str, *, prune: bool) -> None:
+        self.members = [member("left", name) if one.name == name else one for one in self.members]
 
     async def write(self, command: AnyCommand) -> Any:
         outcome, result = self.state.apply(self.state.index + 1, encode_command(command, wall_ms=1))
@@ -62,6 +72,22 @@ def test_ephemeral_token_is_deleted_after_one_leader_missed_the_node_for_a_day()
         await asyncio.sleep(23 * HOUR_S)
         assert leader.nodes() == {"fixed"}
         task.cancel()
+
+    run(scenario())
+
+
+def test_name_of_a_failed_ephemeral_node_stays_free_after_its_token_is_deleted() -> None:
+    async def scenario() -> None:
+        leader = Leader()
+        await leader.write(AclSet(encode_record(agent_token(EPHEMERAL)), 0))
+        leader.members = [member("failed"), member("failed", "fixed")]
+        task = asyncio.create_task(leader.cleanup.run())
+        await asyncio.sleep(25 * HOUR_S)
+        task.cancel()
+        assert not leader.nodes()
+        web, fixed = (one.status.value for one in leader.members)
+        assert not conflict(EPHEMERAL, web)
+        assert fixed == "failed"
 
     run(scenario())
 
