@@ -3,7 +3,6 @@
 from contextlib import ExitStack
 from typing import Final
 
-from gossip.driver.sockets import AddressFamily, listen
 from gossip.types import Address
 from svcmesh.config import AgentConfig, load_config
 from svcmesh.config.net_settings import http_listeners
@@ -102,6 +101,9 @@ def _assign_free_ports(flags: dict[str, object]) -> None:
 
     The agent advertises these ports, so they must be known before it starts.
     """
+    # Imported lazily, because it loads asyncio, which would delay binding the HTTP ports.
+    from gossip.driver.sockets import AddressFamily, listen
+
     with ExitStack() as held:
         for name in ("serf-lan-port", "server-port"):
             if flags.get(name) == "0":
