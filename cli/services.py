@@ -137,7 +137,10 @@ def _deregister(client: Client, service_id: str) -> None:
 
 
 def _deregistration_hint(client: Client, given: str) -> str:
-    """Return the flags for the instances whose ID or service name is `given`, or ""."""
+    """Return a "Did you mean" hint with the `-id` and `-node` flags of matching instances.
+
+    An instance matches if its ID or service name is `given`. Return "" if the lookup fails.
+    """
     try:
         found = client.get(f"/v1/agent/why/service/{path_segment(given)}")
     except ApiError:

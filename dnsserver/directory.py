@@ -146,7 +146,7 @@ class DelegatingDirectory(Protocol):
 
     @property
     def asks_others(self) -> bool:
-        """Whether lookups in the local datacenter are currently delegated."""
+        """Whether lookups in the local datacenter currently go through `Directory.others`."""
 
     def by_address(
         self, address: str

@@ -1,8 +1,8 @@
 """Sends a per-agent report, such as its ACL denials, to all servers.
 
-Any server can then answer for the whole cluster. A report contains all of the agent's data,
-including data from before a restart. It is sent soon after a change and at least every `ALIVE_S`.
-Nothing is known about an agent without a report.
+Any server can then answer for the whole cluster. Each report is complete, not incremental, and
+includes data from before the agent restarted. It is sent soon after a change and at least every
+`ALIVE_S`. A missing report means that the agent's data is unknown, not that it is empty.
 """
 
 import asyncio

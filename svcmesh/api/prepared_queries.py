@@ -279,7 +279,9 @@ async def _with_named_token(call: Call, record: QueryRecord) -> QueryRecord:
 
 
 async def _secrets(call: Call) -> Mapping[str, str]:
-    """Return the secret IDs of prepared queries' tokens by accessor ID, omitting cached ones.
+    """Fetch the secret IDs of the prepared queries' tokens, and return them by accessor ID.
+
+    Secret IDs that `resolver.secret_of` can return locally are not fetched or included.
 
     The result is empty if ACLs are disabled or the caller lacks `acl:write`.
     """

@@ -246,7 +246,10 @@ class Catalog:
             await self.wait_for_servers()
 
     def forget_past(self) -> None:
-        """Schedule the removal of superseded external records from the journal on disk."""
+        """Schedule the removal of old record versions, which may hold secrets, from the disk.
+
+        This applies to the journal of the records that no agent owns, such as prepared queries.
+        """
         if self._file is not None:
             self._file.forget_past()
 

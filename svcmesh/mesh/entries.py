@@ -61,7 +61,11 @@ def entry_changes(
 def _intention_changes(
     entry: ServiceIntentions, table: MeshTable, *, now_ns: int
 ) -> tuple[list[Record], set[Key]]:
-    """Return the header and the changed intentions, and the keys of all records of `entry`."""
+    """Return the records to write for `entry`, and the keys of all its records, changed or not.
+
+    The records to write are the new or changed intentions, followed by a config entry that holds
+    the order of the sources and the metadata.
+    """
     order = [source.name.lower() for source in entry.sources]
     header = ConfigEntry(INTENTIONS, entry.name, {ORDER: order, "Meta": entry.meta})
     changed, keys = list[Record](), {key_of(header)}

@@ -41,7 +41,7 @@ class PrimaryRequest(PackedRequest, frozen=True):
 
 
 class LeaderRequest(Rpc[PackedResponse], frozen=True):
-    """An ACL or service mesh request for the local Raft leader."""
+    """An HTTP request for the local Raft leader, such as an ACL or service mesh request."""
 
     METHOD = "acl.request"
     CALLERS = AllowedCallers.ALL

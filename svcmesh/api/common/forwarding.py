@@ -218,7 +218,8 @@ def limit_wait(call: Call, timeout_s: float) -> None:
 def forwarded_error(error: SvcmeshError) -> SvcmeshError:
     """Return the error to report for a forwarded request.
 
-    Clients recognize an unknown outcome by one text, whichever component reported it.
+    Clients recognize a write with an unknown outcome by the text `UNCONFIRMED`, so that text is
+    added to an `OutcomeUnknownError` that lacks it. Other errors are returned unchanged.
     """
     if isinstance(error, OutcomeUnknownError) and UNCONFIRMED not in str(error):
         return OutcomeUnknownError(f"the server {UNCONFIRMED}: {error}")

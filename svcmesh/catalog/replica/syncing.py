@@ -218,7 +218,7 @@ class SyncState:
             self._sources.discard(peer)
 
     def has_bucket(self, bucket: int) -> bool:
-        """Return whether this sync has already found the hash bucket complete."""
+        """Return whether this sync has received all of a ready peer's records in a hash bucket."""
         return bucket in self._buckets
 
     def note_buckets(

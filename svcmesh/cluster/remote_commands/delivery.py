@@ -1,4 +1,7 @@
-"""Routes remote commands to their target agents, and serves long polls on servers."""
+"""Routes remote commands, such as enabling maintenance mode, to their target agents.
+
+A client agent receives its commands by long-polling a server.
+"""
 
 import asyncio
 from collections.abc import Callable, Sequence

@@ -111,7 +111,10 @@ class RequestMemory:
         raise RpcError(ErrorCode.VOID, "the write has not arrived and will not be applied")
 
     def _remembers_since(self, ticket: Ticket) -> bool:
-        """Return whether this process issued `ticket`, and still has all records made since."""
+        """Return whether the cache still has every request that arrived after `ticket` was issued.
+
+        This is False for a ticket that another process issued, for example before a restart.
+        """
         is_recent = self._complete_since < ticket.issued_at <= self._loop.time()
         return is_recent and ticket.boot_id == self._boot_id
 

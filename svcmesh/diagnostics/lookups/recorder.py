@@ -71,7 +71,10 @@ class LookupRecorder:
         )
 
     def record(self, *, now_utc: int) -> Generator[None, None, None]:
-        """Add the lookups that were counted since the last call, in short steps."""
+        """Move the lookups counted since the last call into `table`, and expire old rows.
+
+        The generator yields regularly, so that the caller can let other tasks run.
+        """
         counts, has_overflowed = self.counts.take()
         self.table.expire(now_utc=now_utc)
         self._has_dropped |= has_overflowed

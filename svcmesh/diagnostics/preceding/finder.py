@@ -1,4 +1,4 @@
-"""Finds the preceding changes of a list of problems.
+"""Finds the catalog and store changes that happened shortly before each diagnosed problem.
 
 The web UI requests the problems every second, but what preceded a problem rarely changes. Results
 are therefore cached, and the servers are queried only during a problem's first seconds.

@@ -1,8 +1,9 @@
 """Alias checks, which mirror the worst status among the checks of a service or node.
 
-Output text matches Consul's. Differs from Consul: an alias never follows itself, and a local alias
-that it follows is replaced by that alias's own targets. In Consul, two aliases that follow each
-other stay critical indefinitely.
+Output text matches Consul's. Differs from Consul: if a local target has alias checks with local
+targets of its own, their status is ignored and their targets are checked instead. An alias
+therefore never depends on itself. In Consul, two aliases that follow each other stay critical
+indefinitely.
 
 Local targets are tracked directly, and targets on other nodes through the catalog.
 """
