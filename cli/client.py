@@ -154,7 +154,7 @@ class Client:
         return self.read(path, query, shape).value
 
     def is_missing(self, path: str, query: Parameters = ()) -> bool:
-        """Return True if a GET request gets a 404 or an empty list, and False if it fails.
+        """Return True if a GET request gets a 404 or an empty list. Other errors give False.
 
         The API reports success for deleting an object that does not exist, so commands ask first.
         """

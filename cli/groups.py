@@ -104,7 +104,7 @@ class LazyGroup(click.Group):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Handle help and unknown commands, then pass the arguments on to the subcommand."""
         if len(args) > 1 and args[0] == "help":
-            # Each group passes `help` on until it reaches a command, which must not run.
+            # Pass `help` on to a subgroup. For a command, use `-help` so that it does not run.
             is_group = isinstance(self.get_command(ctx, args[1]), LazyGroup) and len(args) > 2
             args = [args[1], "help", *args[2:]] if is_group else [args[1], "-help"]
         if args and args[0].lstrip("-") in HELP_FLAGS and args[0].startswith("-"):

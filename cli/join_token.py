@@ -63,7 +63,7 @@ def revoke(args: tuple[str, ...], client: Client = READER) -> None:
     id_ = only_argument(args, "ID")
     if not ID.fullmatch(id_.lower()):
         try:
-            # Send only the ID of a whole token, because paths are logged.
+            # If a whole token was given, send only its ID, because request paths are logged.
             id_ = JoinToken.parse(id_).id
         except ValueError:
             raise CommandError("ID: expected 8 digits from `svcmesh join-token list`") from None

@@ -365,7 +365,7 @@ def _existence_notes(
     status: str,
     settings: Json,
 ) -> Iterator[str]:
-    """Yield whether the name does not exist, or ACLs hide it from DNS or from the caller."""
+    """Yield a note if the name does not exist, or if ACLs hide it from DNS or from the caller."""
     has_acls, is_missing = bool(settings.get("ACLsEnabled")), status == "NXDOMAIN"
     unless_hidden = ", or your ACL token cannot read it" if has_acls else ""
     match parsed_name:

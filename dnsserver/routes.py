@@ -172,11 +172,14 @@ class SplitRow:
 
 
 def split_weights(targets: Sequence[tuple[int, Mapping[int, int]]]) -> list[dict[int, int]]:
-    """Return, for each target, the weights that express its share, by its instances' own weights.
+    """Scale instance weights so that each target's instances add up to its share of the traffic.
 
-    `targets` has each target's weight, and how many of its instances have each weight of their own.
-    A target's share is divided by those weights, or evenly if all are 0. The largest result is
-    65,535, because HAProxy divides SRV weights by 256. Only a weight of 0 can become 0.
+    Each item of `targets` is (target weight, {instance weight: number of instances}). For each
+    target, the result maps an instance weight to its scaled weight.
+
+    A target's share is divided in proportion to its instance weights, or evenly if all are 0. The
+    largest scaled weight is 65,535, because HAProxy divides SRV weights by 256. A positive share is
+    never rounded down to 0.
     """
     shares: list[dict[int, float]] = []
     for weight, counts in targets:

@@ -100,7 +100,7 @@ def _create_agent_token(client: Client, state: State) -> None:
     try:
         if client.get(f"/v1/acl/token/{accessor}")["SecretID"] == state.agent_secret:
             return
-        # An interrupted run used this name, and a later one a different name.
+        # An interrupted run left a token for this node name, with a different secret.
         client.send("DELETE", f"/v1/acl/token/{accessor}")
     except NotFoundError:
         pass

@@ -1,4 +1,4 @@
-"""Waiting that shows its reasons."""
+"""Retries a step of `svcmesh init`, and prints why it is still waiting."""
 
 import time
 from collections.abc import Callable
@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 
 class NotYetError(Exception):
-    """An attempt failed for a reason that may pass."""
+    """An attempt failed for a reason that may be temporary."""
 
 
 def keep_trying(
@@ -28,7 +28,7 @@ def keep_trying(
 ) -> T:
     """Call `attempt` until it does not raise `NotYetError`, and print each new reason.
 
-    `what` completes "Waiting for". `advice` ends the error.
+    `what` is printed after "Waiting for". `advice` is appended to the timeout error.
 
     Raises:
         CommandError: `WAIT_S` has passed.

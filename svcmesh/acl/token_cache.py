@@ -92,7 +92,7 @@ class FetchSecrets(AuthorizedRpc[list[str | None]], frozen=True):
 
     @classmethod
     def from_body_untrusted(cls, body: object) -> Self:
-        # The bare field is an array too, but one that contains no array.
+        # The body is either `accessors` itself or an array of fields that starts with it.
         is_array_of_fields = isinstance(body, list) and body and isinstance(body[0], list)
         return super().from_body_untrusted(body if is_array_of_fields else [body])
 

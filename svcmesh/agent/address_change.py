@@ -46,7 +46,7 @@ class AddressMonitor:
         }
 
     async def wait_for_change(self) -> None:
-        """Return once a restart would replace an address that the host does not have."""
+        """Wait until the host has lost an advertised address and a restart would use a new one."""
         if not _depends_on_host(self._config()):
             await asyncio.Event().wait()
         address = ""

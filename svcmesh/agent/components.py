@@ -14,7 +14,7 @@ Counters = Mapping[str, Mapping[str, int]]
 
 
 class Component(TypedDict, total=False):
-    """What the agent needs to know about one of its parts. Every field is optional."""
+    """The lifecycle hooks and other contributions of one agent component. All are optional."""
 
     start: Callable[[], Awaitable[None] | None] | None
     tasks: Callable[[], Iterable[Coroutine[Any, Any, None]]]

@@ -248,7 +248,7 @@ async def _admit(call: Call, record: QueryRecord) -> QueryRecord:
     """
     _require_access(call, record, AccessLevel.WRITE)
     if record.template_type:
-        # A template responds to every name that starts with its own.
+        # A template matches every query name that starts with the template's name.
         need = RequiredPrefixAccess(Resource.QUERY, AccessLevel.WRITE, record.name)
         if authorizer_of(call).missing(need) is not None:
             raise ApiError(403, record_denial(call, need))

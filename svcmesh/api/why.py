@@ -237,7 +237,8 @@ def _acl_exclusion(call: Call, row: ServiceRow) -> str:
     if authorizer is None:
         return "the agent's ACL token for DNS cannot be resolved"
     if isinstance(authorizer, PermissiveAuthorizer):
-        return ""  # It allows every read, and asking it would record a denial.
+        # This authorizer allows every read, and a check could record a denial.
+        return ""
     dns_filter = ResultFilter(authorizer)
     if dns_filter.instances is None or dns_filter.instances(row):
         return ""

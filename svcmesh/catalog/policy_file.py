@@ -53,7 +53,10 @@ class PolicyFile:
         self._catalog.readiness.when_ready(lambda: self._compare(is_final=self._is_current()))
 
     async def await_current(self) -> None:
-        """Remove the saved policies that turn out to be deleted. Return when none is in doubt."""
+        """Check the policies loaded from disk against the catalog, and remove the deleted ones.
+
+        Return once each has been confirmed or removed.
+        """
         current_s = 0.0
         while self._unconfirmed:
             await asyncio.sleep(INTERVAL_S)
@@ -75,11 +78,15 @@ class PolicyFile:
             self._saved = policies
 
     def _is_current(self) -> bool:
-        # Client agents that all restarted sync with each other, although none has the policies.
+        # A sync alone is not enough: restarted client agents can sync with each other although none
+        # of them has the policies.
         return self._catalog.readiness.is_whole and self._has_server()
 
     def _compare(self, *, is_final: bool) -> None:
-        """Remove the policies that the replica has deleted, or if `is_final`, does not have."""
+        """Remove the loaded policies that the replica has deleted.
+
+        With `is_final`, also remove those for which the replica has no record.
+        """
         for name in [*self._unconfirmed]:
             entry = self._catalog.replica.external.winner(RecordKey("", Kind.ROUTING, name))
             if entry is None and not is_final:

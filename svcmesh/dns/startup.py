@@ -142,7 +142,7 @@ class StartupLookups:
         fetch: Callable[[ResultFilter], Awaitable[T | None]],
         sync: "asyncio.Future[bool]",
     ) -> T | _Failure | None:
-        """Return a recent result, or make one request. None means that only the sync can help."""
+        """Return a cached result, or query a server. None means to wait for the catalog sync."""
         # This agent enforces ACLs itself, and its rules may be stricter than the server's.
         authorizer, key = self._authorizer(), (name, self._generation)
         if authorizer is None:

@@ -36,7 +36,10 @@ class SuspectFilter:
             self.names.update(self._view.suspects.names)
 
     def apply(self, pool: ServicePool) -> ServicePool:
-        """Return the instances of `pool`, which must be local ones, to respond with."""
+        """Return `pool`, which must be local, without the instances on suspected nodes.
+
+        The pool is returned unchanged if more than half of its instances are suspected.
+        """
         if not self.names:
             return pool
         stamp, result = self._results.get(pool, (None, pool))

@@ -73,7 +73,8 @@ def parse_policy(name: str, body: object) -> RoutingRecord:
 def reject_domains(record: RoutingRecord, domains: Collection[str]) -> None:
     """Raise `PolicyError` for a target such as `web.service.consul`, whose datacenter is a domain.
 
-    It would be valid, and take the name out of service because the datacenter is unknown.
+    Such a target is well formed, but it would have no instances, because `consul` would be read as
+    an unknown datacenter.
     """
     targets = [target.name for target in record.targets]
     for field, names in ("Targets", targets), ("Failover", record.failover):

@@ -57,7 +57,7 @@ class Selector(Struct, frozen=True):
     scope: Scope | None = None
 
     def has_tags(self, tags: tuple[str, ...]) -> bool:
-        """Return whether an instance with these tags belongs to the target, not an earlier one."""
+        """Return whether `tags` match this target and no earlier target for the same service."""
         if self.tag is None and not self.without:
             return True
         folded = {None, *map(str.lower, tags)}
@@ -86,7 +86,7 @@ def weight_of(row: ServiceRow, *, only_passing: bool) -> int:
 
 
 def location_of(row: ServiceRow) -> Client:
-    """Return an instance's node, with the instance's own locality or else the node's."""
+    """Return an instance's node and locality. The locality defaults to that of the node."""
     return Client(row.node.key, row.record.locality or row.node.body.locality)
 
 

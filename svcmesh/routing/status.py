@@ -79,8 +79,8 @@ async def _target_json(
 async def instances_json(view: CatalogView, routed: Routed, authorizer: Authorizer) -> list[Json]:
     """List the local instances that the policy concerns, and the remote ones that it selects.
 
-    `Reason` says why the policy leaves an instance out. It is empty if only the instance's health
-    does, which the checks explain.
+    `Reason` says why the policy leaves an instance out. It is empty if the instance is left out
+    only because it is unhealthy.
     """
     policy, datacenter = routed.policy, view.datacenter.lower()
     services = {split_name(policy.id).service: None} | dict.fromkeys(

@@ -28,7 +28,10 @@ SHARED_KEY: Final = (
 
 
 def with_upgraded_servers(handler: Handler) -> Handler:
-    """Wrap `handler` to name the servers without join tokens, which would respond with 404."""
+    """Wrap `handler` to fail with a list of the servers that are too old for join tokens.
+
+    Such a server would otherwise respond with 404.
+    """
 
     async def run(call: Call) -> HandlerResult:
         if reason := call.components.store.forwarder.upgrade_needed(JOIN_TOKENS):

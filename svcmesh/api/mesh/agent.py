@@ -98,7 +98,8 @@ async def leaf(call: Call) -> Response:
     if not call.components.mesh.is_enabled:
         raise ApiError(500, str(NotEnabledError()))
     leaves, service = call.components.mesh.leaves, call.rest
-    # The servers authorize the request again, so send the default token if that allowed it here.
+    # The servers authorize the request again. Send the token that was accepted here, which may be
+    # the agent's default token.
     secret = given_secret(call) if call.identity is None else call.identity.secret
     try:
         found = await leaves.find(service, secret)

@@ -131,7 +131,7 @@ def _required(kind: str, name: str, level: AccessLevel) -> RequiredAccess:
             return RequiredAccess(Resource.INTENTION, level, name)
         case EntryAccess.MESH:
             if level is AccessLevel.READ:
-                # Every token has at least the level "deny".
+                # Any token may read these entries: "deny" is the lowest level, so all have it.
                 return RequiredAccess(Resource.SERVICE, AccessLevel.DENY)
             return RequiredAccess(Resource.MESH, level)
         case _:

@@ -128,10 +128,13 @@ class ExternalStore:
         return max(filter(None, (deleted, marker and space.stamp(marker))), default=None)
 
     def clock_after(self, key: RecordKey, *, wall_ms: int) -> int:
-        """Return a timestamp that wins `key` here, but loses to writes that have not arrived.
+        """Return a timestamp just after that of the local record or tombstone at `key`.
 
-        For an unknown key, it must still exceed the tombstones that this agent has purged, because
-        a peer may retain them for a little longer.
+        A write with this timestamp replaces the local version, but loses to newer writes that have
+        not arrived yet.
+
+        For an unknown key, the timestamp must be later than the tombstones that this agent has
+        purged, because a peer may retain them for a little longer.
         """
         if (stamp := self._space.stamp(key)) is not None:
             return stamp.clock + 1

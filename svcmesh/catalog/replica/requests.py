@@ -146,8 +146,9 @@ class Requests:
 
     def _transmit(self, peer: str, message: CatalogMessage, *, by_stream: bool) -> None:
         if by_stream and isinstance(message, Wants):
-            # An agent of 1.0.0 replies by UDP if the reply fits in 1,400 bytes, which may be too
-            # large for the path. Asked twice, it sends the records twice, and therefore by TCP.
+            # A 1.0.0 agent sends a reply of up to 1,400 bytes by UDP, which may be too large for
+            # the path. Requesting each record twice doubles the reply, so that a large one exceeds
+            # that limit and is sent by TCP.
             message = Wants(message.wants * 2)
         self._send(peer, message, by_stream)
 

@@ -256,7 +256,7 @@ class SyncState:
             self._settle()
 
     def _depends_on(self, partial_peer: str) -> bool:
-        """Return whether this catalog counts as partial for as long as that peer's does."""
+        """Return whether the local catalog must stay partial until this peer's is complete."""
         if partial_peer in self._partial_peers:
             return self._partial_peers[partial_peer] == self._epoch_of(partial_peer)
         return not (self.is_ready or self._has_synced or self._has_served_partial)
@@ -289,9 +289,10 @@ class SyncState:
             self._recheck_at = now + RECHECK_S
 
     def _outstanding(self) -> list[str]:
-        """Return the alive peers that have not been compared and may have missing records.
+        """Return the alive peers that may still have records that this agent lacks.
 
-        Their comparison is unfinished, or they are ready, or their own records have not arrived.
+        Peers in `_compared` are excluded. Any other peer is included if a comparison with it has
+        started, if it is ready, or if the records of its own node have not arrived.
         """
         return [
             peer

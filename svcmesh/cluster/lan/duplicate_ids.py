@@ -1,7 +1,7 @@
-"""Keeps a copy of a host out of the pool, even while the original is down.
+"""Keeps a cloned host (a *copy*) out of the gossip pool, even while the original is down.
 
 An agent whose node ID belongs to a failed member is admitted, because it is normally that host with
-a new name or address. Only a copy that has run at the same time as the original can know better.
+a new name or address. A copy can be recognized only while it runs at the same time as the original.
 An agent that finds its ID listed as alive at another address therefore sends a notice there by TCP:
 
 - The original confirms the notice, and advertises the copy in a gossip tag for `svcmesh doctor`.
@@ -143,7 +143,7 @@ class DuplicateIds:
             self._advertise(sender)
 
     def _note_listed(self) -> None:
-        """Handle a member list that has this agent as alive.
+        """Leave the pool if this agent is a confirmed copy that a peer still lists as alive.
 
         If the confirmation arrives in the middle of a join, the peer lists the copy although the
         copy has refused the peer. The copy acks probes, so only a leave removes it.
@@ -165,7 +165,11 @@ class DuplicateIds:
             self._would_yield = True
 
     def _is_outside(self, members: Sequence[Member]) -> bool:
-        """Return whether this agent is alone, or has only met clients and `members` has servers."""
+        """Return whether this agent has yet to join the main part of the cluster.
+
+        That is the case if it is alone, or if `members` includes a server and its own pool does
+        not.
+        """
         return self._pool.present_count() < 2 or (
             _has_server(members) and not _has_server(self._pool.members())
         )

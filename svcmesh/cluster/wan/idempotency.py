@@ -4,10 +4,11 @@ If a connection is lost, the write may or may not have arrived. The caller then 
 arrived, the caller gets its result. Otherwise the request ID is voided, so a copy still in flight
 has no effect, and the caller can send the write again.
 
-A copy can be delayed for longer than any memory lasts, so each write carries a ticket that this
-process issued before the write was sent. Every record of a write is newer than its ticket. If no
-record that new has been evicted, the absence of a record therefore proves that the write was
-neither applied nor voided. A write whose ticket is older, or is from another process, is rejected.
+A copy of a write can arrive after its cache entry was evicted. Each write therefore carries a
+ticket: a timestamp that this process issued before the write was sent. Any cache entry for the
+write is newer than the ticket. If no entry that new has been evicted, a missing entry proves that
+the write was neither applied nor voided. Otherwise, or if the ticket is from another process, the
+write is rejected.
 """
 
 import asyncio

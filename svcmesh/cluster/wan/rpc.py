@@ -242,9 +242,10 @@ class DatacenterRpc:
     async def _wait_unless_slow(
         self, read: "asyncio.Task[object]", to: ServerAddress, request: Request
     ) -> None:
-        """Wait until `read` is done, or has taken longer than the link explains.
+        """Wait until `read` is done, or is overdue given the link's round-trip time.
 
-        A second copy of a large response would only take bandwidth from the first.
+        The wait is extended while a large transfer advances, because asking a second server would
+        only take bandwidth from that transfer.
         """
         slow_s, round_trips = (
             (SLOW_FORWARD_S, SLOW_FORWARD_ROUND_TRIPS)

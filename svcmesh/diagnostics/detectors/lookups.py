@@ -64,7 +64,7 @@ def deregistered_problems(facts: LookupFacts, result_filter: ResultFilter) -> It
 def _naming(
     problem: Problem, clients: Iterable[FailingClient], result_filter: ResultFilter
 ) -> Problem:
-    """Return the problem with those of `clients` that the token can read."""
+    """Return a copy of `problem` that lists the `clients` that the token may read."""
     names = {
         one.node or one.client
         for one in clients

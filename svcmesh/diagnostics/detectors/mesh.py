@@ -48,7 +48,8 @@ def mesh_problems(
             f"has a service mesh CA that cannot sign certificates: {facts.signing_problem}",
             NEW_SIGNER,
         )
-    # Replication replaces such an intermediate at once, so it shows that replication has not run.
+    # Replication immediately replaces an intermediate CA that was imported from Consul. If one is
+    # still in use, replication has not run.
     if ends := facts.intermediate_expires_s_utc:
         yield store.problem(
             Severity.DEGRADED if ends <= now_utc else Severity.WARNING,

@@ -32,7 +32,7 @@ class ReportsFullError(SvcmeshError):
 
 
 class AgentRows(Struct, frozen=True, gc=False):
-    """What a server knows about one agent's lookups. Times are on the server's clock."""
+    """One agent's lookup statistics, as stored on a server. Times are on the server's clock."""
 
     table_id: int
     number: int

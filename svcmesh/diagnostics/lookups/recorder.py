@@ -107,10 +107,11 @@ class LookupRecorder:
             row.failed += old.failed
             row.first_utc = old.first_utc
             row.has_existed |= old.has_existed
-            # A deleted prepared query keeps its service, which its clients still want.
+            # If a prepared query was deleted, keep the service that its clients were using.
             row.service = row.service or old.service
             if row.is_remote and row.has_existed and row.result is Result.UNKNOWN:
-                # DNS gives the same response for both, and this agent has no remote catalog.
+                # DNS responds alike for an unknown service and one without healthy instances. This
+                # remote service has existed, so assume the latter.
                 row.result = Result.EMPTY
             if (row.result, row.is_down, row.service) == (old.result, old.is_down, old.service):
                 is_resumed = row.last_utc - old.last_utc >= IDLE_S

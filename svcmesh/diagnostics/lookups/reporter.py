@@ -132,7 +132,7 @@ class LookupReporter:
         return rows
 
     async def _send(self, server: Address, report: LookupReport) -> bool:
-        """Send a report, and all rows if the server needs them. Return whether it has them."""
+        """Send a report, then all rows if the server asks for them. Return True on success."""
         try:
             if await self._calls.call(server, report, timeout_s=TIMEOUT_S):
                 return True

@@ -183,7 +183,7 @@ class ServiceEndpoints:
                 yield
 
     def _set_outcome(self, followed: Subscription, rcode: int) -> None:
-        """Store the outcome of a lookup, and count the subscribers that waited for the first."""
+        """Store a lookup's response code. If it is the first, count one lookup per subscriber."""
         is_first, followed.rcode = followed.rcode is None, rcode
         for client in followed.followers.values() if is_first else ():
             self._on_lookup(followed.of, rcode, client)
@@ -247,7 +247,8 @@ def _pack(followed: Subscription, found: Found) -> Generator[None, None, bytes]:
     endpoints: _Weights = {}
     localities: list[tuple[bytes, _Weights]] = []
     if found.shares:
-        # gRPC ignores the weights of endpoints, and Envoy by default those of localities.
+        # Weight both endpoints and localities, because gRPC ignores endpoint weights and Envoy
+        # ignores locality weights by default.
         targets: list[tuple[Share, _Weights]] = []
         for share in found.shares:
             weights = yield from _endpoint_weights(share.instances, endpoints, left_out)

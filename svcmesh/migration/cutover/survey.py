@@ -114,8 +114,8 @@ def _decode_untrusted(payload: bytes) -> AgentReport | None:
 def cutover_risks(reports: Mapping[str, AgentReport], consul: ConsulProtections) -> Iterator[str]:
     """Yield a message for each risk that the agents' survey reports reveal.
 
-    A risk is a fault that an agent reported, or a security setting that some svcmesh agents lack
-    and that the Consul servers have, or do not report.
+    A risk is a fault that an agent reported, or a security setting that is off on some svcmesh
+    agents although it is on, or may be on, on the Consul servers.
     """
     for node, report in sorted(reports.items()):
         for fault in report.faults:

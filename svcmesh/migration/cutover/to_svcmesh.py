@@ -189,9 +189,10 @@ class StoreCutover:
         return self._time() - began_at
 
     async def _record_forced_rollbacks(self) -> None:
-        """Log the forced rollbacks that members advertise, so that none aborts this attempt.
+        """Record in Raft any forced rollback that a member advertises in its gossip tags.
 
-        An agent that is down has not reported its own, but its gossip tags are still known.
+        An unrecorded one would abort this cutover. An agent that is down cannot report its forced
+        rollback, but its tags are still known.
         """
         if self._log.committed_state().phase not in CONSUL_PHASES:
             return

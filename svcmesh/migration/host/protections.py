@@ -56,7 +56,7 @@ Tristate = bool | None
 
 
 class ConsulProtections(NamedTuple):
-    """The security settings of a Consul agent. Those in neither set are off."""
+    """The security settings of a Consul agent. A setting is off unless `enabled` or `unknown`."""
 
     enabled: frozenset[Protection]
     unknown: frozenset[Protection]

@@ -385,7 +385,7 @@ class RpcPool:
 
 
 def _decode_response(request: Rpc[Any], done: Done, outcome: Body) -> None:
-    """Pass the decoded response to `request`, or the error of the call, to `done`."""
+    """Decode the response to `request`, and call `done` with the result or the error."""
     if not isinstance(outcome, SvcmeshError):
         try:
             outcome = request.response_untrusted(outcome)

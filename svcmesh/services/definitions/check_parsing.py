@@ -40,7 +40,7 @@ UNSUPPORTED: Final = {
 
 DURATIONS: Final = ("Interval", "Timeout", "TTL", "DeregisterCriticalServiceAfter")
 _DURATION_S_MIN: Final = 1e-3
-"""A shorter duration is taken for a number without a unit, which a request reads as nanoseconds.
+"""A shorter duration probably lacks its unit, because the API reads a number as nanoseconds.
 
 Differs from Consul: such a timeout or TTL is rejected, because the check could never pass.
 """

@@ -154,7 +154,8 @@ def parse_service_definition(
         raise limit_exceeded("meta", fields.error(f"Invalid Service Meta: {problem}"))
     if (strict or lossless) and exposes_checks(record):
         raise fields.error("Proxy.Expose.Checks: not supported; list each path in Expose.Paths")
-    # An import does not know the datacenter, so it accepts no gateway for an upstream that has one.
+    # An import does not know the local datacenter, so it treats every upstream that names a
+    # datacenter as remote, and rejects a mesh gateway for it.
     if lossless and (problem := gateway_problem(record, "")):
         raise fields.error(problem)
     if problem := _weights_problem(record) or service_problem(record):

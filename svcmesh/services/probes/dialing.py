@@ -116,7 +116,8 @@ class Dialer:
             except TimeoutError:
                 pass
             except OSError as error:
-                # A refusal is final. Otherwise, an address that drops packets would hide it.
+                # Try the next address only if this one has no route. Otherwise, an address that
+                # silently drops packets would make the check pass despite a closed port.
                 if not has_route and ip != ips[-1]:
                     continue
                 where = join_host_port(ip, port)

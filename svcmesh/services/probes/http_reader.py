@@ -88,7 +88,7 @@ class CheckResponse:
             self._read_body(b"HTTP/1.1 200 OK\r\n" + self._framing() + b"\r\n")
 
     def _framing(self) -> bytes:
-        """Return a well-formed header line that delimits the body, or b"" if closing does."""
+        """Return the header line that frames the body, or b"" if it ends with the connection."""
         if self._is_head or self.status in (101, 204, 304):
             return b"Content-Length: 0\r\n"
         if self.fields.get(b"transfer-encoding", b"").lower().endswith(b"chunked"):

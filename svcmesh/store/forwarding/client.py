@@ -171,7 +171,7 @@ class StoreClient:
         return [verdict_of(outcome) for outcome in outcomes]
 
     async def _serve_batch(self, writes: list[PackedWrite]) -> list[CommandAnswer]:
-        """Send a batch of this agent's own writes, unless it has become the leader meanwhile."""
+        """Forward a batch of this agent's writes, or apply it here if this is now the leader."""
         if self._is_leader:
             return await self.serve_writes(list(map(decode_forwarded_untrusted, writes)), hops=0)
         return await self._forward_writes(writes, hops=0)

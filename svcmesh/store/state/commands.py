@@ -313,7 +313,7 @@ class AclSet(Command[int], frozen=True):
         try:
             record = decode_record_untrusted(self.record)
         except DecodeError:
-            # The state machine rejects the command.
+            # The state machine will reject the malformed record, so report no error here.
             return found
         is_read_only = isinstance(record, Token | Role) and GLOBAL_READ_ONLY in record.policies
         if is_read_only or newer_field(record) is not None:

@@ -49,7 +49,7 @@ class JoinTokenComponent:
         return any(record is not None for record in deleted)
 
     def snapshot_header(self) -> dict[str, Any]:
-        """Return nothing if there are no join tokens, so that older releases can read it."""
+        """Return the join tokens' header field. Omit it if there are none, for older releases."""
         return {JOIN_TOKENS_KEY: msgspec.msgpack.encode(self.all())} if self._records else {}
 
     @staticmethod

@@ -1,4 +1,4 @@
-"""What the commands (`commands.py`) and queries (`reads.py`) of the state store have in common.
+"""The base class of the state store's commands (`commands.py`) and queries (`reads.py`).
 
 The agent that receives an HTTP request authorizes it. A server checks the permissions declared here
 again, because that agent's copy of the token may be outdated.
