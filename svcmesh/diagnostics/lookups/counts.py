@@ -89,7 +89,7 @@ class LookupCounts:
         counts, key = self._counts, (_DNS, name, client, rcode)
         if count := counts.pop(key, 0):
             counts[key] = count + 1
-        elif not (self._add_failure(key) if rcode else self._add(key)):
+        elif self._has_overflowed or not (self._add_failure(key) if rcode else self._add(key)):
             return
         if repeats is not None and len(self._repeats) < KEYS_MAX:
             repeats[client] = 0
@@ -138,13 +138,26 @@ class LookupCounts:
             counts[key] = counts.pop(key) + 1
             return True
         size = len(counts)
-        if not self.is_enabled or (size >= UNCHECKED_KEYS_MAX and not self._filter.is_wanted(key)):
+        if not self.is_enabled or self._has_overflowed:
+            return False
+        if size >= UNCHECKED_KEYS_MAX and not (
+            _is_answered_query(key) or self._filter.is_wanted(key)
+        ):
             return False
         if size >= KEYS_MAX:
             self._has_overflowed = True
             return False
         counts[key] = 1
         return True
+
+
+def _is_answered_query(key: Key) -> bool:
+    """Return whether a key is for a DNS name of the form `NAME.query...` that exists.
+
+    A query template answers any number of names, and parsing each would double its cost.
+    """
+    _, name, _, rcode = key
+    return rcode == NOERROR and isinstance(name, bytes) and name.startswith(b"\5query", 1 + name[0])
 
 
 def _shorten(target: str) -> str:
