@@ -125,6 +125,8 @@ class LookupResult(Struct):
     """Sets of address records with weights. Each response draws from one of them."""
     client_group: ClientGroup | None = None
     """Set if the result is valid only for the clients in the same group."""
+    followed: tuple[tuple[bytes, int], ...] = ()
+    """The CNAME and SRV targets that were looked up in the served zones, with response codes."""
 
 
 class OutOfZone(Struct, frozen=True):
@@ -658,7 +660,9 @@ class Lookup:
         try:
             found = self._look_up(inner, zone, labels)
         except _UnavailableError:
+            result.followed += ((name, records.SERVFAIL),)
             return DnsAnswer(records.SERVFAIL)
+        result.followed += ((name, found.answer.rcode), *found.followed)
         result.answer.is_for_subnet |= found.client_group is not None
         soa = Record(zone.name, zone.soa_data(request.serial))
         if found.soa:

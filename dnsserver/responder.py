@@ -49,6 +49,8 @@ REPLY_BYTES_MIN: Final = 16_384
 QueryObserver = Callable[[bytes, int, str, dict[str, int] | None], None]
 """Receives the lowercase name, response code and client of each query for a served name.
 
+A served name that the response leads to, as the target of a CNAME or SRV record, is reported too.
+
 The client is the EDNS client subnet address, or else the source address. For a cached response, the
 last argument is a table of counts. While the observer keeps the client in it, the responder counts
 identical queries there instead of calling the observer, which is several times faster.
@@ -380,6 +382,10 @@ class Responder:
             return
         if (rcode := found.answer.rcode) != REFUSED:
             self._observer(request.name, rcode, request.client, None)
+        if found.followed:
+            # Such a result is never cached, so the cache needs no counts for these names.
+            for name, rcode in found.followed:
+                self._observer(name, rcode, request.client, None)
 
     def _for_recursors(
         self, packet: bytes, kind: CachedQuery, found: LookupResult | OutOfZone
