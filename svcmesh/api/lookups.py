@@ -13,7 +13,7 @@ from svcmesh.api.common.permissions import CATALOG
 from svcmesh.api.components import Call
 from svcmesh.cluster.lan.tags import CLIENT_ROLE, SERVER_ROLE
 from svcmesh.diagnostics.lookups.table import RETENTION_S
-from svcmesh.diagnostics.lookups.usage import AgentRow, client_node
+from svcmesh.diagnostics.lookups.usage import AgentRow, client_node, remote_targets
 from svcmesh.lib.golang.formats import format_rfc3339, parse_duration
 from svcmesh.net.http.lists import Rows
 from svcmesh.net.http.messages import ApiError, Response
@@ -51,9 +51,14 @@ async def lookups(call: Call) -> Response:
             and (not node or acl_filter.node(node))
         )
 
+    @cache
+    def readable_remote_targets(name: str) -> list[str]:
+        return [one.name for one in remote_targets(view, name) if may_read_service(one.service)]
+
     def row_json(one: AgentRow) -> dict[str, object]:
         row = one.row
-        targets = sorted(filter(may_read_service, one.services - {row.service}))
+        local = filter(may_read_service, one.services - {row.service})
+        targets = sorted([*local, *readable_remote_targets(row.name)])
         return {
             "Service": row.service,
             "Name": row.name,

@@ -21,7 +21,8 @@ from svcmesh.diagnostics.lookups.names import QUERY_SUFFIX, is_down, printable
 from svcmesh.diagnostics.lookups.table import Result, Row
 from svcmesh.queries.definition import QueryError
 from svcmesh.queries.execution import QueryEngine, QueryNotFoundError
-from svcmesh.routing.evaluation import local_services
+from svcmesh.routing.evaluation import local_services, stages_of
+from svcmesh.routing.names import Target
 
 DEREGISTERED_S: Final = 600
 """A deregistered service is reported for this long after a former client looked it up."""
@@ -70,6 +71,15 @@ def services_used(engine: QueryEngine, name: str, service: str) -> frozenset[str
     return frozenset(used)
 
 
+def remote_targets(view: CatalogView, name: str) -> frozenset[Target]:
+    """Return the services in other datacenters that the routing policy of `name` lists, if any."""
+    if (policy := view.routing.get(name)) is None:
+        return frozenset()
+    stages = stages_of(policy, view.datacenter.lower())
+    targets = (one.target for stage in stages for one in stage.targets)
+    return frozenset(Target(one.service, None, one.datacenter) for one in targets if one.datacenter)
+
+
 def find_usage(
     engine: QueryEngine,
     agents: Mapping[str, AgentRows],
@@ -84,6 +94,11 @@ def find_usage(
     """
     wanted = None if service is None else printable(service.lower())
     used_by: Callable[[str, str], frozenset[str]] = cache(partial(services_used, engine))
+
+    @cache
+    def leads_to_remote(name: str) -> bool:
+        return any(one.service == wanted for one in remote_targets(engine.view, name))
+
     used, selected = set[str](), defaultdict[tuple[str, str], list[AgentRow]](list)
     for agent in sorted(agents):
         for row in agents[agent].rows():
@@ -91,7 +106,9 @@ def find_usage(
                 continue
             services = frozenset[str]() if row.is_remote else used_by(row.name, row.service)
             used |= services
-            is_wanted = wanted is None or wanted == row.service or wanted in services
+            is_wanted = (
+                wanted in (None, row.service) or wanted in services or leads_to_remote(row.name)
+            )
             if is_wanted and not (only_failed and row.result is Result.OK):
                 selected[row.service, row.name].append(AgentRow(agent, row, services))
         yield

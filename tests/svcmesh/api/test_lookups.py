@@ -13,6 +13,7 @@ from tests.svcmesh.api.client import serving, waiting
 from tests.svcmesh.api.fakes import FakeAgent, member
 from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls, call_as
 from tests.svcmesh.diagnostics.lookups.cluster import register
+from tests.svcmesh.routing.fakes import set_policy
 
 
 async def test_cached_and_blocking_requests_count_once_each() -> None:
@@ -83,3 +84,17 @@ async def test_acls_hide_rows_without_making_their_service_unused() -> None:
             "no-agent": ([], ["idle"], []),
             "no-service": ([], [], ["old"]),
         }
+
+
+async def test_lookup_that_a_policy_sends_to_another_datacenter_is_listed_for_its_target() -> None:
+    agent = agent_with_acls(Tokens({"reader": "service:r:shop service:r:db node:r:*"}))
+    register(agent, "db")
+    set_policy(agent.view, "shop", "replica.db.service.dc2=1", Failover=["secret.service.dc2"])
+    agent.lookups.counts.count_dns(wire_name("shop.service.consul"), 0, "10.7.0.7", None)
+    await agent.lookups.close()
+    async with serving(agent) as client:
+        found = (await call_as(client, "reader", "GET", "/v1/lookups?service=db")).json
+    assert [(row["Name"], row["Targets"]) for row in found["Lookups"]] == [
+        ("shop", ["db.service.dc2"])
+    ]
+    assert found["Unused"] == ["db"]
