@@ -311,7 +311,11 @@ class ServicePool:
 
 
 class _Subset(ServicePool):
-    """A pool without some instances. Its rows are copied, which is much cheaper than encoding."""
+    """A pool without some instances. Its rows are copied, which is much cheaper than encoding.
+
+    If only omitted instances have records of some type, those records stay. Otherwise the response
+    would be NODATA, which resolvers cache, or a routing target would lose its share for that type.
+    """
 
     __slots__ = ("_omitted", "_whole")
 
@@ -328,7 +332,8 @@ class _Subset(ServicePool):
     def row(self, encoding: Encoding[T]) -> Row[T]:
         if encoding.key not in self._rows:
             omitted = (item for item in map(encoding.encode, self._omitted) if item is not None)
-            self._rows[encoding.key] = encoding, self._whole.row(encoding).without(omitted)
+            whole = self._whole.row(encoding)
+            self._rows[encoding.key] = encoding, whole.without(omitted) or whole
         return super().row(encoding)
 
     async def make_row(self, encoding: Encoding[T]) -> None:

@@ -139,3 +139,17 @@ async def test_large_service_is_encoded_once_for_all_suspicions(world: World) ->
     assert remaining.has_row(address_encoding(A, 0))
     assert len(remaining.address_row(A, 0)) == DIRECT_MAX
     assert len(whole.address_row(A, 0)) == DIRECT_MAX + 2
+
+
+@pytest.mark.parametrize("has_policy", [False, True])
+@in_world
+async def test_last_address_of_a_family_is_not_omitted(world: World, has_policy: bool) -> None:
+    spread(world, 2, 3, 4, 5)
+    world.add("fd00::2", node=2)
+    if has_policy:
+        world.add("fd00::9", name="other")
+        world.policy("web", "web=1", "other=1")
+    suspect(world, 2)
+    assert await world.answer() == addresses(3, 4, 5)
+    assert "fd00::2" in await world.answers(50, type_="AAAA")
+    assert "fd00::2" not in [str(one.rdata) for one in (await world.ask(type_="SRV")).ar]
