@@ -12,7 +12,13 @@ from gossip.config import SerfConfig
 from svcmesh.api.sessions import TTL_S_MAX
 from svcmesh.api.snapshot import FILE_BYTES_MAX
 from svcmesh.api.txn import OPERATIONS_MAX
-from svcmesh.catalog.records import RECORD_BYTES_MAX
+from svcmesh.catalog.records import (
+    RECORD_BYTES_MAX,
+    ROUTING_LIST_MAX,
+    ROUTING_MIN_HEALTHY_MAX,
+    ROUTING_NAME_LETTERS_MAX,
+    ROUTING_WEIGHT_MAX,
+)
 from svcmesh.catalog.view.change_log import CHANGES_MAX, DETAILED
 from svcmesh.diagnostics.history.log_file import FILE_BYTES_MAX as HISTORY_BYTES_MAX
 from svcmesh.diagnostics.history.recorder import RETENTION_S, WRITE_S
@@ -28,6 +34,7 @@ from svcmesh.lib.filters.parser import DEPTH_MAX, EXPRESSION_CHARS_MAX
 from svcmesh.net.http import limits as http
 from svcmesh.net.http.routing import PARAMETERS_MAX
 from svcmesh.net.rpc.server import CONNECTIONS_MAX as CALLERS_MAX
+from svcmesh.routing.definition import POLICIES_MAX
 from svcmesh.services.definitions.check_parsing import CHECKS_MAX
 from svcmesh.services.definitions.services import (
     META_KEY_BYTES_MAX,
@@ -119,6 +126,18 @@ Snapshots are processed in chunks; their limit is listed above.
 | File | Maximum size |
 | --- | --- |
 {FILE_ROWS}
+
+## Routing policies
+
+A write that exceeds a limit is rejected with 400.
+
+| Item | Limit |
+| --- | --- |
+| Policies in a datacenter | {POLICIES_MAX:,} |
+| `Targets`, `Failover` and `NearestN` | {ROUTING_LIST_MAX} each |
+| `Weight` of a target | {ROUTING_WEIGHT_MAX:,} |
+| `MinHealthy` | {ROUTING_MIN_HEALTHY_MAX:,} |
+| Length of a policy or target name | {ROUTING_NAME_LETTERS_MAX} characters |
 
 ## Lookup statistics
 
