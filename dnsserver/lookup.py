@@ -263,7 +263,7 @@ class Lookup:
         if self._is_empty_non_terminal(service, tag, datacenter):
             return _negative(request, zone, records.NOERROR, None)
         if not request.is_ready and request.fetched.get(("early", service, tag)) is pool:
-            # The source of the result has synced, although this directory has not.
+            # This directory has not synced, but the result came from a source that has.
             return _nxdomain(request, zone, None, uses_zone_soa=uses_zone_soa)
         return self._absent(request, zone, stamp, datacenter, uses_zone_soa=uses_zone_soa)
 
@@ -487,7 +487,8 @@ class Lookup:
             # A CNAME applies to every type, so a name with any IP address must not have one. The
             # name still has SRV records, so TTL 0 keeps a cached CNAME from hiding them.
             if len(hosts) > 1:
-                result.stamp = None  # Each response has the next host.
+                # Do not cache, so that responses can name different hosts.
+                result.stamp = None
             return self._alias(request, result, hosts.draw(1, self._rng)[0], 0)
         return _negative(request, zone, records.NOERROR, stamp)
 

@@ -27,12 +27,16 @@ class SuspectingDirectory(Protocol):
 def may_omit(suspected_count: int, chosen_count: int) -> bool:
     """Return True if the suspected instances are at most half of the chosen ones.
 
-    If they are more, the fault may well be this agent's own, and the rest could be overloaded.
+    If more are suspected, the fault may be in this agent, and omitting them could overload the
+    remaining instances.
     """
     return 2 * suspected_count <= chosen_count
 
 
 def without_nodes(pool: ServicePool, names: Collection[str]) -> ServicePool:
-    """Return `pool` without the instances on the named nodes, or all of it unless `may_omit`."""
+    """Return `pool` without the instances on the named nodes.
+
+    Return `pool` unchanged if that would remove too many instances (see `may_omit`).
+    """
     keys = pool.keys_on(names)
     return pool.without(keys) if keys and may_omit(len(keys), len(pool)) else pool

@@ -244,7 +244,10 @@ def _all_stages(
 def _look_up(
     source: Source[Local], targets: Iterable[StageTarget], *, includes_failing: bool = False
 ) -> tuple[Found[Local], ...] | None:
-    """Look up all targets, so that missing ones are fetched together. Return None if any is."""
+    """Return the instances of each target, or None if any of them must be fetched first.
+
+    Every target is looked up even then, so that the fetches run concurrently.
+    """
     found: list[Found[Local]] = []
     is_complete = True
     for one in targets:
@@ -269,7 +272,11 @@ def _with_instances(found: Iterable[Found[Local]]) -> list[Choice[Local]]:
 def _narrow(
     policy: RoutingRecord, source: Source[Local], client: Client, choice: Choice[Local], step: Step
 ) -> Choice[Local] | None:
-    """Restrict a local target to the closest level that has enough instances."""
+    """Restrict a local target to the client's node, zone or region, as `Prefer` requests.
+
+    The closest of these that has enough instances is used. If none has, the target is not
+    restricted. Return None if `source` has to fetch instances first.
+    """
     if not policy.prefer or choice.of.target.datacenter:
         return choice
     for level in LEVELS[LEVELS.index(Level(policy.prefer)) :]:

@@ -112,7 +112,7 @@ class LookupCounts:
         self._add((Protocol.XDS, name, client, rcode))
 
     def take(self) -> tuple[dict[Key, int], bool]:
-        """Return the counts and start again. Also return whether a wanted key was dropped."""
+        """Return and reset the counts, with a flag that is True if a relevant key was dropped."""
         counts, self._counts = self._counts, {}
         for key, repeats in self._repeats:
             counts[key] += repeats.pop(key[2], 0)
