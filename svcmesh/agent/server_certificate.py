@@ -139,7 +139,8 @@ def load_ca(config: AgentConfig) -> "ClusterCa | None":
 def check_tls_files(config: AgentConfig) -> Sequence[Certificate]:
     """Validate the TLS files without writing any, and return the configured certificates.
 
-    A server's own certificate is skipped, because the server replaces it at startup if necessary.
+    A certificate that the server signs for itself with `ca_key_file` is skipped, because the server
+    replaces it at startup if necessary.
 
     Raises:
         ConfigError: A file is missing or invalid.

@@ -31,7 +31,7 @@ class ConfigHistory(Generic[T]):
         return next(value for since, value in reversed(self._history) if since <= index)
 
     def add(self, index: LogIndex, value: T) -> None:
-        """Record the value of a newly appended entry."""
+        """Record that the log entry just appended at `index` sets the configuration to `value`."""
         self._history.append((index, value))
         self.value = value
 

@@ -26,9 +26,11 @@ Json = dict[str, object]
 
 
 async def status_json(router: Router, routed: Routed, authorizer: Authorizer) -> Json:
-    """Return the step in effect, and every stage with its targets.
+    """Return the status of a routing policy as JSON.
 
-    `Healthy` is null for a remote target that evaluation did not reach, which is not fetched.
+    `Step` is the rule in effect, such as `failover`. `Stages` lists the groups of targets in the
+    order in which they are tried. A target in a remote datacenter is not queried just for this
+    status, so its `Healthy` count is null unless evaluating the policy looked it up.
     """
     decision, policy = routed.decision, routed.policy
     stages = [*stages_of(policy, router.datacenter)]

@@ -96,7 +96,11 @@ class Bindings:
     def alive(
         self, name: str, node_id: NodeId, *, is_peer: bool, is_away: bool = False
     ) -> list[BindingChange]:
-        """Handle a member that joined, recovered or changed tags; return binding changes."""
+        """Handle a member that joined, recovered or changed tags.
+
+        Return the resulting changes to name-to-ID bindings and node health. `is_peer` means that
+        the member replicates the catalog, and `is_away` that it is restarting.
+        """
         claim = self._claims.get(name)
         wanted = _Claim(name, node_id, is_peer, is_alive=True, is_away=is_away)
         if claim == wanted:

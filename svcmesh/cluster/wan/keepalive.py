@@ -116,10 +116,11 @@ class KeepaliveMonitor:
         return Link(min(round_trip_s, ROUND_TRIP_S_MAX), min(idle_s, SECONDS_MAX))
 
     async def use(self, to: ServerAddress, request: Rpc[Result], *, timeout_s: float) -> Result:
-        """Call an RPC method like `call`, and ping the server until `IN_USE_S` after it ends.
+        """Send an RPC with `call`, and ping the server during the RPC and for `IN_USE_S` after it.
 
-        A local server may take longer than `timeout_s` as long as it responds to pings. It enforces
-        the timeout itself, because only it sees the link to the remote datacenter.
+        A server in the local datacenter gets up to `TRANSFER_S_MAX` beyond `timeout_s`, provided
+        that it responds to pings. That server forwards the request and enforces `timeout_s` itself,
+        because only it can observe the link to the remote datacenter.
         """
         self._calls_in_progress[to] += 1
         self._is_used.set()

@@ -1,7 +1,7 @@
-"""Tracks recently unresponsive servers, to order and fail requests. No I/O.
+"""Tracks recently unresponsive servers, so that requests try them last. No I/O.
 
-If no other server is available, an unresponsive server is retried for `HOLD_S`. Only then do
-requests fail without being sent.
+If all servers are unresponsive, requests are retried until each server has been unresponsive for
+`HOLD_S`. After that, requests fail without being sent.
 """
 
 from collections.abc import Sequence

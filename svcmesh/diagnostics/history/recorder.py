@@ -145,7 +145,11 @@ class HistoryRecorder:
         return True
 
     def _record_recoveries(self, at_utc: float) -> None:
-        """Add the failing checks that changed or were removed during downtime to the history."""
+        """Record the check recoveries that this agent missed while it was down or suspended.
+
+        A change is added for each check that was last recorded as not passing, and that has since
+        been removed or changed to any other status.
+        """
         for last in self._log.not_passing():
             node = self._view.node(last.node)
             check = None if node is None else node.checks.get(last.check_id)

@@ -34,7 +34,10 @@ class Proximity(IntEnum):
 
 
 class PrecedingChange(Struct, frozen=True):
-    """One change, or the same change on several nodes."""
+    """A change to a service, node, key or intention that preceded a problem.
+
+    The same change on several nodes is represented once, with the nodes listed in `nodes`.
+    """
 
     proximity: Proximity
     at_utc: float

@@ -40,7 +40,7 @@ class StoreEventType(StrEnum):
 
 
 class HostEventType(StrEnum):
-    """The types of event that a waiting `svcmesh migrate host` command sends."""
+    """The event types that `svcmesh migrate host` sends to the leader before a cutover."""
 
     WAITS = "waits"
 

@@ -55,7 +55,10 @@ class Hello(Struct, frozen=True, array_like=True):
 
 
 class Positions(Struct, frozen=True, array_like=True):
-    """How much of each service summary the sender has. Answers a `Hello` whose hash differs."""
+    """The sender's replication position in each datacenter's service summary.
+
+    It is the reply to a `Hello` whose hash does not match these positions.
+    """
 
     positions: _Positions
 
