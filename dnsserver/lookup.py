@@ -477,7 +477,8 @@ class Lookup:
             # from Consul, which compares case-sensitively and can return a CNAME loop.
             pool = without_host(pool, request.name)
             return self._instances(request, zone, pool, datacenter, ttl_s, None)
-        if type_ == records.SRV:
+        # An RFC 2782 name without addresses has only SRV records, so ANY returns those.
+        if type_ == records.SRV or (type_ == records.ANY and is_srv_name(request.name)):
             result.targets = self._srv_row(zone, pool, datacenter, ttl_s)
             if len(hosts):
                 self._follow_targets(request, result, result.targets)

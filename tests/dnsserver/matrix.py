@@ -147,7 +147,9 @@ def expected_response(name: str, type_: str) -> tuple[str, list[str]]:
         )
         rest = [line for line in rest if type_ != "ANY" or " TXT " not in line]
         return rcode, sorted([f"{name}. CNAME {expected.alias}.", *rest])
-    types = [one for one in expected.records if one != "SRV"] if type_ == "ANY" else [type_]
+    # ANY returns SRV records only for a name that has no others.
+    any_types = [one for one in expected.records if one != "SRV"] or ["SRV"]
+    types = any_types if type_ == "ANY" else [type_]
     lines = [f"{name}. {one} {data}" for one in types for data in expected.records.get(one, ())]
     return expected.rcode, sorted(lines)
 
