@@ -3,6 +3,7 @@
 import base64
 import urllib.error
 import urllib.request
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -64,6 +65,16 @@ def make_forwarded_requests(agent: Svcmesh, other: Svcmesh) -> None:
     wait_until(has_sent_command, what=f"a command from {agent.name} to {other.name}")
 
 
+def wait_for_two_servers(agents: list[Svcmesh]) -> None:
+    for agent in agents:
+        wait_until(
+            lambda agent=agent: (
+                len(agent.http("/v1/operator/raft/configuration", token=ROOT)["Servers"]) == 2
+            ),
+            what=agent.output,
+        )
+
+
 @pytest.mark.parametrize("is_leader_old", [True, False])
 def test_old_and_new_agents_forward_to_each_other(tmp_path: Path, is_leader_old: bool) -> None:
     old = earlier_release(RELEASE_1_0_0, tmp_path)
@@ -75,20 +86,22 @@ def test_old_and_new_agents_forward_to_each_other(tmp_path: Path, is_leader_old:
 
     # The second server stays a non-voter, so that the leader cannot change.
     never_promoted = ("-hcl", 'autopilot { server_stabilization_time = "24h" }')
+    leader_flags = ("-server", "-bootstrap-expect", "1", *never_promoted)
+    # The old release creates the cluster, whose version would otherwise be too high for it.
     agents = [
-        start("leader", 1, is_leader_old, "-server", "-bootstrap-expect", "1", *never_promoted),
+        start("leader", 1, True, *leader_flags),
         start("old-client", 2, True),
         start("new-client", 3, False),
         start("follower", 4, not is_leader_old, "-server"),
     ]
-    with killed_on_exit(*agents):
-        for agent in agents:
-            wait_until(
-                lambda agent=agent: (
-                    len(agent.http("/v1/operator/raft/configuration", token=ROOT)["Servers"]) == 2
-                ),
-                what=agent.output,
-            )
+    with ExitStack() as running:
+        running.enter_context(killed_on_exit(*agents))
+        wait_for_two_servers(agents)
+        if not is_leader_old:
+            agents[0].terminate()
+            agents[0] = start("leader", 1, False, *leader_flags)
+            running.enter_context(killed_on_exit(agents[0]))
+            wait_for_two_servers(agents)
         for agent, other in zip(agents, [*agents[1:], agents[0]], strict=True):
             make_forwarded_requests(agent, other)
         assert agents[0].http("/v1/status/leader") == f"{LEADER}:8300"
