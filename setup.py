@@ -40,7 +40,7 @@ class Sdist(sdist):
 setup(
     packages=[
         *find_packages(include=["gossip*", "dnsserver*", "svcmesh", "svcmesh.*"]),
-        # `cli` is installed under a name that cannot collide with a module of the user's.
+        # `cli` is installed under a name that cannot collide with a project's own module.
         *(f"svcmesh_{name}" for name in find_packages(include=["cli", "cli.*"])),
     ],
     package_dir={"svcmesh_cli": "cli"},

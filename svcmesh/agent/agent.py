@@ -210,7 +210,7 @@ class Agent:
         )
 
     def _create_network(self, config: AgentConfig) -> None:
-        """Create the RPC client, the WAN pool, and what finds peers and servers."""
+        """Create the RPC client, the WAN pool, the join logic and the list of servers."""
         add, lan = self._components.add, self.lan
         self._calls = calls = AgentRpc(
             self._current, self._tls, lan.pool, known_servers=lambda: self.store.known_servers()
@@ -388,7 +388,7 @@ class Agent:
         self._components.add(tasks=lambda: [cleanup.run()], methods=cleanup.methods)
 
     def _create_remote_commands(self, config: AgentConfig) -> None:
-        """Create what sends and receives maintenance and deregistration commands."""
+        """Create the sender and receiver of maintenance and deregistration commands."""
         name, calls, servers = config.node_name, self._calls.pool, self._servers
         executor = CommandExecutor(self.local, self.acl_resolver, node_name=name)
         self.remote_commands = Delivery(
@@ -485,7 +485,7 @@ class Agent:
             add(start=dns.start, counters=lambda: {"dns": dns.counters()})
 
     def _create_diagnostics(self, config: AgentConfig) -> None:
-        """Create the change history, and what collects the facts for `svcmesh doctor`."""
+        """Create the change history, and the collector of facts for `svcmesh doctor`."""
         add, lan, catalog, calls = self._components.add, self.lan, self.catalog, self._calls.pool
         self.changes = catalog.change_log
         history = HistoryRecorder(
@@ -559,7 +559,7 @@ class Agent:
         add(start=metrics.start, close=metrics.close)
 
     def _create_reloading(self, config: AgentConfig) -> None:
-        """Create the watches, and what applies a reloaded configuration."""
+        """Create the watches, and the handlers for a configuration reload."""
         add, watches = self._components.add, Watches()
         add(
             start=lambda: watches.run(self.config),
