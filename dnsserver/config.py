@@ -129,7 +129,10 @@ class ServiceTtls:
         exact = self._exact.get(service)
         if exact is not None:
             return exact
-        return next((ttl_s for prefix, ttl_s in self._prefixes if service.startswith(prefix)), 0)
+        for prefix, ttl_s in self._prefixes:
+            if service.startswith(prefix):
+                return ttl_s
+        return 0
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -215,6 +215,8 @@ class Lookup:
                 return _negative(request, zone, records.NXDOMAIN, _ALWAYS_VALID)
             case ServiceName(service, tag, datacenter):
                 return self._service(request, zone, service, tag, datacenter)
+            case QueryName():
+                return self._query(request, zone, name)
             case NodeName():
                 return self._node(request, zone, name)
             case AddressName(packed, second):
@@ -222,8 +224,6 @@ class Lookup:
                 return _records_or_nodata(request, zone, found, _ALWAYS_VALID)
             case NameserverName():
                 return self._nameserver(request, zone)
-            case QueryName():
-                return self._query(request, zone, name)
             case UnsupportedName():
                 return self._absent(request, zone)
             case EmptyNonTerminal(datacenter):
@@ -273,7 +273,7 @@ class Lookup:
         Such a name gets an empty response instead of NXDOMAIN (RFC 8020).
         """
         if tag is None:
-            return service.startswith("_")  # as `_tcp.service`
+            return service[:1] == "_"  # as `_tcp.service`
         return (
             datacenter == self._directory.datacenter
             and self._dotted is not None
@@ -844,9 +844,9 @@ def _records_or_nodata(
 def _nxdomain(
     request: LookupRequest, zone: Zone, stamp: CacheValidity | None, *, uses_zone_soa: bool
 ) -> LookupResult:
-    if not uses_zone_soa:
-        return _negative(request, zone, records.NXDOMAIN, stamp)
-    soa = _soa(zone, request.serial, len(request.name), len(request.name) - len(zone.name))
+    name = request.name
+    owner_offset = len(name) - len(zone.name) if uses_zone_soa else 1 + name[0]
+    soa = _soa(zone, request.serial, len(name), owner_offset)
     return LookupResult(_EMPTY_ANSWERS[records.NXDOMAIN], stamp, soa)
 
 

@@ -124,6 +124,8 @@ class ResponseTemplate:
         if query.opcode == OPCODE_QUERY:
             self._flags |= query.flags & (RD | CD)
         self._opt = _opt_record(query.edns, is_for_subnet=False)
+        self._negative_heads: dict[int, bytes] = {}
+        """The encoded flags and counts of negative responses, by response code."""
 
     def addresses(
         self, name: bytes, answer: DnsAnswer, row: Records[bytes], rng: Random
@@ -220,7 +222,9 @@ class ResponseTemplate:
 
     def encode_negative(self, rcode: int, soa: bytes, *, is_for_subnet: bool = False) -> Response:
         """Return a negative response with only an SOA record, which always fits."""
-        head = _HEAD.pack(self._flags | AA | rcode, 1, 0, 1, 1 if self._opt else 0)
+        if (head := self._negative_heads.get(rcode)) is None:
+            head = _HEAD.pack(self._flags | AA | rcode, 1, 0, 1, 1 if self._opt else 0)
+            self._negative_heads[rcode] = head
         opt = _opt_record(self.edns, is_for_subnet=True) if is_for_subnet else self._opt
         return head, soa + opt, False
 

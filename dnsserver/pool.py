@@ -7,6 +7,7 @@ on the number of instances.
 
 import asyncio  # noqa: TID251 -- only `make_row` uses it
 from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Sequence
+from functools import lru_cache
 from random import Random
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
@@ -340,6 +341,7 @@ class _Subset(ServicePool):
         await self._whole.make_row(encoding)
 
 
+@lru_cache
 def address_encoding(type_: int, ttl_s: int) -> Encoding[bytes]:
     """Return the encoding of instances as address records: A, AAAA, or both for other types."""
 

@@ -225,7 +225,7 @@ class Responder:
 
     def finish_look_up(self, pending: LookUp, plan: LookupResult | OutOfZone) -> bytes | Pending:
         """Return the response for a completed lookup, or more work if it needs recursors."""
-        if pending.request is not None:
+        if pending.request is not None and not isinstance(plan, OutOfZone):
             self._observe(pending.request, plan)
         if isinstance(plan, OutOfZone) or plan.unresolved:
             work = self._for_recursors(pending.packet, CachedQuery(pending.form), plan)
@@ -291,9 +291,9 @@ class Responder:
                 head, rest, is_truncated = (
                     response if isinstance(response, tuple) else next(response)
                 )
-                counters = self._counters
-                counters.responses[reply.rcode] += 1
-                counters.shortened += is_truncated
+                self._counters.responses[reply.rcode] += 1
+                if is_truncated:
+                    self._counters.shortened += 1
                 client, repeats = cached.form.subnet or client, reply.repeats
                 if client in repeats:
                     repeats[client] += 1
@@ -330,9 +330,10 @@ class Responder:
         except FetchRequiredError as missing:
             awaited = Awaited(partial(self._lookup.fetch, request, missing))
             return LookUp(packet, template, awaited, request)
-        self._observe(request, found)
-        if isinstance(found, OutOfZone):
+        # For a Struct, `isinstance` is much faster if it succeeds, so test for the usual type.
+        if not isinstance(found, LookupResult):
             return self._for_recursors(packet, cached, found)
+        self._observe(request, found)
         expires_at_utc = serial + 1.0 if found.soa else inf
         if found.unresolved:
             work = self._for_recursors(packet, cached, found)
@@ -377,8 +378,8 @@ class Responder:
             self.clear_cache()
         self._cached_bytes += size_bytes
 
-    def _observe(self, request: LookupRequest, found: LookupResult | OutOfZone) -> None:
-        if self._observer is None or isinstance(found, OutOfZone):
+    def _observe(self, request: LookupRequest, found: LookupResult) -> None:
+        if self._observer is None:
             return
         if (rcode := found.answer.rcode) != REFUSED:
             self._observer(request.name, rcode, request.client, None)
@@ -438,7 +439,8 @@ class Responder:
         """Return the next response with the query's ID and question inserted, and count it."""
         head, rest, is_truncated = responses if isinstance(responses, tuple) else next(responses)
         self._counters.responses[rcode] += 1
-        self._counters.shortened += is_truncated
+        if is_truncated:
+            self._counters.shortened += 1
         return b"".join((id_, head, question, rest))
 
 

@@ -1,6 +1,7 @@
 """Builds SRV records, and their additional records, for service instances."""
 
 from dataclasses import replace
+from functools import lru_cache
 from typing import NamedTuple
 
 from dnsserver.addresses import host_addresses
@@ -23,6 +24,7 @@ class Target(NamedTuple):
     """The AAAA record of a dual-stack target, whose A record is `address`."""
 
 
+@lru_cache
 def target_encoding(
     zone: Zone, datacenter: str, ttl_s: int, *, has_metadata: bool
 ) -> Encoding[Target]:

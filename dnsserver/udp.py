@@ -72,8 +72,8 @@ class UdpListener:
         self._sock.close()
 
     def _read_batch(self) -> None:
-        for answered in self._answer_batch():
-            self._send(*answered)
+        for response, client, ancillary in self._answer_batch():
+            self._send(response, client, ancillary)
 
     def _answer_batch(self) -> list[tuple[bytes, Address, Ancillary]]:
         """Read a batch of queries. Return (response, client, ancillary data) for each to send."""
