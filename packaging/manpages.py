@@ -7,12 +7,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import click
+from svcmesh_cli.examples import example_of
+from svcmesh_cli.flags import COMMAND_OPTIONS, HTTP_OPTIONS, GoCommand
+from svcmesh_cli.main import ROOT
+from svcmesh_cli.manual import PAGE
+from svcmesh_cli.reference import flags, subcommands, walk
 
-from cli.examples import example_of
-from cli.flags import COMMAND_OPTIONS, HTTP_OPTIONS, GoCommand
-from cli.main import ROOT
-from cli.manual import PAGE
-from cli.reference import flags, subcommands, walk
 from svcmesh import __version__
 
 OPENING = """\

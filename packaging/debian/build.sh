@@ -53,7 +53,7 @@ ln -s "$home/bin/svcmesh" "$root/usr/bin/svcmesh"
 mv "$root$home/share/doc/svcmesh" "$root/usr/share/doc/"
 ln -s /usr/share/doc/svcmesh "$root$home/share/doc/svcmesh"
 cp LICENSE "$root/usr/share/doc/svcmesh/copyright"
-PYTHONPATH=. "$root$home/bin/python" packaging/manpages.py "$root/usr/share/man/man1"
+"$root$home/bin/python" -B packaging/manpages.py "$root/usr/share/man/man1"
 gzip -9n "$root"/usr/share/man/man1/*
 cp packaging/debian/*.service "$root/usr/lib/systemd/system/"
 cp packaging/debian/script-checks.conf "$root/usr/share/svcmesh/"
