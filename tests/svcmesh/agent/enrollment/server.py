@@ -42,7 +42,8 @@ class Server:
         try:
             response = await asyncio.to_thread(fetch, Request(url, content, headers, method=method))
         except HTTPError as error:
-            raise ApiError(f"{error.code} {error.read().decode()}") from None
+            with error:
+                raise ApiError(f"{error.code} {error.read().decode()}") from None
         return response if path == "/v1/snapshot" else json.loads(response or "null")
 
     async def token(self, role: str, **fields: object) -> JoinToken:
