@@ -37,7 +37,7 @@ TEXTS = ("web-77", "10.0.3.7:8003", "canary", "team=shop", "refused", "dark-mode
 
 def run_agent(log: str, arguments: list[str]) -> int:
     """Run an agent that writes the timestamp and CPU time of slow loop iterations to `log`."""
-    from cli.main import main as run
+    from svcmesh_cli.main import main as run
 
     passes = Path(log).open("w", buffering=1)  # noqa: SIM115 -- stays open until exit
     loop = asyncio.BaseEventLoop
