@@ -16,8 +16,8 @@ its change up a second time if the change has not come back down (its echo) with
 plus `ECHO_ROUND_TRIPS` round-trip times.
 
 An agent that sends datagrams but receives none would bypass every member, and so multiply each of
-its changes. After `SILENT_PEERS_MAX` different peers in a row have not acknowledged, it sends each
-packet only once, until it receives something.
+its changes. If it receives nothing while it sends to `SILENT_PEERS_MAX` different peers and waits
+for them, it sends each packet only once, until it receives something.
 
 All of this is best effort, with bounded queues. Anti-entropy repairs whatever is still missing.
 """
@@ -118,8 +118,10 @@ class TreeRelay:
         self._deadlines: list[tuple[float, int]] = []
         """A heap of (deadline, transfer number). The first is never that of a finished transfer."""
         self._round_trip_s = 0.0
+        self._received_at = -inf
+        """When the last packet or acknowledgment arrived."""
         self._silent_peers: set[str] = set()
-        """The peers that have timed out since the last packet or acknowledgment arrived."""
+        """The peers that have not acknowledged a packet that was sent after `_received_at`."""
         self._forwarded: BoundedDict[int, None] = BoundedDict(FORWARDED_MAX)
 
     @property
@@ -156,7 +158,7 @@ class TreeRelay:
 
     def handle_relay(self, peer: str, message: Relay, *, now: float) -> None:
         """Acknowledge a packet and pass it on, up or down the tree."""
-        self._silent_peers.clear()
+        self._record_receipt(now)
         depth = message.depth
         checksum = 0 if depth is None else self.tree.subtree(self._name, depth).checksum
         self._send((peer,), Ack(message.number, message.attempt, checksum))
@@ -174,7 +176,7 @@ class TreeRelay:
         If the checksum shows that `peer` and this agent disagree about `peer`'s descendants, also
         send the packet directly to the children that this agent expects `peer` to have.
         """
-        self._silent_peers.clear()
+        self._record_receipt(now)
         transfer = self._transfers.get(ack.number)
         if transfer is None or peer not in transfer.waiting or ack.attempt >= len(transfer.sent_at):
             return
@@ -285,6 +287,10 @@ class TreeRelay:
 
     # -- transmission -----------------------------------------------------------------------
 
+    def _record_receipt(self, now: float) -> None:
+        self._received_at = now
+        self._silent_peers.clear()
+
     @property
     def _hears_no_peer(self) -> bool:
         return len(self._silent_peers) >= SILENT_PEERS_MAX
@@ -315,7 +321,8 @@ class TreeRelay:
     def _handle_timeout(self, transfer: _Transfer, now: float) -> None:
         message, attempts = transfer.message, len(transfer.sent_at)
         self.timeouts += len(transfer.waiting)
-        self._silent_peers.update(transfer.waiting)
+        if self._received_at < transfer.sent_at[0]:
+            self._silent_peers.update(transfer.waiting)
         if self._hears_no_peer:
             del self._transfers[message.number]
             return

@@ -242,6 +242,17 @@ def test_agent_that_receives_nothing_does_not_multiply_its_changes():
     assert set(pool.copies.values()) == {1}
 
 
+def test_many_silent_peers_are_bypassed_if_other_peers_acknowledge():
+    """All timeouts for a packet fire together, after the last of its acknowledgments."""
+    children = [name for name in NAMES if ancestors(name) == (ROOT,)]
+    grandchildren = [name for name in NAMES if len(ancestors(name)) == 2]
+    crashed = {*children[1:], *grandchildren[::2]}
+    pool = Pool(lambda _, receiver: receiver in crashed)
+    number = pool.publish(ROOT)
+    pool.clock.run_for(1)
+    assert pool.missing(number) == crashed
+
+
 def test_agent_that_receives_again_resumes_bypassing():
     pool = Pool(lambda _, receiver: receiver == LEAF)
     pool.publish(LEAF)
