@@ -48,7 +48,8 @@ def init(
     the commands that add more hosts. Those need a join token (see `svcmesh join-token`).
 
     The command writes ordinary configuration files. If it fails or is interrupted, repeat it. Once
-    it has succeeded, repeating it changes nothing. See docs/deployment.md.
+    it has succeeded, repeating it changes nothing, except that you can add -forward-dns. See
+    docs/deployment.md.
     """
     # Lazy import: not needed for the help or for flag errors.
     from .options import Options
