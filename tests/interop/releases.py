@@ -14,7 +14,8 @@ ROOT = Path(__file__).parents[2]
 RELEASE_0_1_0 = "32795ef"
 """The commit of release 0.1.0, whose servers have no cluster ID or cluster version."""
 RELEASE_1_0_0 = "4f6073a2"
-PREVIOUS_RELEASE = RELEASE_1_0_0
+RELEASE_1_1_0 = "5882dba9"
+PREVIOUS_RELEASE = RELEASE_1_1_0
 """The commit of the last build that was distributed before the current version."""
 
 
