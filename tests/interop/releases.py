@@ -16,7 +16,7 @@ RELEASE_0_1_0 = "32795ef"
 RELEASE_1_0_0 = "4f6073a2"
 RELEASE_1_1_0 = "5882dba9"
 PREVIOUS_RELEASE = RELEASE_1_1_0
-"""The commit of the last build that was distributed before the current version."""
+"""The commit of the latest release, from which the package upgrade test starts."""
 
 
 def earlier_release(commit: str, folder: Path) -> Path:
