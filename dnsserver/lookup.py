@@ -2,17 +2,17 @@
 
 Responses follow the RFCs: whether a name exists does not depend on the query type, the answer
 section has only that type and CNAMEs, and a negative response has an SOA record.
-`message.py` encodes the records and drops those that do not fit.
+`fetching.py` reads data that may not be available yet, `cnames.py` follows host names, and
+`negative.py` builds negative responses. `message.py` encodes the records and drops those that do
+not fit.
 """
 
-from collections.abc import Awaitable, Callable, Container, Hashable, Iterable, Sequence
-from contextlib import suppress
-from functools import lru_cache, partial
+from collections.abc import Container, Iterable
+from functools import partial
 from itertools import chain, zip_longest
 from random import Random
-from typing import Any, Final, TypeVar, assert_never
+from typing import Final, assert_never
 
-from msgspec import Struct, field
 from msgspec.structs import replace
 
 from dnsserver import records
@@ -23,6 +23,7 @@ from dnsserver.addresses import (
     is_reverse_prefix,
     pack_address,
 )
+from dnsserver.cnames import CNAME_CHAIN_MAX, CnameFollower, draw_addresses
 from dnsserver.config import DnsConfig, ServiceTtls
 from dnsserver.directory import (
     SERVER_SERVICE,
@@ -30,18 +31,22 @@ from dnsserver.directory import (
     Directory,
     DottedNames,
     DottedQueries,
-    PartialDirectory,
-    PendingLookup,
     QueryAnswer,
-    RemoteLookupFailure,
     RemoteQuery,
     ReverseAnswer,
     StartingDirectory,
-    SyncingDirectory,
 )
+from dnsserver.fetching import DirectoryReader, address_rows, encoded_row
 from dnsserver.instances import CacheValidity, NodeAnswer
 from dnsserver.labels import encode_name, label_text, split_labels
-from dnsserver.message import DnsAnswer, SizeLimit
+from dnsserver.lookup_types import (
+    FetchRequiredError,
+    LookupRequest,
+    LookupResult,
+    OutOfZone,
+    UnavailableError,
+)
+from dnsserver.message import DnsAnswer
 from dnsserver.names import (
     CONNECT,
     AddressName,
@@ -54,11 +59,11 @@ from dnsserver.names import (
     is_srv_name,
     parse_name,
 )
+from dnsserver.negative import negative, nxdomain, records_or_nodata
 from dnsserver.node_records import meta_records, nameserver_records
 from dnsserver.pool import HOST_ENCODING, Encoding, Records, Row, ServicePool, address_encoding
-from dnsserver.records import HEADER_BYTES, QNAME_POINTER, Record, address_record, record
+from dnsserver.records import QNAME_POINTER, Record, address_record, record
 from dnsserver.routes import (
-    ClientGroup,
     Route,
     RouteTarget,
     RoutingDirectory,
@@ -70,79 +75,25 @@ from dnsserver.service_records import Target, target_encoding, without_host
 from dnsserver.suspects import SuspectingDirectory
 from dnsserver.zones import Zone, Zones
 
-T = TypeVar("T")
+__all__ = [
+    "CNAME_CHAIN_MAX",
+    "FETCHES_MAX",
+    "FetchRequiredError",
+    "Lookup",
+    "LookupRequest",
+    "LookupResult",
+    "OutOfZone",
+]
 
-CNAME_CHAIN_MAX: Final = 16
-"""Maximum length of a CNAME chain that is followed within the served zones."""
 FETCHES_MAX: Final = 16
 """Maximum number of deferred fetches for one query."""
 
-_ADDRESS_TYPES: Final = frozenset({records.A, records.AAAA, records.ANY})
 _APEX_TYPES: Final = frozenset({records.SOA, records.NS, records.ANY})
 _TRANSFER_TYPES: Final = frozenset({records.AXFR, records.IXFR})
 _CLASSES: Final = frozenset({records.CLASS_IN, records.CLASS_ANY})
 
-_EMPTY_ANSWERS: Final = {rcode: DnsAnswer(rcode) for rcode in (records.NOERROR, records.NXDOMAIN)}
 _ALWAYS_VALID: Final = CacheValidity()
 """For results that do not depend on the directory."""
-
-
-class LookupRequest(Struct):
-    """A DNS question to resolve, with the state collected while resolving it."""
-
-    name: bytes
-    """The query name in wire format, in lowercase."""
-    type: int
-    size_limit: SizeLimit
-    serial: int
-    """The serial number for SOA records."""
-    client: str = ""
-    """The EDNS client subnet address if the query has one, otherwise the client's IP address."""
-    class_: int = records.CLASS_IN
-    is_ready: bool = False
-    """Whether the directory has already been found ready."""
-    cname_chain: tuple[bytes, ...] = ()
-    """The CNAME targets followed so far, in lowercase."""
-    fetched: dict[Hashable, Any] = field(default_factory=dict)
-    """Results of the deferred fetches made for this question."""
-
-
-class LookupResult(Struct):
-    """The result of a DNS lookup: fixed records, or a set that each response selects from."""
-
-    answer: DnsAnswer
-    stamp: CacheValidity | None = None
-    """Shows whether the result is still valid. If None, the result must not be cached."""
-    soa: bytes = b""
-    """The encoded SOA record of a negative response, whose serial is the current time."""
-    addresses: Records[bytes] | None = None
-    targets: Records[Target] | None = None
-    unresolved: tuple[bytes, ...] = ()
-    """Hostnames outside the served zones, to be resolved through recursors if there are any."""
-    cname_ttl_s: int | None = None
-    """TTL for the records of CNAME targets. None keeps their original TTL."""
-    alternatives: Sequence[tuple[Records[bytes], int]] = ()
-    """Sets of address records with weights. Each response draws from one of them."""
-    client_group: ClientGroup | None = None
-    """Set if the result is valid only for the clients in the same group."""
-    followed: tuple[tuple[bytes, int], ...] = ()
-    """The CNAME and SRV targets that were looked up in the served zones, with response codes."""
-
-
-class OutOfZone(Struct, frozen=True):
-    """Marks a question that this server has no records for and must forward to a recursor."""
-
-
-class FetchRequiredError(Exception):
-    """The lookup cannot continue until `fetch` has been awaited. `key` identifies the data."""
-
-    def __init__(self, key: Hashable, fetch: Callable[[], Awaitable[object]]) -> None:
-        super().__init__()
-        self.key, self.fetch = key, fetch
-
-
-class _UnavailableError(Exception):
-    """The data for the name is temporarily unavailable. The response is SERVFAIL."""
 
 
 class Lookup:
@@ -151,12 +102,12 @@ class Lookup:
     def __init__(self, directory: Directory, config: DnsConfig, rng: Random) -> None:
         self._directory, self._config, self._rng = directory, config, rng
         self._zones = Zones(config)
+        self._reader = DirectoryReader(directory)
+        self._cnames = CnameFollower(self._zones, self._look_up, rng)
         self._ttls = ServiceTtls(config.service_ttl_s)
         self._dotted = directory if isinstance(directory, DottedNames) else None
         self._dotted_queries = directory if isinstance(directory, DottedQueries) else None
-        self._syncing = directory if isinstance(directory, SyncingDirectory) else None
         self._early = directory.before_sync if isinstance(directory, StartingDirectory) else None
-        self._partial = directory if isinstance(directory, PartialDirectory) else None
         self._delegating = directory if isinstance(directory, DelegatingDirectory) else None
         self._routing = directory if isinstance(directory, RoutingDirectory) else None
         self._routed_services: Container[str] = (
@@ -184,7 +135,7 @@ class Lookup:
                 return self._look_up(request, zone, labels)
             if labels[-2:] in REVERSE_ZONES and is_served:
                 return self._reverse(request, labels)
-        except _UnavailableError:
+        except UnavailableError:
             return LookupResult(DnsAnswer(records.SERVFAIL))
         if zone is None and self._config.has_recursors:
             return OutOfZone()
@@ -212,7 +163,7 @@ class Lookup:
         name = parse_name(labels[: -len(zone.labels)], request.type)
         match name:
             case None:
-                return _negative(request, zone, records.NXDOMAIN, _ALWAYS_VALID)
+                return negative(request, zone, records.NXDOMAIN, _ALWAYS_VALID)
             case ServiceName(service, tag, datacenter):
                 return self._service(request, zone, service, tag, datacenter)
             case QueryName():
@@ -221,7 +172,7 @@ class Lookup:
                 return self._node(request, zone, name)
             case AddressName(packed, second):
                 found = self._address_records(request, filter(None, (packed, second)))
-                return _records_or_nodata(request, zone, found, _ALWAYS_VALID)
+                return records_or_nodata(request, zone, found, _ALWAYS_VALID)
             case NameserverName():
                 return self._nameserver(request, zone)
             case UnsupportedName():
@@ -249,7 +200,7 @@ class Lookup:
             return routed
         omits_suspects = self._suspects and datacenter is None and not service.startswith(CONNECT)
         datacenter = datacenter or self._directory.datacenter
-        pool = self._pool(request, datacenter, service, tag)
+        pool = self._reader.pool(request, datacenter, service, tag)
         # Use the zone's SOA, as Consul does: resolvers do not forward `connect` on its own.
         uses_zone_soa = service.startswith(CONNECT)
         if pool is None:
@@ -261,10 +212,10 @@ class Lookup:
             ttl_s = self._ttls.ttl_s(service)
             return self._instances(request, zone, pool, datacenter, ttl_s, stamp)
         if self._is_empty_non_terminal(service, tag, datacenter):
-            return _negative(request, zone, records.NOERROR, None)
+            return negative(request, zone, records.NOERROR, None)
         if not request.is_ready and request.fetched.get(("early", service, tag)) is pool:
             # This directory has not synced, but the result came from a source that has.
-            return _nxdomain(request, zone, None, uses_zone_soa=uses_zone_soa)
+            return nxdomain(request, zone, None, uses_zone_soa=uses_zone_soa)
         return self._absent(request, zone, stamp, datacenter, uses_zone_soa=uses_zone_soa)
 
     def _is_empty_non_terminal(self, service: str, tag: str | None, datacenter: str) -> bool:
@@ -284,20 +235,20 @@ class Lookup:
         self, request: LookupRequest, zone: Zone, datacenter: str | None
     ) -> LookupResult:
         if datacenter in (None, self._directory.datacenter):
-            return _negative(request, zone, records.NOERROR, _ALWAYS_VALID)
+            return negative(request, zone, records.NOERROR, _ALWAYS_VALID)
         try:
             # The name exists if the datacenter does. Every datacenter has the server service.
-            exists = self._pool(request, datacenter, SERVER_SERVICE, None) is not None
-        except _UnavailableError:
+            exists = self._reader.pool(request, datacenter, SERVER_SERVICE, None) is not None
+        except UnavailableError:
             # NXDOMAIN would tell resolvers that no name in the datacenter exists (RFC 8020).
             exists = True
         if not exists:
             return self._absent(request, zone)
-        return _negative(request, zone, records.NOERROR, None)
+        return negative(request, zone, records.NOERROR, None)
 
     def _query(self, request: LookupRequest, zone: Zone, name: QueryName) -> LookupResult:
         if name.datacenter in (None, self._directory.datacenter):
-            self._require_ready(request)
+            self._reader.require_ready(request)
         key = "query", name.query, name.datacenter
         if key in request.fetched:
             found = request.fetched[key]
@@ -308,7 +259,7 @@ class Lookup:
             if isinstance(found, RemoteQuery):
                 raise FetchRequiredError(key, found.ask)
         if not isinstance(found, QueryAnswer):
-            raise _UnavailableError
+            raise UnavailableError
         pool = found.pool
         stamp = pool.stamp if found.is_kept and pool.is_complete and pool.is_cacheable else None
         if not len(pool):
@@ -328,26 +279,28 @@ class Lookup:
             and self._dotted_queries is not None
             and self._dotted_queries.has_query_below(name.query)
         ):
-            return _negative(request, zone, records.NOERROR, None)
+            return negative(request, zone, records.NOERROR, None)
         return self._absent(request, zone)
 
     def _node(self, request: LookupRequest, zone: Zone, name: NodeName) -> LookupResult:
         datacenter = name.datacenter or self._directory.datacenter
-        if not self._is_local(datacenter):
+        if not self._reader.is_local(datacenter):
             key = "node", datacenter, name.node
-            remote = self._unwrap(request, key, self._directory.others.node(datacenter, name.node))
+            remote = self._reader.unwrap(
+                request, key, self._directory.others.node(datacenter, name.node)
+            )
             if remote is None:
                 return self._absent(request, zone)
             node, stamp = remote.node, None
         elif self._early is not None and (
-            early := self._before_sync(request, self._early.node, name.node)
+            early := self._reader.before_sync(request, self._early.node, name.node)
         ):
             node, stamp = early, None
         else:
-            self._require_ready(request)
+            self._reader.require_ready(request)
             node, stamp = self._directory.node(name.node), self._directory.node_stamp(name.node)
             if node is None and self._dotted is not None and self._dotted.has_node_below(name.node):
-                return _negative(request, zone, records.NOERROR, stamp)
+                return negative(request, zone, records.NOERROR, stamp)
         if node is None:
             # Do not cache unknown node names, because their number is unbounded.
             return self._absent(request, zone, None, datacenter)
@@ -360,14 +313,14 @@ class Lookup:
         addresses = host_addresses(node.address, node.lan_ipv4, node.lan_ipv6)
         is_alias = not addresses and node.address and pack_address(node.address) is None
         if is_alias and (host := encode_name(node.address)) is not None:
-            return self._alias(request, LookupResult(DnsAnswer(), stamp), host, ttl_s)
+            return self._cnames.alias(request, LookupResult(DnsAnswer(), stamp), host, ttl_s)
         found = self._address_records(request, addresses)
         if request.type in (records.TXT, records.ANY):
             found += meta_records(node, QNAME_POINTER, ttl_s)
         elif found and self._config.enable_additional_node_meta_txt:
             metadata = meta_records(node, QNAME_POINTER, ttl_s)
             return LookupResult(DnsAnswer(answers=found, additional=metadata), stamp)
-        return _records_or_nodata(request, zone, found, stamp)
+        return records_or_nodata(request, zone, found, stamp)
 
     def _address_records(self, request: LookupRequest, addresses: Iterable[bytes]) -> list[Record]:
         """Return records for those packed addresses that match the query type."""
@@ -378,17 +331,17 @@ class Lookup:
         ]
 
     def _nameserver(self, request: LookupRequest, zone: Zone) -> LookupResult:
-        self._require_ready(request)
+        self._reader.require_ready(request)
         addresses = dict.fromkeys(
             packed
             for server in self._directory.servers()
             for packed in host_addresses(server.address, server.lan_ipv4, server.lan_ipv6)
         )
-        return _records_or_nodata(request, zone, self._address_records(request, addresses), None)
+        return records_or_nodata(request, zone, self._address_records(request, addresses), None)
 
     def _apex(self, request: LookupRequest, zone: Zone) -> LookupResult:
         """Return the SOA and NS records of the domain itself."""
-        self._require_ready(request)
+        self._reader.require_ready(request)
         nameservers, glue = nameserver_records(
             self._directory.servers(),
             zone,
@@ -401,7 +354,7 @@ class Lookup:
             return LookupResult(DnsAnswer(answers=[soa], authority=nameservers, additional=glue))
         answers = nameservers if request.type == records.NS else [soa, *nameservers]
         if not answers:
-            return _negative(request, zone, records.NOERROR, None)
+            return negative(request, zone, records.NOERROR, None)
         return LookupResult(DnsAnswer(answers=answers, additional=glue))
 
     def _reverse(
@@ -429,7 +382,7 @@ class Lookup:
             rcode, soa_owner = records.NOERROR, request.name
         else:
             if address is not None:
-                self._require_complete(request)
+                self._reader.require_complete(request)
             rcode, soa_owner = records.NXDOMAIN, request.name[1 + request.name[0] :]
         soa = Record(soa_owner, zone.soa_data(request.serial))
         return LookupResult(DnsAnswer(rcode, authority=[soa]))
@@ -440,11 +393,11 @@ class Lookup:
         """Return the node or service that has an address, and a validity marker if cacheable."""
         directory = self._directory
         if self._delegating is not None and self._delegating.asks_others:
-            found = self._unwrap(
+            found = self._reader.unwrap(
                 request, ("address", address), self._delegating.by_address(address)
             )
             return found or ReverseAnswer(), None
-        self._require_ready(request)
+        self._reader.require_ready(request)
         if (node := directory.node_by_address(address)) is not None:
             return ReverseAnswer(node.name), directory.node_stamp(node.name.lower())
         instances = directory.services_by_address(address)
@@ -461,17 +414,17 @@ class Lookup:
     ) -> LookupResult:
         """Build the lookup result for a non-empty pool of service instances."""
         if request.size_limit.answers_max == 0 and not self._config.enable_truncate:
-            return _negative(request, zone, records.NOERROR, stamp)
+            return negative(request, zone, records.NOERROR, stamp)
         type_ = request.type
         result = LookupResult(DnsAnswer(is_service=True), stamp, cname_ttl_s=ttl_s)
         if type_ in (records.A, records.AAAA):
-            result.addresses = _row(pool, address_encoding(type_, ttl_s))
+            result.addresses = encoded_row(pool, address_encoding(type_, ttl_s))
             if len(result.addresses):
                 return result
             result.addresses = None
-        elif type_ == records.ANY and (rows := _address_rows(pool, ttl_s)):
+        elif type_ == records.ANY and (rows := address_rows(pool, ttl_s)):
             return self._all_addresses(request, result, rows)
-        hosts = _row(pool, HOST_ENCODING)
+        hosts = encoded_row(pool, HOST_ENCODING)
         if len(hosts) and request.name in map(bytes.lower, hosts):
             # An instance's address is the queried name itself, so use its node's address. Differs
             # from Consul, which compares case-sensitively and can return a CNAME loop.
@@ -481,21 +434,23 @@ class Lookup:
         if type_ == records.SRV or (type_ == records.ANY and is_srv_name(request.name)):
             result.targets = self._srv_row(zone, pool, datacenter, ttl_s)
             if len(hosts):
-                self._follow_targets(request, result, result.targets)
+                self._cnames.follow_targets(request, result, result.targets)
             if result.targets is None or len(result.targets):
                 return result
-        elif len(hosts) and not _address_rows(pool, ttl_s) and not is_srv_name(request.name):
+        elif len(hosts) and not address_rows(pool, ttl_s) and not is_srv_name(request.name):
             # A CNAME applies to every type, so a name with any IP address must not have one. The
             # name still has SRV records, so TTL 0 keeps a cached CNAME from hiding them.
             if len(hosts) > 1:
                 # Do not cache, so that responses can name different hosts.
                 result.stamp = None
-            return self._alias(request, result, hosts.draw(1, self._rng)[0], 0)
-        return _negative(request, zone, records.NOERROR, stamp)
+            return self._cnames.alias(request, result, hosts.draw(1, self._rng)[0], 0)
+        return negative(request, zone, records.NOERROR, stamp)
 
     def _srv_row(self, zone: Zone, pool: ServicePool, datacenter: str, ttl_s: int) -> Row[Target]:
         has_metadata = self._config.enable_additional_node_meta_txt
-        return _row(pool, target_encoding(zone, datacenter, ttl_s, has_metadata=has_metadata))
+        return encoded_row(
+            pool, target_encoding(zone, datacenter, ttl_s, has_metadata=has_metadata)
+        )
 
     def _all_addresses(
         self, request: LookupRequest, result: LookupResult, rows: list[Row[bytes]]
@@ -505,14 +460,10 @@ class Lookup:
             result.addresses = rows[0]
             return result
         # Alternate between the families, so that a truncated response has both.
-        drawn = zip_longest(*(self._draw(request, row) for row in rows))
+        drawn = zip_longest(*(draw_addresses(request, row, self._rng) for row in rows))
         found = [one for one in chain.from_iterable(drawn) if one is not None]
         result.answer.answers, result.stamp = found[: self._config.a_record_limit or None], None
         return result
-
-    def _draw(self, request: LookupRequest, addresses: Records[bytes]) -> list[Record]:
-        selected = addresses.draw(request.size_limit.addresses_needed, self._rng)
-        return [Record(QNAME_POINTER, entry[len(QNAME_POINTER) :]) for entry in selected]
 
     # -- routing policies ------------------------------------------------------------------------
 
@@ -521,19 +472,19 @@ class Lookup:
     ) -> LookupResult | None:
         """Resolve a service name by its routing policy. Return None if it has none."""
         assert self._routing is not None
-        self._require_ready(request)
+        self._reader.require_ready(request)
         found = self._routing.route(service, tag, request.client)
         route: Route | None = None
         if found is not None:
-            route = self._unwrap(request, ("route", service, tag), found)
+            route = self._reader.unwrap(request, ("route", service, tag), found)
         if route is None:
             return None
         if route.is_unreachable:
-            raise _UnavailableError
+            raise UnavailableError
         if route.targets:
             result = self._route_instances(request, zone, route, self._ttls.ttl_s(service))
         elif self._is_empty_non_terminal(service, tag, self._directory.datacenter):
-            result = _negative(request, zone, records.NOERROR, None)
+            result = negative(request, zone, records.NOERROR, None)
         else:
             result = self._absent(request, zone, route.stamp)
         if route.client_group is not None:
@@ -552,10 +503,10 @@ class Lookup:
         is_address = has_room and request.type in (records.A, records.AAAA)
         if is_address and (len(targets) > 1 or route.is_weighted):
             encoding = address_encoding(request.type, ttl_s)
-            direct = [one for one in targets if len(_row(one.pool, encoding))]
+            direct = [one for one in targets if len(encoded_row(one.pool, encoding))]
             aliases = [one for one in targets if _is_alias(one.pool, ttl_s)]
             if not direct and not aliases:
-                return _negative(request, zone, records.NOERROR, stamp)
+                return negative(request, zone, records.NOERROR, stamp)
             if aliases:
                 target, stamp = self._choose([*direct, *aliases]), None
                 if target in aliases:
@@ -587,198 +538,19 @@ class Lookup:
         rows: list[tuple[Row[Target], int]] = []
         has_hosts = False
         for pool, datacenter, weight in route.targets:
-            hosts = _row(pool, HOST_ENCODING)
+            hosts = encoded_row(pool, HOST_ENCODING)
             has_hosts |= len(hosts) > 0
             if request.name in map(bytes.lower, hosts):
                 pool = without_host(pool, request.name)
             rows.append((self._srv_row(zone, pool, datacenter, ttl_s), weight))
         split = route.cached((request.name, ttl_s), partial(SplitRow, rows))
         if not len(split):
-            return _negative(request, zone, records.NOERROR, route.stamp)
+            return negative(request, zone, records.NOERROR, route.stamp)
         answer = DnsAnswer(is_service=True)
         result = LookupResult(answer, route.stamp, targets=split, cname_ttl_s=ttl_s)
         if has_hosts:
-            self._follow_targets(request, result, split)
+            self._cnames.follow_targets(request, result, split)
         return result
-
-    # -- CNAMEs  ---------------------------------------------------------------------------------
-
-    def _alias(
-        self, request: LookupRequest, result: LookupResult, host: bytes, ttl_s: int
-    ) -> LookupResult:
-        """Complete `result` with a CNAME for `host`, followed by the target's records.
-
-        The response code is that of the last name in the chain (RFC 6604).
-        """
-        answer = result.answer
-        answer.answers = [record(QNAME_POINTER, records.CNAME, ttl_s, b"", host)]
-        if request.type != records.CNAME:
-            target = self._follow(request, result, host, request.type)
-            answer.answers = [*answer.answers, *target.answers]
-            answer.rcode, answer.authority = target.rcode, target.authority
-        if result.unresolved != (host,) or len(answer.answers) > 1:
-            # Do not cache: a target in the served zones can change independently. For other
-            # targets, the responder knows how long the recursors' records last.
-            result.stamp = None
-        return result
-
-    def _follow_targets(
-        self, request: LookupRequest, result: LookupResult, targets: Records[Target]
-    ) -> None:
-        """Select SRV records and add their targets' addresses, resolving hostname targets."""
-        selected = targets.draw(request.size_limit.targets_needed, self._rng)
-        additional: list[Record] = []
-        for target in selected:
-            if target.address is not None:
-                additional += filter(None, (target.address, target.second_address))
-                continue
-            # Skip targets that need a fetch. The client can resolve them itself.
-            with suppress(FetchRequiredError):
-                additional += self._follow(request, result, target.srv.target, records.ANY).answers
-        # HAProxy uses the first address that it finds for a target.
-        additional.sort(key=lambda one: one.type == records.AAAA)
-        result.answer.answers = [one.srv for one in selected]
-        result.answer.additional = additional + [text for one in selected for text in one.metadata]
-        result.stamp = result.targets = None
-
-    def _follow(
-        self, request: LookupRequest, result: LookupResult, host: bytes, type_: int
-    ) -> DnsAnswer:
-        """Look up a hostname in the served zones. With ANY, return only CNAMEs and addresses.
-
-        A hostname outside them yields no records. It is added to `result.unresolved` if `type_`
-        asks for addresses.
-        """
-        name = host.lower()
-        labels = split_labels(name)
-        zone = self._zones.find(labels)
-        if zone is None:
-            if type_ in _ADDRESS_TYPES and host not in result.unresolved:
-                result.unresolved += (host,)
-            return DnsAnswer()
-        if name in request.cname_chain or len(request.cname_chain) >= CNAME_CHAIN_MAX:
-            return DnsAnswer()
-        inner = replace(request, name=name, type=type_, cname_chain=(*request.cname_chain, name))
-        try:
-            found = self._look_up(inner, zone, labels)
-        except _UnavailableError:
-            result.followed += ((name, records.SERVFAIL),)
-            return DnsAnswer(records.SERVFAIL)
-        result.followed += ((name, found.answer.rcode), *found.followed)
-        result.answer.is_for_subnet |= found.client_group is not None
-        soa = Record(zone.name, zone.soa_data(request.serial))
-        if found.soa:
-            return DnsAnswer(found.answer.rcode, authority=[soa])
-        result.unresolved += found.unresolved
-        answers = found.answer.answers
-        if found.addresses is not None:
-            answers = self._draw(request, found.addresses)
-        elif found.alternatives:
-            answers = self._draw(request, WeightedRow(found.alternatives).choose(self._rng))
-        elif found.targets is not None:
-            selected = found.targets.draw(request.size_limit.targets_needed, self._rng)
-            answers = [one.srv for one in selected]
-        wanted = _ADDRESS_TYPES if type_ == records.ANY else (type_,)
-        answers = [
-            one.with_owner(host if one.owner == QNAME_POINTER else one.owner, result.cname_ttl_s)
-            # The SOA record of the apex is compressed against the inner query's name.
-            if one.type != records.SOA
-            else soa
-            for one in answers
-            if one.type in wanted or one.type == records.CNAME
-        ]
-        return DnsAnswer(found.answer.rcode, answers, found.answer.authority)
-
-    # -- data that needs a fetch -----------------------------------------------------------------
-
-    def _pool(
-        self, request: LookupRequest, datacenter: str, service: str, tag: str | None
-    ) -> ServicePool | None:
-        """Return the instances of a service, or None if the datacenter is unknown."""
-        found: ServicePool | RemoteLookupFailure | PendingLookup[ServicePool]
-        if self._is_local(datacenter):
-            if self._early is not None:
-                early = self._before_sync(request, self._early.service, service, tag)
-                if early is not None:
-                    return early
-            self._require_ready(request)
-            found = self._directory.service(service, tag)
-            if isinstance(found, ServicePool):
-                return found
-        else:
-            found = self._directory.others.service(datacenter, service, tag)
-        return self._unwrap(request, ("service", datacenter, service, tag), found)
-
-    def _is_local(self, datacenter: str) -> bool:
-        """Return True if the directory serves `datacenter` itself, not through `others`."""
-        is_local_datacenter = datacenter == self._directory.datacenter
-        return is_local_datacenter and (
-            self._delegating is None or not self._delegating.asks_others
-        )
-
-    def _unwrap(
-        self,
-        request: LookupRequest,
-        key: Hashable,
-        found: T | RemoteLookupFailure | PendingLookup[T],
-    ) -> T | None:
-        """Return the value of a directory lookup, or None for an unknown datacenter.
-
-        Raises:
-            FetchRequiredError: The lookup is pending and has not been fetched yet.
-            _UnavailableError: The datacenter is unreachable.
-        """
-        if isinstance(found, PendingLookup):
-            if key not in request.fetched:
-                raise FetchRequiredError(key, found.fetch)
-            found = request.fetched[key]
-        if found is RemoteLookupFailure.UNREACHABLE:
-            # Respond with SERVFAIL, because resolvers would cache NXDOMAIN.
-            raise _UnavailableError
-        return None if found is RemoteLookupFailure.UNKNOWN else found
-
-    def _before_sync(
-        self, request: LookupRequest, look_up: Callable[..., Awaitable[T | None]], *name: str | None
-    ) -> T | None:
-        """Return the result of an `EarlyLookups` method, or None if it has none or is not needed.
-
-        Raises:
-            FetchRequiredError: The method has not been called yet.
-        """
-        request.is_ready = request.is_ready or self._directory.is_ready
-        if request.is_ready:
-            return None
-        key = "early", *name
-        if key not in request.fetched:
-            raise FetchRequiredError(key, partial(look_up, *name))
-        found: T | None = request.fetched[key]
-        if found is None:
-            # The method has already waited for the sync.
-            request.fetched["ready"] = False
-        return found
-
-    def _require_ready(self, request: LookupRequest) -> None:
-        """Raise if the directory is a `SyncingDirectory` that has not finished its first sync.
-
-        Raises:
-            FetchRequiredError: The request has not waited for the sync yet.
-            _UnavailableError: The request has already waited.
-        """
-        if self._syncing is None or request.is_ready:
-            return
-        request.is_ready = self._directory.is_ready
-        if request.is_ready:
-            return
-        if "ready" not in request.fetched:
-            raise FetchRequiredError("ready", self._syncing.ready)
-        raise _UnavailableError
-
-    def _require_complete(self, request: LookupRequest) -> None:
-        """Raise `_UnavailableError` if a name that the local directory lacks may still exist."""
-        if not request.is_ready and not self._directory.is_ready:
-            raise _UnavailableError
-        if self._partial is not None and self._partial.is_partial:
-            raise _UnavailableError
 
     def _absent(
         self,
@@ -794,76 +566,23 @@ class Lookup:
         With `uses_zone_soa`, the SOA record's owner is the zone apex.
 
         Raises:
-            _UnavailableError: The name may exist, because the local directory is still syncing or
+            UnavailableError: The name may exist, because the local directory is still syncing or
                 is incomplete.
         """
         # A result from a remote datacenter does not depend on the local sync state.
         if datacenter is None or datacenter == self._directory.datacenter:
-            self._require_complete(request)
-        return _nxdomain(request, zone, stamp, uses_zone_soa=uses_zone_soa)
-
-
-def _row(pool: ServicePool, encoding: Encoding[T]) -> Row[T]:
-    """Return the encoded DNS records of a service's instances.
-
-    Raises:
-        FetchRequiredError: The records are not cached, and too many to encode without yielding.
-    """
-    if not pool.has_row(encoding):
-        raise FetchRequiredError(encoding.key, partial(pool.make_row, encoding))
-    return pool.row(encoding)
-
-
-def _address_rows(pool: ServicePool, ttl_s: int) -> list[Row[bytes]]:
-    """Return the A and the AAAA records of a service, omitting a family that has none."""
-    rows = (_row(pool, address_encoding(type_, ttl_s)) for type_ in (records.A, records.AAAA))
-    return [row for row in rows if len(row)]
+            self._reader.require_complete(request)
+        return nxdomain(request, zone, stamp, uses_zone_soa=uses_zone_soa)
 
 
 def _is_alias(pool: ServicePool, ttl_s: int) -> bool:
     """Return True if the instances have host names and no IP address, so that they get a CNAME."""
-    return len(_row(pool, HOST_ENCODING)) > 0 and not _address_rows(pool, ttl_s)
+    return len(encoded_row(pool, HOST_ENCODING)) > 0 and not address_rows(pool, ttl_s)
 
 
 def _addresses_of(route: Route, pool: ServicePool, encoding: Encoding[bytes]) -> Records[bytes]:
     """Return the address records of one of a route's targets, which must have some."""
     if not route.is_weighted:
-        return _row(pool, encoding)
-    row = _row(pool, weighted_encoding(encoding))
+        return encoded_row(pool, encoding)
+    row = encoded_row(pool, weighted_encoding(encoding))
     return route.cached((pool, encoding.key), lambda: WeightedRow(one[:2] for one in row))
-
-
-def _records_or_nodata(
-    request: LookupRequest, zone: Zone, found: list[Record], stamp: CacheValidity | None
-) -> LookupResult:
-    if found:
-        return LookupResult(DnsAnswer(answers=found), stamp)
-    return _negative(request, zone, records.NOERROR, stamp)
-
-
-def _nxdomain(
-    request: LookupRequest, zone: Zone, stamp: CacheValidity | None, *, uses_zone_soa: bool
-) -> LookupResult:
-    name = request.name
-    owner_offset = len(name) - len(zone.name) if uses_zone_soa else 1 + name[0]
-    soa = _soa(zone, request.serial, len(name), owner_offset)
-    return LookupResult(_EMPTY_ANSWERS[records.NXDOMAIN], stamp, soa)
-
-
-def _negative(
-    request: LookupRequest, zone: Zone, rcode: int, stamp: CacheValidity | None
-) -> LookupResult:
-    owner_offset = 0 if rcode == records.NOERROR else 1 + request.name[0]
-    return LookupResult(
-        _EMPTY_ANSWERS[rcode], stamp, _soa(zone, request.serial, len(request.name), owner_offset)
-    )
-
-
-@lru_cache
-def _soa(zone: Zone, serial: int, name_bytes: int, owner_offset: int) -> bytes:
-    """Return an SOA record whose owner is the query name's suffix at byte `owner_offset`."""
-    # Differs from Consul, whose SOA owner is always the domain. If BIND forwards only a subdomain,
-    # such as `service.consul`, it rejects a response with an SOA from outside it. So the owner is
-    # the query name for NODATA, and its parent for NXDOMAIN.
-    owner = (0xC000 | HEADER_BYTES + owner_offset).to_bytes(2, "big")
-    return owner + zone.soa_data(serial, name_bytes)
