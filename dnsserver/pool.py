@@ -190,10 +190,11 @@ class ServicePool:
         return tuple(self._instances.values())
 
     def has_row(self, encoding: Encoding[T]) -> bool:
-        """Return True if `row` can return the DNS records without blocking the event loop.
+        """Return True if the `row` method may be called now, or False to await `make_row` first.
 
-        That is assumed if the records are cached, or if the pool is small or not reused. Otherwise,
-        await `make_row` first.
+        `row` encodes a DNS record for every instance, which blocks the event loop if there are
+        many. It may be called if those records are cached, if there are at most `DIRECT_MAX`
+        instances, or if this object serves only one lookup, so that caching them would not help.
         """
         return (
             not self.is_reused or len(self._instances) <= DIRECT_MAX or encoding.key in self._rows

@@ -143,7 +143,11 @@ class Reply(Struct, gc=False):
 
 
 class CachedQuery(Struct):
-    """The template and cached replies shared by queries that differ only in ID and name."""
+    """The cache for one kind of query: all queries that differ only in their ID and name.
+
+    Such queries have the same type, flags and EDNS0 options. `form` holds the parts of a response
+    that follow from those, so that they are decoded and encoded only once.
+    """
 
     form: ResponseTemplate
     forwarded: ForwardedResponses | None = None
