@@ -23,8 +23,8 @@ from tempfile import TemporaryDirectory
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from agents import Agent, Program, running, summarize_times, until, wait_for_each_other
-from svcmesh_cli.envoy import bootstrap_of
-from svcmesh_cli.envoy_process import envoy_arguments
+from svcmesh_cli.commands.connect.envoy import bootstrap_of
+from svcmesh_cli.commands.connect.envoy_process import envoy_arguments
 
 UPSTREAMS = 3
 FIRST_PORT = 30000

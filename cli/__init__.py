@@ -1,4 +1,4 @@
-"""The `svcmesh` command line, with one module per command group.
+"""The `svcmesh` command line. The commands are in `commands/`, and what they share is here.
 
 Commands import only what they need, so that a simple one runs in under a quarter of a second.
 

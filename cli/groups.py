@@ -15,6 +15,7 @@ from .errors import CommandError, did_you_mean
 from .flags import HELP_FLAGS, Flag, GoCommand, command
 from .output import echo
 
+COMMANDS_PACKAGE: Final = f"{__package__}.commands"
 UNIX_MODULES: Final = frozenset({"fcntl", "grp", "pwd", "resource", "syslog", "termios"})
 UNIX_COMMANDS: Final = frozenset({
     "agent", "connect envoy", "consul-link", "init", "lock", "migrate", "snapshot agent",
@@ -28,7 +29,7 @@ class Lazy:
     """The location of a command that is not imported yet, and its summary for the help."""
 
     module: str
-    """The module's name, relative to this package if it starts with a dot."""
+    """The module's name, relative to the package `commands` if it starts with a dot."""
     attribute: str
     """Name of the command in `module`. If `about` is set, a factory that is called with `about`."""
     summary: str
@@ -95,7 +96,7 @@ class LazyGroup(click.Group):
         # Imports create long-lived objects, so garbage collection would only add about 10% to the
         # time.
         with freezing_new_objects():
-            found = getattr(import_module(entry.module, __package__), entry.attribute)
+            found = getattr(import_module(entry.module, COMMANDS_PACKAGE), entry.attribute)
             if entry.about is not None:
                 found = found(entry.about)
         assert isinstance(found, click.Command)

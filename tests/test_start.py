@@ -7,12 +7,12 @@ from pathlib import Path
 from svcmesh.api.routes import LAZY_AREAS
 
 LISTENING = """
-import sys, cli.main, cli.agent
+import sys, cli.main, cli.commands.agent
 from svcmesh.config import load_config
 load_config({"dev": True}, [])
 print(*sys.modules)
 """
-SERVING = "import sys, cli.main, cli.agent, svcmesh.agent.process; print(*sys.modules)"
+SERVING = "import sys, cli.main, cli.commands.agent, svcmesh.agent.process; print(*sys.modules)"
 CLIENT_AGENT = """
 import asyncio, sys
 from svcmesh.agent.agent import Agent

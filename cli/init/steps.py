@@ -20,8 +20,8 @@ from svcmesh.errors import ConfigError
 from svcmesh.lib.golang.formats import os_reason
 from svcmesh.net.tls.cluster_ca import certificates_by_pin, create_cluster_ca
 
+from ..commands.keygen import KEY_BYTES
 from ..errors import CommandError
-from ..keygen import KEY_BYTES
 from ..output import echo
 from . import systemd
 from .bootstrap import bootstrap

@@ -24,7 +24,8 @@ def started(monkeypatch: pytest.MonkeyPatch) -> list[AgentConfig]:
     process = ModuleType("svcmesh.agent.process")
     process.__dict__["run"] = run_process
     monkeypatch.setitem(sys.modules, "svcmesh.agent.process", process)
-    monkeypatch.setattr("cli.agent.listen_early", lambda _: None)  # the ports may be in use
+    # The ports may be in use.
+    monkeypatch.setattr("cli.commands.agent.listen_early", lambda _: None)
     return configs
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.backup_directory import BackupDirectory
+from cli.commands.snapshot.backup_directory import BackupDirectory
 from svcmesh.raft.cluster_meta import ClusterId, ClusterMeta
 from svcmesh.raft.types import LogIndex, Membership, ServerId, SnapshotMeta, Term
 from svcmesh.store.forwarding.archive import write_archive

@@ -2,7 +2,7 @@ from typing import Any
 
 import pytest
 
-from cli.changes import span
+from cli.commands.changes import span
 from tests.cli.conftest import Run, StubApi
 
 PATH = "/v1/agent/history"

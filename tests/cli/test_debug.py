@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from cli.client import Client
-from cli.debug import Capture
+from cli.commands.debug import Capture
 from svcmesh.net.api_connection import resolve_api_connection
 from tests.cli.conftest import Run, StubApi
 from tests.cli.stub_server import StubServer
@@ -72,8 +72,8 @@ def test_archive_contains_the_capture_and_replaces_the_directory(
     api.answer("/v1/agent/self", ABOUT)
     api.answer("/v1/agent/members", [{"Name": "n1", "Status": 1}])
     api.answer("/v1/agent/metrics", {"Gauges": []})
-    monkeypatch.setattr("cli.debug.DURATION_S_MIN", 0)
-    monkeypatch.setattr("cli.debug.INTERVAL_S_MIN", 0)
+    monkeypatch.setattr("cli.commands.debug.DURATION_S_MIN", 0)
+    monkeypatch.setattr("cli.commands.debug.INTERVAL_S_MIN", 0)
     out = tmp_path / "out"
     result = run(
         "debug", f"-output={out}", "-duration=150ms", "-interval=100ms",

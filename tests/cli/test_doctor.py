@@ -84,7 +84,7 @@ def test_json_format_prints_the_api_response_with_the_same_exit_code(
 def test_port_users_are_listed_only_if_no_agent_responds(
     run: Run, api: StubApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("cli.doctor._port_users", lambda: ["port 8500 is taken"])
+    monkeypatch.setattr("cli.commands.doctor._port_users", lambda: ["port 8500 is taken"])
     api.answer("/v1/agent/doctor", "no", status=500)
     refused, missing = run("doctor"), run("doctor", "-http-addr=127.0.0.1:1")
     assert (refused.status, missing.status) == (1, 1)

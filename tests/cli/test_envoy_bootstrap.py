@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from cli.envoy_process import envoy_arguments
+from cli.commands.connect.envoy_process import envoy_arguments
 from tests.cli.conftest import Result, Run, StubApi
 
 GRPC = "/v1/agent/connect/grpc/web"

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.envoy_process import run_envoy
+from cli.commands.connect.envoy_process import run_envoy
 from cli.errors import CommandError
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.acl.commands import read_rules
+from cli.commands.acl.commands import read_rules
 from cli.errors import CommandError
 from cli.inputs import read_stdin
 from svcmesh.lib.files import KV_EXPORT, FileLimit

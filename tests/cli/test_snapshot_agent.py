@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from cli import snapshot_agent
-from cli.backup_directory import BackupDirectory
 from cli.client import Client
+from cli.commands.snapshot import agent as snapshot_agent
+from cli.commands.snapshot.backup_directory import BackupDirectory
 from svcmesh.lib.loop.tasks import cancel_and_wait
 from svcmesh.net.api_connection import ApiConnection
 from tests.cli.test_backup_directory import back_up, files, write_snapshot

@@ -177,7 +177,7 @@ def test_failed_query_is_logged_and_retried_with_backoff(
     run: Run, api: StubApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pauses: list[float] = []
-    monkeypatch.setattr("cli.watch.time.sleep", pauses.append)
+    monkeypatch.setattr("cli.commands.watch.time.sleep", pauses.append)
     for _ in range(3):
         api.then(NODES, "No path to datacenter", status=500)
     api.then(NODES, [])

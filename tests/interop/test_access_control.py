@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from dnslib import RCODE, DNSRecord
 
 from cli.client import Client
-from cli.debug import TARGETS, Capture
+from cli.commands.debug import TARGETS, Capture
 from svcmesh.net.api_connection import resolve_api_connection
 from tests.interop.processes import Svcmesh, fetch, killed_on_exit, wait_until
 

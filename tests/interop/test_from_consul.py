@@ -15,8 +15,8 @@ from typing import Any
 
 import pytest
 
+from cli.commands.migrate.host import host as migrate_host
 from cli.errors import CommandError
-from cli.migrate.host import host as migrate_host
 from tests.interop.processes import PATIENCE_S, Child, fetch, killed_on_exit, wait_until
 from tests.interop.test_consul_pool import dev_server_command
 
@@ -155,7 +155,7 @@ def test_script_check_that_fails_only_under_svcmesh_rolls_the_host_back(
     agent = Child(["env", "SVCMESH_SANDBOX=/drop-in.conf", *command], tmp_path / "svcmesh.log")
     with killed_on_exit(agent):
         wait_until(lambda: " ready: " in agent.output(), what=agent.output)
-        monkeypatch.setattr("cli.migrate.migrate_host.TAKEOVER_TIMEOUT_S", 15.0)
+        monkeypatch.setattr("cli.commands.migrate.migrate_host.TAKEOVER_TIMEOUT_S", 15.0)
         flags = [f"-config-file={host.svcmesh}", f"-stop={host.stop}", f"-start={host.start}"]
         with pytest.raises(CommandError, match='check "service:shop" is critical, and was passing'):
             migrate_host.main(flags, standalone_mode=False)

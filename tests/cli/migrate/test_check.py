@@ -58,7 +58,7 @@ def test_reachable_servers_are_suggested_and_probed_without_a_token(
     run: Run, api: StubApi, files: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     where = api.address.removeprefix("http://")
-    monkeypatch.setattr("cli.migrate.check.HTTP_PORT", int(where.partition(":")[2]))
+    monkeypatch.setattr("cli.commands.migrate.check.HTTP_PORT", int(where.partition(":")[2]))
     monkeypatch.setenv("CONSUL_HTTP_TOKEN", "secret")
     for path in ("self", "services"):
         api.answer(f"/v1/agent/{path}", {"web": {"ID": "web", "EnableTagOverride": True}})
@@ -75,8 +75,8 @@ def test_reachable_servers_are_suggested_and_probed_without_a_token(
 def test_unreachable_servers_produce_configuration_advice(
     run: Run, api: StubApi, files: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("cli.migrate.check.HTTP_PORT", 1)
-    monkeypatch.setattr("cli.migrate.check.HTTPS_PORT", 1)
+    monkeypatch.setattr("cli.commands.migrate.check.HTTP_PORT", 1)
+    monkeypatch.setattr("cli.commands.migrate.check.HTTPS_PORT", 1)
     (files / "watch.hcl").write_text(
         'enable_local_script_checks = true watches = [{type = "nodes", args = ["/bin/true"]}]'
     )

@@ -168,8 +168,10 @@ def test_failed_takeover_rolls_the_host_back(
     left: str,
     why: str,
 ) -> None:
-    monkeypatch.setattr("cli.migrate.migrate_host.TAKEOVER_TIMEOUT_S", 0.0)
-    monkeypatch.setattr("cli.migrate.rollback_host.svcmesh_killed", lambda _: closing(waiting))
+    monkeypatch.setattr("cli.commands.migrate.migrate_host.TAKEOVER_TIMEOUT_S", 0.0)
+    monkeypatch.setattr(
+        "cli.commands.migrate.rollback_host.svcmesh_killed", lambda _: closing(waiting)
+    )
     answer(api)
     itself = api.answers["/v1/agent/self"]
     # The Consul agent stops, then starts again.
@@ -188,7 +190,7 @@ def test_failed_takeover_rolls_the_host_back(
 def test_ineffective_stop_command_is_reported_and_nothing_is_started(
     run: Run, api: StubApi, config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("cli.migrate.migrate_host.TAKEOVER_TIMEOUT_S", 0.0)
+    monkeypatch.setattr("cli.commands.migrate.migrate_host.TAKEOVER_TIMEOUT_S", 0.0)
     answer(api)
     api.answer("/v1/agent/services", SERVICES)
     result = run("migrate", "host", *flags(tmp_path, config))
@@ -214,7 +216,7 @@ def test_ctrl_c_during_the_switch_is_ignored(
 def test_missing_svcmesh_agent_leaves_consul_running(
     run: Run, config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("cli.migrate.migrate_host.START_TIMEOUT_S", 0.0)
+    monkeypatch.setattr("cli.commands.migrate.migrate_host.START_TIMEOUT_S", 0.0)
     result = run("migrate", "host", *flags(tmp_path, config))
     assert result.status == 1
     assert "No svcmesh agent is running on this host" in result.err
@@ -230,7 +232,9 @@ def test_rollback_of_an_unmigrated_host_fails(run: Run, config: Path, tmp_path: 
 def test_rollback_starts_consul_even_if_registrations_are_unreadable(
     run: Run, api: StubApi, config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("cli.migrate.rollback_host.svcmesh_killed", lambda _: nullcontext())
+    monkeypatch.setattr(
+        "cli.commands.migrate.rollback_host.svcmesh_killed", lambda _: nullcontext()
+    )
     Handover(tmp_path / "own").mark_migrated()
     answer(api)
     result = run("migrate", "host", "-back", *flags(tmp_path, config))
@@ -242,7 +246,7 @@ def test_rollback_starts_consul_even_if_registrations_are_unreadable(
 def test_rollback_reports_changes_that_consul_rejects(
     run: Run, api: StubApi, config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("cli.migrate.rollback_host.SERVERS_S", 0.0)
+    monkeypatch.setattr("cli.commands.migrate.rollback_host.SERVERS_S", 0.0)
     late = parse_service_definition({"ID": "late-1", "Name": "late"}, where="", strict=True)
     data_dir = DataDir(tmp_path / "own", journaled=REGISTRATIONS)
     data_dir.commit(service_plan(late.id, late))
@@ -281,7 +285,9 @@ def test_server_host_rolls_back_with_the_exported_state(
     run: Run, api: StubApi, config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     data_dir = DataDir(tmp_path / "own")
-    monkeypatch.setattr("cli.migrate.rollback_host.svcmesh_killed", lambda _: closing(data_dir))
+    monkeypatch.setattr(
+        "cli.commands.migrate.rollback_host.svcmesh_killed", lambda _: closing(data_dir)
+    )
     (tmp_path / "consul/raft/snapshots/1-1-1").mkdir(parents=True)
     Handover(tmp_path / "own").begin()
     Handover(tmp_path / "own").mark_migrated()
@@ -335,9 +341,9 @@ def test_check_that_fails_under_svcmesh_rolls_the_host_back(
     run: Run, api: StubApi, config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rollbacks = []
-    monkeypatch.setattr("cli.migrate.migrate_host.TAKEOVER_TIMEOUT_S", 0.0)
+    monkeypatch.setattr("cli.commands.migrate.migrate_host.TAKEOVER_TIMEOUT_S", 0.0)
     monkeypatch.setattr(
-        "cli.migrate.migrate_host.roll_back_host", lambda *args: rollbacks.append(args)
+        "cli.commands.migrate.migrate_host.roll_back_host", lambda *args: rollbacks.append(args)
     )
     result = migrate_with_results(run, api, config, tmp_path, [None, None, "critical"])
     assert (result.status, len(rollbacks)) == (1, 1)
@@ -381,7 +387,7 @@ def test_corrupt_file_is_reported_before_the_preconditions_are_checked(
 def test_unreadable_discovery_chain_gives_a_warning(
     run: Run, api: StubApi, config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("cli.migrate.migrate_host.losses", lambda *_: ())
+    monkeypatch.setattr("cli.commands.migrate.migrate_host.losses", lambda *_: ())
     proxy = {"Kind": "connect-proxy", "Proxy": {"Upstreams": [{"DestinationName": "db"}]}}
     answer(api)
     api.answer("/v1/agent/services", {"worker-7": SERVICES["worker-7"] | proxy})

@@ -2,8 +2,8 @@
 
 import pytest
 
+from cli.commands.migrate.host_context import agent_address
 from cli.errors import CommandError
-from cli.migrate.host_context import agent_address
 from svcmesh.config import load_config
 
 

@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from cli.errors import CommandError
-from cli.migrate.process_control import (
+from cli.commands.migrate.process_control import (
     CommandController,
     SystemdUnit,
     consul_program,
     svcmesh_killed,
 )
+from cli.errors import CommandError
 from svcmesh.lib.disk.data_dir import DataDir, lock_holder
 
 SYSTEMCTL = """#!/bin/sh
@@ -94,7 +94,7 @@ def test_shell_commands_run_and_report_failures(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("line", ["sleep 9", "trap '' TERM; sleep 9"])
 def test_hanging_shell_command_times_out(monkeypatch: pytest.MonkeyPatch, line: str) -> None:
-    monkeypatch.setattr("cli.migrate.process_control.COMMAND_TIMEOUT_S", 0.1)
+    monkeypatch.setattr("cli.commands.migrate.process_control.COMMAND_TIMEOUT_S", 0.1)
     with pytest.raises(CommandError, match="-stop: timed out"):
         CommandController(line, "true").kill()
 

@@ -2,7 +2,7 @@ import base64
 
 import pytest
 
-from cli.migrate import status as module
+from cli.commands.migrate import status as module
 from tests.cli.conftest import Run, StubApi
 
 

@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from cli.changes import describe_change
+from cli.commands.changes import describe_change
 from svcmesh.catalog.records import Kind, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode, RecordChanged
 from svcmesh.catalog.view.change_log import Change, ChangeKind

@@ -6,7 +6,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from cli.problems import problem_lines
+from cli.commands.problems import problem_lines
 from svcmesh.catalog.records import Body, CheckRecord, Kind, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.bodies import body_key
 from svcmesh.catalog.replica.changes import ExternalNode, RecordChanged

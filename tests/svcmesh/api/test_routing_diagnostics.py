@@ -1,7 +1,7 @@
 """Routing policies in the list of problems and in the change history."""
 
-from cli.changes import describe_change
-from cli.problems import problem_lines
+from cli.commands.changes import describe_change
+from cli.commands.problems import problem_lines
 from svcmesh.acl.authorizer import EVERYTHING
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.detectors.routing import ignoring_agent_problems, routing_facts

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from cli.migrate.host_context import node_state_from_api
+from cli.commands.migrate.host_context import node_state_from_api
 from svcmesh.catalog.records import Locality, NamedPort
 from svcmesh.migration.host.compatibility import losses
 from svcmesh.migration.host.consul_dir import ConsulState, read_consul_dir

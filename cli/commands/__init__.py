@@ -1,0 +1,1 @@
+"""The commands, with one module or package for each. `COMMANDS` in `cli/main.py` lists them."""

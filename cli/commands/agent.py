@@ -1,0 +1,158 @@
+"""`svcmesh agent`: runs an agent. Most flags are generated from the settings table."""
+
+from contextlib import ExitStack
+from typing import Final
+
+from gossip.types import Address
+from svcmesh.config import AgentConfig, load_config
+from svcmesh.config.net_settings import http_listeners
+from svcmesh.config.settings.agent import SETTINGS
+from svcmesh.config.unsupported import UNSUPPORTED
+from svcmesh.config.values import Kind
+from svcmesh.errors import ConfigError
+from svcmesh.lib.loop.gc_tuning import freezing_new_objects
+from svcmesh.net.http.listeners import listen_early
+
+from ..errors import CommandError
+from ..flags import HIDDEN, Flag, FlagKind, GoCommand
+
+LOOPBACK: Final = "127.0.0.1"
+
+_KINDS: Final[dict[Kind, FlagKind]] = {
+    Kind.BOOLEAN: "bool",
+    Kind.STRINGS: "list",
+    Kind.STRING_MAP: "list",
+}
+"""Flag type by setting type. Other settings stay strings, so the config parser reports errors."""
+
+_METAVARS: Final = {Kind.INTEGER: "int", Kind.DURATION: "duration", Kind.STRING_MAP: "key:value"}
+
+_PROCESS_FLAGS: Final = (
+    Flag(
+        "config-file",
+        "config-dir",
+        kind="list",
+        metavar="path",
+        help="JSON or HCL configuration file, or a directory whose .json and .hcl files are read "
+        "in alphabetical order. Can be repeated: later values take precedence, and lists are "
+        "appended.",
+    ),
+    Flag(
+        "config-format",
+        kind="text",
+        metavar="json|hcl",
+        help="Format of the configuration files, regardless of their extensions.",
+    ),
+    Flag(
+        "hcl",
+        kind="list",
+        metavar="fragment",
+        help="HCL configuration fragment, applied after files and flags. Can be repeated.",
+    ),
+    Flag(
+        "dev",
+        kind="bool",
+        help="Development mode: run a standalone server on loopback that keeps all state in "
+        "memory. With it, -serf-lan-port=0 and -server-port=0 select free ports.",
+    ),
+)
+
+
+def _setting_flags() -> list[Flag]:
+    return [
+        Flag(
+            setting.flag,
+            kind=_KINDS.get(setting.kind, "text"),
+            metavar=_METAVARS.get(setting.kind, "value"),
+            help=f"{setting.doc} Default: {setting.default_text}"
+            if setting.default_text
+            else setting.doc,
+        )
+        for setting in SETTINGS
+        if setting.flag
+    ]
+
+
+def _unsupported_flags() -> list[Flag]:
+    """Return hidden flags for unsupported Consul features, which cause a warning or an error."""
+    return [
+        Flag(
+            setting.flag,
+            kind="bool" if setting.flag_is_bool else "list",
+            section=HIDDEN,
+            help=setting.reason,
+        )
+        for setting in UNSUPPORTED
+        if setting.flag
+    ]
+
+
+def _waits_for_consul(config: AgentConfig) -> bool:
+    if config.consul.data_dir is None:
+        return False
+    # Lazy import: only agents that migrate from Consul need it.
+    from svcmesh.migration.host.standby import takes_over
+
+    return takes_over(config)
+
+
+def _assign_free_ports(flags: dict[str, object]) -> None:
+    """Replace 0 in the gossip and RPC port flags with ports that are free on loopback.
+
+    The agent advertises these ports, so they must be known before it starts.
+    """
+    # Imported lazily, because it loads asyncio, which would delay binding the HTTP ports.
+    from gossip.driver.sockets import AddressFamily, listen
+
+    with ExitStack() as held:
+        for name in ("serf-lan-port", "server-port"):
+            if flags.get(name) == "0":
+                tcp, udp, port = listen(Address(LOOPBACK, 0), AddressFamily(LOOPBACK))
+                held.enter_context(tcp)
+                held.enter_context(udp)
+                flags[name] = str(port)
+
+
+def _run(args: tuple[str, ...], **values: object) -> int:
+    if args:
+        raise CommandError(f"==> Unexpected extra arguments: [{' '.join(args)}]")
+    names = {param.name: param.names[0] for param in agent.params if isinstance(param, Flag)}
+    flags = {names[name]: value for name, value in values.items() if value is not None}
+    files = flags.pop("config-file")
+    assert isinstance(files, tuple)
+    if flags.get("dev"):
+        _assign_free_ports(flags)
+    try:
+        config = load_config(flags, files)
+    except ConfigError as error:
+        # Lazy import: only needed if the configuration is invalid.
+        from svcmesh.agent.startup_error import startup_error_text, startup_exit_code
+
+        raise CommandError(
+            startup_error_text(str(error)), status=startup_exit_code(error)
+        ) from None
+    if not _waits_for_consul(config):
+        listen_early(http_listeners(config))
+    # Lazy import: configuration errors are reported without waiting for it.
+    with freezing_new_objects():
+        from svcmesh.agent.process import run
+
+    return run(config)
+
+
+agent: Final = GoCommand(
+    "agent",
+    params=[*_PROCESS_FLAGS, *_setting_flags(), *_unsupported_flags()],
+    callback=_run,
+    help="""Start an agent and run it until it receives a signal to stop.
+
+    SIGINT and SIGTERM stop the agent gracefully, and a second signal stops it immediately. The
+    settings skip_leave_on_interrupt and leave_on_terminate control whether it leaves the cluster
+    first. SIGHUP reloads the configuration, like `svcmesh reload`.
+
+    Flags override configuration files, and -hcl fragments override flags. Lists from all sources
+    are appended. docs/configuration.md lists every setting, including those without a flag.
+
+    Consul flags for unsupported features are recognized: harmless ones cause a warning, and the
+    others are rejected.""",
+)

@@ -1,0 +1,217 @@
+"""`svcmesh changes`: shows the net difference over a period, followed by each change."""
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Final
+
+from ..client import READER, Client, Json, failing
+from ..flags import command, flag
+from ..output import echo
+from ..tables import FORMAT, print_json
+from ..times import parse_timestamp
+from .edits import author_names, by_author, describe_edit, describe_edits
+
+NAMED_MAX: Final = 5
+KEYS_NAMED_MAX: Final = 2
+_LABEL: Final = 12
+_UNITS: Final = ((86_400, "d"), (3600, "h"), (60, "min"))
+
+
+@command()
+def changes(
+    client: Client = READER,
+    since: str = flag("Start of the period: 30m, 24h, 7d or a timestamp.", "time", default="24h"),
+    until: str | None = flag("End of the period. Default: now.", "time"),
+    about: str | None = flag(
+        "Comma-separated subjects to list: health, versions, registrations, routing, nodes, keys, "
+        "intentions, agent.",
+        "subjects",
+    ),
+    limit: str = flag("Maximum number of changes to list, up to 2000.", "number", default="200"),
+    as_json: bool = FORMAT,
+) -> int:
+    """Show recent changes to versions, services, routing, nodes, keys, intentions and health.
+
+    A summary is followed by the individual changes that the queried agent observed, latest first.
+    The agent retains 7 days of history and reports its own downtime.
+    """
+    parameters = {"since": since, "until": until, "about": about, "limit": limit}
+    with failing("Error retrieving changes"):
+        response: Json = client.get(
+            "/v1/agent/history", [(name, text) for name, text in parameters.items() if text]
+        )
+    if as_json:
+        print_json(response)
+        return 0
+    authors = author_names(client, (change.get("ChangedBy", "") for change in response["Changes"]))
+    echo("\n".join(report_lines(response, authors)))
+    if response["Missing"]:
+        echo(f"No history available for {response['Missing']}", err=True)
+    return 0
+
+
+def report_lines(
+    response: dict[str, Json], authors: Mapping[str, str] | None = None
+) -> Iterator[str]:
+    """Yield the output lines: a summary of the net difference, then the changes by day."""
+    known = parse_timestamp(response["KnownSince"])
+    if known > parse_timestamp(response["Since"]):
+        yield f"This agent's history starts at {known:%Y-%m-%d %H:%M:%S}."
+        yield ""
+    difference = list(_difference(response["Difference"]))
+    for label, text in difference:
+        yield f"{label:<{_LABEL}}{text}"
+    if not difference:
+        yield "No differences."
+    day = ""
+    for change in response["Changes"]:
+        at = parse_timestamp(change["At"])
+        if f"{at:%Y-%m-%d}" != day:
+            day = f"{at:%Y-%m-%d}"
+            yield from ("", day)
+        author = by_author(change.get("ChangedBy", ""), authors or {})
+        yield f"  {at:%H:%M:%S}  {describe_change(change)}{author}"
+    more = response["ChangeCount"] - len(response["Changes"])
+    if more:
+        yield f"  and {more} more"
+
+
+def _difference(found: dict[str, Json]) -> Iterator[tuple[str, str]]:
+    services = found["Services"]
+    existing = [service for service in services if service["Then"] and service["Now"]]
+    new = [service for service in services if not service["Then"]]
+    removed = [service for service in services if not service["Now"]]
+    rows: tuple[tuple[str, Iterable[str]], ...] = (
+        (
+            "Versions",
+            (
+                _version_change(service)
+                for service in existing
+                if service["Then"].keys() != service["Now"].keys()
+            ),
+        ),
+        (
+            "Instances",
+            (
+                _instance_count_change(service)
+                for service in existing
+                if _count(service["Then"]) != _count(service["Now"])
+            ),
+        ),
+        (
+            "New",
+            [
+                *(_new_service(service) for service in new),
+                *(f"node {name}" for name in found["NewNodes"]),
+            ],
+        ),
+        (
+            "Gone",
+            [*(o["Service"] for o in removed), *(f"node {name}" for name in found["GoneNodes"])],
+        ),
+        ("Keys", map(_key_change, found["Keys"])),
+        ("Were out", map(_outage, found["Out"])),
+    )
+    for label, texts in rows:
+        if text := ", ".join(texts):
+            yield label, text
+
+
+def _count(versions: Mapping[str, int]) -> int:
+    return sum(versions.values())
+
+
+def _version_change(service: dict[str, Json]) -> str:
+    then, now = (", ".join(filter(None, service[when])) or "none" for when in ("Then", "Now"))
+    new = sum(count for version, count in service["Now"].items() if version not in service["Then"])
+    total = _count(service["Now"])
+    where = "" if new == total else f" ({new} of {total} instances are new)"
+    return f"{service['Service']} {then} → {now}{where}"
+
+
+def _instance_count_change(service: dict[str, Json]) -> str:
+    return f"{service['Service']} {_count(service['Then'])} → {_count(service['Now'])}"
+
+
+def _new_service(service: dict[str, Json]) -> str:
+    count = _count(service["Now"])
+    return service["Service"] if count == 1 else f"{service['Service']} ({count} instances)"
+
+
+def _outage(outage: dict[str, Json]) -> str:
+    name = f"node {outage['Name']}" if outage["IsNode"] else outage["Name"]
+    where = f" on one of {outage['Instances']} instances" if outage["Instances"] > 1 else ""
+    return f"{name} {span(outage['Seconds'])}{where}{', ongoing' if outage['IsOut'] else ''}"
+
+
+def _key_change(change: dict[str, Json]) -> str:
+    if change["Count"] <= KEYS_NAMED_MAX:
+        return f"{', '.join(change['Keys'])} {change['What']}"
+    return f"{change['Count']} keys in {change['Folder'] or '/'} {change['What']}"
+
+
+def describe_change(change: dict[str, Json]) -> str:
+    """Return a one-line description of a change from `/v1/agent/history`."""
+    # Older agents do not send the old and new values.
+    edits = change.get("Edits", [])
+    if change["About"] == "keys":
+        return _key_change(change) + (f" ({describe_edits(edits)})" if edits else "")
+    if change["About"] == "intentions":
+        name = f"intention {change['Source']} => {change['Destination']}:"
+        description = f' ("{change["Text"]}")' if change["Text"] else ""
+        return describe_edit(name, change["From"], change["To"]) + description
+    nodes, services = (_names(change, noun) for noun in ("Node", "Service"))
+    where = f" on {nodes}" if nodes else ""
+    away = " while this agent was down" if change["WhileAway"] else ""
+    match change["About"], change["What"]:
+        case "agent", _:
+            began, ended = (parse_timestamp(change[when]) for when in ("Began", "At"))
+            return f"this agent was down from {began:%H:%M:%S} to {ended:%H:%M:%S}"
+        case "versions", _:
+            others = describe_edits(edit for edit in edits if edit["What"] != "version")
+            text = f" ({others})" if others else ""
+            return f"{describe_edit(services, change['From'], change['To'])}{where}{text}{away}"
+        case "routing", _:
+            return (
+                f"{services} {describe_edits(edits) or 'routing policy changed and changed back'}"
+            )
+        case "nodes", noun:
+            text = f" ({describe_edits(edits)})" if edits else ""
+            return f"{nodes} {noun.removeprefix('node ')}{text}{away}"
+        case "health", _:
+            return (
+                f"{services}{where}{_health_change(change)}{away}"
+                if services
+                else f"{nodes}{_health_change(change)}"
+            )
+        case _, noun:
+            detail = describe_edits(edits) or change["Text"]
+            text = f" ({detail})" if detail else ""
+            return f"{services} {noun}{where}{text}{away}"
+
+
+def _health_change(change: dict[str, Json]) -> str:
+    if change["Maintenance"]:
+        description = "in maintenance" if change["To"] == "critical" else "maintenance ended"
+    elif change["What"] != "health":
+        description = change["What"].removeprefix("node ")
+    elif change["Count"] > max(change["NodeCount"], change["ServiceCount"]):
+        description = f"changed {change['Count']} times"
+    else:
+        description = f"{change['From']} → {change['To']}" if change["From"] else change["To"]
+    lasted = f", for {span(change['OutSeconds'])}" if change["OutSeconds"] else ""
+    line, *_ = change["Text"].strip().splitlines() or [""]
+    return f" {description}{lasted}{f': {line}' if line else ''}"
+
+
+def _names(change: dict[str, Json], kind: str) -> str:
+    """Return a change's node or service names, or only their count if there are many."""
+    names, count = change[f"{kind}s"], change[f"{kind}Count"]
+    return ", ".join(names) if count <= NAMED_MAX else f"{count} {kind.lower()}s"
+
+
+def span(seconds: float) -> str:
+    """Format a duration in its largest unit, such as `4 min` or `20 s`."""
+    for unit_s, name in _UNITS:
+        if seconds >= unit_s:
+            return f"{seconds / unit_s:.0f} {name}"
+    return f"{seconds:.0f} s"

@@ -1,0 +1,1 @@
+"""`svcmesh connect`, with the helpers for Envoy and for leaf certificates."""

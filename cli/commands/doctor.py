@@ -1,0 +1,141 @@
+"""`svcmesh doctor`: lists cluster problems and tests connectivity to every member."""
+
+from functools import partial
+from typing import Final
+
+from svcmesh.lib.phrases import format_count
+
+from ..client import CLIENT, Client, Json
+from ..errors import ApiError, CommandError
+from ..flags import command
+from ..tables import FORMAT, print_table, show
+from ..terminal import Line, print_lines
+from .preceding import authors_of
+from .problems import problem_lines
+
+UNHEALTHY_STATUS: Final = 2
+"""Exit code if problems were found. Exit code 1 means that the agent could not be queried."""
+TIMEOUT_S: Final = 600.0
+"""Probing thousands of members takes minutes if many are unresponsive."""
+LOOP_LAG_MS_USUAL: Final = 250
+CLOCK_DRIFT_MS_USUAL: Final = 500
+_HEADER: Final = ("Node", "Address", "UDP", "TCP", "Datagram", "Encryption", "Problem")
+NO_SERVERS: Final = (
+    "This agent knows of no server. Service discovery works without servers, but keys, sessions "
+    "and locks do not: start an agent with -server -bootstrap-expect=N, or join one."
+)
+
+
+@command()
+def doctor(client: Client = CLIENT, as_json: bool = FORMAT) -> int:
+    """List problems, most severe first, and test connectivity to every other agent.
+
+    The report covers services, nodes and servers, and the queried agent and its host. If no agent
+    responds, it lists the processes that use the agent's default ports. Measurements of agents
+    are printed only if they are unusual; -format=json includes all of them.
+
+    The exit code is 2 if the cluster or this agent has a problem, and otherwise 0, even if health
+    checks of services or nodes fail. It is 1 if the agent could not be queried.
+    """
+    try:
+        report: dict[str, Json] = client.read("/v1/agent/doctor", timeout_s=TIMEOUT_S).value
+    except ApiError as error:
+        # An HTTP error means that an agent is running, so a port conflict is not the cause.
+        port_users = _port_users() if isinstance(error.__cause__, OSError) else ()
+        raise CommandError(
+            "\n".join([f"Error diagnosing the cluster: {error}", *port_users])
+        ) from None
+    show(report, partial(_print, client), as_json=as_json)
+    return 0 if report["Healthy"] else UNHEALTHY_STATUS
+
+
+def _port_users() -> list[str]:
+    """Describe the agent's default ports that are in use, which may be why no agent is running."""
+    # Lazy import: only needed if no agent responds.
+    from svcmesh.config import load_config
+    from svcmesh.diagnostics.ports import port_uses, taken_ports
+
+    return [
+        f"On this host {use}"
+        for use in taken_ports(port_uses(load_config({"dev": True}, ()).ports))
+    ]
+
+
+def _print(client: Client, report: dict[str, Json]) -> None:
+    found, members = report["Problems"], report["Members"]
+    if summary := report.get("Summary"):
+        print_lines([*map(Line, f"{summary}.".splitlines()), Line()])
+    if found:
+        # Older agents send only one string per problem.
+        details = report.get("Details")
+        authors = authors_of(client, details or ())
+        lines = problem_lines(details, authors) if details else (Line(text, "  ") for text in found)
+        print_lines([*lines, Line()])
+    if _is_unusual(report):
+        print_lines([Line(_own_health(report), f"{report['Node']}: "), Line()])
+    if unhealthy := [member for member in members if member["Problems"]]:
+        print_table(_HEADER, [_row(member) for member in unhealthy])
+        print_lines([Line()])
+    if not report.get("HasServers", True):  # Older agents do not send this field.
+        print_lines([Line(NO_SERVERS), Line()])
+    hidden = report.get("HiddenMembers", 0)
+    print_lines([Line(_summary(report.get("ProblemCount", len(found)), members, hidden))])
+
+
+def _is_unusual(report: dict[str, Json]) -> bool:
+    """Return whether the queried agent's own measurements may explain a problem."""
+    return (
+        report["LoopLagMs"] > LOOP_LAG_MS_USUAL
+        or abs(report["ClockDriftMs"]) > CLOCK_DRIFT_MS_USUAL
+        or report["HealthScore"] > 0
+        or any(
+            member["Encryption"] not in (report["Encryption"], "unknown")
+            for member in report["Members"]
+        )
+    )
+
+
+def _own_health(report: dict[str, Json]) -> str:
+    return (
+        f"loop lag {report['LoopLagMs']:.0f} ms at most in the last minute, "
+        f"clock {report['ClockDriftMs']:+.0f} ms from the peers' median, "
+        f"health score {report['HealthScore']}, "
+        f"gossip sent as {_describe_encryption(report['Encryption'])}"
+    )
+
+
+def _summary(count: int, members: list[dict[str, Json]], hidden: int) -> str:
+    unreachable = sum(bool(member["Problems"]) for member in members)
+    others = format_count(len(members), "other agent")
+    parts = (
+        [format_count(count, "problem")] if count else [] if unreachable else ["No problems found"]
+    )
+    if unreachable:
+        parts.append(f"{unreachable} of {others} had connectivity problems")
+    elif members:
+        parts.append(f"{others} responded")
+    if hidden:
+        parts.append(f"{format_count(hidden, 'agent')} hidden by ACLs")
+    elif not members:
+        parts.append("there are no other agents")
+    return ", ".join(parts)
+
+
+def _row(member: dict[str, Json]) -> tuple[str, ...]:
+    return (
+        member["Node"],
+        member["Address"],
+        _duration(member["UdpRttMs"]),
+        _duration(member["TcpRttMs"]),
+        str(member["DatagramBytes"] or "-"),
+        member["Encryption"],
+        "; ".join(member["Problems"]) or "-",
+    )
+
+
+def _duration(rtt_ms: float | None) -> str:
+    return "-" if rtt_ms is None else f"{rtt_ms:.1f} ms"
+
+
+def _describe_encryption(encryption: str) -> str:
+    return encryption if encryption == "plain text" else f"encrypted with key {encryption}"

@@ -1,0 +1,65 @@
+"""`svcmesh join`, `svcmesh leave` and `svcmesh force-leave`."""
+
+import click
+
+from svcmesh.lib.golang.urls import path_segment
+
+from ..client import CLIENT, Client, failing
+from ..errors import ApiError, CommandError, FlagError
+from ..flags import command, flag, reject_empty_arguments
+from ..output import echo
+
+
+@command(arguments="address ...")
+def join(
+    args: tuple[str, ...],
+    client: Client = CLIENT,
+    wan: bool = flag("Join a server in a different datacenter over the WAN."),
+) -> None:
+    """Join the agent to a cluster, given the address of at least one existing member."""
+    reject_empty_arguments(args, "Address")
+    if not args:
+        raise FlagError("At least one address to join must be specified.")
+    query = [("wan", "1")] if wan else []
+    joined = 0
+    for address in args:
+        try:
+            client.send("PUT", f"/v1/agent/join/{path_segment(address)}", query)
+        except ApiError as error:
+            echo(f"Error joining address '{address}': {error}", err=True)
+        else:
+            joined += 1
+    if not joined:
+        raise CommandError("Failed to join any nodes.")
+    echo(f"Successfully joined cluster by contacting {joined} nodes.")
+
+
+@command()
+def leave(args: tuple[str, ...], client: Client = CLIENT) -> None:
+    """Make the agent leave the cluster gracefully and shut down."""
+    if args:
+        echo(click.get_current_context().get_help())
+        raise CommandError(f"Error found unexpected args: [{' '.join(args)}]")
+    with failing("Error leaving"):
+        client.send("PUT", "/v1/agent/leave")
+    echo("Graceful leave complete")
+
+
+@command(arguments="name")
+def force_leave(
+    args: tuple[str, ...],
+    client: Client = CLIENT,
+    prune: bool = flag("Remove the member from the member list entirely."),
+    wan: bool = flag("Remove the member from the WAN pool only."),
+) -> None:
+    """Force a failed member into the "left" state on all agents.
+
+    Agents stop reconnecting to the member, and its services are removed. A member that is still
+    alive refutes this and stays in the cluster.
+    """
+    reject_empty_arguments(args, "Node name")
+    if len(args) != 1:
+        raise FlagError("A single node name must be specified to force leave.")
+    query = [(name, "1") for name, is_set in (("prune", prune), ("wan", wan)) if is_set]
+    with failing("Error force leaving"):
+        client.send("PUT", f"/v1/agent/force-leave/{path_segment(args[0])}", query)

@@ -1,0 +1,87 @@
+"""`svcmesh keyring`: manages the gossip encryption keys of all members."""
+
+from typing import Final
+
+import click
+
+from ..client import CLIENT, Client, Json, failing
+from ..errors import CommandError, FlagError
+from ..flags import command, flag
+from ..output import echo
+
+PATH: Final = "/v1/operator/keyring"
+RELAY_FACTOR_MAX: Final = 5
+_CHANGES: Final = {
+    "install": ("POST", "Installing new gossip encryption key..."),
+    "use": ("PUT", "Changing primary gossip encryption key..."),
+    "remove": ("DELETE", "Removing gossip encryption key..."),
+}
+
+
+@command()
+def keyring(
+    args: tuple[str, ...],
+    client: Client = CLIENT,
+    install: str | None = flag("Install a new key on all members.", "key"),
+    use: str | None = flag("Make an installed key the primary key on all members.", "key"),
+    remove: str | None = flag("Remove a non-primary key from all members.", "key"),
+    list: bool = flag("List the installed keys and how many members have each."),
+    list_primary: bool = flag("List the primary keys and how many members use each."),
+    wan: bool = flag("Act only on the WAN pool, if its keys differ from the LAN keys."),
+    local_only: bool = flag("With -list, query only the local datacenter."),
+    relay_factor: int | None = flag(
+        "Also relay each response through this many other members (0 to 5), for lossy networks."
+    ),
+) -> None:
+    """List or change the gossip encryption keys on all members.
+
+    To rotate the key, -install the new key, -use it once -list shows it on all members, and -remove
+    the old key once -list-primary shows that all members use the new one.
+
+    The exit code is 0 only if every member responded successfully.
+    """
+    changes = {
+        action: key
+        for action, key in (("install", install), ("use", use), ("remove", remove))
+        if key
+    }
+    if len(changes) + list + list_primary != 1:
+        text = "Only a single action is allowed" if changes or list or list_primary else ""
+        raise FlagError(text) if text else CommandError(click.get_current_context().get_help())
+    query = []
+    if relay_factor is not None:
+        if not 0 <= relay_factor <= RELAY_FACTOR_MAX:
+            raise CommandError(
+                "Error parsing relay factor: Relay factor must be in range: "
+                f"[0, {RELAY_FACTOR_MAX}]"
+            )
+        query.append(("relay-factor", str(relay_factor)))
+    if wan:
+        query.append(("wan", "1"))
+    if local_only:
+        if changes:
+            raise CommandError(
+                "Error validating local-only: local-only can only be set for list requests"
+            )
+        query.append(("local-only", "true"))
+    with failing("error"):
+        if not changes:
+            _show(client, query, field="PrimaryKeys" if list_primary else "Keys")
+            return
+        ((action, key),) = changes.items()
+        method, message = _CHANGES[action]
+        echo(f"==> {message}")
+        client.send(method, PATH, query, {"Key": key})
+
+
+def _show(client: Client, query: "list[tuple[str, str]]", *, field: str) -> None:
+    noun = "primary" if field == "PrimaryKeys" else "installed"
+    echo(f"==> Gathering {noun} encryption keys...")
+    rings: Json = client.get(PATH, query)
+    for ring in rings:
+        pool = "WAN" if ring["WAN"] else f"{ring['Datacenter']} (LAN)"
+        echo(f"\n{pool}:")
+        for name, note in sorted((ring.get("Messages") or {}).items()):
+            echo(f"  {name}: {note}")
+        for key, count in sorted((ring.get(field) or {}).items()):
+            echo(f"  {key} [{count}/{ring['NumNodes']}]")

@@ -1,0 +1,229 @@
+"""`svcmesh lock`: runs a child process while holding a lock or semaphore."""
+
+import asyncio
+import os
+import signal
+from asyncio.subprocess import DEVNULL, Process
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+from svcmesh.client.asynchronous import AsyncClient
+from svcmesh.client.errors import ClientError, DeadlineExceededError, LockLostError
+from svcmesh.client.lock_lease import LockConfig
+from svcmesh.client.locks import Lock
+from svcmesh.lib.loop.child_reaper import register_child, unregister_child
+from svcmesh.net.api_connection import ApiConnection
+
+from ..client import ACCESS, Client, get_agent_self
+from ..errors import CommandError
+from ..flags import command, flag, reject_empty_arguments
+from ..output import echo
+from ..subprocesses import (
+    GRACE_S,
+    TERMINATING_SIGNALS,
+    child_command,
+    describe_exit,
+    start_failure,
+)
+
+CHILD_FAILED_STATUS: Final = 2
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class _Job:
+    prefix: str
+    child: Sequence[str]
+    limit: int
+    wait_s: float | None
+    config: LockConfig
+    passes_stdin: bool
+    is_verbose: bool
+
+    def print_verbose(self, text: str) -> None:
+        if self.is_verbose:
+            echo(text)
+
+
+@command(arguments="prefix child...")
+def lock(
+    args: tuple[str, ...],
+    access: ApiConnection = ACCESS,
+    child_exit_code: bool = flag("Exit with code 2 if the child process fails."),
+    monitor_retry: int = flag(
+        "Number of retries, one second apart, if the agent returns an error while the lock is "
+        "being monitored. Retries never extend past the session's TTL.",
+        "int",
+        default="3",
+    ),
+    n: int = flag(
+        "Maximum number of lock holders. A value above 1 uses a semaphore.",
+        "int",
+        default="1",
+    ),
+    name: str | None = flag("Name of the session. Default: based on the command and the prefix."),
+    pass_stdin: bool = flag("Pass standard input to the child process."),
+    shell: bool = flag("Run the command through the shell in SHELL.", default="true"),
+    timeout: float | None = flag(
+        "How long to wait for the lock. Default: no limit.",
+        "duration",
+        names=("timeout", "try"),
+    ),
+    verbose: bool = flag("Print progress messages."),
+) -> int:
+    """Run a command while holding a lock. Other holders of the same prefix must wait.
+
+    If the lock is lost or can no longer be confirmed, the child and its descendants receive
+    SIGTERM, then SIGKILL after five seconds, and the exit code is 1. The lock is treated as lost
+    before another client can acquire it, even if no agent responds.
+    """
+    if len(args) < 2:
+        raise CommandError("Key prefix and child command must be specified")
+    reject_empty_arguments([args[0].strip("/")], "Key prefix")
+    reject_empty_arguments(args[1:2], "Child command")
+    if n <= 0:
+        raise CommandError("Lock holder limit must be positive")
+    prefix, child = args[0].removeprefix("/"), list(args[1:])
+    text = " ".join(child)
+    if monitor_retry < 0:
+        raise CommandError("Number for 'monitor-retry' must be >= 0")
+    if timeout is not None and timeout < 0:
+        raise CommandError("Timeout must be positive")
+    job = _Job(
+        prefix=prefix,
+        child=child_command(child, by_shell=shell),
+        limit=n,
+        wait_s=timeout or None,
+        config=LockConfig(
+            name=name or f"svcmesh lock for '{text}' at '{prefix}'",
+            monitor_retries=monitor_retry,
+            removes_key=True,
+        ),
+        passes_stdin=pass_stdin,
+        is_verbose=verbose,
+    )
+    get_agent_self(Client(access))
+    has_failed = asyncio.run(_run(job, access))
+    return CHILD_FAILED_STATUS if has_failed and child_exit_code else 0
+
+
+async def _run(job: _Job, access: ApiConnection) -> bool:
+    """Acquire the lock, run the child and release the lock. Return True if the child failed.
+
+    Raises:
+        CommandError: The lock could not be acquired, or was lost.
+    """
+    shutdown = asyncio.Event()
+    loop = asyncio.get_running_loop()
+    for number in TERMINATING_SIGNALS:
+        loop.add_signal_handler(number, shutdown.set)
+    # Ignore Ctrl-Z: a suspended process would lose the lock while the child keeps running.
+    loop.add_signal_handler(signal.SIGTSTP, lambda: None)
+    async with AsyncClient(access) as client:
+        key = f"{job.prefix}/.lock"
+        if job.limit == 1:
+            job.print_verbose(f"Setting up lock at path: {key}")
+            held = client.lock(key, config=job.config, wait_s=job.wait_s)
+        else:
+            job.print_verbose(f"Setting up semaphore (limit {job.limit}) at prefix: {job.prefix}")
+            held = client.semaphore(job.prefix, job.limit, config=job.config, wait_s=job.wait_s)
+        await _acquire(job, held, shutdown)
+        error: CommandError | None = None
+        has_failed = False
+        try:
+            has_failed = await _run_child(job, held, shutdown)
+        except CommandError as failure:
+            error = failure
+        was_held = held.is_held
+        with suppress(LockLostError):
+            await held.__aexit__(None, None, None)
+        if error is not None:
+            raise error
+        if not was_held:
+            raise CommandError("Lock lost")
+        job.print_verbose(
+            "Cleanup succeeded" if held.is_removed else "Cleanup aborted, lock in use"
+        )
+        return has_failed
+
+
+async def _acquire(job: _Job, held: Lock, shutdown: asyncio.Event) -> None:
+    job.print_verbose("Attempting lock acquisition")
+    waiting = asyncio.create_task(held.__aenter__())
+    stopping = asyncio.create_task(shutdown.wait())
+    await asyncio.wait([waiting, stopping], return_when=asyncio.FIRST_COMPLETED)
+    stopping.cancel()
+    if not waiting.done():
+        waiting.cancel()
+    try:
+        await waiting
+    except asyncio.CancelledError:
+        raise CommandError("Shutdown triggered during lock acquisition") from None
+    except DeadlineExceededError as error:
+        if error.__cause__ is None:
+            text = "Shutdown triggered or timeout during lock acquisition"
+            raise CommandError(text) from None
+        raise CommandError(f"Lock acquisition failed: {error.__cause__}") from None
+    except ClientError as error:
+        raise CommandError(f"Lock acquisition failed: {error}") from None
+
+
+async def _run_child(job: _Job, held: Lock, shutdown: asyncio.Event) -> bool:
+    """Run the child until it exits, the lock is lost or a shutdown is requested.
+
+    Return True if the child failed or could not be started.
+    """
+    job.print_verbose("Starting handler")
+    shares_terminal = job.passes_stdin and os.isatty(0)
+    try:
+        child = await asyncio.create_subprocess_exec(
+            *job.child,
+            env={**os.environ, "CONSUL_LOCK_HELD": "true"},
+            stdin=None if job.passes_stdin else DEVNULL,
+            # A separate process group lets us signal the child's descendants too. A child that
+            # reads from the terminal must stay in this process's group.
+            start_new_session=not shares_terminal,
+        )
+    except OSError as error:
+        echo(start_failure(job.child, error), err=True)
+        return True
+    target = child.pid if shares_terminal else -child.pid
+    register_child(target)
+    waits = [
+        asyncio.create_task(each) for each in (child.wait(), held.lost.wait(), shutdown.wait())
+    ]
+    try:
+        await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        for task in waits[1:]:
+            task.cancel()
+    if child.returncode is None:
+        reason = "Lock lost" if held.lost.is_set() else "Shutdown triggered"
+        job.print_verbose(f"{reason}, killing child")
+        await _terminate_child(job, child, target)
+    job.print_verbose("Child terminated, releasing lock")
+    await waits[0]
+    unregister_child(target)
+    if child.returncode:
+        echo(f"Error running handler: {describe_exit(child.returncode)}", err=True)
+    return bool(child.returncode)
+
+
+async def _terminate_child(job: _Job, child: Process, target: int) -> None:
+    """Send SIGTERM and then SIGKILL to `target`: the child's PID, or its negated group ID."""
+
+    def send(number: signal.Signals) -> None:
+        with suppress(ProcessLookupError):
+            os.kill(target, number)
+
+    job.print_verbose(f"Terminating child pid {child.pid}")
+    send(signal.SIGTERM)
+    with suppress(TimeoutError):
+        async with asyncio.timeout(GRACE_S):
+            await child.wait()
+    if child.returncode is None:
+        job.print_verbose(f"Child {child.pid} did not exit: killing it")
+    # Send it even if the child has exited, because a descendant may have ignored SIGTERM.
+    send(signal.SIGKILL)
+    await child.wait()

@@ -1,0 +1,124 @@
+"""Migrates a Consul server's host during the store cutover.
+
+The events that coordinate this are defined in `svcmesh/migration/host/events.py`.
+"""
+
+import base64
+import time
+from collections.abc import Iterator
+from typing import Final
+
+from svcmesh.errors import DecodeError
+from svcmesh.migration.host.events import (
+    HOST_EVENT,
+    STORE_EVENT,
+    HostEvent,
+    HostEventType,
+    StoreEvent,
+    StoreEventType,
+    pack,
+    unpack_untrusted,
+)
+from svcmesh.store.state.cutover_component import PAUSED_PHASES, CutoverPhase
+
+from ...errors import ApiError, CommandError
+from ...output import echo
+from .host_context import HostContext
+from .migrate_host import switch_agents, verify_migration
+from .process_control import ConsulProgram, SystemdUnit
+from .rollback_host import roll_back_host
+
+WAIT_S: Final = 60
+"""Timeout of the blocking query for user events."""
+RETRY_S: Final = 0.5
+POLL_S: Final = 0.1
+OUTCOME_S: Final = 120.0
+"""How long to wait for the outcome of a cutover attempt, which normally takes far less."""
+
+
+def migrate_with_cutover(context: HostContext, consul: ConsulProgram) -> bool:
+    """On a Consul server's host, wait for the store cutover and migrate the host during it.
+
+    Return True on success, or False if the host was migrated but a service's address changed or a
+    check is now less healthy.
+
+    Raises:
+        CommandError: The agents could not be switched, the cutover failed and this host was rolled
+            back, its outcome is unknown, or a service or check is missing afterwards.
+    """
+    node = context.config.node_name
+    echo(f"{node} is a Consul server: waiting for `svcmesh migrate store` to migrate it")
+    event = next(received for received in store_events(context) if _handle_event(context, received))
+    before = switch_agents(context, consul)
+    if event.say is StoreEventType.MOVED or _await_cutover_outcome(context, event.attempt):
+        return verify_migration(context, consul, before, can_roll_back=False)
+    roll_back_host(context, consul)
+    first = "" if isinstance(consul, SystemdUnit) else "start the svcmesh agent and "
+    raise CommandError(f"The store cutover failed. To retry, {first}run this again")
+
+
+def _handle_event(context: HostContext, event: StoreEvent) -> bool:
+    """Handle a cutover event. Return True if the local Consul server must now be stopped.
+
+    A `who` event is answered by announcing that this host is waiting.
+    """
+    node = context.config.node_name
+    if event.say is StoreEventType.WHO:
+        _send_event(context, HostEvent(HostEventType.WAITS, node))
+    return event.say is StoreEventType.MOVED or (
+        event.say is StoreEventType.END and event.leader != node
+    )
+
+
+def store_events(context: HostContext) -> Iterator[StoreEvent]:
+    """Yield the cutover events that the Consul agent receives from now on.
+
+    Raises:
+        CommandError: The svcmesh agent is no longer on standby.
+    """
+    seen: set[str] = set()
+    index = 0
+    while True:
+        if not context.is_agent_ready():
+            raise CommandError("The svcmesh agent on this host has exited: see its log")
+        query = [("name", STORE_EVENT), ("index", str(index)), ("wait", f"{WAIT_S}s")]
+        try:
+            response = context.agent.read("/v1/event/list", query, timeout_s=WAIT_S + 10.0)
+        except ApiError:
+            # The Consul server may be restarting.
+            time.sleep(RETRY_S)
+            continue
+        has_baseline, before = index > 0, seen
+        seen, index = {event["ID"] for event in response.value}, response.index
+        for event in response.value if has_baseline else ():
+            if event["ID"] not in before:
+                try:
+                    yield unpack_untrusted(base64.b64decode(event["Payload"] or ""), StoreEvent)
+                except DecodeError as error:
+                    echo(f"cannot decode a {STORE_EVENT} event: {error}", err=True)
+
+
+def _send_event(context: HostContext, event: HostEvent) -> None:
+    try:
+        context.agent.send("PUT", f"/v1/event/fire/{HOST_EVENT}", body=pack(event))
+    except ApiError as error:
+        echo(f"cannot announce that this host is waiting: {error}", err=True)
+
+
+def _await_cutover_outcome(context: HostContext, attempt: int) -> bool:
+    """Wait for the outcome of cutover `attempt`, and return True if it succeeded.
+
+    At first, the svcmesh agent may know only the outcome of an earlier attempt.
+
+    Raises:
+        CommandError: The outcome is still unknown after `OUTCOME_S`.
+    """
+    deadline_at = time.monotonic() + OUTCOME_S
+    while (state := context.cutover_state()).phase in PAUSED_PHASES or state.version <= attempt:
+        if time.monotonic() > deadline_at:
+            raise CommandError(
+                "The outcome of the store cutover is unknown: run `svcmesh migrate status` to see "
+                "what is missing. The Consul server on this host stays stopped until it is known"
+            )
+        time.sleep(POLL_S)
+    return state.phase is CutoverPhase.SVCMESH

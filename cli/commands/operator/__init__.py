@@ -1,0 +1,1 @@
+"""`svcmesh operator` and its subcommands."""

@@ -1,0 +1,213 @@
+"""`svcmesh routing`: manages the policies that decide which instances a service name returns."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from svcmesh.lib.golang.urls import path_segment
+from svcmesh.routing.names import split_name
+
+from ..client import READER, Client, Json, failing
+from ..errors import ApiError, CommandError
+from ..flags import flag, only_argument
+from ..groups import LazyGroup
+from ..output import echo
+from ..tables import FORMAT, print_table, show, table
+
+NONE: Final = "-"
+STEPS: Final = {
+    "targets": "the normal targets serve",
+    "failover": "the targets have too few healthy instances, so a failover serves",
+    "fail-open": "nothing is healthy, so failing instances are returned",
+    "stale": "the last known instances of an unreachable datacenter are returned",
+    "unreachable": "nothing is healthy, and a datacenter is unreachable",
+    "none": "no instance is healthy",
+}
+
+routing: Final = LazyGroup(
+    "routing", purpose="Manage routing policies, which decide which instances a name returns."
+)
+
+
+@routing.subcommand("Create or replace a routing policy", "set", arguments="NAME")
+def set_(
+    args: tuple[str, ...],
+    client: Client = READER,
+    target: tuple[str, ...] = flag(
+        "Send traffic to [TAG.]SERVICE or [TAG.]SERVICE.service.DATACENTER, with a weight from 0 "
+        "to 10000 (default: 1). Can be repeated up to 8 times. Default: NAME itself.",
+        "name[=weight]",
+    ),
+    failover: tuple[str, ...] = flag(
+        "Target to use if the earlier ones have too few healthy instances. Can be repeated up to "
+        "8 times.",
+        "name",
+    ),
+    nearest: int | None = flag(
+        "After the failovers, try NAME in this many of the nearest other datacenters, up to 8.",
+        "number",
+    ),
+    min_healthy: int | None = flag(
+        "How many healthy instances are enough to stay in a zone or not to fail over. Default: 1.",
+        "number",
+    ),
+    prefer: str | None = flag("Return only the instances close to the client.", "node|zone|region"),
+    fail_open: bool = flag("If nothing is healthy, return failing instances instead of NXDOMAIN."),
+    weighted: bool = flag("Return one address, chosen by the instances' own weights."),
+) -> None:
+    """Create or replace the routing policy for NAME, which is [TAG.]SERVICE, and print it.
+
+    The command replaces the whole policy, so give every flag each time. The policy applies to
+    NAME.service.consul, to xDS and to the Python client's picker. See docs/routing.md.
+    """
+    name = only_argument(args, "NAME")
+    body = {
+        "Targets": [_target(text) for text in target],
+        "Failover": failover,
+        "NearestN": nearest,
+        "MinHealthy": min_healthy,
+        "Prefer": prefer,
+        "FailOpen": fail_open,
+        "Weighted": weighted,
+    }
+    with failing("Error writing routing policy"):
+        policy = client.send("PUT", _path(name), body=body)
+    try:
+        policy = client.get(_path(name), [("status", "")])
+        warnings = list(_warnings(client, policy))
+    except ApiError as error:
+        warnings = [f"the policy is saved, but its targets could not be checked: {error}"]
+    _print(policy)
+    for warning in warnings:
+        echo(f"Warning: {warning}", err=True)
+
+
+@routing.subcommand("Show a routing policy", arguments="NAME")
+def read(args: tuple[str, ...], client: Client = READER, as_json: bool = FORMAT) -> None:
+    """Show a routing policy, the step in effect, and each target's healthy instances and share."""
+    with failing("Error reading routing policy"):
+        policy = client.get(_path(only_argument(args, "NAME")), [] if as_json else [("status", "")])
+    show(policy, _print, as_json=as_json)
+
+
+@routing.subcommand("List routing policies")
+def list_(client: Client = READER, as_json: bool = FORMAT) -> None:
+    """List routing policies, each with the step in effect."""
+    with failing("Error listing routing policies"):
+        policies = client.get("/v1/routing", [("status", "")])
+    show(policies, _print_all, as_json=as_json)
+
+
+@routing.subcommand("Delete a routing policy", arguments="NAME")
+def delete(args: tuple[str, ...], client: Client = READER) -> None:
+    """Delete a routing policy, so that NAME returns all of its healthy instances again.
+
+    A missing policy is not an error.
+    """
+    name = only_argument(args, "NAME")
+    is_missing = client.is_missing(_path(name))
+    with failing("Error deleting routing policy"):
+        client.send("DELETE", _path(name))
+    echo(f"Success! Deleted routing policy: {name}")
+    if is_missing:
+        echo(f"Nothing was deleted: no routing policy is named {name}", err=True)
+
+
+def describe_policy(policy: Json) -> Iterator[str]:
+    """Yield the lines that show a policy and, if the response has it, its status."""
+    yield f"Policy:  {policy['Name']}"
+    yield f"Flags:   {_flags(policy) or NONE}"
+    if "Step" not in policy:
+        return
+    yield f"Step:    {policy['Step']} ({STEPS.get(policy['Step'], 'unknown')})"
+    yield ""
+    rows = [
+        (stage["Kind"], target["Name"], _healthy(target), _share(target), _selected(target))
+        for stage in policy["Stages"]
+        for target in stage["Targets"]
+    ]
+    yield table(("Stage", "Target", "Healthy", "Share", "Returned"), rows)
+
+
+def _path(name: str) -> str:
+    return f"/v1/routing/{path_segment(name)}"
+
+
+def _target(text: str) -> dict[str, object]:
+    name, has_weight, weight = text.partition("=")
+    if not has_weight:
+        return {"Name": name}
+    try:
+        return {"Name": name, "Weight": int(weight)}
+    except ValueError:
+        problem = "expected NAME or NAME=WEIGHT, where Weight is a whole number"
+        raise CommandError(f"Invalid -target={text}: {problem}") from None
+
+
+def _warnings(client: Client, policy: Json) -> Iterator[str]:
+    """Yield a warning for each target that is not registered."""
+    names = [*(target["Name"] for target in policy["Targets"]), *policy["Failover"]]
+    targets = {name: split_name(name) for name in names}
+    known: list[str] = []
+    if any(target.datacenter for target in targets.values()):
+        known = [name.lower() for name in client.get("/v1/catalog/datacenters")]
+    for name, target in targets.items():
+        if target.datacenter and target.datacenter not in known:
+            yield f"{name} is not registered: no datacenter is named {target.datacenter}"
+            continue
+        query = [
+            (key, value) for key, value in (("tag", target.tag), ("dc", target.datacenter)) if value
+        ]
+        try:
+            path = f"/v1/catalog/service/{path_segment(target.service)}"
+            if not client.get(path, [*query, ("uncounted", "")]):
+                yield f"{name} is not registered, or your token cannot read it"
+        except ApiError as error:
+            yield f"cannot check whether {name} is registered: {error}"
+
+
+def _print(policy: Json) -> None:
+    echo("\n".join(describe_policy(policy)))
+
+
+def _print_all(policies: Json) -> None:
+    rows = [(policy["Name"], policy["Step"], _flags(policy) or NONE) for policy in policies]
+    print_table(("Name", "Step", "Flags"), rows)
+
+
+def _flags(policy: Json) -> str:
+    """Return the flags of `routing set` that create this policy."""
+    targets = policy["Targets"]
+    is_default = targets == [{"Name": policy["Name"], "Weight": 1}]
+    has_weights = len(targets) > 1 or targets[0]["Weight"] != 1
+    flags = [
+        f"-target={target['Name']}" + (f"={target['Weight']}" if has_weights else "")
+        for target in ([] if is_default else targets)
+    ]
+    flags += [f"-failover={name}" for name in policy["Failover"]]
+    for text, is_set in (
+        (f"-nearest={policy['NearestN']}", policy["NearestN"]),
+        (f"-min-healthy={policy['MinHealthy']}", policy["MinHealthy"] != 1),
+        (f"-prefer={policy['Prefer']}", policy["Prefer"]),
+        ("-fail-open", policy["FailOpen"]),
+        ("-weighted", policy["Weighted"]),
+    ):
+        if is_set:
+            flags.append(text)
+    return " ".join(flags)
+
+
+def _healthy(target: Json) -> str:
+    if target["Unreachable"]:
+        return "unreachable"
+    return "not asked" if target["Healthy"] is None else str(target["Healthy"])
+
+
+def _share(target: Json) -> str:
+    return f"{round(100 * target['Share'], 2):g}%"
+
+
+def _selected(target: Json) -> str:
+    if not target["Selected"]:
+        return NONE
+    where = "on" if target["Scope"].startswith("node") else "in"
+    return str(target["Selected"]) + (f" {where} {target['Scope']}" if target["Scope"] else "")

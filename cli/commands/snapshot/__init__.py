@@ -1,0 +1,1 @@
+"""`svcmesh snapshot` and the snapshot agent."""

@@ -1,0 +1,226 @@
+"""`svcmesh snapshot`: saves, restores and inspects snapshots of the Raft state store."""
+
+import os
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from svcmesh.lib.golang.formats import os_reason
+
+from ...client import READER, Client
+from ...errors import ApiError, CommandError, FlagError
+from ...flags import flag, only_argument
+from ...groups import Lazy, LazyGroup
+from ...output import echo
+from ...tables import FORMAT, print_json
+from ...times import age_s
+
+PATH: Final = "/v1/snapshot"
+UNVERIFIED: Final = ".unverified"
+"""Suffix of a snapshot file until it has been downloaded and verified."""
+
+snapshot: Final = LazyGroup(
+    "snapshot",
+    {"agent": Lazy(".snapshot.agent", "agent", "Save snapshots periodically")},
+    purpose="Save, restore and inspect snapshots of the servers' state.",
+    unsupported={"decode": "use `svcmesh snapshot inspect` to see what a snapshot contains"},
+)
+
+
+@snapshot.subcommand(
+    "Save a snapshot to a file",
+    arguments="FILE",
+    unsupported={"append-filename": "put the details in FILE yourself"},
+)
+def save(args: tuple[str, ...], client: Client = READER) -> None:
+    """Save a point-in-time snapshot of the servers' state, including keys, sessions and ACLs.
+
+    The leader takes the snapshot. With -stale, any server can, even if there is no leader. The
+    snapshot is verified before it replaces an existing file.
+    """
+    index = save_archive(client, only_argument(args, "FILE"))
+    echo(f"Saved and verified snapshot to index {index}")
+
+
+def save_archive(client: Client, name: str) -> int:
+    """Download and verify a snapshot, atomically replace the file `name`, and return the index.
+
+    Raises:
+        CommandError: The snapshot cannot be fetched, verified or written.
+    """
+    unverified = Path(name + UNVERIFIED)
+    try:
+        with open(unverified, "wb", opener=_open_private) as file:
+            index = client.download(PATH, file)
+            os.fsync(file.fileno())
+    except ApiError as error:
+        unverified.unlink(missing_ok=True)
+        raise CommandError(f"Error saving snapshot: {error}") from None
+    except OSError as error:
+        with suppress(OSError):
+            unverified.unlink()
+        text = f"Error writing unverified snapshot file: open {unverified}: {os_reason(error)}"
+        raise CommandError(text) from None
+    # Lazy import: other commands do not need it.
+    from svcmesh.store.forwarding.archive import ArchiveError, verify_archive_untrusted
+
+    try:
+        with unverified.open("rb") as saved:
+            verify_archive_untrusted(saved)
+    except (ArchiveError, OSError) as error:
+        raise CommandError(f"Error verifying snapshot file: {error}") from None
+    try:
+        unverified.replace(name)
+    except OSError as error:
+        text = f'Error renaming "{unverified}" to "{name}": rename {unverified} {name}'
+        raise CommandError(f"{text}: {os_reason(error)}") from None
+    return index
+
+
+@snapshot.subcommand("Restore a snapshot from a file", arguments="FILE")
+def restore(
+    args: tuple[str, ...],
+    client: Client = READER,
+    skip: tuple[str, ...] = flag(
+        "For a Consul snapshot, omit unsupported records of this kind. The restore error lists "
+        "the kinds. Can be repeated.",
+        "kind",
+    ),
+) -> None:
+    """Replace the servers' entire state with a snapshot.
+
+    All servers restore at the same Raft index. Sessions, locks and ACL tokens are restored too.
+    Tokens revoked since the snapshot was saved become valid again, and are listed in the output.
+
+    FILE can also come from `consul snapshot save`. Run `svcmesh snapshot inspect` first to see
+    which of its records svcmesh does not support. The output lists the records that were omitted.
+    """
+    # Lazy import: other commands do not need it.
+    from svcmesh.store.forwarding.archive import is_consul_snapshot_untrusted
+
+    name = only_argument(args, "FILE")
+    try:
+        with Path(name).open("rb") as file:
+            if not Path(name).is_file():
+                # The upload needs the size in advance, and a device may never end.
+                raise CommandError(f"Error opening snapshot file: {name} is not a regular file")
+            is_from_consul = is_consul_snapshot_untrusted(file)
+            if skip and not is_from_consul:
+                raise FlagError("-skip applies only to Consul snapshots, and this is not one")
+            before, join_tokens = _tokens(client), _join_tokens(client)
+            file.seek(0)
+            notes = client.upload(PATH, file, [("skip", kind) for kind in skip])
+    except ApiError as error:
+        raise CommandError(f"Error restoring snapshot: {error}") from None
+    except OSError as error:
+        raise _cannot_open(name, error) from None
+    echo(f"Restored snapshot\n{notes}".rstrip())
+    if before is not None:
+        after = _tokens(client)
+        # The tokens in a Consul snapshot are new to this cluster, not revoked.
+        _show_revived_tokens((after or {}) if is_from_consul else before, after)
+    if join_tokens is not None:
+        for id_, role in (_join_tokens(client) or {}).items():
+            if id_ not in join_tokens:
+                echo(f"Join token {id_} ({role}) had been revoked and is now valid again")
+
+
+def _tokens(client: Client) -> dict[str, str] | None:
+    """Return token descriptions by accessor ID, or None if the tokens cannot be listed."""
+    try:
+        return {token["AccessorID"]: token["Description"] for token in client.get("/v1/acl/tokens")}
+    except ApiError:
+        return None
+
+
+def _join_tokens(client: Client) -> dict[str, str] | None:
+    """Return the roles of the unexpired join tokens by ID, or None if they cannot be listed."""
+    try:
+        return {
+            token["ID"]: token["Role"]
+            for token in client.get("/v1/acl/join-tokens")
+            if token["ExpirationTime"] is None or age_s(token["ExpirationTime"]) < 0
+        }
+    except ApiError:
+        return None
+
+
+def _show_revived_tokens(before: Mapping[str, str], after: Mapping[str, str] | None) -> None:
+    if after is None:
+        echo(
+            "The snapshot's tokens are now in effect, and yours is not among them. Use a "
+            "management token from when it was saved. If you have none, `svcmesh acl bootstrap` "
+            "explains how to create one"
+        )
+        return
+    for accessor in sorted(after.keys() - before.keys()):
+        description = f" ({after[accessor]})" if after[accessor] else ""
+        echo(f"Token {accessor}{description} had been revoked and is now valid again")
+
+
+@snapshot.subcommand(
+    "Show the contents of a snapshot file",
+    arguments="FILE",
+    unsupported=dict.fromkeys(
+        ("kvdetails", "kvdepth", "kvfilter"), "sizes are shown by record type, not by key prefix"
+    ),
+)
+def inspect(args: tuple[str, ...], as_json: bool = FORMAT) -> None:
+    """Verify a snapshot file, and show its metadata and record counts."""
+    from svcmesh.errors import DecodeError
+    from svcmesh.store.forwarding.archive import ArchiveError, count_state, read_archive_untrusted
+
+    name = only_argument(args, "FILE")
+    omitted, notes = list[str](), list[str]()
+    try:
+        with Path(name).open("rb") as file, read_archive_untrusted(file) as archive:
+            meta = archive.meta
+            if meta.is_svcmesh:
+                counts = count_state(archive.state())
+            else:
+                from svcmesh.migration.snapshot.inspection import count_untrusted
+
+                counts, omitted, notes = count_untrusted(archive)
+    except (ArchiveError, DecodeError) as error:
+        raise CommandError(f"Error verifying snapshot: {error}") from None
+    except IsADirectoryError:
+        text = f"failed to decompress snapshot: read {name}: is a directory"
+        raise CommandError(f"Error verifying snapshot: {text}") from None
+    except OSError as error:
+        raise _cannot_open(name, error) from None
+    fields = {
+        "ID": meta.id, "Size": meta.size_bytes, "Index": meta.index, "Term": meta.term,
+        "Version": meta.version,
+    }  # fmt: skip
+    if as_json:
+        stats = [{"Name": kind, "Count": count, "Sum": size} for kind, count, size in counts]
+        print_json({"Meta": fields, "Stats": stats, "TotalSize": sum(size for *_, size in counts)})
+    else:
+        for label, value in fields.items():
+            echo(f"{label:<13}{value}")
+        echo()
+        if counts:
+            _show_counts(counts)
+    if omitted:
+        echo(
+            f"\nNot supported by svcmesh and omitted on restore: {', '.join(omitted)}", err=as_json
+        )
+    for note in notes:
+        echo(f"\n{note[0].upper()}{note[1:]}", err=as_json)
+
+
+def _show_counts(counts: Sequence[tuple[str, int, int]]) -> None:
+    width = max(len(kind) for kind, _, _ in counts) + 2
+    echo(f"{'Type':<{width}}{'Count':>9}{'Bytes':>13}")
+    for kind, count, size_bytes in counts:
+        echo(f"{kind:<{width}}{count:>9}{size_bytes:>13}")
+
+
+def _cannot_open(name: str, error: OSError) -> CommandError:
+    return CommandError(f"Error opening snapshot file: open {name}: {os_reason(error)}")
+
+
+def _open_private(path: str, flags: int) -> int:
+    """Open a file, creating it with mode 0600 because a snapshot contains all KV data."""
+    return os.open(path, flags, 0o600)

@@ -1,0 +1,36 @@
+"""`svcmesh version`."""
+
+from svcmesh import __version__
+from svcmesh.revision import revision
+
+from ..errors import CommandError
+from ..flags import command, flag
+from ..output import echo
+
+
+@command()
+def version(
+    args: tuple[str, ...],
+    format: str | None = flag("Output format.", "pretty|json", default="pretty"),
+) -> None:
+    """Print the svcmesh version and the supported protocol versions."""
+    if format not in (None, "", "pretty", "json"):
+        raise CommandError(f"Unknown format: {format}")
+    if format == "json":
+        import json
+
+        about = {
+            "Version": __version__,
+            "Revision": revision(),
+            "Prerelease": "",
+            "RPC": {"Default": 2, "Min": 2, "Max": 3},
+        }
+        echo(json.dumps(about, indent=3))
+        return
+    echo(f"svcmesh v{__version__}")
+    if revision():
+        echo(f"Revision {revision()}")
+    echo(
+        "Protocol 2 spoken by default, understands 2 to 3 (agent will automatically use protocol "
+        ">2 when speaking to compatible agents)"
+    )

@@ -1,0 +1,246 @@
+"""`svcmesh watch`: prints a query's current result, or runs a handler whenever it changes."""
+
+import os
+import signal
+import subprocess
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from datetime import UTC, datetime
+from types import FrameType
+from typing import Final, NoReturn
+
+from svcmesh.errors import ConfigError
+from svcmesh.lib.golang.formats import duration_string, parse_bool
+from svcmesh.lib.loop.child_reaper import register_child, unregister_child
+from svcmesh.lib.system import has_exited
+from svcmesh.services.definitions.watches import (
+    Parameters,
+    WatchRequest,
+    events_after,
+    watch_request,
+)
+
+from ..client import READER, Client, Json, NotFoundError, UnsupportedError, get_agent_self
+from ..errors import ApiError, CommandError, FlagError
+from ..flags import command, flag, reject_empty_arguments
+from ..output import echo
+from ..subprocesses import (
+    GRACE_S,
+    TERMINATING_SIGNALS,
+    child_command,
+    describe_exit,
+    start_failure,
+)
+from ..tables import compact_json, print_json
+
+RETRY_S: Final = 5.0
+RETRY_S_MAX: Final = 180.0
+"""Maximum retry delay. As in Consul, the delay grows with the square of the failure count."""
+
+POLL_S: Final = 1.0
+
+QUERY_TIMEOUT_S: Final = 660.0
+"""Longer than the longest blocking query: ten minutes plus one sixteenth for jitter."""
+
+Sleep = Callable[[float], None]
+
+
+@command(arguments="[child...]")
+def watch(
+    args: tuple[str, ...],
+    client: Client = READER,
+    type: str | None = flag(
+        "What to watch: services, service, nodes, checks, event, key or keyprefix."
+    ),
+    service: str | None = flag(
+        "Service to watch. Required for type `service`, optional for `checks`."
+    ),
+    tag: tuple[str, ...] = flag("Filter by tag, for type `service`. Can be repeated."),
+    passingonly: str | None = flag(
+        "Include only passing instances, for type `service`.", "true|false"
+    ),
+    state: str | None = flag("Filter by check status, for type `checks`."),
+    name: str | None = flag("Filter by event name, for type `event`."),
+    key: str | None = flag("Key to watch, for type `key`."),
+    prefix: str | None = flag("Key prefix to watch, for type `keyprefix`."),
+    filter: str | None = flag(
+        "Filter the result, for types `checks`, `nodes`, `service` and `services`.", "expression"
+    ),
+    shell: bool = flag("Run the command through the shell in SHELL.", default="true"),
+) -> None:
+    """Watch services, nodes, checks, events or keys, and run a command on every change.
+
+    Without a child command, print the current result as JSON and exit. Otherwise, run the child for
+    each new result. It receives the result as one line of JSON on standard input, and the index in
+    the environment variable CONSUL_INDEX. If the child fails, the watch exits with an error.
+    """
+    reject_empty_arguments(args[:1], "Child command")
+    if not type:
+        raise FlagError("Watch type must be specified")
+    given = {
+        "key": key, "prefix": prefix, "service": service, "tag": tag, "state": state, "name": name,
+        "passingonly": _flag(passingonly), "filter": filter,
+    }  # fmt: skip
+    try:
+        request = watch_request(
+            type, Parameters({k: v for k, v in given.items() if v not in (None, "", ())})
+        )
+    except ConfigError as error:
+        raise CommandError(str(error)) from None
+    get_agent_self(client)
+    child = _Child(args, by_shell=shell) if args else None
+
+    def stop(number: int, frame: FrameType | None) -> NoReturn:
+        if child is not None:
+            child.terminate()
+        # A signal is the normal way to stop a watch, so exit with 0. Do not raise SystemExit:
+        # Python ignores exceptions that are raised while an object is being finalized.
+        os._exit(0)
+
+    for number in TERMINATING_SIGNALS:
+        signal.signal(number, stop)
+    handle = child or _print
+    run_watch(client, request, handle, kind=type, sleep=time.sleep)
+
+
+def run_watch(
+    client: Client,
+    request: WatchRequest,
+    handle: "Callable[[Json, int], bool]",
+    *,
+    kind: str,
+    sleep: Sleep,
+) -> None:
+    """Call `handle` with each new result and its index, until it returns False.
+
+    Failed requests are logged to standard error and retried with backoff.
+    """
+    index, failures = 0, 0
+    last: Json = None
+    is_first = True
+    while True:
+        try:
+            result, new_index = _blocking_query(client, request, index)
+        except UnsupportedError as error:
+            raise CommandError(f"Watch errored: {error}") from None
+        except ApiError as error:
+            failures += 1
+            pause_s = min(RETRY_S * failures**2, RETRY_S_MAX)
+            _log_failure(kind, error, pause_s)
+            sleep(pause_s)
+            # The agent may have restarted, which makes the previous index meaningless.
+            index = 0
+            continue
+        failures = 0
+        if request.is_event:
+            result = events_after(result, index)
+        # A lower index means that the agent restarted, so start over. Event indexes are unordered.
+        is_reset = new_index < index and not request.is_event
+        index, old_index = (0 if is_reset else new_index), index
+        if is_first or (new_index != old_index and result != last):
+            is_first, last = False, result
+            if not handle(result, new_index):
+                return
+        if not index:
+            # Without an index the next query would not block, so poll instead.
+            sleep(POLL_S)
+
+
+def _blocking_query(client: Client, request: WatchRequest, index: int) -> tuple[Json, int]:
+    """Return the result and its index, blocking for a change if `index` is not 0.
+
+    Raises:
+        ApiError: The request failed.
+    """
+    blocking = [("index", str(index))] if index else []
+    try:
+        response = client.read(request.path, [*request.query, *blocking], timeout_s=QUERY_TIMEOUT_S)
+    except NotFoundError as error:
+        if not request.path.startswith("/v1/kv/"):
+            raise
+        # A missing key is a valid result.
+        return None, error.index
+    return request.shape(response.value), response.index
+
+
+class _Child:
+    """Runs a program for each result."""
+
+    def __init__(self, args: Sequence[str], *, by_shell: bool) -> None:
+        self._command = child_command(args, by_shell=by_shell)
+        self._group = 0
+        """Process group ID of the running child, or 0 if none is running."""
+
+    def __call__(self, result: Json, index: int) -> bool:
+        environment = {**os.environ, "CONSUL_INDEX": str(index)}
+        # The child runs before Popen returns, but `terminate` cannot stop it without its group.
+        with _deferring_signals():
+            try:
+                child = subprocess.Popen(  # noqa: S603 -- the user chose the command
+                    self._command, stdin=subprocess.PIPE, env=environment, start_new_session=True
+                )
+            except OSError as error:
+                raise CommandError(start_failure(self._command, error)) from None
+            self._group = child.pid
+        register_child(-child.pid)
+        child.communicate(f"{compact_json(result)}\n".encode())
+        self._group = 0
+        unregister_child(-child.pid)
+        if child.returncode:
+            raise CommandError(f"Error executing handler: {describe_exit(child.returncode)}")
+        return True
+
+    def terminate(self) -> None:
+        """Terminate the running child and its process group. Called from a signal handler."""
+        if not self._group:
+            return
+        ends_at = time.monotonic() + GRACE_S
+        with suppress(OSError):
+            os.killpg(self._group, signal.SIGTERM)
+            while not has_exited(self._group) and time.monotonic() < ends_at:
+                time.sleep(POLL_S / 50)
+        with suppress(OSError):
+            os.killpg(self._group, signal.SIGKILL)
+
+
+@contextmanager
+def _deferring_signals() -> Iterator[None]:
+    """Postpone the handling of terminating signals until the `with` statement ends.
+
+    This swaps the handlers instead of masking the signals, because a child process started in the
+    meantime would inherit the mask.
+    """
+    received: list[int] = []
+    handlers = {
+        number: signal.signal(number, lambda number, _: received.append(number))
+        for number in TERMINATING_SIGNALS
+    }
+    try:
+        yield
+    finally:
+        for number, handler in handlers.items():
+            signal.signal(number, handler)
+        if received:
+            signal.raise_signal(received[0])
+
+
+def _print(result: Json, index: int) -> bool:
+    print_json(result)
+    return False
+
+
+def _flag(passing_only: str | None) -> bool | None:
+    try:
+        return parse_bool(passing_only) if passing_only else None
+    except ValueError as error:
+        raise CommandError(f"Failed to parse passingonly flag: {error}") from None
+
+
+def _log_failure(kind: str, error: ApiError, pause_s: float) -> None:
+    now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%f")[:-3]
+    echo(
+        f'{now}Z [ERROR] watch.watch: Watch errored: type={kind} error="{error}" '
+        f"retry={duration_string(pause_s)}",
+        err=True,
+    )

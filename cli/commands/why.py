@@ -1,0 +1,223 @@
+"""`svcmesh why`: explains the state of a node or service from one agent's history."""
+
+import textwrap
+from collections.abc import Iterator
+from typing import Final
+
+from svcmesh.lib.golang.formats import join_host_port
+from svcmesh.lib.golang.urls import path_segment
+from svcmesh.lib.phrases import join_truncated
+
+from ..client import CLIENT, Client, Json, NotFoundError, failing
+from ..errors import CommandError
+from ..flags import command, flag
+from ..output import echo
+from ..tables import FORMAT, print_json, show
+from ..terminal import Line, print_lines
+from ..times import age, age_s, parse_timestamp, since
+from .preceding import authors_of, last_intention_change
+from .problems import problem_lines
+
+OUTPUT_LINES_MAX: Final = 4
+NODES_SHOWN: Final = 10
+FLAPPING_S: Final = 600.0
+FLAPPING_CHANGES: Final = 4
+"""A check is flapping if its status changed this many times within `FLAPPING_S`."""
+_BODY: Final = " " * 6
+
+
+@command(arguments="NAME")
+def why(
+    args: tuple[str, ...],
+    client: Client = CLIENT,
+    node: bool = flag("Treat NAME as a node."),
+    service: bool = flag("Treat NAME as a service name or instance ID."),
+    as_json: bool = FORMAT,
+    from_: str | None = flag(
+        "Show whether this service is allowed to connect to NAME, and why connections were "
+        "denied. The exit code is 2 if it is not allowed.",
+        "service",
+        names=("from",),
+    ),
+) -> int | None:
+    """Explain a node's status, or why a service instance is included in or excluded from DNS.
+
+    NAME is a service instance ID, a service name or a node name. For a node, the output shows which
+    members suspected it, confirmed or refuted the suspicion and declared it failed, when and why.
+    For a service, it shows each relevant check, when its status changed, which agent observed it,
+    and whether DNS returns the instance.
+    """
+    if len(args) != 1:
+        raise CommandError("Expected one argument: the name of a node, or of a service")
+    if node and service:
+        raise CommandError("Only one of -node or -service may be provided")
+    if from_ and node:
+        raise CommandError("-node may not be provided with -from: intentions apply to services")
+    if from_:
+        return _explain_connection(client, from_, args[0], as_json=as_json)
+    found = (
+        None
+        if node
+        else _fetch_explanation(client, f"service/{path_segment(args[0])}", is_required=service)
+    )
+    if found is not None:
+        lines = list(service_report(found))
+    else:
+        found = _fetch_explanation(client, path_segment(args[0]), is_required=True)
+        lines = node_report(found)
+    show(found, lambda _: echo("\n".join(lines)), as_json=as_json)
+    if not as_json and (problems := found.get("Problems")):
+        print_lines([Line(), *problem_lines(problems, authors_of(client, problems))])
+    return None
+
+
+def _explain_connection(client: Client, source: str, destination: str, *, as_json: bool) -> int:
+    """Print whether `source` may connect to `destination` and why. Return the exit code."""
+    from .intention import PATH, describe_denial
+
+    with failing("Error retrieving the explanation"):
+        query = [("source", source), ("destination", destination)]
+        found = client.get(f"{PATH}/why", query)
+    status = 0 if found["Allowed"] else 2
+    if as_json:
+        print_json(found)
+        return status
+    intention = found["Intention"]
+    reason = f"no intention {'denies' if found['Allowed'] else 'allows'} it"
+    if intention is not None:
+        pair = f"{intention['SourceName']} => {intention['DestinationName']}, {intention['Action']}"
+        reason = f"intention {intention['ID']} ({pair}), {since(intention['UpdatedAt'])}"
+    echo(f"{source} {'may' if found['Allowed'] else 'may not'} call {destination}: {reason}")
+    if change := last_intention_change(client, source, destination):
+        echo(f"  {change}")
+    # Older agents do not send this field.
+    if nodes := found.get("UnreachableNodes"):
+        echo(
+            f"  This may not be in effect on {join_truncated(nodes, NODES_SHOWN)}: a node that "
+            "cannot reach the servers keeps enforcing the intentions that it last received."
+        )
+    for denial in found["Refused"]:
+        echo(f"  {describe_denial(denial)}")
+    return status
+
+
+def _fetch_explanation(client: Client, path: str, *, is_required: bool) -> Json:
+    """Return `/v1/agent/why/PATH`. On a 404, return None unless `is_required` is set."""
+    with failing("Error retrieving the explanation"):
+        try:
+            return client.get(f"/v1/agent/why/{path}")
+        except NotFoundError:
+            if is_required:
+                raise
+    return None
+
+
+def node_report(found: dict[str, Json]) -> list[str]:
+    """Return output lines with a member's status, followed by its failure detection timeline."""
+    where = f" ({found['Address']})" if found["Address"] else ""
+    verb = "has" if found["Status"] in ("failed", "left") else "is"
+    lines = [f"{found['Node']} {verb} {found['Status']}{where}"]
+    if not found["Timeline"]:
+        return [*lines, "  this agent has no record of any suspicion"]
+    return [*lines, *_timeline(found["Timeline"])]
+
+
+def _timeline(steps: list[dict[str, Json]]) -> Iterator[str]:
+    day = ""
+    for step in steps:
+        at = parse_timestamp(step["At"])
+        if f"{at:%Y-%m-%d}" != day:
+            day = f"{at:%Y-%m-%d}"
+            yield f"  {day}"
+        yield f"  {at:%H:%M:%S}.{at.microsecond // 1000:03}  {step['Text']}"
+
+
+def service_report(found: dict[str, Json]) -> Iterator[str]:
+    """Yield lines for each instance: whether DNS returns it, why not, and its other checks."""
+    for number, instance in enumerate(found["Instances"]):
+        if number:
+            yield ""
+        yield _headline(instance)
+        excluding = [check for check in instance["Checks"] if check["Excludes"]]
+        # Older agents do not send this field.
+        if hidden := instance.get("HiddenByACLs"):
+            yield f"  because {hidden}"
+        for position, check in enumerate(excluding):
+            yield f"  {'and' if position or hidden else 'because'} {_describe_check(check, found)}"
+            if check["Kind"] != "member":
+                yield from _output(check)
+                yield from _history(check)
+            elif instance["Member"] is not None:
+                yield from (f"    {line}" for line in _timeline(instance["Member"]["Timeline"]))
+        for check in instance["Checks"]:
+            if not check["Excludes"]:
+                yield f"  {_describe_check(check, found)}"
+                if check["Status"] != "passing":
+                    yield from _output(check)
+                if is_flapping(check):
+                    yield from _history(check)
+        if not instance["Checks"]:
+            yield "  it has no health checks"
+        # Older agents do not send this field.
+        if queries := instance.get("Queries"):
+            more = ", and more" if instance.get("MoreQueries") else ""
+            names = ", ".join(query["Name"] for query in queries)
+            yield f"  prepared queries for it: {names}{more}"
+
+
+def _headline(instance: dict[str, Json]) -> str:
+    where = join_host_port(instance["Address"], instance["Port"])
+    is_named = instance["ServiceID"] != instance["Service"]
+    description = (
+        f"{instance['ServiceID']} ({instance['Service']})" if is_named else instance["Service"]
+    )
+    node = f"{instance['Node']}, which has no agent," if instance["External"] else instance["Node"]
+    verdict = "included in DNS" if instance["Answered"] else "excluded from DNS"
+    return f"{description} on {node} at {where}: {verdict}"
+
+
+def _describe_check(check: dict[str, Json], found: dict[str, Json]) -> str:
+    status = check["Status"]
+    match check["Kind"]:
+        case "member":
+            state = "is alive" if status == "passing" else "has failed"
+            description = f"its node {state}, according to {check['SeenBy']}"
+        case "maintenance":
+            subject = "its node" if check["CheckID"] == "_node_maintenance" else "it"
+            description = f"{subject} is in maintenance"
+        case kind:
+            owner = "a check of its node" if kind == "node" else "its check"
+            named = f" ({check['Name']})" if check["Name"] != check["CheckID"] else ""
+            description = (
+                f"{owner} {check['CheckID']}{named} is {status}, seen by {check['SeenBy']}"
+            )
+    return ", ".join(filter(None, (description, _since(check, found))))
+
+
+def _since(check: dict[str, Json], found: dict[str, Json]) -> str:
+    if check["Since"] is not None:
+        return since(check["Since"])
+    if check["Status"] == "passing":
+        return ""  # it may be new: the history omits checks that pass from the start
+    # The status is older than this agent's history.
+    return f"for at least {age(found['RemembersSince'])}"
+
+
+def _output(check: dict[str, Json]) -> list[str]:
+    text = (check["Output"] or "").strip()
+    lines = [line for line in text.splitlines() if line.strip()][:OUTPUT_LINES_MAX]
+    return textwrap.indent("\n".join(lines), _BODY).splitlines()
+
+
+def is_flapping(check: dict[str, Json]) -> bool:
+    """Return whether a check changed status at least `FLAPPING_CHANGES` times in `FLAPPING_S`."""
+    recent = [step for step in check["History"] if age_s(step["At"]) < FLAPPING_S]
+    return len(recent) >= FLAPPING_CHANGES
+
+
+def _history(check: dict[str, Json]) -> Iterator[str]:
+    """Yield a check's earlier status changes, which reveal flapping."""
+    for entry in check["History"][1:]:
+        at = parse_timestamp(entry["At"])
+        came = f"from {entry['From']} to" if entry["From"] else "first seen"
+        yield f"{_BODY}before: {at:%Y-%m-%d %H:%M:%S} {came} {entry['To'] or 'removed'}"
