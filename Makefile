@@ -67,14 +67,14 @@ interop: $(INSTALLED)  ## Test against real programs. Tests whose programs are u
 	$(PYTEST) -n $(INTEROP_WORKERS) --dist loadfile -m interop
 
 simulations: $(INSTALLED)  ## Simulate pools of up to 5,000 members. Needs over an hour and 8 GB of memory.
-	$(BIN)/python bench/simulations.py
+	$(BIN)/python -m bench.membership.simulations
 
-nightly: $(INSTALLED)  ## Run thousands of seeds and examples. Takes hours; storms.py resumes if interrupted.
+nightly: $(INSTALLED)  ## Run thousands of seeds and examples. Takes hours; the simulations resume if interrupted.
 	$(BIN)/pytest -n 2 --hypothesis-profile=nightly
 	-@$(MAKE) --no-print-directory debian-programs
 	for seed in $$(shuf -i 1-1000000 -n 10); do \
 		SVCMESH_SEED=$$seed SVCMESH_FAULTS=12 $(PYTEST) -m interop tests/interop/test_bad_network.py || exit; done
-	$(BIN)/python bench/storms.py --seeds 10000 --done .nightly-seeds
+	$(BIN)/python -m tests.faults.simulated_faults --seeds 10000 --done .nightly-seeds
 	rm -f .nightly-seeds
 
 lint: $(INSTALLED)

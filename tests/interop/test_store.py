@@ -19,7 +19,8 @@ def test_killing_the_leader_keeps_all_guarantees_and_only_delays_writes(
     program = f"{shlex.quote(sys.executable)} -m svcmesh_cli"
     done = subprocess.run(
         [
-            *(sys.executable, "bench/raft_chaos.py", "--bin", program, "--seconds", "15"),
+            *(sys.executable, "-m", "tests.faults.raft_chaos", "--bin", program),
+            *("--seconds", "15"),
             *("--faults", "kill", "--faults-max", "1", "--leader-share", "1"),
             *("--folder", str(tmp_path)),
         ],

@@ -1,0 +1,1 @@
+"""Long-running fault tests that are programs of their own, for `make nightly` and by hand."""
