@@ -7,7 +7,7 @@ a server for tokens that it lacks. Each entry point (HTTP, DNS, RPC) calls the r
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.acl.reports import DenialReports
@@ -19,6 +19,7 @@ from svcmesh.catalog.readiness import Readiness
 from svcmesh.cluster.lan.servers import Servers
 from svcmesh.cluster.wan.rpc import DatacenterRpc
 from svcmesh.config import AgentConfig
+from svcmesh.config.settings.acl import AclConfig
 from svcmesh.diagnostics.detectors.acl import AclReplicationFailure
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc import RpcMethods, RpcPool
@@ -29,10 +30,25 @@ from svcmesh.store.store import ConsistentStore
 if TYPE_CHECKING:
     from svcmesh.acl.token_replica import TokenReplica
     from svcmesh.agent.acl_replication import AclReplicator
-    from svcmesh.migration.coexistence.coexistence import Coexistence
 
 JOINING_S: Final = 10.0
 """After startup, how long a token lookup that needs a server waits for the agent to join."""
+
+
+class ConsulAcls(Protocol):
+    """The Consul servers that resolve tokens until the store has been moved to svcmesh."""
+
+    @property
+    def uses_consul(self) -> bool: ...
+
+    def listen(self, on_change: Callable[[], None]) -> None:
+        """Call `on_change` whenever `uses_consul` may have changed."""
+
+    def token_source(self, own: TokenSource, config: AclConfig) -> TokenSource:
+        """Return a token source that uses Consul while `uses_consul` is True, and then `own`."""
+
+    async def run_after_cutover(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Wait until `uses_consul` is False, then run `work`."""
 
 
 class AccessControl:
@@ -48,7 +64,7 @@ class AccessControl:
         remote: DatacenterRpc,
         tokens: AgentTokenStore,
         readiness: Readiness,
-        coexistence: "Coexistence | None",
+        coexistence: ConsulAcls | None,
     ) -> None:
         """Create the components. `config` returns the current configuration.
 
@@ -109,7 +125,7 @@ class AccessControl:
             asks_others=lambda: self.is_consul_authoritative,
         )
         if coexistence is not None:
-            coexistence.active_store.listen(self._on_store_change)
+            coexistence.listen(self._on_store_change)
         self.denied = DenialReports(resolver.denials, to_servers, disk, is_lenient=is_lenient)
         self.primary_methods = acl_replication.AclReplicationEndpoint(
             store.access, resolver

@@ -24,7 +24,6 @@ from svcmesh.acl.authorizer import EVERYTHING
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.agent.acl import AccessControl
 from svcmesh.agent.address_change import AddressMonitor
-from svcmesh.agent.api_extensions import convert_consul_snapshot, cutover_routes
 from svcmesh.agent.auto_reload import reload_on_change
 from svcmesh.agent.backups import DeniedBackups
 from svcmesh.agent.components import Components, Counters
@@ -32,6 +31,7 @@ from svcmesh.agent.diagnostics import DiagnosticsCollector, hardening_facts, poo
 from svcmesh.agent.integrations import integrations
 from svcmesh.agent.joining import Joining
 from svcmesh.agent.mesh import create_mesh, mesh_facts, mesh_record_tasks, primary_methods
+from svcmesh.agent.migration import Migration, convert_consul_snapshot
 from svcmesh.agent.notify import is_host_shutting_down, is_managed, notify_service_manager
 from svcmesh.agent.persistent_state import OwnState
 from svcmesh.agent.reload_handlers import ReloadHandlers
@@ -80,7 +80,6 @@ from svcmesh.net.http.messages import Response
 from svcmesh.net.rpc import RpcMethods, RpcPool
 from svcmesh.net.tls.contexts import RpcStatus, TlsMaterial
 from svcmesh.queries.execution import QueryEngine
-from svcmesh.queries.failover import QueryFailover
 from svcmesh.queries.prepared import PreparedQueries
 from svcmesh.queries.remote_methods import QueryMethods
 from svcmesh.routing.router import Router
@@ -96,15 +95,12 @@ from svcmesh.telemetry.metrics import Metrics, MetricsRuntime
 from svcmesh.ui import Page
 
 if TYPE_CHECKING:
-    from svcmesh.agent.cutover import Cutover
     from svcmesh.agent.enrollment.endpoint import Enrollment
-    from svcmesh.api.extensions import Upstream
     from svcmesh.cluster.wan.wan import WanPool
     from svcmesh.diagnostics.doctor import Doctor
     from svcmesh.diagnostics.findings import Findings
     from svcmesh.diagnostics.instances import Explainer
     from svcmesh.diagnostics.preceding.finder import PrecedingChanges
-    from svcmesh.migration.coexistence.coexistence import Coexistence
 
 logger = logging.getLogger("agent")
 
@@ -149,9 +145,9 @@ class Agent:
         self._create_catalog(config)
         self._create_network(config)
         self._create_store(config)
-        self._create_coexistence(config)
+        self._create_migration()
         self._create_acls()
-        self._create_cutover(config)
+        self._create_cutover()
         self._create_mesh(config)
         self._create_enrollment(config)
         self._create_remote_commands(config)
@@ -291,26 +287,13 @@ class Agent:
         # `_create_rpc_server` creates it, once all components have offered their methods.
         add(close=lambda: self._remote_serving.close())
 
-    def _create_coexistence(self, config: AgentConfig) -> None:
+    def _create_migration(self) -> None:
         """Connect to the Consul cluster that this agent is migrating from, if any."""
-        self.coexistence: Coexistence | None = None
-        self.upstream: Upstream | None = None
-        if not (config.consul.is_coexisting or config.consul.datacenters):
-            return
-        # Imported lazily, like all migration code.
-        from svcmesh.agent.coexistence import create_coexistence
-        from svcmesh.migration.coexistence.api_upstream import ConsulUpstream
-
-        self.coexistence = coexistence = create_coexistence(
+        self._migration = Migration(
             lambda: self.config, self._tokens, self._tls, self.lan, self.catalog, self.local.running
         )
-        self.upstream = ConsulUpstream(coexistence, config.consul)
-        self._components.add(
-            start=lambda: coexistence.start(self._set_wan_membership),
-            close=coexistence.close,
-            failures=lambda: coexistence.failures,
-            counters=lambda: {"guest": coexistence.counters()},
-        )
+        self.upstream = self._migration.upstream
+        self._components.add(**self._migration.coexistence(self._set_wan_membership))
 
     def _create_acls(self) -> None:
         self._access = access = AccessControl(
@@ -322,7 +305,7 @@ class Agent:
             self.remote,
             self._tokens,
             self.readiness,
-            self.coexistence,
+            self._migration.consul,
         )
         self.acl_resolver = resolver = access.resolver
         self.denied, self.acl_replication = access.denied, access.replication_status
@@ -334,30 +317,16 @@ class Agent:
             counters=lambda: {} if resolver is None else {"acl": resolver.denial_log.counted},
         )
 
-    def _create_cutover(self, config: AgentConfig) -> None:
-        self.cutover: Cutover | None = None
-        if self.coexistence is None or not config.consul.is_coexisting:
-            return
-        from svcmesh.agent import cutover as cutover_setup
-
-        self.cutover = cutover = cutover_setup.Cutover(
-            lambda: self.config,
-            self.coexistence.active_store,
-            self._data_dir,
-            self._disk,
-            self.lan,
-            self.catalog,
-            self.events,
-            self.store,
-            self._tls,
-            self._read_locally,
+    def _create_cutover(self) -> None:
+        cutover = self._migration.create_cutover(
+            self._data_dir, self._disk, self.events, self.store, self._read_locally
         )
-        self._components.add(start=cutover.start, close=cutover.close, methods=cutover.methods)
+        self._components.add(**cutover)
 
     def _create_mesh(self, config: AgentConfig) -> None:
         store, resolver = self.store, self.acl_resolver
         self.mesh = mesh = create_mesh(
-            config, store, self._access.to_servers, self._disk, self._tls, self.coexistence
+            config, store, self._access.to_servers, self._disk, self._tls, self._migration.consul
         )
         self._components.add(
             tasks=lambda: chain(
@@ -416,14 +385,9 @@ class Agent:
         add, catalog, wan = self._components.add, self.catalog, self.wan
         self.coordinates = NodeCoordinates(self.view, moves=self.lan.moves)
         add(tasks=lambda: [self._refresh_coordinates()], starts_after_join=True)
-        if self.coexistence is None:
-            failover = QueryFailover(self.remote, wan.places, lambda: wan.knows_datacenters)
-        else:
-            from svcmesh.agent.coexistence import create_failover
-
-            failover = create_failover(
-                self.remote, wan.places, self.coexistence, lambda: wan.knows_datacenters
-            )
+        failover = self._migration.query_failover(
+            self.remote, wan.places, lambda: wan.knows_datacenters
+        )
         engine = QueryEngine(self.view, self.coordinates, node_name=config.node_name, rng=Random())
         self.queries = PreparedQueries(
             engine, catalog, self.store.service, failover, self.acl_resolver
@@ -463,11 +427,6 @@ class Agent:
             resolver=self.acl_resolver,
         )
         add(remote_methods=names.methods)
-        external = None
-        if self.coexistence is not None:
-            from svcmesh.migration.coexistence.dns_source import ConsulDnsSource
-
-            external = ConsulDnsSource(self.coexistence)
         # Routing policies need its cache of other datacenters even if DNS is disabled.
         self._names = dns = DnsRuntime(
             config,
@@ -475,7 +434,7 @@ class Agent:
             self.queries,
             self.remote,
             self.acl_resolver,
-            external,
+            self._migration.dns_source(),
             self.lookups.counts.count_dns,
         )
         add(close=dns.close)
@@ -509,7 +468,7 @@ class Agent:
             tls=self._tls,
             store=self.store,
             access=self._access,
-            coexistence=self.coexistence,
+            coexistence=self._migration.consul,
             consistency=self.consistency,
             reloading=lambda: self.reloading.facts,
             hardening=lambda: hardening_facts(self.config, lan, self.local.running.table),
@@ -542,7 +501,7 @@ class Agent:
         add = self._components.add
         page = Page().answer if config.ui_config.enabled else None
         self.convert_snapshot = convert_consul_snapshot
-        cutover = cutover_routes(None if self.cutover is None else self.cutover.calls)
+        cutover = self._migration.routes()
         self._http = http = HttpApi(self, tls=self._tls.https, page=page, extra_routes=[cutover])
         add(
             start=self._start_http,
@@ -552,7 +511,9 @@ class Agent:
             counters=lambda: {"http": http.counters()},
         )
         others = None if self._dns is None else self._dns.others
-        self._integrations = tuple(integrations(self, others, self._tls.grpc, self.coexistence))
+        self._integrations = tuple(
+            integrations(self, others, self._tls.grpc, self._migration.xds_catalog)
+        )
         for one in self._integrations:
             add(start=one.start, close=one.close, failures=partial(attrgetter("failures"), one))
         metrics = MetricsRuntime(self.metrics)
@@ -613,7 +574,7 @@ class Agent:
 
     def _create_auto_encrypt(self) -> RpcMethods:
         """Create this agent's side of `auto_encrypt`, if any. Return the enrollment methods."""
-        config, coexistence = self.config, self.coexistence
+        config = self.config
         if not (config.tls.requests_certificate or config.tls.issues_certificates):
             return {}
         from svcmesh.agent.auto_encrypt import CertificateIssuer, CertificateRenewer
@@ -624,7 +585,7 @@ class Agent:
                 self._servers.addresses,
                 lambda: self._tokens.agent,
                 node_name=config.node_name,
-                is_enabled=lambda: coexistence is None or coexistence.active_store.is_svcmesh,
+                is_enabled=lambda: not self._migration.is_consul_authoritative,
                 rng=Random(),
             )
             self._components.add(tasks=lambda: [renewer.run()], failures=lambda: renewer.failures)

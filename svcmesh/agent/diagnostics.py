@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 from msgspec.structs import replace
 
@@ -44,7 +44,7 @@ from svcmesh.diagnostics.detectors.host import (
 )
 from svcmesh.diagnostics.detectors.mesh import MeshFacts
 from svcmesh.diagnostics.detectors.pool import DuplicateName, JoinFacts, PoolFacts
-from svcmesh.diagnostics.detectors.store import StoreFacts
+from svcmesh.diagnostics.detectors.store import ConsulOutage, StoreFacts
 from svcmesh.diagnostics.member_summary import (
     AUTHORITY_TAG,
     CERTIFICATE_TAG,
@@ -69,7 +69,6 @@ from svcmesh.store.store import ConsistentStore
 if TYPE_CHECKING:
     from svcmesh.cluster.wan.wan import WanPool
     from svcmesh.diagnostics.findings import Facts
-    from svcmesh.migration.coexistence.coexistence import Coexistence
 
 logger = logging.getLogger("agent")
 
@@ -89,7 +88,20 @@ DISK_S_MAX: Final = 5.0
 """A disk that takes longer than this to write a few bytes is considered stalled."""
 
 
-async def store_facts(store: ConsistentStore, coexistence: "Coexistence | None") -> StoreFacts:
+class ConsulStore(Protocol):
+    """The state of the Consul servers, on an agent that is migrating from them."""
+
+    @property
+    def uses_consul(self) -> bool: ...
+
+    @property
+    def is_stranded(self) -> bool:
+        """Whether a cutover may be in progress, but the svcmesh servers do not report its state."""
+
+    async def consul_outage(self) -> ConsulOutage | None: ...
+
+
+async def store_facts(store: ConsistentStore, coexistence: ConsulStore | None) -> StoreFacts:
     """Collect the state of the Raft cluster by querying all servers and the leader."""
     found = StoreFacts(store.known_servers())
     if coexistence is not None:
@@ -188,7 +200,7 @@ class DiagnosticsCollector:
     tls: TlsMaterial
     store: ConsistentStore
     access: AccessControl
-    coexistence: "Coexistence | None"
+    coexistence: ConsulStore | None
     consistency: CatalogConsistency
     reloading: Callable[[], ConfigFacts]
     hardening: Callable[[], HardeningFacts]

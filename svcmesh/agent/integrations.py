@@ -5,7 +5,7 @@ Each is a separate package that is imported only if it is enabled.
 
 import socket
 import ssl
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Protocol
 
 from svcmesh.api.components import AgentComponents
@@ -14,7 +14,7 @@ from svcmesh.net.http.limits import ConnectionLimiter
 
 if TYPE_CHECKING:
     from svcmesh.dns.remote import RemoteNames
-    from svcmesh.migration.coexistence.coexistence import Coexistence
+    from svcmesh.integrations.xds.instances import ExternalCatalog
 
 
 class Integration(Protocol):
@@ -42,12 +42,12 @@ def integrations(
     agent: AgentComponents,
     remote_names: "RemoteNames | None",
     tls: ssl.SSLContext | None,
-    coexistence: "Coexistence | None",
+    consul_catalog: Callable[[], "ExternalCatalog | None"],
 ) -> Iterator[Integration]:
     """Yield the integrations that the agent's configuration enables.
 
     `remote_names` resolves services in other datacenters, and is None if DNS is disabled. `tls` is
-    the TLS context for xDS clients.
+    the TLS context for xDS clients. `consul_catalog` returns Consul's catalog during a migration.
     """
     config, resolver, readiness = agent.config, agent.acl_resolver, agent.readiness
 
@@ -62,12 +62,7 @@ def integrations(
         from svcmesh.integrations.xds.proxies import Proxies
         from svcmesh.integrations.xds.server import XdsServer
 
-        external = None
-        if coexistence is not None:
-            from svcmesh.migration.coexistence.xds_catalog import ConsulXdsCatalog
-
-            external = ConsulXdsCatalog(coexistence.reads)
-        view = agent.view
+        view, external = agent.view, consul_catalog()
         instances = Instances(
             config, view, resolver, readiness, agent.queries, remote_names, external, agent.router
         )

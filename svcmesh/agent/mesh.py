@@ -1,9 +1,9 @@
 """Creates an agent's service mesh components from its configuration."""
 
 import time
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from svcmesh.acl.resolver import AclResolver
 from svcmesh.acl.server_sync import ServerSync
@@ -12,20 +12,25 @@ from svcmesh.config import AgentConfig
 from svcmesh.diagnostics.detectors.mesh import OVERDUE_S, MeshFacts
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.mesh.bootstrap_entries import write_missing
-from svcmesh.mesh.mesh import Mesh
+from svcmesh.mesh.mesh import HostCluster, Mesh
 from svcmesh.mesh.records import CertificateAuthority
 from svcmesh.mesh.serving import MeshStore
 from svcmesh.mesh.state import wait_for
-from svcmesh.net.rpc import RpcMethods
+from svcmesh.net.rpc import OutgoingTlsPolicy, RpcMethods
 from svcmesh.net.tls.contexts import TlsMaterial
 from svcmesh.store.forwarding.local_waits import restart_on_restore
 from svcmesh.store.store import ConsistentStore
 
-if TYPE_CHECKING:
-    from svcmesh.migration.coexistence.coexistence import Coexistence
-
 CA_WAIT_S: Final = 60.0
 """Timeout of each blocking wait for the CA to exist."""
+
+
+class ConsulMesh(Protocol):
+    """The Consul cluster whose CA and intentions an agent uses in coexistence mode."""
+
+    def mesh(
+        self, disk: GroupCommitter, rules: Callable[[], OutgoingTlsPolicy], domains: Iterable[str]
+    ) -> HostCluster: ...
 
 
 def create_mesh(
@@ -34,7 +39,7 @@ def create_mesh(
     servers: ServerSync,
     disk: GroupCommitter,
     tls: TlsMaterial,
-    coexistence: "Coexistence | None",
+    coexistence: ConsulMesh | None,
 ) -> Mesh:
     names = (domain.strip(".") for domain in (config.domain, config.alt_domain))
     domains = [*dict.fromkeys(filter(None, names))]

@@ -139,6 +139,10 @@ class Coexistence:
         self._tokens = ConsulTokens(own, self._local_servers, self.active_store, config, companions)
         return self._tokens
 
+    def listen(self, on_change: Callable[[], None]) -> None:
+        """Call `on_change` whenever the authoritative store changes."""
+        self.active_store.listen(on_change)
+
     async def run_after_cutover(self, work: Callable[[], Awaitable[None]]) -> None:
         """Wait until svcmesh's store is authoritative, then run `work`."""
         while self.uses_consul:

@@ -9,7 +9,7 @@ from typing import Any
 import aiohttp
 from yarl import URL
 
-from svcmesh.agent.api_extensions import cutover_routes
+from svcmesh.agent.migration import cutover_routes
 from svcmesh.api import HttpApi
 from svcmesh.api.common.endpoints import Endpoint
 from svcmesh.net.http.listeners import TcpAddress

@@ -23,8 +23,8 @@ from svcmesh.acl.reports import DenialReports
 from svcmesh.acl.resolver import AclResolver
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.acl.server_sync import ServerSync
-from svcmesh.agent.api_extensions import convert_consul_snapshot
 from svcmesh.agent.diagnostics import store_facts
+from svcmesh.agent.migration import convert_consul_snapshot
 from svcmesh.api.components import AclReplicationStatus
 from svcmesh.api.extensions import Upstream
 from svcmesh.catalog.readiness import Readiness

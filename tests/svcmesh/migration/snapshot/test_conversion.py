@@ -15,7 +15,7 @@ from cryptography import x509
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.records import AuthMethod, BindingRule, Policy, TemplatedPolicy, Token
-from svcmesh.agent.api_extensions import convert_consul_snapshot
+from svcmesh.agent.migration import convert_consul_snapshot
 from svcmesh.catalog.records import CheckRecord, NodeRecord, QueryRecord, ServiceRecord
 from svcmesh.mesh.certificates import make_key, public_key, sign_leaf
 from svcmesh.migration.snapshot.conversion import convert_untrusted

@@ -10,10 +10,10 @@ from unittest.mock import AsyncMock, MagicMock
 import msgspec
 import pytest
 
-from svcmesh.agent.cutover import Cutover
 from svcmesh.cluster.lan.tags import CUT_OFF_TAG
 from svcmesh.config import load_config
 from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.migration.cutover.participant import Cutover
 from svcmesh.migration.cutover.survey import QUERY, AgentReport
 from svcmesh.net.tls.certificate import Certificate
 from tests.patience import until
