@@ -1,123 +1,39 @@
-"""The `Agent`, which creates all components, starts them and stops them.
+"""The `Agent`, which starts its components, leaves the cluster and stops.
 
-This is the only module that knows all of them. To add one, create it in the `_create_...` method
-for its area, and pass what it offers to `Components.add` there. The banner, signal handling and
-exit code are in `process.py`.
+`wiring.py` creates the components. The banner, signal handling and exit code are in `process.py`.
 """
 
 import asyncio
 import logging
-import time
-from collections.abc import Coroutine, Iterator, Mapping
 from contextlib import AsyncExitStack
-from functools import cached_property, partial
-from itertools import chain
-from operator import attrgetter
-from random import Random
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
-from msgspec.structs import replace
-
-from svcmesh import __version__
-from svcmesh.acl.agent_tokens import AgentTokenStore
-from svcmesh.acl.authorizer import EVERYTHING
-from svcmesh.acl.result_filter import ResultFilter
-from svcmesh.agent.acl import AccessControl
 from svcmesh.agent.address_change import AddressMonitor
-from svcmesh.agent.auto_reload import reload_on_change
-from svcmesh.agent.backups import DeniedBackups
-from svcmesh.agent.components import Components, Counters
-from svcmesh.agent.diagnostics import DiagnosticsCollector, hardening_facts, pool_facts
-from svcmesh.agent.integrations import integrations
-from svcmesh.agent.joining import Joining
-from svcmesh.agent.mesh import create_mesh, mesh_facts, mesh_record_tasks, primary_methods
-from svcmesh.agent.migration import Migration, convert_consul_snapshot
-from svcmesh.agent.notify import is_host_shutting_down, is_managed, notify_service_manager
-from svcmesh.agent.persistent_state import OwnState
-from svcmesh.agent.reload_handlers import ReloadHandlers
-from svcmesh.agent.reloading import CurrentConfig, Reloading
-from svcmesh.agent.rpc import AgentRpc
-from svcmesh.agent.server_certificate import ServerCertificate
+from svcmesh.agent.notify import is_host_shutting_down, is_managed
 from svcmesh.agent.settings import (
-    local_node,
-    local_settings,
-    node_record,
     restart_wait_s,
-    server_record,
-    server_settings,
 )
-from svcmesh.agent.watches import Watches
-from svcmesh.api import HttpApi
-from svcmesh.catalog import confirmation
-from svcmesh.catalog.catalog import Catalog
-from svcmesh.catalog.policy_file import PolicyFile
-from svcmesh.catalog.view.coordinates import SNAPSHOT_INTERVAL_S, NodeCoordinates
-from svcmesh.cluster.lan.events import UserEvents
-from svcmesh.cluster.lan.lan import LanPool, gossip_config
-from svcmesh.cluster.lan.servers import FailedServers, Servers
-from svcmesh.cluster.lan.tags import CUT_OFF_TAG
-from svcmesh.cluster.remote_commands.delivery import Delivery
-from svcmesh.cluster.remote_commands.executor import CommandExecutor
-from svcmesh.cluster.remote_commands.poller import CommandPoller
-from svcmesh.cluster.wan.health import DcHealthTable
-from svcmesh.cluster.wan.rpc import DatacenterRpc
-from svcmesh.cluster.wan.serving import RemoteServing
-from svcmesh.cluster.wan.wan_client import WanDisabled, WanViaServers
+from svcmesh.agent.wiring import Wiring
 from svcmesh.config import AgentConfig
-from svcmesh.config.net_settings import http_listeners, tls_settings
-from svcmesh.config.reloading import reload_config
-from svcmesh.diagnostics.consistency import CatalogConsistency
-from svcmesh.diagnostics.history.recorder import HistoryRecorder
-from svcmesh.diagnostics.lookups.stats import LookupStats
-from svcmesh.dns.remote_methods import RemoteDnsEndpoint
-from svcmesh.dns.server import DnsRuntime
 from svcmesh.errors import JoinError
 from svcmesh.lib.disk.data_dir import DataDir
-from svcmesh.lib.disk.group_commit import GroupCommitter
-from svcmesh.lib.loop.ticks import next_tick
-from svcmesh.net.http.listeners import TcpAddress
-from svcmesh.net.http.messages import Response
-from svcmesh.net.rpc import RpcMethods, RpcPool
-from svcmesh.net.tls.contexts import RpcStatus, TlsMaterial
-from svcmesh.queries.execution import QueryEngine
-from svcmesh.queries.prepared import PreparedQueries
-from svcmesh.queries.remote_methods import QueryMethods
-from svcmesh.routing.router import Router
-from svcmesh.services.local import LocalState
-from svcmesh.services.persistence import load_persisted
-from svcmesh.store.forwarding.rate import CallRate
-from svcmesh.store.server_connectivity import ConnectivityMonitor
-from svcmesh.store.store import ConsistentStore
-from svcmesh.telemetry.initial_series import declare_initial_series
-from svcmesh.telemetry.log_streams import LogStreams
-from svcmesh.telemetry.logs import log_failures
-from svcmesh.telemetry.metrics import Metrics, MetricsRuntime
-from svcmesh.ui import Page
 
 if TYPE_CHECKING:
-    from svcmesh.agent.enrollment.endpoint import Enrollment
-    from svcmesh.cluster.wan.wan import WanPool
-    from svcmesh.diagnostics.doctor import Doctor
-    from svcmesh.diagnostics.findings import Findings
-    from svcmesh.diagnostics.instances import Explainer
-    from svcmesh.diagnostics.preceding.finder import PrecedingChanges
+    pass
+
 
 logger = logging.getLogger("agent")
 
 DRAIN_S: Final = 1.0
 """How long shutdown waits for in-flight RPCs from other agents."""
-OPTIONAL_SUBSYSTEMS: Final = ("acl", "client", "dns", "gossip_wan", "guest")
-"""The sections of `svcmesh info` that are shown even if their component is disabled."""
 
 
 class Agent:
-    """A running agent and the components that the HTTP API uses.
+    """The lifecycle of a running agent.
 
     `start` binds all listeners and returns once the agent is serving. `stopped` is set when the
     agent should shut down, for example after `/v1/agent/leave` or when joining fails.
     """
-
-    version = __version__
 
     def __init__(self, config: AgentConfig, data_dir: DataDir) -> None:
         """Create all components and load the state of earlier runs. Blocks on disk I/O.
@@ -132,476 +48,13 @@ class Agent:
         self.should_restart = False
         """Whether the agent stopped in order to be restarted."""
         self._leaving: asyncio.Task[None] | None = None
-        self._current, self._data_dir = CurrentConfig(config), data_dir
-        self.metrics = Metrics(self.counters, now_utc=time.time())
-        declare_initial_series(self.metrics, is_server=config.server)
-        self._certificate = ServerCertificate(config)
-        self._tls = TlsMaterial(tls_settings(config))
-        self._disk = GroupCommitter(data_dir)
-        self._tokens = AgentTokenStore(config.acl, self._disk)
-        self._components = Components()
+        self._data_dir = data_dir
+        self.parts = Wiring(config, data_dir, self)
 
-        # Each step uses the components of the steps before it.
-        self._create_catalog(config)
-        self._create_network(config)
-        self._create_store(config)
-        self._create_migration()
-        self._create_acls()
-        self._create_cutover()
-        self._create_mesh(config)
-        self._create_enrollment(config)
-        self._create_remote_commands(config)
-        self._create_queries(config)
-        self._create_lookup_stats(config)
-        self._create_dns(config)
-        self._create_diagnostics(config)
-        self._create_apis(config)
-        self._create_reloading(config)
-        self._create_rpc_server()
-
-    # -- creating the components -------------------------------------------------------------
-
-    def _create_catalog(self, config: AgentConfig) -> None:
-        """Create the node's identity, the LAN pool, the catalog, and local services and checks."""
-        add, disk = self._components.add, self._disk
-        self._own = own = OwnState(config, disk)
-        self.node_id = own.node_id
-        add(failures=self._data_losses)
-        add(
-            start=lambda: own.start(lambda: self.view.index),
-            starts_after_join=True,
-            close=own.close,
-        )
-        self.lan = lan = LanPool(config, disk, own.node_id, own.lan)
-        self.catalog = catalog = Catalog(
-            local_node(config, own), send=lan.pool.send_payload, raise_epoch=own.raise_epoch
-        )
-        self.view, self.readiness = catalog.view, catalog.readiness
-        add(
-            start=catalog.start,
-            close=catalog.close,
-            counters=lambda: {"catalog": catalog.replica.metrics},
-        )
-        if not config.server:
-            policies = PolicyFile(disk, catalog, has_server=lambda: bool(self._servers.alive()))
-            add(
-                start=policies.start,
-                tasks=lambda: [policies.await_current(), policies.keep_saved()],
-                close=policies.save,
-            )
-        self.local = local = LocalState(
-            disk, catalog, local_settings(config), rng=Random(), agent_tls=self._tls.for_checks
-        )
-        # Publish before gossip starts: loading thousands of definitions would delay probe acks.
-        add(start=self._publish, close=local.close, failures=lambda: local.running.failures)
-        self._created_on_demand = AsyncExitStack()
-        add(close=self._created_on_demand.aclose)
-        self.events = UserEvents(
-            node=config.node_name, services=local.running.service_records, send=lan.send_user_event
-        )
-        add(
-            start=self._start_gossip,
-            close=lan.close,
-            counters=lambda: {"gossip": lan.pool.gossip.counters},
-        )
-
-    def _create_network(self, config: AgentConfig) -> None:
-        """Create the RPC client, the WAN pool, the join logic and the list of servers."""
-        add, lan = self._components.add, self.lan
-        self._calls = calls = AgentRpc(
-            self._current, self._tls, lan.pool, known_servers=lambda: self.store.known_servers()
-        )
-        add(close=calls.pool.close)
-        self.wan = wan = _wan(config, self._disk, self._own, lan, self.catalog, calls.pool)
-        add(methods=wan.methods)
-        self._wan_pool = pool = None if isinstance(wan, WanDisabled | WanViaServers) else wan
-        if pool is not None:
-            # In coexistence mode, `_set_wan_membership` starts it.
-            start = None if config.consul.is_coexisting else pool.start
-            add(start=start, close=pool.close, counters=lambda: {"gossip_wan": pool.counters()})
-            add(failures=pool.failures)
-        # The RPC server is created last, but must close after the store, so that blocked callers
-        # get a response.
-        add(
-            start=self._start_rpc_server,
-            close=lambda: calls.server.close(),
-            counters=lambda: {"rpc": calls.pool.counters + calls.server.counters},
-        )
-        self._joining = Joining(config, lan, pool, give_up=self._stop)
-        addresses = AddressMonitor(lambda: self.config)
-        add(
-            tasks=lambda: [
-                notify_service_manager(self._is_ready),
-                self._restart_on_address_change(addresses),
-            ],
-            failures=addresses.failures,
-            starts_after_join=True,
-        )
-        self._servers = Servers(
-            lambda: lan.servers,
-            lan.members,
-            is_server=config.server,
-            selection=self._own.selected_cluster,
-        )
-        failed = FailedServers(self._servers, calls.pool)
-        lan.listen(failed.note_members)
-        add(close=failed.close)
-
-    def _create_store(self, config: AgentConfig) -> None:
-        """Create the Raft state store, and forwarding to servers and to other datacenters."""
-        add, catalog, servers, calls = (
-            self._components.add,
-            self.catalog,
-            self._servers,
-            self._calls.pool,
-        )
-        settings = server_settings(config, self._joining, self.metrics.sample)
-        rate = None
-        if not config.server:
-            rate = CallRate(lambda: self.config.limits, now=time.monotonic())
-            add(counters=lambda: {"client": self.store.forwarder.counters})
-        self.store = store = ConsistentStore(self.node_id, catalog, servers, calls, settings, rate)
-        add(
-            start=store.start,
-            close=store.close,
-            methods=store.methods,
-            counters=lambda: {"raft": store.counters()},
-        )
-        writes = confirmation.WriteConfirmation(
-            catalog,
-            calls,
-            lambda: (
-                (one.name, one.address) for one in servers.alive() if one.name != config.node_name
-            ),
-        )
-        catalog.wait_for_servers = writes.wait
-        add(close=writes.close, methods=writes.methods)
-        self.remote = remote = DatacenterRpc(
-            calls,
-            datacenter=config.datacenter,
-            node_name=config.node_name,
-            own_servers=servers.addresses,
-            topology=self.wan if config.server else None,
-        )
-        add(tasks=lambda: [remote.run()], counters=lambda: {"wan_calls": remote.counters})
-        # `_create_rpc_server` creates it, once all components have offered their methods.
-        add(close=lambda: self._remote_serving.close())
-
-    def _create_migration(self) -> None:
-        """Connect to the Consul cluster that this agent is migrating from, if any."""
-        self._migration = Migration(
-            lambda: self.config, self._tokens, self._tls, self.lan, self.catalog, self.local.running
-        )
-        self.upstream = self._migration.upstream
-        self._components.add(**self._migration.coexistence(self._set_wan_membership))
-
-    def _create_acls(self) -> None:
-        self._access = access = AccessControl(
-            lambda: self.config,
-            self._disk,
-            self.store,
-            self._servers,
-            self._calls.pool,
-            self.remote,
-            self._tokens,
-            self.readiness,
-            self._migration.consul,
-        )
-        self.acl_resolver = resolver = access.resolver
-        self.denied, self.acl_replication = access.denied, access.replication_status
-        self._components.add(
-            start=self._log_acl_problems,
-            tasks=access.work,
-            methods=access.methods,
-            remote_methods=access.primary_methods,
-            counters=lambda: {} if resolver is None else {"acl": resolver.denial_log.counted},
-        )
-
-    def _create_cutover(self) -> None:
-        cutover = self._migration.create_cutover(
-            self._data_dir, self._disk, self.events, self.store, self._read_locally
-        )
-        self._components.add(**cutover)
-
-    def _create_mesh(self, config: AgentConfig) -> None:
-        store, resolver = self.store, self.acl_resolver
-        self.mesh = mesh = create_mesh(
-            config, store, self._access.to_servers, self._disk, self._tls, self._migration.consul
-        )
-        self._components.add(
-            tasks=lambda: chain(
-                mesh.work(), mesh_record_tasks(config, store, self.remote, resolver)
-            ),
-            methods=mesh.methods,
-            remote_methods=primary_methods(store, mesh, resolver),
-        )
-
-    def _create_enrollment(self, config: AgentConfig) -> None:
-        """On a server, create what admits hosts that have a join token."""
-        self.enrollment: Enrollment | None = None
-        if not (config.server and (config.acl.enabled or config.tls.issues_certificates)):
-            return
-        # Imported lazily: only these servers need it.
-        from svcmesh.agent.enrollment import endpoint
-
-        self.enrollment = endpoint.Enrollment(
-            lambda: self.config,
-            self._certificate,
-            self.store,
-            self.view,
-            self.lan.pool,
-            None if self._wan_pool is None else self._wan_pool.pool,
-            self._tokens,
-        )
-        cleanup = self.enrollment.cleanup
-        self._components.add(tasks=lambda: [cleanup.run()], methods=cleanup.methods)
-
-    def _create_remote_commands(self, config: AgentConfig) -> None:
-        """Create the sender and receiver of maintenance and deregistration commands."""
-        name, calls, servers = config.node_name, self._calls.pool, self._servers
-        executor = CommandExecutor(self.local, self.acl_resolver, node_name=name)
-        self.remote_commands = Delivery(
-            executor,
-            calls,
-            servers.alive,
-            self.acl_resolver,
-            node_name=name,
-            is_server=config.server,
-        )
-        self._components.add(methods=self.remote_commands.methods)
-        if not config.server:
-            poller = CommandPoller(
-                executor,
-                calls,
-                servers.addresses,
-                self._access.act_as_agent,
-                Random(),
-                node_name=name,
-            )
-            self._components.add(tasks=lambda: [poller.run()])
-
-    def _create_queries(self, config: AgentConfig) -> None:
-        """Create the network coordinates and the prepared queries."""
-        add, catalog, wan = self._components.add, self.catalog, self.wan
-        self.coordinates = NodeCoordinates(self.view, moves=self.lan.moves)
-        add(tasks=lambda: [self._refresh_coordinates()], starts_after_join=True)
-        failover = self._migration.query_failover(
-            self.remote, wan.places, lambda: wan.knows_datacenters
-        )
-        engine = QueryEngine(self.view, self.coordinates, node_name=config.node_name, rng=Random())
-        self.queries = PreparedQueries(
-            engine, catalog, self.store.service, failover, self.acl_resolver
-        )
-        offered = QueryMethods(
-            self.queries, lambda: catalog.is_ready, lambda: catalog.readiness.is_partial
-        )
-        add(tasks=self._query_maintenance, close=failover.close, remote_methods=offered.methods)
-
-    def _create_lookup_stats(self, config: AgentConfig) -> None:
-        self.lookups = lookups = LookupStats(
-            lambda: self.config,
-            self.queries.engine,
-            self.readiness,
-            self._disk,
-            self._calls.pool,
-            servers=lambda: [
-                one.address
-                for one in self._servers.alive()
-                if one.accepts_lookups and one.name != config.node_name
-            ],
-            act_as_agent=self._access.act_as_agent,
-            is_paused=lambda: self._access.is_consul_authoritative,
-            rng=Random(),
-        )
-        self._components.add(
-            tasks=lambda: [lookups.run()], close=lookups.close, methods=lookups.methods
-        )
-
-    def _create_dns(self, config: AgentConfig) -> None:
-        add, catalog = self._components.add, self.catalog
-        names = RemoteDnsEndpoint(
-            self.view,
-            is_ready=lambda: catalog.is_ready,
-            is_partial=lambda: catalog.readiness.is_partial,
-            rng=Random(),
-            resolver=self.acl_resolver,
-        )
-        add(remote_methods=names.methods)
-        # Routing policies need its cache of other datacenters even if DNS is disabled.
-        self._names = dns = DnsRuntime(
-            config,
-            catalog,
-            self.queries,
-            self.remote,
-            self.acl_resolver,
-            self._migration.dns_source(),
-            self.lookups.counts.count_dns,
-        )
-        add(close=dns.close)
-        self.router = Router(self.view, dns.remote_targets, lambda: self.config.dns.only_passing)
-        self._dns = dns if config.ports.dns > 0 else None
-        if self._dns is not None:
-            add(start=dns.start, counters=lambda: {"dns": dns.counters()})
-
-    def _create_diagnostics(self, config: AgentConfig) -> None:
-        """Create the change history, and the collector of facts for `svcmesh doctor`."""
-        add, lan, catalog, calls = self._components.add, self.lan, self.catalog, self._calls.pool
-        self.changes = catalog.change_log
-        history = HistoryRecorder(
-            self.changes,
-            self.view,
-            self.readiness,
-            node=config.node_name,
-            data_dir=self._data_dir.root,
-        )
-        add(start=history.start, starts_after_join=True, close=history.close)
-        self.consistency = CatalogConsistency(catalog.replica, self.view, clock=time.monotonic)
-        asked = None if config.server else self._servers.addresses
-        dc_health = DcHealthTable(self.wan, calls, datacenter=config.datacenter, asked=asked)
-        add(methods=dc_health.methods)
-        self._facts = DiagnosticsCollector(
-            node=config.node_name,
-            data_dir=self._data_dir.root,
-            bind_addr=config.bind_addr,
-            encrypt_verify_incoming=config.encrypt_verify_incoming,
-            lan=lan,
-            tls=self._tls,
-            store=self.store,
-            access=self._access,
-            coexistence=self._migration.consul,
-            consistency=self.consistency,
-            reloading=lambda: self.reloading.facts,
-            hardening=lambda: hardening_facts(self.config, lan, self.local.running.table),
-            failures=self._components.failures,
-            calls=calls,
-            clock_drift_s=lambda: catalog.replica.clock_drift_s,
-            pool=lambda: pool_facts(lan, self._wan_pool, catalog),
-            dns=lambda: None if self._dns is None else self._dns.facts(),
-            mesh=lambda: mesh_facts(self.mesh, has_access_control=self.acl_resolver is not None),
-            datacenters=dc_health.all,
-            view=self.view,
-            router=self.router,
-            services=self.local.running.service_records,
-        )
-        connectivity = ConnectivityMonitor(
-            calls,
-            self.store.servers_to_probe,
-            announce=lambda reason: lan.pool.set_tag(CUT_OFF_TAG, reason),
-            agents=lan.pool.present_count,
-            rng=Random(),
-        )
-        add(tasks=lambda: [self._facts.sample_health(), connectivity.run()], starts_after_join=True)
-        self._denied_backups = DeniedBackups(lan.pool.set_tag)
-        add(close=self._denied_backups.close)
-        self.logs = LogStreams()
-        add(failures=log_failures)
-
-    def _create_apis(self, config: AgentConfig) -> None:
-        """Create the HTTP API with the web UI, the integrations, and the metrics."""
-        add = self._components.add
-        page = Page().answer if config.ui_config.enabled else None
-        self.convert_snapshot = convert_consul_snapshot
-        cutover = self._migration.routes()
-        self._http = http = HttpApi(self, tls=self._tls.https, page=page, extra_routes=[cutover])
-        add(
-            start=self._start_http,
-            close=http.close,
-            methods=http.methods,
-            remote_methods=http.remote_methods,
-            counters=lambda: {"http": http.counters()},
-        )
-        others = None if self._dns is None else self._dns.others
-        self._integrations = tuple(
-            integrations(self, others, self._tls.grpc, self._migration.xds_catalog)
-        )
-        for one in self._integrations:
-            add(start=one.start, close=one.close, failures=partial(attrgetter("failures"), one))
-        metrics = MetricsRuntime(self.metrics)
-        add(start=metrics.start, close=metrics.close)
-
-    def _create_reloading(self, config: AgentConfig) -> None:
-        """Create the watches, and the handlers for a configuration reload."""
-        add, watches = self._components.add, Watches()
-        add(
-            start=lambda: watches.run(self.config),
-            starts_after_join=True,
-            close=watches.close,
-            failures=lambda: watches.failures,
-        )
-        appliers = ReloadHandlers(
-            self,
-            self._joining,
-            self._access.tokens,
-            watches,
-            self._calls,
-            self._certificate,
-            self._names,
-            self._integrations,
-        )
-        self.reloading: Reloading = Reloading(
-            self._current,
-            appliers=appliers.by_setting(),
-            apply_files=appliers.apply_files,
-            read=partial(reload_config, installed_keys=self._installed_keys),
-            installed_keys=self._installed_keys,
-        )
-        if config.server:
-            certificate = self._certificate
-            add(
-                tasks=lambda: [certificate.run(self._current, self._calls, self.reloading.lock)],
-                failures=lambda: certificate.failures,
-            )
-        if config.auto_reload_config:
-            add(
-                tasks=lambda: [reload_on_change(self._current, self.reloading)],
-                starts_after_join=True,
-            )
-
-    def _create_rpc_server(self) -> None:
-        """Create the RPC server for the methods that all components offer."""
-        self._remote_serving = RemoteServing(self.remote, self._components.remote_methods())
-        self.offers: RpcMethods = {**self._components.methods(), **self._remote_serving.methods}
-        joining = {} if self.enrollment is None else self.enrollment.methods
-        unauthenticated = {**self._create_auto_encrypt(), **joining}
-        self._calls.create_server(self.offers, unauthenticated, self.acl_resolver)
-        self.calls = RpcStatus(self._tls, self._calls.server.callers)
-
-    def _installed_keys(self, setting: str) -> tuple[bytes, ...]:
-        """Return the keys in the LAN keyring if `setting` is "encrypt", else in the WAN keyring."""
-        owner = self.lan if setting == "encrypt" else self._wan_pool
-        keyring = None if owner is None else owner.pool.keys
-        return () if keyring is None else keyring.keys
-
-    def _create_auto_encrypt(self) -> RpcMethods:
-        """Create this agent's side of `auto_encrypt`, if any. Return the enrollment methods."""
-        config = self.config
-        if not (config.tls.requests_certificate or config.tls.issues_certificates):
-            return {}
-        from svcmesh.agent.auto_encrypt import CertificateIssuer, CertificateRenewer
-
-        if config.tls.requests_certificate:
-            renewer = CertificateRenewer(
-                self._calls,
-                self._servers.addresses,
-                lambda: self._tokens.agent,
-                node_name=config.node_name,
-                is_enabled=lambda: not self._migration.is_consul_authoritative,
-                rng=Random(),
-            )
-            self._components.add(tasks=lambda: [renewer.run()], failures=lambda: renewer.failures)
-        elif self.store.mesh is not None and self.mesh.offer is not None:
-            issuer = CertificateIssuer(
-                self._calls,
-                self.store.mesh,
-                self.mesh.offer,
-                datacenter=config.datacenter,
-                requires_gossip_key=config.encrypt_verify_incoming,
-            )
-            self._components.add(tasks=lambda: [issuer.run()], failures=lambda: issuer.failures)
-            return issuer.methods
-        return {}
-
-    # -- starting and stopping --------------------------------------------------------------
+    @property
+    def config(self) -> AgentConfig:
+        """The current configuration. A reload replaces it."""
+        return self.parts.config
 
     async def start(self) -> None:
         """Bind listeners, publish local records, start serving, and join the cluster.
@@ -610,56 +63,14 @@ class Agent:
             GossipError, DnsServerError, OSError: An address cannot be bound.
             StorageError: The data directory cannot be read or written.
         """
-        config = self.config
-        await self._components.start(after_join=False)
+        config, parts = self.config, self.parts
+        await parts.components.start(after_join=False)
         try:
-            await self._joining.join_at_start(config)
+            await parts.joining.join_at_start(config)
         except JoinError as error:
-            self._stop(f"joining failed: {error}")
-        self._joining.retry_join(config)
-        await self._components.start(after_join=True)
-
-    async def _start_gossip(self) -> None:
-        self.lan.listen_for_duplicate_ids(self.store.report_duplicate_id)
-        self.lan.duplicate_ids.restart = self._restart
-        await self.lan.start(self.catalog, self.events)
-        self.coordinates.refresh()
-
-    async def _start_rpc_server(self) -> None:
-        if self.config.server:
-            await self._calls.server.start(self.config.bind_addr, self.config.ports.server)
-
-    def _query_maintenance(self) -> Iterator[Coroutine[Any, Any, None]]:
-        """Yield the work with which a server keeps the stored prepared queries up to date."""
-        if (server := self.store.server) is None:
-            return
-        # Imported lazily: only servers need them.
-        from svcmesh.queries.session_bound import BoundQueries
-        from svcmesh.queries.token_accessors import TokenAccessorRewriter
-
-        yield BoundQueries(self.view, self.catalog, self.store.service, server).run()
-        if self.acl_resolver is not None:
-            yield TokenAccessorRewriter(
-                self.catalog, self.acl_resolver, lambda: server.consensus.is_leader
-            ).run()
-
-    def _log_acl_problems(self) -> None:
-        if (acl_facts := self._facts.local_acl_facts()) is None:
-            return
-        from svcmesh.diagnostics.detectors.acl import access_problems
-        from svcmesh.diagnostics.problems import format_problem
-
-        # The agent has not joined yet, so it is normal that no server can resolve tokens.
-        acl_facts = replace(acl_facts, token_errors=())
-        for problem in access_problems(acl_facts, ResultFilter(EVERYTHING), self.config.node_name):
-            logger.warning("%s", format_problem(problem))
-
-    def _is_ready(self) -> bool:
-        """Return True once the agent has found its peers and can answer DNS queries.
-
-        Each condition has its own timeout. The DNS timeout starts after peer discovery.
-        """
-        return self._joining.has_searched() and (self._dns is None or self._dns.has_warmed_up())
+            self.stop(f"joining failed: {error}")
+        parts.joining.retry_join(config)
+        await parts.components.start(after_join=True)
 
     async def close(self) -> None:
         """Stop serving, release sockets and the data directory, and cancel a leave in progress."""
@@ -668,36 +79,14 @@ class Agent:
         async with AsyncExitStack() as ending:
             # Runs in reverse order, and continues if a component raises.
             ending.callback(self._data_dir.close)
-            ending.push_async_callback(self._components.close)
+            ending.push_async_callback(self.parts.components.close)
             ending.push_async_callback(self._drain)
 
     async def _drain(self) -> None:
         """Transfer Raft leadership, and let in-flight RPCs from other agents finish."""
-        await self.store.transfer_leadership()
-        self.remote_commands.close()
-        await self._calls.server.drain(within_s=DRAIN_S)
-
-    def _publish(self) -> None:
-        """Publish this node, with its persisted and configured services and checks."""
-        config, catalog = self.config, self.catalog
-        persisted = load_persisted(self._data_dir)
-        catalog.member_alive(config.node_name, self.node_id, is_peer=True)
-        catalog.put_own(node_record(config))
-        if config.server:
-            catalog.put_own(server_record(config))
-        for warning in self._data_dir.warnings:
-            logger.error("data_dir: %s", warning)
-        self.local.load(persisted, config.services, config.checks)
-        catalog.has_published = True
-
-    async def _start_http(self) -> None:
-        addresses = http_listeners(self.config)
-        if not addresses:
-            return
-        await self._http.start(addresses)
-        for address in addresses:
-            kind = "HTTPS" if isinstance(address, TcpAddress) and address.is_tls else "HTTP"
-            logger.info("Started %s server: address=%s", kind, address)
+        await self.parts.store.transfer_leadership()
+        self.parts.remote_commands.close()
+        await self.parts.rpc.server.drain(within_s=DRAIN_S)
 
     async def leave(self) -> None:
         """Leave the cluster gracefully, and set `stopped` once the leave has been broadcast."""
@@ -706,135 +95,35 @@ class Agent:
         await asyncio.shield(self._leaving)
 
     async def _leave(self) -> None:
+        parts = self.parts
         logger.info("leaving the cluster")
         # Transfer leadership before announcing the leave.
-        await self.store.transfer_leadership()
+        await parts.store.transfer_leadership()
         # Leaving removes local services from the catalog. Clients should keep their cached data.
-        self.readiness.change(is_ready=False, is_alone=False)
-        await self._joining.leave()
-        self._own.has_left = True
-        await self._own.save()
+        parts.readiness.change(is_ready=False, is_alone=False)
+        await parts.joining.leave()
+        parts.own.has_left = True
+        await parts.own.save()
         logger.info("Graceful leave complete")
-        self._stop(None)
+        self.stop(None)
 
     async def announce_restart(self) -> None:
         """Ask peers to wait for this agent to restart, unless the host is shutting down."""
         if not await is_host_shutting_down():
             wait_s = restart_wait_s(self.config, is_managed=is_managed())
-            await self._joining.announce_restart(wait_s)
+            await self.parts.joining.announce_restart(wait_s)
 
-    async def _restart_on_address_change(self, addresses: AddressMonitor) -> None:
+    async def restart_on_address_change(self, addresses: AddressMonitor) -> None:
         await addresses.wait_for_change()
         # Peers accept a new address immediately from a member that has announced a restart.
         await self.announce_restart()
-        self._restart()
+        self.restart()
 
-    def _restart(self) -> None:
+    def restart(self) -> None:
         self.should_restart = True
-        self._stop(None)
+        self.stop(None)
 
-    def _stop(self, failure: str | None) -> None:
+    def stop(self, failure: str | None) -> None:
+        """Set `stopped`. `failure` is the error that ends the agent, or None."""
         self.failure = self.failure or failure
         self.stopped.set()
-
-    async def _set_wan_membership(self, is_member: bool) -> None:
-        """Join or leave the WAN pool. Servers stay out of it while Consul is authoritative."""
-        if self._wan_pool is None or self._wan_pool.pool.is_started is is_member:
-            return
-        if not is_member:
-            await self._wan_pool.leave()
-            return
-        await self._wan_pool.start()
-        self._joining.retry_join_wan(self.config)
-
-    async def _refresh_coordinates(self) -> None:
-        while True:
-            await next_tick(SNAPSHOT_INTERVAL_S)
-            self.coordinates.refresh()
-
-    async def _read_locally(self, target: str, token: str) -> Response:
-        return await self._http.read_locally(target, token)
-
-    # -- diagnostics -------------------------------------------------------------------------
-
-    # These are created on first use, because most agents never need them.
-
-    @cached_property
-    def explainer(self) -> "Explainer":
-        """Explains why a service instance is or is not returned by queries."""
-        from svcmesh.diagnostics.instances import Explainer
-
-        return Explainer(
-            self.view,
-            self.changes,
-            own_name=self.config.node_name,
-            own_check=self.local.running.find_check,
-            only_passing=lambda: self.config.dns.only_passing,
-        )
-
-    @cached_property
-    def preceding(self) -> "PrecedingChanges":
-        """Finds what changed just before each problem began."""
-        from svcmesh.diagnostics.preceding.finder import PrecedingChanges
-
-        return PrecedingChanges(self.view, self.changes)
-
-    @cached_property
-    def doctor(self) -> "Doctor":
-        """Diagnoses the health of the gossip pool."""
-        from svcmesh.diagnostics.doctor import Doctor
-
-        doctor = Doctor(self.lan.pool, gossip_config(self.config), self._facts.agent_facts)
-        self._created_on_demand.push_async_callback(doctor.close)
-        return doctor
-
-    @cached_property
-    def findings(self) -> "Findings":
-        """The list of current problems."""
-        from svcmesh.diagnostics.findings import Findings
-
-        findings = Findings(
-            self.explainer, self.doctor.verdict, self._facts.gather, self.lookups.failing_clients
-        )
-        self._created_on_demand.push_async_callback(findings.close)
-        return findings
-
-    @property
-    def config(self) -> AgentConfig:
-        """The current configuration. A reload replaces it."""
-        return self._current.config
-
-    def _data_losses(self) -> Mapping[str, str]:
-        return {"data_dir": "; ".join(self._data_dir.losses)} if self._data_dir.losses else {}
-
-    def record_denied_backup(self) -> None:
-        """Record that ACLs denied a request of the snapshot agent."""
-        self._denied_backups.record()
-
-    def counters(self) -> Counters:
-        """Return the counters of each subsystem since startup. A disabled subsystem has none."""
-        found = {**{name: {} for name in OPTIONAL_SUBSYSTEMS}, **self._components.counters()}
-        return dict(sorted(found.items()))
-
-
-def _wan(
-    config: AgentConfig,
-    disk: GroupCommitter,
-    own: OwnState,
-    lan: LanPool,
-    catalog: Catalog,
-    calls: RpcPool,
-) -> "WanPool | WanDisabled | WanViaServers":
-    """Create the agent's view of the WAN.
-
-    A server is in the WAN pool unless `ports.serf_wan` is disabled. A client agent queries a
-    server.
-    """
-    if not config.server:
-        return WanViaServers(config.datacenter, lan, calls)
-    # Imported lazily: only servers need it.
-    from svcmesh.cluster.wan.wan import WanPool
-
-    if config.ports.serf_wan < 0:
-        return WanDisabled(config.datacenter, lan, catalog.view)
-    return WanPool(config, disk, lan, catalog, own.wan)

@@ -176,7 +176,7 @@ class _Process:
             if number is signal.SIGHUP:
                 # The reload logs its own errors.
                 with suppress(ConfigError):
-                    await agent.reloading.reload()
+                    await agent.parts.reloading.reload()
                 continue
             config = agent.config
             leaves = (
@@ -254,7 +254,7 @@ def banner(agent: Agent) -> str:
     ports = config.ports
     wan = f", WAN: {ports.serf_wan}" if config.server and ports.serf_wan > 0 else ""
     encrypted = {
-        "Gossip": agent.lan.pool.keys is not None,
+        "Gossip": agent.parts.lan.pool.keys is not None,
         "TLS-Outgoing": config.tls.verifies_outgoing,
         "TLS-Incoming": config.tls.internal_rpc.verify_incoming,
     }
@@ -262,7 +262,7 @@ def banner(agent: Agent) -> str:
     rows = {
         "Version": f"'{__version__}'",
         "Revision": f"'{revision()}'",
-        "Node ID": f"'{agent.node_id}'",
+        "Node ID": f"'{agent.parts.node_id}'",
         "Node name": f"'{config.node_name}'",
         "Datacenter": f"'{config.datacenter}'",
         "Server": f"{str(config.server).lower()} (Bootstrap: {str(config.bootstrap).lower()})",

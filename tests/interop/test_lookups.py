@@ -111,7 +111,7 @@ def test_server_of_1_0_gets_no_reports_until_it_is_upgraded(tmp_path: Path) -> N
         assert resolve(app, "consul.service") == 1
         wait_until(lambda: "upgrade it" in cli(app, "lookups"), what="the CLI explains the error")
         assert app.http("/v1/agent/overview")["Ready"]
-        assert "agent.lookups: failed" not in app.output()
+        assert "agent.parts.lookups: failed" not in app.output()
         old.terminate()
         with running(Svcmesh("s1", f"{ADDRESS}1", tmp_path, *SERVER)):
             expected = {("consul", "app-1", "dns", 1)}

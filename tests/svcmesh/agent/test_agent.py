@@ -21,12 +21,12 @@ async def test_changed_gossip_key_needs_a_restart_only_if_it_is_not_installed(
         path.write_text(json.dumps({"encrypt": base64.b64encode(key).decode()}))
 
     async def needs_restart() -> list[str]:
-        await agent.reloading.reload()
-        return [*agent.reloading.facts.needs_restart]
+        await agent.parts.reloading.reload()
+        return [*agent.parts.reloading.facts.needs_restart]
 
     configure(old_key)
     agent = Agent(load_config({"dev": True}, [path]), DataDir(None))
-    keyring = agent.lan.pool.keys
+    keyring = agent.parts.lan.pool.keys
     assert keyring is not None
     try:
         configure(new_key)

@@ -10,7 +10,7 @@ async def test_reload_without_changes_empties_the_recursor_cache() -> None:
     agent = Agent(load_config({"dev": True}, []), DataDir(None))
     try:
         with patch.object(DnsServer, "clear_recursor_cache") as clear:
-            await agent.reloading.reload()
+            await agent.parts.reloading.reload()
         clear.assert_called_once()
     finally:
         await agent.close()

@@ -100,7 +100,7 @@ async def test_handlers_that_authorize_withhold_data_from_the_weaker_token() -> 
 
         async def response_to(method: str, body: object) -> bytes:
             request = raw(method, body)
-            if method not in server.agent.offers:
+            if method not in server.agent.parts.offers:
                 request = Execute("dc1", method, body, b"id", False, 0.0)
             try:
                 return pack(await pool.call(address, request, timeout_s=60))

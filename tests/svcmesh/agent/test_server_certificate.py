@@ -91,7 +91,7 @@ async def test_running_server_renews_its_certificate_and_reports_failures(
             patch.setattr("svcmesh.net.tls.cluster_ca.LIFETIME", timedelta(days=120))
             path.write_bytes(issued(100, ca))
             later = datetime.now(UTC) + timedelta(days=100)
-            await until(lambda: (server.agent.calls.certificate_expires_utc or later) > later)
+            await until(lambda: (server.agent.parts.calls.certificate_expires_utc or later) > later)
         (tmp_path / "ca-key.pem").write_bytes(OTHER.key)
         with pytest.raises(ConfigError, match="ca_key_file"):
             await server.reload()

@@ -65,7 +65,7 @@ class Server:
 
     async def reload(self, **changes: object) -> None:
         (self.folder / "changes.json").write_text(json.dumps(changes))
-        await self.agent.reloading.reload()
+        await self.agent.parts.reloading.reload()
 
 
 @asynccontextmanager
@@ -96,8 +96,8 @@ async def running_server(folder: Path, **changes: object) -> AsyncIterator[Serve
     agent = Agent(config, DataDir(config.data_dir))
     try:
         await agent.start()
-        assert agent.store.tokens is not None
-        await until(lambda: agent.store.tokens.known(MANAGEMENT))  # type: ignore[union-attr]
+        assert agent.parts.store.tokens is not None
+        await until(lambda: agent.parts.store.tokens.known(MANAGEMENT))  # type: ignore[union-attr]
         yield Server(agent, ca, folder)
     finally:
         await agent.close()

@@ -182,7 +182,7 @@ async def test_unauthenticated_callers_share_reads_and_write_nothing(
 ) -> None:
     async with running_server(tmp_path) as server:
         wrong = replace(await server.token("client"), secret="wrong")
-        store, reads = server.agent.store, list[object]()
+        store, reads = server.agent.parts.store, list[object]()
         read = store.service.wait_until_current
         monkeypatch.setattr(
             store.service, "wait_until_current", lambda mode: reads.append(mode) or read(mode)
@@ -223,9 +223,9 @@ async def test_raft_peer_keeps_its_name_when_gossip_has_forgotten_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with running_server(tmp_path) as server:
-        token, store = await server.token("client"), server.agent.store
+        token, store = await server.token("client"), server.agent.parts.store
         await until((tmp_path / "data/raft/servers.json").exists)
-        monkeypatch.setattr(server.agent.lan.pool, "members", lambda: ())
+        monkeypatch.setattr(server.agent.parts.lan.pool, "members", lambda: ())
         monkeypatch.setattr(store, "known_servers", lambda: ())
         with pytest.raises(RpcError, match="belongs to a Raft peer"):
             await server.join(token, "s1")
