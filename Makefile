@@ -22,7 +22,7 @@ APT_INSTALL := $(shell [ "$$(id -u)" = 0 ] || echo sudo) .ci/install
 # List failed and skipped tests, with the reasons.
 PYTEST := $(BIN)/pytest -rfEs
 
-.PHONY: cluster datacenters test test-extended test-newest-python quick slow interop simulations nightly lint types types-macos docs
+.PHONY: cluster datacenters test test-extended test-newest-python quick slow interop simulations nightly mutate lint types types-macos docs
 
 cluster: $(PROGRAM) dig  ## Start three agents on 127.0.0.2-4 and print commands to try.
 	$(BIN)/python examples/start.py local-cluster
@@ -76,6 +76,10 @@ nightly: $(INSTALLED)  ## Run thousands of seeds and examples. Takes hours; the 
 		SVCMESH_SEED=$$seed SVCMESH_FAULTS=12 $(PYTEST) -m interop tests/interop/test_bad_network.py || exit; done
 	$(BIN)/python -m tests.faults.simulated_faults --seeds 10000 --done .nightly-seeds
 	rm -f .nightly-seeds
+
+mutate: $(INSTALLED)  ## Break the changed source lines in small ways, and list what the quick tests miss.
+	@$(BIN)/python -m tests.mutation --files $(FILES) --tests $(TESTS) $(SINCE:%=--since=%) \
+		$(COUNT:%=--count=%) $(MINUTES:%=--minutes=%) $(SEED:%=--seed=%) $(TIMEOUT:%=--timeout=%)
 
 lint: $(INSTALLED)
 	$(BIN)/ruff check .

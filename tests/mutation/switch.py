@@ -1,0 +1,35 @@
+"""The switch that mutated source files call to choose between the original code and a mutation.
+
+Its state is in environment variables, so that it also applies to processes that a test starts.
+"""
+
+import os
+
+ACTIVE_VARIABLE = "MUTATION_ACTIVE"
+REACHED_VARIABLE = "MUTATION_REACHED_FILE"
+
+_active = int(os.environ.get(ACTIVE_VARIABLE, "-1"))
+_reached_file = os.environ.get(REACHED_VARIABLE)
+_reached: set[int] = set()
+
+
+def is_mutated(number: int) -> bool:
+    """Return True if mutation `number` is active, and record that the code reached it."""
+    if _reached_file and number not in _reached:
+        _reached.add(number)
+        with open(_reached_file, "a") as file:
+            file.write(f"{number}\n")
+    return number == _active
+
+
+def activate(number: int) -> None:
+    global _active
+    _active = number
+    os.environ[ACTIVE_VARIABLE] = str(number)
+
+
+def record_to(path: str) -> None:
+    """Append the number of each mutation that is reached from now on to the file `path`."""
+    global _reached_file
+    _reached_file = os.environ[REACHED_VARIABLE] = path
+    _reached.clear()
