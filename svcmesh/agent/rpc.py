@@ -150,8 +150,9 @@ class AgentRpc:
             rules = replace(rules, enrollment_tls=build(verifies=False))
             if self._client_ca and rules.requires_tls:
                 context = build(verifies=True)
-                context.load_verify_locations(cadata=self._client_ca.decode())
-                rules = replace(rules, tls=context)
+                client_ca = ssl.PEM_cert_to_DER_cert(self._client_ca.decode())
+                context.load_verify_locations(cadata=client_ca)
+                rules = replace(rules, tls=context, client_ca=client_ca)
         # A server without ACLs must recognize client agents too. It would otherwise forward their
         # calls as its own to a leader that has ACLs.
         return replace(rules, proofs=self._authenticator.expected)

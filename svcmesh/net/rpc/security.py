@@ -4,6 +4,7 @@
 """
 
 import ssl
+import sys
 from collections.abc import Callable, Collection, Iterable, Mapping
 from math import inf
 from typing import Any, Final
@@ -20,8 +21,6 @@ ENROLLMENT: Final = 0x07
 
 Such a connection needs no client certificate, and can call only the enrollment methods.
 """
-CLIENT_URI_PREFIX: Final = "svcmesh://client/"
-"""The start of the URI in a certificate issued by `auto_encrypt`."""
 HUNG_UP: Final = "the peer closed the connection before accepting it"
 
 
@@ -32,6 +31,8 @@ class IncomingTlsPolicy(Struct, frozen=True, kw_only=True):
     """None if this agent has no certificate and therefore cannot accept TLS."""
     enrollment_tls: ssl.SSLContext | None = None
     """The context for `auto_encrypt` enrollment connections. None rejects them."""
+    client_ca: bytes = b""
+    """The DER certificate of the `auto_encrypt` CA, if `tls` trusts that CA too."""
     requires_tls: bool = False
     server_names: tuple[str, ...] = ()
     """A peer's certificate must have one of these names for it to call server-only methods.
@@ -48,6 +49,16 @@ class IncomingTlsPolicy(Struct, frozen=True, kw_only=True):
     """Time allowed for the TLS handshake, or for the first bytes of a plaintext connection."""
     per_address_max: int = 100
     """Maximum connections from one IP address."""
+
+    def is_from_client_ca(self, connection: ssl.SSLObject | None) -> bool:
+        """Return whether the peer may owe its admission to `client_ca`, and so is not a server.
+
+        The certificate's content proves nothing, because `operator:write` can choose that CA's key.
+        """
+        if not self.client_ca:
+            return False
+        chain = [] if connection is None else verified_chain(connection)
+        return not chain or self.client_ca in chain
 
     def has_same_tls(self, other: "IncomingTlsPolicy") -> bool:
         """Return whether `other` has the same `tls`, `requires_tls` and `server_names`.
@@ -129,10 +140,16 @@ def covers_any(certificate: Mapping[str, Any] | None, names: Iterable[str]) -> b
     return any(matches(pattern, name) for pattern in dns_names(certificate) for name in names)
 
 
-def is_client_certificate(certificate: Mapping[str, Any] | None) -> bool:
-    """Return whether a certificate from `SSLSocket.getpeercert` was issued by `auto_encrypt`."""
-    found = () if certificate is None else certificate.get("subjectAltName", ())
-    return any(kind == "URI" and value.startswith(CLIENT_URI_PREFIX) for kind, value in found)
+def verified_chain(connection: ssl.SSLObject) -> list[bytes]:
+    """Return the DER certificates from the peer's own to the trusted CA that vouches for it.
+
+    The result is empty if the handshake verified no certificate, as in a resumed session.
+    """
+    if sys.version_info >= (3, 13):
+        return connection.get_verified_chain()
+    # Python 3.10 to 3.12 have the same method only on the underlying object.
+    chain = connection._sslobj.get_verified_chain() or ()  # type: ignore[attr-defined]
+    return [ssl.PEM_cert_to_DER_cert(certificate.public_bytes()) for certificate in chain]
 
 
 class ConnectionRejection(Struct, frozen=True):

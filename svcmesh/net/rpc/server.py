@@ -24,7 +24,6 @@ from svcmesh.net.rpc.security import (
     IncomingTlsPolicy,
     dns_names,
     explain_handshake_error,
-    is_client_certificate,
 )
 from svcmesh.net.rpc.serving import NO_METHODS, Methods
 from svcmesh.net.rpc.sockets import keep_alive
@@ -194,7 +193,7 @@ class RpcServer:
             if is_enrollment:
                 connection.distrust()
                 connection.limit_lifetime(ENROLLMENT_S)
-            elif is_client_certificate(certificate):
+            elif policy.is_from_client_ca(transport.get_extra_info("ssl_object")):
                 connection.distrust()
             elif policy.server_names:
                 if set(dns_names(certificate)).isdisjoint(policy.server_names):

@@ -4,8 +4,8 @@ Its key is derived from the mesh CA's key, so all servers of a datacenter have i
 anything, and it is replaced whenever that key is. It is a separate root: a mesh leaf certificate
 does not chain to it, and its certificates are not valid in the mesh.
 
-Only the servers' RPC listeners trust it. Its certificates have no DNS names or IP addresses and are
-valid only for client authentication, so they cannot identify a server or an HTTPS endpoint.
+Only the servers' RPC listeners trust it. They treat every peer that it has certified as a client
+agent, whatever the certificate says (`IncomingTlsPolicy.is_from_client_ca`).
 """
 
 import secrets
@@ -21,7 +21,6 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from svcmesh.net.rpc.security import CLIENT_URI_PREFIX
 from svcmesh.net.tls.certificates import SERIAL_BITS, CertificateError
 from svcmesh.net.tls.signing import CA_KEY_USAGES, common_name, key_pem, public_der, sign
 
@@ -69,7 +68,7 @@ class ClientCa:
             key = None
         if not (isinstance(key, ec.EllipticCurvePublicKey) and isinstance(key.curve, ec.SECP256R1)):
             raise CertificateError("public key: expected ECDSA P-256 in DER format")
-        uri = f"{CLIENT_URI_PREFIX}{quote(datacenter, safe='')}/{quote(node, safe='')}"
+        uri = f"svcmesh://client/{quote(datacenter, safe='')}/{quote(node, safe='')}"
         now = datetime.fromtimestamp(now_utc, UTC)
         certificate = sign(
             key,

@@ -85,14 +85,14 @@ async def test_token_is_not_sent_to_another_datacenter_in_plaintext() -> None:
 # -- auto_encrypt ---------------------------------------------------------------------------------
 
 
-def issuing_server_and_client(folder: Path) -> tuple[AgentRpc, AgentRpc]:
+def issuing_server_and_client(folder: Path, settings: str = "") -> tuple[AgentRpc, AgentRpc]:
     """Return a server that accepts any claim to be a server, and a client agent that trusts it."""
     make_certificate(folder, "ca")
     make_certificate(folder, "server", issuer="ca", names=("server.dc1.consul",))
     trust = f'ca_file = "{folder}/ca.pem" verify_outgoing = true '
     files = f'cert_file = "{folder}/server.pem" key_file = "{folder}/server.key" '
     issuing = "verify_incoming = true auto_encrypt { allow_tls = true }"
-    return agent_rpc(SERVER + trust + files + issuing), agent_rpc(trust)
+    return agent_rpc(SERVER + trust + settings + files + issuing), agent_rpc(trust)
 
 
 def issue(ca: ClientCa) -> tuple[bytes, bytes]:
@@ -120,6 +120,26 @@ async def test_issued_certificate_never_counts_as_a_server(tmp_path: Path) -> No
     async with listening(server, pool) as address:
         server.trust_client_ca(ca.pem)
         assert await pool.call(address, raw("token"), timeout_s=30) == ANONYMOUS
+
+
+@pytest.mark.parametrize("settings", ["verify_server_hostname = true ", ""])
+@pytest.mark.parametrize("issuer", ["ca", "other"])
+async def test_only_the_configured_ca_can_certify_a_server(
+    tmp_path: Path, settings: str, issuer: str
+) -> None:
+    server, client = issuing_server_and_client(tmp_path, settings)
+    make_certificate(tmp_path, "other")
+    make_certificate(tmp_path, "peer", issuer=issuer, names=("server.dc1.consul",))
+    policy = structs.replace(client.enrollment_policy(), is_enrollment=False, prove=str)
+    # Certificates that a peer merely sends along must not count.
+    chain = (tmp_path / "peer.pem").read_bytes() + (tmp_path / "ca.pem").read_bytes()
+    (tmp_path / "chain.pem").write_bytes(chain)
+    policy.tls.load_cert_chain(tmp_path / "chain.pem", tmp_path / "peer.key")
+    pool = RpcPool(policy=policy)
+    async with listening(server, pool) as address:
+        server.trust_client_ca((tmp_path / "other.pem").read_bytes())
+        seen = await pool.call(address, raw("token"), timeout_s=30)
+        assert seen == (None if issuer == "ca" else ANONYMOUS)
 
 
 def test_issued_certificate_is_valid_only_for_clients() -> None:
