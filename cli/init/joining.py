@@ -5,11 +5,14 @@ import socket
 import ssl
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from itertools import cycle
-from typing import Final
+from typing import Final, Protocol
 
 from svcmesh.acl.join_tokens import JoinToken
-from svcmesh.agent.enrollment.messages import Grant, Hello, Join
+from svcmesh.acl.resolver import NOT_FOUND
+from svcmesh.agent.auto_encrypt import Enroll
+from svcmesh.agent.enrollment.messages import Grant, HasAclToken, Hello, Join
 from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.lib.golang.formats import duration_string, format_rfc3339
 from svcmesh.net.rpc import (
@@ -22,6 +25,7 @@ from svcmesh.net.rpc import (
     RpcPool,
     RpcRefusedError,
 )
+from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.net.tls.client_ca import CLOCK_SKEW
 from svcmesh.net.tls.cluster_ca import certificates_by_pin
 
@@ -38,10 +42,24 @@ _FOREIGN: Final = ("unknown-authority", "wrong-name", "wrong-purpose", "bad-cert
 """The reasons for a failed connection which show that the peer is not a server of the cluster."""
 
 
-def join(servers: Sequence[Address], token: JoinToken, request: Callable[[], Join]) -> Grant:
-    """Enroll at the first of `servers` that is reachable and has a leader.
+class RequestBuilder(Protocol):
+    def __call__(self, has_token: Callable[[Join], bool]) -> Join:
+        """Return the request for a verified server, after saving the secret that it contains.
 
-    `request` saves the secret that the request contains, before it returns the request.
+        `has_token` asks that server whether the ACL token of an earlier request still exists.
+        """
+
+
+class _RefusedError(CommandError):
+    """A server responded with an error that a retry would not change."""
+
+
+class _UnknownMethodError(CommandError):
+    """A server's release does not have the RPC."""
+
+
+def join(servers: Sequence[Address], token: JoinToken, request: RequestBuilder) -> Grant:
+    """Enroll at the first of `servers` that is reachable and has a leader.
 
     Raises:
         CommandError: The host or the server was refused, or no server responded in time.
@@ -66,7 +84,7 @@ def join(servers: Sequence[Address], token: JoinToken, request: Callable[[], Joi
     return keep_trying(attempt, what="a server", advice=advice, pause_s=RETRY_S, quiet_s=0.0)
 
 
-def _join_at(server: Address, token: JoinToken, request: Callable[[], Join]) -> Grant:
+def _join_at(server: Address, token: JoinToken, request: RequestBuilder) -> Grant:
     # 1. Ask for the CA. The server is not verified, so nothing secret is sent.
     greeting = _call(server, Hello(), _unverified())
     if not greeting.ca_certificate:
@@ -81,7 +99,20 @@ def _join_at(server: Address, token: JoinToken, request: Callable[[], Join]) -> 
 
     # 3. The token is sent only after a new handshake, in which the server proves that the pinned CA
     # has certified it as a server of the token's datacenter.
-    return _call(server, request(), _verified(pinned, token.datacenter))
+    policy = _verified(pinned, token.datacenter)
+    return _call(server, request(lambda earlier: _has_token(server, earlier, policy)), policy)
+
+
+def _has_token(server: Address, earlier: Join, policy: OutgoingTlsPolicy) -> bool:
+    with suppress(_UnknownMethodError):
+        return _call(server, HasAclToken(earlier), policy)
+    # A 1.1.0 server lacks that RPC, but looks up the ACL token of a certificate request before it
+    # rejects the request as empty.
+    try:
+        _call(server, Enroll(earlier.name, b"", b""), policy, acl_token=earlier.acl_secret)
+    except _RefusedError as error:
+        return NOT_FOUND not in error.text
+    return True
 
 
 def _unverified() -> OutgoingTlsPolicy:
@@ -108,7 +139,9 @@ def _context() -> ssl.SSLContext:
     return context
 
 
-def _call(server: Address, request: Rpc[Result], policy: OutgoingTlsPolicy) -> Result:
+def _call(
+    server: Address, request: Rpc[Result], policy: OutgoingTlsPolicy, acl_token: str | None = None
+) -> Result:
     """Make one call on a new connection.
 
     Raises:
@@ -117,6 +150,7 @@ def _call(server: Address, request: Rpc[Result], policy: OutgoingTlsPolicy) -> R
     """
 
     async def call() -> Result:
+        TOKEN.set(acl_token)
         pool = RpcPool(policy=policy)
         try:
             return await pool.call(server, request, timeout_s=CALL_S)
@@ -131,8 +165,8 @@ def _call(server: Address, request: Rpc[Result], policy: OutgoingTlsPolicy) -> R
         if error.code in _RETRIED_CODES:
             raise NotYetError(f"{server[0]}: {error.text}") from None
         if error.code == ErrorCode.UNKNOWN_METHOD:
-            raise _not_accepting(server) from None
-        raise CommandError(error.text) from None
+            raise _UnknownMethodError(_not_accepting(server).text) from None
+        raise _RefusedError(error.text) from None
     except RpcRefusedError as error:
         if error.reason in _FOREIGN:
             raise _foreign(server) from None

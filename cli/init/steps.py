@@ -7,6 +7,7 @@ host that has this file is complete.
 import logging
 import secrets
 import shlex
+from collections.abc import Callable
 from contextlib import suppress
 from hashlib import sha256
 from typing import Final
@@ -108,7 +109,10 @@ def _configure(host: Host, options: Options, lock_fd: int) -> None:
     addresses = check_addresses(options)
     host.create_directories()
 
-    grant = _own_grant(state) if token is None else _enroll(host, options, token, state)
+    if token is None:
+        grant = _own_grant(state)
+    else:
+        state, grant = _enroll(host, options, token, state, saved=saved)
     if options.creates_datacenter:
         assert grant.server is not None
         state = replace(state, ca_key=grant.server.ca_key)
@@ -240,16 +244,34 @@ def _own_grant(state: State) -> Grant:
     return Grant(state.identity.datacenter, state.ca_certificate, state.lan_key, server=server)
 
 
-def _enroll(host: Host, options: Options, token: JoinToken, state: State) -> Grant:
-    def request() -> Join:
-        host.save_state(state)
-        if token.role is JoinRole.DATACENTER:
+def _enroll(
+    host: Host, options: Options, token: JoinToken, state: State, *, saved: State | None
+) -> tuple[State, Grant]:
+    """Join with a new secret, or with the saved one if its token still exists.
+
+    Return the state that has the secret that was used, and the server's response.
+    """
+    is_datacenter = token.role is JoinRole.DATACENTER
+
+    def request_for(state: State) -> Join:
+        if is_datacenter:
             name, secret = state.identity.datacenter, state.acl_secret
         else:
             name, secret = state.identity.node, state.agent_secret
         return Join(token.id, token.secret, token.role, name, secret)
 
-    return join(options.servers, token, request)
+    def request(has_token: Callable[[Join], bool]) -> Join:
+        nonlocal state
+        is_saved = saved is not None and request_for(saved) == request_for(state)
+        if is_saved and not has_token(request_for(state)):
+            # The token may have been deleted because its secret leaked.
+            field = "acl_secret" if is_datacenter else "agent_secret"
+            state = replace(state, **{field: new_secret()})
+        host.save_state(state)
+        return request_for(state)
+
+    grant = join(options.servers, token, request)
+    return state, grant
 
 
 def _finish(host: Host, state: State) -> None:

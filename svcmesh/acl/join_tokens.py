@@ -125,6 +125,11 @@ def replication_accessor(datacenter: str) -> str:
     return str(uuid5(_NAMESPACE, f"replication/{datacenter}".lower()))
 
 
+def has_derived_accessor(token: Token) -> bool:
+    """Return whether the accessor ID is a name-based UUID (version 5), as those above are."""
+    return token.id[13:15] == "-5"
+
+
 def token_description(subject: str, used: JoinTokenRecord) -> str:
     """Return the description of an ACL token that a host gets with the join token `used`."""
     return f"{subject} ({'ephemeral ' if used.is_ephemeral else ''}join token {used.id})"

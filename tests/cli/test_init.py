@@ -6,7 +6,7 @@ import pwd
 import ssl
 import stat
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime
 from pathlib import Path
@@ -78,7 +78,7 @@ async def fake_server(
 
 async def enroll(*servers: Address) -> Grant:
     request = Join(TOKEN.id, TOKEN.secret, TOKEN.role, "web1", "secret")
-    return await asyncio.to_thread(joining.join, servers, TOKEN, lambda: request)
+    return await asyncio.to_thread(joining.join, servers, TOKEN, lambda _: request)
 
 
 @pytest.mark.parametrize(
@@ -131,8 +131,8 @@ class Init:
         self.is_refused = False
         monkeypatch.setattr(steps, "join", self._join)
 
-    def _join(self, _: object, token: JoinToken, request: Callable[[], Join]) -> Grant:
-        self.requests.append(request())
+    def _join(self, _: object, token: JoinToken, request: joining.RequestBuilder) -> Grant:
+        self.requests.append(request(lambda _: True))
         if self.is_refused:
             raise CommandError("refused")
         server = ServerSecrets(CA.export_key(), b"w" * 32, ())

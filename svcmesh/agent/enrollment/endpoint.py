@@ -3,9 +3,9 @@
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from hmac import compare_digest
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from msgspec.structs import replace
 
@@ -17,7 +17,14 @@ from svcmesh.acl.records import NodeIdentity, Policy, Role, Token, encode_record
 from svcmesh.acl.templates import IDENTITY
 from svcmesh.acl.token_sync import is_random
 from svcmesh.agent.enrollment.cleanup import EnrollmentCleanup, GetUnseen
-from svcmesh.agent.enrollment.messages import Grant, Greeting, Hello, Join, ServerSecrets
+from svcmesh.agent.enrollment.messages import (
+    Grant,
+    Greeting,
+    HasAclToken,
+    Hello,
+    Join,
+    ServerSecrets,
+)
 from svcmesh.agent.enrollment.names import (
     NodeName,
     datacenter_name_conflict,
@@ -45,6 +52,8 @@ if TYPE_CHECKING:
     from svcmesh.net.tls.cluster_ca import ClusterCa
 
 logger = logging.getLogger("agent.enrollment")
+
+T = TypeVar("T")
 
 READ_INTERVAL_S: Final = 0.1
 """Unauthenticated callers cause at most one consistent read in this time, which they all share."""
@@ -87,19 +96,33 @@ class Enrollment:
     @property
     def methods(self) -> RpcMethods:
         """The RPC methods for enrollment connections, whose peers are not authenticated."""
-        return {**Hello.handled_by(self._hello), **Join.handled_by(self._handle_join)}
+        return {
+            **Hello.handled_by(self._hello),
+            **HasAclToken.handled_by(lambda call, _: self._logged(self._has_token(call.request))),
+            **Join.handled_by(lambda request, _: self._logged(self._join(request))),
+        }
 
     async def _hello(self, _: Hello, __: float) -> Greeting:
         ca = self._certificate.ca
         return Greeting(b"" if ca is None else ca.certificate, time.time())
 
-    async def _handle_join(self, request: Join, _: float) -> Grant:
+    async def _logged(self, handling: Coroutine[None, None, T]) -> T:
+        """Return the result of a handler, and log its refusal."""
         try:
-            return await for_rpc(self._join(request))
+            return await for_rpc(handling)
         except RpcError as error:
             caller = CALLER.get()
             self._refusals.warn(caller, error.text, f"refused to enroll {caller}: {error.text}")
             raise
+
+    async def _has_token(self, request: Join) -> bool:
+        await self._authenticate(request)
+        if request.role is JoinRole.DATACENTER:
+            accessor = join_tokens.replication_accessor(request.name)
+        else:
+            accessor = join_tokens.agent_accessor(request.name, self._datacenter)
+        token = self._acls.get(Token, accessor)
+        return token is not None and _has_secret(token, request.acl_secret)
 
     async def _join(self, request: Join) -> Grant:
         # 1. Authenticate the caller. Until then, it causes only a shared read and one hash.
@@ -215,7 +238,12 @@ class Enrollment:
         )
 
     def _check_new_secret(self, secret: str) -> None:
-        """Reject a secret ID that could be guessed, or be mistaken for another token's ID."""
+        """Reject a secret ID that could be guessed, is another token's ID, or was revoked."""
+        if secret in self._acls.retired_secrets:
+            raise _refused(
+                "The ACL token that this host had was deleted or replaced, and its secret cannot "
+                "be used again. Repeat the command with svcmesh 1.2.0 or later."
+            )
         if not is_random(secret) or self._acls.has_token_id(secret):
             raise _refused("acl_secret: expected a random UUID that is not in use")
 

@@ -63,6 +63,8 @@ class Join(Rpc[Grant], frozen=True):
     """Exchanges a join token for a `Grant`. Any host may call it; the token authenticates it.
 
     The call can be repeated, because the host chooses the secret of the ACL token that it creates.
+    A host sends a secret from an earlier run only if `HasAclToken` confirms it, because that token
+    may have been deleted on purpose.
     """
 
     METHOD = "enrollment.join"
@@ -79,3 +81,15 @@ class Join(Rpc[Grant], frozen=True):
     def __repr__(self) -> str:
         """Omit the secrets, because the result may be logged."""
         return f"Join({self.role})"
+
+
+class HasAclToken(Rpc[bool], frozen=True):
+    """Asks whether the ACL token that an earlier `Join` requested exists, with the same secret.
+
+    Any host may call it; the join token authenticates it.
+    """
+
+    METHOD = "enrollment.has-token"
+    CALLERS = AllowedCallers.ALL
+
+    request: Join

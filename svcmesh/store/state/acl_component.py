@@ -36,6 +36,7 @@ from svcmesh.store.state.cluster_version import ACCESS_KEY, ACL_TEMPLATES_KEY
 from svcmesh.store.state.commands import AclBootstrap, AclDelete, AclSet, CommandError, Handler
 from svcmesh.store.state.component import ACCESS, Head, SharedState
 from svcmesh.store.state.keys import KeySpace
+from svcmesh.store.state.retired_secrets import RetiredSecrets
 from svcmesh.store.state.sessions import SessionTable
 
 BUILT_IN: Final = 1
@@ -172,6 +173,7 @@ class AclComponent:
         """Incremented on every change, including a snapshot restore, which may leave `index` the
         same.
         """
+        self.retired_secrets = RetiredSecrets({})
         self._reset(None)
 
     def _reset(self, access: LoadedAcls | None) -> None:
@@ -352,16 +354,22 @@ class AclComponent:
         index, changed_ms = self.revision
         records = self.every()
         fields = self.bootstrap_index, records, self.global_index, changed_ms
-        return {ACCESS_KEY: AclSnapshot(index, *fields), **acl_version_markers(records)}
+        return {
+            ACCESS_KEY: AclSnapshot(index, *fields),
+            **acl_version_markers(records),
+            **self.retired_secrets.snapshot_header(),
+        }
 
     @staticmethod
     def check_untrusted(head: Head) -> None:
         """Raise ValueError if the ACL fields in a snapshot header are malformed."""
         acls_from_header(head)
+        RetiredSecrets(head)
 
     def restore(self, head: Head) -> None:
         """Replace all ACL state with that in a snapshot header."""
         self._reset(acls_from_header(head))
+        self.retired_secrets = RetiredSecrets(head)
 
     # -- commands -------------------------------------------------------------------------------
 
@@ -405,6 +413,8 @@ class AclComponent:
         if (0 if before is None else before.modify_index) != expected:
             return False
         self._check(record)
+        if isinstance(record, Token) and before is not None and before.secret != record.secret:
+            self.retired_secrets.retire(before)
         index, _ = revision
         created = index if before is None else before.create_index
         self._store(msgspec.structs.replace(record, create_index=created, modify_index=index))
@@ -457,6 +467,7 @@ class AclComponent:
         self._invalidate_caches(record)
         if isinstance(record, Token):
             self._all.remove_secret(record)
+            self.retired_secrets.retire(record)
         elif isinstance(record, AuthMethod):
             with_method: list[BindingRule | Token] = [*self.all(BindingRule), *self.all(Token)]
             for dependent in with_method:

@@ -97,6 +97,8 @@ INTENTION_EDITS_KEY: Final = "intention-edits"
 """Snapshot header key for the recent changes to intentions. Earlier releases ignore it."""
 RAW_NAMES_KEY: Final = "raw-names"
 """Snapshot header key that is present if some names may not be valid UTF-8."""
+RETIRED_SECRETS_KEY: Final = "retired-secrets"
+"""Snapshot header key for `retired_secrets.py`. Earlier releases ignore it."""
 SEQUENCE_FLOOR_KEY: Final = "sequence-floor"
 """Snapshot header key for the high-water mark of dropped sequence counters."""
 

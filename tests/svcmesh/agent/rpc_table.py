@@ -14,7 +14,7 @@ from svcmesh.acl.token_sync import PollTokens
 from svcmesh.agent.acl_replication import FetchRecords, GetReplicationFailure, ListDigests
 from svcmesh.agent.auto_encrypt import Enroll
 from svcmesh.agent.enrollment.cleanup import GetUnseen
-from svcmesh.agent.enrollment.messages import Hello, Join
+from svcmesh.agent.enrollment.messages import HasAclToken, Hello, Join
 from svcmesh.agent.mesh_replication import PollPrimaryMesh, SignIntermediate
 from svcmesh.api.common.forwarded_messages import LeaderRequest, PackedRequest, PrimaryRequest
 from svcmesh.catalog.confirmation import ConfirmRecords
@@ -55,6 +55,7 @@ ADDED_AFTER_1_0 = {
     "dc.outcome",
     "dc.route",
     "dc.write",
+    "enrollment.has-token",
     "enrollment.hello",
     "enrollment.join",
     "enrollment.unseen",
@@ -155,6 +156,7 @@ OPEN_TO_ALL = [
     ReadSnapshot("id", 0),
     CloseSnapshot("id"),
     Join("id", "secret", JoinRole.CLIENT, "n1", "secret"),
+    HasAclToken(Join("id", "secret", JoinRole.CLIENT, "n1", "secret")),
     cutover.BeginCutover(CutoverRequest("token"), 1),
     cutover.FollowProgress(("id", 0), 1),
     wan.Cancel(b"id"),

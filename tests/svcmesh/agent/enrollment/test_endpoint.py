@@ -239,3 +239,16 @@ async def test_client_token_yields_no_wan_key_after_a_key_rotation(tmp_path: Pat
         assert (await server.join(await server.token("client"), "web1")).lan_key == new
         rings = await server.http("GET", "/v1/operator/keyring?wan")
         assert [*rings[0]["Keys"]] == [b64encode(WAN_KEY).decode()]
+
+
+@pytest.mark.parametrize(("role", "name"), [("client", "web1"), ("datacenter", "dc2")])
+async def test_secret_of_a_deleted_token_is_refused(tmp_path: Path, role: str, name: str) -> None:
+    """`svcmesh init` 1.1.0 sends its saved secret without asking whether the token exists."""
+    async with running_server(tmp_path) as server:
+        token, secret = await server.token(role), new_secret()
+        await server.join(token, name, secret)
+        own = await server.http("GET", "/v1/acl/token/self", token=secret)
+        await server.http("DELETE", f"/v1/acl/token/{own['AccessorID']}")
+        with pytest.raises(RpcError, match="cannot be used again"):
+            await server.join(token, name, secret)
+        assert await server.join(token, name)

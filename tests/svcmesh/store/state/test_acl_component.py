@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
+from svcmesh.acl.join_tokens import agent_accessor
 from svcmesh.acl.records import (
     ANONYMOUS_SECRET,
     GLOBAL_MANAGEMENT,
@@ -20,7 +21,7 @@ from svcmesh.acl.records import (
     Token,
     encode_record,
 )
-from svcmesh.store.state import ACCESS, encode_command
+from svcmesh.store.state import ACCESS, encode_command, retired_secrets
 from svcmesh.store.state.acl_component import AclComponent, pack_acls
 from svcmesh.store.state.cluster_version import ACCESS_KEY, rejection_reason
 from svcmesh.store.state.commands import AclBootstrap, AclDelete, AclSet, AnyCommand
@@ -189,3 +190,21 @@ def test_records_that_older_servers_misread_need_an_upgrade(record: Record, is_n
     features = AclSet(encode_record(record), 0).features()
     reason = rejection_reason(features, version=None, supported={"s1": 7, "s2": 6})
     assert (reason or "").endswith("Upgrade s2") == is_new
+
+
+def test_latest_retired_secrets_of_init_survive_a_snapshot(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(retired_secrets, "SECRETS_MAX", 2)
+    accessor, index = agent_accessor("web1", "dc1"), 0
+    for secret in ("oldest", "replaced", "deleted", "deleted"):
+        assert world.put(Token(accessor, secret), seen=index)
+        index = world.store.index
+    assert "deleted" not in world.part.retired_secrets
+    world.put(Token("t1", "manual"))
+    world.drop("token", accessor, "t1")
+    restored = world.part.copy().retired_secrets
+    found = [one for one in ("oldest", "replaced", "deleted", "manual") if one in restored]
+    assert found == ["replaced", "deleted"]
+    with pytest.raises(ValueError, match="retired-secrets"):
+        AclComponent.check_untrusted({"retired-secrets": b"short"})

@@ -1,0 +1,72 @@
+"""`svcmesh init` against a real server, on a host that has joined before."""
+
+import asyncio
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from cli.errors import ApiError
+from cli.init import steps
+from cli.init.options import Options
+from svcmesh.acl.join_tokens import JoinToken, agent_accessor
+from svcmesh.agent.enrollment.endpoint import Enrollment
+from svcmesh.agent.enrollment.messages import HasAclToken
+from svcmesh.config import load_config
+from tests.networks import OWN_ADDRESS
+from tests.svcmesh.agent.enrollment.server import running_server
+
+
+@pytest.fixture(autouse=True)
+def shared_ports(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let `init` run on the address of the server, because it starts no agent here."""
+    monkeypatch.setattr("cli.init.network._check_listener", lambda *_: None)
+
+
+async def init(folder: Path, token: JoinToken) -> str:
+    """Join as the client web1, and return the agent token that was written."""
+    (folder / "token").write_text(token.reveal())
+    (folder / "etc/svcmesh.hcl").unlink(missing_ok=True)
+    options = Options(
+        join=(OWN_ADDRESS,),
+        join_token_file=str(folder / "token"),
+        config_dir=folder / "etc",
+        data_dir=folder / "web1",
+        node="web1",
+        bind=OWN_ADDRESS,
+        no_start=True,
+    )
+    await asyncio.to_thread(steps.set_up, options)
+    return load_config({}, [folder / "etc"]).acl.tokens.agent
+
+
+@pytest.mark.parametrize("is_finished", [True, False])
+@pytest.mark.parametrize("is_old_server", [False, True])
+async def test_saved_secret_is_used_only_while_its_token_exists(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_old_server: bool, is_finished: bool
+) -> None:
+    if is_old_server:
+        methods: Any = Enrollment.methods
+
+        def old_methods(self: Enrollment) -> object:
+            return {name: one for name, one in methods.fget(self).items() if name != new}
+
+        new = HasAclToken.METHOD
+        monkeypatch.setattr(Enrollment, "methods", property(old_methods))
+    state_file = tmp_path / "etc/private/init.state"
+
+    async def join_again() -> str:
+        state = json.loads(state_file.read_text()) | {"is_finished": is_finished}
+        state_file.write_text(json.dumps(state))
+        return await init(tmp_path, token)
+
+    async with running_server(tmp_path) as server:
+        token = await server.token("client")
+        first = await init(tmp_path, token)
+        assert await join_again() == first
+        await server.http("DELETE", f"/v1/acl/token/{agent_accessor('web1', 'dc1')}")
+        second = await join_again()
+        assert await server.http("GET", "/v1/acl/token/self", token=second)
+        with pytest.raises(ApiError, match="ACL not found"):
+            await server.http("GET", "/v1/acl/token/self", token=first)
