@@ -5,6 +5,7 @@ terminal control characters are replaced with `?`. This also applies to pipes, w
 terminal (`ssh`, `grep`, `watch`). Data for programs is printed unchanged.
 """
 
+import os
 import sys
 
 import click
@@ -15,6 +16,12 @@ from svcmesh.lib.phrases import replace_unprintable
 def echo(text: str = "", *, err: bool = False) -> None:
     """Print text with control characters replaced, to standard output or standard error."""
     click.echo(replace_unprintable(text.replace("\r\n", "\n")).encode(), err=err)
+
+
+def uses_color() -> bool:
+    """Return True if standard output is a terminal that should get colors."""
+    is_wanted = not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
+    return is_wanted and sys.stdout.isatty()
 
 
 def print_raw(content: bytes) -> None:

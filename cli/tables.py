@@ -1,54 +1,53 @@
 """Table and JSON output. Tables are plain columns in a pipe, and colored on a terminal."""
 
 import json
-import os
-import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
+
+import click
 
 from svcmesh.lib.phrases import replace_unprintable
 
 from .errors import CommandError
 from .flags import Flag
-from .output import echo, print_raw
+from .output import print_raw, uses_color
 
 FORMATS: Final = ("pretty", "json")
 
-STYLES: Final = {
-    "alive": "green", "passing": "green", "failed": "bold red", "critical": "bold red",
-    "warning": "yellow", "leaving": "yellow", "left": "dim",
-}  # fmt: skip
-"""Styles for cells that contain a member or check status."""
+STYLES: Final[Mapping[str, Mapping[str, Any]]] = {
+    "alive": {"fg": "green"},
+    "passing": {"fg": "green"},
+    "warning": {"fg": "yellow"},
+    "leaving": {"fg": "yellow"},
+    "failed": {"fg": "red", "bold": True},
+    "critical": {"fg": "red", "bold": True},
+    "left": {"dim": True},
+}
+"""The arguments of `click.style` for cells that contain a member or check status."""
 
 
-def table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
+def table(header: Sequence[str], rows: Sequence[Sequence[str]], *, has_color: bool = False) -> str:
     """Return columns separated by two spaces. The last column is not padded."""
-    lines = [header, *([replace_unprintable(cell, keep="") for cell in row] for row in rows)]
+    lines = [[replace_unprintable(cell, keep="") for cell in row] for row in (header, *rows)]
     widths = [max(len(line[column]) for line in lines) for column in range(len(header) - 1)]
-    return "\n".join(
-        "  ".join([*(cell.ljust(w) for cell, w in zip(line, widths, strict=False)), line[-1]])
-        for line in lines
-    ).rstrip()
+
+    def styled(cell: str) -> str:
+        return click.style(cell, **STYLES[cell]) if has_color and cell in STYLES else cell
+
+    def joined(line: Sequence[str]) -> str:
+        padded = (
+            styled(cell) + " " * (w - len(cell)) for cell, w in zip(line, widths, strict=False)
+        )
+        return "  ".join([*padded, styled(line[-1])])
+
+    heading, *body = map(joined, lines)
+    return "\n".join([click.style(heading, bold=True) if has_color else heading, *body]).rstrip()
 
 
 def print_table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
     """Print a table, in color on a terminal and as plain columns otherwise."""
-    if not sys.stdout.isatty() or os.environ.get("TERM") == "dumb":
-        echo(table(header, rows))
-        return
-    # Lazy import: rich would double the startup time, and is only needed on a terminal.
-    from rich.console import Console
-    from rich.table import Table
-    from rich.text import Text
-
-    grid = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="bold")
-    for name in header:
-        grid.add_column(name, overflow="fold")
-    for row in rows:
-        grid.add_row(
-            *(Text(replace_unprintable(cell, keep=""), style=STYLES.get(cell, "")) for cell in row)
-        )
-    Console(highlight=False).print(grid)
+    # Not `echo`, which would replace the color codes. `table` has sanitized the cells.
+    click.echo(table(header, rows, has_color=uses_color()).encode())
 
 
 def _is_json(output_format: str) -> bool:

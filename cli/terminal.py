@@ -1,6 +1,5 @@
 """Wraps and colors text for the terminal. In a pipe, text is neither wrapped nor colored."""
 
-import os
 import shutil
 import sys
 from typing import Final, NamedTuple
@@ -9,6 +8,8 @@ from unicodedata import combining, east_asian_width
 import click
 
 from svcmesh.lib.phrases import replace_unprintable
+
+from .output import uses_color
 
 COLUMNS_MIN: Final = 80
 
@@ -25,8 +26,7 @@ class Line(NamedTuple):
 
 def print_lines(lines: list[Line]) -> None:
     """Print the lines, with control characters replaced."""
-    is_terminal = sys.stdout.isatty()
-    has_color = is_terminal and not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
+    is_terminal, has_color = sys.stdout.isatty(), uses_color()
     columns = max(shutil.get_terminal_size().columns, COLUMNS_MIN) if is_terminal else None
     for line in lines:
         click.echo(render(line, columns=columns, has_color=has_color).encode())

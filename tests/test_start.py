@@ -29,7 +29,7 @@ print(*sys.modules)
 
 NEEDED_LATER = {
     # Used only by commands, the client library, some check types and optional features.
-    *("aiohttp", "cryptography", "dnslib", "h2", "prometheus_client", "psutil", "re2", "rich"),
+    *("aiohttp", "cryptography", "dnslib", "h2", "prometheus_client", "psutil", "re2"),
     # Standard library modules that are expensive to import.
     *("bz2", "difflib", "email", "gzip", "html", "http.client", "logging.handlers", "lzma"),
     *("multiprocessing", "pickle", "shutil", "statistics", "tarfile", "tempfile", "unittest"),

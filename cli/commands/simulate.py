@@ -8,6 +8,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+import click
+
 from svcmesh.lib.phrases import format_count
 
 from ..errors import CommandError
@@ -60,8 +62,10 @@ def simulate(
     directory = None if out is None else _make_directory(out)
     try:
         scenario = _with_overrides(load(args[0]), seeds=seed, members=members, duration=duration)
-        with _progress(scenario) as begin:
-            runs = [run(scenario, number, begin(number)) for number in scenario.seeds]
+        runs = []
+        for number in scenario.seeds:
+            with _progress(f"{scenario.name}, seed {number}") as on_progress:
+                runs.append(run(scenario, number, on_progress))
     except ConfigError as error:
         raise CommandError(f"Error: {error}") from None
     if directory is not None:
@@ -90,29 +94,18 @@ def _with_overrides(
 
 
 @contextmanager
-def _progress(scenario: "Scenario") -> Iterator[Callable[[int], OnProgress | None]]:
-    """Show progress bars on a terminal. Yield a function that maps a seed to its callback."""
+def _progress(label: str) -> Iterator[OnProgress | None]:
+    """Show a progress bar on a terminal, and yield the callback that advances it."""
     if not sys.stderr.isatty() or os.environ.get("TERM") == "dumb":
-        yield lambda _seed: None
+        yield None
         return
-    # Lazy import: only needed on a terminal.
-    from rich.console import Console
-    from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
-
-    columns = (
-        TextColumn("{task.description}"),
-        BarColumn(),
-        TextColumn("{task.percentage:>3.0f} %"),
-        TextColumn("{task.fields[handled]:,} events"),
-        TimeRemainingColumn(),
-    )
-    with Progress(*columns, console=Console(stderr=True), transient=True) as bar:
-
-        def begin(seed: int) -> OnProgress:
-            task = bar.add_task(f"{scenario.name}, seed {seed}", total=1.0, handled=0)
-            return lambda part, handled: bar.update(task, completed=part, handled=handled)
-
-        yield begin
+    with click.progressbar(
+        length=100,
+        label=label,
+        file=sys.stderr,
+        item_show_func=lambda handled: f"{handled or 0:,} events",
+    ) as bar:
+        yield lambda part, handled: bar.update(round(100 * part) - bar.pos, handled)
 
 
 def _make_directory(path: str) -> Path:

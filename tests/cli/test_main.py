@@ -34,7 +34,7 @@ LONG_RUNNING = {
 """Commands that run indefinitely or for a long time, or that would set up this host."""
 SLOW_TO_IMPORT = (
     "asyncio", "aiohttp", "cryptography", "dnslib", "dnsserver", "gossip", "msgpack", "orjson",
-    "rich", "svcmesh.catalog", "svcmesh.config",
+    "svcmesh.catalog", "svcmesh.config",
 )  # fmt: skip
 
 
