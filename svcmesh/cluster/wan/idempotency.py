@@ -56,12 +56,11 @@ class RequestMemory:
         return Ticket(self._boot_id, self._loop.time())
 
     async def run(
-        self, request_id: bytes, ticket: Ticket | None, work: Callable[[], Awaitable[object]]
+        self, request_id: bytes, ticket: Ticket, work: Callable[[], Awaitable[object]]
     ) -> object:
         """Run `work` and return its result, or return that of an earlier run for `request_id`.
 
-        The work continues if the caller is canceled. `ticket` is None if the write involves an
-        agent of 1.0.0.
+        The work continues if the caller is canceled.
 
         Raises:
             RpcError: The work failed, too many writes are in progress, or the request was voided
@@ -71,9 +70,7 @@ class RequestMemory:
         request = self._requests.get(request_id)
         if request is None:
             now = self._loop.time()
-            if ticket is not None and not (
-                self._remembers_since(ticket) and now - ticket.issued_at < REMEMBER_S
-            ):
+            if not (self._remembers_since(ticket) and now - ticket.issued_at < REMEMBER_S):
                 raise RpcError(
                     ErrorCode.VOID, "the write's ticket has expired, and the write had no effect"
                 )
@@ -88,11 +85,10 @@ class RequestMemory:
             )
         return await asyncio.shield(request.work)
 
-    async def settle(self, request_id: bytes, ticket: Ticket | None) -> object:
+    async def settle(self, request_id: bytes, ticket: Ticket) -> object:
         """Return the result of a write whose sender lost its connection after sending it.
 
-        A write that has not arrived is voided, so that it is rejected if it arrives later. Without
-        a ticket, that lasts only until the record is evicted, so `VOID` is not reported.
+        A write that has not arrived is voided, so that it is rejected if it arrives later.
 
         Raises:
             RpcError: The write failed, will never be applied (`VOID`), or has an outcome that this
@@ -100,12 +96,12 @@ class RequestMemory:
         """
         self._evict()
         request = self._requests.get(request_id)
-        is_covered = ticket is None or self._remembers_since(ticket)
+        is_covered = self._remembers_since(ticket)
         if request is None and is_covered and len(self._requests) < REQUESTS_MAX:
             request = self._requests[request_id] = _Request(self._loop.time(), None)
         if request is not None and request.work is not None:
             return await asyncio.shield(request.work)
-        if request is None or ticket is None or not is_covered:
+        if request is None or not is_covered:
             raise RpcError(
                 ErrorCode.FORGOTTEN, "outcome unknown: this server has no record of the write"
             )

@@ -1,9 +1,6 @@
 """The RPCs that carry other RPCs between datacenters.
 
 All are open to any agent, because a request is authorized where it is executed.
-
-Servers of 1.0.0 lack `GetLink`, `GetRoute`, `Write` and `OutcomeQuery`. A write that involves one
-is sent as a `Forward` or `Execute`, and `Settle` fetches its result if the response is lost.
 """
 
 from typing import Annotated, Final
@@ -55,18 +52,18 @@ class Request(_OpenRpc[object], frozen=True):
     """How long the request may block, as in a blocking query."""
 
     def for_next_hop(self, *, is_client: bool) -> "Forward | Execute":
-        """Return the RPC with which a client agent or a server sends this request."""
+        """Return the RPC with which a client agent or a server sends this read."""
         return (Forward if is_client else Execute)(*astuple(self))
 
 
 class Forward(Request, frozen=True):
-    """Asks a local server to send the request to a remote one."""
+    """Asks a local server to send a read to a remote one."""
 
     METHOD = "dc.forward"
 
 
 class Execute(Request, frozen=True):
-    """Asks a server in the target datacenter to execute the request."""
+    """Asks a server in the target datacenter to execute a read."""
 
     METHOD = "dc.call"
 
@@ -79,16 +76,6 @@ class Cancel(Notification, frozen=True):
     IS_BARE = True
 
     id: RequestId
-
-
-class Settle(_OpenRpc[object], frozen=True):
-    """Asks for the result of a write that has no ticket."""
-
-    METHOD = "dc.settle"
-
-    datacenter: str
-    id: RequestId
-    age_s: float
 
 
 class Link(Struct, frozen=True, array_like=True):
@@ -115,7 +102,7 @@ class Route(Struct, frozen=True, array_like=True):
 
 
 class Ping(_OpenRpc[Ticket | None], frozen=True):
-    """Checks that a server responds. A server of 1.0.0 returns no ticket."""
+    """Checks that a server responds. A server older than 1.1.0 returns no ticket."""
 
     METHOD = "dc.ping"
     IS_BARE = True
@@ -130,7 +117,10 @@ class GetLink(_OpenRpc[Link], frozen=True):
 
 
 class GetRoute(_OpenRpc[Route | None], frozen=True):
-    """Asks a local server for a write's route. There is none if the remote server runs 1.0.0."""
+    """Asks a local server for a write's route.
+
+    A server of 1.1.0 responds with None if the remote server issues no tickets.
+    """
 
     METHOD = "dc.route"
 

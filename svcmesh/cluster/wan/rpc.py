@@ -188,7 +188,7 @@ class DatacenterRpc:
         try:
             far = await self._pool.call(to.address, GetLink(datacenter), timeout_s=LINK_TIMEOUT_S)
         except SvcmeshError:
-            # The server is unresponsive, or runs 1.0.0.
+            # The server is unresponsive.
             return near
         round_trip_s = near.round_trip_s + far.round_trip_s
         self._reported[datacenter.lower()] = (self._loop.time(), round_trip_s)

@@ -25,7 +25,6 @@ from svcmesh.cluster.wan.messages import (
     Ping,
     Request,
     Route,
-    Settle,
     Ticket,
     Write,
 )
@@ -70,7 +69,6 @@ class RemoteServing:
         return {
             **Forward.handled_by(self._handle_forward),
             **Execute.handled_by(self._handle_execute),
-            **Settle.handled_by(self._handle_settle),
             **Ping.handled_by(self._handle_ping),
             **GetLink.handled_by(self._handle_link),
             **GetRoute.handled_by(self._handle_route),
@@ -89,22 +87,20 @@ class RemoteServing:
     async def _handle_link(self, request: GetLink, _: float) -> Link:
         return self._calls.link(request.datacenter)
 
-    async def _handle_route(self, request: GetRoute, timeout_s: float) -> Route | None:
-        datacenter = request.datacenter
-        if self._is_local(datacenter):
-            return None
-        _, route = await _for_rpc(self._calls.writer.route(datacenter, self._ends_at(timeout_s)))
+    async def _handle_route(self, request: GetRoute, timeout_s: float) -> Route:
+        ends_at = self._ends_at(timeout_s)
+        _, route = await _for_rpc(self._calls.writer.route(request.datacenter, ends_at))
         return route
 
     async def _handle_forward(self, request: Forward, timeout_s: float) -> object:
-        """Forward the request, or execute it if it is for this datacenter."""
+        """Forward a read, or execute it if it is for this datacenter."""
         request = replace(request, waits_s=seconds_untrusted(request.waits_s, max_s=SECONDS_MAX))
         if self._is_local(request.datacenter):
             return await self._execute(request, None, timeout_s)
+        if request.is_write:
+            raise _no_ticket_error()
         self._counters["forwarded"] += 1
         ends_at = self._ends_at(timeout_s)
-        if request.is_write:
-            return await _for_rpc(self._calls.writer.send_without_ticket(request, ends_at))
         return await _for_rpc(self._cancellable(request, self._calls.read(request, ends_at)))
 
     async def _handle_execute(self, request: Execute, timeout_s: float) -> object:
@@ -131,9 +127,11 @@ class RemoteServing:
         async def handle() -> object:
             return await method.handler(method.request_untrusted(request.payload), timeout_s)
 
-        if request.is_write:
-            return await self._memory.run(request.id, ticket, lambda: _for_rpc(handle()))
-        return await _for_rpc(self._cancellable(request, handle()))
+        if not request.is_write:
+            return await _for_rpc(self._cancellable(request, handle()))
+        if ticket is None:
+            raise _no_ticket_error()
+        return await self._memory.run(request.id, ticket, lambda: _for_rpc(handle()))
 
     async def _handle_outcome(self, query: OutcomeQuery, timeout_s: float) -> Outcome:
         """Return the outcome of a write whose sender got no response."""
@@ -145,16 +143,6 @@ class RemoteServing:
             if error.code == ErrorCode.FORGOTTEN:
                 raise
             return Outcome(None, error.code, error.text)
-
-    async def _handle_settle(self, request: Settle, timeout_s: float) -> object:
-        """Return the result of a write that has no ticket.
-
-        The response is never `VOID`, on which an agent of 1.0.0 would send the write again.
-        """
-        if self._is_local(request.datacenter):
-            return await self._memory.settle(request.id, None)
-        request = replace(request, age_s=seconds_untrusted(request.age_s, max_s=SECONDS_MAX))
-        return await _for_rpc(self._calls.writer.find_result(request, timeout_s))
 
     def _is_local(self, datacenter: str) -> bool:
         return datacenter.lower() == self._datacenter
@@ -176,6 +164,13 @@ class RemoteServing:
         if task is not None:
             self._counters["cancelled"] += 1
             task.cancel()
+
+
+def _no_ticket_error() -> RpcError:
+    return RpcError(
+        ErrorCode.REFUSED,
+        "the write was not applied, because it has no ticket: upgrade all agents to 1.1.0 or later",
+    )
 
 
 async def _for_rpc(work: Awaitable[Result]) -> Result:

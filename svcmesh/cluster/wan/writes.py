@@ -7,15 +7,12 @@
 
 A forwarding server performs steps 2 and 3, but never starts over. If it did so and then hung, the
 originator could not find out about the new attempt.
-
-A write that involves a server of 1.0.0 has no ticket. It is never sent again after its response
-was lost, because nothing would reliably reject a delayed first copy.
 """
 
 import asyncio
 import secrets
 from collections import Counter
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from itertools import cycle
 from typing import Final
@@ -32,7 +29,6 @@ from svcmesh.cluster.wan.messages import (
     OutcomeQuery,
     Request,
     Route,
-    Settle,
     Write,
     from_rpc,
 )
@@ -57,9 +53,6 @@ STEP_S_MIN: Final = 1.0
 _FAILED_AFTER_START: Final = frozenset({ErrorCode.INTERNAL, ErrorCode.TOO_LARGE})
 """The RPC layer's error codes for a method that crashed, or whose response cannot be sent."""
 
-_AskOutcome = Callable[[ServerAddress, float], Awaitable[Outcome]]
-"""Asks a server for the outcome of a write, with a timeout in seconds."""
-
 
 class Writer:
     """Sends and forwards writes. Every `ends_at` is a deadline in event loop time."""
@@ -72,8 +65,6 @@ class Writer:
         """Send a write that originates on this agent; see `DatacenterRpc.call`."""
         for attempt in range(ATTEMPTS_MAX):
             to, route = await self.route(request.datacenter, ends_at)
-            if route is None:
-                return await self.send_without_ticket(request, ends_at)
             forward_to = route.server if self._router.is_client else None
             try:
                 return await self._send(to, Write(request, route.ticket, forward_to), ends_at)
@@ -86,11 +77,12 @@ class Writer:
                 await asyncio.sleep(RETRY_S)
         raise UnreachableError
 
-    async def route(self, datacenter: str, ends_at: float) -> tuple[ServerAddress, Route | None]:
-        """Return the next hop and the route for a write. The route is None without a ticket.
+    async def route(self, datacenter: str, ends_at: float) -> tuple[ServerAddress, Route]:
+        """Return the next hop and the route for a write.
 
         Raises:
             NoPathError, UnreachableError: No server provides a route.
+            RpcError: The servers that respond are too old to issue tickets.
         """
         attempt = partial(self._first_route, datacenter, ends_at)
         targets = self._router.next_hops(datacenter)
@@ -98,24 +90,38 @@ class Writer:
 
     async def _first_route(
         self, datacenter: str, ends_at: float, targets: Sequence[ServerAddress]
-    ) -> tuple[ServerAddress, Route | None]:
+    ) -> tuple[ServerAddress, Route]:
         failure: SvcmeshError = UnreachableError()
+        too_old: list[ServerAddress] = []
         for to in targets:
             try:
-                if not self._router.is_client:
-                    ticket = await self._keepalive.ticket(to)
-                    return to, None if ticket is None else Route(to.address, ticket)
-                left_s = self._left_s(ends_at)
-                return to, await self._keepalive.use(to, GetRoute(datacenter), timeout_s=left_s)
+                if route := await self._route_through(to, datacenter, ends_at):
+                    return to, route
+                too_old.append(to)
             except (RpcRefusedError, RpcClosedError, RpcTimeoutError, DecodeError):
                 self._keepalive.note_down(to)
             except RpcError as error:
                 if error.code == ErrorCode.UNKNOWN_METHOD:
-                    return to, None
+                    too_old.append(to)
                 failure = from_rpc(error)
             if self._loop.time() >= ends_at:
                 break
+        if too_old:
+            raise RpcError(
+                ErrorCode.REFUSED,
+                f"the write was not sent, because datacenter {datacenter} issues no write tickets "
+                f"through {', '.join(map(str, too_old))}: upgrade all servers to 1.1.0 or later",
+            )
         raise failure
+
+    async def _route_through(
+        self, to: ServerAddress, datacenter: str, ends_at: float
+    ) -> Route | None:
+        if self._router.is_client:
+            request = GetRoute(datacenter)
+            return await self._keepalive.use(to, request, timeout_s=self._left_s(ends_at))
+        ticket = await self._keepalive.ticket(to)
+        return None if ticket is None else Route(to.address, ticket)
 
     async def forward(self, write: Write, ends_at: float) -> object:
         """Forward a client agent's write to the server that issued its ticket.
@@ -162,8 +168,7 @@ class Writer:
             outcome = Outcome(None, error.code, error.text)
         except (RpcClosedError, RpcTimeoutError) as error:
             query = OutcomeQuery(request.datacenter, request.id, write.ticket, write.forward_to)
-            ask = partial(self._ask_outcome, query)
-            outcome = await self._settle(request, to, error, ask, ends_at)
+            outcome = await self._settle(query, to, error, ends_at)
         if not outcome.error_code:
             return outcome.result
         self._keepalive.discard_ticket(to)
@@ -184,12 +189,7 @@ class Writer:
             raise
 
     async def _settle(
-        self,
-        request: Request,
-        lost: ServerAddress,
-        error: SvcmeshError,
-        ask: _AskOutcome,
-        ends_at: float,
+        self, query: OutcomeQuery, lost: ServerAddress, error: SvcmeshError, ends_at: float
     ) -> Outcome:
         """Ask for the outcome of a write that failed with `error` until it is known or time is up.
 
@@ -200,9 +200,9 @@ class Writer:
         if isinstance(error, RpcClosedError):
             self._keepalive.note_down(lost)
         ends_at = self._loop.time() + self._left_s(ends_at)
-        for to in cycle([*self._other_local_servers(request, lost), lost]):
+        for to in cycle([*self._other_local_servers(query.datacenter, lost), lost]):
             try:
-                return await ask(to, self._left_s(ends_at))
+                return await self._ask_outcome(query, to, self._left_s(ends_at))
             except (RpcError, RpcRefusedError, RpcClosedError, RpcTimeoutError, DecodeError) as why:
                 is_final = isinstance(why, RpcError) and why.code in (
                     ErrorCode.FORGOTTEN,
@@ -215,9 +215,9 @@ class Writer:
         self._counters["not_settled"] += 1
         raise _unconfirmed(lost, error) from error
 
-    def _other_local_servers(self, request: Request, lost: ServerAddress) -> list[ServerAddress]:
+    def _other_local_servers(self, datacenter: str, lost: ServerAddress) -> list[ServerAddress]:
         try:
-            targets = self._router.next_hops(request.datacenter) if self._router.is_client else ()
+            targets = self._router.next_hops(datacenter) if self._router.is_client else ()
         except UnreachableError:
             # This error would tell the caller that nothing was written.
             return []
@@ -225,70 +225,6 @@ class Writer:
 
     def _left_s(self, ends_at: float) -> float:
         return max(STEP_S_MIN, ends_at - self._loop.time())
-
-    # -- writes that involve an agent of 1.0.0 ----------------------------------------------------
-
-    async def send_without_ticket(self, request: Request, ends_at: float) -> object:
-        """Send a write to the first server that accepts it; see `DatacenterRpc.call`."""
-        attempt = partial(self._send_to_first, request, ends_at)
-        targets = self._router.next_hops(request.datacenter)
-        return await self._keepalive.try_servers(targets, attempt, ends_at)
-
-    async def _send_to_first(
-        self, request: Request, ends_at: float, targets: Sequence[ServerAddress]
-    ) -> object:
-        is_client = self._router.is_client
-        sent = request.for_next_hop(is_client=is_client)
-        failure: SvcmeshError = UnreachableError()
-        for to in targets:
-            ask = partial(self._ask_result, request, self._loop.time())
-            try:
-                left_s = self._left_s(ends_at)
-                return await self._keepalive.use(to, sent, timeout_s=left_s)
-            except RpcRefusedError:
-                self._keepalive.note_down(to)
-            except (RpcClosedError, RpcTimeoutError) as error:
-                return (await self._settle(request, to, error, ask, ends_at)).result
-            except RpcError as error:
-                # A forwarding server of 1.0.0 reports `VOID` although a copy may still be applied,
-                # and passes on `OVERLOADED` even if only its query for the outcome was rejected.
-                if error.code == ErrorCode.VOID or (
-                    error.code == ErrorCode.OVERLOADED and is_client
-                ):
-                    raise _unconfirmed(to, "it gave no definite outcome") from error
-                failure = _final_error(to, error)
-                if error.code not in NOT_DONE:
-                    raise failure from error
-            if self._loop.time() >= ends_at:
-                break
-        raise failure
-
-    async def _ask_result(
-        self, request: Request, sent_at: float, to: ServerAddress, timeout_s: float
-    ) -> Outcome:
-        query = Settle(request.datacenter, request.id, self._loop.time() - sent_at)
-        try:
-            return Outcome(await self._keepalive.use(to, query, timeout_s=timeout_s))
-        except RpcError as error:
-            # Either the write or the query may have caused the error.
-            raise RpcError(ErrorCode.OUTCOME_UNKNOWN, error.text) from error
-
-    async def find_result(self, query: Settle, timeout_s: float) -> object:
-        """Ask every server of a remote datacenter for the result of a write without a ticket.
-
-        Raises:
-            NoPathError, UnreachableError: The datacenter is unknown.
-            OutcomeUnknownError: No server has a result.
-        """
-        targets = self._router.next_hops(query.datacenter)
-        answers = await asyncio.gather(
-            *(self._keepalive.call(to, query, timeout_s=timeout_s) for to in targets),
-            return_exceptions=True,
-        )
-        for answer in answers:
-            if not isinstance(answer, BaseException):
-                return answer
-        raise OutcomeUnknownError(f"datacenter {query.datacenter} {UNCONFIRMED}")
 
 
 def new_request_id() -> bytes:

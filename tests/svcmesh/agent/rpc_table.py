@@ -160,7 +160,6 @@ OPEN_TO_ALL = [
     cutover.BeginCutover(CutoverRequest("token"), 1),
     cutover.FollowProgress(("id", 0), 1),
     wan.Cancel(b"id"),
-    wan.Settle("dc2", b"id", 0.1),
     wan.OutcomeQuery("dc2", b"id", TICKET),
     # They carry another RPC, which is authorized where it is executed.
     wan.Forward(*TUNNELED),

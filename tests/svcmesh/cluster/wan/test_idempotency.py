@@ -77,14 +77,6 @@ def test_settling_an_unseen_request_voids_it() -> None:
     run(scenario)
 
 
-def test_request_without_a_ticket_is_voided_without_a_promise() -> None:
-    async def scenario(memory: RequestMemory, _: Ticket) -> None:
-        assert await code_of(memory.settle(b"id", None)) == ErrorCode.FORGOTTEN
-        assert await code_of(memory.run(b"id", None, Work())) == ErrorCode.VOID
-
-    run(scenario)
-
-
 def test_errors_are_cached_like_results() -> None:
     async def scenario(memory: RequestMemory, ticket: Ticket) -> None:
         async def refuse() -> object:

@@ -27,7 +27,6 @@ from tests.svcmesh.net.rpc.wire import RawHandler, RawMethods, raw
 METHODS_WITH_BODIES = (
     messages.Forward.METHOD,
     messages.Execute.METHOD,
-    messages.Settle.METHOD,
     messages.GetLink.METHOD,
     messages.GetRoute.METHOD,
     messages.Write.METHOD,

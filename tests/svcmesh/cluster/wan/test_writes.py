@@ -8,7 +8,7 @@ import pytest
 
 from svcmesh.cluster.wan import idempotency, messages
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
-from svcmesh.cluster.wan.messages import Request, Write
+from svcmesh.cluster.wan.messages import Execute, Forward, Request, Write
 from svcmesh.net.rpc import ErrorCode, OutcomeUnknownError, RpcError
 from tests.svcmesh.cluster.wan.virtual_datacenters import SERVERS, Datacenters, address, now, run
 from tests.svcmesh.net.rpc.wire import RawHandler, raw
@@ -200,13 +200,11 @@ def test_write_to_an_unknown_datacenter_raises_no_path(agent: str) -> None:
 
 
 @from_both
-@pytest.mark.parametrize("is_1_0", [False, True])
 @pytest.mark.parametrize("error", [LookupError("a bug"), RpcError("too-large", "the response")])
 def test_write_that_fails_after_it_started_has_an_unknown_outcome(
-    agent: str, is_1_0: bool, error: Exception
+    agent: str, error: Exception
 ) -> None:
     async def scenario(world: Datacenters) -> None:
-        world.start("x", is_1_0=is_1_0)
         world.methods["write"] = failing(error)
         await assert_unknown(world.write(agent, 1))
         assert [world.agents[name].counters["served"] for name in "xy"] == [1, 0]
@@ -214,11 +212,10 @@ def test_write_that_fails_after_it_started_has_an_unknown_outcome(
     run(scenario)
 
 
-@pytest.mark.parametrize("is_1_0", [False, True])
-def test_rejected_query_for_the_outcome_gives_an_unknown_outcome(is_1_0: bool) -> None:
+def test_rejected_query_for_the_outcome_gives_an_unknown_outcome() -> None:
     async def scenario(world: Datacenters) -> None:
         overloaded = failing(RpcError(ErrorCode.OVERLOADED, "too many concurrent RPC calls"))
-        world.start("x", is_1_0=is_1_0, outcome=overloaded, settle=overloaded)
+        world.start("x", outcome=overloaded)
 
         async def apply_and_disconnect(body: object, _: float) -> None:
             world.applied.append(body)
@@ -247,7 +244,6 @@ def test_error_of_a_write_is_reported_after_a_lost_connection() -> None:
 def test_write_is_forwarded_only_to_a_server_of_its_datacenter() -> None:
     async def scenario(world: Datacenters) -> None:
         _, route = await world.client.writer.route("dc2", now() + 5)
-        assert route is not None
         write = Write(Request("dc2", "write", 1, b"id", True, 0.0), route.ticket, address("b"))
         with pytest.raises(RpcError) as refused:
             await world.pools["client"].call(address("a"), write, timeout_s=5)
@@ -257,67 +253,42 @@ def test_write_is_forwarded_only_to_a_server_of_its_datacenter() -> None:
     run(scenario)
 
 
-# -- with servers of 1.0.0 ------------------------------------------------------------------------
+# -- with agents older than 1.1.0 -----------------------------------------------------------------
 
 
-@pytest.mark.parametrize("old", ["ab", "xy", "abxy"])
-def test_write_succeeds_through_servers_of_1_0(old: str) -> None:
+@pytest.mark.parametrize(("agent", "old"), [("a", "xy"), ("client", "xy"), ("client", "ab")])
+def test_write_is_not_sent_without_a_ticket_and_the_error_names_the_servers(
+    agent: str, old: str
+) -> None:
     async def scenario(world: Datacenters) -> None:
         for name in old:
             world.start(name, is_1_0=True)
+        with pytest.raises(RpcError, match=r"not sent.* upgrade all servers to 1\.1\.0") as refused:
+            await world.write(agent, 1)
+        assert all(f"{name}:8300" in refused.value.text for name in old)
+        assert world.applied == []
+        assert await world.read(agent) == 1
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("old", ["a", "b", "x", "y"])
+def test_write_avoids_a_server_that_issues_no_tickets(old: str) -> None:
+    async def scenario(world: Datacenters) -> None:
+        world.start(old, is_1_0=True)
         assert await world.write("client", 1) == "done"
         assert world.applied == [1]
 
     run(scenario)
 
 
-@from_both
-def test_result_of_a_write_without_a_ticket_is_fetched_after_an_outage(agent: str) -> None:
+@pytest.mark.parametrize(("server", "kind"), [("a", Forward), ("x", Forward), ("x", Execute)])
+def test_write_without_a_ticket_is_refused(server: str, kind: type[Request]) -> None:
     async def scenario(world: Datacenters) -> None:
-        world.start("x", is_1_0=True)
-        await asyncio.sleep(1.9)
-        write = asyncio.create_task(world.write(agent, 1))
-        await asyncio.sleep(0.005)
-        world.cut_wan(6)
-        assert await write == "done"
-        assert world.applied == [1]
-
-    run(scenario)
-
-
-def test_write_without_a_ticket_is_not_repeated_when_a_local_server_hangs() -> None:
-    async def scenario(world: Datacenters) -> None:
-        void = failing(RpcError(ErrorCode.VOID, "the write has not arrived"))
-        for name in "xy":
-            world.start(name, is_1_0=True, settle=void)
-        world.start(world.other_relay, is_1_0=True, settle=void)
-        hang_after_route(world)
-        await assert_unknown(world.write("client", 1))
+        write = kind("dc2", "write", 1, b"id", True, 0.0)
+        with pytest.raises(RpcError, match="not applied, because it has no ticket"):
+            await world.pools["client"].call(address(server), write, timeout_s=5)
         assert world.applied == []
-
-    run(scenario)
-
-
-@pytest.mark.parametrize("code", [ErrorCode.VOID, ErrorCode.OVERLOADED])
-def test_unreliable_verdict_of_a_local_server_of_1_0_is_an_unknown_outcome(code: str) -> None:
-    async def scenario(world: Datacenters) -> None:
-        world.start(world.relay, is_1_0=True, forward=failing(RpcError(code, "")))
-        await assert_unknown(world.write("client", 1))
-        assert world.applied == []
-
-    run(scenario)
-
-
-@pytest.mark.parametrize(
-    ("server", "code"), [("a", ErrorCode.OUTCOME_UNKNOWN), ("x", ErrorCode.FORGOTTEN)]
-)
-def test_settle_never_lets_an_agent_of_1_0_repeat_a_write(server: str, code: str) -> None:
-    async def scenario(world: Datacenters) -> None:
-        await asyncio.sleep(30)
-        with pytest.raises(RpcError) as settled:
-            await world.pools["client"].call(
-                address(server), raw(messages.Settle.METHOD, ["dc2", b"id", 0.1]), timeout_s=5
-            )
-        assert settled.value.code == code
+        assert world.agents["a"].counters["forwarded"] == 0
 
     run(scenario)
