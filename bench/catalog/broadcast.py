@@ -5,7 +5,6 @@
 
 Gossip is off, so crashed agents are never detected. Each change is a registration on a random live
 agent. A delivery is any copy of a change that an agent receives, by broadcast or by anti-entropy.
-The same runs are repeated with the flood, which pools with older agents use.
 """
 
 import argparse
@@ -21,7 +20,7 @@ from svcmesh.simulate.member import SimulatedMember
 from svcmesh.simulate.network import Link
 from svcmesh.simulate.pool import SimulatedPool
 from svcmesh.simulate.propagation import PropagationTracker
-from svcmesh.simulate.replicas import SimulatedCatalog, SimulatedReplica, node_id
+from svcmesh.simulate.replicas import SimulatedCatalog, SimulatedReplica
 from svcmesh.simulate.views import Views
 
 WARM_UP_S = 4.0
@@ -75,16 +74,12 @@ def start_pool(options: argparse.Namespace, seed: int) -> tuple[SimulatedCatalog
     return catalog, tracker
 
 
-def simulate(
-    options: argparse.Namespace, seed: int, *, floods: bool
-) -> tuple[list[float], list[CountingReplica]]:
+def simulate(options: argparse.Namespace, seed: int) -> tuple[list[float], list[CountingReplica]]:
     """Return the delays, and the agents that did not crash."""
     catalog, tracker = start_pool(options, seed)
     pool, rng, hosts = catalog.pool, Random(seed), catalog.running()
     for host in hosts:
         now = pool.clock.now
-        for name in ("n1", "n2") if floods else ():
-            host.replica.member_alive(name, node_id(name), is_peer=True, is_older=True, now=now)
         for other in rng.sample(hosts, round(options.unknown * len(hosts))):
             if other is not host:
                 host.replica.member_failed(other.member.name, now=now)
@@ -101,13 +96,13 @@ def simulate(
     return tracker.delays_s, live
 
 
-def measure(options: argparse.Namespace, *, floods: bool) -> dict[str, object]:
+def measure(options: argparse.Namespace) -> dict[str, object]:
     delays_s: list[float] = []
     expected = deliveries = 0
     p99s_s: list[float] = []
     received: list[Counter[str]] = []
     for seed in range(options.seeds):
-        delays, live = simulate(options, seed, floods=floods)
+        delays, live = simulate(options, seed)
         delays_s += delays
         p99s_s.append(sorted(delays)[int(0.99 * len(delays))])
         expected += options.changes * len(live)
@@ -146,12 +141,9 @@ def main() -> None:
     parser.add_argument("--changes", type=int, default=3, help="changes per seed")
     parser.add_argument("--rate", type=float, default=0.25, help="changes per second")
     parser.add_argument("--seeds", type=int, default=10)
-    parser.add_argument("--no-flood", action="store_true", help="skip the runs with the flood")
     options = parser.parse_args()
     gc.disable()
-    print("tree ", json.dumps(measure(options, floods=False)), flush=True)
-    if not options.no_flood:
-        print("flood", json.dumps(measure(options, floods=True)))
+    print(json.dumps(measure(options)))
 
 
 if __name__ == "__main__":

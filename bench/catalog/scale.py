@@ -13,7 +13,6 @@ instance, and its ping latency during that time.
 With `--changes`, no second agent runs. The script instead measures the cost of a catalog change to
 the busiest agent in the pool, the root of the broadcast tree. The root receives every change from
 its eight children, applies it, and forwards it to them. The origins do not answer anti-entropy.
-With `--flood`, the origins pose as agents older than 1.0, and send each change seven times.
 """
 
 import argparse
@@ -90,7 +89,7 @@ def origin_host(number: int) -> str:
 
 def origin_tags(number: int, options: argparse.Namespace) -> dict[str, str]:
     tags = local_tags(
-        version="0.1.0" if options.flood else __version__,
+        version=__version__,
         node_id=origin_id(number),
         datacenter="dc1",
         is_server=False,
@@ -293,7 +292,7 @@ async def load(options: argparse.Namespace) -> None:
             after = pages[-1].through
             is_last = number == options.origins - 1 and after == log.through
             if is_last or sum(map(size_bytes, pages)) >= PAGE_BYTES:
-                message = Pages(tuple(pages), is_answer=False, pass_on=False)
+                message = Pages(tuple(pages), is_answer=False)
                 wall_ms = time.time_ns() // 1_000_000
                 envelope = Envelope("loader", NodeId(tags["id"]), wall_ms, message)
                 gossip.send_payload(MemberName(options.name), encode_envelope(envelope))
@@ -388,12 +387,6 @@ class Neighbors:
             self._origins.send_catalog(number, RelayAck(relay.number, relay.attempt, checksum))
 
 
-def flood(origins: Origins, page: Page) -> None:
-    """Send a change as many times as an agent in a flooding pool receives it."""
-    for sender in range(ReplicaConfig().fanout):
-        origins.send_catalog(sender, Pages((page,), is_answer=False, pass_on=True))
-
-
 def change_page(number: int, options: argparse.Namespace) -> Page:
     """Return the registration of a service on an origin that has only its initial records."""
     log = origin_log(number, options)
@@ -419,10 +412,7 @@ async def measure_changes(
     before_s, began_at = cpu_s(pid), time.monotonic()
     for number, page in enumerate(pages):
         await asyncio.sleep(began_at + number / options.rate - time.monotonic())
-        if options.flood:
-            flood(origins, page)
-        else:
-            neighbors.submit(number, page)
+        neighbors.submit(number, page)
     await asyncio.sleep(1.0)
     busy_s = cpu_s(pid) - before_s - idle * (time.monotonic() - began_at)
     return {
@@ -485,7 +475,6 @@ def main() -> None:
     parser.add_argument("--checks", type=int, default=0, help="checks per instance")
     parser.add_argument("--changes", type=int, default=0, help="origins that send one change")
     parser.add_argument("--rate", type=float, default=300, help="changes per second")
-    parser.add_argument("--flood", action="store_true", help="use the protocol before 1.0")
     options = parser.parse_args()
     if options.changes > options.origins:
         parser.error("--changes must not exceed --origins")

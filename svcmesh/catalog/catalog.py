@@ -305,25 +305,14 @@ class Catalog:
     # -- the member table -------------------------------------------------------------------
 
     def member_alive(
-        self,
-        name: str,
-        node_id: str,
-        *,
-        is_peer: bool,
-        is_away: bool = False,
-        is_older: bool = False,
+        self, name: str, node_id: str, *, is_peer: bool, is_away: bool = False
     ) -> None:
         """Handle a gossip member that joined, recovered or changed its tags.
 
         The flags are those of `Replica.member_alive`.
         """
         effects = self.replica.member_alive(
-            name,
-            NodeId(node_id),
-            is_peer=is_peer,
-            is_away=is_away,
-            is_older=is_older,
-            now=self._loop.time(),
+            name, NodeId(node_id), is_peer=is_peer, is_away=is_away, now=self._loop.time()
         )
         self._apply_effects(effects)
 

@@ -426,7 +426,7 @@ class AntiEntropy:
                 pages.append(page)
                 budget_bytes -= size_bytes(page)
         # An empty reply tells the peer to stop waiting.
-        self._requests.send(peer, Pages(tuple(pages), is_answer=True, pass_on=False), now=now)
+        self._requests.send(peer, Pages(tuple(pages), is_answer=True), now=now)
 
     def handle_want_external(self, peer: str, want: WantExternal, *, now: float) -> None:
         """Send a peer the next page of a full transfer of external records."""

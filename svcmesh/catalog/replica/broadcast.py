@@ -28,8 +28,6 @@ class BroadcastMode(Enum):
     """In a small pool, the agent sends them to every peer."""
     TREE = auto()
     """In a large pool, they travel along the broadcast tree (`relay.py`)."""
-    FLOOD = auto()
-    """In a large pool with agents older than 1.0, each receiver forwards them to random peers."""
 
 
 class SendBudget(Struct):
@@ -103,9 +101,7 @@ class OutgoingLog:
             if len(page.entries) == 1 and page.entries[0].size_bytes > record_bytes_max:
                 has_large = True
             else:
-                messages.append(
-                    Pages((page,), is_answer=False, pass_on=mode is BroadcastMode.FLOOD)
-                )
+                messages.append(Pages((page,), is_answer=False))
         if has_large:
             content = 0 if self._is_external else log.hash
             summary = Summary(
@@ -116,7 +112,7 @@ class OutgoingLog:
 
 
 def rumor_targets(peers: Sequence[str], config: ReplicaConfig, *, rng: Random) -> Sequence[str]:
-    """Return the recipients of a direct or flooded message: all peers, or a random sample."""
+    """Return the recipients of a message outside the tree: all peers, or a random sample."""
     if len(peers) <= config.broadcast_peers_max:
         return peers
     return rng.sample(peers, min(len(peers), config.fanout))

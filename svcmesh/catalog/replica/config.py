@@ -47,10 +47,7 @@ class ReplicaConfig(Struct, frozen=True, kw_only=True):
     ack_timeout_s: float = 0.1
     """How long to wait for an acknowledgment in the tree, in addition to two round trips."""
     fanout: int = 7
-    """A flooded broadcast goes to this many peers, and each receiver forwards it once.
-
-    In a pool of any size, one peer in a thousand (e^-7) misses it and relies on anti-entropy.
-    """
+    """In a large pool, a record too large for the tree is announced to this many peers."""
     tombstone_s: float = 24 * 3600.0
     """How long tombstones are retained, by the local monotonic clock."""
     tombstones_max: int = 65_536

@@ -119,15 +119,15 @@ class Page(Struct, frozen=True):
 class Pages(Struct, frozen=True, array_like=True, tag=6):
     """Pages of records that need no acknowledgment.
 
-    They are a direct or flooded broadcast, the reply to `Wants`, or an extra copy. Extra copies go
-    to a member that the broadcast tree may have missed, or to a server that has yet to confirm a
-    write (`catalog/confirmation.py`).
+    They are a direct broadcast, the reply to `Wants`, or an extra copy. Extra copies go to a member
+    that the broadcast tree may have missed, or to a server that has yet to confirm a write
+    (`catalog/confirmation.py`).
     """
 
     pages: tuple[Page, ...]
     is_answer: bool
-    pass_on: bool
-    """Whether the message is flooded, so that the receiver forwards what is new to it."""
+    pass_on: bool = False
+    """Unused. Agents of 1.1.0 require the field, and forward the message if it is set."""
 
 
 class WantExternal(Struct, frozen=True, array_like=True, tag=7):

@@ -167,7 +167,7 @@ class TreeRelay:
             return
         # Ancestors at `depth` or deeper are unknown to the sender, so send them a copy.
         if skipped := self.tree.ancestors(self._name)[depth:]:
-            self._send(skipped, Pages(message.pages, is_answer=False, pass_on=False))
+            self._send(skipped, Pages(message.pages, is_answer=False))
         self._accept(message.pages, depth, now)
 
     def handle_ack(self, peer: str, ack: Ack, *, now: float) -> None:
@@ -193,7 +193,7 @@ class TreeRelay:
     def handle_detour(self, detour: Detour) -> None:
         """Send pages to the member `detour.to`, on behalf of an agent that cannot reach it."""
         if detour.to != self._name and detour.to in self.tree:
-            self._send((detour.to,), Pages(detour.pages, is_answer=False, pass_on=False))
+            self._send((detour.to,), Pages(detour.pages, is_answer=False))
 
     # -- up ---------------------------------------------------------------------------------
 

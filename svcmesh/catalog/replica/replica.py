@@ -5,10 +5,10 @@ It coordinates `publishing.py` (local writes), `relay.py` (the broadcast tree), 
 (repair), `local_state.py` (storage), and `identity.py` and `name_conflict.py` (node names and IDs).
 """
 
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from random import Random
-from typing import Any, Final, assert_never
+from typing import assert_never
 
 from svcmesh.catalog.records import Body, Kind, NodeId
 from svcmesh.catalog.replica.anti_entropy import AntiEntropy
@@ -80,10 +80,6 @@ CONTEST_ANSWER_S = 1.0
 NEW_PEER_REPAIR_S = 0.05
 """Delay before the first anti-entropy round with a new peer."""
 
-RUMORS_RETAINED: Final = 32
-RUMOR_BYTES_MAX: Final = 2048
-"""Maximum size of a flooded broadcast cached for deduplication; larger than a datagram."""
-
 
 class Replica:
     """One agent's copy of the catalog, as a state machine without I/O.
@@ -123,8 +119,6 @@ class Replica:
         self._effects: list[CatalogEffect] = []
         self._counts: Counter[str] = Counter()
         self._wall_ms = 0
-        self._rumors: deque[list[Any]] = deque(maxlen=RUMORS_RETAINED)
-        """Recent flooded broadcasts, undecoded, for skipping the copies that follow."""
         self._bindings = Bindings(name)
         self._conflict = NameConflictTracker(config, name=name, node_id=node_id)
         self._state = ReplicaState(
@@ -146,7 +140,6 @@ class Replica:
             now=now,
             rng=rng,
         )
-        self._older_peers: set[str] = set()
         """Peers that do not support the broadcast tree."""
         self._sync = SyncState(
             config,
@@ -198,7 +191,7 @@ class Replica:
         peers = len(self._bindings.peers)
         if peers <= self._config.broadcast_peers_max:
             return BroadcastMode.DIRECT if peers else None
-        return BroadcastMode.FLOOD if self._older_peers else BroadcastMode.TREE
+        return BroadcastMode.TREE
 
     @property
     def written_external(self) -> tuple[Origin, int]:
@@ -328,7 +321,7 @@ class Replica:
         """Send a peer one page of this agent's external records, after sequence number `after`."""
         want = Want(True, self._state.own_log.origin, after, None)
         if pages := self.external.pages(want, self._config.page_bytes):
-            self._send(peer, Pages(tuple(pages), is_answer=False, pass_on=False), by_stream)
+            self._send(peer, Pages(tuple(pages), is_answer=False), by_stream)
         return self._take_effects()
 
     # -- external records on disk ---------------------------------------------------------------
@@ -350,23 +343,15 @@ class Replica:
     # -- the member table -------------------------------------------------------------------
 
     def member_alive(
-        self,
-        name: str,
-        node_id: NodeId,
-        *,
-        is_peer: bool,
-        is_away: bool = False,
-        is_older: bool = False,
-        now: float,
+        self, name: str, node_id: NodeId, *, is_peer: bool, is_away: bool = False, now: float
     ) -> list[CatalogEffect]:
         """Handle a member of the local datacenter that joined, recovered or changed tags.
 
-        `is_peer` means that it replicates the catalog, `is_away` that it is restarting, and
-        `is_older` that it does not support the broadcast tree.
+        `is_peer` means that it replicates the catalog, and `is_away` that it is restarting.
         """
         was_peer = self._bindings.is_peer(name)
         self._rebind(self._bindings.alive(name, node_id, is_peer=is_peer, is_away=is_away))
-        self._update_tree(name, is_older=is_older)
+        self._update_tree(name)
         if not was_peer and self._bindings.is_peer(name):
             self._sync.meet(name, now=now)
             self._note_change(now)
@@ -417,12 +402,9 @@ class Replica:
         log = self._state.own.log(self._bindings.node_id(peer))
         return None if log is None else log.origin.epoch
 
-    def _update_tree(self, name: str, *, is_older: bool = False) -> None:
-        self._older_peers.discard(name)
+    def _update_tree(self, name: str) -> None:
         if self._bindings.is_peer(name):
             self._relay.tree = self._relay.tree.with_member(name)
-            if is_older:
-                self._older_peers.add(name)
         elif name != self._name:
             self._relay.tree = self._relay.tree.without_member(name)
 
@@ -521,30 +503,12 @@ class Replica:
         `by_stream` means that the message arrived on a connection that can carry replies.
         """
         try:
-            sender_fields, message_fields = unpack_envelope_untrusted(
-                payload, bytes_max=self._config.message_bytes_max
-            )
-            if message_fields in self._rumors:
-                return []
-            envelope = read_envelope_untrusted(sender_fields, message_fields)
+            fields = unpack_envelope_untrusted(payload, bytes_max=self._config.message_bytes_max)
+            envelope = read_envelope_untrusted(*fields)
         except DecodeError as error:
             self._drop(error.reason, str(error))
             return self._take_effects()
-        self._note_rumor(envelope, message_fields, size_bytes=len(payload))
         return self.handle_envelope(envelope, now=now, wall_ms=wall_ms, by_stream=by_stream)
-
-    def _note_rumor(
-        self, envelope: Envelope, message_fields: list[Any], *, size_bytes: int
-    ) -> None:
-        message, sender = envelope.message, envelope.sender
-        is_rumor = isinstance(message, Pages) and message.pass_on and size_bytes <= RUMOR_BYTES_MAX
-        # Do not cache a message that will be dropped: another peer's copy may be accepted.
-        if (
-            is_rumor
-            and self._bindings.is_peer(sender)
-            and self._bindings.contest(sender, envelope.sender_id) is None
-        ):
-            self._rumors.appendleft(message_fields)
 
     def handle_envelope(
         self, envelope: Envelope, *, now: float, wall_ms: int, by_stream: bool = False
@@ -592,7 +556,7 @@ class Replica:
             case Pages() if message.is_answer:
                 self._count(exchange.handle_answer(peer, message.pages, now=now))
             case Pages():
-                self._handle_rumor(peer, message, now=now)
+                self._count(self._state.apply(message.pages, now=now))
             case Compare():
                 exchange.handle_compare(peer, message, now=now)
             case Same():
@@ -614,14 +578,6 @@ class Replica:
 
     def _apply_relayed(self, pages: Sequence[Page], now: float) -> None:
         self._count(self._state.apply(pages, now=now))
-
-    def _handle_rumor(self, peer: str, rumor: Pages, *, now: float) -> None:
-        new_pages = self._state.apply(rumor.pages, now=now)
-        if not new_pages:
-            return
-        self._count(new_pages)
-        if rumor.pass_on:
-            self._broadcast(Pages(tuple(new_pages), is_answer=False, pass_on=True), exclude=peer)
 
     def _handle_contested(self, peer: str, message: Contested, *, now: float) -> None:
         if not self._conflict.handle_conflict(message, peer, now=now):
@@ -666,9 +622,9 @@ class Replica:
 
     # -- effects ----------------------------------------------------------------------------
 
-    def _broadcast(self, message: Pages | Summaries, *, exclude: str = "") -> None:
+    def _broadcast(self, message: Pages | Summaries) -> None:
         targets = rumor_targets(self._bindings.peers, self._config, rng=self._rng)
-        self._send_all([peer for peer in targets if peer != exclude], message)
+        self._send_all(targets, message)
 
     def _send(self, peer: str, message: CatalogMessage, by_stream: bool) -> None:
         route = Route.STREAM if by_stream else Route.DATAGRAM

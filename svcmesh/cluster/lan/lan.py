@@ -43,10 +43,8 @@ from svcmesh.cluster.lan.peers import LAN_FILES, PoolState
 from svcmesh.cluster.lan.pool import GossipPool
 from svcmesh.cluster.lan.pool_log import PoolLog
 from svcmesh.cluster.lan.tags import (
-    BROADCAST_TREE_VERSION,
     ENFORCED_TAG,
     LanAdmission,
-    catalog_version,
     is_consul_server,
     is_server,
     local_tags,
@@ -332,11 +330,7 @@ class LanPool:
                 node_id = tags.get("id")
                 if node_id is not None and tags.get("dc") == self._config.datacenter:
                     members.member_alive(
-                        member.name,
-                        node_id,
-                        is_peer="svcmesh" in tags,
-                        is_away=AWAY_TAG in tags,
-                        is_older=catalog_version(tags) < BROADCAST_TREE_VERSION,
+                        member.name, node_id, is_peer="svcmesh" in tags, is_away=AWAY_TAG in tags
                     )
             case MemberFailed():
                 members.member_failed(member.name)

@@ -49,8 +49,6 @@ LOOKUPS_TAG: Final = "lookups"
 
 CATALOG_VERSION: Final = 2
 """Version 2 adds named ports, socket paths and localities (`catalog/records.py`)."""
-BROADCAST_TREE_VERSION: Final = 2
-"""The first catalog version whose agents take part in the broadcast tree."""
 
 ROUTING_TAG: Final = "routing"
 """Marks an agent that follows routing policies, if its release does not already imply that."""

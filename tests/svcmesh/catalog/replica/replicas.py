@@ -72,8 +72,6 @@ class Agent:
     wall_offset_s: float
     is_peer: bool
     replica: Replica
-    is_older: bool = False
-    """Whether its peers treat it as an agent without support for the broadcast tree."""
     phase: Phase = Phase.RUNNING
     own: dict[RowId, Body] = field(default_factory=dict)
     """The records that the agent has published and not deleted; the expected state."""
@@ -146,7 +144,6 @@ class Cluster:
         epoch: int | None = None,
         wall_offset_s: float = 0.0,
         is_peer: bool = True,
-        is_older: bool = False,
         expects_peers: bool | None = None,
         config: ReplicaConfig | None = None,
         saved: Mapping[str, bytes] | None = None,
@@ -175,7 +172,6 @@ class Cluster:
             rng=Random(f"{self.seed} replica {self._serial}"),
         )
         agent = Agent(self._serial, name, address, node_id, epoch, wall_offset_s, is_peer, replica)
-        agent.is_older = is_older
         agent.table[name] = agent
         self.agents.append(agent)
         self.network.attach(
@@ -362,7 +358,6 @@ class Cluster:
                 subject.name,
                 subject.node_id,
                 is_peer=subject.is_peer,
-                is_older=subject.is_older,
                 now=now,
             )
             self._act(viewer, effects)

@@ -114,29 +114,9 @@ def test_partitions_converge_separately_and_together_after_healing(seed: int) ->
         converge(cluster, limit_s=8.0)
 
 
-@pytest.mark.parametrize("seed", SEEDS)
-def test_broadcasts_are_flooded_while_a_large_cluster_has_an_older_agent(seed: int) -> None:
-    with scenario(seed):
-        config = ReplicaConfig(broadcast_peers_max=4)
-        cluster = converged_cluster(seed, 13, config=config)
-        cluster.start("older", is_older=True)
-        converge(cluster, limit_s=8.0)
-        assert cluster.agents[0].replica.broadcast_mode is BroadcastMode.FLOOD
-        messages = sum(agent.messages_sent for agent in cluster.agents)
-        cluster.put(cluster.agents[0], service("web", 2))
-        cluster.run(0.05)
-        informed = [a for a in cluster.agents if a.shown.services("n0") == {"web": 2}]
-        assert len(informed) >= 12
-        # Each agent sends it at most once, to ln(14) + 3 peers, plus a few anti-entropy messages.
-        assert sum(agent.messages_sent for agent in cluster.agents) - messages <= 14 * 6 + 20
-
-
 @pytest.mark.parametrize("meta_bytes", [10, 5000])
-def test_large_cluster_uses_the_tree_once_the_last_older_agent_is_gone(meta_bytes: int) -> None:
+def test_large_cluster_broadcasts_along_the_tree(meta_bytes: int) -> None:
     cluster = converged_cluster(1, 13, config=ReplicaConfig(broadcast_peers_max=4))
-    older = cluster.start("older", is_older=True)
-    converge(cluster, limit_s=8.0)
-    cluster.leave(older)
     cluster.run(5.0)
     assert cluster.agents[0].replica.broadcast_mode is BroadcastMode.TREE
     messages = sum(agent.messages_sent for agent in cluster.running)
