@@ -100,7 +100,7 @@ class Requests:
             request = _Request(message, now, now + link.timeout_s * (1 + by_stream), by_stream)
             # Repeating an unanswered request must not postpone the fallback.
             self._pending.setdefault((peer, type(message)), request).message = message
-        self._transmit(peer, message, by_stream=by_stream)
+        self._send(peer, message, by_stream)
 
     def handle_message(self, peer: str, message: CatalogMessage, *, now: float) -> None:
         """Complete the request that `message` replies to, if any."""
@@ -129,7 +129,7 @@ class Requests:
                 self.fallbacks += 1
                 link.streams_until = now + STREAMS_S
                 self._pending[key] = _Request(request.message, now, now + 2 * link.timeout_s, True)
-                self._transmit(peer, request.message, by_stream=True)
+                self._send(peer, request.message, True)
 
     def forget(self, peer: str) -> None:
         """Discard the requests to a peer that has failed or left."""
@@ -143,14 +143,6 @@ class Requests:
             for peer, link in self._links.items()
             if now < link.used_at + STREAMS_S or self.is_pending(peer)
         }
-
-    def _transmit(self, peer: str, message: CatalogMessage, *, by_stream: bool) -> None:
-        if by_stream and isinstance(message, Wants):
-            # A 1.0.0 agent sends a reply of up to 1,400 bytes by UDP, which may be too large for
-            # the path. Requesting each record twice doubles the reply, so that a large one exceeds
-            # that limit and is sent by TCP.
-            message = Wants(message.wants * 2)
-        self._send(peer, message, by_stream)
 
 
 def _is_request(message: CatalogMessage) -> bool:

@@ -88,7 +88,7 @@ class Agent:
     accepts_streams: bool = True
     """False models a firewall that rejects incoming TCP connections."""
     replies_on_streams: bool = True
-    """False models an agent of 1.0.0, which chooses the transport by size alone."""
+    """If False, the agent chooses the transport by size alone, so that a transfer can stall."""
     is_contested: bool = False
     """Whether the agent lost a name or ID conflict and hides its node from peers."""
     messages_sent: int = 0

@@ -133,9 +133,9 @@ def test_duplicate_reply_does_not_end_the_transfer() -> None:
     assert agent.last == Wants((Want(False, Origin(NodeId("b"), 1), 4, None),))
 
 
-def test_resent_request_asks_twice_so_that_an_earlier_release_replies_by_tcp() -> None:
+def test_unanswered_request_is_resent_by_tcp() -> None:
     agent = Starting()
     agent.receive_summaries(summary("b"))
     agent.wait(0.6)
     assert agent.sent[-1].route is Route.STREAM
-    assert agent.last == Wants((Want(False, Origin(NodeId("b"), 1), 0, None),) * 2)
+    assert agent.last == Wants((Want(False, Origin(NodeId("b"), 1), 0, None),))

@@ -72,13 +72,6 @@ def test_catalog_converges_if_only_one_agent_accepts_connections() -> None:
     replace_services(cluster, padding_bytes=5000)
 
 
-def test_catalog_converges_if_datagrams_to_an_earlier_release_are_lost() -> None:
-    cluster, (new, old) = settled(2)
-    old.replies_on_streams = False
-    block_datagrams(cluster, [(new, old)])
-    replace_services(cluster)
-
-
 def test_healthy_network_uses_no_connections_when_idle() -> None:
     cluster, agents = settled(5)
     cluster.run(STREAMS_S)
