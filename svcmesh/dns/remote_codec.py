@@ -8,7 +8,6 @@ returns immediately.
 from typing import Annotated, Final
 
 from msgspec import Meta, Struct
-from msgspec.structs import astuple
 
 from dnsserver.instances import NodeAnswer, ServiceAnswer
 from svcmesh.catalog.records import U16
@@ -48,10 +47,6 @@ class _Lookup(Rpc[Result], frozen=True):
     version: str
     wait_s: float
     prefers_wan: bool = False
-
-    def body(self) -> object:
-        # Send the flag only if it is set, because 0.1.0 servers do not accept it.
-        return self if self.prefers_wan else astuple(self)[:4]
 
 
 class LookupService(_Lookup[FoundInstances], frozen=True):
