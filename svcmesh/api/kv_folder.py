@@ -16,9 +16,8 @@ from svcmesh.lib.loop.time_slicing import collect, run_sliced
 from svcmesh.net.http.lists import Rows
 from svcmesh.net.http.messages import Response
 from svcmesh.net.http.responses import json_response
-from svcmesh.store.results import UnknownQueryError
 from svcmesh.store.state.folders import COUNTED_MAX, ListingRow, add_to_folder, folder_of
-from svcmesh.store.state.reads import KvFolder, KvKeys
+from svcmesh.store.state.reads import KvFolder
 from svcmesh.store.state.steps import Steps
 
 KEYS_PER_STEP: Final = 100
@@ -29,14 +28,8 @@ async def folder(call: Call) -> Response:
     prefix = call.rest
     # A folder reveals the keys in it. If some may be unreadable, filter first and fold here.
     may_read_all = strict(authorizer_of(call)).allows_tree(Resource.KEY, AccessLevel.READ, prefix)
-    try:
-        result, headers = await query_store(call, KvFolder(prefix, may_read_all))
-        found = await collect(starmap(ListingRow, result.value))
-    except UnknownQueryError:
-        # Older servers can list only key names.
-        names, headers = await query_store(call, KvKeys(prefix, ""))
-        found = await collect(map(ListingRow, names.value))
-        may_read_all = False
+    result, headers = await query_store(call, KvFolder(prefix, may_read_all))
+    found = await collect(starmap(ListingRow, result.value))
     if not may_read_all:
         is_readable = result_filter_of(call).named(Resource.KEY, attrgetter("name"))
         readable = found if is_readable is None else await collect(found, is_readable)

@@ -17,7 +17,6 @@ NO_LEADER: Final = "No cluster leader"
 """Consul's error text, which clients match on."""
 MAY_HAPPEN: Final = "may have happened or may still happen"
 """Part of the text of every error about a write with an unknown outcome."""
-UNKNOWN_QUERY: Final = "unknown query"
 
 
 class NoLeaderError(SvcmeshError):
@@ -52,21 +51,15 @@ class StoreError(SvcmeshError):
     def from_message(text: str) -> "StoreError":
         """Rebuild the error from the message with which a server rejected a request.
 
-        Servers of 1.0 send no code that tells these cases apart, so the text decides.
+        The response has no code that identifies a denial, so the text decides.
         """
-        if text.startswith(DENIAL_PREFIXES):
-            return StoreDeniedError(text)
-        return UnknownQueryError(text) if text.startswith(UNKNOWN_QUERY) else StoreError(text)
+        return StoreDeniedError(text) if text.startswith(DENIAL_PREFIXES) else StoreError(text)
 
 
 class StoreDeniedError(StoreError):
     """A server denied the request's token. It may know of a revocation before this agent does."""
 
     http_status = 403
-
-
-class UnknownQueryError(StoreError):
-    """The server runs a release that does not have the query."""
 
 
 class RateLimitedError(StoreError):

@@ -13,8 +13,7 @@ from typing import Final
 from svcmesh.api.common.leader import forward_unless_elected
 from svcmesh.api.components import Call, Handler
 from svcmesh.errors import SvcmeshError
-from svcmesh.net.http.bodies import read_fields
-from svcmesh.net.http.messages import ApiError, HandlerResult, Response
+from svcmesh.net.http.messages import HandlerResult, Response
 
 URGENT_INDEX: Final = "X-Svcmesh-Acl-Index"
 """Header between agents: the index of the last change to the permissions of existing tokens."""
@@ -26,10 +25,6 @@ REPLICATION_ROUND_TRIPS: Final = 4
 """The round trips to the primary datacenter that a secondary one adds to `CATCH_UP_S`."""
 REPLICATION_POLL_S: Final = 0.02
 
-_NEW_PARAMETERS: Final = ("servicename", "expanded")
-_NEW_FIELDS: Final = ("BootstrapSecret", "TemplatedPolicies", "BindVars")
-"""Input that servers of earlier releases ignore, or report as a typo."""
-
 
 def at_acl_leader(handler: Handler, *, is_write: bool) -> Handler:
     """Wrap an ACL `handler` to run on the Raft leader.
@@ -40,7 +35,6 @@ def at_acl_leader(handler: Handler, *, is_write: bool) -> Handler:
 
     async def run(call: Call) -> HandlerResult:
         if not call.components.store.access.is_leader:
-            await _check_servers(call)
             return await forward_unless_elected(call, handler)
         result = handler(call)
         return await result if isinstance(result, Awaitable) else result
@@ -52,23 +46,6 @@ def at_acl_leader(handler: Handler, *, is_write: bool) -> Handler:
         return response
 
     return write if is_write else run
-
-
-async def _check_servers(call: Call) -> None:
-    """Reject a request that the leader may be too old to understand.
-
-    Raises:
-        ApiError: 500, with the names of the servers to upgrade.
-    """
-    reason = call.components.store.access.upgrade_needed()
-    if reason is None:
-        return
-    name = next((name for name in _NEW_PARAMETERS if call.param(name) is not None), "")
-    # The leader reports a malformed body.
-    with suppress(SvcmeshError, ApiError):
-        name = name or (await read_fields(call.request)).first_nonempty(*_NEW_FIELDS)
-    if name:
-        raise ApiError(500, f"{name}: {reason}")
 
 
 async def _catch_up(call: Call, response: Response) -> None:
@@ -105,6 +82,6 @@ async def _wait_for_replication(call: Call, primary_index: int) -> None:
 
 
 def _pop_index(headers: dict[str, str], name: str) -> int:
-    """Remove a header and return its index, or 0 if a server of an earlier release omitted it."""
+    """Remove a header and return its index, or 0 if it is missing or malformed."""
     text = headers.pop(name, "")
     return int(text) if text.isdecimal() and len(text) < 20 else 0

@@ -15,7 +15,6 @@ from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
 from svcmesh.store.forwarding.local_waits import wait_for_change
 from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state import ACCESS
-from svcmesh.store.state.cluster_version import ACL_TEMPLATES
 
 if TYPE_CHECKING:
     from svcmesh.store.server.server import StoreServer
@@ -41,10 +40,6 @@ class AclStore:
     def is_server(self) -> bool:
         """Whether this agent is a server, and so can read ACL records itself."""
         return self._server is not None
-
-    def upgrade_needed(self) -> str | None:
-        """Return a message that names the servers too old for templated policies, or None."""
-        return self._forwarder.upgrade_needed(ACL_TEMPLATES)
 
     async def read(self, *, index: int = 0, wait_s: float = 0.0) -> "AclComponent":
         """Return the current ACL state. With `index`, block up to `wait_s` for a later change.

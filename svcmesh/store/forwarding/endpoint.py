@@ -18,7 +18,7 @@ from svcmesh.store.forwarding.batches import verdict_of
 from svcmesh.store.forwarding.client import StoreClient
 from svcmesh.store.forwarding.forwarder import for_rpc, wait_limit_s
 from svcmesh.store.forwarding.messages import ApplyWrites, QueryResponse, RenewSession, RunQuery
-from svcmesh.store.results import UNKNOWN_QUERY, NoLeaderError
+from svcmesh.store.results import NoLeaderError
 from svcmesh.store.server.server import StoreServer
 from svcmesh.store.state import CommandAnswer, CommandError
 from svcmesh.store.state.commands import AnyCommand, SessionCreate, session_write_needs
@@ -152,7 +152,7 @@ class StoreEndpoint:
 def _query_untrusted(request: RunQuery) -> AnyQuery:
     kind = request.kind
     if kind not in QUERIES:
-        raise RpcError(ErrorCode.REFUSED, f"{UNKNOWN_QUERY} {kind!r:.50}")
+        raise RpcError(ErrorCode.REFUSED, f"unknown query {kind!r:.50}")
     try:
         query: AnyQuery = read_untrusted(request.arguments, QUERIES[kind], kind)
     except DecodeError as error:

@@ -114,7 +114,6 @@ class FakeStoreParts:
         self.state = StoreState()
         self.service = self.access = self.search = self
         self.is_leader = self.is_server = True
-        self.upgrade_needed: Callable[[], str | None] = lambda: None
         """Whether this agent is the leader, and so handles ACL requests itself."""
         self.operator = FakeOperator()
         self.snapshots = FakeSnapshots()

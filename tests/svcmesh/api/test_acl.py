@@ -319,17 +319,6 @@ async def test_bootstrap_uses_the_given_secret_unless_it_is_invalid() -> None:
         assert (await call("PUT", "bootstrap", {"BootstrapSecret": "root"})).status == 403
 
 
-async def test_new_input_is_not_forwarded_while_a_server_would_ignore_it() -> None:
-    agent = agent_with_acls()
-    async with serving(agent) as client:
-        await with_tokens(agent)
-        agent.store.is_leader, agent.store.upgrade_needed = False, lambda: "Upgrade s2"
-        call = Caller(client)
-        assert (await call("GET", "tokens?servicename=a")).text == "servicename: Upgrade s2"
-        answer = await call("PUT", "bootstrap", {"BootstrapSecret": READER})
-        assert answer.text == "BootstrapSecret: Upgrade s2"
-
-
 @pytest.mark.parametrize("kind", ["policy", "role", "token", "auth-method", "binding-rule"])
 def test_missing_object_gives_404_except_for_token_deletion(kind: str) -> None:
     async def scenario(call: Caller) -> None:

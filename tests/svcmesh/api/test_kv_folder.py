@@ -4,7 +4,6 @@ import base64
 
 import pytest
 
-from svcmesh.store.results import StoreError
 from svcmesh.store.state import encode_command, folders
 from svcmesh.store.state.commands import KvSet
 from tests.svcmesh.api.client import Client
@@ -33,23 +32,6 @@ async def test_folder_lists_keys_and_subfolder_counts(
     }  # fmt: skip
     assert (web["Key"], web["Keys"]) == ("app/web/", 2)
     assert x["Key"] == "app/x"
-
-
-async def test_folder_falls_back_to_key_names_on_older_servers(
-    client: Client, agent: FakeAgent, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    write(agent, "app/db", b"x")
-    write(agent, "app/web/a", b"x")
-    query = agent.store.query
-
-    async def old(name: str, *arguments: object, **options: object) -> object:
-        if name == "kv.listed":
-            raise StoreError("unknown query 'kv.listed'")
-        return await query(name, *arguments, **options)
-
-    monkeypatch.setattr(agent.store, "query", old)
-    found = (await client.get("/v1/kv/app/?folder")).json
-    assert [entry["Key"] for entry in found] == ["app/db", "app/web/"]
 
 
 async def test_key_history_ends_with_the_oldest_retained_value(
