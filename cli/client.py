@@ -3,16 +3,12 @@
 It is separate from `svcmesh.client` because it must be fast to import.
 """
 
-import http.client
 import json
 import os
-import shutil
 import socket
-import ssl  # http.client has imported it already
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from types import MappingProxyType
 from typing import IO, Any, Final, TypeAlias
 from urllib.parse import urlencode
 
@@ -26,9 +22,11 @@ from svcmesh.net.api_connection import (
     TlsFiles,
     resolve_api_connection,
 )
+from svcmesh.net.http_response import InvalidResponseError
 
 from .errors import ApiError, CommandError
 from .flags import HTTP_OPTIONS, NO_PARTITIONS, Flag, FlagGroup
+from .http_connection import CHUNK_BYTES, Connection, Response
 from .response_schemas import Shape, fits, shape_of
 
 Json: TypeAlias = Any  # a decoded API response; the caller knows its shape
@@ -38,8 +36,6 @@ TIMEOUT_S: Final = 60.0
 
 LONG_TIMEOUT_S: Final = 600.0
 """Timeout for snapshot transfers, where the agent may work for minutes before it responds."""
-
-CHUNK_BYTES: Final = 256 * 1024
 
 SHOWN_BYTES: Final = 100
 """How much of an unexpected response body an error message quotes."""
@@ -86,14 +82,14 @@ class IndexedResponse:
 class Stream:
     """A streaming HTTP response that another thread can abort."""
 
-    def __init__(self, response: http.client.HTTPResponse) -> None:
+    def __init__(self, response: Response) -> None:
         self._response = response
-        # Duplicate the socket, because the response does not expose it for shutdown.
-        self._socket = socket.socket(fileno=os.dup(response.fileno()))
+        # Duplicate the socket, because the reading thread may close its own at any time.
+        self._socket = socket.socket(fileno=os.dup(response.socket.fileno()))
 
     def read(self, bytes_max: int) -> bytes:
         """Block until data arrives and return it. Return `b""` at the end or after `abort`."""
-        return self._response.read1(bytes_max)
+        return self._response.read_some(bytes_max)
 
     def abort(self) -> None:
         """Unblock a current or future `read` in another thread. Call this only once."""
@@ -121,7 +117,7 @@ class Client:
     ) -> None:
         """Create the client. `namespace` is sent only to the endpoints in `NAMESPACED`."""
         self._access, self._query, self._namespace = access, query, namespace
-        self._shared_connection: http.client.HTTPConnection | None = None
+        self._shared_connection: Connection | None = None
 
     @contextmanager
     def one_connection(self) -> Iterator[None]:
@@ -160,7 +156,7 @@ class Client:
         """
         try:
             with self._request("GET", path, query, None, TIMEOUT_S) as response:
-                return response.read(SHOWN_BYTES).strip() == b"[]"
+                return response.read_some(SHOWN_BYTES, bytes_min=SHOWN_BYTES).strip() == b"[]"
         except ApiError as error:
             return isinstance(error, NotFoundError)
 
@@ -190,9 +186,8 @@ class Client:
         """
         with self._request("GET", path, (), None, LONG_TIMEOUT_S) as response:
             self._reject_json("GET", path, response)
-            shutil.copyfileobj(response, to, CHUNK_BYTES)
-            if response.length:
-                raise ApiError("unexpected EOF")
+            while chunk := response.read_some(CHUNK_BYTES):
+                to.write(chunk)
             return _index(response)
 
     def upload(self, path: str, content: IO[bytes], query: Parameters = ()) -> str:
@@ -201,8 +196,7 @@ class Client:
         Raises:
             ApiError: The request failed, or the status is not 200.
         """
-        size = {"Content-Length": str(os.fstat(content.fileno()).st_size)}
-        with self._request("PUT", path, query, content, LONG_TIMEOUT_S, size) as response:
+        with self._request("PUT", path, query, content, LONG_TIMEOUT_S) as response:
             self._reject_json("PUT", path, response)
             return response.read().decode("utf-8", "replace")
 
@@ -220,7 +214,8 @@ class Client:
         Raises:
             ApiError: The request failed, or the status is not 200.
         """
-        encoded = body if isinstance(body, str | bytes) else json.dumps(body)
+        text = body if isinstance(body, str | bytes) else json.dumps(body)
+        encoded = text if isinstance(text, bytes) else text.encode(errors="surrogateescape")
         with self._request(method, path, query, encoded, TIMEOUT_S) as response:
             content = response.read()
         return self._read_untrusted(method, path, content)
@@ -242,78 +237,54 @@ class Client:
         method: str,
         path: str,
         query: Parameters,
-        body: str | bytes | IO[bytes] | None,
+        body: bytes | IO[bytes] | None,
         timeout_s: float,
-        more_headers: Mapping[str, str] = MappingProxyType({}),
-    ) -> Iterator[http.client.HTTPResponse]:
+    ) -> Iterator[Response]:
         query = [*self._query, *query]
         if self._namespace and path.startswith(NAMESPACED):
             query.append(("ns", self._namespace))
         encoded = urlencode(sorted(query), errors="surrogateescape")
         target = f"{path}?{encoded}" if encoded else path
         connection = self._shared_connection or self._connection(timeout_s)
-        # File uploads are sent in chunks of this size.
-        connection.blocksize = CHUNK_BYTES
-        is_complete = False
-        try:
-            try:
-                # The agent may have closed a reused connection after its last response.
-                if connection.sock is None:
-                    connection.connect()
-            except (OSError, ValueError) as error:  # ValueError: invalid -tls-server-name
-                raise self._failure(method, target, self._dial_failure(error)) from error
-            try:
-                own_headers = self._access.headers()
-                response = self._send_request(
-                    connection, method, target, body, {**own_headers, **more_headers}
-                )
-                can_repeat = response.status == http.client.FORBIDDEN and not hasattr(body, "read")
-                if can_repeat and (newer := self._access.headers()) != own_headers:
-                    # The token file was rotated and the old token revoked during the request.
-                    response.read()
-                    response = self._send_request(
-                        connection, method, target, body, {**newer, **more_headers}
-                    )
-                if response.status != http.client.OK:
-                    _raise_for_status(response)
-                yield response
-                is_complete = response.isclosed()
-            except (OSError, http.client.HTTPException) as error:
-                reason = str(error) or "EOF"
-                is_secure, has_own = self._access.scheme == "https", self._access.tls.client_cert
-                if isinstance(error, ConnectionError) and is_secure and not has_own:
-                    # With TLS 1.3, a rejected handshake shows up only as a connection error.
-                    reason += ": the agent may require a client certificate (-client-cert)"
-                raise self._failure(method, target, reason) from error
-        finally:
-            if connection is not self._shared_connection or not is_complete:
-                connection.close()
-
-    def _send_request(
-        self,
-        connection: http.client.HTTPConnection,
-        method: str,
-        target: str,
-        body: str | bytes | IO[bytes] | None,
-        headers: dict[str, str],
-    ) -> http.client.HTTPResponse:
-        encoded = {name: text.encode(errors="surrogateescape") for name, text in headers.items()}
         # The target may contain unescaped user input.
         url = escaped_query(f"{self._access.path}{target}")
-        connection.request(method, url, body=body, headers=encoded)
-        return connection.getresponse()
-
-    def _connection(self, timeout_s: float) -> http.client.HTTPConnection:
-        access = self._access
-        if access.socket_path:
-            return _UnixConnection(access.socket_path, timeout_s)
-        if access.scheme == "http":
-            return http.client.HTTPConnection(access.host, access.port, timeout=timeout_s)
+        is_reusable = False
         try:
-            context = access.tls.context()
+            self._open(connection, method, target)
+            headers = self._access.headers()
+            response = connection.request(method, url, headers, body)
+            can_repeat = response.status == 403 and (body is None or isinstance(body, bytes))
+            if can_repeat and (newer := self._access.headers()) != headers:
+                # The token file was rotated and the old token revoked during the request.
+                connection.close()
+                self._open(connection, method, target)
+                response = connection.request(method, url, newer, body)
+            if response.status != 200:
+                _raise_for_status(response)
+            yield response
+            is_reusable = response.is_reusable
+        except (OSError, InvalidResponseError) as error:
+            reason = str(error) or "EOF"
+            is_secure, has_own = self._access.scheme == "https", self._access.tls.client_cert
+            if isinstance(error, ConnectionError) and is_secure and not has_own:
+                # With TLS 1.3, a rejected handshake shows up only as a connection error.
+                reason += ": the agent may require a client certificate (-client-cert)"
+            raise self._failure(method, target, reason) from error
+        finally:
+            if connection is not self._shared_connection or not is_reusable:
+                connection.close()
+
+    def _open(self, connection: Connection, method: str, target: str) -> None:
+        try:
+            connection.open()
+        except (OSError, ValueError) as error:  # ValueError: invalid -tls-server-name
+            raise self._failure(method, target, self._dial_failure(error)) from error
+
+    def _connection(self, timeout_s: float) -> Connection:
+        try:
+            return Connection(self._access, timeout_s)
         except AccessError as error:
             raise CommandError(f"Error connecting to Consul agent: {error}") from None
-        return _TlsConnection(access, context, timeout_s)
 
     def _read_untrusted(self, method: str, path: str, content: bytes, shape: Shape = None) -> Json:
         """Decode a JSON response body. Return None if it is empty.
@@ -328,10 +299,12 @@ class Client:
                 return value
         raise self._unexpected_response(method, path, content)
 
-    def _reject_json(self, method: str, path: str, response: http.client.HTTPResponse) -> None:
+    def _reject_json(self, method: str, path: str, response: Response) -> None:
         """Raise `ApiError` for a JSON response where a snapshot, log or text is expected."""
-        if response.headers.get_content_type() == "application/json":
-            raise self._unexpected_response(method, path, response.read(SHOWN_BYTES))
+        if response.header("Content-Type").lower().partition(";")[0].strip() == "application/json":
+            raise self._unexpected_response(
+                method, path, response.read_some(SHOWN_BYTES, bytes_min=SHOWN_BYTES)
+            )
 
     def _unexpected_response(self, method: str, path: str, content: bytes) -> ApiError:
         excerpt = content[:SHOWN_BYTES].decode(errors="replace").strip()
@@ -358,33 +331,9 @@ class Client:
         return f"dial tcp {where}: connect: {reason}"
 
 
-class _UnixConnection(http.client.HTTPConnection):
-    """HTTP over a Unix socket."""
-
-    def __init__(self, path: str, timeout_s: float) -> None:
-        super().__init__("localhost", timeout=timeout_s)
-        self._path, self._timeout_s = path, timeout_s
-
-    def connect(self) -> None:
-        self.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        self.sock.settimeout(self._timeout_s)
-        self.sock.connect(self._path)
-
-
-class _TlsConnection(http.client.HTTPSConnection):
-    """An HTTPS connection whose TLS server name can differ from the host."""
-
-    def __init__(self, access: ApiConnection, context: ssl.SSLContext, timeout_s: float) -> None:
-        super().__init__(access.host, access.port, timeout=timeout_s, context=context)
-        self._server_name = access.tls.server_name or access.host
-        self._tls = context
-
-    def connect(self) -> None:
-        http.client.HTTPConnection.connect(self)
-        self.sock = self._tls.wrap_socket(self.sock, server_hostname=self._server_name)
-
-
 def _tls_failure(error: Exception) -> str:
+    import ssl
+
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"x509: {error.verify_message}"
     if isinstance(error, ssl.SSLError):
@@ -394,20 +343,20 @@ def _tls_failure(error: Exception) -> str:
     return ""
 
 
-def _raise_for_status(response: http.client.HTTPResponse) -> None:
+def _raise_for_status(response: Response) -> None:
     text = response.read().decode(errors="replace")
     reason = f"Unexpected response code: {response.status} ({text})"
-    if response.status == http.client.NOT_FOUND:
+    if response.status == 404:
         raise NotFoundError(reason, _index(response))
-    if response.status == http.client.FORBIDDEN:
+    if response.status == 403:
         raise ForbiddenError(reason)
-    if response.status == http.client.NOT_IMPLEMENTED:
+    if response.status == 501:
         raise UnsupportedError(reason)
     raise HttpStatusError(reason)
 
 
-def _index(response: http.client.HTTPResponse) -> int:
-    text = response.headers.get(INDEX_HEADER, "")
+def _index(response: Response) -> int:
+    text = response.header(INDEX_HEADER)
     try:
         return parse_uint(text)
     except ValueError:

@@ -15,12 +15,12 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime
-from http.client import HTTPException
 from pathlib import Path
 from typing import Final
 
 from svcmesh import __version__
 from svcmesh.lib.golang.formats import duration_string
+from svcmesh.net.http_response import InvalidResponseError
 
 from ..client import CLIENT, Client, Json, Stream
 from ..errors import ApiError, CommandError
@@ -203,7 +203,7 @@ class Capture:
 
 def _copy_log(log: Stream, path: Path) -> None:
     left_bytes = LOG_BYTES_MAX
-    with path.open("wb") as out, suppress(OSError, HTTPException):
+    with path.open("wb") as out, suppress(OSError, InvalidResponseError):
         while left_bytes > 0 and (chunk := log.read(min(LOG_CHUNK_BYTES, left_bytes))):
             out.write(chunk)
             left_bytes -= len(chunk)

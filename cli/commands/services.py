@@ -1,6 +1,5 @@
 """`svcmesh services`: registers and deregisters services with an agent."""
 
-import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -175,6 +174,8 @@ def _load(files: tuple[str, ...]) -> "tuple[ServiceDefinition, ...]":
 
 
 def _stdin_as_file(cleanup: ExitStack) -> Path:
+    import tempfile  # slow to import, and rarely needed
+
     try:
         file = Path(cleanup.enter_context(tempfile.TemporaryDirectory()), "stdin.json")
         file.write_bytes(read_stdin())

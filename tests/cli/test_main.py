@@ -34,7 +34,7 @@ LONG_RUNNING = {
 """Commands that run indefinitely or for a long time, or that would set up this host."""
 SLOW_TO_IMPORT = (
     "asyncio", "aiohttp", "cryptography", "dnslib", "dnsserver", "gossip", "msgpack", "orjson",
-    "svcmesh.catalog", "svcmesh.config",
+    "svcmesh.catalog", "svcmesh.config", "email", "shutil", "ssl", "tempfile",
 )  # fmt: skip
 
 
@@ -158,7 +158,16 @@ def test_keygen_prints_32_random_bytes_in_base64(run: Run) -> None:
 
 
 @pytest.mark.parametrize(
-    "args", [["members", NO_SUCH_AGENT], ["info", NO_SUCH_AGENT], ["version"], ["keygen"]]
+    "args",
+    [
+        ["members", NO_SUCH_AGENT],
+        ["catalog", "services", NO_SUCH_AGENT],
+        ["kv", "put", NO_SUCH_AGENT, "key", "value"],
+        ["services", "register", NO_SUCH_AGENT, "-name=web"],
+        ["info", NO_SUCH_AGENT],
+        ["version"],
+        ["keygen"],
+    ],
 )
 def test_simple_commands_avoid_slow_imports(args: list[str]) -> None:
     check = (

@@ -1,0 +1,77 @@
+"""The commands' HTTP connection, with responses that a proxy or a dying agent may send."""
+
+import socket
+import threading
+from contextlib import contextmanager
+
+import pytest
+
+from cli.client import Client
+from cli.errors import ApiError
+from cli.http_connection import HEADER_BYTES_MAX
+from svcmesh.net.api_connection import resolve_api_connection
+
+OK = b"HTTP/1.1 200 OK\r\n"
+PATH = "/v1/status/leader"
+
+
+@contextmanager
+def responding(*responses):
+    """Yield a client and the requests. The server sends one response on each connection."""
+    requests = []
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(30)
+
+        def serve():
+            for response in responses:
+                with server.accept()[0] as connected:
+                    requests.append(connected.recv(65536))
+                    try:
+                        connected.sendall(response)
+                    except ConnectionError:
+                        return
+
+        thread = threading.Thread(target=serve)
+        thread.start()
+        address = f"127.0.0.1:{server.getsockname()[1]}"
+        try:
+            yield Client(resolve_api_connection(address, environ={})), requests
+        finally:
+            thread.join()
+
+
+@pytest.mark.parametrize(
+    "response",
+    [
+        OK + b'content-length: 5\r\n\r\n"a:1"',
+        OK + b'Transfer-Encoding: chunked\r\n\r\n2\r\n"a\r\n3\r\n:1"\r\n0\r\n\r\n',
+        b'HTTP/1.0 200 OK\r\n\r\n"a:1"',
+        b"HTTP/1.1 100 Continue\r\n\r\n" + OK + b'Content-Length: 5\r\n\r\n"a:1"',
+    ],
+)
+def test_body_is_read_in_every_framing(response):
+    with responding(response) as (client, requests):
+        assert client.get(PATH) == "a:1"
+    assert requests[0].startswith(b"GET /v1/status/leader HTTP/1.1\r\nHost: 127.0.0.1:")
+
+
+@pytest.mark.parametrize(
+    ("response", "reason"),
+    [
+        (b"", "EOF"),
+        (OK + b"Content-", "unexpected EOF"),
+        (OK + b'Content-Length: 9\r\n\r\n"a:1"', "unexpected EOF"),
+        (OK + b'Transfer-Encoding: chunked\r\n\r\n5\r\n"a:1"\r\n', "unexpected EOF"),
+        (b"SSH-2.0-OpenSSH\r\n", "malformed HTTP response"),
+        pytest.param(OK + b"X: " + b"x" * 2 * HEADER_BYTES_MAX, "malformed", id="endless header"),
+    ],
+)
+def test_incomplete_or_malformed_response_is_an_error(response, reason):
+    with responding(response) as (client, _), pytest.raises(ApiError, match=reason):
+        client.get(PATH)
+
+
+def test_shared_connection_is_opened_again_after_the_server_closes_it():
+    closing = OK + b'Connection: close\r\nContent-Length: 5\r\n\r\n"a:1"'
+    with responding(closing, closing) as (client, _), client.one_connection():
+        assert [client.get(PATH), client.get(PATH)] == ["a:1", "a:1"]
