@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from svcmesh.acl.join_tokens import JoinRole, JoinToken
 from svcmesh.agent.enrollment.messages import Grant, Join, ServerSecrets
-from svcmesh.config import load_config
+from svcmesh.config import AgentConfig, load_config
 from svcmesh.errors import ConfigError
 from svcmesh.lib.golang.formats import os_reason
 from svcmesh.net.tls.cluster_ca import certificates_by_pin, create_cluster_ca
@@ -24,7 +24,7 @@ from svcmesh.net.tls.cluster_ca import certificates_by_pin, create_cluster_ca
 from ..commands.keygen import KEY_BYTES
 from ..errors import CommandError
 from ..output import echo
-from . import systemd
+from . import resolved, systemd
 from .bootstrap import bootstrap
 from .host import Host, Identity, State, new_secret, write_public
 from .joining import join
@@ -45,10 +45,10 @@ def set_up(options: Options) -> None:
     # The RPC client logs what this command reports itself.
     logging.getLogger().addHandler(logging.NullHandler())
     options.check()
-    if options.forward_dns:
-        systemd.check_resolver()
     host = Host(options.config_dir, options.data_dir)
     try:
+        if options.forward_dns:
+            resolved.check(_dns_config(host, options))
         with host.locked() as lock_fd:
             if host.settings_file.exists():
                 _confirm(host, options)
@@ -63,6 +63,14 @@ def set_up(options: Options) -> None:
         raise CommandError(
             f"svcmesh init failed: {where}{os_reason(error)}. {advice}, and try again."
         ) from None
+
+
+def _dns_config(host: Host, options: Options) -> AgentConfig:
+    """Return a configuration with the DNS address and domains that the agent has, or will get."""
+    if host.settings_file.exists():
+        return load_config({}, [host.config_dir])
+    flags = {"data-dir": str(host.data_dir), "bind": "127.0.0.1", "client": options.client or None}
+    return load_config(flags, [])
 
 
 def _confirm(host: Host, options: Options) -> None:
@@ -331,7 +339,7 @@ def _tolerance(grant: Grant) -> str:
 
 def _start(host: Host, options: Options) -> None:
     if options.forward_dns:
-        systemd.forward_dns(load_config({}, [host.config_dir]))
+        resolved.forward_dns(load_config({}, [host.config_dir]))
     if not options.no_start and systemd.can_start(host):
         systemd.start(load_config({}, [host.config_dir]))
     else:

@@ -1,4 +1,4 @@
-"""Starts the agent with systemd, and forwards DNS queries to it from systemd-resolved."""
+"""Starts the agent with systemd."""
 
 import asyncio
 import subprocess
@@ -18,16 +18,13 @@ from svcmesh.store.results import ConsistencyMode
 
 from ..client import Client
 from ..errors import ApiError, CommandError
-from ..manual import expand_manual_paths
 from ..output import echo
-from .host import Host, write_public
+from .host import Host
 from .network import local_address
 from .progress import NotYetError, keep_trying
 
 UNIT: Final = "svcmesh"
 UNIT_DIRECTORIES: Final = (Path("/etc/svcmesh.d"), Path("/var/lib/svcmesh"))
-RESOLVED: Final = "systemd-resolved"
-RESOLVED_FILE: Final = Path("/etc/systemd/resolved.conf.d/svcmesh.conf")
 ADVICE: Final = f"The host is configured. See `journalctl -u {UNIT}`, and repeat the command."
 
 
@@ -35,8 +32,8 @@ def can_start(host: Host) -> bool:
     """Return whether systemd is running, and has a unit that uses the host's directories."""
     return (
         (host.config_dir, host.data_dir) == UNIT_DIRECTORIES
-        and _is_running()
-        and _systemctl("cat", UNIT).returncode == 0
+        and is_running()
+        and systemctl("cat", UNIT).returncode == 0
     )
 
 
@@ -47,7 +44,7 @@ def start(config: AgentConfig) -> None:
         CommandError: The unit failed, or the agent was not ready in time.
     """
     echo(f"Starting the agent: systemctl enable --now {UNIT}")
-    if (done := _systemctl("enable", "--now", UNIT)).returncode:
+    if (done := systemctl("enable", "--now", UNIT)).returncode:
         raise CommandError(f"{done.stderr.strip()}\nThe agent did not start. {ADVICE}")
     if config.server:
         what, attempt = "this server's vote", lambda: asyncio.run(_require_vote(config))
@@ -91,34 +88,10 @@ async def _require_vote(config: AgentConfig) -> None:
         raise NotYetError("a new server is promoted after ten healthy seconds")
 
 
-def check_resolver() -> None:
-    """Raise `CommandError` unless systemd-resolved is running."""
-    if not _is_running() or _systemctl("is-active", "--quiet", RESOLVED).returncode:
-        raise CommandError(
-            f"-forward-dns needs {RESOLVED}, which is not running. Omit the flag, and configure "
-            + expand_manual_paths("your resolver as described in docs/dns.md.")
-        )
-
-
-def forward_dns(config: AgentConfig) -> None:
-    """Make systemd-resolved send the queries for the agent's domains to the agent."""
-    if not config.dns_addrs or config.ports.dns <= 0:
-        raise CommandError(
-            "-forward-dns: the agent serves no DNS. Set addresses.dns and ports.dns."
-        )
-    address = join_host_port(local_address(config.dns_addrs[0]), config.ports.dns)
-    domains = [name.rstrip(".") for name in (config.domain, config.alt_domain) if name]
-    routes = " ".join(f"~{domain}" for domain in domains)
-    write_public(RESOLVED_FILE, f"[Resolve]\nDNS={address}\nDomains={routes}\nDNSSEC=no\n".encode())
-    if (done := _systemctl("restart", RESOLVED)).returncode:
-        raise CommandError(f"{done.stderr.strip()}\nFix {RESOLVED}, and repeat the command.")
-    echo(f"{RESOLVED} forwards the domains {' and '.join(domains)} to the agent.")
-
-
-def _is_running() -> bool:
+def is_running() -> bool:
     return Path("/run/systemd/system").is_dir()
 
 
-def _systemctl(*arguments: str) -> "subprocess.CompletedProcess[str]":
+def systemctl(*arguments: str) -> "subprocess.CompletedProcess[str]":
     command = ["systemctl", "--no-pager", *arguments]
     return subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603 -- fixed arguments
