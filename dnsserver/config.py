@@ -42,7 +42,10 @@ class RecursorConfig:
     is_random: bool = False
     """Whether to shuffle the order of recursors for each query."""
     queries_max: int = 512
-    """Maximum concurrent queries, each using one socket. Further queries fail. At least 1."""
+    """Maximum concurrent queries, each using one socket. At least 1.
+
+    At the limit, a new query replaces an old one, which fails.
+    """
 
     def __post_init__(self) -> None:
         """Raise `DnsConfigError` for a value out of range."""

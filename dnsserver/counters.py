@@ -24,7 +24,7 @@ class DnsCounters:
     dropped: Counter[str] = field(default_factory=Counter)
     """Dropped packets, connections and queries, by reason: udp_send, udp_receive, tcp_limit,
     tcp_idle, tcp_reset, rate_limit, recursor_failed (once per recursor), recursor_limit,
-    recursor_reply, recursor_duplicate (waited for identical queries, which all failed).
+    recursor_reply, recursor_duplicate (waited in vain for an identical query).
     """
     slipped: int = 0
     """Rate-limited responses that were sent empty with the TC flag."""

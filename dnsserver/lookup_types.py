@@ -46,7 +46,10 @@ class LookupResult(Struct):
     unresolved: tuple[bytes, ...] = ()
     """Hostnames outside the served zones, to be resolved through recursors if there are any."""
     cname_ttl_s: int | None = None
-    """TTL for the records of CNAME targets. None keeps their original TTL."""
+    """TTL for the records of CNAME targets. None keeps their original TTL.
+
+    A record from a recursor keeps its own TTL if that is lower.
+    """
     alternatives: Sequence[tuple[Records[bytes], int]] = ()
     """Sets of address records with weights. Each response draws from one of them."""
     client_group: ClientGroup | None = None

@@ -123,7 +123,9 @@ class ResponseTemplate:
         self._flags = QR | query.flags & 0x7800 | (RA if config.has_recursors else 0)
         if query.opcode == OPCODE_QUERY:
             self._flags |= query.flags & (RD | CD)
-        self._opt = _opt_record(query.edns, is_for_subnet=False)
+        self._opt = self._subnet_opt = opt_record(query.edns)
+        if query.edns is not None and query.edns.subnet_option:
+            self._subnet_opt = opt_record(query.edns, query.edns.subnet_prefix)
         self._negative_heads: dict[int, bytes] = {}
         """The encoded flags and counts of negative responses, by response code."""
 
@@ -180,7 +182,7 @@ class ResponseTemplate:
         for srv, address, _, second in selected[:answers_max]:
             assert address is not None, "hostname targets are resolved during lookup"
             target, end = srv.target, start + len(answers) + len(QNAME_POINTER) + len(srv.data)
-            owner = pointers[target] = _pointer_to(target, end - len(target))
+            owner = pointers[target] = pointer_to(target, end - len(target))
             size += (
                 len(name) + len(target) if counts_uncompressed else len(QNAME_POINTER) + len(owner)
             )
@@ -225,7 +227,7 @@ class ResponseTemplate:
         if (head := self._negative_heads.get(rcode)) is None:
             head = _HEAD.pack(self._flags | AA | rcode, 1, 0, 1, 1 if self._opt else 0)
             self._negative_heads[rcode] = head
-        opt = _opt_record(self.edns, is_for_subnet=True) if is_for_subnet else self._opt
+        opt = self._subnet_opt if is_for_subnet else self._opt
         return head, soa + opt, False
 
     def encode(self, name: bytes, answer: DnsAnswer) -> Response:
@@ -255,9 +257,7 @@ class ResponseTemplate:
         return head, body + opt, is_truncated or len(additional) < len(answer.additional)
 
     def _opt_for(self, answer: DnsAnswer) -> bytes:
-        if answer.is_for_subnet:
-            return _opt_record(self.edns, is_for_subnet=True)
-        return self._opt
+        return self._subnet_opt if answer.is_for_subnet else self._opt
 
     def _head(
         self, answer: DnsAnswer, answers: int, authority: int, additional: int, *, sets_tc: bool
@@ -311,7 +311,7 @@ def encode_rejection(packet: bytes, rcode: int, question: bytes) -> bytes:
     opcode = flags & 0x7800 if rcode == NOTIMP else 0
     echoed = flags & (TC | RD | RA | AD | CD)
     if rcode == BADVERS:
-        opt = b"\0" + _OPT_FIXED.pack(OPT, UDP_BYTES_DEFAULT, rcode >> 4 << 24, 0)
+        opt = opt_record(Edns(UDP_BYTES_DEFAULT, b""), rcode=rcode)
         return _HEADER.pack(id_, QR | flags & (RD | CD), 1, 0, 0, 1) + question + opt
     count = 1 if question else 0
     return _HEADER.pack(id_, QR | opcode | echoed | rcode, count, 0, 0, 0) + question
@@ -320,20 +320,34 @@ def encode_rejection(packet: bytes, rcode: int, question: bytes) -> bytes:
 def encode_slip(query: Query) -> bytes:
     """Return an empty response with the TC flag, which makes the client retry over TCP."""
     flags = QR | AA | TC | query.flags & (0x7800 | RD | CD)
-    opt = _opt_record(query.edns, is_for_subnet=False)
+    opt = opt_record(query.edns)
     return query.id + _HEAD.pack(flags, 1, 0, 0, 1 if opt else 0) + query.question + opt
 
 
-def _opt_record(edns: Edns | None, *, is_for_subnet: bool) -> bytes:
-    """Return the response's OPT record, or empty bytes if the query had none.
+def opt_record(edns: Edns | None, subnet_scope: int = 0, rcode: int = 0) -> bytes:
+    """Return the OPT record of any response, or empty bytes if the query had none.
 
-    It has version 0, and echoes the client's payload size, DO flag and subnet.
+    It has version 0 and the upper bits of `rcode`, and echoes the client's payload size, DO flag
+    and subnet.
     """
     if edns is None:
         return b""
-    options = edns.subnet_echo(is_for_subnet=is_for_subnet)
-    flags = DNSSEC_OK if edns.is_dnssec_ok else 0
+    options = edns.subnet_echo(subnet_scope)
+    flags = rcode >> 4 << 24 | (DNSSEC_OK if edns.is_dnssec_ok else 0)
     return b"\0" + _OPT_FIXED.pack(OPT, edns.udp_bytes, flags, len(options)) + options
+
+
+def encode_upstream_query(query: Query) -> bytes:
+    """Return `query` as it is sent to a recursor: without the EDNS0 options of the client's hop.
+
+    A recursor would otherwise check the client's cookie, and might demand its own in return.
+    """
+    edns, opt = query.edns, b""
+    if edns is not None:
+        options = edns.subnet_option + edns.unknown_options
+        flags = DNSSEC_OK if edns.is_dnssec_ok else 0
+        opt = b"\0" + _OPT_FIXED.pack(OPT, edns.udp_bytes, flags, len(options)) + options
+    return query.id + _HEAD.pack(query.flags, 1, 0, 0, bool(opt)) + query.question + opt
 
 
 def _encode(known: Mapping[bytes, bytes], start: int, records: Iterable[Record]) -> bytes:
@@ -345,16 +359,16 @@ def _encode(known: Mapping[bytes, bytes], start: int, records: Iterable[Record])
     for owner, data, target in records:
         place = pointers.get(owner)
         if place is None:
-            pointers[owner] = _pointer_to(owner, start + len(body))
+            pointers[owner] = pointer_to(owner, start + len(body))
             place = owner
         body += place
         body += data
         if target and target not in pointers:
-            pointers[target] = _pointer_to(target, start + len(body) - len(target))
+            pointers[target] = pointer_to(target, start + len(body) - len(target))
     return bytes(body)
 
 
-def _pointer_to(name: bytes, at: int) -> bytes:
+def pointer_to(name: bytes, at: int) -> bytes:
     """Return a compression pointer to offset `at`, or `name` itself if that is out of range."""
     # A pointer has only 14 bits.
     return (0xC000 | at).to_bytes(2, "big") if at < _POINTER_REACH else name

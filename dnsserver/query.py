@@ -47,20 +47,23 @@ class Edns(Struct, frozen=True):
     subnet_option: bytes
     """The client subnet option, encoded with scope 0 for the response. Empty if absent."""
     is_dnssec_ok: bool = False
-    has_unknown_options: bool = False
-    """Whether there is an option other than the client subnet and `HOP_OPTIONS`."""
+    unknown_options: bytes = b""
+    """The encoded options other than the client subnet and `HOP_OPTIONS`."""
 
-    def subnet_echo(self, *, is_for_subnet: bool) -> bytes:
-        """Return the client subnet option for the response, or empty bytes if there is none.
+    @property
+    def subnet_prefix(self) -> int:
+        """The source prefix length in the client subnet option, or 0 if there is none."""
+        return self.subnet_option[_PREFIX_AT] if self.subnet_option else 0
 
-        The scope is the client's prefix length if `is_for_subnet` is true, otherwise 0 (valid for
-        all clients).
+    def subnet_echo(self, scope: int) -> bytes:
+        """Return the client subnet option for a response, or empty bytes if there is none.
+
+        `scope` is the length of the prefix that the response is valid for. 0 means all clients.
         """
         option = self.subnet_option
-        if not option or not is_for_subnet:
+        if not option or not scope:
             return option
-        prefix = option[_PREFIX_AT : _PREFIX_AT + 1]
-        return option[: _PREFIX_AT + 1] + prefix + option[_PREFIX_AT + 2 :]
+        return option[: _PREFIX_AT + 1] + bytes((scope,)) + option[_PREFIX_AT + 2 :]
 
     @property
     def subnet_address(self) -> str:
@@ -127,8 +130,8 @@ def decode_query_untrusted(packet: bytes) -> Query:
                 raise QueryRejectedError("record", FORMERR, question)
             if ttl >> 16 & 0xFF:
                 raise QueryRejectedError("version", BADVERS, question)
-            subnet, has_unknown = _read_options(data, question)
-            edns = Edns(size, subnet, bool(ttl & DNSSEC_OK), has_unknown)
+            subnet, unknown = _read_options(data, question)
+            edns = Edns(size, subnet, bool(ttl & DNSSEC_OK), unknown)
     type_ = _TYPE_AND_CLASS.unpack_from(packet, name_end)[0]
     return Query(packet[:2], flags, packet[HEADER_BYTES:name_end], type_, question, edns)
 
@@ -166,9 +169,9 @@ def _read_record(packet: bytes, at: int, question: bytes) -> tuple[int, int, int
     return type_, class_, ttl, packet[at:end], end
 
 
-def _read_options(data: bytes, question: bytes) -> tuple[bytes, bool]:
-    """Validate EDNS0 options. Return the first client subnet, and whether any option is unknown."""
-    subnet, has_unknown = b"", False
+def _read_options(data: bytes, question: bytes) -> tuple[bytes, bytes]:
+    """Validate EDNS0 options. Return the first client subnet, and all unknown options."""
+    subnet = unknown = b""
     at = 0
     while at < len(data):
         if at + _TYPE_AND_CLASS.size > len(data):
@@ -180,9 +183,9 @@ def _read_options(data: bytes, question: bytes) -> tuple[bytes, bool]:
         if code == OPTION_CLIENT_SUBNET:
             subnet = subnet or _read_subnet(data[at : at + option_bytes], question)
         elif code not in HOP_OPTIONS:
-            has_unknown = True
+            unknown += data[at - _TYPE_AND_CLASS.size : at + option_bytes]
         at += option_bytes
-    return subnet, has_unknown
+    return subnet, unknown
 
 
 def _read_subnet(option: bytes, question: bytes) -> bytes:

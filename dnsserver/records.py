@@ -65,6 +65,10 @@ class Record(NamedTuple):
     def type(self) -> int:
         return int.from_bytes(self.data[:2], "big")
 
+    @property
+    def ttl_s(self) -> int:
+        return int.from_bytes(self.data[4:8], "big")
+
     def with_owner(self, owner: bytes, ttl_s: int | None) -> "Record":
         """Return a copy with a new owner and, unless `ttl_s` is None, a new TTL."""
         data = self.data

@@ -2,8 +2,8 @@
 
 Each query uses its own connected socket, with a random port and ID (RFC 5452). A limited number of
 packets with the wrong ID or question are ignored. If a recursor fails, refuses or times out, the
-next one is tried. The number of concurrent queries is limited, and they do not delay other queries.
-`recursor_cache.py` stores the responses.
+next one is tried. The number of concurrent queries is limited (`slots.py`), and they do not delay
+other queries. `recursor_reply.py` parses the responses, and `recursor_cache.py` stores them.
 
 A timeout may be caused by the name rather than the recursor, so the recursor is then probed with a
 query for the root name servers. If the probe fails too, the recursor is logged as down. While any
@@ -28,16 +28,21 @@ from importlib import import_module
 from math import inf
 from random import Random
 from threading import Thread
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from dnsserver.binding import Address, address_text
+from dnsserver.clock import ElapsedClock
 from dnsserver.config import RecursorConfig
 from dnsserver.counters import DnsCounters
-from dnsserver.labels import LABEL_BYTES_MAX, NAME_BYTES_MAX
-from dnsserver.message import UDP_BYTES_DEFAULT, DnsAnswer
+from dnsserver.message import (
+    QUESTION_END_BYTES,
+    UDP_BYTES_DEFAULT,
+    DnsAnswer,
+    encode_upstream_query,
+)
 from dnsserver.query import Query
 from dnsserver.records import (
     AAAA,
@@ -45,18 +50,23 @@ from dnsserver.records import (
     CNAME,
     HEADER_BYTES,
     NOERROR,
+    NS,
     NXDOMAIN,
     SERVFAIL,
     SOA,
     A,
     Record,
-    record,
 )
-from dnsserver.recursor_cache import CachedResponse, Key, RecursorCache, cache_key
-from dnsserver.responder import Forward, ForwardedResponses, Resolution, Resolve
-
-if TYPE_CHECKING:
-    from dnslib.label import DNSBuffer
+from dnsserver.recursor_cache import CachedResponse, Key, RecursorCache, cache_key, is_plain
+from dnsserver.recursor_reply import (
+    MalformedReplyError,
+    RecursorReply,
+    ReplyError,
+    addresses_untrusted,
+    read_reply_untrusted,
+)
+from dnsserver.responder import Forward, ForwardedResponse, ForwardedResponses, Resolution, Resolve
+from dnsserver.slots import EvictedError, Slots
 
 logger = logging.getLogger("dns.recursor")
 
@@ -76,13 +86,22 @@ DUPLICATES_MAX: Final = 4
 """Queries for one question that are forwarded before any is answered; later ones wait. It is more
 than one so that a client's retry can make up for a lost packet."""
 
+WAITING_MAX: Final = 2048
+"""Maximum queries that wait for an identical one. They need no socket, only a few kB of memory."""
+
+OPTIONAL_WAIT_S: Final = 0.09
+"""How long a response waits for the second address type, once each host name has an address.
+
+It is below 100 ms so that the whole delay is.
+"""
+
 LOOP_REASON: Final = "forwarding loop: it sends queries back to this server"
 
 _LENGTH = struct.Struct(">H")
 _RECEIVE_BYTES = 65535
 _RECURSION_DESIRED = 0x0100
-_QUERY_HEADER = struct.pack(">HHHHHH", 0, _RECURSION_DESIRED, 1, 0, 0, 0)
-
+_USABLE: Final = (NOERROR, NXDOMAIN)
+_EXTENDED_RCODE_MIN: Final = 16
 
 _ROOT_SERVERS: Final = b"\0\0\2\0\1"
 """The probe question, `. IN NS`, which every recursor can answer."""
@@ -90,7 +109,8 @@ _LOOP_PREFIX: Final = b"loop-"
 """The start of both labels of a loop probe, which continue with 16 random hex digits."""
 
 
-_SendInOrder = Callable[[Sequence[Address]], Awaitable[tuple[bytes, Address] | tuple[None, None]]]
+_Outcome = tuple[RecursorReply, Address] | tuple[None, None]
+"""A response, and the recursor that sent it."""
 
 
 class Failure(Struct, frozen=True):
@@ -107,11 +127,11 @@ class Failure(Struct, frozen=True):
 
 
 class _UpstreamQuery(Struct, frozen=True):
-    """A query packet to send to recursors, with the ID and question that a reply must match."""
+    """A query packet to send to recursors, with the ID and query that a reply must match."""
 
     packet: bytes
     id: int
-    question: bytes
+    asked: Query
 
 
 @dataclass(slots=True)
@@ -129,7 +149,11 @@ class Recursors:
 
     def __init__(self, config: RecursorConfig, counters: DnsCounters, rng: Random) -> None:
         self._config, self._counters, self._rng = config, counters, rng
-        self._in_flight = 0
+        self._in_flight, self._waiting = Slots(config.queries_max), Slots(WAITING_MAX)
+        self._order_rng = Random(rng.getrandbits(64))
+        """Chooses the order of addresses, much faster than `rng` could."""
+        self._late_lookups: set[asyncio.Task[DnsAnswer]] = set()
+        """Address lookups that no response waits for anymore. They still fill the cache."""
         self._failures: dict[Address, Failure] = {}
         self._probe_tasks: dict[Address, asyncio.Task[None]] = {}
         self._duplicates: dict[bytes, _Duplicates] = {}
@@ -152,14 +176,14 @@ class Recursors:
         return tuple(self._failures.values())
 
     def close(self) -> None:
-        """Stop probing recursors. Queries in flight still complete."""
+        """Stop probing recursors. Queries that a client waits for still complete."""
         self._is_closed = True
-        for task in self._probe_tasks.values():
+        for task in *self._probe_tasks.values(), *self._late_lookups:
             task.cancel()
 
     def reset_cache(self, *, is_enabled: bool) -> None:
         """Discard all cached responses, including those of the queries in flight."""
-        self._cache = RecursorCache(time.monotonic) if is_enabled else None
+        self._cache = RecursorCache(ElapsedClock().now) if is_enabled else None
 
     def responses_like(self, pending: Forward) -> ForwardedResponses | None:
         """Return the cache lookup for all queries that differ from this one only in ID and name.
@@ -169,145 +193,146 @@ class Recursors:
         key = cache_key(pending.query, pending.packet)
         if key is None:
             return None
-        kind, edns, bytes_max = key[1:], pending.query.edns, pending.room.bytes_max
+        kind, query = key[1:], pending.query
+        room_bytes = pending.room.bytes_max - HEADER_BYTES - QUESTION_END_BYTES
 
-        def look_up(name: bytes, id_: bytes, question: bytes) -> tuple[bytes, float] | None:
+        def look_up(name: bytes) -> ForwardedResponse | None:
             entry = None if self._cache is None else self._cache.get((name, *kind))
-            if entry is None or len(reply := entry.encode(id_, question, edns)) > bytes_max:
+            if entry is None:
+                return None
+            head, opt = entry.reply.head_and_opt(query)
+            if len(name) + len(entry.reply.records) + len(opt) > room_bytes:
                 return None
             self._counters.recursor_cache_hits += 1
-            return reply, entry.changes_at - time.monotonic()
+            return head, entry.reply.rotations(self._order_rng, opt), entry.unchanged_s
 
         return look_up
 
-    def _forward_cached(self, pending: Forward) -> bytes | None:
-        query, look_up = pending.query, self.responses_like(pending)
-        hit = None if look_up is None else look_up(query.name.lower(), query.id, query.question)
-        return None if hit is None else hit[0]
-
     def resolve_cached(self, pending: Resolve) -> Resolution | None:
         """Return what `resolve` would, or None unless all responses are cached."""
-        questions, answers, changes_at = _questions(pending), [], inf
+        questions, answers, unchanged_s = _questions(pending), [], inf
         for target, type_ in questions:
             if (entry := self._cached(_address_key(target, type_))) is None:
                 return None
             if entry.parsed is None:
-                query = _address_query(target, type_)
-                reply = entry.encode(query.id, query.question, None)
-                entry.parsed = self._read_addresses(reply, query)
+                query = _own_query(target, type_)
+                entry.parsed = self._read_addresses(self._rotated(entry.reply), query)
             answers.append(entry.parsed)
-            changes_at = min(changes_at, entry.changes_at)
+            unchanged_s = min(unchanged_s, entry.unchanged_s)
         self._counters.recursor_cache_hits += len(answers)
-        return replace(_resolution(questions, answers), unchanged_s=changes_at - time.monotonic())
+        return replace(_resolution(questions, answers), unchanged_s=unchanged_s)
 
-    def _cached(self, key: Key) -> CachedResponse | None:
-        return None if self._cache is None else self._cache.get(key)
+    def _cached(self, key: Key | None) -> CachedResponse | None:
+        return None if self._cache is None or key is None else self._cache.get(key)
+
+    def _cached_reply(self, key: Key | None, query: Query, bytes_max: int) -> RecursorReply | None:
+        """Return the cached reply for `key`, unless it exceeds `bytes_max`."""
+        entry = self._cached(key)
+        if entry is None or len(entry.reply.encode(query)) > bytes_max:
+            return None
+        self._counters.recursor_cache_hits += 1
+        return self._rotated(entry.reply)
+
+    def _rotated(self, reply: RecursorReply) -> RecursorReply:
+        return replace(reply, records=next(reply.rotations(self._order_rng)))
 
     async def forward(self, pending: Forward) -> bytes | None:
-        """Forward a query to the recursors, and return the first usable response or None.
+        """Forward a query to the recursors, and return the response for the client, or None.
 
-        Only NOERROR and NXDOMAIN responses are usable. The response gets the client's query ID. If
-        it exceeds the client's size limit, its records are removed and TC is set.
+        If it exceeds the client's size limit, its records are removed and TC is set.
         """
-        if (question := pending.query.question.lower()) in self._loop_probes:
+        query, packet, bytes_max = pending.query, pending.packet, pending.room.bytes_max
+        if (question := query.question.lower()) in self._loop_probes:
             self._loop_probes[question] = True
             return None
-        query = self._with_random_id(pending.packet, pending.query.question)
+        key = None if _is_probe(question) else cache_key(query, packet)
+        # A signature covers the OPT record, so a signed exchange must not be changed.
+        is_signed = packet[HEADER_BYTES - 1] > (query.edns is not None)
+        if query.edns is not None and is_plain(query, packet):
+            packet = encode_upstream_query(query)
         reply = await self._query(
-            query,
-            None if _is_probe(question) else cache_key(pending.query, pending.packet),
-            partial(self._forward_cached, pending),
-            is_tcp=pending.is_tcp,
-            bytes_max=pending.room.bytes_max,
+            self._with_random_id(packet, query), key, is_tcp=pending.is_tcp, bytes_max=bytes_max
         )
         if reply is None:
             return None
-        reply = pending.packet[:2] + reply[2:]
-        if len(reply) > pending.room.bytes_max:
-            return truncated(reply, query.question)
-        return reply
+        response = (
+            query.id + reply.packet[2:] if is_signed and reply.packet else reply.encode(query)
+        )
+        return response if len(response) <= bytes_max else reply.truncated().encode(query)
 
     async def resolve(self, pending: Resolve) -> Resolution:
-        """Resolve each target hostname to the queried address type, or else to both types."""
+        """Resolve each target hostname to the queried address type, or else to both types.
+
+        Once each hostname has an address, the other lookups get only `OPTIONAL_WAIT_S` more.
+        """
         questions = _questions(pending)
-        answers = await asyncio.gather(*(self._addresses(*question) for question in questions))
+        if len(questions) == 1:
+            return _resolution(questions, [await self._addresses(*questions[0])])
+        lookups = {asyncio.create_task(self._addresses(*one)): one[0] for one in questions}
+        running, addressed = set(lookups), set[bytes]()
+        try:
+            while any(lookups[task] not in addressed for task in running):
+                done, running = await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
+                addressed |= {lookups[task] for task in done if _has_address(task.result())}
+            if running:
+                _, running = await asyncio.wait(running, timeout=OPTIONAL_WAIT_S)
+        except asyncio.CancelledError:
+            for task in running:
+                task.cancel()
+            raise
+        for task in running:
+            self._late_lookups.add(task)
+            task.add_done_callback(self._late_lookups.discard)
+        answers = [DnsAnswer(SERVFAIL) if task in running else task.result() for task in lookups]
         return _resolution(questions, answers)
 
     async def _addresses(self, target: bytes, type_: int) -> DnsAnswer:
-        key, asked = _address_key(target, type_), _address_query(target, type_)
-
-        def cached() -> bytes | None:
-            if (entry := self._cached(key)) is None:
-                return None
-            self._counters.recursor_cache_hits += 1
-            return entry.encode(asked.id, asked.question, None)
-
-        query = self._with_random_id(_QUERY_HEADER + asked.question, asked.question)
-        reply = cached() or await self._query(
-            query, key, cached, is_tcp=False, bytes_max=_RECEIVE_BYTES
+        key, query = _address_key(target, type_), _own_query(target, type_)
+        reply = self._cached_reply(key, query, _RECEIVE_BYTES) or await self._query(
+            self._upstream(query), key, is_tcp=False, bytes_max=_RECEIVE_BYTES
         )
-        return self._read_addresses(reply, asked)
+        return self._read_addresses(reply, query)
 
-    def _read_addresses(self, reply: bytes | None, query: Query) -> DnsAnswer:
+    def _read_addresses(self, reply: RecursorReply | None, query: Query) -> DnsAnswer:
         if reply is None:
             return DnsAnswer(SERVFAIL)
         try:
-            found = addresses_untrusted(reply, query.question)
+            found = addresses_untrusted(reply.encode(query), query.question)
         except ReplyError:
             self._counters.dropped["recursor_reply"] += 1
             return DnsAnswer(SERVFAIL)
         answers = [one for one in found if one.type in (query.type, CNAME)]
-        if is_truncated(reply) and not answers:
+        if reply.is_truncated and not answers:
             return DnsAnswer(SERVFAIL)
-        return DnsAnswer(rcode_of(reply), answers, [one for one in found if one.type == SOA][:1])
+        return DnsAnswer(reply.rcode, answers, [one for one in found if one.type == SOA][:1])
 
-    def _with_random_id(self, packet: bytes, question: bytes) -> _UpstreamQuery:
+    def _upstream(self, query: Query) -> _UpstreamQuery:
+        return self._with_random_id(encode_upstream_query(query), query)
+
+    def _with_random_id(self, packet: bytes, query: Query) -> _UpstreamQuery:
         id_ = self._rng.getrandbits(16)
-        return _UpstreamQuery(id_.to_bytes(2, "big") + packet[2:], id_, question)
+        return _UpstreamQuery(id_.to_bytes(2, "big") + packet[2:], id_, query)
 
     async def _query(
-        self,
-        query: _UpstreamQuery,
-        key: Key | None,
-        cached: Callable[[], bytes | None],
-        *,
-        is_tcp: bool,
-        bytes_max: int,
-    ) -> bytes | None:
-        """Query the recursors, and cache the reply under `key`. `cached` looks that reply up."""
-        if self._in_flight >= self._config.queries_max:
-            self._counters.dropped["recursor_limit"] += 1
-            return None
-        self._in_flight += 1
-        self._counters.recursor_queries += 1
-        cache = self._cache
+        self, query: _UpstreamQuery, key: Key | None, *, is_tcp: bool, bytes_max: int
+    ) -> RecursorReply | None:
+        """Query the recursors, and cache the reply under `key`.
 
-        async def send(addresses: Sequence[Address]) -> tuple[bytes, Address] | tuple[None, None]:
-            found = await self._query_in_order(query, addresses, is_tcp=is_tcp, bytes_max=bytes_max)
-            if found[0] is not None and key is not None and cache is not None:
-                cache.put(key, found[0])
-            return found
-
-        try:
-            return await self._limit_duplicates(query.question.lower(), send, cached)
-        finally:
-            self._in_flight -= 1
-
-    async def _limit_duplicates(
-        self, question: bytes, send: _SendInOrder, cached: Callable[[], bytes | None]
-    ) -> bytes | None:
-        """Call `send`, but first wait for a response if too many duplicates are in flight.
-
-        A response depends on the query's flags and options, so only `cached` shares it.
+        If too many identical questions are in flight, wait for their response first. A response
+        depends on the query's flags and options, so only the cache shares it.
         """
+        question = query.asked.question.lower()
+        send = partial(self._send, query, key, is_tcp=is_tcp, bytes_max=bytes_max)
         duplicates = self._duplicates.setdefault(question, _Duplicates())
         if duplicates.started >= DUPLICATES_MAX:
-            await duplicates.done.wait()
+            with suppress(EvictedError):
+                await self._waiting.run(duplicates.done.wait)
             if duplicates.answered_by is None:
                 self._counters.dropped["recursor_duplicate"] += 1
                 return None
             # Any other recursor may be the one that sent this query here.
-            return cached() or (await send([duplicates.answered_by]))[0]
+            cached = self._cached_reply(key, query.asked, bytes_max)
+            return cached or (await send([duplicates.answered_by]))[0]
         duplicates.started += 1
         reply = address = None
         try:
@@ -321,16 +346,45 @@ class Recursors:
                 del self._duplicates[question]
         return reply
 
+    async def _send(
+        self,
+        query: _UpstreamQuery,
+        key: Key | None,
+        addresses: Sequence[Address],
+        *,
+        is_tcp: bool,
+        bytes_max: int,
+    ) -> _Outcome:
+        """Query `addresses` within the limit of concurrent queries, and cache the reply."""
+        self._counters.recursor_queries += 1
+        cache = self._cache
+        ask = partial(self._query_in_order, query, addresses, is_tcp=is_tcp, bytes_max=bytes_max)
+        try:
+            found = await self._in_flight.run(ask)
+        except EvictedError:
+            self._counters.dropped["recursor_limit"] += 1
+            return None, None
+        if found[0] is not None and key is not None and cache is not None:
+            cache.put(key, found[0])
+        return found
+
     async def _query_in_order(
         self, query: _UpstreamQuery, addresses: Sequence[Address], *, is_tcp: bool, bytes_max: int
-    ) -> tuple[bytes, Address] | tuple[None, None]:
-        """Return the first usable response and the recursor that sent it."""
+    ) -> _Outcome:
+        """Return the first NOERROR or NXDOMAIN response, and the recursor that sent it.
+
+        If there is none, an EDNS0 client gets any extended response code, which it may act on.
+        """
+        fallback: _Outcome = None, None
         for address in addresses:
             reply = await self._query_recursor(query, address, is_tcp=is_tcp, bytes_max=bytes_max)
-            if reply is not None and rcode_of(reply) in (NOERROR, NXDOMAIN):
-                return reply, address
+            if reply is not None:
+                if reply.rcode in _USABLE:
+                    return reply, address
+                if reply.rcode >= _EXTENDED_RCODE_MIN and query.asked.edns is not None:
+                    fallback = reply, address
             self._counters.dropped["recursor_failed"] += 1
-        return None, None
+        return fallback
 
     def _in_order(self) -> Sequence[Address]:
         addresses = self._config.addresses
@@ -343,25 +397,27 @@ class Recursors:
 
     async def _query_recursor(
         self, query: _UpstreamQuery, address: Address, *, is_tcp: bool, bytes_max: int
-    ) -> bytes | None:
+    ) -> RecursorReply | None:
         """Query one recursor. Retry a truncated reply over TCP if `bytes_max` exceeds 512."""
         if is_tcp:
             return await self._exchange(_query_tcp, query, address)
         reply = await self._exchange(_query_udp, query, address)
-        if reply is None or not is_truncated(reply) or bytes_max <= UDP_BYTES_DEFAULT:
+        if reply is None or not reply.is_truncated or bytes_max <= UDP_BYTES_DEFAULT:
             return reply
-        complete = await self._exchange(_query_tcp, query, address)
-        return reply if complete is None or len(complete) > bytes_max else complete
+        return await self._exchange(_query_tcp, query, address) or reply
 
     async def _exchange(
         self,
-        send: Callable[[_UpstreamQuery, Address], Awaitable[bytes]],
+        send: Callable[[_UpstreamQuery, Address], Awaitable[RecursorReply]],
         query: _UpstreamQuery,
         address: Address,
-    ) -> bytes | None:
+    ) -> RecursorReply | None:
         try:
             async with asyncio.timeout(self._config.timeout_s):
                 return await send(query, address)
+        except MalformedReplyError:
+            self._counters.dropped["recursor_reply"] += 1
+            return None
         except (OSError, asyncio.IncompleteReadError, ReplyError):
             # Timeout (an OSError), refused or closed connection, or invalid replies.
             if not self._is_closed and address not in self._probe_tasks:
@@ -394,13 +450,13 @@ class Recursors:
         """Return whether a recursor sends a query back here and finds no answer elsewhere."""
         label = _LOOP_PREFIX + b"%016x" % self._rng.getrandbits(64)
         # Two labels, because stub resolvers do not forward single-label names.
-        question = 2 * (bytes((len(label),)) + label) + b"\0" + struct.pack(">HH", A, 1)
+        query = _own_query(2 * (bytes((len(label),)) + label) + b"\0", A)
+        question = query.question
         self._loop_probes[question] = False
         try:
             with suppress(OSError, ReplyError):
                 async with asyncio.timeout(PROBE_TIMEOUT_S):
-                    query = self._with_random_id(_QUERY_HEADER + question, question)
-                    if rcode_of(await _query_udp(query, address)) in (NOERROR, NXDOMAIN):
+                    if (await _query_udp(self._upstream(query), address)).rcode in _USABLE:
                         return False
             return self._loop_probes[question]
         finally:
@@ -410,9 +466,9 @@ class Recursors:
         """Send a root NS query to a recursor. Return why it failed, or "" on any reply."""
         try:
             async with asyncio.timeout(PROBE_TIMEOUT_S):
-                await _query_udp(
-                    self._with_random_id(_QUERY_HEADER + _ROOT_SERVERS, _ROOT_SERVERS), address
-                )
+                await _query_udp(self._upstream(_own_query(b"\0", NS)), address)
+        except MalformedReplyError:
+            pass
         except TimeoutError:
             return f"no reply within {PROBE_TIMEOUT_S:.0f} s"
         except (OSError, ReplyError) as error:
@@ -432,9 +488,14 @@ def _questions(pending: Resolve) -> list[tuple[bytes, int]]:
     return [(target, type_) for type_ in types for target in pending.targets]
 
 
-def _address_query(target: bytes, type_: int) -> Query:
-    question = target + struct.pack(">HH", type_, CLASS_IN)
-    return Query(bytes(2), _RECURSION_DESIRED, target, type_, question, None)
+def _own_query(name: bytes, type_: int) -> Query:
+    """Return a query that this server makes for itself, without EDNS0."""
+    question = name + struct.pack(">HH", type_, CLASS_IN)
+    return Query(bytes(2), _RECURSION_DESIRED, name, type_, question, None)
+
+
+def _has_address(answer: DnsAnswer) -> bool:
+    return any(one.type != CNAME for one in answer.answers)
 
 
 def _address_key(target: bytes, type_: int) -> Key:
@@ -449,13 +510,13 @@ def _resolution(questions: Sequence[tuple[bytes, int]], answers: Sequence[DnsAns
         unique = {(one.owner, one.data[8:]): one for one in answer.answers}
         found.setdefault(target, {}).update(unique)
     records = {target: list(unique.values()) for target, unique in found.items()}
-    if any(one.type != CNAME for answer in answers for one in answer.answers):
+    if any(map(_has_address, answers)):
         return Resolution(records, NOERROR, ())
     last = next((one for one in answers if one.rcode == SERVFAIL), answers[-1])
     return Resolution(records, last.rcode, last.authority)
 
 
-async def _query_udp(query: _UpstreamQuery, address: Address) -> bytes:
+async def _query_udp(query: _UpstreamQuery, address: Address) -> RecursorReply:
     """Send a query over UDP and return the matching reply. The kernel drops other senders."""
     loop = asyncio.get_running_loop()
     with socket.socket(_family(address), socket.SOCK_DGRAM) as sock:
@@ -463,20 +524,20 @@ async def _query_udp(query: _UpstreamQuery, address: Address) -> bytes:
         sock.connect(address)
         await loop.sock_sendall(sock, query.packet)
         for _ in range(REPLIES_MAX):
-            reply = await loop.sock_recv(sock, _RECEIVE_BYTES)
-            if is_reply_untrusted(reply, query.id, query.question):
+            packet = await loop.sock_recv(sock, _RECEIVE_BYTES)
+            if (reply := read_reply_untrusted(packet, query.id, query.asked)) is not None:
                 return reply
     raise ReplyError("too many UDP replies with the wrong ID or question (possible spoofing)")
 
 
-async def _query_tcp(query: _UpstreamQuery, address: Address) -> bytes:
+async def _query_tcp(query: _UpstreamQuery, address: Address) -> RecursorReply:
     reader, writer = await asyncio.open_connection(*address)
     try:
         writer.write(_LENGTH.pack(len(query.packet)) + query.packet)
         for _ in range(REPLIES_MAX):
             (length,) = _LENGTH.unpack(await reader.readexactly(_LENGTH.size))
-            reply = await reader.readexactly(length)
-            if is_reply_untrusted(reply, query.id, query.question):
+            packet = await reader.readexactly(length)
+            if (reply := read_reply_untrusted(packet, query.id, query.asked)) is not None:
                 return reply
         raise ReplyError("too many TCP replies with the wrong ID or question")
     finally:
@@ -485,97 +546,3 @@ async def _query_tcp(query: _UpstreamQuery, address: Address) -> bytes:
 
 def _family(address: Address) -> socket.AddressFamily:
     return socket.AF_INET6 if ":" in address[0] else socket.AF_INET
-
-
-# Parsing of recursor responses.
-#
-# dnslib parses address records, which are needed only when an address is a hostname. Parsing
-# fails at the first malformed record.
-
-RECORDS_MAX: Final = 64
-"""Maximum number of records parsed from one response."""
-
-_FLAGS_AND_COUNTS = struct.Struct(">HHH")
-_SOA_NUMBERS_BYTES = 20
-_QR, _TC = 0x8000, 0x0200
-
-
-class ReplyError(ValueError):
-    """A recursor's response is malformed or does not match the query."""
-
-
-def is_reply_untrusted(packet: bytes, id_: int, question: bytes) -> bool:
-    """Return True if `packet` is a response with this query ID and question."""
-    if len(packet) < HEADER_BYTES + len(question):
-        return False
-    flags, questions, _ = _FLAGS_AND_COUNTS.unpack_from(packet, 2)
-    if int.from_bytes(packet[:2], "big") != id_ or not flags & _QR or questions != 1:
-        return False
-    # A recursor may change the case of the name.
-    return packet[HEADER_BYTES : HEADER_BYTES + len(question)].lower() == question.lower()
-
-
-def rcode_of(packet: bytes) -> int:
-    """Return a response's RCODE, ignoring the extended bits in an OPT record."""
-    return packet[3] & 15
-
-
-def is_truncated(packet: bytes) -> bool:
-    """Return True if the message's TC flag is set."""
-    return bool(int.from_bytes(packet[2:4], "big") & _TC)
-
-
-def truncated(packet: bytes, question: bytes) -> bytes:
-    """Return a copy of a response with all records removed and the TC flag set."""
-    flags = int.from_bytes(packet[2:4], "big") | _TC
-    return packet[:2] + flags.to_bytes(2, "big") + b"\0\1\0\0\0\0\0\0" + question
-
-
-def addresses_untrusted(packet: bytes, question: bytes) -> list[Record]:
-    """Return the A, AAAA and CNAME answers of a response, and its SOA record if it has one.
-
-    Only the first `RECORDS_MAX` records are read.
-
-    Raises:
-        ReplyError: One of those records is malformed.
-    """
-    # Imported lazily because it is slow to load.
-    from dnslib.buffer import BufferError as CutError
-    from dnslib.label import DNSBuffer
-
-    answers, authorities = struct.unpack_from(">HH", packet, 6)
-    buffer = DNSBuffer(packet)
-    buffer.offset = HEADER_BYTES + len(question)
-    found: list[Record] = []
-    try:
-        for number in range(min(answers + authorities, RECORDS_MAX)):
-            name = _read_name(buffer)
-            type_, _, ttl_s, data_bytes = buffer.unpack("!HHIH")
-            data_at = buffer.offset
-            data = buffer.get(data_bytes)
-            ttl_s = ttl_s if ttl_s < 2**31 else 0
-            if number >= answers:
-                if type_ == SOA:
-                    buffer.offset = data_at
-                    data = _read_name(buffer) + _read_name(buffer) + buffer.get(_SOA_NUMBERS_BYTES)
-                    found.append(record(name, SOA, ttl_s, data))
-                    break
-            elif (type_ == A and data_bytes == 4) or (type_ == AAAA and data_bytes == 16):
-                found.append(record(name, type_, ttl_s, data))
-            elif type_ == CNAME:
-                buffer.offset = data_at
-                found.append(record(name, CNAME, ttl_s, b"", _read_name(buffer)))
-                buffer.offset = data_at + data_bytes
-    except (CutError, RecursionError) as error:
-        # dnslib follows compression pointers recursively, so a long chain overflows the stack.
-        raise ReplyError(str(error)) from error
-    return found
-
-
-def _read_name(buffer: "DNSBuffer") -> bytes:
-    labels: tuple[bytes, ...] = buffer.decode_name().label
-    name = b"".join(bytes((len(label),)) + label for label in labels) + b"\0"
-    # dnslib accepts reserved label lengths and names of any length.
-    if len(name) > NAME_BYTES_MAX or any(len(label) > LABEL_BYTES_MAX for label in labels):
-        raise ReplyError("recursor response contains a malformed name")
-    return name

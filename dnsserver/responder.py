@@ -6,12 +6,14 @@ and each template caches the responses for each name until the directory invalid
 
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from functools import partial
-from itertools import repeat
+from itertools import count as counted
+from itertools import groupby, repeat
 from math import inf
 from random import Random
 from typing import Final, Protocol
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from dnsserver.config import DnsConfig
 from dnsserver.counters import DnsCounters
@@ -33,7 +35,7 @@ from dnsserver.message import (
     rotate_responses,
 )
 from dnsserver.query import Query, decode_query_untrusted
-from dnsserver.records import HEADER_BYTES, NOERROR, REFUSED, SERVFAIL, SRV, Record
+from dnsserver.records import AAAA, HEADER_BYTES, NOERROR, REFUSED, SERVFAIL, SRV, A, Record
 from dnsserver.routes import ClientGroup, WeightedRow
 
 TEMPLATES_MAX: Final = 1024
@@ -88,11 +90,13 @@ class Resolution(Struct, frozen=True):
     """How much longer the recursor cache returns these records with the same TTLs."""
 
 
-ForwardedResponses = Callable[[bytes, bytes, bytes], tuple[bytes, float] | None]
-"""Takes a query's lowercase name, ID and question, and returns a recursor's cached response.
-
-The second value is the number of seconds until its TTLs count down.
+ForwardedResponse = tuple[bytes, Iterator[bytes], float]
+"""A recursor's cached response: the header's flags and counts, an endless iterator of the records
+in varying order, and the number of seconds until their TTLs count down.
 """
+
+ForwardedResponses = Callable[[bytes], ForwardedResponse | None]
+"""Takes a query's lowercase name, and returns the recursor's response if it is cached."""
 
 
 class CachedRecursors(Protocol):
@@ -152,7 +156,7 @@ class CachedQuery(Struct):
     form: ResponseTemplate
     forwarded: ForwardedResponses | None = None
     """Set once such a query has been forwarded."""
-    recent: dict[bytes, tuple[float, float, bytes, bytes]] = {}
+    recent: dict[bytes, tuple[float, float, bytes, Iterator[bytes]]] = {}
     """Results of `forwarded` by lowercase name, for reuse until their TTLs count down.
 
     Each has the start and end of its validity in Unix time, the header after the ID, and the
@@ -310,7 +314,7 @@ class Responder:
                 recent = cached.recent.get(name)
                 if recent is not None and recent[0] <= now_utc < recent[1]:
                     self._counters.recursor_cache_hits += 1
-                    return b"".join((packet[:2], recent[2], question, recent[3]))
+                    return b"".join((packet[:2], recent[2], question, next(recent[3])))
                 if forwarded := self._forward_cached(cached, name, packet[:2], question, now_utc):
                     return forwarded
         if cached is None or not is_name_untrusted(name):
@@ -365,14 +369,14 @@ class Responder:
         """Return the response from the recursor cache, if any, and keep it in `cached.recent`."""
         assert cached.forwarded is not None
         # A reverse name needs the lookup, because its address may have been registered since.
-        if name.endswith(b"\4arpa\0") or (found := cached.forwarded(name, id_, question)) is None:
+        if name.endswith(b"\4arpa\0") or (found := cached.forwarded(name)) is None:
             return None
-        response, unchanged_s = found
+        head, rotations, unchanged_s = found
+        response = b"".join((id_, head, question, next(rotations)))
         if len(response) <= REPLY_BYTES_MIN:
             if name not in cached.recent:
                 self._reserve(len(response))
-            head, rest = response[2:HEADER_BYTES], response[HEADER_BYTES + len(question) :]
-            cached.recent[name] = now_utc, now_utc + unchanged_s, head, rest
+            cached.recent[name] = now_utc, now_utc + unchanged_s, head, rotations
         return response
 
     def _reserve(self, size_bytes: int) -> None:
@@ -403,8 +407,9 @@ class Responder:
                 kind.forwarded = cached.responses_like(forward)
             if kind.forwarded is None:
                 return forward
-            hit = kind.forwarded(query.name.lower(), query.id, query.question)
-            return forward if hit is None else hit[0]
+            if (hit := kind.forwarded(query.name.lower())) is None:
+                return forward
+            return b"".join((query.id, hit[0], query.question, next(hit[1])))
         if not self._config.has_recursors:
             if query.flags & RD and query.type != SRV:
                 self._on_unresolved(found.unresolved[0])
@@ -453,7 +458,8 @@ def _add_resolved(pending: Resolve, resolved: Resolution) -> None:
     answer, ttl_s = pending.found.answer, pending.found.cname_ttl_s
     found = resolved.records
     records = [record for target in pending.targets for record in found.get(target, ())]
-    records = [one.with_owner(one.owner, ttl_s) for one in records]
+    if ttl_s is not None:
+        records = [one.with_owner(one.owner, min(one.ttl_s, ttl_s)) for one in records]
     if pending.query.type == SRV:
         answer.additional = [*answer.additional, *records]
     else:
@@ -486,9 +492,38 @@ def _responses(
             for row, weight in found.alternatives
         )
         return (next(each.choose(rng)) for _ in repeat(None)), 0
+    elif found.unresolved and (count := _largest_address_set(found.answer)) > 1:
+        responses = (
+            template.encode(name, _rotated(found.answer, steps))
+            for steps in counted(rng.getrandbits(16))
+        )
     else:
         return template.encode(name, found.answer), 1
     if template.is_tcp or count > ROTATION_MAX:
         # These responses can be large, so encode each one on demand.
         return responses, 0
     return rotate_responses(responses, count, rng), ROTATION_MAX
+
+
+def _record_sets(records: Sequence[Record]) -> list[list[Record]]:
+    """Group adjacent records that have the same owner name and type."""
+    return [list(same) for _, same in groupby(records, lambda one: (one.owner, one.type))]
+
+
+def _largest_address_set(answer: DnsAnswer) -> int:
+    """Return the largest number of addresses that one name has in `answer`."""
+    sets = _record_sets([*answer.answers, *answer.additional])
+    return max((len(same) for same in sets if same[0].type in (A, AAAA)), default=0)
+
+
+def _rotated(answer: DnsAnswer, steps: int) -> DnsAnswer:
+    """Return a copy of `answer` in which each name's addresses are rotated by `steps`."""
+
+    def rotate(records: Sequence[Record]) -> list[Record]:
+        rotated: list[Record] = []
+        for same in _record_sets(records):
+            first = steps % len(same) if same[0].type in (A, AAAA) else 0
+            rotated += same[first:] + same[:first]
+        return rotated
+
+    return replace(answer, answers=rotate(answer.answers), additional=rotate(answer.additional))

@@ -1,7 +1,6 @@
 """Forwarding of out-of-zone names and hostname targets, with fake recursors on real sockets."""
 
 import asyncio
-import struct
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from random import Random
@@ -86,6 +85,7 @@ def run(
     timeout_s: float = 5.0,
     queries_max: int = 512,
     has_cache: bool = False,
+    service_ttl_s: int = 0,
 ) -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:
@@ -95,6 +95,7 @@ def run(
                     addresses=addresses, timeout_s=timeout_s, queries_max=queries_max
                 ),
                 enable_recursor_cache=has_cache,
+                service_ttl_s={"*": service_ttl_s},
             )
             server = DnsServer(directory or FakeDirectory(), config, rng=Random(1))
             await server.start([("127.0.0.1", 0)])
@@ -105,23 +106,6 @@ def run(
 
 
 EXAMPLE = records("www.example.com. 300 A 192.0.2.1")
-
-
-def test_out_of_zone_response_is_relayed_unchanged() -> None:
-    packet = query(
-        "www.Example.com", opt=opt_record(1232, do=True, options=b"\0\x0a\0\x08cookie!!")
-    )
-    reply = b"\x81\xb0" + struct.pack(">HHHH", 1, 0, 0, 0) + packet[12:33]
-    recursor = Recursor(lambda asked: [asked[:2] + reply])
-
-    async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
-        [(response, source)] = await ask_udp(address, packet)
-        assert source == address
-        assert response == packet[:2] + reply
-        # Only the ID differs.
-        assert [asked[2:] for asked in recursor.asked] == [packet[2:]]
-
-    run(scenario, recursor)
 
 
 def test_each_forwarded_query_has_a_random_id_and_port() -> None:

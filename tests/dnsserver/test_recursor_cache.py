@@ -1,13 +1,12 @@
 """The cache of recursor responses."""
 
 import asyncio
+from itertools import repeat
 from random import Random
 from unittest.mock import Mock
 
 import pytest
 from dnslib import RR, DNSRecord
-from hypothesis import given
-from hypothesis import strategies as st
 
 from dnsserver import DnsServer, recursor_cache
 from dnsserver.config import DnsConfig, RecursorConfig
@@ -15,6 +14,7 @@ from dnsserver.counters import DnsCounters
 from dnsserver.instances import CacheValidity
 from dnsserver.query import decode_query_untrusted
 from dnsserver.recursor_cache import RecursorCache, cache_key
+from dnsserver.recursor_reply import read_reply_untrusted
 from dnsserver.responder import CachedRecursors, Resolution, Responder
 from tests.dnsserver.fakes import FakeDirectory, Seen, decode, opt_record, query
 from tests.dnsserver.test_recursion import EXAMPLE, Recursor, negative, run
@@ -48,14 +48,15 @@ class Cache:
         self._cache = RecursorCache(lambda: self.now)
 
     def put(self, packet: bytes, response: bytes) -> None:
-        if (key := cache_key(decode_query_untrusted(packet), packet)) is not None:
-            self._cache.put(key, response)
+        asked = decode_query_untrusted(packet)
+        if (key := cache_key(asked, packet)) is not None:
+            self._cache.put(key, read_reply_untrusted(response, 0x1234, asked))
 
     def get(self, packet: bytes) -> Seen | None:
         asked = decode_query_untrusted(packet)
         key = cache_key(asked, packet)
         entry = None if key is None else self._cache.get(key)
-        return None if entry is None else decode(entry.encode(asked.id, asked.question, asked.edns))
+        return None if entry is None else decode(entry.reply.encode(asked))
 
 
 def test_cached_response_has_the_clients_question_and_reduced_ttls() -> None:
@@ -84,7 +85,11 @@ def test_cached_response_has_the_clients_question_and_reduced_ttls() -> None:
         (reply(f"{NAME}. {2**31} A 192.0.2.1"), 0),
         (reply(ADDRESS, tc=1), 0),
         (reply("", soa(300, 300), rcode=2), 0),
-        (reply(ADDRESS)[:-1], 0),
+        (reply(ADDRESS, rcode=3), 0),
+        (reply(ADDRESS, soa(300, 300), rcode=3), 60),
+        (reply(ADDRESS, soa(300, 10)), 300),
+        (reply(soa(300, 300)), 0),
+        (reply("", ADDRESS), 0),
     ],
 )
 def test_lifetime_of_a_response(response: bytes, lifetime_s: int) -> None:
@@ -114,7 +119,8 @@ def test_lifetime_of_a_response(response: bytes, lifetime_s: int) -> None:
 def test_query_with_other_flags_or_options_does_not_share_a_response(other: bytes) -> None:
     for stored, asked in (WWW, other), (other, WWW):
         cache = Cache()
-        cache.put(stored, reply(ADDRESS))
+        plain = WWW[:12] + decode_query_untrusted(stored).question
+        cache.put(stored, reply(f"{ADDRESS}\n{NAME}. 300 AAAA ::1", to=plain))
         assert cache.get(asked) is None
 
 
@@ -142,10 +148,52 @@ def test_least_recently_used_response_is_dropped(monkeypatch: pytest.MonkeyPatch
     assert [cache.get(packet) is not None for packet in packets] == [True, False, True]
 
 
-@given(counts=st.tuples(*[st.integers(0, 2)] * 3), rest=st.binary(max_size=60))
-def test_arbitrary_records_do_not_raise(counts: tuple[int, int, int], rest: bytes) -> None:
-    sections = b"".join(count.to_bytes(2, "big") for count in counts)
-    Cache().put(WWW, b"\0\0\x81\x80\0\1" + sections + WWW[12:] + rest)
+def test_replacing_a_response_frees_its_size(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(recursor_cache, "CACHE_BYTES_MAX", 2000)
+    cache, other = Cache(), query("n1.example.com")
+    cache.put(other, reply(ADDRESS, to=other))
+    for _ in range(10):
+        cache.put(WWW, reply(ADDRESS))
+    assert cache.get(other) is not None
+    assert cache.get(WWW) is not None
+
+
+def test_expired_response_frees_its_size(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(recursor_cache, "CACHE_BYTES_MAX", 2000)
+    cache, old, new = Cache(), query("n1.example.com"), query("n2.example.com")
+    cache.put(old, reply(ADDRESS, to=old))
+    cache.put(WWW, reply(f"{NAME}. 1 A 192.0.2.1"))
+    cache.now += 1
+    assert cache.get(WWW) is None
+    cache.put(new, reply(ADDRESS, to=new))
+    assert cache.get(old) is not None
+
+
+@pytest.mark.parametrize(
+    "large",
+    [ADDRESS + f"\n{ADDRESS}" * 7, f"{ADDRESS}\n{NAME}. 300 TXT " + f'"{"x" * 250}" ' * 3],
+    ids=["many records", "long record"],
+)
+def test_large_response_displaces_several(large: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(recursor_cache, "CACHE_BYTES_MAX", 2200)
+    cache, packets = Cache(), [query("n1.example.com"), query("n2.example.com")]
+    for packet in packets:
+        cache.put(packet, reply(ADDRESS, to=packet))
+    cache.put(WWW, reply(large))
+    assert [cache.get(one) is not None for one in (*packets, WWW)] == [False, False, True]
+
+
+@pytest.mark.parametrize(
+    "packet", [query(NAME, "AXFR"), query(NAME, "IXFR"), query(NAME, flags=0x2000)]
+)
+def test_transfers_and_notifications_are_not_cacheable(packet: bytes) -> None:
+    assert cache_key(decode_query_untrusted(packet), packet) is None
+
+
+def test_response_to_any_is_cached_whatever_its_types() -> None:
+    cache, packet = Cache(), query(NAME, "ANY")
+    cache.put(packet, reply(ADDRESS, to=packet))
+    assert cache.get(packet) is not None
 
 
 def test_repeated_name_reaches_the_recursor_once() -> None:
@@ -262,7 +310,8 @@ def test_cname_response_is_reused_only_while_the_recursors_records_are_unchanged
 
 
 def test_forwarded_response_is_reused_only_until_its_ttls_count_down() -> None:
-    look_up, recursors = Mock(return_value=(reply(ADDRESS), 0.5)), Mock(CachedRecursors)
+    cached = reply(ADDRESS)[2:12], repeat(reply(ADDRESS)[len(WWW) :]), 0.5
+    look_up, recursors = Mock(return_value=cached), Mock(CachedRecursors)
     recursors.responses_like.return_value = look_up
     config = DnsConfig(recursors=RecursorConfig(addresses=(("127.0.0.1", 53),)))
     responder = Responder(FakeDirectory(), config, DnsCounters(), Random(1), recursors)

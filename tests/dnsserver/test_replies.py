@@ -1,6 +1,9 @@
 """Parsing of recursor responses, which are as untrusted as client queries."""
 
 import struct
+from contextlib import suppress
+from itertools import islice
+from random import Random
 
 import pytest
 from dnslib import RR, DNSRecord
@@ -8,15 +11,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dnsserver.labels import NAME_BYTES_MAX
+from dnsserver.query import decode_query_untrusted
 from dnsserver.records import CNAME, address_record, record
-from dnsserver.recursion import (
+from dnsserver.recursor_reply import (
     RECORDS_MAX,
+    MalformedReplyError,
     ReplyError,
     addresses_untrusted,
-    is_reply_untrusted,
-    truncated,
+    read_reply_untrusted,
 )
-from tests.dnsserver.fakes import query
+from tests.dnsserver.fakes import decode, opt_record, query
 
 ASKED = query("www.example.com")
 QUESTION = ASKED[12:]
@@ -85,14 +89,136 @@ def test_mutated_reply_is_parsed_or_rejected(data: st.DataObject) -> None:
         return
 
 
-@given(st.binary(max_size=100))
-def test_reply_must_match_id_and_question(packet: bytes) -> None:
-    assert not is_reply_untrusted(packet, 0x1234, QUESTION)
-    assert not is_reply_untrusted(ASKED, 0x1234, QUESTION)
-    assert is_reply_untrusted(reply(ANSWERS), 0x1234, QUESTION)
-    assert not is_reply_untrusted(reply(ANSWERS), 0x1235, QUESTION)
+def read(packet: bytes, asked: bytes = ASKED):
+    return read_reply_untrusted(packet, 0x1234, decode_query_untrusted(asked))
 
 
-def test_truncated_reply_has_only_question_and_tc() -> None:
-    cut = truncated(reply(ANSWERS), QUESTION)
-    assert cut == ASKED[:2] + b"\x87\x80" + b"\0\1\0\0\0\0\0\0" + QUESTION
+def relayed(packet: bytes, asked: bytes = ASKED) -> bytes:
+    return read(packet, asked).encode(decode_query_untrusted(asked))
+
+
+def with_opt(packet: bytes, opt: bytes) -> bytes:
+    return packet[:11] + bytes((packet[11] + 1,)) + packet[12:] + opt
+
+
+def test_reply_must_match_id_and_question() -> None:
+    real = reply(ANSWERS)
+    assert read(real) is not None
+    assert read(real.replace(b"www", b"WWW")) is not None
+    two_questions = real[:5] + b"\2" + real[6:]
+    for other in ASKED, real[:11], b"\0" + real[1:], real.replace(b"www", b"xxx"), two_questions:
+        assert read(other) is None
+
+
+@pytest.mark.parametrize(
+    "rest",
+    [
+        b"\x81\x81" + bytes(8),
+        b"\x81\x83" + bytes(8),
+        b"\x81\x85\0\1\0\0\0\0\0\1",
+        b"\x81\x80" + bytes(7) + b"\1" + b"\0\0\x29\2\0\1\0\0\0\0\0",
+    ],
+    ids=["FORMERR", "NXDOMAIN", "with the query's counts", "BADVERS"],
+)
+def test_error_without_a_question_is_a_failure_only_with_the_right_id(rest: bytes) -> None:
+    assert read(ASKED[:2] + rest).rcode == 2
+    assert read(b"\0\0" + rest) is None
+
+
+def test_noerror_without_a_question_is_ignored() -> None:
+    assert read(ASKED[:2] + b"\x81\x80" + bytes(8)) is None
+
+
+def test_reply_that_ends_within_a_record_is_malformed_unless_truncated() -> None:
+    cut = reply(ANSWERS)[:-1]
+    with pytest.raises(MalformedReplyError):
+        read(cut)
+    seen = decode(relayed(cut[:2] + b"\x83\x80" + cut[4:]))
+    assert (seen.flags, seen.answer) == ("qr tc rd ra", [])
+
+
+def test_opt_record_in_the_answer_section_is_malformed() -> None:
+    with pytest.raises(MalformedReplyError):
+        read(ASKED[:2] + b"\x81\x80\0\1\0\1\0\0\0\0" + QUESTION + opt_record(512))
+
+
+def test_records_after_the_opt_record_are_dropped() -> None:
+    address = b"\xc0\x0c\0\1\0\1\0\0\0\1\0\4\1\2\3\4"
+    packet = with_opt(with_opt(with_opt(reply(""), address), opt_record(512)), address)
+    seen = decode(relayed(packet))
+    assert (len(seen.additional), seen.opt) == (1, None)
+
+
+@pytest.mark.parametrize(("flags", "expected"), [(b"\x85\0", "qr rd ra"), (b"\x81\0", "qr rd")])
+def test_recursion_available_replaces_authoritative_answer(flags: bytes, expected: str) -> None:
+    assert decode(relayed(ASKED[:2] + flags + ASKED[4:])).flags == expected
+
+
+SUBNET = b"\0\x08\0\7\0\1\x18\0\x0a\1\2"
+
+
+@pytest.mark.parametrize(
+    ("options", "scope"),
+    [
+        (b"", 0),
+        (b"\0\3\0\2id" + SUBNET[:7] + b"\x10" + SUBNET[8:], 16),
+        (b"\0\x08\0\x08\0\1\x18\x20\x0a\1\2\0", 32),
+        (SUBNET[:-1] + b"\3", None),
+        (SUBNET[:5] + b"\2" + SUBNET[6:], None),
+        (SUBNET[:6] + b"\x17" + SUBNET[7:], None),
+        (b"\0\x08\0\3\0\1\x18", None),
+    ],
+    ids=["none", "scope", "padded", "other address", "other family", "other prefix", "cut"],
+)
+def test_client_subnet_must_match_the_query(options: bytes, scope: int | None) -> None:
+    packet = with_opt(reply(ANSWERS), opt_record(512, options=options))
+    found = read(packet, query("www.example.com", opt=opt_record(1232, options=SUBNET)))
+    assert (found and found.subnet_scope) == scope
+    assert read(packet).subnet_scope == 0
+
+
+def orders(packet: bytes) -> set[tuple[str, ...]]:
+    """Return the different orders of the records in many responses."""
+    found = read(packet)
+    responses = (packet[: len(ASKED)] + one for one in islice(found.rotations(Random(1)), 200))
+    return {
+        tuple(f"{one.rname} {one.ttl} {one.rdata}" for one in [*parsed.rr, *parsed.ar])
+        for parsed in map(DNSRecord.parse, responses)
+    }
+
+
+def test_addresses_rotate_within_their_name_and_type_and_keep_their_ttls() -> None:
+    found = orders(
+        reply(
+            """
+            www.example.com. 60 CNAME a.example.com.
+            a.example.com. 60 CNAME b.example.net.
+            b.example.net. 1 A 192.0.2.1
+            b.example.net. 2 A 192.0.2.2
+            b.example.net. 3 A 192.0.2.3
+            b.example.net. 4 AAAA 2001:db8::4
+            b.example.net. 5 AAAA 2001:db8::5
+            c.example.net. 6 AAAA 2001:db8::6
+            c.example.net. 7 AAAA 2001:db8::7
+            c.example.net. 8 TXT "x"
+            c.example.net. 9 AAAA 2001:db8::9
+        """.replace("  ", "")
+        )
+    )
+    assert len(found) == 3 * 2 * 2
+    assert len({tuple(sorted(order)) for order in found}) == 1
+    assert len({(order[:2], order[-2:]) for order in found}) == 1
+
+
+def test_addresses_with_uncompressed_names_rotate_within_their_section() -> None:
+    addresses = [QUESTION + b"\0\0\0\1\0\4\1\1\1" + bytes((last,)) for last in range(3)]
+    found = orders(ASKED[:2] + b"\x81\x80\0\1\0\2\0\0\0\1" + QUESTION + b"".join(addresses))
+    assert {"".join(line[-1] for line in order) for order in found} == {"012", "102"}
+
+
+@given(counts=st.tuples(*[st.integers(0, 2)] * 4), rest=st.binary(max_size=60))
+def test_arbitrary_reply_is_relayed_or_rejected(counts: tuple[int, ...], rest: bytes) -> None:
+    packet = ASKED[:2] + b"\x81\x80" + struct.pack(">4H", *counts) + QUESTION + rest
+    with suppress(MalformedReplyError):
+        if (found := read(packet)) is not None:
+            assert len(next(found.rotations(Random(1)))) == len(found.records) <= len(rest)
