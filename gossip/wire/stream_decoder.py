@@ -189,7 +189,10 @@ class StreamDecoder:
         first = yield from source.read(1)
         if first[0] != message_types.ENCRYPT:
             if self._keyring is not None and self._pool.verify_incoming:
-                is_gossip = first[0] in (*_REQUESTS, *_REPLIES, message_types.COMPRESS)
+                # Only this direction's types count: other protocols, such as length-prefixed RPC,
+                # often reply with a zero byte, which as a request would be a ping.
+                expected = _REPLIES if self._dialled else _REQUESTS
+                is_gossip = first[0] in (*expected, message_types.COMPRESS)
                 otherwise = (
                     "the sender has no gossip key"
                     if is_gossip

@@ -166,6 +166,21 @@ def test_error_quotes_the_first_line_of_a_non_gossip_reply(key: bytes | None, re
 
 
 @pytest.mark.parametrize(
+    ("data", "dialled", "detail"),
+    [
+        (b"\x00\x00\x00\x08\x92\x04\xa5hello", True, "expected gossip, got byte 0x00"),
+        (b"\x06\x83", True, "the sender has no gossip key"),
+        (b"\x00\x81", False, "the sender has no gossip key"),
+    ],
+    ids=["RPC reply", "push/pull reply", "ping"],
+)
+def test_missing_key_is_blamed_only_for_gossip(data: bytes, dialled: bool, detail: str) -> None:
+    error = decode_error(data, decoder_of(key=KEY, dialled=dialled))
+
+    assert str(error) == f"not-encrypted: {detail}"
+
+
+@pytest.mark.parametrize(
     ("data", "reason"),
     [
         (b"", "stream-cut"),
