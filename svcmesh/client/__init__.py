@@ -5,6 +5,7 @@ agent over HTTP and does not import the agent's code.
 """
 
 from svcmesh.client.asynchronous import AsyncClient, ClientConfig
+from svcmesh.client.blocking_picker import BlockingPicker
 from svcmesh.client.errors import (
     AgentUnreachableError,
     BadAnswerError,
@@ -12,12 +13,14 @@ from svcmesh.client.errors import (
     ClientError,
     DeadlineExceededError,
     InvalidResponseError,
+    LockBusyError,
     LockConflictError,
     LockLostError,
     NoInstanceError,
     OutcomeUnknownError,
     RequestRefusedError,
     TransactionError,
+    WrongEventLoopError,
 )
 from svcmesh.client.instances import Health, HealthStatus, Instance, Routing, ServiceQuery
 from svcmesh.client.kv import AsyncKvStore
@@ -47,6 +50,7 @@ __all__ = [
     "AsyncKvStore",
     "AsyncWatch",
     "BadAnswerError",
+    "BlockingPicker",
     "BlockingWatch",
     "Client",
     "ClientClosedError",
@@ -65,6 +69,7 @@ __all__ = [
     "KvStore",
     "LeastPending",
     "Lock",
+    "LockBusyError",
     "LockConfig",
     "LockConflictError",
     "LockLostError",
@@ -91,4 +96,5 @@ __all__ = [
     "TransactionError",
     "Watch",
     "WatchConfig",
+    "WrongEventLoopError",
 ]

@@ -1,17 +1,16 @@
 """The asyncio client."""
 
-import asyncio
+import logging
 import os
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
-from svcmesh.client import arguments
+from svcmesh.client import arguments, unentered
 from svcmesh.client.cachefile import CacheFile
-from svcmesh.client.errors import InvalidResponseError
+from svcmesh.client.errors import InvalidResponseError, RequestRefusedError
 from svcmesh.client.feeds import Feed
 from svcmesh.client.instances import Instance, ServiceQuery
 from svcmesh.client.kv import AsyncKvStore
@@ -19,13 +18,15 @@ from svcmesh.client.lock_lease import LockConfig
 from svcmesh.client.lockkeys import Kv, LockKeys, MutexKey, SemaphoreKeys
 from svcmesh.client.locks import Lock
 from svcmesh.client.picking import Picker, PickerConfig
-from svcmesh.client.policies import Nearest, Policy
+from svcmesh.client.policies import Policy
 from svcmesh.client.prepared_queries import PreparedQuery, QueryOutcome, read_outcome
 from svcmesh.client.registrations import Registration, ServiceRegistration
-from svcmesh.client.transport import Transport
+from svcmesh.client.transport import NOT_FOUND, Transport
 from svcmesh.client.watches import ServiceWatch, WatchConfig
 from svcmesh.lib.golang.urls import path_segment
 from svcmesh.net.api_connection import ApiConnection, TlsFiles, resolve_api_connection
+
+logger = logging.getLogger("svcmesh.client")
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -56,8 +57,8 @@ class ClientConfig:
 class AsyncClient:
     """Asyncio client for one agent, usually the local one. Use it with `async with`.
 
-    A client is bound to the event loop in which it is first used. Closing it stops its watches,
-    pickers and background renewals.
+    A client belongs to the event loop of its first request. In another loop or a forked child, it
+    raises `WrongEventLoopError`. Closing it stops its watches, pickers and background renewals.
     """
 
     def __init__(
@@ -78,13 +79,7 @@ class AsyncClient:
             AccessError: The address is invalid, or a token or TLS file cannot be read.
         """
         self._config = arguments.instance_of("config", config, ClientConfig)
-        if not isinstance(address, ApiConnection):
-            address = resolve_api_connection(
-                arguments.optional_text("address", address),
-                token=arguments.optional_text("token", token),
-                tls=arguments.instance_of("tls", tls, TlsFiles),
-            )
-        self._transport = Transport(address)
+        self._transport = Transport(api_connection(address, token, tls))
         self._rng = Random(config.seed)
         self.kv = AsyncKvStore(
             self._transport, config.watch, timeout_s=config.timeout_s, rng=Random(config.seed)
@@ -174,8 +169,8 @@ class AsyncClient:
         Processes of one user that register the same service ID with the same agent share the
         instance. It stays registered until the last of them exits the context.
 
-        If `wait` (formerly `waits`) is false, entering returns immediately, and the service is
-        registered in the background once the agent is reachable.
+        If `wait` is false, entering returns immediately, and the service is registered in the
+        background once the agent is reachable. `waits` is the former name of `wait`.
 
         Raises:
             ClientError: On entering, if `wait` is true and registration fails. It is not retried.
@@ -183,26 +178,38 @@ class AsyncClient:
         return ServiceRegistration(
             self._transport,
             arguments.instance_of("registration", registration, Registration),
-            waits=_should_wait(wait, waits),
+            waits=should_wait(wait, waits),
             timeout_s=self._config.timeout_s,
             rng=self._child_rng(),
         )
 
-    async def deregister(self, service_id: str, *, timeout_s: float | None = None) -> None:
-        """Deregister a service from the agent, even if another client registered it.
+    async def deregister(self, service_id: str, *, timeout_s: float | None = None) -> bool:
+        """Deregister a service instance from the agent, even if another client registered it.
+
+        `service_id` is the instance's ID, by default `NAME-PORT`, and not the service's name. If
+        the agent has no such instance, log that and return False. Otherwise return True.
 
         Raises:
-            ClientError: The request failed, or the agent has no such service.
+            ClientError: The request failed. Some Consul versions reject an unknown ID with 404.
         """
-        arguments.nonempty_text("service_id", service_id)
-        await self._transport.put(
-            # Escape the ID, because a value such as `..` has a meaning in a URL path.
-            f"/v1/agent/service/deregister/{path_segment(service_id)}",
-            timeout_s=self._timeout_s(timeout_s),
-        )
+        # Escape the ID, because a value such as `..` has a meaning in a URL path.
+        segment = path_segment(arguments.nonempty_text("service_id", service_id))
+        timeout_s, is_known = self._timeout_s(timeout_s), True
+        # The response to a deregistration does not say whether the instance existed.
+        try:
+            await self._transport.get(f"/v1/agent/service/{segment}", timeout_s=timeout_s)
+        except RequestRefusedError as error:
+            is_known = error.status != NOT_FOUND
+        await self._transport.put(f"/v1/agent/service/deregister/{segment}", timeout_s=timeout_s)
+        if not is_known:
+            logger.info(
+                "nothing was deregistered: the agent has no service with the ID %r. "
+                "Pass the instance's ID, by default NAME-PORT, not the service's name",
+                service_id,
+            )
+        return is_known
 
-    @asynccontextmanager
-    async def picker(
+    def picker(
         self,
         service: str | ServiceQuery,
         policy: Policy | None = None,
@@ -210,7 +217,7 @@ class AsyncClient:
         wait: bool = True,
         timeout_s: float | None = None,
         waits: bool = True,
-    ) -> AsyncIterator[Picker]:
+    ) -> AbstractAsyncContextManager[Picker]:
         """Return a context manager that provides a load balancer for a service's instances.
 
         The `Picker` chooses from a local copy of the instances, which a background watch keeps up
@@ -233,31 +240,20 @@ class AsyncClient:
             DeadlineExceededError: The agent did not respond in time.
             ClientError: The agent rejected the query.
         """
-        query = _query(service)
-        wait, timeout_s = _should_wait(wait, waits), self._timeout_s(timeout_s)
-        picker = Picker(
-            policy, config=self._config.picker, rng=self._child_rng(), service=query.service
-        )
-        cache_dir = self._config.cache_dir
-        feed = Feed(
+        wait, timeout_s = should_wait(wait, waits), self._timeout_s(timeout_s)
+        return _PickerContext(self._feed(service, policy), timeout_s if wait else None)
+
+    def _feed(self, service: str | ServiceQuery, policy: Policy | None) -> Feed:
+        query, cache_dir = _query(service), self._config.cache_dir
+        return Feed(
             self._watch(query, is_routed=query.is_routable),
-            picker,
+            policy,
             self._transport,
+            config=self._config.picker,
             cache_file=None if cache_dir is None else CacheFile(Path(cache_dir), query),
-            wants_rtts=isinstance(policy, Nearest),
             call_timeout_s=self._config.timeout_s,
             rng=self._child_rng(),
         )
-        is_cached = await feed.load()
-        task = asyncio.create_task(feed.run(), name=f"svcmesh: follow {query.service}")
-        try:
-            if wait and not is_cached:
-                await feed.wait_ready(timeout_s)
-            yield picker
-        finally:
-            task.cancel()
-            with suppress(asyncio.CancelledError):
-                await task
 
     def lock(
         self,
@@ -273,10 +269,12 @@ class AsyncClient:
             key: The KV key of the lock. All contenders must use the same key.
             value: The value stored in the key while the lock is held.
             config: The session TTL, lock delay and related settings.
-            wait_s: How long entering waits for the lock. None waits indefinitely.
+            wait_s: How long entering waits for another holder. With 0, it tries once. With None, it
+                waits indefinitely.
 
         Raises:
-            DeadlineExceededError: On entering, if the lock was not acquired within `wait_s`.
+            LockBusyError: On entering, if the lock is still taken after `wait_s`.
+            DeadlineExceededError: On entering, if requests still fail after `wait_s`.
             LockLostError: On exit, if the lock was lost while the block ran.
             ClientError: On entering, if a request fails. See `Lock` for which are retried.
         """
@@ -330,11 +328,45 @@ class AsyncClient:
         return Random(self._rng.getrandbits(64))
 
 
+class _PickerContext:
+    def __init__(self, feed: Feed, timeout_s: float | None) -> None:
+        self._feed, self._timeout_s = feed, timeout_s
+
+    async def __aenter__(self) -> Picker:
+        try:
+            await self._feed.enter(self._timeout_s)
+        except BaseException:
+            await self._feed.close()
+            raise
+        return self._feed.picker
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._feed.close()
+
+    if not TYPE_CHECKING:  # Type checkers must keep reporting unknown attributes.
+
+        def __getattr__(self, name: str) -> object:
+            raise unentered.missing_attribute(name, "picker", "async with")
+
+
+def api_connection(
+    address: str | ApiConnection | None, token: str | None, tls: TlsFiles
+) -> ApiConnection:
+    """Check a client's connection arguments, and complete them from the environment."""
+    if isinstance(address, ApiConnection):
+        return address
+    return resolve_api_connection(
+        arguments.optional_text("address", address),
+        token=arguments.optional_text("token", token),
+        tls=arguments.instance_of("tls", tls, TlsFiles),
+    )
+
+
 def _query(service: str | ServiceQuery) -> ServiceQuery:
     return service if isinstance(service, ServiceQuery) else ServiceQuery(service)
 
 
-def _should_wait(wait: bool, waits: bool) -> bool:
+def should_wait(wait: bool, waits: bool) -> bool:
     return arguments.boolean("wait", wait) & arguments.boolean("waits", waits)
 
 

@@ -16,6 +16,14 @@ class DeadlineExceededError(AgentUnreachableError, TimeoutError):
     """The call did not complete before its timeout."""
 
 
+class LockBusyError(DeadlineExceededError):
+    """The lock or all of the semaphore's slots were still taken after `wait_s`.
+
+    The agent did respond. This is a `DeadlineExceededError` only because earlier releases raised
+    that, so catch it before `AgentUnreachableError`.
+    """
+
+
 class RequestRefusedError(ClientError):
     """The agent responded with an HTTP error. `status` is the code and `text` the message."""
 
@@ -59,7 +67,11 @@ class NoInstanceError(ClientError):
 
 
 class ClientClosedError(ClientError):
-    """The client was closed before or during the call."""
+    """The client or picker is closed, or the object belongs to the parent of a forked process."""
+
+
+class WrongEventLoopError(ClientError):
+    """An `AsyncClient` was used outside the event loop of its first request. Nothing was sent."""
 
 
 class LockLostError(ClientError):

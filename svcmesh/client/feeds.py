@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import math
+import os
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -10,7 +11,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Final
 
-from svcmesh.client.cachefile import CacheFile
+from svcmesh.client.cachefile import CachedInstances, CacheFile
 from svcmesh.client.errors import (
     ClientClosedError,
     ClientError,
@@ -18,7 +19,8 @@ from svcmesh.client.errors import (
     InvalidResponseError,
 )
 from svcmesh.client.instances import Json
-from svcmesh.client.picking import Freshness, Picker
+from svcmesh.client.picking import Freshness, Picker, PickerConfig
+from svcmesh.client.policies import Nearest, Policy
 from svcmesh.client.transport import Transport
 from svcmesh.client.watches import ServiceWatch
 
@@ -29,63 +31,164 @@ RTT_REFRESH_S: Final = 60.0
 
 
 class Feed:
-    """Updates a picker with the instances that a service watch returns.
+    """Owns a picker, and updates it with the instances that a service watch returns.
 
-    Call `run` in its own task and cancel the task to stop. `wait_ready` waits for the first
-    response.
+    `start` and the coroutines must run in the client's event loop. The other methods can be called
+    from any thread. A feed belongs to the process that created it.
     """
 
     def __init__(
         self,
         watch: ServiceWatch,
-        picker: Picker,
+        policy: Policy | None,
         transport: Transport,
         *,
+        config: PickerConfig,
         cache_file: CacheFile | None,
-        wants_rtts: bool,
         call_timeout_s: float,
         rng: Random,
     ) -> None:
-        self._watch, self._picker, self._transport = watch, picker, transport
-        self._cache_file, self._wants_rtts = cache_file, wants_rtts
+        self._service = watch.query.service
+        self.picker = Picker(
+            policy,
+            config=config,
+            rng=Random(rng.getrandbits(64)),
+            service=self._service,
+            interruption=self._interruption,
+        )
+        self.is_ready = False
+        """Whether picking no longer needs to wait for `enter` or `prepare`."""
+        self._watch, self._transport = watch, transport
+        self._cache_file, self._wants_rtts = cache_file, isinstance(policy, Nearest)
         self._call_timeout_s, self._rng = call_timeout_s, rng
+        self._pid = os.getpid()
+        self._task: asyncio.Task[None] | None = None
+        self._started_at = 0.0
+        self._stop_reason = ""
+        self._inherited: CachedInstances | None = None
+        self._has_fallback = False
+        """Whether the picker started with instances from the disk cache or the parent process."""
+        self._is_loaded = asyncio.Event()
+        self._has_tried = asyncio.Event()
+        """Set when the first request has succeeded or failed."""
         self._has_response = asyncio.Event()
         self._rejection: ClientError | None = None
 
-    async def load(self) -> bool:
-        """Load cached instances from disk into the picker. Return True if a cache was found."""
-        if self._cache_file is None:
-            return False
-        cached = await asyncio.to_thread(self._cache_file.load)
-        if cached is None:
-            return False
-        self._picker.update(cached.instances)
-        self._picker.update_freshness(Freshness(True, cached.saved_utc, None))
-        return True
+    @property
+    def is_started(self) -> bool:
+        return self._task is not None
 
-    async def wait_ready(self, timeout_s: float) -> None:
-        """Wait for the agent's first response.
+    def inherit(self, parent: "Feed") -> None:
+        """Continue from the feed of the parent process, whose instances serve as a cache."""
+        if (as_of_utc := parent.picker.freshness.as_of_utc) is not None:
+            self._inherited = CachedInstances(parent.picker.instances, as_of_utc)
+        if parent._stop_reason:
+            self.stop(parent._stop_reason)
+
+    def start(self) -> None:
+        """Start updating the picker in a task, unless that has been done."""
+        if self._task is None:
+            self._started_at = asyncio.get_running_loop().time()
+            self._task = asyncio.create_task(self._run(), name=f"svcmesh: follow {self._service}")
+            self._task.add_done_callback(self._handle_end)
+
+    def stop(self, reason: str = "it was closed, or its `with` block has ended") -> None:
+        """Stop updating the picker, which then refuses to pick."""
+        self._stop_reason = self._stop_reason or reason
+        if self._task is not None and self._pid == os.getpid():
+            with suppress(RuntimeError):  # The event loop is closed.
+                self._task.get_loop().call_soon_threadsafe(self._task.cancel)
+
+    async def close(self) -> None:
+        """Stop, and wait for the task to end."""
+        self.stop()
+        if self._task is not None and self._pid == os.getpid():
+            with suppress(asyncio.CancelledError):
+                await self._task
+
+    async def enter(self, timeout_s: float | None) -> None:
+        """Start, and wait for the agent's first response unless instances are cached.
+
+        If `timeout_s` is None, only load the cache.
 
         Raises:
             DeadlineExceededError: No response arrived in time. The cause is the last error.
-            ClientError: The agent rejected the query.
+            ClientError: The agent rejected the query, or the feed has stopped.
         """
+        self._transport.check_loop()
+        self.start()
+        await self._is_loaded.wait()
+        if timeout_s is not None and not self._has_fallback:
+            await self._wait_for_response(timeout_s)
+        self._check_running()
+        self.is_ready = True
+
+    async def prepare(self, timeout_s: float | None) -> None:
+        """Like `enter`, but use cached instances only if the first request fails or times out."""
+        self.start()
+        if timeout_s is not None:
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(self._started_at + timeout_s):
+                    await self._has_tried.wait()
+        await self.enter(timeout_s)
+
+    async def _wait_for_response(self, timeout_s: float) -> None:
+        # The time counts from the start, so that an outage does not block each later caller anew.
         try:
-            async with asyncio.timeout(timeout_s):
+            async with asyncio.timeout_at(self._started_at + timeout_s):
                 await self._has_response.wait()
         except TimeoutError:
             raise DeadlineExceededError(
-                f"no response for service {self._watch.query.service} within {timeout_s:g} s"
+                f"no response for service {self._service} within {timeout_s:g} s"
             ) from self._watch.failure
+        self._check_running()
         if self._rejection is not None:
-            raise self._rejection
+            raise self._rejection.with_traceback(None)
 
-    async def run(self) -> None:
-        """Keep the picker updated until the client is closed."""
+    def _check_running(self) -> None:
+        if (interruption := self._interruption()) is not None:
+            raise interruption
+
+    def _interruption(self) -> ClientError | None:
+        """Return the reason why the picker gets no updates, or None if it does."""
+        if self._pid != os.getpid():
+            reason = "it was created by an AsyncClient before a fork"
+        elif self._transport.is_closed:
+            reason = "the client is closed"
+        elif self._stop_reason:
+            reason = self._stop_reason
+        elif self._task is None or self._task.get_loop().is_running():
+            return None
+        elif self._task.get_loop().is_closed():
+            reason = "its event loop is closed"
+        else:
+            return ClientError("the client's event loop is not running")
+        return ClientClosedError(f'the picker of service "{self._service}" has stopped: {reason}')
+
+    def _handle_end(self, task: asyncio.Task[None]) -> None:
+        error = None if task.cancelled() else task.exception()
+        self.stop("its event loop has ended" if error is None else f"an update failed: {error!r}")
+        for event in (self._is_loaded, self._has_tried, self._has_response):
+            event.set()
+
+    async def _run(self) -> None:
+        await self._load()
+        if self._stop_reason:
+            return
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._watch_instances())
             if self._wants_rtts:
                 tasks.create_task(self._poll_coordinates())
+
+    async def _load(self) -> None:
+        cached = self._inherited
+        if cached is None and self._cache_file is not None:
+            cached = await asyncio.to_thread(self._cache_file.load)
+        if cached is not None:
+            self.picker.update(cached.instances)
+            self.picker.update_freshness(Freshness(True, cached.saved_utc, None))
+            self._has_fallback = True
+        self._is_loaded.set()
 
     async def _watch_instances(self) -> None:
         saved = None
@@ -95,7 +198,7 @@ class Feed:
             except ClientClosedError:
                 return
             except ClientError as error:
-                # Report the error to `wait_ready`, keep any known instances, and retry.
+                # Report the error to `enter`, keep any known instances, and retry.
                 self._rejection = error
                 self._mark_stale(error)
                 self._has_response.set()
@@ -104,9 +207,10 @@ class Feed:
                 self._mark_stale(self._watch.failure)
                 continue
             now_utc = time.time()
-            self._picker.update(instances)
-            self._picker.update_freshness(Freshness(False, now_utc, None))
+            self.picker.update(instances)
+            self.picker.update_freshness(Freshness(False, now_utc, None))
             self._rejection = None
+            self._has_tried.set()
             self._has_response.set()
             if self._cache_file is not None and instances != saved:
                 save = self._cache_file.save
@@ -114,8 +218,9 @@ class Feed:
                     saved = instances
 
     def _mark_stale(self, failure: ClientError | None) -> None:
-        as_of_utc = self._picker.freshness.as_of_utc
-        self._picker.update_freshness(Freshness(True, as_of_utc, failure))
+        as_of_utc = self.picker.freshness.as_of_utc
+        self.picker.update_freshness(Freshness(True, as_of_utc, failure))
+        self._has_tried.set()
 
     async def _poll_coordinates(self) -> None:
         with suppress(ClientClosedError):
@@ -132,9 +237,9 @@ class Feed:
     async def _read_coordinates(self) -> None:
         agent_info = await self._transport.get("/v1/agent/self", timeout_s=self._call_timeout_s)
         local_node = str(agent_info.value["Config"]["NodeName"])
-        self._picker.update_rtts({local_node: 0.0})
+        self.picker.update_rtts({local_node: 0.0})
         response = await self._transport.get("/v1/coordinate/nodes", timeout_s=self._call_timeout_s)
-        self._picker.update_rtts(rtts_s(local_node, read_coordinates(response.value)))
+        self.picker.update_rtts(rtts_s(local_node, read_coordinates(response.value)))
 
 
 # Round-trip time estimates from the agents' Vivaldi network coordinates.

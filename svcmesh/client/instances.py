@@ -142,12 +142,15 @@ class ServiceQuery:
     tags: Sequence[str] = ()
     """An instance must have all of these tags."""
     health: Health = "usable"
+    """`passing` requires every check to pass. `usable` also accepts warnings, as DNS does."""
     near: str = ""
     """Sort by round-trip time from this node. `_agent` means the agent's own node."""
     node_meta: Mapping[str, str] | Sequence[tuple[str, str]] = ()
+    """An instance's node must have all of this metadata."""
     filter: str = ""
     """A filter expression, evaluated by the agent."""
     datacenter: str = ""
+    """Empty means the agent's datacenter."""
 
     def __post_init__(self) -> None:
         arguments.check_fields(

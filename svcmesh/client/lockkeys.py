@@ -174,15 +174,16 @@ class SemaphoreKeys:
             if not await self._kv.put(contender_key, self._value, *acquire):
                 return Attempt(None, 0)
             by_key, index = await self._read()
-        holders, modify_index = self._holders(by_key)
-        if session in holders:
-            return Attempt(modify_index, index)
-        if len(holders) >= self._limit:
-            return Attempt(None, index)
-        if not await self._write(sorted([*holders, session]), modify_index):
-            return Attempt(None, 0)
-        by_key, index = await self._read()
-        holders, modify_index = self._holders(by_key)
+        is_written = False
+        # If another contender's write comes first, a slot may still be free, so look again.
+        while True:
+            holders, modify_index = self._holders(by_key)
+            if session in holders or is_written:
+                break
+            if len(holders) >= self._limit:
+                return Attempt(None, index)
+            is_written = await self._write(sorted([*holders, session]), modify_index)
+            by_key, index = await self._read()
         return Attempt(modify_index if session in holders else None, index)
 
     async def holds(self, session: str, index: int, *, wait_s: float) -> tuple[bool, int]:

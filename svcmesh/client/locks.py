@@ -8,23 +8,27 @@ lock.
 import asyncio
 import json
 import logging
+import math
+import os
 import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from random import Random
 from typing import Final, TypeVar
 
+from svcmesh.client import unentered
 from svcmesh.client.errors import (
     ClientClosedError,
     ClientError,
     DeadlineExceededError,
     InvalidResponseError,
+    LockBusyError,
     LockConflictError,
     LockLostError,
     RequestRefusedError,
 )
 from svcmesh.client.lock_lease import LeaseState, LockConfig
-from svcmesh.client.lockkeys import LockKeys
+from svcmesh.client.lockkeys import Attempt, LockKeys, SemaphoreKeys
 from svcmesh.client.transport import Transport
 from svcmesh.client.watches import WatchConfig, retry_pause_s
 from svcmesh.lib.golang.urls import path_segment
@@ -56,9 +60,12 @@ class Lock:
     """Single-use async context manager that acquires a lock on entry and releases it on exit.
 
     `wait_s` is how long entering waits for the lock. Until then, requests that fail with a
-    transient error are retried. If `wait_s` is None, entering waits for as long as another client
-    holds the lock. It then raises a request's error if the lock's session could not be created or
-    has expired, so that it does not wait forever for an agent that is down.
+    transient error are retried. An attempt that has begun gets at least the client's `timeout_s`,
+    so `wait_s=0` acquires a free lock.
+
+    If `wait_s` is None, entering waits for as long as another client holds the lock. It then raises
+    a request's error if the lock's session could not be created or has expired, so that it does not
+    wait forever for an agent that is down.
 
     If the lock was lost in the meantime, exiting raises `LockLostError`, unless another exception
     is already propagating. Work done after the loss was not protected by the lock.
@@ -94,8 +101,16 @@ class Lock:
         self._state: LeaseState | None = None
         self._token: int | None = None
         self._lost_reason = ""
-        self._was_used = False
+        self._pid: int | None = None
+        """The process that entered the lock."""
         self._tasks: list[asyncio.Task[None]] = []
+        call = "semaphore" if isinstance(keys, SemaphoreKeys) else "lock"
+        self._cancel_warning = unentered.warn_unless_entered(self, call, "async with")
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether this is a forked child's copy of its parent's lock. The child never holds it."""
+        return self._pid not in (None, os.getpid())
 
     @property
     def key(self) -> str:
@@ -126,37 +141,38 @@ class Lock:
         The session cannot expire within this time, even if the agent becomes unreachable. Each
         renewal extends it. Work that takes longer may outlive the lock.
         """
-        if self._token is None or self._lost_reason or self._state is None:
+        if self._token is None or self._state is None or self._loss():
             return 0.0
         return max(0.0, self._state.reliable_until - self._clock())
 
     def check(self) -> None:
         """Raise `LockLostError` if the lock is not held."""
         if not self.is_held:
-            raise LockLostError(f"{self.key}: {self._lost_reason or 'not renewed in time'}")
+            raise LockLostError(f"{self.key}: {self._loss() or 'not renewed in time'}")
+
+    def _loss(self) -> str:
+        """Return why the lock is not held regardless of its lease, or "" if there is no reason."""
+        if self.is_inherited:
+            return "it belongs to the parent of this forked process"
+        return self._lost_reason or ("the client is closed" if self._transport.is_closed else "")
 
     async def __aenter__(self) -> "Lock":
         """Wait until the lock is acquired. On failure, try to destroy the session.
 
         Raises:
-            DeadlineExceededError: The lock was not acquired in time.
+            LockBusyError: The lock was still taken after `wait_s`.
+            DeadlineExceededError: Requests still failed after `wait_s`.
             LockConflictError: The key is in use for another purpose.
             LockLostError: This object has already been entered.
             ClientError: A request failed permanently, or `wait_s` is None and no session is live.
         """
-        if self._was_used:
+        if self._pid is not None:
             raise LockLostError(f"{self.key}: a Lock can be entered only once; create a new one")
-        self._was_used = True
+        self._pid = os.getpid()
+        self._cancel_warning()
+        self._transport.check_loop()
         try:
-            async with asyncio.timeout(self._wait_s):
-                index = await self._acquire()
-        except TimeoutError as error:
-            await self._clean_up()
-            if isinstance(error, ClientError):
-                raise
-            text = f"{self.key}: not acquired within {self._wait_s:g} s"
-            reason = "" if self.failure is None else f": {self.failure}"
-            raise DeadlineExceededError(f"{text}{reason}") from self.failure
+            index = await self._acquire()
         except BaseException:
             await self._clean_up()
             raise
@@ -169,35 +185,34 @@ class Lock:
         Raises:
             LockLostError: The lock was lost before exit, and no other exception is propagating.
         """
+        if self.is_inherited:
+            return
         was_held = self.is_held
-        reason = self._lost_reason or "not renewed in time"
+        reason = self._loss() or "not renewed in time"
         self._mark_lost("released")
         await self._clean_up()
         if not was_held and error is None:
             raise LockLostError(f"{self.key}: {reason}")
 
     async def _acquire(self) -> int:
+        """Attempt until the lock is acquired, and return the index at which to monitor it.
+
+        Waiting always ends with another attempt, so `LockBusyError` reports a fresh response and
+        not an agent that stopped responding during the wait.
+        """
+        now = asyncio.get_running_loop().time
+        deadline_at = now() + (math.inf if self._wait_s is None else self._wait_s)
         failures = 0
         while True:
             try:
-                if not self._session or self._lost_reason:
-                    await self._start_session()
-                attempt = await self._keys.attempt(self._session)
+                attempt = await self._attempt(max(deadline_at - now(), self._timeout_s))
                 failures, self.failure = 0, None
                 if attempt.token is not None:
-                    assert self._state is not None
-                    if not self._lost_reason and self._clock() >= self._state.reliable_until:
-                        # The lease expired while the response was in flight.
-                        self._mark_lost("not renewed in time")
-                    if self._lost_reason:
-                        continue
                     self._token = attempt.token
                     return attempt.index
-                if attempt.index:
-                    # Block until the lock's keys change.
-                    await self._keys.holds(self._session, attempt.index, wait_s=self._watch.wait_s)
-                else:
-                    await self._transport.pause(LOCK_DELAY_RETRY_S * self._rng.uniform(0.5, 1.0))
+                if now() >= deadline_at:
+                    break
+                await _until(deadline_at, self._wait_for_change(attempt.index))
             except (ClientClosedError, LockConflictError):
                 raise
             except ClientError as error:
@@ -208,7 +223,40 @@ class Lock:
                     raise
                 self.failure = error
                 failures += 1
-                await self._transport.pause(self._retry_s(failures))
+                await _until(deadline_at, self._transport.pause(self._retry_s(failures)))
+                if now() >= deadline_at:
+                    raise DeadlineExceededError(f"{self._timeout_text()}: {error}") from error
+        raise LockBusyError(
+            f"{self._timeout_text()}: another client holds it, or a lock delay is in effect"
+        )
+
+    async def _attempt(self, timeout_s: float) -> Attempt:
+        """Try to acquire the lock with a live session. A token in the result is valid."""
+        try:
+            async with asyncio.timeout(None if timeout_s == math.inf else timeout_s):
+                while True:
+                    if not self._session or self._lost_reason:
+                        await self._start_session()
+                    attempt = await self._keys.attempt(self._session)
+                    assert self._state is not None
+                    if attempt.token is not None and self._clock() >= self._state.reliable_until:
+                        # The lease expired while the response was in flight.
+                        self._mark_lost("not renewed in time")
+                    if attempt.token is None or not self._lost_reason:
+                        return attempt
+        except ClientError:
+            raise
+        except TimeoutError:
+            raise DeadlineExceededError("the agent did not respond in time") from None
+
+    async def _wait_for_change(self, index: int) -> None:
+        if index:
+            await self._keys.holds(self._session, index, wait_s=self._watch.wait_s)
+        else:
+            await self._transport.pause(LOCK_DELAY_RETRY_S * self._rng.uniform(0.5, 1.0))
+
+    def _timeout_text(self) -> str:
+        return f"{self.key}: not acquired within {self._wait_s:g} s"
 
     async def _start_session(self) -> None:
         await self._stop_tasks()
@@ -364,3 +412,14 @@ class Lock:
             most_s=self._watch.retry_s_max,
             rng=self._rng,
         )
+
+
+async def _until(deadline_at: float, waiting: Coroutine[object, object, None]) -> None:
+    """Await `waiting`, but cancel it at `deadline_at` on the event loop's clock."""
+    try:
+        async with asyncio.timeout_at(None if deadline_at == math.inf else deadline_at):
+            await waiting
+    except ClientError:
+        raise
+    except TimeoutError:
+        pass

@@ -8,7 +8,6 @@ whenever an instance is known.
 A picker is thread-safe and holds its lock only briefly, so threads and asyncio tasks can share it.
 """
 
-import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -16,8 +15,9 @@ from dataclasses import dataclass
 from random import Random
 from typing import TYPE_CHECKING, Final
 
-from svcmesh.client import arguments
-from svcmesh.client.errors import ClientError, NoInstanceError
+from svcmesh.client import arguments, threads
+from svcmesh.client.errors import ClientClosedError, ClientError, NoInstanceError
+from svcmesh.client.forks import PerProcess
 from svcmesh.client.instances import Instance
 from svcmesh.client.policies import Candidate, Policy, checked_policy, checked_rng
 from svcmesh.client.shares import ByTarget
@@ -35,18 +35,15 @@ JITTER: Final = 0.2
 )
 @dataclass(frozen=True, kw_only=True, slots=True)
 class PickerConfig:
-    """Settings for temporarily ejecting instances that fail.
-
-    Attributes:
-        ejection_s_min: The initial ejection time. It doubles with each further failure.
-        ejection_s_max: The longest ejection time.
-        failures_to_eject: The number of consecutive failures after which an instance is ejected.
-    """
+    """Settings for temporarily ejecting instances that fail."""
 
     if TYPE_CHECKING:
         ejection_s_min: float = 1.0
+        """The initial ejection time. It doubles with each further failure."""
         ejection_s_max: float = 60.0
+        """The longest ejection time."""
         failures_to_eject: int = 1
+        """The number of consecutive failures after which an instance is ejected."""
 
     # The former names of the same settings.
     aside_s_min: float = 1.0
@@ -66,7 +63,7 @@ class Freshness:
     """Describes whether a picker's list of instances is up to date."""
 
     is_stale: bool
-    """True until the agent's first response, and while requests to the agent fail.
+    """True until the agent's first response, while requests fail, and once the picker is closed.
 
     The instances then date from `as_of_utc`.
     """
@@ -82,7 +79,9 @@ class InstanceStats:
 
     instance: Instance
     pending: int
+    """The number of `use()` blocks that are running."""
     calls: int
+    """The number of `use()` blocks that have started."""
     failures: int
     """The current number of consecutive failed calls."""
     aside_s: float
@@ -119,12 +118,18 @@ class Picker:
         clock: Callable[[], float] = time.monotonic,
         rng: Random | None = None,
         service: str = "",
+        interruption: Callable[[], ClientError | None] = lambda: None,
     ) -> None:
-        """Create a picker without instances. `service` is the name to show in errors."""
+        """Create a picker without instances. `service` is the name to show in errors.
+
+        `interruption` returns the reason why updates have stopped, if they have. The picker is then
+        stale. If the reason is a `ClientClosedError`, picking raises it.
+        """
         self._config = arguments.instance_of("config", config, PickerConfig)
         self._clock, self._rng = clock, checked_rng(rng)
         self._policy, self._service = ByTarget(checked_policy(policy), self._rng), service
-        self._lock = threading.Lock()
+        self._interruption = interruption
+        self._lock = PerProcess(threads.new_lock)
         self._records: dict[tuple[str, str], _Record] = {}
         self._rtts_s: Mapping[str, float] = {}
         self._freshness = Freshness(is_stale=True, as_of_utc=None, failure=None)
@@ -137,7 +142,7 @@ class Picker:
     def update(self, instances: Sequence[Instance]) -> None:
         """Replace the instances. Each keeps its statistics unless its address or port changed."""
         instances = arguments.one_or_many("instances", instances, Instance)
-        with self._lock:
+        with self._lock.get():
             records = {}
             for instance in instances:
                 record = self._records.get(instance.key)
@@ -151,7 +156,7 @@ class Picker:
 
     def update_rtts(self, rtts_s: Mapping[str, float]) -> None:
         """Set the estimated round-trip times, in seconds by node name."""
-        with self._lock:
+        with self._lock.get():
             self._rtts_s = rtts_s
             for record in self._records.values():
                 node = record.candidate.instance.node
@@ -160,24 +165,25 @@ class Picker:
 
     def update_freshness(self, freshness: Freshness) -> None:
         """Record whether the instances are up to date."""
-        with self._lock:
+        with self._lock.get():
             self._freshness = freshness
 
     @property
     def freshness(self) -> Freshness:
         """Whether the instances are up to date, and when the agent last reported them."""
-        with self._lock:
-            return self._freshness
+        if (interruption := self._interruption()) is not None:
+            return Freshness(True, self._freshness.as_of_utc, interruption)
+        return self._freshness
 
     @property
     def instances(self) -> tuple[Instance, ...]:
         """All known instances, including ejected ones."""
-        with self._lock:
+        with self._lock.get():
             return tuple(record.candidate.instance for record in self._records.values())
 
     def stats(self) -> list[InstanceStats]:
         """Return the call statistics and ejection state of each instance."""
-        with self._lock:
+        with self._lock.get():
             now = self._clock()
             return [
                 InstanceStats(
@@ -200,8 +206,9 @@ class Picker:
 
         Raises:
             NoInstanceError: No instance is known.
+            ClientClosedError: The picker or its client is closed.
         """
-        with self._lock:
+        with self._lock.get():
             return self._choose(avoid).candidate.instance
 
     @contextmanager
@@ -219,9 +226,10 @@ class Picker:
 
         Raises:
             NoInstanceError: No instance is known.
+            ClientClosedError: The picker or its client is closed.
         """
         failure_types = _exception_types(failures)
-        with self._lock:
+        with self._lock.get():
             record = self._choose(avoid)
             call = self._start_call(record)
         try:
@@ -237,7 +245,7 @@ class Picker:
     def fail(self, instance: Instance) -> None:
         """Report a failed call that did not raise an exception, such as an HTTP 503 response."""
         arguments.instance_of("instance", instance, Instance)
-        with self._lock:
+        with self._lock.get():
             record = self._records.get(instance.key)
             if record is not None:
                 self._record_failure(record, self._calls)
@@ -246,6 +254,8 @@ class Picker:
 
     def _choose(self, avoid: Collection[Instance]) -> _Record:
         avoided = {one.key for one in arguments.one_or_many("avoid", avoid, Instance)}
+        if isinstance(interruption := self._interruption(), ClientClosedError):
+            raise interruption
         if not self._records:
             raise NoInstanceError(self._no_instance_message())
         now = self._clock()
@@ -283,7 +293,7 @@ class Picker:
         return self._calls
 
     def _finish_call(self, record: _Record, call: int, *, is_success: bool | None) -> None:
-        with self._lock:
+        with self._lock.get():
             record.candidate.pending -= 1
             # Ignore calls that started before the last ejection. Their outcome is out of date, and
             # many concurrent failures should count as one.

@@ -13,6 +13,7 @@ from random import Random
 from typing import Final, Protocol
 
 from svcmesh.client import arguments
+from svcmesh.client.forks import unseeded_random
 from svcmesh.client.instances import Instance
 
 LEAST_PENDING_SAMPLE: Final = 16
@@ -143,7 +144,7 @@ class Nearest:
 
 
 def checked_rng(rng: Random | None) -> Random:
-    return Random() if rng is None else arguments.instance_of("rng", rng, Random)
+    return unseeded_random() if rng is None else arguments.instance_of("rng", rng, Random)
 
 
 def checked_policy(policy: Policy | None) -> Policy:

@@ -23,7 +23,7 @@ from dataclasses import KW_ONLY, dataclass, field
 from random import Random
 from typing import TYPE_CHECKING, Final
 
-from svcmesh.client import arguments
+from svcmesh.client import arguments, unentered
 from svcmesh.client.errors import ClientClosedError, ClientError, RequestRefusedError
 from svcmesh.client.instances import HealthStatus, checked_status, severity
 from svcmesh.client.sharing import LEAVING, Holder, HolderState
@@ -80,11 +80,9 @@ class Registration:
     """Additional health check definitions, in the format of the agent's HTTP API."""
     if TYPE_CHECKING:
         keep_registered: bool = False
+        """Leave the service registered on exit, so that it turns critical when its TTL expires."""
     stays: bool = False
-    """Leave the service registered on exit, so that it turns critical when its TTL expires.
-
-    The preferred name is `keep_registered`.
-    """
+    """The former name of `keep_registered`."""
 
     def __post_init__(self) -> None:
         arguments.check_fields(
@@ -238,11 +236,22 @@ class ServiceRegistration:
         self._state: RegistrationState | None = None
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
+        self._cancel_warning = unentered.warn_unless_entered(self, "register", "async with")
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether this is a forked child's copy of a registration that its parent holds."""
+        return self._task is not None and self._holder.is_inherited
 
     @property
     def is_registered(self) -> bool:
-        """Whether the service is registered, according to the agent's last response."""
-        return self._state is not None and self._state.is_registered
+        """Whether this process keeps the service registered, as of the agent's last response.
+
+        It is False after the block has ended or the client was closed, and in a forked child.
+        """
+        if self._task is None or self._task.done() or self._transport.is_closed:
+            return False
+        return not self.is_inherited and self._state is not None and self._state.is_registered
 
     async def __aenter__(self) -> "ServiceRegistration":
         """Register the service and start sending heartbeats.
@@ -253,6 +262,8 @@ class ServiceRegistration:
             ClientError: `wait` is true and registration failed. No heartbeat task is started.
         """
         assert self._task is None, "a ServiceRegistration can be entered only once"
+        self._cancel_warning()
+        self._transport.check_loop()
         now = asyncio.get_running_loop().time()
         interval_s = self.registration.heartbeat_interval_s
         self._state = RegistrationState(interval_s, now=now, rng=self._rng)
@@ -299,12 +310,20 @@ class ServiceRegistration:
 
         Raises:
             ValueError: The registration has no TTL, or `status` is unknown or `MAINTENANCE`.
+            ClientClosedError: The registration was entered before a fork, and this is the child.
         """
+        if self.is_inherited:
+            raise ClientClosedError("the registration belongs to the parent of this forked process")
         status = checked_status("status", status)
         if self.registration.ttl_s is None:
             raise ValueError("cannot set the status of a registration without a TTL")
         if status is HealthStatus.MAINTENANCE:
             raise ValueError("cannot set status to maintenance; use the agent's maintenance mode")
+        if self._task is not None and self._task.done():
+            logger.warning(
+                "the status of service %s was not set, because its registration has ended",
+                self.registration.service_id,
+            )
         self._own = HolderState(status, arguments.optional_text("output", output))
         self._changed.set()
 

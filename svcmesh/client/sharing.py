@@ -80,7 +80,7 @@ class Holder:
         return self._pid != os.getpid()
 
     def publish(self, state: HolderState) -> None:
-        """Show `state` to the other holders.
+        """Write `state` to this holder's file, for the other processes that register the service.
 
         Call this regularly. It keeps the file from being cleaned up as old, and restores the file
         if it was deleted.

@@ -2,39 +2,44 @@
 
 All watches and pickers of a client share that thread. Client methods can be called from any thread.
 Pickers are thread-safe, but each watch or registration must be used by one thread at a time.
+
+Each process has its own thread and `AsyncClient`, so clients, pickers and watches keep working in a
+forked child. Registrations and locks stay with the process that entered them.
 """
 
 import asyncio
 import os
-import threading
 from collections.abc import Callable, Coroutine, Iterator
-from concurrent.futures import CancelledError
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
 from functools import wraps
 from inspect import signature
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast
 
-from svcmesh.client import arguments
-from svcmesh.client.asynchronous import AsyncClient, ClientConfig
+from svcmesh.client import arguments, unentered
+from svcmesh.client.asynchronous import AsyncClient, ClientConfig, api_connection, should_wait
+from svcmesh.client.blocking_picker import BlockingPicker
 from svcmesh.client.errors import ClientClosedError, DeadlineExceededError
+from svcmesh.client.forks import PerProcess
 from svcmesh.client.instances import HealthStatus, Instance, ServiceQuery
 from svcmesh.client.kv import AsyncKvStore
 from svcmesh.client.kv_entries import KvEntry
 from svcmesh.client.locks import Lock
-from svcmesh.client.picking import Picker
+from svcmesh.client.loop_thread import LoopThread
+from svcmesh.client.policies import Policy
 from svcmesh.client.registrations import ServiceRegistration
 from svcmesh.client.watches import AsyncWatch
 from svcmesh.net.api_connection import TlsFiles
 
 T = TypeVar("T")
 M = TypeVar("M")
+R = TypeVar("R")
 P = ParamSpec("P")
 
 
 class HeldLock:
     """A lock acquired through `Client`. Any thread can read its properties. See also `Lock`."""
 
-    def __init__(self, loop_thread: "LoopThread", lock: Lock) -> None:
+    def __init__(self, loop_thread: LoopThread, lock: Lock) -> None:
         self._loop_thread, self._lock = loop_thread, lock
 
     @property
@@ -75,9 +80,8 @@ class HeldLock:
         Raises:
             ClientClosedError: The client was closed before or during the wait.
         """
-        return self._loop_thread.run(
-            self._wait_lost(arguments.optional_deadline("timeout_s", timeout_s))
-        )
+        timeout_s = arguments.optional_deadline("timeout_s", timeout_s)
+        return self._lock.is_inherited or self._loop_thread.run(self._wait_lost(timeout_s))
 
     async def _wait_lost(self, timeout_s: float | None) -> bool:
         try:
@@ -89,15 +93,19 @@ class HeldLock:
 
 
 class BlockingWatch(Generic[T]):
-    """Blocking iterator that yields a result now and after each change; see `AsyncWatch`."""
+    """Blocking iterator that yields a result now and after each change; see `AsyncWatch`.
 
-    def __init__(self, loop_thread: "LoopThread", watch: AsyncWatch[T]) -> None:
-        self._loop_thread, self._watch = loop_thread, watch
+    It can be a module-level object. In a forked child, it starts again with the current result.
+    """
+
+    def __init__(self, loop_thread: LoopThread, watch: Callable[[], AsyncWatch[T]]) -> None:
+        self._loop_thread, self._watch = loop_thread, PerProcess(watch)
+        self._watch.get()  # checks the arguments
 
     @property
     def failure(self) -> Exception | None:
         """The error from the last request to the agent, or None if it succeeded."""
-        return self._watch.failure
+        return self._watch.get().failure
 
     def __iter__(self) -> Iterator[T]:
         return self
@@ -128,12 +136,12 @@ class BlockingWatch(Generic[T]):
     async def _next(self, timeout_s: float | None) -> T:
         try:
             async with asyncio.timeout(timeout_s):
-                return await anext(self._watch)
+                return await anext(self._watch.get())
         except StopAsyncIteration:
             raise ClientClosedError("the client is closed") from None
         except TimeoutError:
             raise DeadlineExceededError(
-                f"{self._watch.subject}: no change within {timeout_s} s"
+                f"{self._watch.get().subject}: no change within {timeout_s} s"
             ) from self.failure
 
 
@@ -144,12 +152,12 @@ class Watch(BlockingWatch[tuple[Instance, ...]]):
 class RegisteredService:
     """An active service registration made through `Client`. See also `ServiceRegistration`."""
 
-    def __init__(self, loop_thread: "LoopThread", kept: ServiceRegistration) -> None:
+    def __init__(self, loop_thread: LoopThread, kept: ServiceRegistration) -> None:
         self._loop_thread, self._registration = loop_thread, kept
 
     @property
     def is_registered(self) -> bool:
-        """Whether the service is registered, according to the agent's last response."""
+        """Whether this process keeps the service registered, as of the agent's last response."""
         return self._registration.is_registered
 
     @property
@@ -165,101 +173,62 @@ class RegisteredService:
 
         Raises:
             ValueError: The registration has no TTL, or `status` is unknown or `MAINTENANCE`.
+            ClientClosedError: The client is closed, or this is a forked child's copy.
         """
         self._loop_thread.run(self._registration.set_status(status, output))
 
 
-class LoopThread:
-    """An event loop in a background thread, started on first use and stopped by `close`.
+class _BlockingContext(Generic[T, M]):
+    """Enters an async context manager on the loop thread. It also works as a decorator."""
 
-    The thread does not exist in a forked child. There, the object behaves as if it were closed,
-    and leaves the parent's connections, registrations and locks alone.
-    """
+    def __init__(
+        self,
+        loop_thread: LoopThread,
+        call: str,
+        create: Callable[[], AbstractAsyncContextManager[T]],
+        wrap: Callable[[LoopThread, T], M],
+    ) -> None:
+        """`call` is the client's method, and `wrap` makes the entered value a blocking object."""
+        self._loop_thread, self._call, self._create, self._wrap = loop_thread, call, create, wrap
+        self._entered: tuple[int, AbstractAsyncContextManager[T]] | None = None
+        """The process that is in the block, and its async context manager."""
+        self._cancel_warning = unentered.warn_unless_entered(self, call, "with")
 
-    def __init__(self, owner: object = None) -> None:
-        """Create the object. `owner` holds the connections that will use the loop."""
-        self._owner = owner
-        self._pid: int | None = None
-        """The process in which the thread was started."""
-        self._lock = threading.Lock()
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._thread: threading.Thread | None = None
-        self._is_closed = False
+    def __enter__(self) -> M:
+        self._cancel_warning()
+        if self._entered is not None:
+            raise RuntimeError(f"{self._call}() was already entered; call it again for each block")
+        return self._wrap(self._loop_thread, self._loop_thread.run(self._enter()))
 
-    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """Run a coroutine on the loop thread and return its result.
-
-        Interrupting the calling thread cancels the coroutine.
-
-        Raises:
-            ClientClosedError: The loop thread was stopped before or during the call.
-        """
-        try:
-            loop = self._running_loop()
-        except ClientClosedError:
-            coroutine.close()
-            raise
-        future = asyncio.run_coroutine_threadsafe(coroutine, loop)
-        try:
-            return future.result()
-        except CancelledError:
-            raise ClientClosedError("the client was closed during the call") from None
-        except BaseException:
-            future.cancel()
-            raise
-
-    @contextmanager
-    def entered(self, context: AbstractAsyncContextManager[T]) -> Iterator[T]:
-        """Enter an async context manager on the loop thread for the duration of a `with` block."""
-        value = self.run(_enter(context))
-        try:
-            yield value
-        except BaseException as error:
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, _: object
+    ) -> None:
+        entered, self._entered = self._entered, None
+        if entered is not None and entered[0] == os.getpid():
             # If the client is closed, the context's tasks have already been canceled.
             with suppress(ClientClosedError):
-                self.run(_leave(context, error))
-            raise
-        with suppress(ClientClosedError):
-            self.run(_leave(context, None))
+                self._loop_thread.run(entered[1].__aexit__(kind, error, None))
 
-    def close(self, last: Coroutine[Any, Any, None]) -> None:
-        """Run the coroutine `last`, cancel all other tasks, and stop the thread.
+    def __call__(self, function: Callable[P, R]) -> Callable[P, R]:
+        self._cancel_warning()
 
-        If the thread is not running, `last` is discarded.
-        """
-        if self._is_inherited():
-            last.close()
-            return
-        with self._lock:
-            was_closed, self._is_closed = self._is_closed, True
-            loop, thread = self._loop, self._thread
-        if was_closed or loop is None or thread is None:
-            last.close()
-            return
-        asyncio.run_coroutine_threadsafe(last, loop).result()
-        loop.call_soon_threadsafe(loop.stop)
-        thread.join()
+        @wraps(function)
+        def call(*args: P.args, **named: P.kwargs) -> R:
+            with _BlockingContext(self._loop_thread, self._call, self._create, self._wrap):
+                return function(*args, **named)
 
-    def _is_inherited(self) -> bool:
-        return self._pid not in (None, os.getpid())
+        return call
 
-    def _running_loop(self) -> asyncio.AbstractEventLoop:
-        if self._is_inherited():
-            raise ClientClosedError("the client was used before a fork; create a new one")
-        with self._lock:
-            if self._is_closed:
-                raise ClientClosedError("the client is closed")
-            if self._loop is None:
-                self._pid = os.getpid()
-                self._loop = asyncio.new_event_loop()
-                self._thread = threading.Thread(
-                    target=_run_loop,
-                    args=(self._loop, self._owner),
-                    name="svcmesh client",
-                    daemon=True,
-                )
-                self._thread.start()
-            return self._loop
+    if not TYPE_CHECKING:  # Type checkers must keep reporting unknown attributes.
+
+        def __getattr__(self, name: str) -> object:
+            raise unentered.missing_attribute(name, vars(self).get("_call"), "with")
+
+    async def _enter(self) -> T:
+        context = self._create()
+        value = await context.__aenter__()
+        self._entered = os.getpid(), context
+        return value
 
 
 def _blocking_method(
@@ -269,26 +238,25 @@ def _blocking_method(
 
     @wraps(method)
     def call(self: "Client | KvStore", *args: P.args, **named: P.kwargs) -> T:
-        return self._loop_thread.run(method(cast(M, self._async), *args, **named))
+        return self._loop_thread.run(method(cast(M, self._async()), *args, **named))
 
     return call  # type: ignore[return-value]  # `self` is never passed by keyword
 
 
 def _blocking_context(
     method: Callable[Concatenate[AsyncClient, P], AbstractAsyncContextManager[T]],
-    wrap: Callable[[LoopThread, T], M],
-    kind: type[M],
+    kind: Callable[[LoopThread, T], M],
 ) -> Callable[Concatenate["Client", P], AbstractContextManager[M]]:
     """Wrap an `AsyncClient` method that returns an async context manager for use in `Client`.
 
-    The resulting context manager yields `wrap(loop_thread, value)`, of type `kind`.
+    The resulting context manager provides `kind(loop_thread, value)`.
     """
 
     @wraps(method)
-    @contextmanager
-    def enter(self: "Client", *args: P.args, **kwargs: P.kwargs) -> Iterator[M]:
-        with self._loop_thread.entered(method(self._async, *args, **kwargs)) as value:
-            yield wrap(self._loop_thread, value)
+    def enter(self: "Client", *args: P.args, **named: P.kwargs) -> AbstractContextManager[M]:
+        return _BlockingContext(
+            self._loop_thread, method.__name__, lambda: method(self._async(), *args, **named), kind
+        )
 
     public_signature = signature(method).replace(return_annotation=AbstractContextManager[kind])  # type: ignore[valid-type]  # shown by `help()`
     vars(enter)["__signature__"] = public_signature
@@ -298,16 +266,16 @@ def _blocking_context(
 class KvStore:
     """The KV store, available as `Client.kv`. See `AsyncKvStore` for the errors."""
 
-    def __init__(self, loop_thread: LoopThread, store: AsyncKvStore) -> None:
+    def __init__(self, loop_thread: LoopThread, store: Callable[[], AsyncKvStore]) -> None:
         self._loop_thread, self._async = loop_thread, store
 
     def watch(self, key: str) -> BlockingWatch[KvEntry | None]:
         """Return an iterator that yields a key's entry, or None, now and after each change."""
-        return BlockingWatch(self._loop_thread, self._async.watch(key))
+        return BlockingWatch(self._loop_thread, lambda: self._async().watch(key))
 
     def watch_prefix(self, prefix: str) -> BlockingWatch[tuple[KvEntry, ...]]:
         """Return an iterator that yields all entries under a prefix now and after each change."""
-        return BlockingWatch(self._loop_thread, self._async.watch_prefix(prefix))
+        return BlockingWatch(self._loop_thread, lambda: self._async().watch_prefix(prefix))
 
     get = _blocking_method(AsyncKvStore.get)
     list = _blocking_method(AsyncKvStore.list)
@@ -318,9 +286,10 @@ class KvStore:
 
 
 class Client:
-    """Blocking client for one agent, usually the local one. Use it as a context manager.
+    """Blocking client for one agent, usually the local one.
 
-    After a fork, create a new client in the child, because the background thread does not survive.
+    Use it as a context manager, or create it once at module level. It connects on first use, and
+    again in each forked child.
     """
 
     def __init__(
@@ -339,9 +308,12 @@ class Client:
         Raises:
             AccessError: The address is invalid, or a token or TLS file cannot be read.
         """
-        self._async = AsyncClient(address, token=token, tls=tls, config=config)
-        self._loop_thread = LoopThread(self._async)
-        self.kv = KvStore(self._loop_thread, self._async.kv)
+        self._config = arguments.instance_of("config", config, ClientConfig)
+        connection = api_connection(address, token, tls)
+        clients = PerProcess(lambda: AsyncClient(connection, config=config))
+        self._async = clients.get
+        self._loop_thread = LoopThread(clients)
+        self.kv = KvStore(self._loop_thread, lambda: clients.get().kv)
         """The KV store."""
 
     def __enter__(self) -> Self:
@@ -351,39 +323,44 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        """Close all connections and stop the background thread.
+        """Close this process's connections and stop its background thread.
 
         Calls in progress in other threads raise `ClientClosedError`.
         """
-        self._loop_thread.close(self._async.close())
+        self._loop_thread.close(self._async().close)
 
     def watch(self, service: str | ServiceQuery) -> Watch:
         """Return an iterator that yields a service's instances now and after each change."""
-        return Watch(self._loop_thread, self._async.watch(service))
+        return Watch(self._loop_thread, lambda: self._async().watch(service))
+
+    def picker(
+        self,
+        service: str | ServiceQuery,
+        policy: Policy | None = None,
+        *,
+        wait: bool = True,
+        timeout_s: float | None = None,
+        waits: bool = True,
+    ) -> BlockingPicker:
+        """Return a load balancer for a service's instances, without connecting.
+
+        Keep the picker, for example in a module-level variable, or use it as a context manager.
+        Its first use in each process, or entering it, waits for the agent's first response, unless
+        `wait` is false. That raises `DeadlineExceededError` if `timeout_s` passes and no instances
+        are cached, and `RequestRefusedError` if the agent rejects the query. See
+        `AsyncClient.picker` for the arguments and for routing policies.
+        """
+        return BlockingPicker(
+            self._loop_thread,
+            lambda: self._async()._feed(service, policy),
+            wait=should_wait(wait, waits),
+            timeout_s=arguments.timeout(timeout_s, self._config.timeout_s),
+        )
 
     services = _blocking_method(AsyncClient.services)
     instances = _blocking_method(AsyncClient.instances)
     execute = _blocking_method(AsyncClient.execute)
     deregister = _blocking_method(AsyncClient.deregister)
-    picker = _blocking_context(AsyncClient.picker, lambda _, picker: picker, Picker)
-    register = _blocking_context(AsyncClient.register, RegisteredService, RegisteredService)
-    lock = _blocking_context(AsyncClient.lock, HeldLock, HeldLock)
-    semaphore = _blocking_context(AsyncClient.semaphore, HeldLock, HeldLock)
-
-
-async def _enter(context: AbstractAsyncContextManager[T]) -> T:
-    return await context.__aenter__()
-
-
-async def _leave(context: AbstractAsyncContextManager[Any], error: BaseException | None) -> None:
-    # The caller re-raises, so a context cannot suppress the error. This package's never do.
-    error_type = None if error is None else type(error)
-    await context.__aexit__(error_type, error, None)
-
-
-def _run_loop(loop: asyncio.AbstractEventLoop, _owner: object) -> None:
-    # A forked child never releases this frame, so `_owner` is not finalized there. Its finalizers
-    # would remove the parent's connections from the epoll instance that both processes share.
-    # On exit, the runner cancels any remaining tasks.
-    with asyncio.Runner(loop_factory=lambda: loop):
-        loop.run_forever()
+    register = _blocking_context(AsyncClient.register, RegisteredService)
+    lock = _blocking_context(AsyncClient.lock, HeldLock)
+    semaphore = _blocking_context(AsyncClient.semaphore, HeldLock)

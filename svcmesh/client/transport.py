@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 import ssl
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -17,6 +18,7 @@ from svcmesh.client.errors import (
     InvalidResponseError,
     OutcomeUnknownError,
     RequestRefusedError,
+    WrongEventLoopError,
 )
 from svcmesh.client.instances import Json
 from svcmesh.lib.golang.formats import parse_uint
@@ -82,6 +84,9 @@ class Transport:
         """
         self.access, self._decode = access, decode
         self._session: aiohttp.ClientSession | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._pid = 0
+        """The process that runs `_loop`."""
         self._tls: ssl.SSLContext | None = None
         self._tls_stamp: tuple[object, ...] = ()
         self._closed = asyncio.Event()
@@ -94,8 +99,19 @@ class Transport:
     async def close(self) -> None:
         """Close all connections. Requests in progress raise `ClientClosedError`."""
         self._closed.set()
-        if self._session is not None:
+        # A forked child shares the connections with its parent, which still needs them.
+        if self._session is not None and self._pid == os.getpid():
             await self._session.close()
+
+    def check_loop(self) -> None:
+        """Raise `WrongEventLoopError` if an earlier request was sent from another event loop."""
+        if self._loop in (None, asyncio.get_running_loop()):
+            return
+        where = "in another event loop" if self._pid == os.getpid() else "before a fork"
+        raise WrongEventLoopError(
+            f"this AsyncClient was first used {where}; create one AsyncClient in each event loop, "
+            "or use the blocking Client"
+        )
 
     async def get(
         self,
@@ -206,6 +222,8 @@ class Transport:
         Raises:
             ClientClosedError: The client was closed before or during the sleep.
         """
+        if not self.is_closed:
+            self.check_loop()
         try:
             async with asyncio.timeout(seconds):
                 await self._closed.wait()
@@ -233,8 +251,10 @@ class Transport:
     async def _request_once(self, request: _Request, headers: Mapping[str, str]) -> _Response:
         if self.is_closed:
             raise ClientClosedError("the client is closed")
+        self.check_loop()
         if self._session is None:
             self._session = self._create_session()
+            self._loop, self._pid = asyncio.get_running_loop(), os.getpid()
         access, timeout_s = self.access, request.timeout_s
         host = access.host or "localhost"
         base = URL.build(scheme=access.scheme, host=host, port=access.port or None)

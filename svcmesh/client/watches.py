@@ -52,7 +52,9 @@ class WatchConfig:
     poll_s: float = 5.0
     """Polling interval when responses have no index to block on."""
     retry_s_min: float = 0.25
+    """The pause after the first failed request. It doubles with each further failure."""
     retry_s_max: float = 15.0
+    """The longest pause after a failed request."""
 
     def __post_init__(self) -> None:
         for name in ("wait_s", "pace_s", "poll_s", "retry_s_min", "retry_s_max"):

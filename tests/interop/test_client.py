@@ -18,6 +18,7 @@ from svcmesh.client import (
     Registration,
     WatchConfig,
 )
+from svcmesh.testing import dev_agent
 from tests.interop.processes import (
     PATIENCE_S,
     Child,
@@ -142,3 +143,13 @@ def test_example_programs_register_call_and_deregister(tmp_path: Path) -> None:
                 child.process.send_signal(signal.SIGTERM)
                 assert child.process.wait(timeout=PATIENCE_S) == 0, child.output()
         assert agent.http("/v1/agent/services") == {}
+
+
+def test_deregistering_by_name_returns_false_and_logs_why(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("INFO", "svcmesh.client")
+    with dev_agent(timeout_s=PATIENCE_S) as agent, Client(agent.address) as client:
+        with client.register(Registration("api", port=9000, keep_registered=True)):
+            assert client.deregister("api") is False
+        assert "no service with the ID 'api'" in caplog.text
+        assert client.deregister("api-9000") is True
+        assert client.instances("api") == ()

@@ -12,9 +12,11 @@ from svcmesh.client import (
     AsyncClient,
     DeadlineExceededError,
     Lock,
+    LockBusyError,
     LockConfig,
     LockConflictError,
     LockLostError,
+    RequestRefusedError,
     WatchConfig,
 )
 from svcmesh.client.lockkeys import MUTEX_FLAGS, Attempt, Kv, MutexKey
@@ -268,3 +270,48 @@ async def test_slot_of_dead_holder_is_free() -> None:
                     flags=0xE0F69A2BAA414DE0)  # fmt: skip
         async with client.semaphore("s", 1, wait_s=5.0) as place:
             assert place.is_held
+
+
+@pytest.mark.parametrize("wait_s", [0, 0.001])
+async def test_free_lock_is_acquired_without_waiting_and_a_taken_one_is_busy(wait_s: float) -> None:
+    async with agent_and_client() as (agent, client):
+        async with client.lock("k", wait_s=wait_s):
+            with pytest.raises(LockBusyError) as caught:
+                await client.lock("k", wait_s=wait_s).__aenter__()
+        assert isinstance(caught.value, DeadlineExceededError)
+        assert agent.sessions == {}
+
+
+async def test_simultaneous_tries_fill_every_slot_of_a_semaphore() -> None:
+    async with agent_and_client() as (_, client), contextlib.AsyncExitStack() as stack:
+        tries = [stack.enter_async_context(client.semaphore("s", 3, wait_s=0)) for _ in range(5)]
+        results = await asyncio.gather(*tries, return_exceptions=True)
+        assert sorted(type(one).__name__ for one in results) == ["Lock"] * 3 + ["LockBusyError"] * 2
+
+
+@pytest.mark.parametrize("path", ["/session/create", "/kv/"])
+async def test_failing_agent_is_not_reported_as_a_busy_lock(path: str) -> None:
+    async with agent_and_client() as (agent, client):
+        agent.refusals[path] = 500
+        trying = asyncio.create_task(client.lock("k", wait_s=0).__aenter__())
+        await until(lambda: sum(path in request for request in agent.requests) or trying.done())
+        await asyncio.wait([trying], timeout=0.05)
+        agent.refusals.clear()  # lets the session be cleaned up
+        with pytest.raises(DeadlineExceededError, match="refused") as caught:
+            await trying
+        assert not isinstance(caught.value, LockBusyError)
+
+
+async def test_agent_that_fails_during_the_wait_is_not_reported_as_a_busy_lock() -> None:
+    async with agent_and_client() as (agent, client):
+        agent.write("k", flags=MUTEX_FLAGS, session="other")
+        hold = agent._hold
+
+        async def fail_after_blocking(request) -> None:
+            if "index" in request.query:
+                agent.refusals["/kv/"] = 403
+            await hold(request)
+
+        agent._hold = fail_after_blocking
+        with pytest.raises(RequestRefusedError):
+            await client.lock("k", wait_s=1.0).__aenter__()

@@ -19,8 +19,11 @@ def use(client: Client) -> None:
         registration.set_status("critical")
     PickerConfig(ejection_s_min=2.0, aside_s_max=3.0)
     query = ServiceQuery("web", tags=["a"], node_meta={"zone": "1"})
-    with client.picker(query) as picker, picker.use(failures=[OSError]) as instance:
+    with client.picker(query) as entered, entered.use(failures=[OSError]) as instance:
         assert_type(instance.tags, tuple[str, ...])
+    picker = client.picker("web")
+    assert_type(picker.pick(), Instance)
+    assert_type(client.deregister("web-80"), bool)
     Instance(service="web", id="1", node="n", address="a", port=1, tags=["a"])
     assert_type(client.kv.get("k"), KvEntry | None)
     assert_type(next(client.kv.watch_prefix("k")), tuple[KvEntry, ...])
