@@ -32,7 +32,6 @@ from svcmesh.catalog.view.health import has_tags, instance_status, is_passing
 from svcmesh.catalog.view.rows import NodeRow, ServiceRow, group_keys
 from svcmesh.catalog.view.topics import QUERIES
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.dns.answers import health_weight, node_answer, weighted_answer
 from svcmesh.dns.queries import QueryNames
 from svcmesh.dns.routing import RoutedNames
 from svcmesh.dns.suspects import SuspectFilter
@@ -40,6 +39,7 @@ from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.queries.failover import Requester
 from svcmesh.queries.prepared import PreparedQueries
 from svcmesh.queries.selection import Selection
+from svcmesh.routing.answers import health_weight, node_answer, weighted_answer
 from svcmesh.routing.remote import RemoteTargets
 from svcmesh.routing.selectors import Level, Selector, weight_of
 

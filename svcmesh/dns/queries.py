@@ -21,7 +21,6 @@ from dnsserver.pool import ServicePool
 from svcmesh.catalog.records import QueryRecord
 from svcmesh.catalog.view.topics import COORDINATES
 from svcmesh.cluster.wan.errors import NoPathError
-from svcmesh.dns.answers import instance_answer
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.golang.formats import parse_duration
 from svcmesh.lib.loop.bounded_dict import BoundedDict
@@ -33,6 +32,7 @@ from svcmesh.queries.failover import Requester, has_failover
 from svcmesh.queries.prepared import PreparedQueries
 from svcmesh.queries.result_cache import QueryResult, QueryUnavailableError
 from svcmesh.queries.selection import Selection, nearest_first
+from svcmesh.routing.answers import instance_answer
 from svcmesh.store.state.steps import run_to_completion
 
 SORTED_MAX: Final = 64

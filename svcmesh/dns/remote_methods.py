@@ -16,7 +16,6 @@ from svcmesh.catalog.records import HealthStatus
 from svcmesh.catalog.view.health import has_tags, instance_status, is_passing
 from svcmesh.catalog.view.topics import Topic, node_topic, service_checks_topic, service_topic
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.dns.answers import instance_answer, node_answer
 from svcmesh.dns.remote_codec import (
     INSTANCES_MAX,
     FoundInstances,
@@ -33,6 +32,7 @@ from svcmesh.lib.loop.events import is_true_within
 from svcmesh.lib.loop.time_slicing import collect
 from svcmesh.net.rpc import ErrorCode, RpcError, RpcMethods, seconds_untrusted
 from svcmesh.net.rpc.token_context import TOKEN
+from svcmesh.routing.answers import instance_answer, node_answer
 
 WAIT_S_MAX: Final = 600.0
 

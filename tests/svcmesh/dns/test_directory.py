@@ -32,12 +32,12 @@ from svcmesh.catalog.replica.changes import (
 )
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.config import load_config
-from svcmesh.dns.answers import instance_answer
 from svcmesh.dns.directory import CatalogDirectory
 from svcmesh.dns.remote_methods import RemoteDnsEndpoint
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc.token_context import TOKEN
+from svcmesh.routing.answers import instance_answer
 from tests.dnsserver.fakes import Client, query
 from tests.svcmesh.api.test_permissions import Tokens
 from tests.svcmesh.net.rpc.wire import handler_of
