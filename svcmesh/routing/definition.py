@@ -105,6 +105,9 @@ def _targets(fields: JsonFields) -> tuple[WeightedTarget, ...]:
     for position, entry in enumerate(given):
         path, entry = f"Targets[{position}]", entry or JsonFields({})
         name = entry.string("Name")
+        if entry.has("Weight") and not entry.is_given("Weight"):
+            # A script with an unset variable must not give a canary the default weight.
+            raise PolicyError(f"{path}.Weight", f"expected 0 to {ROUTING_WEIGHT_MAX}, got null")
         weight = _number(entry, "Weight", f"{path}.Weight", 0, ROUTING_WEIGHT_MAX, default=1)
         entry.finish()
         targets.append(WeightedTarget(_target_name(f"{path}.Name", name), weight))
