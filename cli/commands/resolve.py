@@ -1,8 +1,7 @@
 """`svcmesh resolve`: queries the agent's DNS and explains why instances are excluded."""
 
 import socket
-from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from ipaddress import ip_address
@@ -12,14 +11,12 @@ from urllib.parse import urlsplit
 from dnsserver import DnsConfig, NodeAnswer, ServiceAnswer
 from dnsserver.labels import encode_name, split_labels
 from dnsserver.names import CONNECT, Name, NodeName, QueryName, ServiceName, parse_name
-from dnsserver.pool import address_of, locate_all
 from dnsserver.records import AAAA, CNAME, NOERROR, RCODE_NAMES, A
-from dnsserver.suspects import may_omit
 from dnsserver.zones import Zones
-from svcmesh.catalog.records import NODE_MAINTENANCE, SERVICE_MAINTENANCE_PREFIX
-from svcmesh.catalog.view.rows import SERF_CHECK_ID
+from svcmesh.catalog.view.health import is_served
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.golang.urls import path_segment
+from svcmesh.routing.reasons import address_reason, check_reason, has_ip_address
 
 from ..client import CLIENT, Client, ForbiddenError, Json, NotFoundError, failing, get_agent_self
 from ..errors import ApiError, CommandError
@@ -38,7 +35,10 @@ ACL_ADVICE: Final = (
     "DNS queries use the agent's ACL token for DNS, not yours. It needs read access to services "
     "and nodes: `svcmesh acl set-agent-token dns SECRET`."
 )
-SUSPECTED: Final = "its node is suspected to have failed"
+UNEXPLAINED_POLICY: Final = (
+    "The name has a routing policy, which this agent cannot explain. The list of instances "
+    "ignores the policy."
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,12 +48,10 @@ class Instance:
     node: str
     service_id: str
     where: str
+    is_answered: bool
     reasons: tuple[str, ...]
-    addresses: ServiceAnswer
     is_hidden: bool
     """Whether ACLs are one of the reasons."""
-    target: str = ""
-    """The routing target that selects the instance, if any."""
 
 
 @command(arguments="NAME [TYPE]")
@@ -76,26 +74,27 @@ def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORM
     parsed_name = _parse_query_name(name, reply.q.qtype, settings)
     instances: list[Instance] = []
     routing: Json = None
+    notes: list[str] = []
     if isinstance(parsed_name, ServiceName):
+        address_type = reply.q.qtype if reply.q.qtype in (A, AAAA) else None
         with failing("Error retrieving service instances"):
-            routing = _routing(client, parsed_name)
-            if routing is None:
-                instances = _instances(client, parsed_name, settings)
+            is_plain = not parsed_name.datacenter and not parsed_name.service.startswith(CONNECT)
+            explained = _explanation(client, parsed_name, address_type) if is_plain else None
+            if explained is not None:
+                instances = [_explained_instance(one) for one in explained["Instances"]]
+                routing = _routing(client, explained["Policy"]) if explained["Policy"] else None
             else:
-                instances = _routed_instances(client, routing.pop("Instances"), settings)
-            if _omits_suspects(parsed_name, settings):
-                instances = _exclude_suspected(client, instances)
-        if reply.q.qtype in (A, AAAA):
-            instances = _exclude_by_address(instances, reply.q.qtype)
-        instances.sort(key=lambda one: (bool(one.reasons), one.node, one.service_id))
+                instances = _listed_instances(client, parsed_name, address_type, settings)
+                policy = ".".join(filter(None, (parsed_name.tag, parsed_name.service)))
+                if is_plain and _routing(client, policy):
+                    notes.append(UNEXPLAINED_POLICY)
+        instances.sort(key=lambda one: (not one.is_answered, one.node, one.service_id))
     status = RCODE_NAMES.get(reply.header.rcode, str(reply.header.rcode))
     if routing is None:
-        notes = [
-            *_existence_notes(client, parsed_name, instances, status, settings),
-            *_notes(parsed_name, instances, status, settings),
-        ]
+        notes += _existence_notes(client, parsed_name, instances, status, settings)
+        notes += _notes(parsed_name, instances, status, settings)
     else:
-        notes = [*_routing_notes(routing, reply.q.qtype)]
+        notes += _routing_notes(routing, reply.q.qtype)
     found = {
         "Name": name,
         "Type": type_,
@@ -110,7 +109,7 @@ def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORM
         "Routing": routing,
         "Instances": [
             {"Node": instance.node, "ServiceID": instance.service_id, "Address": instance.where,
-             "Answered": not instance.reasons, "Reasons": instance.reasons}
+             "Answered": instance.is_answered, "Reasons": instance.reasons}
             for instance in instances
         ],
         "Notes": [*notes, *_cname_notes(reply, settings)],
@@ -194,147 +193,95 @@ def _parse_query_name(name: str, type_: int, settings: Json) -> Name | None:
     return None if zone is None else parse_name(labels[: -len(zone.labels)], type_)
 
 
-def _instances(client: Client, service_name: ServiceName, settings: Json) -> list[Instance]:
-    query = [("dc", service_name.datacenter)] if service_name.datacenter else []
-    kind = "connect" if service_name.service.startswith(CONNECT) else "service"
-    name = service_name.service.removeprefix(CONNECT)
-    entries = client.get(f"/v1/health/{kind}/{path_segment(name)}", [*query, ("uncounted", "")])
-    is_local = service_name.datacenter in (None, "", settings.get("Datacenter"))
-    hidden = _hidden_by_acls(client, entries) if is_local and settings.get("ACLsEnabled") else {}
-    only_passing = settings["DNSOnlyPassing"]
-    return [_instance(entry, service_name.tag, only_passing, hidden) for entry in entries]
-
-
-def _routing(client: Client, name: ServiceName) -> Json:
-    """Return the name's routing policy with its status, or None if it has no readable one."""
-    if name.datacenter or name.service.startswith(CONNECT):
-        return None
-    policy = ".".join(filter(None, (name.tag, name.service)))
+def _explanation(client: Client, name: ServiceName, address_type: int | None) -> Json:
+    """Return the agent's verdict on each instance, or None if the agent gives none."""
+    query = [("tag", name.tag)] if name.tag else []
+    query += [("type", _type_name(address_type))] if address_type else []
     try:
-        return client.get(
-            f"/v1/routing/{path_segment(policy)}", [("status", ""), ("instances", "")]
-        )
+        return client.get(f"/v1/agent/why/dns/{path_segment(name.service)}", query)
     except (NotFoundError, ForbiddenError):
-        return None  # Consul and older agents also respond with 404.
+        # Consul and agents in coexistence mode have no verdicts. Agents of earlier releases take
+        # the path for a node name.
+        return None
 
 
-def _routed_instances(client: Client, verdicts: Json, settings: Json) -> list[Instance]:
-    """Combine a routing policy's verdict on each instance with the instance's health."""
-    services = {one["Service"].lower() for one in verdicts if not one["Datacenter"]}
-    local = {
-        (instance.node, instance.service_id): instance
-        for service in sorted(services)
-        for instance in _instances(client, ServiceName(service, None, None), settings)
-    }
-    found: list[Instance] = []
-    for one in verdicts:
-        if datacenter := one["Datacenter"]:
-            node, address, port = one["Node"], one["Address"], one["Port"]
-            answer = ServiceAnswer(NodeAnswer(node, address), one["Service"], address, port, 1)
-            where = join_host_port(address, port)
-            found.append(
-                Instance(f"{node}.{datacenter}", "", where, (), answer, False, one["Target"])
-            )
-        elif (instance := local.get((one["Node"], one["ServiceID"]))) is not None:
-            is_returned = one["Target"] and not instance.is_hidden
-            reasons = () if is_returned else (*instance.reasons, *filter(None, [one["Reason"]]))
-            found.append(replace(instance, reasons=reasons, target=one["Target"]))
-    return found
+def _explained_instance(one: Json) -> Instance:
+    return Instance(
+        ".".join(filter(None, (one["Node"], one["Datacenter"]))),
+        one["ServiceID"],
+        join_host_port(one["Address"], one["Port"]),
+        one["Answered"],
+        tuple(one["Reasons"]),
+        bool(one["HiddenByACLs"]),
+    )
+
+
+def _routing(client: Client, policy: str) -> Json:
+    """Return the named routing policy with its status, or None if there is no readable one."""
+    try:
+        return client.get(f"/v1/routing/{path_segment(policy)}", [("status", "")])
+    except (NotFoundError, ForbiddenError):
+        return None
+
+
+def _listed_instances(
+    client: Client, name: ServiceName, address_type: int | None, settings: Json
+) -> list[Instance]:
+    """Explain a name that the agent has no verdicts for, from the list of its instances.
+
+    These are the names with a datacenter and those of the service mesh, to which neither routing
+    policies nor suspicions apply.
+    """
+    query = [("dc", name.datacenter)] if name.datacenter else []
+    kind = "connect" if name.service.startswith(CONNECT) else "service"
+    service = path_segment(name.service.removeprefix(CONNECT))
+    entries = client.get(f"/v1/health/{kind}/{service}", [*query, ("uncounted", "")])
+    is_local = name.datacenter in (None, "", settings.get("Datacenter"))
+    hidden = _hidden_by_acls(client, entries) if is_local and settings.get("ACLsEnabled") else {}
+    listed = [
+        (
+            _listed_instance(entry, name.tag, settings["DNSOnlyPassing"], hidden),
+            _addresses(entry["Node"], entry["Service"]),
+        )
+        for entry in entries
+    ]
+    has_ip = any(one.is_answered and has_ip_address(addresses) for one, addresses in listed)
+    return [
+        replace(one, is_answered=False, reasons=(reason,))
+        if one.is_answered
+        and (reason := address_reason(addresses, address_type, others_have_ip=has_ip))
+        else one
+        for one, addresses in listed
+    ]
 
 
 def _hidden_by_acls(client: Client, entries: Json) -> dict[tuple[str, str], str]:
     """Ask the agent why ACLs hide instances from DNS. Return the reasons by node and service ID."""
-    # Without an explanation, `_existence_notes` still names ACLs as a possible cause.
-    explained = _explain(client, (entry["Service"]["Service"] for entry in entries))
-    return {key: one.get("HiddenByACLs", "") for key, one in explained.items()}
-
-
-def _explain(client: Client, services: Iterable[str]) -> dict[tuple[str, str], Json]:
-    """Return the agent's explanations of these services' instances, by node and service ID."""
-    explained: dict[tuple[str, str], Json] = {}
-    for name in set(services):
+    hidden: dict[tuple[str, str], str] = {}
+    for name in {entry["Service"]["Service"] for entry in entries}:
+        # Without an explanation, `_existence_notes` still names ACLs as a possible cause.
         with suppress(ApiError):
             found = client.get(f"/v1/agent/why/service/{path_segment(name)}", [("by-name", "")])
-            explained |= {(one["Node"], one["ServiceID"]): one for one in found["Instances"]}
-    return explained
+            for one in found["Instances"]:
+                hidden[one["Node"], one["ServiceID"]] = one.get("HiddenByACLs", "")
+    return hidden
 
 
-def _omits_suspects(name: ServiceName, settings: Json) -> bool:
-    is_plain = not name.datacenter and not name.service.startswith(CONNECT)
-    return is_plain and bool(settings.get("DNSOmitSuspectedNodes"))
-
-
-def _exclude_suspected(client: Client, instances: list[Instance]) -> list[Instance]:
-    """Add a reason to each chosen instance that DNS omits because its node is suspected."""
-    # Instances in other datacenters have no service ID.
-    chosen = [one for one in instances if not one.reasons and one.service_id]
-    explained = _explain(client, (one.addresses.service for one in chosen))
-    suspected = {key for key, one in explained.items() if one.get("Suspected")}
-    totals = Counter(one.target for one in chosen)
-    counts = Counter(one.target for one in chosen if (one.node, one.service_id) in suspected)
-    return [
-        replace(one, reasons=(SUSPECTED,))
-        if not one.reasons
-        and (one.node, one.service_id) in suspected
-        and may_omit(counts[one.target], totals[one.target])
-        else one
-        for one in instances
-    ]
-
-
-def _instance(
+def _listed_instance(
     entry: Json, tag: str | None, only_passing: bool, hidden: Mapping[tuple[str, str], str]
 ) -> Instance:
     node, service = entry["Node"], entry["Service"]
     reasons = [
-        _exclusion_reason(item)
-        for item in entry["Checks"]
-        if _excludes(item["Status"], only_passing)
+        check_reason(check["CheckID"], check["Status"])
+        for check in entry["Checks"]
+        if not is_served(check["Status"], only_passing=only_passing)
     ]
-    if tag is not None and tag not in [
-        service_tag.lower() for service_tag in service["Tags"] or ()
-    ]:
+    if tag is not None and tag not in map(str.lower, service["Tags"] or ()):
         reasons.append(f"it has no tag {tag}")
     if denial := hidden.get((node["Node"], service["ID"])):
         reasons.append(denial)
     where = join_host_port(service["Address"] or node["Address"], service["Port"])
-    addresses = _addresses(node, service)
-    return Instance(node["Node"], service["ID"], where, tuple(reasons), addresses, bool(denial))
-
-
-def _exclude_by_address(instances: list[Instance], type_: int) -> list[Instance]:
-    """Add a reason to each instance whose address cannot be in an A or AAAA response."""
-    with_ip = {
-        one.target for one in instances if not one.reasons and locate_all(one.addresses).packed
-    }
-
-    def explain(one: Instance) -> Instance:
-        is_named = locate_all(one.addresses).host is not None
-        if address_of(one.addresses, type_) is not None or (is_named and one.target not in with_ip):
-            return one
-        reason = (
-            "it has a host name, and other instances have IP addresses"
-            if is_named
-            else f"it has no IPv{4 if type_ == A else 6} address"
-        )
-        return replace(one, reasons=(*one.reasons, reason))
-
-    return list(map(explain, instances))
-
-
-def _excludes(status: str, only_passing: bool) -> bool:
-    return status == "critical" or (only_passing and status != "passing")
-
-
-def _exclusion_reason(check: Json) -> str:
-    check_id = check["CheckID"]
-    if check_id == SERF_CHECK_ID:
-        return "its node has failed"
-    if check_id == NODE_MAINTENANCE:
-        return "its node is in maintenance"
-    if check_id.startswith(SERVICE_MAINTENANCE_PREFIX):
-        return "it is in maintenance"
-    return f"check {check_id} is {check['Status']}"
+    return Instance(node["Node"], service["ID"], where, not reasons, tuple(reasons), bool(denial))
 
 
 def _addresses(node: Json, service: Json) -> ServiceAnswer:
@@ -377,7 +324,7 @@ def _existence_notes(
             else:
                 yield f"No instance of service {name} is registered{mesh}{unless_hidden}."
         case ServiceName() if has_acls:
-            if any(one.is_hidden or (is_missing and not one.reasons) for one in instances):
+            if any(one.is_hidden or (is_missing and one.is_answered) for one in instances):
                 yield ACL_ADVICE
         case NodeName(node) if is_missing:
             if has_acls and _node_exists(client, parsed_name):
@@ -402,7 +349,7 @@ def _notes(
     parsed_name: Name | None, instances: Sequence[Instance], status: str, settings: Json
 ) -> Iterator[str]:
     """Yield additional explanations of the DNS response, such as its size limits."""
-    answered = sum(not instance.reasons for instance in instances)
+    answered = sum(instance.is_answered for instance in instances)
     match parsed_name:
         case None if status == "REFUSED":
             yield "The name is outside the agent's domains, and no recursors are configured."
@@ -425,6 +372,7 @@ def _routing_notes(policy: Json, type_: int) -> Iterator[str]:
         yield "Each response has the instances of one target, chosen at random by its share."
     if policy["Weighted"]:
         yield "Each response has one address, chosen at random by the instances' weights."
+    yield from (f"Warning: {text}." for text in policy.get("Warnings", ()))
 
 
 def _cname_notes(reply: "DNSRecord", settings: Json) -> Iterator[str]:

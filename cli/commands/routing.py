@@ -1,6 +1,6 @@
 """`svcmesh routing`: manages the policies that decide which instances a service name returns."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from svcmesh.lib.golang.urls import path_segment
@@ -73,12 +73,11 @@ def set_(
         policy = client.send("PUT", _path(name), body=body)
     try:
         policy = client.get(_path(name), [("status", "")])
-        warnings = list(_warnings(client, policy))
+        warnings = [*_unregistered_targets(client, policy), *_ttl_warning(policy)]
     except ApiError as error:
         warnings = [f"the policy is saved, but its targets could not be checked: {error}"]
     _print(policy)
-    for warning in warnings:
-        echo(f"Warning: {warning}", err=True)
+    _warn(warnings)
 
 
 @routing.subcommand("Show a routing policy", arguments="NAME")
@@ -143,7 +142,17 @@ def _target(text: str) -> dict[str, object]:
         raise CommandError(f"Invalid -target={text}: {problem}") from None
 
 
-def _warnings(client: Client, policy: Json) -> Iterator[str]:
+def _ttl_warning(policy: Json) -> Iterator[str]:
+    """Yield a warning if caches would hold the answers of a split."""
+    # Older agents do not send this field.
+    if len(policy["Targets"]) > 1 and (ttl_s := policy.get("DNSTTL")):
+        yield (
+            f"{policy['Name']} has a DNS TTL of {ttl_s} s (dns_config.service_ttl), so a caching "
+            "resolver sends all of its clients to one target for that long. Use a TTL of 0"
+        )
+
+
+def _unregistered_targets(client: Client, policy: Json) -> Iterator[str]:
     """Yield a warning for each target that is not registered."""
     names = [*(target["Name"] for target in policy["Targets"]), *policy["Failover"]]
     targets = {name: split_name(name) for name in names}
@@ -167,6 +176,12 @@ def _warnings(client: Client, policy: Json) -> Iterator[str]:
 
 def _print(policy: Json) -> None:
     echo("\n".join(describe_policy(policy)))
+    _warn(policy.get("Warnings", ()))
+
+
+def _warn(warnings: Iterable[str]) -> None:
+    for warning in warnings:
+        echo(f"Warning: {warning}", err=True)
 
 
 def _print_all(policies: Json) -> None:

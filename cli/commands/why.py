@@ -45,7 +45,8 @@ def why(
     NAME is a service instance ID, a service name or a node name. For a node, the output shows which
     members suspected it, confirmed or refuted the suspicion and declared it failed, when and why.
     For a service, it shows each relevant check, when its status changed, which agent observed it,
-    and whether DNS returns the instance.
+    and whether DNS returns the instance for SERVICE.service.consul to this host. That takes routing
+    policies, suspected nodes and the agent's ACL token for DNS into account.
     """
     if len(args) != 1:
         raise CommandError("Expected one argument: the name of a node, or of a service")
@@ -139,11 +140,11 @@ def service_report(found: dict[str, Json]) -> Iterator[str]:
             yield ""
         yield _headline(instance)
         excluding = [check for check in instance["Checks"] if check["Excludes"]]
-        # Older agents do not send this field.
-        if hidden := instance.get("HiddenByACLs"):
-            yield f"  because {hidden}"
-        for position, check in enumerate(excluding):
-            yield f"  {'and' if position or hidden else 'because'} {_describe_check(check, found)}"
+        reasons = [*_other_reasons(instance)]
+        for position, reason in enumerate(reasons):
+            yield f"  {'and' if position else 'because'} {reason}"
+        for position, check in enumerate(excluding, len(reasons)):
+            yield f"  {'and' if position else 'because'} {_describe_check(check, found)}"
             if check["Kind"] != "member":
                 yield from _output(check)
                 yield from _history(check)
@@ -158,11 +159,32 @@ def service_report(found: dict[str, Json]) -> Iterator[str]:
                     yield from _history(check)
         if not instance["Checks"]:
             yield "  it has no health checks"
+        yield from _policy_lines(instance)
         # Older agents do not send this field.
         if queries := instance.get("Queries"):
             more = ", and more" if instance.get("MoreQueries") else ""
             names = ", ".join(query["Name"] for query in queries)
             yield f"  prepared queries for it: {names}{more}"
+
+
+def _other_reasons(instance: dict[str, Json]) -> Iterator[str]:
+    """Yield why DNS leaves out an instance, apart from its checks."""
+    # Older agents do not send these fields.
+    yield from filter(None, (instance.get("HiddenByACLs"), instance.get("Omitted")))
+    for policy in instance.get("Policies", ()):
+        if policy["Reason"] and policy["Name"] == instance["Service"].lower():
+            yield f"routing policy {policy['Name']} leaves it out: {policy['Reason']}"
+
+
+def _policy_lines(instance: dict[str, Json]) -> Iterator[str]:
+    """Yield a line for each routing policy that selects the instance, or is for one of its tags."""
+    for policy in instance.get("Policies", ()):
+        name = policy["Name"]
+        if policy["Target"]:
+            step = "" if policy["Step"] == "targets" else f" (step {policy['Step']})"
+            yield f"  routing policy {name} selects it for the target {policy['Target']}{step}"
+        elif policy["Reason"] and name != instance["Service"].lower():
+            yield f"  routing policy {name} leaves it out of that name: {policy['Reason']}"
 
 
 def _headline(instance: dict[str, Json]) -> str:

@@ -6,6 +6,7 @@ With `?status`, a read also evaluates the policies for the client, and reports t
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
+from dnsserver.config import ServiceTtls
 from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.api.common.authorization import authorizer_of, require, result_filter_of
 from svcmesh.api.common.blocking import Read
@@ -90,6 +91,8 @@ async def read_status(call: Call) -> Response:
     router, caller, row = call.components.router, caller_of(call), _row(call)
     routed = await router.route(row.record, caller)
     head = _row_json(row) | await status_json(router, routed, caller.authorizer)
+    ttls = ServiceTtls(call.components.config.dns_server_config().service_ttl_s)
+    head["DNSTTL"] = ttls.ttl_s(row.record.service.lower())
     if not flag(call, "instances"):
         return await json_response(call, head)
     found: Sequence[object] = await instances_json(call.components.view, routed, caller.authorizer)

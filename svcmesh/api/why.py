@@ -4,23 +4,24 @@
 """
 
 import asyncio
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import islice
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from gossip.serf.events import MemberStatus
 from gossip.swim.history import StateChange
-from svcmesh.acl.denials import PermissiveAuthorizer
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.api.common.authorization import is_token_unresolved, result_filter_of
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
+from svcmesh.api.common.explanations import dns_explainer, uses_consul_catalog
 from svcmesh.api.common.hash_blocking import with_hash_blocking
 from svcmesh.api.common.permissions import AGENT_READ, NODE_READ, ONE_SERVICE
 from svcmesh.api.components import Call
 from svcmesh.api.problems import PROBLEMS_SHOWN, list_problems, problems_json
+from svcmesh.api.why_dns import why_dns
 from svcmesh.catalog.view.change_log import Change
 from svcmesh.catalog.view.queries import QueryRow
 from svcmesh.catalog.view.rows import ServiceRow
@@ -36,19 +37,26 @@ from svcmesh.net.http.lists import Rows
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
 from svcmesh.queries.selection import Selection
+from svcmesh.routing.explanation import Explanation, Verdict
+from svcmesh.routing.router import Routed
 
 _FORGOTTEN: Final = "forgotten"
 QUERIES_SHOWN: Final = 20
 """The maximum number of prepared queries per instance. `MoreQueries` reports if there are more."""
+POLICIES_SHOWN: Final = 20
+"""The maximum number of routing policies for a service's tags that are evaluated."""
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    member, service = (
-        with_hash_blocking(endpoints.reads, handler) for handler in (why_member, why_service)
+    member, service, dns = (
+        with_hash_blocking(endpoints.reads, one) for one in (why_member, why_service, why_dns)
     )
     doctor_permission = replace(AGENT_READ, runs_without_servers=True)
     endpoints.add("GET", "/v1/agent/why/", member, NODE_READ, DcForwarding.LOCAL)
     endpoints.add("GET", "/v1/agent/why/service/", service, ONE_SERVICE, DcForwarding.LOCAL)
+    endpoints.add(
+        "GET", "/v1/agent/why/dns/", dns, ONE_SERVICE, DcForwarding.LOCAL, argument="service name"
+    )
     endpoints.add("GET", "/v1/agent/doctor", doctor, doctor_permission, DcForwarding.LOCAL)
 
 
@@ -160,7 +168,7 @@ def _step_json(at_utc: float, step: StateChange, acl_filter: ResultFilter) -> di
 
 
 async def why_service(call: Call) -> Response:
-    """Explain the health of the service instances whose ID or service name is in the path.
+    """Explain the health and DNS status of the instances whose ID or service is in the path.
 
     With `?by-name`, the path is not compared with IDs.
     """
@@ -183,23 +191,75 @@ async def why_service(call: Call) -> Response:
         "RemembersSince": format_rfc3339(components.explainer.remembers_since_utc),
         "Problems": await problems_json(call, related),
     }
+    names = await _explain_names(call, {instance.service.lower() for instance in found})
+    explained = await collect(_with_verdicts(call, found, names))
+    explained.sort(key=lambda one: one.verdict.is_returned)
     return await json_response(
-        call, Rows(found, partial(_instance_json, call, queries), head=head, name="Instances")
+        call, Rows(explained, partial(_instance_json, call, queries), head=head, name="Instances")
     )
 
 
-def _instance_json(
-    call: Call, queries: Sequence[tuple[str, QueryRow, Selection]], instance: ExplainedInstance
-) -> dict[str, object]:
+class _Instance(NamedTuple):
+    health: ExplainedInstance
+    row: ServiceRow
+    verdict: Verdict
+    """For the name of the service, without a tag."""
+    policies: list[tuple[Routed, Verdict]]
+    """The routing policies for the service's name and for the instance's tags."""
+
+
+_Names = dict[str, dict[str | None, Explanation]]
+"""Explanations of DNS names by lowercase service name, then by tag."""
+
+
+async def _explain_names(call: Call, services: Iterable[str]) -> _Names:
+    """Explain each service's own name, and those of its tags that have a routing policy."""
+    explainer, policies = dns_explainer(call), call.components.view.routing
+    names: _Names = {}
+    for service in services:
+        tags = [tag for tag in policies.tags(service) if explainer.policy(service, tag)]
+        names[service] = {
+            tag: await explainer.explain(service, tag) for tag in (None, *tags[:POLICIES_SHOWN])
+        }
+    return names
+
+
+def _with_verdicts(
+    call: Call, instances: Iterable[ExplainedInstance], names: _Names
+) -> Iterator[_Instance]:
+    """Yield the instances that are still registered, each with the verdicts of DNS."""
     acl_filter = result_filter_of(call)
+    for instance in instances:
+        node, by_tag = call.components.view.node(instance.node), names[instance.service.lower()]
+        row = None if node is None else node.services.get(instance.service_id)
+        if row is None or row not in by_tag[None].local:
+            continue
+        tags = {None, *map(str.lower, row.record.tags)}
+        policies = [
+            (name.routed, name.local[row])
+            for tag, name in by_tag.items()
+            if name.routed is not None
+            and row in name.local
+            and (tag in tags or name.local[row].target)
+            and acl_filter.policy(name.routed.policy)
+        ]
+        yield _Instance(instance, row, by_tag[None].local[row], policies)
+
+
+def _instance_json(
+    call: Call, queries: Sequence[tuple[str, QueryRow, Selection]], explained: _Instance
+) -> dict[str, object]:
+    acl_filter, (instance, row, verdict, policies) = result_filter_of(call), explained
     report = None if instance.is_external else call.components.doctor.why(instance.node)
-    node = call.components.view.node(instance.node)
-    row = None if node is None else node.services.get(instance.service_id)
-    hidden = "" if row is None else _acl_exclusion(call, row)
+    checks = instance.checks
+    if verdict.target:
+        # Fail-open selects an instance despite its checks.
+        checks = tuple(replace(check, excludes=False) for check in checks)
+    suspects = () if uses_consul_catalog(call) else call.components.view.suspects.names
     matching = (
         {"ID": query.record.id, "Name": name}
         for name, query, selection in queries
-        if row is not None and selection.matches_ignoring_health(row)
+        if selection.matches_ignoring_health(row)
     )
     return {
         "Node": instance.node,
@@ -208,42 +268,27 @@ def _instance_json(
         "Address": instance.address,
         "Port": instance.port,
         "External": instance.is_external,
-        "Answered": instance.is_answered and not hidden,
-        "HiddenByACLs": hidden,
-        "Suspected": _is_suspected(call, instance.node),
-        "Checks": [_check_json(check, acl_filter) for check in instance.checks],
+        "Answered": verdict.is_returned,
+        "Reasons": verdict.reasons,
+        "HiddenByACLs": verdict.acls,
+        "Suspected": instance.node in suspects,
+        "Omitted": verdict.other,
+        "Policies": [_policy_json(*pair) for pair in policies],
+        "Checks": [_check_json(check, acl_filter) for check in checks],
         "Queries": [*islice(matching, QUERIES_SHOWN)],
         "MoreQueries": any(matching),
         "Member": None if report is None else member_status_json(instance.node, report, acl_filter),
     }
 
 
-def _is_suspected(call: Call, node: str) -> bool:
-    """Return True if the node has a confirmed suspicion, unless DNS uses Consul's catalog."""
-    upstream = call.components.upstream
-    is_local_catalog = upstream is None or not upstream.is_authoritative
-    return is_local_catalog and node in call.components.view.suspects.names
-
-
-def _acl_exclusion(call: Call, row: ServiceRow) -> str:
-    """Return why ACLs hide an instance from DNS, or "" if they do not.
-
-    DNS queries use the agent's DNS token, whose permissions may differ from the caller's.
-    """
-    resolver = call.components.acl_resolver
-    if resolver is None:
-        return ""
-    authorizer = resolver.dns.authorizer
-    if authorizer is None:
-        return "the agent's ACL token for DNS cannot be resolved"
-    if isinstance(authorizer, PermissiveAuthorizer):
-        # This authorizer allows every read, and a check could record a denial.
-        return ""
-    dns_filter = ResultFilter(authorizer)
-    if dns_filter.instances is None or dns_filter.instances(row):
-        return ""
-    need = dns_filter.missing_for(row)
-    return f'the agent\'s ACL token for DNS lacks {need.resource.value}:read on "{need.name}"'
+def _policy_json(routed: Routed, verdict: Verdict) -> dict[str, object]:
+    return {
+        "Name": routed.policy.id,
+        "Step": routed.decision.step,
+        "Answered": verdict.is_returned,
+        "Target": verdict.target,
+        "Reason": verdict.policy,
+    }
 
 
 def _check_json(check: ExplainedCheck, acl_filter: ResultFilter) -> dict[str, object]:

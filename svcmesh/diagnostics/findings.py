@@ -34,8 +34,8 @@ from svcmesh.diagnostics.detectors.mesh import MeshFacts, mesh_problems
 from svcmesh.diagnostics.detectors.pool import PoolFacts, duplicate_id_problems, pool_problems
 from svcmesh.diagnostics.detectors.routing import (
     RoutingFacts,
-    fallback_problems,
     ignoring_agent_problems,
+    policy_problems,
 )
 from svcmesh.diagnostics.detectors.server_connectivity import contact_problems
 from svcmesh.diagnostics.detectors.store import StoreFacts, store_problems
@@ -251,7 +251,7 @@ class Findings:
         ]
         found += deregistered_problems(lookups, result_filter)
         found += port_problems(self._port_mismatches, result_filter)
-        found += fallback_problems(facts.routing, result_filter)
+        found += policy_problems(facts.routing, result_filter)
         found += [
             problem if is_token_unresolved else _redact(problem, result_filter, facts.node)
             for problem in problems_of(facts, result_filter, catalog.failures)

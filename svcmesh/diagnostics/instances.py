@@ -1,7 +1,7 @@
-"""Explains why a service instance is included in or excluded from DNS results, check by check.
+"""Explains the health of a service instance, check by check.
 
 The data comes from one agent's catalog and change log (`catalog/view/change_log.py`). This module
-does no I/O.
+does no I/O. Whether DNS returns the instance is left to `routing/explanation.py`.
 """
 
 from collections.abc import Callable, Sequence
@@ -12,8 +12,9 @@ from typing import Final
 from msgspec import Struct
 
 from svcmesh.acl.result_filter import ResultFilter
-from svcmesh.catalog.records import CheckRecord, HealthStatus, is_maintenance
+from svcmesh.catalog.records import CheckRecord, is_maintenance
 from svcmesh.catalog.view.change_log import Change, ChangeLog
+from svcmesh.catalog.view.health import is_served
 from svcmesh.catalog.view.rows import CheckRow, ServiceRow
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.detectors.checked_ports import PortMismatch, find_port_mismatches
@@ -50,7 +51,7 @@ class ExplainedCheck(Struct, frozen=True):
     output: str
     """The check's output, or the reason for maintenance."""
     excludes: bool
-    """Whether this check alone excludes the instance from DNS."""
+    """Whether this check alone makes the instance unhealthy for DNS."""
     history: tuple[Change, ...]
     """State changes, newest first."""
 
@@ -68,8 +69,8 @@ class ExplainedInstance(Struct, frozen=True):
     """Checks that exclude the instance come first."""
 
     @property
-    def is_answered(self) -> bool:
-        """Whether the instance is healthy enough for DNS results. ACLs may still hide it."""
+    def is_healthy(self) -> bool:
+        """Whether no check excludes the instance. DNS may still leave it out for other reasons."""
         return not any(check.excludes for check in self.checks)
 
 
@@ -126,7 +127,7 @@ class Explainer:
     ) -> list[ExplainedInstance]:
         """Explain the instances with service ID `name` or, if none, with service name `name`.
 
-        Instances that are excluded from DNS come first. Without `matches_id`, `name` is only
+        Unhealthy instances come first. Without `matches_id`, `name` is only
         compared with service names.
         """
         nodes = self._view.nodes() if matches_id else ()
@@ -136,7 +137,7 @@ class Explainer:
         # A node can be removed while other instances are being explained.
         found = await collect(self._instance(row) for row in visible if row.node.is_shown)
         return sorted(
-            found, key=lambda instance: (instance.is_answered, instance.node, instance.service_id)
+            found, key=lambda instance: (instance.is_healthy, instance.node, instance.service_id)
         )
 
     def _instance(self, row: ServiceRow) -> ExplainedInstance:
@@ -160,9 +161,6 @@ class Explainer:
             record = self._own_check(record.id) or record
         kind = _kind(row)
         history = tuple(islice(self._log.of(node.owner, record.id), STEPS_MAX))
-        excludes = record.status == HealthStatus.CRITICAL or (
-            self._only_passing() and record.status != HealthStatus.PASSING
-        )
         return ExplainedCheck(
             kind=kind,
             id=record.id,
@@ -171,7 +169,7 @@ class Explainer:
             since_utc=known_since(record, history[0] if history else None),
             seen_by=self._own_name if kind is CheckKind.MEMBER else node.name,
             output=record.notes if kind is CheckKind.MAINTENANCE else record.output,
-            excludes=excludes,
+            excludes=not is_served(record.status, only_passing=self._only_passing()),
             history=history,
         )
 

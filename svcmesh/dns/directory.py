@@ -28,7 +28,7 @@ from svcmesh.acl.authorizer import EVERYTHING, AccessLevel, Authorizer, Required
 from svcmesh.acl.cache_key import permissions_key
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import HealthStatus, RoutingRecord
-from svcmesh.catalog.view.health import has_tags, instance_status, is_passing
+from svcmesh.catalog.view.health import has_tags, instance_status, is_passing, is_served
 from svcmesh.catalog.view.rows import NodeRow, ServiceRow, group_keys
 from svcmesh.catalog.view.topics import QUERIES
 from svcmesh.catalog.view.view import CatalogView
@@ -428,10 +428,10 @@ class CatalogDirectory:
         return answer
 
     def _service_answer(self, row: ServiceRow) -> ServiceAnswer | None:
-        if self._only_passing and not is_passing(row):
-            return None
         status = instance_status(row)
-        return None if status is HealthStatus.CRITICAL else self._readable_answer(row, status)
+        if not is_served(status, only_passing=self._only_passing):
+            return None
+        return self._readable_answer(row, status)
 
     def _readable_answer(
         self, row: ServiceRow, status: HealthStatus | None

@@ -18,7 +18,7 @@ from svcmesh.routing.names import is_valid_name, split_name
 POLICIES_MAX: Final = 10_000
 """The maximum number of policies in a datacenter."""
 
-_READ_ONLY: Final = ("CreateIndex", "ModifyIndex", "Step", "Stages")
+_READ_ONLY: Final = ("CreateIndex", "ModifyIndex", "Step", "Stages", "Warnings", "DNSTTL")
 """Fields of responses. They are skipped, so that a policy that was read can be written back."""
 
 

@@ -7,7 +7,7 @@ from typing import Final
 from msgspec import Struct
 
 from svcmesh.catalog.records import HealthStatus, Locality, is_maintenance
-from svcmesh.catalog.view.health import instance_status, is_passing
+from svcmesh.catalog.view.health import instance_status, is_served
 from svcmesh.catalog.view.rows import SERF_CHECK_ID, NodeRow, ServiceRow
 from svcmesh.catalog.view.view import CatalogView
 
@@ -76,7 +76,7 @@ class Selector(Struct, frozen=True):
 
 def is_healthy(row: ServiceRow, *, only_passing: bool) -> bool:
     """Return whether a DNS lookup without a policy returns the instance."""
-    return is_passing(row) if only_passing else instance_status(row) is not HealthStatus.CRITICAL
+    return is_served(instance_status(row), only_passing=only_passing)
 
 
 def weight_of(row: ServiceRow, *, only_passing: bool) -> int:

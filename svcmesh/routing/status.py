@@ -10,7 +10,6 @@ from svcmesh.catalog.view.view import CatalogView
 from svcmesh.lib.loop.time_slicing import collect
 from svcmesh.routing.evaluation import (
     Found,
-    Stage,
     StageKind,
     StageTarget,
     Unreachable,
@@ -18,6 +17,7 @@ from svcmesh.routing.evaluation import (
     nearest_stages,
     stages_of,
 )
+from svcmesh.routing.families import family_warnings
 from svcmesh.routing.names import split_name
 from svcmesh.routing.router import Routed, Router, Rows
 from svcmesh.routing.selectors import Level, location_of, scope_of
@@ -31,6 +31,7 @@ async def status_json(router: Router, routed: Routed, authorizer: Authorizer) ->
     `Step` is the rule in effect, such as `failover`. `Stages` lists the groups of targets in the
     order in which they are tried. A target in a remote datacenter is not queried just for this
     status, so its `Healthy` count is null unless evaluating the policy looked it up.
+    `Warnings` says where the shares of DNS responses differ from those listed.
     """
     decision, policy = routed.decision, routed.policy
     stages = [*stages_of(policy, router.datacenter)]
@@ -46,7 +47,7 @@ async def status_json(router: Router, routed: Routed, authorizer: Authorizer) ->
             for one in stage.targets
         ]
         listed.append({"Kind": stage.kind, "Active": is_active, "Targets": targets})
-    return {"Step": decision.step, "Stages": listed}
+    return {"Step": decision.step, "Stages": listed, "Warnings": await family_warnings(decision)}
 
 
 async def _target_json(
@@ -94,7 +95,7 @@ async def instances_json(view: CatalogView, routed: Routed, authorizer: Authoriz
         if not isinstance(choice.instances, ServicePool)
         for row in choice.instances
     }
-    stages, may_read = stages_of(policy, datacenter), ResultFilter(authorizer).instances
+    may_read = ResultFilter(authorizer).instances
 
     def rows() -> Iterator[Json]:
         for row in (row for service in services for row in view.service(service)):
@@ -107,7 +108,7 @@ async def instances_json(view: CatalogView, routed: Routed, authorizer: Authoriz
                     "Address": row.record.address or row.node.body.address,
                     "Port": row.record.port,
                     "Target": selected.get(row, ""),
-                    "Reason": "" if row in selected else _reason(routed, stages, row),
+                    "Reason": "" if row in selected else policy_reason(routed, datacenter, row),
                 }
         for choice in routed.decision.choices:
             for one in (
@@ -127,9 +128,9 @@ async def instances_json(view: CatalogView, routed: Routed, authorizer: Authoriz
     return await collect(rows())
 
 
-def _reason(routed: Routed, stages: tuple[Stage, ...], row: ServiceRow) -> str:
+def policy_reason(routed: Routed, datacenter: str, row: ServiceRow) -> str:
     """Return why the policy does not select a local instance, apart from its health."""
-    decision = routed.decision
+    decision, stages = routed.decision, stages_of(routed.policy, datacenter)
     matching = [
         (stage, one)
         for stage in stages
@@ -140,18 +141,18 @@ def _reason(routed: Routed, stages: tuple[Stage, ...], row: ServiceRow) -> str:
     ]
     if not matching:
         return "it belongs to no target"
-    stage, of = next((pair for pair in matching if pair[0] is decision.stage), matching[0])
+    stage, of = next((pair for pair in matching if pair[0] == decision.stage), matching[0])
     if not of.weight:
         return f"target {of.target.name} has weight 0"
-    if stage is decision.stage:
-        scope = next((one.scope for one in decision.choices if one.of is of), None)
+    if stage == decision.stage:
+        scope = next((one.scope for one in decision.choices if one.of == of), None)
         if scope is None or scope_of(location_of(row), scope.level) == scope:
             return ""
         own = scope_of(location_of(row), scope.level)
         if own is None:
             return f"it has no {scope.level}"
         return f"{'on' if scope.level is Level.NODE else 'in'} {own.text}"
-    found = next((found for each, found in decision.reached if each is stage), None)
+    found = next((found for each, found in decision.reached if each == stage), None)
     if found is None:
         return f"failover {of.target.name} is not needed"
     count = sum(one.healthy_count for one in found)

@@ -153,31 +153,19 @@ def test_difference_between_dns_and_the_api_is_attributed_to_acls(
     assert text in run("resolve", name).out
 
 
-@pytest.mark.parametrize(
-    ("name", "is_enabled", "suspected", "omitted"),
-    [
-        ("web", True, [1], ["web-1"]),
-        ("web", True, [1, 2], []),
-        ("web", False, [1], []),
-        ("web.service.dc1.consul", True, [1], []),
-    ],
-)
-def test_instance_that_dns_omits_because_of_a_suspicion_has_a_reason(
-    run: Run,
-    api: StubApi,
-    agent: dict[str, object],
-    name: str,
-    is_enabled: bool,
-    suspected: list[int],
-    omitted: list[str],
-) -> None:
-    agent["DNSOmitSuspectedNodes"] = is_enabled
-    entries = [instance(1), instance(2), instance(3), instance(4, ("tcp", "critical"))]
-    api.answer("/v1/health/service/web", entries)
-    explained = [{"Node": f"n{n}", "ServiceID": f"web-{n}", "Suspected": True} for n in suspected]
-    api.answer("/v1/agent/why/service/web", {"Instances": explained})
+def test_verdicts_of_the_agent_are_shown_unchanged(run: Run, api: StubApi) -> None:
+    verdict = {
+        "Node": "n1", "ServiceID": "web-1", "Datacenter": "", "Address": "10.0.0.1", "Port": 80,
+        "Answered": False, "Reasons": ["a new rule"], "HiddenByACLs": "",
+    }  # fmt: skip
+    api.answer("/v1/agent/why/dns/web", {"Policy": "", "Instances": [verdict]})
 
-    found = reasons(run, name)
-    assert [
-        id_ for id_ in found if found[id_] == ["its node is suspected to have failed"]
-    ] == omitted
+    assert reasons(run, "blue.web.service.consul", "AAAA") == {"web-1": ["a new rule"]}
+    assert api.paths()[1:] == ["/v1/agent/why/dns/web?tag=blue&type=AAAA"]
+
+
+def test_policy_that_an_older_agent_cannot_explain_is_mentioned(run: Run, api: StubApi) -> None:
+    api.answer("/v1/health/service/web", [instance(1)])
+    assert "routing policy" not in run("resolve", "web").out
+    api.answer("/v1/routing/web", {"Name": "web", "Targets": [], "Failover": []})
+    assert "The list of instances ignores the policy." in run("resolve", "web").out

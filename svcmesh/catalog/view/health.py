@@ -31,6 +31,11 @@ def is_passing(row: ServiceRow) -> bool:
     )
 
 
+def is_served(status: str | None, *, only_passing: bool) -> bool:
+    """Return whether DNS returns an instance that has this status, or a check with this status."""
+    return status == HealthStatus.PASSING if only_passing else status != HealthStatus.CRITICAL
+
+
 def has_tags(row: ServiceRow, tags: tuple[str, ...]) -> bool:
     """Return whether the instance has all of `tags`, which must be lowercase."""
     if not tags:

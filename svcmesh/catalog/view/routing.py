@@ -50,6 +50,10 @@ class RoutingTable:
         by_tag = self._by_service.get(service.lower())
         return None if by_tag is None else by_tag.get(tag and tag.lower())
 
+    def tags(self, service: str) -> list[str]:
+        """Return the sorted tags of a service (case-insensitive) that have a policy."""
+        return sorted(filter(None, self._by_service.get(service.lower(), ())))
+
     def listen(self, on_change: Callable[[RoutingRecord], None]) -> None:
         """Call `on_change` with each policy that is written or deleted, from now on."""
         self._listeners.append(on_change)

@@ -1,4 +1,4 @@
-"""Detects routing policies that hide an outage from clients, and agents that ignore policies."""
+"""Detects routing policies that hide an outage or miss their shares, and agents without them."""
 
 from collections.abc import Iterator, Sequence
 from typing import Final
@@ -11,8 +11,10 @@ from svcmesh.catalog.records import RoutingRecord
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Ref, Subject
 from svcmesh.diagnostics.redaction import redact_nodes
+from svcmesh.lib.loop.time_slicing import TimeSlicer
 from svcmesh.lib.phrases import format_count
 from svcmesh.routing.evaluation import Found, Step, Unreachable
+from svcmesh.routing.families import family_warnings
 from svcmesh.routing.names import split_name
 from svcmesh.routing.router import Caller, Routed, Router, Rows
 
@@ -24,8 +26,8 @@ _TEXTS: Final = {
 
 
 class RoutingFacts(Struct, frozen=True):
-    fallbacks: Sequence[tuple[RoutingRecord, Problem]] = ()
-    """The policies whose step is `failover`, `fail-open` or `stale`, each with its problem."""
+    problems: Sequence[tuple[RoutingRecord, Problem]] = ()
+    """Each policy that has left its targets, or whose shares do not hold, with its problem."""
     ignoring_agents: Sequence[str] = ()
     """The live agents of earlier releases, if there is any policy for them to ignore."""
 
@@ -33,18 +35,24 @@ class RoutingFacts(Struct, frozen=True):
 async def routing_facts(
     view: CatalogView, router: Router, ignoring_agents: Sequence[str]
 ) -> RoutingFacts:
-    """Evaluate the policies that have a fallback, as for a client on this agent's node."""
-    policies = [row.record for row in view.routing if _has_fallback(row.record)]
-    results = await router.route_all(policies, Caller())
-    return RoutingFacts(
-        [(one.policy, _problem(one)) for one in results if one.decision.step in _TEXTS],
-        ignoring_agents if len(view.routing) else (),
-    )
+    """Evaluate the policies with a fallback or a split, as for a client on this agent's node."""
+    records = (row.record for row in view.routing)
+    policies = [one for one in records if _has_fallback(one) or len(one.targets) > 1]
+    problems: list[tuple[RoutingRecord, Problem]] = []
+    slicer = TimeSlicer()
+    for routed in await router.route_all(policies, Caller()):
+        if slicer.should_pause:
+            await slicer.pause()
+        if routed.decision.step in _TEXTS:
+            problems.append((routed.policy, _problem(routed)))
+        elif warnings := await family_warnings(routed.decision):
+            problems.append((routed.policy, _family_problem(routed.policy, warnings)))
+    return RoutingFacts(problems, ignoring_agents if len(view.routing) else ())
 
 
-def fallback_problems(facts: RoutingFacts, result_filter: ResultFilter) -> Iterator[Problem]:
+def policy_problems(facts: RoutingFacts, result_filter: ResultFilter) -> Iterator[Problem]:
     """Yield the problems of the policies that the caller can read."""
-    for policy, problem in facts.fallbacks:
+    for policy, problem in facts.problems:
         if result_filter.policy(policy):
             causes = tuple(one for one in problem.causes if result_filter.service(one.service))
             yield replace(problem, causes=causes)
@@ -65,6 +73,14 @@ def _has_fallback(policy: RoutingRecord) -> bool:
     return bool(policy.failover or policy.nearest_n or policy.fails_open or is_remote)
 
 
+def _family_problem(policy: RoutingRecord, warnings: Sequence[str]) -> Problem:
+    return ProblemSource(Subject.ROUTING, policy.id).warning(
+        "its shares do not hold, because its targets have different address families",
+        "Give all targets the same address families. Clients that have both prefer IPv6.",
+        causes=tuple(Cause(text, service=policy.service) for text in warnings),
+    )
+
+
 def _problem(routed: Routed) -> Problem:
     """Describe a policy that has left its normal targets, and blame their services.
 
@@ -77,6 +93,9 @@ def _problem(routed: Routed) -> Problem:
             break
         lacking += found
     chosen = " and ".join(choice.of.target.name for choice in decision.choices)
+    if decision.step is Step.FAILOVER and chosen == policy.id:
+        # "Failover to web" in the policy `web` would read as a loop.
+        chosen = f"all instances of {chosen}"
     problem = ProblemSource(Subject.ROUTING, policy.id).warning(
         _TEXTS[decision.step].format(chosen),
         f"Its clients still get an answer. See `svcmesh routing read {policy.id}`.",

@@ -17,6 +17,7 @@ from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import CheckRecord, HealthStatus, NodeId, is_maintenance
 from svcmesh.catalog.view.change_log import Change, ChangeLog
 from svcmesh.catalog.view.flapping import Flaps
+from svcmesh.catalog.view.health import is_served
 from svcmesh.catalog.view.rows import SERF_CHECK_ID, CheckRow, NodeRow, ServiceRow
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.failure_cause import FailureCause
@@ -96,7 +97,7 @@ class CatalogProblems:
         """Group the failing and flapping checks by the node or instance that they affect."""
         self._flaps = self._find_flaps()
         for status in (HealthStatus.CRITICAL, HealthStatus.WARNING):
-            excludes = status is HealthStatus.CRITICAL or self._only_passing
+            excludes = not is_served(status, only_passing=self._only_passing)
             for number, check in enumerate(self._view.checks_in_state(status), 1):
                 if number % SCAN_STEP == 0:
                     yield

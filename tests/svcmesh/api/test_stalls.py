@@ -62,6 +62,7 @@ def fill(agent: FakeAgent, in_web: int = 3, on_first: int = SERVICES) -> None:
         "/v1/catalog/services?filter=ServiceName+matches+%22(a%7Cb%7Cs).*[0-9]$%22",
         "/v1/catalog/services?node-meta=rack:1",
         "/v1/agent/why/service/web",
+        "/v1/agent/why/dns/web?type=AAAA",
         "/v1/health/service/web?near=n7",
         "/v1/catalog/service/web?filter=ServiceTags+contains+v1",
         "/v1/internal/ui/services",

@@ -24,7 +24,7 @@ def world() -> World:
 
 def test_healthy_instance_is_included_in_dns(world: World) -> None:
     found = world.explain("web-1")
-    assert found.is_answered
+    assert found.is_healthy
     assert (found.node, found.address, found.port) == ("n2", "10.0.0.2", 80)
     (member,) = found.checks
     assert (member.kind, member.status, member.since_utc) == (CheckKind.MEMBER, "passing", None)
@@ -34,7 +34,7 @@ def test_healthy_instance_is_included_in_dns(world: World) -> None:
 def test_failed_member_excludes_instance_from_the_time_of_failure(world: World) -> None:
     world.apply(NodeHealthChanged(N2.node_id, is_alive=False))
     found = world.explain("web-1")
-    assert not found.is_answered
+    assert not found.is_healthy
     assert found.checks[0].kind is CheckKind.MEMBER
     assert found.checks[0].since_utc == world.now_utc - 1
 
@@ -59,28 +59,28 @@ def test_critical_check_excludes_instance_and_is_listed_first(world: World, caus
     world.put(N2, record)
     found = world.explain("web-1")
     first, *others = found.checks
-    assert not found.is_answered
+    assert not found.is_healthy
     assert (first.kind, first.id, first.excludes) == (kind, record.id, True)
     assert (first.seen_by, first.since_utc) == ("n2", world.now_utc - 1)
     assert first.output == (record.notes or record.output)
     assert not any(other.excludes for other in others)
 
 
-@pytest.mark.parametrize(("only_passing", "is_answered"), [(False, True), (True, False)])
+@pytest.mark.parametrize(("only_passing", "is_healthy"), [(False, True), (True, False)])
 def test_warning_excludes_instance_only_with_only_passing(
-    only_passing: bool, is_answered: bool
+    only_passing: bool, is_healthy: bool
 ) -> None:
     world = World(only_passing=only_passing)
     world.put(N2, ServiceRecord("web-1", "web"))
     world.put(N2, check("warning"))
-    assert world.explain("web-1").is_answered is is_answered
+    assert world.explain("web-1").is_healthy is is_healthy
 
 
 def test_explanation_uses_reloaded_only_passing(world: World) -> None:
     world.put(N2, ServiceRecord("web-1", "web"))
     world.put(N2, check("warning"))
     world.only_passing = True
-    assert not world.explain("web-1").is_answered
+    assert not world.explain("web-1").is_healthy
 
 
 def test_recovered_check_has_recovery_time_and_history(world: World) -> None:

@@ -1,0 +1,83 @@
+"""`/v1/agent/why/dns/SERVICE`: the instances that DNS returns for a name. Not in Consul."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from dnsserver.records import AAAA, A
+from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.api.common.authorization import result_filter_of
+from svcmesh.api.common.explanations import dns_explainer, uses_consul_catalog
+from svcmesh.api.common.readiness import PartialCatalogError, wait_for_catalog_sync
+from svcmesh.api.components import Call
+from svcmesh.lib.loop.time_slicing import collect
+from svcmesh.net.http.lists import Rows
+from svcmesh.net.http.messages import ApiError, Response
+from svcmesh.net.http.responses import json_response
+from svcmesh.routing.explanation import Explanation, Verdict
+
+_TYPES: Final = {"": None, "SRV": None, "A": A, "AAAA": AAAA}
+
+
+async def why_dns(call: Call) -> Response:
+    """Say for each instance whether DNS returns it for `[TAG.]SERVICE.service.DOMAIN`, or why not.
+
+    `?tag=` gives the tag, and `?type=` the record type.
+    """
+    type_name = (call.param("type") or "").upper()
+    if type_name not in _TYPES:
+        raise ApiError(400, f"Invalid type: expected A, AAAA or SRV, got {type_name!r:.30}")
+    if uses_consul_catalog(call):
+        raise ApiError(404, "In coexistence mode, DNS returns the instances in Consul's catalog")
+    await wait_for_catalog_sync(call)
+    acl_filter = result_filter_of(call)
+    found = await dns_explainer(call).explain(
+        call.rest, call.param("tag") or None, _TYPES[type_name]
+    )
+    routed = found.routed
+    if routed is not None and not acl_filter.policy(routed.policy):
+        # Even the list of instances would reveal the policy's targets.
+        found, routed = Explanation(None, {}, []), None
+    head = {
+        "Policy": "" if routed is None else routed.policy.id,
+        "Step": "" if routed is None else routed.decision.step,
+    }
+    entries = await collect(_entries(found, acl_filter))
+    if not entries and call.components.readiness.is_partial:
+        raise PartialCatalogError
+    return await json_response(call, Rows(entries, dict, head=head, name="Instances"))
+
+
+def _entries(found: Explanation, acl_filter: ResultFilter) -> Iterator[dict[str, object]]:
+    may_read = acl_filter.instances
+    for row, verdict in found.local.items():
+        if row.is_shown and (may_read is None or may_read(row)):
+            yield {
+                "Node": row.node.name,
+                "Service": row.record.name,
+                "ServiceID": row.record.id,
+                "Datacenter": "",
+                "Address": row.record.address or row.node.body.address,
+                "Port": row.record.port,
+                **_verdict_json(verdict),
+            }
+    for datacenter, one, verdict in found.remote:
+        if acl_filter.service(one.service) and acl_filter.node(one.node.name):
+            yield {
+                "Node": one.node.name,
+                "Service": one.service,
+                "ServiceID": "",
+                "Datacenter": datacenter,
+                "Address": one.address or one.node.address,
+                "Port": one.port,
+                **_verdict_json(verdict),
+            }
+
+
+def _verdict_json(verdict: Verdict) -> dict[str, object]:
+    return {
+        "Answered": verdict.is_returned,
+        "Target": verdict.target,
+        "Reasons": verdict.reasons,
+        "ExcludedByPolicy": verdict.policy,
+        "HiddenByACLs": verdict.acls,
+    }

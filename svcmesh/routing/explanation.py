@@ -1,0 +1,197 @@
+"""Explains which instances DNS returns for a service name, and why it leaves out the others.
+
+`why`, `resolve` and the web UI all show these verdicts. They come from the functions that DNS
+itself calls: `evaluate` chooses the instances, `may_omit` decides on suspected nodes, and
+`address_of` on record types. The reasons only describe those decisions.
+"""
+
+from collections.abc import Callable, Container, Generator, Sequence
+from typing import Final
+
+from msgspec import Struct
+
+from dnsserver.instances import ServiceAnswer
+from dnsserver.pool import ServicePool
+from dnsserver.suspects import may_omit
+from svcmesh.acl.authorizer import EVERYTHING, Authorizer
+from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.catalog.records import RoutingRecord
+from svcmesh.catalog.view.health import is_served
+from svcmesh.catalog.view.rows import ServiceRow
+from svcmesh.catalog.view.view import CatalogView
+from svcmesh.lib.loop.time_slicing import run_sliced
+from svcmesh.routing.answers import node_answer, weighted_answer
+from svcmesh.routing.evaluation import Choice, local_services
+from svcmesh.routing.reasons import address_reason, check_reason, has_ip_address
+from svcmesh.routing.router import Caller, Routed, Router, Rows
+from svcmesh.routing.selectors import Selector
+from svcmesh.routing.status import policy_reason
+
+SUSPECTED: Final = "its node is suspected to have failed"
+
+
+class DnsRules(Struct, frozen=True):
+    """What an agent's DNS responses depend on, besides the catalog and `only_passing`."""
+
+    authorizer: Authorizer | None = EVERYTHING
+    """The permissions of the agent's ACL token for DNS, or None if it cannot be resolved."""
+    suspects: Container[str] = ()
+    """The names of the suspected nodes whose instances DNS omits."""
+    follows_policies: bool = True
+
+
+class Verdict(Struct, frozen=True):
+    """Whether DNS returns one instance. Each text is a reason why it does not, or empty."""
+
+    is_returned: bool
+    target: str = ""
+    """The routing target that selects the instance, if the name has a policy."""
+    checks: tuple[str, ...] = ()
+    """The checks that exclude the instance. Empty if fail-open selects it despite them."""
+    policy: str = ""
+    acls: str = ""
+    other: str = ""
+    """A missing tag, a suspected node, or an address that the response cannot have."""
+
+    @property
+    def reasons(self) -> list[str]:
+        return [*self.checks, *filter(None, (self.other, self.acls, self.policy))]
+
+
+class Explanation(Struct, frozen=True):
+    """The verdicts for one name and client."""
+
+    routed: Routed | None
+    """The evaluated routing policy. None if DNS follows none for the name."""
+    local: dict[ServiceRow, Verdict]
+    """All instances of the name's service, and of the services that its policy refers to."""
+    remote: list[tuple[str, ServiceAnswer, Verdict]]
+    """The instances that the policy selects in other datacenters, each with its datacenter."""
+
+
+class DnsExplainer:
+    """Explains the names `[TAG.]SERVICE.service.DOMAIN` for the client at one IP address."""
+
+    def __init__(self, view: CatalogView, router: Router, rules: DnsRules, client: str) -> None:
+        self._view, self._router, self._rules = view, router, rules
+        self._caller = Caller(client, rules.authorizer or Authorizer(()))
+        self._filter = ResultFilter(self._caller.authorizer)
+
+    def policy(self, service: str, tag: str | None) -> RoutingRecord | None:
+        """Return the routing policy that DNS follows for a name, or None."""
+        if not self._rules.follows_policies:
+            return None
+        return self._router.policy(service, tag, self._caller.authorizer)
+
+    async def explain(
+        self, service: str, tag: str | None = None, type_: int | None = None
+    ) -> Explanation:
+        """Return the verdicts for A or AAAA responses, or for any response if `type_` is None."""
+        selector = Selector(service.lower(), tag and tag.lower())
+        policy = self.policy(service, tag)
+        if policy is None:
+            found = Explanation(None, {}, [])
+            rows = await self._router.select(selector, self._caller.authorizer)
+            await run_sliced(self._add_local(found, rows, "", type_))
+            services = [selector.service]
+        else:
+            routed = await self._router.route(policy, self._caller)
+            found = Explanation(routed, {}, [])
+            for choice in routed.decision.choices:
+                await run_sliced(self._add_choice(found, choice, type_))
+            services = [selector.service, *local_services(policy, self._router.datacenter)]
+        for name in dict.fromkeys(services):
+            await run_sliced(self._add_excluded(found, self._view.service(name), selector))
+        return found
+
+    def _add_choice(
+        self, found: Explanation, choice: Choice[Rows], type_: int | None
+    ) -> Generator[None]:
+        target = choice.of.target
+        if not isinstance(choice.instances, ServicePool):
+            yield from self._add_local(found, choice.instances, target.name, type_)
+            return
+        instances = choice.instances.instances()
+        reasons = yield from _omissions(found, instances, type_)
+        for one, reason in zip(instances, reasons, strict=True):
+            verdict = Verdict(not reason, target.name, other=reason)
+            found.remote.append((target.datacenter, one, verdict))
+            yield
+
+    def _add_local(
+        self, found: Explanation, rows: Rows, target: str, type_: int | None
+    ) -> Generator[None]:
+        """Add the verdicts on the instances that one target, or a plain name, has selected."""
+        instances = []
+        for row in rows:
+            instances.append(weighted_answer(row, node_answer(row.node), self._router.weight(row)))
+            yield
+        reasons = yield from _omissions(found, instances, type_, self._rules.suspects)
+        for row, reason in zip(rows, reasons, strict=True):
+            found.local[row] = Verdict(not reason, target, other=reason)
+            yield
+
+    def _add_excluded(self, found: Explanation, rows: Rows, name: Selector) -> Generator[None]:
+        """Add the verdicts on the instances among `rows` that nothing has selected."""
+        routed, only_passing = found.routed, self._router.only_passing
+        for row in rows:
+            yield
+            if row in found.local or not row.is_shown:
+                continue
+            checks = tuple(
+                check_reason(check.record.id, check.record.status)
+                for check in (*row.node.node_checks, *row.checks)
+                if not is_served(check.record.status, only_passing=only_passing)
+            )
+            lacks_tag = routed is None and not name.has_tags(row.record.tags)
+            found.local[row] = Verdict(
+                False,
+                checks=checks,
+                policy=policy_reason(routed, self._router.datacenter, row) if routed else "",
+                acls=self._acl_reason(row),
+                other=f"it has no tag {name.tag}" if lacks_tag else "",
+            )
+
+    def _acl_reason(self, row: ServiceRow) -> str:
+        if self._rules.authorizer is None:
+            return "the agent's ACL token for DNS cannot be resolved"
+        if self._filter.instances is None or self._filter.instances(row):
+            return ""
+        need = self._filter.missing_for(row)
+        return f'the agent\'s ACL token for DNS lacks {need.resource.value}:read on "{need.name}"'
+
+
+def _omissions(
+    found: Explanation,
+    instances: Sequence[ServiceAnswer],
+    type_: int | None,
+    suspects: Container[str] = (),
+) -> Generator[None, None, list[str]]:
+    """Return, for each selected instance of one target, why responses still omit it, or ""."""
+    has_ip, suspected_count = False, 0
+    for one in instances:
+        has_ip = has_ip or has_ip_address(one)
+        suspected_count += one.node.name in suspects
+        yield
+    reasons: list[str] = []
+    for one in instances:
+        reasons.append(address_reason(one, type_, others_have_ip=has_ip))
+        yield
+
+    def omit(reason: str, applies: Callable[[ServiceAnswer], bool]) -> Generator[None]:
+        """Omit the remaining instances that `applies` accepts, unless that would leave none."""
+        omitted, is_any_left = [], False
+        for position, one in enumerate(instances):
+            if not reasons[position] and applies(one):
+                omitted.append(position)
+            else:
+                is_any_left = is_any_left or not reasons[position]
+            yield
+        for position in omitted if is_any_left else ():
+            reasons[position] = reason
+
+    if suspected_count and may_omit(suspected_count, len(instances)):
+        yield from omit(SUSPECTED, lambda one: one.node.name in suspects)
+    if type_ is not None and found.routed is not None and found.routed.policy.is_weighted:
+        yield from omit("its own weight is 0", lambda one: not one.weight)
+    return reasons

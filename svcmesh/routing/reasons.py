@@ -1,0 +1,38 @@
+"""The wording of why DNS leaves out an instance, for reasons that need no routing policy."""
+
+from dnsserver.instances import ServiceAnswer
+from dnsserver.pool import address_of, locate_all
+from dnsserver.records import A
+from svcmesh.catalog.records import NODE_MAINTENANCE, SERVICE_MAINTENANCE_PREFIX
+from svcmesh.catalog.view.rows import SERF_CHECK_ID
+
+
+def check_reason(check_id: str, status: str) -> str:
+    """Describe a health check that excludes an instance."""
+    if check_id == SERF_CHECK_ID:
+        return "its node has failed"
+    if check_id == NODE_MAINTENANCE:
+        return "its node is in maintenance"
+    if check_id.startswith(SERVICE_MAINTENANCE_PREFIX):
+        return "it is in maintenance"
+    return f"check {check_id} is {status}"
+
+
+def has_ip_address(instance: ServiceAnswer) -> bool:
+    return locate_all(instance).packed is not None
+
+
+def address_reason(instance: ServiceAnswer, type_: int | None, *, others_have_ip: bool) -> str:
+    """Return why an instance's address cannot be in a response, or "" if it can.
+
+    `type_` is A, AAAA, or None for a response of any type. `others_have_ip` says whether any
+    instance that would be in the same response has an IP address, which rules out a CNAME.
+    """
+    location = locate_all(instance)
+    if location.packed is None and location.host is None:
+        return "its address is neither an IP address nor a host name"
+    if type_ is None or address_of(instance, type_) is not None:
+        return ""
+    if location.host is None:
+        return f"it has no IPv{4 if type_ == A else 6} address"
+    return "it has a host name, and other instances have IP addresses" if others_have_ip else ""

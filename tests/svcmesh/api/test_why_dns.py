@@ -1,0 +1,157 @@
+"""The verdicts of DNS in `/v1/agent/why/...`, and the warnings about shares that do not hold."""
+
+import pytest
+
+from cli.commands.why import service_report
+from svcmesh.catalog.records import CheckRecord, NodeRecord, ServiceRecord
+from svcmesh.catalog.replica.changes import ExternalNode
+from tests.svcmesh.api.client import Client, serving
+from tests.svcmesh.api.fakes import FakeAgent, config
+from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls, call_as
+from tests.svcmesh.api.test_problems import OVERVIEW
+from tests.svcmesh.api.test_routing import add
+from tests.svcmesh.routing.fakes import set_policy
+
+SUSPECTED = "its node is suspected to have failed"
+
+
+def add_node(agent: FakeAgent, name: str, address: str, *tags: str, **fields: int) -> None:
+    """Register a node with one instance of `web`, whose ID is the node's name."""
+    agent.change(ExternalNode(name), NodeRecord(name, address, "dc1"))
+    agent.change(ExternalNode(name), ServiceRecord(name, "web", tags, 80, **fields))
+
+
+async def reasons(api: Client, path: str = "web") -> dict[str, list[str]]:
+    instances = (await api.get(f"/v1/agent/why/dns/{path}")).json["Instances"]
+    assert all(one["Answered"] != bool(one["Reasons"]) for one in instances)
+    return {one["ServiceID"]: one["Reasons"] for one in instances}
+
+
+async def why(api: Client, name: str) -> list[str]:
+    return [*service_report((await api.get(f"/v1/agent/why/service/{name}")).json)]
+
+
+async def test_why_names_the_policy_that_leaves_out_a_canary(
+    client: Client, agent: FakeAgent
+) -> None:
+    add(agent, "old")
+    add(agent, "new", "canary", "blue")
+    set_policy(agent.view, "web", "canary.web=0", "web=1")
+    set_policy(agent.view, "blue.web", "web.service.dc2=1")
+    set_policy(agent.view, "green.web", "other=1")
+    lines = await why(client, "web")
+    assert [line for line in lines if "DNS" in line or "policy" in line] == [
+        "new (web) on n1 at 127.0.0.9:80: excluded from DNS",
+        "  because routing policy web leaves it out: target canary.web has weight 0",
+        "  routing policy blue.web leaves it out of that name: it belongs to no target",
+        "old (web) on n1 at 127.0.0.9:80: included in DNS",
+        "  routing policy web selects it for the target web",
+    ]
+
+
+async def test_instance_that_fail_open_returns_is_included_despite_its_check(
+    client: Client, agent: FakeAgent
+) -> None:
+    add(agent, "a", status="critical")
+    assert await reasons(client) == {"a": ["check a is critical"]}
+    set_policy(agent.view, "web", FailOpen=True)
+    assert await reasons(client) == {"a": []}
+    lines = await why(client, "a")
+    assert lines[0].endswith("included in DNS")
+    assert not any("because" in line for line in lines)
+    assert lines[-1] == "  routing policy web selects it for the target web (step fail-open)"
+
+
+@pytest.mark.parametrize(
+    ("settings", "suspected", "omitted"),
+    [("", "a", "a"), ("", "ab", ""), ("dns_config { omit_suspected_nodes = false }", "a", "")],
+)
+async def test_suspected_instances_are_omitted_if_they_are_at_most_half(
+    settings: str, suspected: str, omitted: str
+) -> None:
+    agent = FakeAgent(config(hcl=[settings]))
+    for number, name in enumerate("abc"):
+        add_node(agent, name, f"10.0.0.{number}")
+        agent.view.suspects.update(name, is_suspected=name in suspected)
+    async with serving(agent) as api:
+        assert await reasons(api) == {name: [SUSPECTED] * (name in omitted) for name in "abc"}
+        assert (f"  because {SUSPECTED}" in await why(api, "a")) is bool(omitted)
+
+
+async def test_record_type_leaves_out_instances_without_such_an_address(
+    client: Client, agent: FakeAgent
+) -> None:
+    for name, address in ("a", "10.0.0.1"), ("b", "fd00::1"), ("c", "db.example.com"):
+        add_node(agent, name, address)
+    named = ["it has a host name, and other instances have IP addresses"]
+    assert await reasons(client) == {"a": [], "b": [], "c": []}
+    assert await reasons(client, "web?type=a") == {
+        "a": [], "b": ["it has no IPv4 address"], "c": named,
+    }  # fmt: skip
+    # The only instance with an IPv6 address stays in AAAA responses although it is suspected.
+    agent.view.suspects.update("b", is_suspected=True)
+    assert (await reasons(client))["b"] == [SUSPECTED]
+    assert (await reasons(client, "web?type=AAAA"))["b"] == []
+    assert (await client.get("/v1/agent/why/dns/web?type=MX")).status == 400
+
+
+async def test_weighted_policy_omits_weight_0_only_from_address_responses(
+    client: Client, agent: FakeAgent
+) -> None:
+    add_node(agent, "a", "10.0.0.1")
+    add_node(agent, "b", "10.0.0.2", weight_warning=0)
+    agent.change(ExternalNode("b"), CheckRecord("c", "c", "warning", service_id="b"))
+    assert await reasons(client, "web?type=A") == {"a": [], "b": []}
+    set_policy(agent.view, "web", Weighted=True)
+    assert await reasons(client, "web?type=A") == {"a": [], "b": ["its own weight is 0"]}
+    assert await reasons(client, "web?type=SRV") == {"a": [], "b": []}
+
+
+async def test_caller_sees_only_the_policies_and_instances_that_its_token_can_read() -> None:
+    tokens = Tokens({"shop": "service:r:shop node:r:*", "web": "service:r:web node:r:*"})
+    agent = agent_with_acls(tokens, 'default_policy = "deny"')
+    add(agent, "a")
+    set_policy(agent.view, "shop", "web=1")
+    async with serving(agent) as api:
+        for secret, name, expected in ("web", "web", 1), ("web", "shop", 0), ("shop", "web", 0):
+            found = (await call_as(api, secret, "GET", f"/v1/agent/why/dns/{name}")).json
+            assert (found["Policy"], len(found["Instances"])) == ("", expected)
+
+
+async def test_split_between_address_families_is_reported(client: Client, agent: FakeAgent) -> None:
+    add_node(agent, "a", "10.0.0.1")
+    add_node(agent, "b", "10.0.0.2", "canary")
+    set_policy(agent.view, "web", "canary.web=5", "web=95")
+    assert (await client.get("/v1/routing/web?status")).json["Warnings"] == []
+    add_node(agent, "c", "fd00::2", "canary")
+    warning = (
+        "no instance of web has an IPv6 address, so of the clients that use IPv6 (AAAA lookups), "
+        "canary.web gets 100% instead of 5%"
+    )
+    assert (await client.get("/v1/routing/web?status")).json["Warnings"] == [warning]
+    (problem,) = (await client.get(OVERVIEW)).json["Problems"]
+    assert (problem["Name"], problem["Causes"][0]["Text"]) == ("web", warning)
+
+
+async def test_target_with_only_host_names_answers_for_both_families(
+    client: Client, agent: FakeAgent
+) -> None:
+    add_node(agent, "a", "10.0.0.1")
+    add_node(agent, "b", "new.example.com", "canary")
+    set_policy(agent.view, "web", "canary.web=5", "web=95")
+    (warning,) = (await client.get("/v1/routing/web?status")).json["Warnings"]
+    assert warning.endswith("(AAAA lookups), canary.web gets 100% instead of 5%")
+
+
+async def test_status_has_the_dns_ttl_of_the_service() -> None:
+    agent = FakeAgent(config(hcl=['dns_config { service_ttl { "we*" = "5s" } }']))
+    async with serving(agent) as api:
+        for name, ttl_s in ("blue.Web", 5), ("db", 0):
+            set_policy(agent.view, name)
+            assert (await api.get(f"/v1/routing/{name}?status")).json["DNSTTL"] == ttl_s
+
+
+async def test_null_weight_is_rejected(client: Client) -> None:
+    answer = await client.put("/v1/routing/web", {"Targets": [{"Name": "web", "Weight": None}]})
+    assert answer.status == 400
+    assert "Targets[0].Weight: expected 0 to 10000, got null" in answer.text
