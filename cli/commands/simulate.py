@@ -100,7 +100,7 @@ def _progress(label: str) -> Iterator[OnProgress | None]:
         yield None
         return
     with click.progressbar(
-        length=100,
+        range(100),
         label=label,
         file=sys.stderr,
         item_show_func=lambda handled: f"{handled or 0:,} events",
