@@ -34,6 +34,7 @@ from svcmesh.telemetry.log_streams import LogStreams
 from svcmesh.telemetry.metrics import Metrics
 
 if TYPE_CHECKING:
+    # `Call` holds a `RequestAuth`, whose methods take the `Call`, so the types refer to each other.
     from svcmesh.api.common.authorization import RequestAuth  # noqa: F401 -- used in `Call`
     from svcmesh.cluster.wan.wan import WanPool
     from svcmesh.diagnostics.doctor import Doctor

@@ -31,6 +31,7 @@ msgpack value. `declarations.py` converts it to and from the type that each meth
 
 from svcmesh.net.rpc.connection import Connection, RpcLimits
 from svcmesh.net.rpc.declarations import (
+    Address,
     AllowedCallers,
     Notification,
     Reply,
@@ -47,7 +48,7 @@ from svcmesh.net.rpc.errors import (
     RpcRefusedError,
     RpcTimeoutError,
 )
-from svcmesh.net.rpc.pool import Address, RpcPool
+from svcmesh.net.rpc.pool import RpcPool
 from svcmesh.net.rpc.security import IncomingTlsPolicy, OutgoingTlsPolicy
 from svcmesh.net.rpc.server import Callers, RpcServer
 from svcmesh.net.rpc.serving import Methods, seconds_untrusted

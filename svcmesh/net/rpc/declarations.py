@@ -20,6 +20,9 @@ from svcmesh.net.rpc.frames import Body
 
 Result = TypeVar("Result")
 
+Address = tuple[str, int]
+"""Host and port."""
+
 Reply = Callable[[Result | RpcError], None]
 """Sends the response or the error of a call that is handled without a task."""
 

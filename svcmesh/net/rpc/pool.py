@@ -14,7 +14,7 @@ from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.loop.callbacks import Done, retrieve_exception
 from svcmesh.net.rpc.connection import Connection, RpcLimits
-from svcmesh.net.rpc.declarations import Notification, Result, Rpc
+from svcmesh.net.rpc.declarations import Address, Notification, Result, Rpc
 from svcmesh.net.rpc.errors import RpcRefusedError
 from svcmesh.net.rpc.frames import Body
 from svcmesh.net.rpc.security import ENROLLMENT, ConnectionRejection, OutgoingTlsPolicy, dns_names
@@ -37,8 +37,6 @@ RECONNECT_DELAY_S: Final = 0.02
 QUEUED_NOTIFICATIONS_MAX: Final = 64
 """Maximum notifications queued for a peer while it is being dialed. More are dropped."""
 
-Address = tuple[str, int]
-"""Host and port."""
 Peer = tuple[str, int, str]
 """Host, port and datacenter.
 

@@ -20,17 +20,14 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Final, Protocol, TypeVar
 
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.loop.tasks import SharedTasks, cancel_and_wait
-from svcmesh.net.rpc.declarations import Rpc
+from svcmesh.net.rpc.declarations import Address, Result, Rpc
 from svcmesh.net.rpc.errors import RpcError, RpcTimeoutError
 from svcmesh.net.rpc.token_context import TOKEN
-
-if TYPE_CHECKING:
-    from svcmesh.net.rpc.pool import Address, RpcPool
 
 T = TypeVar("T")
 
@@ -48,11 +45,19 @@ class Ping(Rpc[None], frozen=True):
     IS_BARE = True
 
 
+class Connections(Protocol):
+    """The part of `RpcPool` with which the watchdog pings servers."""
+
+    async def call(self, to: Address, request: Rpc[Result], *, timeout_s: float) -> Result: ...
+
+    def received_bytes(self, to: Address) -> int: ...
+
+
 class Watchdog:
     """Tracks which servers in the local datacenter are unresponsive."""
 
     def __init__(
-        self, pool: "RpcPool", *, transferred_at: Callable[["Address"], float] = lambda _: 0.0
+        self, pool: Connections, *, transferred_at: Callable[[Address], float] = lambda _: 0.0
     ) -> None:
         """`transferred_at` returns when a slow transfer to or from a server last advanced."""
         self._pool, self._transferred_at = pool, transferred_at
@@ -63,14 +68,14 @@ class Watchdog:
         self._pings: SharedTasks[Address, None] = SharedTasks()
         self._unresponsive: set[Address] = set()
 
-    def is_unresponsive(self, server: "Address") -> bool:
+    def is_unresponsive(self, server: Address) -> bool:
         """Return whether a server is unresponsive. If so, ping it to find out if it is back."""
         if server not in self._unresponsive:
             return False
         self._start_ping(server)
         return True
 
-    def attempts(self, servers: Sequence["Address"]) -> Iterator[tuple["Address", bool]]:
+    def attempts(self, servers: Sequence[Address]) -> Iterator[tuple[Address, bool]]:
         """Yield the servers to try for a request, each with whether it is a last resort.
 
         The responsive servers come first, in the given order, and the unresponsive ones follow as
@@ -89,7 +94,7 @@ class Watchdog:
         for server in last_resorts:
             yield server, True
 
-    def watch(self, server: "Address", on_silence: OnSilence | None = None) -> Callable[[], object]:
+    def watch(self, server: Address, on_silence: OnSilence | None = None) -> Callable[[], object]:
         """Record that a call expects a prompt response. Return a function that ends the watch."""
         watches = self._watches.get(server)
         if watches is None:
@@ -100,7 +105,7 @@ class Watchdog:
         return partial(watches.pop, key)
 
     async def wait(
-        self, server: "Address", call: Awaitable[T], on_silence: OnSilence | None = None
+        self, server: Address, call: Awaitable[T], on_silence: OnSilence | None = None
     ) -> T:
         """Await a call to `server`, checking in the meantime that the server still responds.
 
@@ -113,7 +118,7 @@ class Watchdog:
         finally:
             end_watch()
 
-    async def wait_if_responsive(self, server: "Address", call: Awaitable[T]) -> T:
+    async def wait_if_responsive(self, server: Address, call: Awaitable[T]) -> T:
         """Like `wait`, but cancel the call if the server becomes unresponsive.
 
         Raises:
@@ -130,7 +135,7 @@ class Watchdog:
         except TimeoutError as error:
             raise RpcTimeoutError(f"{join_host_port(*server)} is not responding") from error
 
-    async def responds(self, server: "Address", *, timeout_s: float) -> bool:
+    async def responds(self, server: Address, *, timeout_s: float) -> bool:
         """Ping a server, and return whether it responds within `timeout_s`."""
         TOKEN.set(None)
         try:
@@ -146,19 +151,19 @@ class Watchdog:
             timer.cancel()
         await cancel_and_wait(self._pings.values())
 
-    def _schedule_check(self, server: "Address", *, silent_checks: int) -> None:
+    def _schedule_check(self, server: Address, *, silent_checks: int) -> None:
         self._timers[server] = self._loop.call_later(
             CHECK_S, self._check, server, self._activity(server), silent_checks
         )
 
-    def _activity(self, server: "Address") -> tuple[int, float]:
+    def _activity(self, server: Address) -> tuple[int, float]:
         """Return a value that changes when the server sends data or accepts part of a large call.
 
         Both count, because a ping or its response may be queued behind a large frame.
         """
         return self._pool.received_bytes(server), self._transferred_at(server)
 
-    def _check(self, server: "Address", before: tuple[int, float], silent_checks: int) -> None:
+    def _check(self, server: Address, before: tuple[int, float], silent_checks: int) -> None:
         watches = self._watches[server]
         if not watches:
             del self._watches[server], self._timers[server]
@@ -174,10 +179,10 @@ class Watchdog:
             for on_silence in filter(None, list(watches.values())):
                 on_silence((silent_checks + 1) * CHECK_S)
 
-    def _start_ping(self, server: "Address") -> None:
+    def _start_ping(self, server: Address) -> None:
         self._pings.get_or_start(server, partial(self._ping, server))
 
-    async def _ping(self, server: "Address") -> None:
+    async def _ping(self, server: Address) -> None:
         if await self.responds(server, timeout_s=PING_TIMEOUT_S):
             self._unresponsive.discard(server)
         else:

@@ -26,6 +26,7 @@ class HttpProbe(Struct, frozen=True):
     disables_redirects: bool = field(default=False, name="DisableRedirects")
 
     async def probe(self, context: ProbeContext) -> ProbeResult:
+        # That module imports this class for its annotations, so the two import each other.
         from svcmesh.services.probes.http_exchange import probe_http
 
         return await probe_http(self, context)
