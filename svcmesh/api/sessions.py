@@ -24,7 +24,7 @@ from svcmesh.net.http.responses import json_response
 from svcmesh.store.state import Session
 from svcmesh.store.state.commands import SessionCreate, SessionDestroy
 from svcmesh.store.state.reads import NodeSessions, SessionGet, SessionList
-from svcmesh.store.state.records import Packed
+from svcmesh.store.state.records import PackedSession
 
 TTL_S_MAX: Final = 86_400.0
 LOCK_DELAY_S_DEFAULT: Final = 15.0
@@ -133,7 +133,7 @@ async def _require_write(call: Call, session_id: str) -> None:
 
 
 async def _sessions_response(
-    call: Call, packed: Sequence[Packed], headers: dict[str, str]
+    call: Call, packed: Sequence[PackedSession], headers: dict[str, str]
 ) -> Response:
     keep = result_filter_of(call).named(Resource.SESSION, lambda row: Session(*row).node)
     sessions = Rows(packed, lambda row: session_json(Session(*row)), keep=keep)

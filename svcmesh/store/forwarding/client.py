@@ -25,7 +25,7 @@ from svcmesh.store.state import CommandAnswer
 from svcmesh.store.state.commands import AnyCommand, Command, KvSet, SessionCreate
 from svcmesh.store.state.entries import decode_forwarded_untrusted, encode_forwarded
 from svcmesh.store.state.reads import Query
-from svcmesh.store.state.records import Packed
+from svcmesh.store.state.records import PackedSession
 from svcmesh.store.state.request import Result
 
 if TYPE_CHECKING:
@@ -130,7 +130,7 @@ class StoreClient:
             return self._is_loaded
         return mode is ConsistencyMode.DEFAULT and self.is_fresh
 
-    async def renew(self, session_id: str) -> Packed | None:
+    async def renew(self, session_id: str) -> PackedSession | None:
         """Reset a session's TTL, and return the packed session.
 
         Return None if the session does not exist or is being invalidated.
@@ -300,7 +300,7 @@ class StoreClient:
             return True
         return consensus.leader is not None and self._loop.time() >= self._lags_until
 
-    async def serve_renew(self, session_id: str, *, hops: int) -> Packed | None:
+    async def serve_renew(self, session_id: str, *, hops: int) -> PackedSession | None:
         """Renew a session if this agent is the leader, and otherwise forward the renewal.
 
         Raises:

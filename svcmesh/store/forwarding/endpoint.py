@@ -24,7 +24,7 @@ from svcmesh.store.state import CommandAnswer, CommandError
 from svcmesh.store.state.commands import AnyCommand, SessionCreate, session_write_needs
 from svcmesh.store.state.entries import decode_forwarded_untrusted
 from svcmesh.store.state.reads import QUERIES, AnyQuery
-from svcmesh.store.state.records import Packed
+from svcmesh.store.state.records import PackedSession
 
 QUERY_WAIT_S_MAX: Final = 3300.0
 """Limit for forwarded queries: the largest `max_query_time` plus its jitter of one sixteenth."""
@@ -142,7 +142,9 @@ class StoreEndpoint:
             value = await run_sliced(query.filter_result(value, authorizer))
         return QueryResponse(answer.index, value, answer.has_leader, answer.last_contact_ms)
 
-    async def _renew(self, request: RenewSession, _: float, caller: Caller | None) -> Packed | None:
+    async def _renew(
+        self, request: RenewSession, _: float, caller: Caller | None
+    ) -> PackedSession | None:
         session_id = request.session_id
         if caller is not None:
             await _require(caller, partial(session_write_needs, self._sessions, session_id))

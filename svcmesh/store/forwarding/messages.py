@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from svcmesh.acl.rpc_methods import SelfAuthorizingRpc
 from svcmesh.store.results import ConsistencyMode
-from svcmesh.store.state.records import Packed
+from svcmesh.store.state.records import PackedSession
 
 
 class ApplyWrites(SelfAuthorizingRpc[list[Any]], frozen=True):
@@ -44,7 +44,7 @@ class RunQuery(SelfAuthorizingRpc[QueryResponse], frozen=True):
     hops: int
 
 
-class RenewSession(SelfAuthorizingRpc[Packed | None], frozen=True):
+class RenewSession(SelfAuthorizingRpc[PackedSession | None], frozen=True):
     """Resets a session's TTL on the leader. The response is the session, if it exists."""
 
     METHOD = "session.renew"

@@ -18,7 +18,7 @@ from svcmesh.store.state.mesh_component import MeshComponent
 from svcmesh.store.state.operations import TransactionResult
 from svcmesh.store.state.reads import Found
 from svcmesh.store.state.recent_keys import RecentKeys, find_recent_changes
-from svcmesh.store.state.records import Packed, Row
+from svcmesh.store.state.records import PackedSession, Row
 from svcmesh.store.state.steps import Steps
 from svcmesh.store.state.transactions import run_transaction
 
@@ -138,19 +138,19 @@ def _read_transaction(
     return Found(index, result)
 
 
-def _session(store: StoreState, query: reads.SessionGet) -> Found[Packed | None]:
+def _session(store: StoreState, query: reads.SessionGet) -> Found[PackedSession | None]:
     session = store.sessions.get(query.session_id)
     if session is None:
         return Found(max(1, store.sessions.index), None)
     return Found(session.modify_index, session.pack())
 
 
-def _sessions(store: StoreState, _: reads.SessionList) -> Found[list[Packed]]:
+def _sessions(store: StoreState, _: reads.SessionList) -> Found[list[PackedSession]]:
     sessions = [session.pack() for session in store.sessions.all()]
     return Found(max(1, store.sessions.index), sessions)
 
 
-def _sessions_of_node(store: StoreState, query: reads.NodeSessions) -> Found[list[Packed]]:
+def _sessions_of_node(store: StoreState, query: reads.NodeSessions) -> Found[list[PackedSession]]:
     sessions = [session.pack() for session in store.sessions.of_node(query.node)]
     return Found(max(1, store.sessions.index), sessions)
 

@@ -25,7 +25,7 @@ from svcmesh.store.state.operations import (
     filter_transaction,
     operations_need,
 )
-from svcmesh.store.state.records import Packed, Row, Session
+from svcmesh.store.state.records import PackedSession, Row, Session
 from svcmesh.store.state.request import Result, StoreRequest, declared
 from svcmesh.store.state.sessions import SessionTable
 from svcmesh.store.state.steps import Steps, filter_in_steps
@@ -283,7 +283,7 @@ class ReadTransaction(Query[TransactionResult], frozen=True):
 # -- sessions -------------------------------------------------------------------------------------
 
 
-class SessionGet(Query[Packed | None], frozen=True):
+class SessionGet(Query[PackedSession | None], frozen=True):
     """Reads a packed session. The result is None if it is missing or the token may not read it."""
 
     KIND = "session.get"
@@ -293,7 +293,9 @@ class SessionGet(Query[Packed | None], frozen=True):
     def needs(self, sessions: SessionTable) -> Iterable[RequiredAccess]:
         return ()
 
-    def filter_result(self, result: Packed | None, authorizer: Authorizer) -> Steps[Packed | None]:
+    def filter_result(
+        self, result: PackedSession | None, authorizer: Authorizer
+    ) -> Steps[PackedSession | None]:
         rows = [] if result is None else [result]
         readable = yield from _readable(rows, authorizer, Resource.SESSION, _node_of)
         return result if readable else None
@@ -302,13 +304,13 @@ class SessionGet(Query[Packed | None], frozen=True):
         return (Topic("session", self.session_id),)
 
 
-class SessionList(_Listing[Packed], frozen=True):
+class SessionList(_Listing[PackedSession], frozen=True):
     """Lists all sessions, packed."""
 
     KIND = "session.list"
     RESOURCE = Resource.SESSION
 
-    def name_of(self, row: Packed) -> str:
+    def name_of(self, row: PackedSession) -> str:
         return _node_of(row)
 
     def topics(self) -> tuple[Topic, ...]:
@@ -323,8 +325,8 @@ class NodeSessions(SessionList, frozen=True):
     node: str
 
 
-def _node_of(session: Packed) -> str:
-    return Session(*session).node
+def _node_of(session: PackedSession) -> str:
+    return Session.unpack(session).node
 
 
 # -- autopilot and the service mesh ---------------------------------------------------------------

@@ -8,6 +8,8 @@ VALUE_BYTES_MAX = 3 * 1024 * 1024
 """Agents may enforce a lower limit (`limits.kv_max_value_size`)."""
 
 Packed = list[Any]
+PackedSession = list[object]
+"""The fields of a `Session`. With `Any`, the type checker would take it for a list of sessions."""
 """A list of msgpack values."""
 
 
@@ -72,13 +74,13 @@ class Session(NamedTuple):
         of_services = (check for check, _ in self.service_checks)
         return (*self.node_checks, *self.older_checks, *of_services)
 
-    def pack(self) -> Packed:
+    def pack(self) -> PackedSession:
         """Return the fields as a list, omitting `older_checks` if it is empty."""
-        packed = list(self)
+        packed: PackedSession = list(self)
         return packed if self.older_checks else packed[:-1]
 
     @classmethod
-    def unpack(cls, packed: Packed) -> "Session":
+    def unpack(cls, packed: PackedSession) -> "Session":
         """Build a session from trusted output of `pack`."""
         # Older versions did not store `older_checks` separately.
         return convert(packed, cls)
