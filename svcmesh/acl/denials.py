@@ -113,8 +113,6 @@ class Denials:
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
         self._denials: BoundedDict[Key, Denial] = BoundedDict(DENIALS_MAX)
-        self.recorded_count = 0
-        """The number of calls to `record`."""
         self.version = 0
         """Incremented when a denial is recorded that no existing entry covers."""
 
@@ -122,7 +120,6 @@ class Denials:
         """Record that the token with this accessor ID was denied the permission `need`."""
         now_utc, is_tree = self._clock(), isinstance(need, RequiredPrefixAccess)
         denial = self._touch((accessor, need.resource, need.access))
-        self.recorded_count += 1
         if (found := denial.find(need.name, is_prefix=is_tree)) is None:
             self.version += 1
             denial.add(need.name, DenialStats(is_tree, now_utc, now_utc, 1))

@@ -280,15 +280,6 @@ class SimulatedMember:
         """Return the status of every member by name, as this member sees it."""
         return {member.name: member.status for member in self.machine.members()}
 
-    def status_of(self, other: "SimulatedMember") -> MemberStatus | None:
-        """Return the status of `other` as this member sees it, or None if it is unknown."""
-        member = self.machine.member(other.name)
-        return None if member is None else member.status
-
-    def events_of(self, kind: type[Event]) -> list[tuple[float, Event]]:
-        """Return (time, event) for each recorded event of type `kind`."""
-        return [(at, event) for at, event in self.events if isinstance(event, kind)]
-
     def _receive(self, source: Address, packet: object) -> None:
         self._world.handled += 1
         if not isinstance(packet, SendPacket):

@@ -81,8 +81,6 @@ class GcTuner:
             call_soon: Schedules a function on the event loop. Must be thread-safe.
             clock: Returns CPU time, because elapsed time is misleading on a busy host.
         """
-        self.full_passes = self.freezes = 0
-        self.longest_pass_s = 0.0
         self._call_soon, self._clock = call_soon, clock
         self._started_at = 0.0
         self._since_full_s = 0.0
@@ -114,11 +112,8 @@ class GcTuner:
         duration_s = now - self._started_at
         if generation == _FULL:
             self._since_full_s = 0.0
-            self.full_passes += 1
-            self.longest_pass_s = max(self.longest_pass_s, duration_s)
             if duration_s > PASS_S_MAX:
                 gc.freeze()
-                self.freezes += 1
             return
         self._since_full_s += duration_s
         if PASS_S_MAX < self._since_full_s < inf:

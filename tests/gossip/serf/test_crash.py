@@ -7,7 +7,7 @@ from gossip.config import GossipConfig, lan
 from gossip.serf.events import MemberFailed, MemberStatus
 from svcmesh.simulate.member import SimulatedMember
 from svcmesh.simulate.network import Link
-from tests.svcmesh.simulate.pools import Pool
+from tests.svcmesh.simulate.pools import Pool, events_of, status_of
 
 EVIDENCE_OFF = GossipConfig(swim=replace(lan(), crash_evidence=False))
 
@@ -25,7 +25,7 @@ def failed_after_s(pool: Pool, victim: SimulatedMember, since: float) -> list[fl
     return [
         at - since
         for member in pool.running()
-        for at, event in member.events_of(MemberFailed)
+        for at, event in events_of(member, MemberFailed)
         if isinstance(event, MemberFailed) and event.member.name == victim.name and at > since
     ]
 
@@ -105,7 +105,7 @@ def test_member_does_not_fail_during_its_restart_grace_period(seed: int) -> None
     back.start(incarnation=1000)
     back.join(pool.members[0])
     watcher = pool.members[0]
-    assert pool.run_until(lambda: watcher.status_of(gone) is MemberStatus.FAILED, limit_s=30)
+    assert pool.run_until(lambda: status_of(watcher, gone) is MemberStatus.FAILED, limit_s=30)
     assert failed_after_s(pool, back, since) == []
     assert min(failed_after_s(pool, gone, since)) >= 15
 

@@ -58,7 +58,7 @@ from tests.gossip.machines import (
     user,
 )
 from tests.gossip.serf.test_members import broadcasts
-from tests.svcmesh.simulate.pools import Pool
+from tests.svcmesh.simulate.pools import Pool, events_of
 
 ACK, NO_REBROADCAST = 1, 2
 
@@ -520,7 +520,7 @@ def test_all_responses_arrive_despite_packet_loss(seed: int) -> None:
         return machine.respond(query, payload, now=now)
 
     def answer(member: SimulatedMember) -> None:
-        for _, event in member.events_of(QueryReceived):
+        for _, event in events_of(member, QueryReceived):
             if isinstance(event, QueryReceived) and member.name not in answered:
                 answered.add(member.name)
                 member.drive(partial(respond, event.query, member.name.encode()))
@@ -531,11 +531,11 @@ def test_all_responses_arrive_despite_packet_loss(seed: int) -> None:
             answer(member)
     responses = {
         event.member: event.payload
-        for _, event in sender.events_of(QueryAnswered)
+        for _, event in events_of(sender, QueryAnswered)
         if isinstance(event, QueryAnswered)
     }
     assert responses == {MemberName(m.name): m.name.encode() for m in members}
-    assert [event for _, event in sender.events_of(QueryFinished)] == [QueryFinished(ids[0])]
+    assert [event for _, event in events_of(sender, QueryFinished)] == [QueryFinished(ids[0])]
 
 
 @settings(max_examples=50)

@@ -22,7 +22,7 @@ from gossip.types import Address
 from svcmesh.simulate.member import SimulatedMember
 from svcmesh.simulate.network import Link
 from tests.gossip.machines import drop_reasons
-from tests.svcmesh.simulate.pools import Pool
+from tests.svcmesh.simulate.pools import Pool, events_of, status_of
 
 ALIVE, FAILED, LEFT = MemberStatus.ALIVE, MemberStatus.FAILED, MemberStatus.LEFT
 LOSSY = Link(latency_s_min=0.001, latency_s_max=0.02, loss=0.2, duplicate=0.1)
@@ -173,7 +173,7 @@ class TestFailing:
         members = pool.add_joined(6)
         members[2].pause()
         assert pool.run_until(
-            lambda: all(m.status_of(members[2]) == FAILED for m in members if m is not members[2]),
+            lambda: all(status_of(m, members[2]) == FAILED for m in members if m is not members[2]),
             limit_s=40,
         )
         members[2].resume()
@@ -197,7 +197,7 @@ class TestBrokenLinks:
         for other in members[1:]:
             pool.network.block(other.address, blocked.address, streams_too=False)
         pool.run_for(60)
-        assert all(other.status_of(blocked) == ALIVE for other in members[1:])
+        assert all(status_of(other, blocked) == ALIVE for other in members[1:])
         others_dropped = drop_reasons(e for m in members[1:] for _, e in m.events)
         assert set(others_dropped) == {"probe-answered-by-tcp-only"}
 
@@ -207,7 +207,7 @@ class TestBrokenLinks:
         for other in members[1:]:
             pool.network.block(other.address, members[0].address, streams_too=False)
         assert pool.run_until(
-            lambda: any(m.status_of(members[0]) == FAILED for m in members[1:]), limit_s=30
+            lambda: any(status_of(m, members[0]) == FAILED for m in members[1:]), limit_s=30
         )
 
     def test_lifeguard_keeps_a_slow_member_from_failing_the_healthy(self, seed: int) -> None:
@@ -240,8 +240,8 @@ class TestPartitions:
         pool.network.partition([m.address for m in here], [m.address for m in there])
         assert pool.run_until(
             lambda: (
-                all(h.status_of(t) == FAILED for h in here for t in there)
-                and all(t.status_of(h) == FAILED for h in here for t in there)
+                all(status_of(h, t) == FAILED for h in here for t in there)
+                and all(status_of(t, h) == FAILED for h in here for t in there)
             ),
             limit_s=40,
         )
@@ -272,7 +272,7 @@ class TestPartitions:
         assert pool.all_see_all_alive()
         # No member was declared dead while the partition healed.
         for member in members:
-            failed = member.events_of(MemberFailed)
+            failed = events_of(member, MemberFailed)
             assert [at for at, _ in failed if at > healed_from] == []
 
     def test_member_partitioned_for_a_week_rejoins_automatically(self, seed: int) -> None:
@@ -331,7 +331,7 @@ class TestLeaving:
         pool = Pool(seed=seed)
         members = pool.add_joined(10)
         members[3].leave()
-        assert pool.run_until(lambda: bool(members[3].events_of(LeaveFinished)), limit_s=12)
+        assert pool.run_until(lambda: bool(events_of(members[3], LeaveFinished)), limit_s=12)
         members[3].crash()
         assert pool.all_see(members[3], LEFT)
         pool.run_for(60)
@@ -344,8 +344,8 @@ class TestLeaving:
         start = pool.clock.now
         members[3].leave()
         pool.run_for(15)
-        ((left_at, _),) = members[3].events_of(MemberLeft)
-        ((finished_at, _),) = members[3].events_of(LeaveFinished)
+        ((left_at, _),) = events_of(members[3], MemberLeft)
+        ((finished_at, _),) = events_of(members[3], LeaveFinished)
         # Four transmissions of each leave message, three per round of 0.2 s.
         assert left_at - start < 0.7
         assert 1.0 <= finished_at - left_at < 1.7
@@ -355,7 +355,7 @@ class TestLeaving:
         member = pool.add()
         member.leave()
         pool.run_for(10)
-        ((finished_at, _),) = member.events_of(LeaveFinished)
+        ((finished_at, _),) = events_of(member, LeaveFinished)
         assert finished_at == pytest.approx(3.0)
 
     def test_partitioned_leave_finishes_within_both_timeouts(self, seed: int) -> None:
@@ -369,7 +369,7 @@ class TestLeaving:
         pool.network.partition([members[0].address], [members[1].address])
         members[1].leave()
         pool.run_for(30)
-        ((finished_at, _),) = members[1].events_of(LeaveFinished)
+        ((finished_at, _),) = events_of(members[1], LeaveFinished)
         assert finished_at - start <= 11.0
 
     def test_leaving_member_rejects_join_and_set_tags_and_leaves_once(self, seed: int) -> None:
@@ -382,7 +382,7 @@ class TestLeaving:
         with pytest.raises(StateError):
             members[0].set_tags({"a": "b"})
         pool.run_for(15)
-        assert len(members[0].events_of(LeaveFinished)) == 1
+        assert len(events_of(members[0], LeaveFinished)) == 1
 
     def test_a_left_members_name_can_be_taken_over_from_another_address(self, seed: int) -> None:
         pool = Pool(seed=seed)
@@ -423,7 +423,7 @@ class TestNamesAndTags:
             assert seen is not None
             assert seen.address == members[1].address
             assert seen.status == ALIVE
-        assert members[0].events_of(NameConflict)
+        assert events_of(members[0], NameConflict)
 
     def test_changed_tags_reach_all_members(self, seed: int) -> None:
         pool = Pool(seed=seed)
@@ -437,14 +437,14 @@ class TestNamesAndTags:
             return all(each is not None and each.tags == {"role": "web"} for each in seen)
 
         assert pool.run_until(all_know, limit_s=3)
-        assert all(len(m.events_of(MemberUpdated)) == 1 for m in members)
+        assert all(len(events_of(m, MemberUpdated)) == 1 for m in members)
 
     def test_equal_tags_change_nothing(self, seed: int) -> None:
         pool = Pool(seed=seed)
         member = pool.add(tags={"a": "b"})
         member.set_tags({"a": "b"})
         assert member.machine.incarnation == 1
-        assert member.events_of(MemberUpdated) == []
+        assert events_of(member, MemberUpdated) == []
 
     def test_rejected_joiner_is_not_listed_by_any_member(self, seed: int) -> None:
         pool = Pool(seed=seed)
@@ -477,9 +477,9 @@ class TestNamesAndTags:
         pool.run_for(20)
         assert consul.statuses() == {consul.name: ALIVE}
         assert joiner.statuses() == {joiner.name: ALIVE}
-        ((_, rejected),) = joiner.events_of(PushPullFinished)
+        ((_, rejected),) = events_of(joiner, PushPullFinished)
         assert rejected == PushPullFinished(stream_id, consul.address, "a Consul server")
-        ((_, remote_result),) = consul.events_of(PushPullFinished)
+        ((_, remote_result),) = events_of(consul, PushPullFinished)
         assert isinstance(remote_result, PushPullFinished)
         assert remote_result.error == "remote error: a Consul server"
 
@@ -489,11 +489,11 @@ class TestNamesAndTags:
         to = Address("10.1.2.3", 7946)
         stream_id = member.join(to)
         pool.run_for(1)
-        ((_, finished),) = member.events_of(PushPullFinished)
+        ((_, finished),) = events_of(member, PushPullFinished)
         assert finished == PushPullFinished(stream_id, to, "refused")
 
     def test_each_join_is_reported_once_despite_duplicate_packets(self, seed: int) -> None:
         pool = Pool(seed=seed, link=Link(duplicate=0.5))
         members = pool.add_joined(12)
         pool.run_for(10)
-        assert [len(m.events_of(MemberJoined)) for m in members] == [12] * 12
+        assert [len(events_of(m, MemberJoined)) for m in members] == [12] * 12

@@ -11,7 +11,7 @@ from gossip.wire.messages import UserEvent
 from tests.gossip.machines import Bench, of_type, user
 from tests.gossip.serf.test_members import broadcasts, give_state, state_of
 from tests.gossip.serf.test_message_handler import event, quiet_bench
-from tests.svcmesh.simulate.pools import Pool
+from tests.svcmesh.simulate.pools import Pool, events_of
 
 
 def delivered(bench: Bench) -> list[UserEventReceived]:
@@ -149,5 +149,5 @@ def test_all_members_receive_each_event_once(seed: int) -> None:
         pool.run_for(0.1)
     pool.run_for(3)
     for member in members:
-        payloads = [e.payload for _, e in member.events_of(UserEventReceived)]
+        payloads = [e.payload for _, e in events_of(member, UserEventReceived)]
         assert sorted(payloads, key=int) == [b"%d" % number for number in range(20)]

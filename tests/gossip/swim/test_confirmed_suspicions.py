@@ -8,6 +8,7 @@ from gossip import MemberFailed, SuspicionConfirmed, SuspicionEnded, lan
 from gossip.wire.messages import PacketMessage
 from svcmesh.simulate.pool import SimulatedPool
 from tests.gossip.machines import Bench, alive, dead, name, of_type, suspect
+from tests.svcmesh.simulate.pools import events_of
 
 CONFIRMED, ENDED = SuspicionConfirmed(name(1)), SuspicionEnded(name(1))
 
@@ -73,6 +74,6 @@ def test_all_members_confirm_a_silent_host_before_any_declares_it_failed() -> No
     pool.start_known(members)
     silent.crash(host_too=True)
     assert pool.run_until(
-        lambda: all(one.events_of(SuspicionConfirmed) for one in others), limit_s=30
+        lambda: all(events_of(one, SuspicionConfirmed) for one in others), limit_s=30
     )
-    assert not any(one.events_of(MemberFailed) for one in others)
+    assert not any(events_of(one, MemberFailed) for one in others)

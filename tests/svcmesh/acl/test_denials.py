@@ -74,7 +74,7 @@ def test_already_covered_denial_does_not_change_the_version() -> None:
     before = found.version
     for name in ("app/3", "app/new"):
         found.record("a", RequiredAccess(Resource.KEY, AccessLevel.READ, name))
-    assert (found.version, found.recorded_count) == (before, len(names) + 2)
+    assert found.version == before
     found.record("a", RequiredAccess(Resource.KEY, AccessLevel.READ, "b"))
     assert found.version > before
 

@@ -61,8 +61,9 @@ def test_full_collection_is_scheduled_when_young_collections_exceed_the_budget(
     gc.collect(1)
     gc.collect(1)
     assert len(passes.soon) == 1
+    full_before = gc.get_stats()[2]["collections"]
     passes.soon.pop()()
-    assert passes.watch.full_passes == 1
+    assert gc.get_stats()[2]["collections"] == full_before + 1
     gc.collect(1)
     assert passes.soon == []
 
