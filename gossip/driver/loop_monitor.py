@@ -83,7 +83,10 @@ class WatchedEventLoop(asyncio.SelectorEventLoop):
 
 
 class Ticks:
-    """Samples the lag of an ordinary event loop with a periodic timer, for one listener."""
+    """Measures how late a periodic timer fires, on an event loop that does not time itself.
+
+    It reports each delay to the one callback that was passed to `listen`.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop

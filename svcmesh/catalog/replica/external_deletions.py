@@ -19,7 +19,10 @@ _DELETED_KINDS: Final[dict[str, str]] = {
 
 
 def marker_key(key: RecordKey) -> RecordKey | None:
-    """Return the key of a node's or service's marker, or None for any other record."""
+    """Return the key under which the last deregistration of a node or service is remembered.
+
+    Return None if `key` belongs to any other kind of record.
+    """
     kind = _MARKER_KINDS.get(key.kind)
     return None if kind is None else RecordKey(key.node, kind, key.id)
 

@@ -100,7 +100,11 @@ class Servers:
         return self._known
 
     def alive(self) -> list[KnownServer]:
-        """Return the live servers. On a client agent, only those of the selected Raft cluster."""
+        """Return the servers that gossip reports as alive.
+
+        If they have formed more than one Raft cluster by mistake, a client agent uses only one of
+        those clusters, and gets only its servers.
+        """
         known = self.known()
         alive = [one for one in known if one.presence is ServerLiveness.ALIVE]
         if self._followed is None:

@@ -168,7 +168,11 @@ class KeySpace:
             counted.index = max(counted.index, self._dropped.index)
 
     def held_by(self, session: str) -> Steps[list[str]]:
-        """Return the keys that a session has locked, sorted. Do not write between steps."""
+        """Return the keys that a session has locked, sorted.
+
+        The result is a generator that sorts a part of the keys each time it is advanced. The table
+        must not change until it has finished.
+        """
         return sort_in_steps(self._by_session.get(session, ()))
 
     def find_locked(self, prefix: str) -> Steps[list[Row]]:
