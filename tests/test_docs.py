@@ -67,3 +67,11 @@ def test_changelog_has_no_duplicates_and_its_latest_release_is_this_version() ->
     headings = re.findall(r"^## (\S+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
     assert __version__ in headings
     assert headings[: headings.index(__version__)] in ([], ["Unreleased"])
+
+
+def test_files_of_the_tour_of_the_core_exist() -> None:
+    page = (ROOT / "docs/architecture.md").read_text()
+    tour = page.partition("## Read the core in an afternoon")[2].partition("\n## ")[0]
+    files = re.findall(r"^\| `(.+?\.py)` \|", tour, re.MULTILINE)
+    assert f"These {len(files)} files" in tour
+    assert [name for name in files if not (ROOT / name).is_file()] == []
