@@ -45,6 +45,7 @@ NEEDED_LATER = {
     *(
         "svcmesh.migration.snapshot",
         "svcmesh.integrations.docker",
+        "svcmesh.integrations.kubernetes",
         "svcmesh.integrations.eureka",
         "svcmesh.lib.filters.parser",
     ),

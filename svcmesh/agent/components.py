@@ -21,6 +21,8 @@ class Component(TypedDict, total=False):
     """Returns work that runs in the background, from after `start` until the agent closes."""
     starts_after_join: bool
     """Whether `start` and `tasks` wait for the agent's first attempt to join the cluster."""
+    hand_over: Callable[[], Awaitable[None]]
+    """Lets another agent continue the component's work, before a graceful stop or leave."""
     close: Callable[[], Awaitable[None] | None]
     """Releases the component's resources. It is called even if `start` was not."""
     methods: RpcMethods
@@ -49,6 +51,10 @@ class Components:
                 await _call(component.get("start"))
                 for work in component.get("tasks", tuple)():
                     self._tasks.spawn(work)
+
+    async def hand_over(self) -> None:
+        for component in self._all:
+            await _call(component.get("hand_over"))
 
     async def close(self) -> None:
         """Cancel all background work, then close every component, even if one of them raises."""

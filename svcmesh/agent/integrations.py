@@ -1,4 +1,4 @@
-"""Creates the optional integrations: xDS, Eureka and Docker.
+"""Creates the optional integrations: xDS, Eureka, Docker and Kubernetes.
 
 Each is a separate package that is imported only if it is enabled.
 """
@@ -6,7 +6,7 @@ Each is a separate package that is imported only if it is enabled.
 import socket
 import ssl
 from collections.abc import Callable, Iterator, Mapping
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
 from svcmesh.api.components import AgentComponents
 from svcmesh.config import AgentConfig
@@ -36,6 +36,14 @@ class Integration(Protocol):
 
     def reconfigure(self, config: AgentConfig) -> None:
         """Apply a reloaded configuration."""
+
+
+@runtime_checkable
+class HandsOver(Protocol):
+    """An integration whose work another agent can continue."""
+
+    async def hand_over(self) -> None:
+        """Pass the work on, within a time limit. Called before a graceful stop or leave."""
 
 
 def integrations(
@@ -88,3 +96,15 @@ def integrations(
             is_explicit=config.docker.explicit,
         )
         yield ContainerFollower(config.docker.socket, agent.local, place, resolver)
+    if config.kubernetes.cluster:
+        from svcmesh.integrations.kubernetes.api import ApiClient
+        from svcmesh.integrations.kubernetes.sync import KubernetesSync
+
+        running = agent.local.running
+        yield KubernetesSync(
+            config,
+            ApiClient(config.kubernetes),
+            agent.catalog,
+            resolver,
+            lambda: len(running.services) + len(running.table),
+        )

@@ -24,6 +24,7 @@ from svcmesh.diagnostics.history.log_file import FILE_BYTES_MAX as HISTORY_BYTES
 from svcmesh.diagnostics.history.recorder import RETENTION_S, WRITE_S
 from svcmesh.diagnostics.lookups import collector, counts, messages, table
 from svcmesh.dns.remote_codec import INSTANCES_MAX
+from svcmesh.integrations.kubernetes import annotations, api, publisher
 from svcmesh.integrations.xds.calls import MESSAGE_BYTES_MAX, UNSENT_BYTES_MAX
 from svcmesh.integrations.xds.endpoints import FOLLOWED_MAX
 from svcmesh.integrations.xds.stream import NAMES_MAX
@@ -138,6 +139,27 @@ A write that exceeds a limit is rejected with 400.
 | `Weight` of a target | {ROUTING_WEIGHT_MAX:,} |
 | `MinHealthy` | {ROUTING_MIN_HEALTHY_MAX:,} |
 | Length of a policy or target name | {ROUTING_NAME_LETTERS_MAX} characters |
+
+## Kubernetes
+
+`svcmesh doctor` reports each limit that is exceeded.
+
+| Item | Limit | If exceeded |
+| --- | --- | --- |
+| Instances of a cluster | {publisher.RECORDS_MAX // 2:,}, less the agent's own services \
+| a Service that does not fit is not published |
+| Tag and metadata annotations of a Service | {format_size(annotations.TAGS_AND_META_BYTES_MAX)} \
+| the Service is not published |
+| Metadata of an instance, including that for its cluster and named ports \
+| {META_PAIRS_MAX} pairs | the Service is not published |
+| Page of a list | {api.PAGE_OBJECTS_MAX} objects, {format_size(api.MESSAGE_BYTES_MAX)} \
+| the page is requested again with fewer objects |
+| Watch event, or a single object | {format_size(api.MESSAGE_BYTES_MAX)}, \
+ten times what etcd stores by default | treated as an outage of the API server |
+| Objects of one resource in a list | {api.LIST_OBJECTS_MAX:,} \
+| treated as an outage of the API server |
+| Time without a byte from the API server | {api.SILENCE_S_MAX:.0f} s \
+| treated as an outage of the API server |
 
 ## Lookup statistics
 

@@ -187,6 +187,7 @@ class _Process:
             logger.info("Caught: signal=%s", number.name)
             if not leaves:
                 logger.info("Graceful shutdown disabled. Exiting")
+                await agent.parts.components.hand_over()
                 await agent.announce_restart()
                 # Consul exits with 1 here, but a service manager would treat that as a failure.
                 return 0 if is_managed() or config.dev else 1

@@ -22,7 +22,7 @@ from svcmesh.agent.auto_reload import reload_on_change
 from svcmesh.agent.backups import DeniedBackups
 from svcmesh.agent.components import Components, Counters
 from svcmesh.agent.diagnostics import DiagnosticsCollector, hardening_facts, pool_facts
-from svcmesh.agent.integrations import integrations
+from svcmesh.agent.integrations import HandsOver, integrations
 from svcmesh.agent.joining import Joining
 from svcmesh.agent.mesh import create_mesh, mesh_facts, mesh_record_tasks, primary_methods
 from svcmesh.agent.migration import Migration, convert_consul_snapshot
@@ -497,6 +497,8 @@ class Wiring:
         )
         for one in self._integrations:
             add(start=one.start, close=one.close, failures=partial(attrgetter("failures"), one))
+            if isinstance(one, HandsOver):
+                add(hand_over=one.hand_over)
         metrics = MetricsRuntime(self.metrics)
         add(start=metrics.start, close=metrics.close)
 

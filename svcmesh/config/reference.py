@@ -96,6 +96,7 @@ _SECTIONS: Final[Mapping[str, str]] = {
     "DNS": "domain alt_domain recursors dns_config.*",
     "Health checks": ("enable_*_checks server_name check_* discard_check_output"),
     "Containers": "docker.*",
+    "Kubernetes": "kubernetes.*",
     "Sessions and autopilot": "session_ttl_min autopilot.*",
     "Gossip encryption and TLS": (
         "encrypt* disable_keyring_file cert_file key_file ca_file ca_path ca_key_file verify_*"
@@ -120,6 +121,7 @@ _EXAMPLES: Final = {
     "HTTP API and web UI": "ui_config { enabled = true }",
     "DNS": 'recursors = ["10.0.0.2"]\ndns_config { only_passing = true }',
     "Containers": 'docker { socket = "/var/run/docker.sock" }',
+    "Kubernetes": 'kubernetes {\n  cluster = "east"\n  server  = "https://10.0.0.100:6443"\n}',
     "ACLs": 'acl {\n  enabled        = true\n  default_policy = "deny"\n}',
     "Service mesh": "connect { enabled = true }\nports { grpc = 8502 }",
     "Logging": 'log_level = "DEBUG"\nlog_json  = true',

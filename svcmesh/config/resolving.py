@@ -13,6 +13,7 @@ from svcmesh.config.address_templates import expand
 from svcmesh.config.consul import resolve_consul
 from svcmesh.config.interfaces import InterfaceAddress
 from svcmesh.config.join_sources import join_address_problem, parse_join_source
+from svcmesh.config.kubernetes import resolve_kubernetes
 from svcmesh.config.network import (
     UNIX,
     check_listeners,
@@ -184,6 +185,7 @@ class Resolver:
             "unix_sockets.mode": self._unix_mode(),
             **tls,
             **resolve_consul(self._values, datacenter=self._datacenter(), data_dir=data_dir),
+            **resolve_kubernetes(self._values, os.environ),
             "ports": ports,
             "start_join": self._join_addresses("start_join", ports),
             "retry_join": self._join_addresses("retry_join", ports),

@@ -1,1 +1,1 @@
-"""Optional interfaces to other software: Docker, Eureka, templates and xDS."""
+"""Optional interfaces to other software: Docker, Eureka, Kubernetes, templates and xDS."""

@@ -51,7 +51,7 @@ from svcmesh.services.persistence import (
 from svcmesh.services.probes.dialing import Dialer
 from svcmesh.services.probes.kind import ProbeResult
 from svcmesh.services.sidecars import Sidecars
-from svcmesh.services.validation import ScriptPolicy, validate_check, validate_service
+from svcmesh.services.validation import ScriptPolicy, validate_check, validate_id, validate_service
 
 logger = logging.getLogger("agent.checks")
 services_logger = logging.getLogger("agent.services")
@@ -72,6 +72,8 @@ class LocalSettings(Struct, frozen=True):
     """Ports assigned to sidecars that specify none. If empty, each must specify its port."""
     locality: Locality | None = None
     """The locality of services that do not have their own."""
+    reserved_id_prefix: str = ""
+    """If set, IDs that start with it belong to an integration that writes to the catalog itself."""
 
 
 class LocalState:
@@ -88,6 +90,7 @@ class LocalState:
     ) -> None:
         self._committer = committer
         self._catalog, self._scripts = catalog, settings.scripts
+        self._reserved_id_prefix = settings.reserved_id_prefix
         self.running = running = ActiveServices(
             catalog,
             settings.checks,
@@ -232,6 +235,7 @@ class LocalState:
             obsolete_checks, plan = list[str](), FileChanges()
             with ExitStack() as claims:
                 for service in services:
+                    validate_id(service.id, self._reserved_id_prefix)
                     validate_service(service, self.running.services.get(service.id))
                     claims.enter_context(self._claiming(service.checks, service))
                     self._sidecars.promised.add(service.record.port)
@@ -398,6 +402,7 @@ class LocalState:
     ) -> Iterator[None]:
         """Validate `checks`, and reserve their IDs while they are being persisted."""
         for check in checks:
+            validate_id(check.id, self._reserved_id_prefix)
             owner = self._claimed.get(check.id)
             if check.id in self.running.table:
                 owner = self.running.table[check.id].definition.service_id

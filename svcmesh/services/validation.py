@@ -21,6 +21,15 @@ class ScriptPolicy(Struct, frozen=True):
     """Whether checks registered over HTTP may run commands."""
 
 
+def validate_id(record_id: str, reserved_prefix: str) -> None:
+    """Raise `ConfigError` if a service or check could replace a record of an integration."""
+    if reserved_prefix and record_id.startswith(reserved_prefix):
+        raise ConfigError(
+            f'ID "{record_id}": the prefix "{reserved_prefix}" is reserved on this agent: choose '
+            "another ID"
+        )
+
+
 def validate_service(service: ServiceDefinition, existing: ServiceDefinition | None) -> None:
     """Raise `ConfigError` if `service` would replace a different service with the same ID."""
     if existing is not None and are_different_services(existing, service):

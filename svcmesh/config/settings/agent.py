@@ -29,6 +29,7 @@ from svcmesh.config.settings.consul import ConsulConfig
 from svcmesh.config.settings.dns import DnsConfig
 from svcmesh.config.settings.docker import DockerConfig
 from svcmesh.config.settings.gossip import GossipLanConfig, GossipWanConfig, tuned
+from svcmesh.config.settings.kubernetes import KubernetesConfig
 from svcmesh.config.settings.listeners import (
     HttpConfig,
     LimitsConfig,
@@ -140,6 +141,7 @@ class AgentConfig:
     acl: AclConfig = group(AclConfig)
     autopilot: AutopilotConfig = group(AutopilotConfig)
     docker: DockerConfig = group(DockerConfig)
+    kubernetes: KubernetesConfig = group(KubernetesConfig)
     connect: ConnectConfig = group(ConnectConfig)
     consul: ConsulConfig = group(ConsulConfig)
 

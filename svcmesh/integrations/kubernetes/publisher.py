@@ -1,0 +1,187 @@
+"""Decides which Services can be published, and writes their changed instances to the catalog.
+
+A standby computes the same instances without writing them. It therefore reports the same problems,
+and can take over while no server is available to resolve its ACL token.
+
+Long operations are generators for `run_sliced`. Only one of them may be in progress at a time.
+"""
+
+import logging
+from collections.abc import Callable, Generator, Iterable, Mapping
+from typing import Final
+
+from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
+from svcmesh.acl.resolver import UNKNOWN, AclResolver
+from svcmesh.catalog.catalog import Catalog
+from svcmesh.catalog.records import Kind
+from svcmesh.catalog.replica.config import ReplicaConfig
+from svcmesh.catalog.replica.errors import CatalogFullError
+from svcmesh.integrations.kubernetes.annotations import read_options
+from svcmesh.integrations.kubernetes.cluster import Cluster
+from svcmesh.integrations.kubernetes.instances import Context, Instance, instances
+from svcmesh.integrations.kubernetes.objects import InvalidObjectError, ObjectKey
+
+logger = logging.getLogger("agent.kubernetes")
+
+RECORDS_MAX: Final = ReplicaConfig().records_per_origin_max - 1024
+"""The node's record limit, less a reserve for maintenance mode and other local registrations."""
+STEP_INSTANCES_MAX: Final = 32
+"""How many instances are written under one catalog index, without yielding."""
+
+Steps = Generator[None, None, None]
+
+
+def denial(resolver: AclResolver | None, name: str, *, was_allowed: bool) -> str:
+    """Return why the agent token may not publish the service `name`, or "" if it may.
+
+    While no server can resolve the token, the previous decision, `was_allowed`, still applies.
+    """
+    if resolver is None:
+        return ""
+    token = resolver.agent.token
+    if token is None:
+        return "" if was_allowed else "waiting for a server to resolve the agent token"
+    if token is UNKNOWN:
+        return "the agent token does not exist or has expired"
+    need = RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, name)
+    if token.authorizer.missing(need) is None:
+        return ""
+    resolver.denials.record(token.accessor, need)
+    return f'the agent token lacks service:write on "{name}"'
+
+
+def put_instance(catalog: Catalog, instance: Instance) -> None:
+    with catalog.view.one_step():
+        # The check comes first, because a service without checks appears healthy.
+        catalog.put_own(instance.check)
+        catalog.put_own(instance.service)
+
+
+def delete_instance(catalog: Catalog, instance_id: str) -> None:
+    with catalog.view.one_step():
+        catalog.delete_own(Kind.SERVICE, instance_id)
+        catalog.delete_own(Kind.CHECK, instance_id)
+
+
+class Publisher:
+    """Holds the instances of every Service. While `is_publishing`, the catalog has exactly these.
+
+    `local_records` returns the number of services and checks that are registered with the agent.
+    """
+
+    def __init__(
+        self,
+        catalog: Catalog,
+        cluster: Cluster,
+        resolver: AclResolver | None,
+        *,
+        namespaces: Iterable[str],
+        local_records: Callable[[], int],
+    ) -> None:
+        self.is_publishing = False
+        self.problems: dict[ObjectKey, str] = {}
+        """Why each Service that is meant to be published is not."""
+        self.instance_count = 0
+        self._catalog, self._cluster, self._resolver = catalog, cluster, resolver
+        self._namespaces, self._local_records = frozenset(namespaces), local_records
+        self._instances: dict[ObjectKey, Mapping[str, Instance]] = {}
+        self._allowed_names: dict[ObjectKey, str] = {}
+        self._too_large: dict[ObjectKey, int] = {}
+        """The instance counts of the Services that exceed the node's record limit."""
+
+    def update(self, context: Context) -> Steps:
+        """Bring the instances of all changed Services up to date."""
+        for key in self._cluster.take_changed():
+            yield from self._update(key, context)
+        for key, count in list(self._too_large.items()):
+            if count <= self._room():
+                yield from self._update(key, context)
+
+    def set_publishing(self, is_publishing: bool) -> Steps:
+        """Write all instances to the catalog, or delete them from it."""
+        self.is_publishing = is_publishing
+        for key, held in list(self._instances.items()):
+            yield from self._write(key, {}, held) if is_publishing else self._write(key, held, {})
+
+    def _room(self) -> int:
+        """Return how many more instances fit. Each has two records."""
+        return (RECORDS_MAX - self._local_records()) // 2 - self.instance_count
+
+    def _update(self, key: ObjectKey, context: Context) -> Steps:
+        old = self._instances.get(key, {})
+        self._too_large.pop(key, None)
+        try:
+            new = yield from self._compute(key, context)
+        except InvalidObjectError as error:
+            new = {}
+            self._report(key, str(error))
+        else:
+            if len(new) - len(old) > max(0, self._room()):
+                self._report_too_large(key, len(new))
+                new = {}
+            elif self.problems.pop(key, None) is not None:
+                logger.info("Service %s is no longer rejected", key)
+        self._store(key, new)
+        if self.is_publishing:
+            yield from self._write(key, old, new)
+        yield
+
+    def _compute(
+        self, key: ObjectKey, context: Context
+    ) -> Generator[None, None, dict[str, Instance]]:
+        """Return a Service's instances by ID, or raise `InvalidObjectError`."""
+        cluster, allowed_name = self._cluster, self._allowed_names.pop(key, None)
+        service = cluster.service(key)
+        if service is None or (options := read_options(key, service, self._namespaces)) is None:
+            return {}
+        if reason := denial(self._resolver, options.name, was_allowed=options.name == allowed_name):
+            raise InvalidObjectError(reason)
+        self._allowed_names[key] = options.name
+        slices = cluster.slices(key)
+        return (yield from instances(key, service, options, slices, cluster.node, context))
+
+    def _store(self, key: ObjectKey, new: Mapping[str, Instance]) -> None:
+        self.instance_count += len(new) - len(self._instances.pop(key, ()))
+        if new:
+            self._instances[key] = new
+
+    def _write(
+        self, key: ObjectKey, old: Mapping[str, Instance], new: Mapping[str, Instance]
+    ) -> Steps:
+        """Replace the instances `old` with `new` in the catalog."""
+        puts: list[Instance] = []
+        for instance_id, instance in new.items():
+            if instance != old.get(instance_id):
+                puts.append(instance)
+            yield
+        deletions = [instance_id for instance_id in old if instance_id not in new]
+        # Add before deleting, so that the service is never empty, as far as there is room for both.
+        early = max(0, len(deletions) - max(0, self._room()))
+        try:
+            yield from self._apply([*deletions[:early], *puts, *deletions[early:]])
+        except CatalogFullError:
+            # Local registrations have taken the room since it was checked.
+            self._report_too_large(key, len(new))
+            self._store(key, {})
+            yield from self._apply([*old, *new])
+
+    def _apply(self, changes: list[Instance | str]) -> Steps:
+        """Write each instance in `changes`, and delete each ID."""
+        for start in range(0, len(changes), STEP_INSTANCES_MAX):
+            with self._catalog.view.one_step():
+                for change in changes[start : start + STEP_INSTANCES_MAX]:
+                    if isinstance(change, str):
+                        delete_instance(self._catalog, change)
+                    else:
+                        put_instance(self._catalog, change)
+            yield
+
+    def _report_too_large(self, key: ObjectKey, count: int) -> None:
+        self._too_large[key] = count
+        reason = f"the node's record limit of about {RECORDS_MAX // 2:,} instances"
+        self._report(key, f"its instances do not fit within {reason}")
+
+    def _report(self, key: ObjectKey, reason: str) -> None:
+        if self.problems.get(key) != reason:
+            logger.warning("Service %s is not published: %s", key, reason)
+            self.problems[key] = reason
