@@ -4,7 +4,6 @@ import socket
 from contextlib import suppress
 from errno import EADDRINUSE
 from ipaddress import ip_address
-from typing import Final
 
 from svcmesh.config import AgentConfig, load_config
 from svcmesh.config.address_templates import expand
@@ -13,23 +12,32 @@ from svcmesh.config.network import UNIX
 from svcmesh.lib.golang.formats import join_host_port, os_reason
 
 from ..errors import CommandError
+from ..output import echo
 from .options import Options
-
-PRIVATE_IP: Final = "{{ GetPrivateIP }}"
 
 
 def default_bind(options: Options) -> str:
     """Return the `bind_addr` to use without `-bind`, or "" to keep the agent's default.
 
-    A template is preferred, because it still works after the host's address has changed.
+    The result is a template that gives the chosen address for as long as the host has it, and then
+    its interface's new address.
     """
     if options.advertise:
         return "::" if ":" in options.advertise else ""
-    private = expand(PRIVATE_IP, host_addresses, at="bind_addr").strip()
-    routed = _source_address(*options.servers[0]) if options.join else ""
-    if routed and routed != private:
-        return routed
-    return PRIVATE_IP if private else ""
+    addresses = host_addresses()
+    chosen = _source_address(*options.servers[0]) if options.join else ""
+    if not chosen:
+        private = expand("{{ GetPrivateIPs }}", lambda: addresses, at="bind_addr").split()
+        chosen, *others = private or [""]
+        if others:
+            echo(
+                f"Using the address {chosen}. This host also has {', '.join(others)}. To choose "
+                "one, use -bind, or edit bind_addr in svcmesh.hcl afterwards."
+            )
+    for one in addresses:
+        if str(one.ip) == chosen:
+            return f"{{{{ GetPreferredIP `{chosen}/{one.network.prefixlen}` `{one.name}` }}}}"
+    return chosen
 
 
 def _source_address(host: str, port: int) -> str:

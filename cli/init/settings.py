@@ -1,4 +1,4 @@
-"""Renders `svcmesh.hcl`. A client's file uses only settings that version 1.0.0 has."""
+"""Renders `svcmesh.hcl`."""
 
 import json
 from base64 import b64encode

@@ -2,7 +2,7 @@
 
 Examples are `{{ GetInterfaceIP "eth0" }}` and `{{ GetAllInterfaces | include "name" "^eth" | attr
 "address" }}`. A template is a pipeline: a source of interface addresses, then stages that filter,
-sort and format them.
+sort and format them. `GetPreferredIP`, which `svcmesh init` writes, is not part of go-sockaddr.
 """
 
 import ipaddress
@@ -106,6 +106,8 @@ def _source(words: Sequence[str], addresses: Addresses) -> Addresses | str:
             found = public
         case "GetInterfaceIP" | "GetInterfaceIPs", [interface]:
             found = _ordered(_interface_addresses(addresses, interface))
+        case "GetPreferredIP", [preferred, interface]:
+            found = _preferred(addresses, preferred, interface)
         case _:
             raise _TemplateError(f"unsupported function or arguments: {' '.join(words)}")
     return " ".join(str(address.ip) for address in (found if name.endswith("s") else found[:1]))
@@ -224,6 +226,27 @@ def _attribute(address: InterfaceAddress, selector: str) -> str:
 
 def _interface_addresses(addresses: Addresses, name: str) -> Addresses:
     return [address for address in addresses if address.name == name and address.is_forwardable]
+
+
+def _preferred(addresses: Addresses, text: str, interface: str) -> Addresses:
+    """Return the address in `text` if the host has it, or else its successors, best first.
+
+    A successor is on `interface`, and of the same kind: IPv4 or IPv6, private or public. An address
+    without a network (/32) is usually a floating one, so it succeeds only another such address.
+    """
+    try:
+        wanted = ipaddress.ip_interface(text)
+    except ValueError:
+        raise _TemplateError(f"expected an address such as 10.0.0.7/24, not {text!r}") from None
+    if kept := [address for address in addresses if address.ip == wanted.ip]:
+        return kept
+    successors = [
+        address
+        for address in _interface_addresses(addresses, interface)
+        if (address.ip.version, address.ip.is_global) == (wanted.version, wanted.ip.is_global)
+        and (address.network.num_addresses > 1 or wanted.network.num_addresses == 1)
+    ]
+    return sorted(successors, key=lambda address: address.network != wanted.network)
 
 
 def _is_up(address: InterfaceAddress) -> bool:

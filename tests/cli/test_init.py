@@ -16,7 +16,7 @@ import pytest
 from msgspec.structs import replace
 
 from cli.errors import CommandError
-from cli.init import joining, steps
+from cli.init import joining, network, steps
 from cli.init.options import Options
 from svcmesh.acl.join_tokens import JoinRole, JoinToken
 from svcmesh.agent.enrollment.messages import Grant, Greeting, Hello, Join, ServerSecrets
@@ -26,6 +26,7 @@ from svcmesh.net.tls.cluster_ca import ClusterCa, create_cluster_ca
 from tests.cli.conftest import Result, Run, StubApi
 from tests.networks import OWN_ADDRESS
 from tests.patience import until
+from tests.svcmesh.config.hosts import on_interface
 
 CA, OTHER = (
     ClusterCa(pair.key, [pair.certificate]) for pair in [create_cluster_ca() for _ in "12"]
@@ -298,3 +299,16 @@ def test_only_the_agents_user_can_read_its_secrets(
 def test_revoking_a_whole_join_token_sends_only_its_id(run: Run, api: StubApi) -> None:
     api.answer(f"/v1/acl/join-token/{TOKEN.id}", True)
     assert run("join-token", "revoke", TOKEN.reveal()).out == f"Revoked join token {TOKEN.id}\n"
+
+
+@pytest.mark.parametrize("join", [(), ("a",)])
+def test_default_address_names_its_interface_and_a_guess_is_reported(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], join: tuple[str, ...]
+) -> None:
+    host = [on_interface("eth1", "10.9.0.7/16"), on_interface("vpn0", "10.200.0.5/24")]
+    monkeypatch.setattr(network, "host_addresses", lambda: host)
+    monkeypatch.setattr(network, "_source_address", lambda *_: "10.9.0.7")
+    bind = network.default_bind(Options(config_dir=Path(), data_dir=Path(), join=join))
+    chosen = "`10.9.0.7/16` `eth1`" if join else "`10.200.0.5/24` `vpn0`"
+    assert bind == f"{{{{ GetPreferredIP {chosen} }}}}"
+    assert ("also has 10.9.0.7" in capsys.readouterr().out) is not bool(join)

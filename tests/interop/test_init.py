@@ -129,7 +129,7 @@ def test_default_address_is_the_private_one_and_advertise_overrides_it(cluster: 
     ip("link add eth0 up type veth peer eth1", "link set eth1 up", "addr add 10.9.0.1/24 dev eth0")
     server = cluster.first_server("default")
     assert "init -join=10.9.0.1 -server" in cluster.output
-    assert "{{ GetPrivateIP }}" in (server.etc / "svcmesh.hcl").read_text()
+    assert "GetPreferredIP `10.9.0.1/24` `eth0`" in (server.etc / "svcmesh.hcl").read_text()
     # The client listens on 10.9.0.2. Nothing forwards the advertised address to it.
     ip("addr add 10.9.0.2/24 dev eth0")
     client = Host(cluster, "c1", "10.9.0.2")

@@ -80,3 +80,28 @@ def test_host_addresses_include_loopback() -> None:
     assert [(str(one.network), one.is_private, "up" in one.flags) for one in own] == [
         ("127.0.0.0/8", False, True)
     ]
+
+
+@pytest.mark.parametrize(
+    ("addresses", "expected"),
+    [
+        ("vpn0=10.200.0.5/32 eth1=10.9.0.99/16 eth1=10.9.0.7/16", "10.9.0.7"),
+        ("eth1=10.9.0.8/16 bond0=10.9.0.7/16", "10.9.0.7"),
+        ("eth1=10.9.0.99/32 eth1=10.8.0.1/24 eth1=10.9.0.8/16 eth1=10.9.0.9/16", "10.9.0.8"),
+        ("vpn0=10.200.0.5/24 eth1=10.8.0.1/24", "10.8.0.1"),
+        ("vpn0=10.200.0.5/24 eth1=10.9.0.99/32 eth1=fd00::7/64 eth1=203.0.114.9/24", ""),
+    ],
+)
+def test_preferred_address_is_kept_until_its_interface_replaces_it(
+    addresses: str, expected: str
+) -> None:
+    host = [on_interface(*one.split("="), "broadcast") for one in addresses.split()]
+    assert expand('{{ GetPreferredIP "10.9.0.7/16" "eth1" }}', lambda: host, at="x") == expected
+
+
+def test_preferred_address_without_a_network_is_replaced_by_another_such_address() -> None:
+    assert (
+        expand('{{ GetPreferredIP "203.0.114.1" "ppp0" }}', lambda: HOST, at="x") == "203.0.114.9"
+    )
+    with pytest.raises(ConfigError, match="expected an address"):
+        expand('{{ GetPreferredIP "ppp0" "203.0.114.1" }}', lambda: HOST, at="x")
