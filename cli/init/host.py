@@ -3,7 +3,7 @@
 import fcntl
 import os
 import pwd
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
@@ -12,6 +12,8 @@ from uuid import uuid4
 import msgspec
 from msgspec import Struct
 
+from svcmesh.acl import agent_tokens
+from svcmesh.acl.agent_tokens import TokenKind
 from svcmesh.acl.token_sync import is_random
 from svcmesh.cluster.lan.peers import LAN_FILES, WAN_FILES
 from svcmesh.config.sources import read_files
@@ -25,6 +27,8 @@ from .progress import NotYetError, keep_trying
 AGENT_USER: Final = "svcmesh"
 AGENT_STATE: Final = ("node-id", "epoch", "raft", "serf")
 """Files that show that an agent has used a data directory."""
+SECRETS: Final = ("acl.tokens.agent", "acl.tokens.replication", "encrypt", "encrypt_wan")
+"""The settings for the tokens and keys that `init` writes."""
 
 
 class Identity(Struct, frozen=True, kw_only=True):
@@ -160,6 +164,19 @@ class Host:
             (self.data_dir / files.keyring).unlink(missing_ok=True)
         if (self.data_dir / LAN_FILES.keyring).parent.exists():
             fsync_directory((self.data_dir / LAN_FILES.keyring).parent)
+
+    def delete_saved_tokens(self, kinds: Collection[TokenKind]) -> None:
+        """Delete tokens from `acl set-agent-token`, which would override the configured ones."""
+        path = self.data_dir / agent_tokens.FILE
+        if rest := agent_tokens.without_tokens(self.read(path) or b"", kinds):
+            _write(path, rest, 0o600, owner=path.stat().st_uid)
+
+    def overriding_settings(self) -> Iterator[tuple[Path, str]]:
+        """Yield the file and name of each setting that overrides a secret in `svcmesh.hcl`."""
+        for path in list_config_files(self.config_dir):
+            if path.suffix in (".hcl", ".json") and path.name > self.settings_file.name:
+                for source in read_files([path], None):
+                    yield from ((path, name) for name in SECRETS if source.values.get(name))
 
     def save_state(self, state: State) -> None:
         self.write_private(self.state_file, msgspec.json.encode(state))

@@ -14,6 +14,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from svcmesh.acl.agent_tokens import TokenKind
 from svcmesh.acl.join_tokens import JoinRole, JoinToken
 from svcmesh.agent.enrollment.messages import Grant, Join, ServerSecrets
 from svcmesh.config import AgentConfig, load_config
@@ -130,6 +131,9 @@ def _configure(host: Host, options: Options, lock_fd: int) -> None:
             grant = replace(grant, lan_key=state.lan_key, server=server)
 
     host.delete_keyrings()
+    host.delete_saved_tokens([TokenKind.AGENT])
+    if grant.server is not None and grant.server.replication_token:
+        host.delete_saved_tokens([TokenKind.REPLICATION])
     write_public(host.ca_file, grant.ca_certificates)
     join_tokens: dict[JoinRole, str] = {}
     try:
@@ -222,6 +226,11 @@ def _check_host(host: Host, options: Options, saved: State | None, state: State)
             raise CommandError(f"{host.management_file} belongs to another cluster. Move it away.")
     if not was_finished and (path := host.file_with_settings()) is not None:
         raise CommandError(f"{path} already configures this host. Nothing was changed.")
+    for path, name in host.overriding_settings():
+        raise CommandError(
+            f"{path} sets {name}, which would override the new one. Nothing was changed. Remove "
+            "that setting, and try again."
+        )
     # The CA may have been rotated since the host first joined.
     joins_again = (
         saved is not None

@@ -3,7 +3,7 @@
 import asyncio
 import json
 import logging
-from collections.abc import AsyncGenerator, Mapping
+from collections.abc import AsyncGenerator, Collection, Mapping
 from contextlib import asynccontextmanager
 from enum import StrEnum
 from hashlib import blake2b
@@ -213,6 +213,21 @@ class AgentTokenStore:
         for scope in self._active_uses:
             scope.reschedule(0.0)
         self._active_uses.clear()
+
+
+def without_tokens(saved: bytes, kinds: Collection[TokenKind]) -> bytes | None:
+    """Return the content of `FILE` without the tokens of these kinds.
+
+    Return None if it has none of them, or is malformed and therefore ignored by the agent.
+    """
+    try:
+        found = _parse(saved)
+    except (ValueError, RecursionError):
+        return None
+    kept = {
+        key: one for key, one in found.items() if key.removesuffix(CONFIGURED_SUFFIX) not in kinds
+    }
+    return None if kept == found else json.dumps(kept).encode()
 
 
 def _digest(secret: str) -> str:

@@ -1,6 +1,7 @@
 """`svcmesh init` and `join-token` without real agents. `tests/interop/test_init.py` has those."""
 
 import asyncio
+import json
 import os
 import pwd
 import ssl
@@ -129,14 +130,14 @@ class Init:
         self._run, self._monkeypatch = run, monkeypatch
         self.etc, self.data = folder / "etc", folder / "data"
         self.requests: list[Join] = []
-        self.is_refused = False
+        self.is_refused, self.replication_token = False, ""
         monkeypatch.setattr(steps, "join", self._join)
 
     def _join(self, _: object, token: JoinToken, request: joining.RequestBuilder) -> Grant:
         self.requests.append(request(lambda _: True))
         if self.is_refused:
             raise CommandError("refused")
-        server = ServerSecrets(CA.export_key(), b"w" * 32, ())
+        server = ServerSecrets(CA.export_key(), b"w" * 32, (), self.replication_token)
         return replace(GRANT, server=server if token.role is JoinRole.SERVER else None)
 
     def __call__(self, *flags: str, token: JoinToken | str = TOKEN) -> Result:
@@ -312,3 +313,27 @@ def test_default_address_names_its_interface_and_a_guess_is_reported(
     chosen = "`10.9.0.7/16` `eth1`" if join else "`10.200.0.5/24` `vpn0`"
     assert bind == f"{{{{ GetPreferredIP {chosen} }}}}"
     assert ("also has 10.9.0.7" in capsys.readouterr().out) is not bool(join)
+
+
+@pytest.mark.parametrize("replication_token", ["", "new"])
+def test_written_tokens_replace_saved_ones_of_the_same_kind(
+    init: Init, replication_token: str
+) -> None:
+    init.replication_token = replication_token
+    assert init("-join=a", "-server", token=SERVER_TOKEN).status == 0
+    (init.etc / "svcmesh.hcl").unlink()
+    file, other = init.data / "acl-tokens.json", {"dns": "d", "dns beside": "1"}
+    replication = {"replication": "r", "replication beside": "2"}
+    file.write_text(json.dumps({"agent": "a", "agent beside": "3"} | replication | other))
+    assert init("-join=a", "-server", token=SERVER_TOKEN).status == 0
+    assert json.loads(file.read_text()) == other | ({} if replication_token else replication)
+    assert stat.S_IMODE(file.stat().st_mode) == 0o600
+
+
+def test_joining_again_is_refused_if_another_file_would_override_the_token(init: Init) -> None:
+    assert init("-join=a").status == 0
+    (init.etc / "svcmesh.hcl").unlink()
+    (init.etc / "tokens.hcl").write_text('acl { tokens { agent = "old" } }')
+    assert "tokens.hcl sets acl.tokens.agent" in init("-join=a").err
+    (init.etc / "tokens.hcl").rename(init.etc / "acl.hcl")
+    assert init("-join=a").status == 0
