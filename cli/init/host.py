@@ -144,6 +144,13 @@ class Host:
         return any((self.data_dir / name).exists() for name in AGENT_STATE)
 
     @property
+    def node_id(self) -> str:
+        """The ID of the agent that has used the data directory, or ""."""
+        return (
+            (self.read(self.data_dir / "node-id") or b"").decode(errors="replace").strip().lower()
+        )
+
+    @property
     def has_raft_state(self) -> bool:
         return (self.data_dir / "raft").exists()
 

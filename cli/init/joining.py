@@ -54,6 +54,10 @@ class _RefusedError(CommandError):
     """A server responded with an error that a retry would not change."""
 
 
+class _NameInUseError(NotYetError):
+    """A member that may be about to fail has the node name."""
+
+
 class _UnknownMethodError(CommandError):
     """A server's release does not have the RPC."""
 
@@ -76,6 +80,8 @@ def join(servers: Sequence[Address], token: JoinToken, request: RequestBuilder) 
         for address in sorted({str(entry[4][0]) for entry in found}):
             try:
                 return _join_at((address, port), token, request)
+            except _NameInUseError:
+                raise
             except NotYetError as error:
                 reasons.append(str(error))
         raise NotYetError("; ".join(reasons))
@@ -164,6 +170,9 @@ def _call(
     except RpcError as error:
         if error.code in _RETRIED_CODES:
             raise NotYetError(f"{server[0]}: {error.text}") from None
+        if error.code == ErrorCode.BUSY:
+            reason, _, advice = error.text.partition(". ")
+            raise _NameInUseError(reason, what="the node name", advice=advice) from None
         if error.code == ErrorCode.UNKNOWN_METHOD:
             raise _UnknownMethodError(_not_accepting(server).text) from None
         raise _RefusedError(error.text) from None

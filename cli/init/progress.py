@@ -15,7 +15,14 @@ T = TypeVar("T")
 
 
 class NotYetError(Exception):
-    """An attempt failed for a reason that may be temporary."""
+    """An attempt failed for a reason that may be temporary.
+
+    `what` and `advice`, if given, replace the arguments of `keep_trying` for this reason.
+    """
+
+    def __init__(self, reason: str, *, what: str = "", advice: str = "") -> None:
+        super().__init__(reason)
+        self.what, self.advice = what, advice
 
 
 def keep_trying(
@@ -39,12 +46,13 @@ def keep_trying(
             return attempt()
         except NotYetError as error:
             reason = str(error).strip().rstrip(".")
+            awaited, remedy = error.what or what, error.advice or advice
         waited_s = time.monotonic() - started_at
         if waited_s >= WAIT_S:
             raise CommandError(
-                f"Gave up waiting for {what} after {WAIT_S:.0f} s: {reason}. {advice}"
+                f"Gave up waiting for {awaited} after {WAIT_S:.0f} s: {reason}. {remedy}"
             )
         if waited_s >= quiet_s and reason not in printed:
             printed.add(reason)
-            echo(f"Waiting for {what}: {reason}", err=True)
+            echo(f"Waiting for {awaited}: {reason}", err=True)
         time.sleep(pause_s)

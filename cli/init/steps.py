@@ -275,7 +275,7 @@ def _enroll(
             name, secret = state.identity.datacenter, state.acl_secret
         else:
             name, secret = state.identity.node, state.agent_secret
-        return Join(token.id, token.secret, token.role, name, secret)
+        return Join(token.id, token.secret, token.role, name, secret, host.node_id)
 
     def request(has_token: Callable[[Join], bool]) -> Join:
         nonlocal state

@@ -17,7 +17,7 @@ import pytest
 from msgspec.structs import replace
 
 from cli.errors import CommandError
-from cli.init import joining, network, steps
+from cli.init import joining, network, progress, steps
 from cli.init.options import Options
 from svcmesh.acl.join_tokens import JoinRole, JoinToken
 from svcmesh.agent.enrollment.messages import Grant, Greeting, Hello, Join, ServerSecrets
@@ -47,8 +47,9 @@ async def fake_server(
     name: str = "server.dc1.consul",
     skew_s: float = 0.0,
     accepts_enrollment: bool = True,
+    first_error: tuple[ErrorCode, str] = (ErrorCode.NO_LEADER, "No cluster leader"),
 ) -> AsyncIterator[Address]:
-    """Run a server that has no leader for the first `Join`, and grants the second."""
+    """Run a server that fails the first `Join`, and grants the second."""
 
     async def hello(_: Hello, __: float) -> Greeting:
         return Greeting(greets_with, time.time() + skew_s)
@@ -56,7 +57,7 @@ async def fake_server(
     async def join(request: Join, _: float) -> Grant:
         received.append(request)
         if len(received) == 1:
-            raise RpcError(ErrorCode.NO_LEADER, "No cluster leader")
+            raise RpcError(*first_error)
         return GRANT
 
     (folder / "server.pem").write_bytes(signer.issue([name], now_utc=datetime.now(UTC)))
@@ -121,6 +122,20 @@ async def test_unreachable_and_leaderless_servers_are_retried(
     unreachable, leaderless = capsys.readouterr().err.splitlines()
     assert "nothing listens" in unreachable
     assert "No cluster leader" in leaderless
+
+
+async def test_name_that_may_become_free_is_awaited_and_then_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    busy = ErrorCode.BUSY, "It belongs to a live node (10.0.0.7). Use -node."
+    monkeypatch.setattr(joining, "RETRY_S", 0.0)
+    async with fake_server(tmp_path, [], first_error=busy) as address:
+        assert await enroll(address) == GRANT
+    assert "Waiting for the node name: It belongs" in capsys.readouterr().err
+    monkeypatch.setattr(progress, "WAIT_S", 0.0)
+    async with fake_server(tmp_path, [], first_error=busy) as address:
+        with pytest.raises(CommandError, match=r"live node \(10.0.0.7\)\. Use -node\.$"):
+            await enroll(address)
 
 
 class Init:

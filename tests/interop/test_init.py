@@ -225,11 +225,10 @@ def test_ephemeral_host_takes_the_name_of_one_that_failed(cluster: Cluster) -> N
     assert "has an ACL token" in new.try_init(token, "-join=127.0.0.4").stderr
     old.start()
     old.wait_for_write()
-    assert "live node" in new.try_init(token, "-join=127.0.0.1").stderr
+    assert "live node" in new.try_init(cluster.tokens["client"], "-join=127.0.0.1").stderr
     old.agent.kill()
-    wait_until(lambda: first.members()["web"][1] == 4, what="web has failed")
-    assert "failed node" in new.try_init(cluster.tokens["client"], "-join=127.0.0.1").stderr
     new.init(token, "-join=127.0.0.1")
+    assert first.members()["web"][1] == 4
     new.start()
     new.wait_for_write()
     wait_until(lambda: first.members()["web"] == ("127.0.0.3", 1), what=first.agent.output)

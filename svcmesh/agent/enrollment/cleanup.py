@@ -9,6 +9,7 @@ from gossip.errors import StateError
 from gossip.serf.events import MemberStatus
 from svcmesh.acl.join_tokens import is_ephemeral
 from svcmesh.acl.records import Token
+from svcmesh.agent.enrollment.names import UNSEEN_S
 from svcmesh.errors import SvcmeshError
 from svcmesh.net.rpc import Rpc, RpcMethods
 from svcmesh.store.forwarding.forwarder import for_rpc
@@ -45,6 +46,8 @@ class _Sighting(NamedTuple):
     node: str
     at: float
     """When the node was last seen alive, or else when this leader first saw its token."""
+    was_member: bool = False
+    """Whether this leader has had the node in its member list, with any status."""
 
 
 class EnrollmentCleanup:
@@ -85,7 +88,12 @@ class EnrollmentCleanup:
             return await self._store.access.forward(request, is_write=False)
         now = self._observe()
         sighting = self._seen.get((request.accessor, request.modify_index))
-        return 0.0 if sighting is None else now - sighting.at
+        if sighting is None:
+            return 0.0
+        if sighting.was_member and sighting.node not in self._statuses():
+            # The node was pruned, so it had failed or left. Its name is free without a wait.
+            return max(now - sighting.at, UNSEEN_S)
+        return now - sighting.at
 
     async def run(self) -> None:
         """Clean up while this server is the leader, until canceled."""
@@ -110,12 +118,17 @@ class EnrollmentCleanup:
             new = {(one.id, one.modify_index): _Sighting(one.nodes[0].node, now) for one in tokens}
             self._seen = {key: self._seen.get(key, first) for key, first in new.items()}
         if self._seen:
-            members = self._lan.members()
-            alive = {one.name.lower() for one in members if one.status is MemberStatus.ALIVE}
-            for key, sighting in self._seen.items():
-                if sighting.node in alive:
-                    self._seen[key] = _Sighting(sighting.node, now)
+            statuses = self._statuses()
+            for key, (node, at, _) in self._seen.items():
+                if node in statuses:
+                    is_alive = statuses[node] is MemberStatus.ALIVE
+                    self._seen[key] = _Sighting(node, now if is_alive else at, was_member=True)
         return now
+
+    def _statuses(self) -> dict[str, MemberStatus]:
+        """Return the members' statuses by lowercase name. If two names collide, alive wins."""
+        members = sorted(self._lan.members(), key=lambda one: one.status is MemberStatus.ALIVE)
+        return {one.name.lower(): one.status for one in members}
 
     async def _delete_vanished_nodes(self) -> None:
         now = self._observe()

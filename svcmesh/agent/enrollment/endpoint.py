@@ -29,6 +29,7 @@ from svcmesh.agent.enrollment.names import (
     NodeName,
     datacenter_name_conflict,
     node_name_conflict,
+    should_wait,
     tokens_of_node,
 )
 from svcmesh.agent.server_certificate import ServerCertificate
@@ -149,7 +150,7 @@ class Enrollment:
         if used.role is JoinRole.DATACENTER:
             await self._admit_datacenter(request.name, request.acl_secret, used)
         else:
-            await self._admit_node(request.name, request.acl_secret, used)
+            await self._admit_node(request, used)
         logger.info(
             "enrolled a host: join_token=%s role=%s name=%s address=%s",
             *(used.id, used.role, request.name, CALLER.get()),
@@ -179,8 +180,9 @@ class Enrollment:
 
     # -- names and ACL tokens ---------------------------------------------------------------------
 
-    async def _admit_node(self, name: str, secret: str, used: JoinTokenRecord) -> None:
+    async def _admit_node(self, request: Join, used: JoinTokenRecord) -> None:
         """Create the node's agent token, unless the name is in use."""
+        name, secret = request.name, request.acl_secret
         if not IDENTITY.fullmatch(name):
             raise _refused("The node name may contain only a-z, 0-9, _ and -. Use -node.")
         datacenter = self._datacenter
@@ -201,8 +203,10 @@ class Enrollment:
         unseen_s = 0.0
         if before is not None and is_ephemeral and used.is_ephemeral:
             unseen_s = await self.cleanup.unseen_s(GetUnseen(before.id, before.modify_index))
-        if conflict := node_name_conflict(self._uses_of(name, unseen_s), used):
-            raise _refused(conflict)
+        uses = self._uses_of(name, unseen_s)
+        if conflict := node_name_conflict(uses, used):
+            is_temporary = should_wait(uses, used, node_id=request.node_id)
+            raise RpcError(ErrorCode.BUSY if is_temporary else ErrorCode.REFUSED, conflict)
         self._check_new_secret(secret)
         await self._write(replace(token, created_ns_utc=time.time_ns()), before)
 

@@ -65,6 +65,8 @@ class Join(Rpc[Grant], frozen=True):
     The call can be repeated, because the host chooses the secret of the ACL token that it creates.
     A host sends a secret from an earlier run only if `HasAclToken` confirms it, because that token
     may have been deleted on purpose.
+
+    The error code is `BUSY` if a live member has the name, but may be about to fail.
     """
 
     METHOD = "enrollment.join"
@@ -77,6 +79,8 @@ class Join(Rpc[Grant], frozen=True):
     """The node name, or for the role `datacenter` the name of the new datacenter."""
     acl_secret: str
     """The secret ID for the node's agent token, or for the datacenter's replication token."""
+    node_id: str = ""
+    """The ID of a host that joins again. It is public, so it only decides whether to wait."""
 
     def __repr__(self) -> str:
         """Omit the secrets, because the result may be logged."""

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from gossip.serf.events import Member, MemberStatus
 from svcmesh.acl.join_tokens import JoinRole, JoinTokenRecord, agent_accessor, is_ephemeral
@@ -62,6 +63,19 @@ def node_name_conflict(node: NodeName, used: JoinTokenRecord) -> str:
         f"The name {name} belongs to {holder}. Use -node, or if that host is gone: "
         + " && ".join(commands)
     )
+
+
+def should_wait(node: NodeName, used: JoinTokenRecord, *, node_id: str) -> bool:
+    """Return whether a host should wait for the live member that has the name to fail.
+
+    That member may be an ephemeral host that was just killed, or the stopped agent of the joining
+    host itself, whose ID is `node_id`.
+    """
+    alive = [member for member in node.members if member.status in _ALIVE]
+    if any(member.tags.get("id") == node_id for member in alive):
+        return True
+    once_gone = replace(node, members=(), unseen_s=UNSEEN_S)
+    return bool(alive and node.tokens) and not node_name_conflict(once_gone, used)
 
 
 def _may_replace(node: NodeName, used: JoinTokenRecord) -> bool:

@@ -120,3 +120,17 @@ def test_expired_join_token_is_kept_for_a_week() -> None:
         assert [one.id for one in restored.part(JoinTokenComponent).all()] == ["recent", "never"]
 
     run(scenario())
+
+
+def test_pruned_ephemeral_node_loses_its_name_at_once() -> None:
+    async def scenario() -> None:
+        leader, token = Leader(), agent_token(EPHEMERAL)
+        request = GetUnseen(token.id, await leader.write(AclSet(encode_record(token), 0)))
+        leader.members = [member("failed")]
+        assert await leader.cleanup.unseen_s(request) == 0
+        leader.members = []
+        assert not conflict(EPHEMERAL, "", token, unseen_s=await leader.cleanup.unseen_s(request))
+        leader.raft.term += 1
+        assert await leader.cleanup.unseen_s(request) == 0
+
+    run(scenario())

@@ -10,6 +10,7 @@ from svcmesh.agent.enrollment.names import (
     NodeName,
     datacenter_name_conflict,
     node_name_conflict,
+    should_wait,
     tokens_of_node,
 )
 
@@ -88,3 +89,16 @@ def test_datacenter_name_is_in_use_while_it_has_a_member_or_a_replication_token(
     assert "force-leave t1.dc2" in datacenter_name_conflict("dc2", [failed], None)
     assert "-id=manual" in datacenter_name_conflict("dc2", [], MANUAL)
     assert not datacenter_name_conflict("dc2", [member("left", dc="dc2"), member("alive")], None)
+
+
+@pytest.mark.parametrize("status", ["alive", "leaving", "failed"])
+@pytest.mark.parametrize("used", [CLIENT, EPHEMERAL, SERVER])
+@pytest.mark.parametrize("earlier", [None, CLIENT, EPHEMERAL])
+def test_host_waits_only_for_an_ephemeral_predecessor_or_its_own_agent(
+    earlier: JoinTokenRecord | None, used: JoinTokenRecord, status: str
+) -> None:
+    tokens = [] if earlier is None else [agent_token(earlier)]
+    name = NodeName(name="web", datacenter="dc1", members=[member(status, id="1")], tokens=tokens)
+    is_alive = status != "failed"
+    assert should_wait(name, used, node_id="1") is is_alive
+    assert should_wait(name, used, node_id="") is (is_alive and earlier is used is EPHEMERAL)
