@@ -139,6 +139,7 @@ def test_restore_lists_join_tokens_that_are_valid_again(
 ) -> None:
     (folder / "s.snap").write_bytes(archive())
     api.answer("/v1/snapshot", "")
+    api.answer("/v1/acl/tokens", [{"AccessorID": "admin", "Description": ""}])
     kept, revoked, expired = (
         {"ID": id_, "Role": "server", "ExpirationTime": expires}
         for id_, expires in (("a", None), ("b", None), ("c", "2020-01-01T00:00:00Z"))
@@ -147,6 +148,38 @@ def test_restore_lists_join_tokens_that_are_valid_again(
     api.then("/v1/acl/join-tokens", [kept, revoked, expired])
     back = "Join token b (server) had been revoked and is now valid again"
     assert run("snapshot", "restore", "s.snap").out.splitlines() == ["Restored snapshot", back]
+
+
+def token(accessor: str, created: str = "", node: str = "") -> dict[str, object]:
+    identities = [{"NodeName": node, "Datacenter": "dc1"}] if node else None
+    fields = {"AccessorID": accessor, "CreateTime": created, "NodeIdentities": identities}
+    return fields | {"Description": ""}
+
+
+def test_restore_names_the_hosts_that_lost_their_agent_tokens(
+    run: Run, api: StubApi, folder: Path
+) -> None:
+    (folder / "s.snap").write_bytes(archive())
+    api.answer("/v1/snapshot", "")
+    kept = token("a", node="old")
+    api.answer("/v1/acl/tokens", [kept, token("b", node="new"), token("c", "June", "reused")])
+    api.then("/v1/acl/tokens", [kept, token("c", "May", "reused")])
+    _, revived, hosts, advice = run("snapshot", "restore", "s.snap").out.splitlines()
+    assert revived == "Token c had been revoked and is now valid again"
+    assert hosts.endswith("newer than the snapshot: new, reused")
+    assert "svcmesh init -join" in advice
+
+
+def test_restore_into_a_new_cluster_calls_no_token_revoked(
+    run: Run, api: StubApi, folder: Path
+) -> None:
+    (folder / "s.snap").write_bytes(archive())
+    api.answer("/v1/snapshot", "")
+    anonymous = token("00000000-0000-0000-0000-000000000002")
+    api.answer("/v1/acl/tokens", [anonymous, token("bootstrap")])
+    api.then("/v1/acl/tokens", [anonymous, token("management"), token("a", node="w1")])
+    _, note = run("snapshot", "restore", "s.snap").out.splitlines()
+    assert "all new to this cluster" in note
 
 
 def test_consul_snapshot_is_inspected_and_restored(run: Run, api: StubApi, folder: Path) -> None:
@@ -175,6 +208,6 @@ def test_restore_that_invalidates_the_callers_token_explains_which_to_use(
     out = run("snapshot", "restore", "s.snap").out
     assert "tokens are now in effect, and yours is not among them" in out
     # Tokens from a Consul snapshot are not reported as revoked.
-    api.answer("/v1/acl/tokens", [])
-    api.then("/v1/acl/tokens", [{"AccessorID": "a", "Description": ""}])
+    api.answer("/v1/acl/tokens", [token("a")])
+    api.then("/v1/acl/tokens", [token("a"), token("b")])
     assert ("been revoked" in run("snapshot", "restore", "s.snap").out) is not is_from_consul

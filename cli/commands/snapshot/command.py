@@ -1,7 +1,7 @@
 """`svcmesh snapshot`: saves, restores and inspects snapshots of the Raft state store."""
 
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -14,7 +14,6 @@ from ...flags import flag, only_argument
 from ...groups import Lazy, LazyGroup
 from ...output import echo
 from ...tables import FORMAT, print_json
-from ...times import age_s
 
 PATH: Final = "/v1/snapshot"
 UNVERIFIED: Final = ".unverified"
@@ -91,13 +90,16 @@ def restore(
     """Replace the servers' entire state with a snapshot.
 
     All servers restore at the same Raft index. Sessions, locks and ACL tokens are restored too.
-    Tokens revoked since the snapshot was saved become valid again, and are listed in the output.
+    Tokens revoked since the snapshot was saved become valid again, and newer ones are lost. The
+    output lists the former, and the hosts that have lost their agent tokens.
 
     FILE can also come from `consul snapshot save`. Run `svcmesh snapshot inspect` first to see
     which of its records svcmesh does not support. The output lists the records that were omitted.
     """
     # Lazy import: other commands do not need it.
     from svcmesh.store.forwarding.archive import is_consul_snapshot_untrusted
+
+    from .restored_tokens import describe_changes, list_tokens
 
     name = only_argument(args, "FILE")
     try:
@@ -108,7 +110,7 @@ def restore(
             is_from_consul = is_consul_snapshot_untrusted(file)
             if skip and not is_from_consul:
                 raise FlagError("-skip applies only to Consul snapshots, and this is not one")
-            before, join_tokens = _tokens(client), _join_tokens(client)
+            before = list_tokens(client)
             file.seek(0)
             notes = client.upload(PATH, file, [("skip", kind) for kind in skip])
     except ApiError as error:
@@ -117,46 +119,8 @@ def restore(
         raise _cannot_open(name, error) from None
     echo(f"Restored snapshot\n{notes}".rstrip())
     if before is not None:
-        after = _tokens(client)
-        # The tokens in a Consul snapshot are new to this cluster, not revoked.
-        _show_revived_tokens((after or {}) if is_from_consul else before, after)
-    if join_tokens is not None:
-        for id_, role in (_join_tokens(client) or {}).items():
-            if id_ not in join_tokens:
-                echo(f"Join token {id_} ({role}) had been revoked and is now valid again")
-
-
-def _tokens(client: Client) -> dict[str, str] | None:
-    """Return token descriptions by accessor ID, or None if the tokens cannot be listed."""
-    try:
-        return {token["AccessorID"]: token["Description"] for token in client.get("/v1/acl/tokens")}
-    except ApiError:
-        return None
-
-
-def _join_tokens(client: Client) -> dict[str, str] | None:
-    """Return the roles of the unexpired join tokens by ID, or None if they cannot be listed."""
-    try:
-        return {
-            token["ID"]: token["Role"]
-            for token in client.get("/v1/acl/join-tokens")
-            if token["ExpirationTime"] is None or age_s(token["ExpirationTime"]) < 0
-        }
-    except ApiError:
-        return None
-
-
-def _show_revived_tokens(before: Mapping[str, str], after: Mapping[str, str] | None) -> None:
-    if after is None:
-        echo(
-            "The snapshot's tokens are now in effect, and yours is not among them. Use a "
-            "management token from when it was saved. If you have none, `svcmesh acl bootstrap` "
-            "explains how to create one"
-        )
-        return
-    for accessor in sorted(after.keys() - before.keys()):
-        description = f" ({after[accessor]})" if after[accessor] else ""
-        echo(f"Token {accessor}{description} had been revoked and is now valid again")
+        for line in describe_changes(before, list_tokens(client), is_from_consul=is_from_consul):
+            echo(line)
 
 
 @snapshot.subcommand(
