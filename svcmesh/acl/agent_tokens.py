@@ -30,7 +30,11 @@ JOIN_AGAIN: Final = (
     "If `svcmesh init` set up this host, join again: stop the agent, delete svcmesh.hcl, and run "
     "`svcmesh init -join` with a join token"
 )
-MISSING_TOKEN: Final = f"The agent token does not exist, so set a valid one. {JOIN_AGAIN}"
+REPLACE_TOKEN: Final = (
+    f"{JOIN_AGAIN}. Otherwise, set a valid token in acl.tokens.agent, and send the agent SIGHUP"
+)
+"""Advice that also works on an agent that cannot reach a server, unlike `acl set-agent-token`."""
+MISSING_TOKEN: Final = f"The agent token does not exist. {REPLACE_TOKEN}"
 
 
 class TokenKind(StrEnum):

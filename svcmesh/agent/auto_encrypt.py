@@ -24,6 +24,7 @@ from svcmesh.lib.loop.threads import import_in_thread
 from svcmesh.mesh.serving import MeshEndpoint, MeshStore
 from svcmesh.mesh.state import wait_for
 from svcmesh.net.rpc import Address, ErrorCode, RpcError, RpcMethods, RpcPool
+from svcmesh.net.rpc.security import NOT_ISSUED, UNKNOWN_TOKEN
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 
 if TYPE_CHECKING:
@@ -207,13 +208,15 @@ class CertificateRenewer:
             if is_needed:
                 self._rpc.use_certificate(issued.certificate + private_key)
         except SvcmeshError as error:
-            advice = f". {MISSING_TOKEN}" if NOT_FOUND in str(error) else ""
+            self._rpc.pool.certificate_denial = denial = _denial(error)
+            advice = f". {MISSING_TOKEN}" if denial == UNKNOWN_TOKEN else ""
             failures = {"auto_encrypt": f"cannot obtain a certificate: {error}{advice}"}
             if failures != self.failures:
                 logger.error("auto_encrypt: %s", failures["auto_encrypt"])
             self.failures = failures
             return False
         self.failures, self._rejections_seen = {}, self._rejections()
+        self._rpc.pool.certificate_denial = ""
         if is_needed:
             action = "renewed the" if self._ca_id else "obtained a"
             logger.info("auto_encrypt: %s certificate: valid_for=%ds", action, issued.life_s)
@@ -244,3 +247,10 @@ class CertificateRenewer:
         raise SvcmeshError(
             f"{ordered[0]} (the servers need auto_encrypt.allow_tls and a certificate)"
         )
+
+
+def _denial(error: SvcmeshError) -> str:
+    """Return the reason code for a failed certificate request, or "" if no server responded."""
+    if not isinstance(error, RpcError):
+        return ""
+    return UNKNOWN_TOKEN if NOT_FOUND in error.text else NOT_ISSUED

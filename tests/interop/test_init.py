@@ -88,6 +88,16 @@ class Host:
         )
         return json.loads(fetch(request).strip() or "null")
 
+    def cli(self, *arguments: str) -> str:
+        """Run a command against this agent with the management token, and return all output."""
+        variables = {
+            "CONSUL_HTTP_ADDR": join_host_port(self.address, 8500),
+            "CONSUL_HTTP_TOKEN": self.cluster.management,
+        }
+        command = [*SVCMESH, *arguments]
+        done = subprocess.run(command, env=os.environ | variables, capture_output=True, text=True)
+        return done.stdout + done.stderr
+
     def wait_for_write(self) -> None:
         wait_until(lambda: self.http("kv/probe", 1), what=self.agent.output)
 
@@ -265,3 +275,29 @@ def test_join_tokens_wait_for_servers_of_1_0_0_but_its_clients_work(cluster: Clu
     done = Host(cluster, "c2", "127.0.0.4").try_init(cluster.tokens["client"], "-join=127.0.0.3")
     assert "127.0.0.3 does not accept join tokens" in done.stderr
     assert first.agent.process.poll() is None
+
+
+def test_client_that_is_newer_than_a_restored_backup_is_named_and_joins_again(
+    cluster: Cluster,
+) -> None:
+    first, client = cluster.first_server(), Host(cluster, "c1", "127.0.0.2")
+    backup = str(cluster.folder / "backup.snap")
+    first.cli("snapshot", "save", backup)
+    client.init(cluster.tokens["client"], "-join=127.0.0.1")
+    assert "newer than the snapshot: c1" in first.cli("snapshot", "restore", backup)
+    client.start()
+    wait_until(
+        lambda: re.search("c1.*agent token does not exist(?s:.*)init -join", first.cli("doctor")),
+        what=lambda: first.cli("doctor"),
+        every_s=1.0,
+    )
+    assert "init -join" in client.cli("acl", "set-agent-token", "agent", "secret")
+
+    client.agent.kill()
+    (client.etc / "svcmesh.hcl").unlink()
+    refusal = client.try_init(cluster.tokens["client"], "-join=127.0.0.1").stderr
+    assert refusal.endswith("svcmesh force-leave c1\n")
+    first.cli("force-leave", "c1")
+    client.init(cluster.tokens["client"], "-join=127.0.0.1")
+    client.start()
+    client.wait_for_write()

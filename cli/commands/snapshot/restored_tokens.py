@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
-from svcmesh.acl.agent_tokens import JOIN_AGAIN
+from svcmesh.acl.agent_tokens import REPLACE_TOKEN
 from svcmesh.acl.records import ANONYMOUS
 
 from ...client import Client
@@ -82,7 +82,7 @@ def describe_changes(
     lost = (info for version, info in before.acl.items() if version not in after.acl)
     if nodes := sorted({node for info in lost for node in info.nodes}):
         yield f"These hosts lost agent tokens that are newer than the snapshot: {', '.join(nodes)}"
-        yield f"{JOIN_AGAIN}. Otherwise, set a new token in acl.tokens.agent, and reload the agent"
+        yield REPLACE_TOKEN
 
 
 def _revived(before: Tokens, after: Tokens) -> Iterator[str]:

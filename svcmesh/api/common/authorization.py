@@ -10,6 +10,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from svcmesh.acl.agent_tokens import REPLACE_TOKEN
 from svcmesh.acl.authorizer import EVERYTHING, AccessLevel, Authorizer, RequiredAccess, Resource
 from svcmesh.acl.denials import strict
 from svcmesh.acl.resolver import AclResolver, AclUnavailableError, ResolvedToken, UnknownTokenError
@@ -67,6 +68,12 @@ NO_SERVER_HINT: Final = (
     "no server is reachable: see `svcmesh doctor` and the agent's log for the cause. Until one is, "
     "use this agent's acl.tokens.agent_master token for the agent endpoints"
 )
+
+
+def _no_server_hint(call: Call) -> str:
+    if not call.components.config.tls.requests_certificate:
+        return NO_SERVER_HINT
+    return f"{NO_SERVER_HINT}. A deleted agent token also cuts this agent off. {REPLACE_TOKEN}"
 
 
 def visibility_key(token: ResolvedToken, has_token: bool, permission: Permission) -> Hashable:
@@ -160,7 +167,7 @@ class RequestAuth:
                 if self._permission.runs_without_servers:
                     self.is_resolved = False
                     return
-                text = f"{error}: {NO_SERVER_HINT}" if is_agent_path else str(error)
+                text = f"{error}: {_no_server_hint(call)}" if is_agent_path else str(error)
                 raise ApiError(500, text) from error
             token = cached
         self.is_resolved = True

@@ -6,7 +6,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.acl.agent_tokens import JOIN_AGAIN, TokenKind
+from svcmesh.acl.agent_tokens import REPLACE_TOKEN, TokenKind
 from svcmesh.acl.authorizer import RequiredAccess, Resource
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.member_summary import MemberSummary
@@ -95,9 +95,11 @@ def access_problems(facts: AclFacts, result_filter: ResultFilter, name: str) -> 
             if expiry_utc
             else "has expired or was deleted"
         )
-        advice = f"Set a token that does not expire: `svcmesh acl set-agent-token {kind} SECRET`."
+        command = f"svcmesh acl set-agent-token {kind} SECRET"
+        advice = f"Set a token that does not expire: `{command}`."
         if kind is TokenKind.AGENT and not expiry_utc:
-            advice += f" {JOIN_AGAIN}."
+            # That command needs a server, which an agent without a certificate cannot reach.
+            advice = f"{REPLACE_TOKEN}. While it reaches a server, `{command}` works too."
         yield agent.problem(
             Severity.WARNING if expiry_utc else Severity.DEGRADED,
             f"its token acl.tokens.{kind} {when}",

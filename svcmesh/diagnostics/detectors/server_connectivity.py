@@ -6,9 +6,11 @@ Such agents advertise the reason in a gossip tag (`store/server_connectivity.py`
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from svcmesh.acl.agent_tokens import REPLACE_TOKEN
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Subject
 from svcmesh.diagnostics.redaction import redact_nodes
+from svcmesh.net.rpc.security import NOT_ISSUED, UNKNOWN_TOKEN
 from svcmesh.store.server_connectivity import CLOSED, SILENT
 
 _INVALID_SERVER_CERTIFICATE: Final = "the servers' certificates fail verification"
@@ -23,16 +25,20 @@ _REASON_TEXT: Final = {
     **dict.fromkeys(
         ("wrong-purpose", "wrong-name", "bad-certificate"), _INVALID_SERVER_CERTIFICATE
     ),
+    UNKNOWN_TOKEN: "its agent token does not exist, so it gets no certificate",
+    NOT_ISSUED: "the servers do not issue it a certificate (auto_encrypt)",
     CLOSED: "nothing listens on the servers' RPC port",
     SILENT: "connections to the servers' RPC port time out",
 }
 """Text for each reason code. Agents of other versions may advertise codes that are missing here."""
 _TLS: Final = (
     "Compare its ca_file, cert_file and key_file with the servers', then run `svcmesh reload` "
-    "on its host."
+    "on its host. With auto_encrypt, its log says why it has no valid certificate."
 )
 _ADVICE: Final = {
     **dict.fromkeys((CLOSED, SILENT), "Allow it to reach the servers' port 8300 (ports.server)."),
+    UNKNOWN_TOKEN: f"{REPLACE_TOKEN}.",
+    NOT_ISSUED: "Run `svcmesh doctor` on its host, or see its log, for the servers' reason.",
     "expired": "Correct its clock, or renew the servers' certificates.",
     "not-yet-valid": "Check its clock, and synchronize it with a time service such as chrony.",
 }

@@ -55,6 +55,8 @@ class RpcPool:
         self.watchdog = Watchdog(self, transferred_at=self.transferred_at)
         self.awaits_certificate = False
         """Whether this agent is still waiting for its certificate, so that servers reject it."""
+        self.certificate_denial = ""
+        """Why the servers issue no certificate. It explains rejections better than TLS does."""
         self._limits = limits
         self._policy = policy or OutgoingTlsPolicy()
         self._warnings = ThrottledLog(asyncio.get_running_loop().time)
@@ -366,13 +368,15 @@ class RpcPool:
     ) -> RpcRefusedError:
         self.counters[f"not_connected.{rejection.reason}"] += 1
         where = join_host_port(*to)
-        if awaits_certificate and rejection.reason in ("refused-by-peer", "hung-up"):
+        is_unwelcome = rejection.reason in ("refused-by-peer", "hung-up")
+        if awaits_certificate and is_unwelcome:
             # This is normal at startup. If no certificate arrives, `auto_encrypt` logs why.
             text = f"no connection to {where}: this agent has no certificate yet (auto_encrypt)"
         else:
             text = f"no connection to {where}: {rejection.text}"
             self._warnings.warn(where, rejection.reason, text)
-        return RpcRefusedError(text, is_listening=True, reason=rejection.reason)
+        reason = self.certificate_denial if is_unwelcome else ""
+        return RpcRefusedError(text, is_listening=True, reason=reason or rejection.reason)
 
     def _on_lost(self, lost: Connection) -> None:
         peer = self._connections.pop(lost)

@@ -21,6 +21,11 @@ ENROLLMENT: Final = 0x07
 
 Such a connection needs no client certificate, and can call only the enrollment methods.
 """
+UNKNOWN_TOKEN: Final = "unknown-token"  # noqa: S105 -- a reason code
+NOT_ISSUED: Final = "not-issued"
+"""Reason codes of a client agent whose certificate request was denied: its agent token does not
+exist, or there is another cause.
+"""
 HUNG_UP: Final = "the peer closed the connection before accepting it"
 
 

@@ -79,7 +79,9 @@ def test_each_new_reason_for_a_failure_is_logged_once(
     pool, denied_at = SimpleNamespace(call=sign, close=nothing), 0.0
     monkeypatch.setattr(auto_encrypt, "RpcPool", lambda policy: pool)
     monkeypatch.setattr(auto_encrypt, "import_in_thread", nothing)
-    rpc: Any = SimpleNamespace(enrollment_policy=lambda: None, enrollment_proofs=lambda _: [])
+    rpc: Any = SimpleNamespace(
+        pool=pool, enrollment_policy=lambda: None, enrollment_proofs=lambda _: []
+    )
 
     async def scenario() -> None:
         nonlocal denied_at
@@ -96,6 +98,7 @@ def test_each_new_reason_for_a_failure_is_logged_once(
     first, second = caplog.messages
     assert "timed out" in first
     assert "Permission denied" in second
+    assert pool.certificate_denial == "not-issued"
 
 
 async def test_request_without_the_gossip_key_is_refused() -> None:
