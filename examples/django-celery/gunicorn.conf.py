@@ -1,0 +1,27 @@
+"""Settings for `gunicorn shop:application`.
+
+A reload (SIGHUP) replaces all workers at once, so the master process holds the registration.
+"""
+
+import os
+from contextlib import ExitStack
+from typing import Any
+
+from svcmesh.client import Client, Registration
+
+PORT = int(os.environ.get("PORT", "8000"))
+
+bind = f"127.0.0.1:{PORT}"
+workers = 2
+preload_app = True
+
+
+def when_ready(server: Any) -> None:  # noqa: ANN401 -- gunicorn has no type information
+    # A reload runs this file again, so keep the state on `server` and not in a global variable.
+    server.svcmesh = ExitStack()
+    client = server.svcmesh.enter_context(Client())
+    server.svcmesh.enter_context(client.register(Registration("shop", port=PORT)))
+
+
+def on_exit(server: Any) -> None:  # noqa: ANN401
+    server.svcmesh.close()

@@ -1,0 +1,219 @@
+"""Clients in forked processes and under gevent. Each test runs a program against a fake agent."""
+
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from textwrap import dedent
+
+import pytest
+
+from tests.patience import DEADLINE_S
+from tests.svcmesh.client.fakes import AgentThread
+
+PRELUDE = f"""
+import asyncio, os, sys, time, traceback, warnings
+from contextlib import contextmanager
+from svcmesh.client import *
+
+warnings.filterwarnings("ignore", ".*fork", DeprecationWarning)
+client = Client(sys.argv[1])
+
+def in_child(function):
+    if not (pid := os.fork()):
+        try:
+            function()
+        except BaseException:
+            traceback.print_exc()
+            os._exit(1)
+        sys.exit()  # runs the exits of `with` blocks, and finalizers
+    assert os.waitpid(pid, 0)[1] == 0
+
+def until(condition):
+    deadline_at = time.monotonic() + {DEADLINE_S}
+    while not condition():
+        assert time.monotonic() < deadline_at
+        time.sleep(0.01)
+
+def ids(instances):
+    return [one.id for one in instances]
+
+@contextmanager
+def raises(kind, text=""):
+    try:
+        yield
+    except kind as error:
+        assert text in str(error), error
+    else:
+        raise AssertionError("nothing was raised")
+"""
+
+PATCH = "from gevent import monkey; monkey.patch_all()\n"
+
+with_and_without_gevent = pytest.mark.parametrize("patch", ["", PATCH], ids=["threads", "gevent"])
+
+
+@pytest.fixture
+def agent() -> Iterator[AgentThread]:
+    subject = AgentThread()
+    subject.put("old")
+    subject.put("new")
+    yield subject
+    subject.stop()
+    subject.end()
+
+
+def run(agent: AgentThread, program: str, *arguments: str, patch: str = "") -> None:
+    command = [sys.executable, "-c", patch + PRELUDE + dedent(program), agent.fake.address]
+    result = subprocess.run(
+        [*command, *arguments], capture_output=True, text=True, timeout=3 * DEADLINE_S
+    )
+    assert (result.returncode, result.stderr) == (0, "")
+
+
+@with_and_without_gevent
+def test_inherited_picker_and_watch_follow_the_catalog_in_both_processes(
+    agent: AgentThread, patch: str
+) -> None:
+    program = """
+        web, unused, watch = client.picker("web"), client.picker("web"), client.watch("web")
+        assert ids(web.instances) == ids(next(watch)) == ["old", "new"]
+
+        def child():
+            assert ids(next(watch)) == ["old", "new"]
+            assert client.deregister("old")
+            # Even the first pick does not use the parent's outdated instances.
+            assert {web.pick().id for _ in range(9)} == {unused.pick().id} == {"new"}
+            assert not web.freshness.is_stale
+            assert ids(next(watch)) == ["new"]
+            client.close()
+
+        in_child(child)
+        client.deregister("new")
+        until(lambda: not web.instances)
+        assert next(watch) == ()
+    """
+    run(agent, program, patch=patch)
+
+
+@with_and_without_gevent
+def test_child_neither_holds_nor_ends_the_locks_and_registrations_of_its_parent(
+    agent: AgentThread, patch: str
+) -> None:
+    program = """
+        def child():
+            assert (lock.is_held, lock.remaining_s(), lock.wait_lost()) == (False, 0, True)
+            with raises(LockLostError, "parent"):
+                lock.token
+            with raises(LockBusyError), client.lock("k", wait_s=0):
+                pass
+            assert not registered.is_registered
+            with raises(ClientClosedError, "parent"):
+                registered.set_status("critical")
+
+        with (
+            client,
+            client.register(Registration("api")) as registered,
+            client.lock("k") as lock,
+            client.picker("api") as picker,
+        ):
+            in_child(child)
+            assert lock.is_held and client.kv.get("k").session
+            assert ids(client.instances("api")) == [picker.pick().id] == ["api"]
+    """
+    run(agent, program, patch=patch)
+    assert (set(agent.fake.services), agent.fake.sessions) == ({"old", "new"}, {})
+
+
+def test_fork_during_a_pick_and_after_a_close(agent: AgentThread) -> None:
+    program = """
+        class Forking(RoundRobin):
+            def choose(self):
+                if os.getpid() == parent:  # The picker's mutex is locked now.
+                    in_child(lambda: web.pick())
+                return super().choose()
+
+        def child():
+            assert closed.freshness.is_stale and len(closed.instances) == 2
+            with raises(ClientClosedError, "block has ended"):
+                closed.pick()
+
+        parent, web = os.getpid(), client.picker("web", Forking())
+        web.pick()
+        with client.picker("web") as closed:
+            pass
+        in_child(child)
+    """
+    run(agent, program)
+
+
+def test_child_without_an_agent_uses_the_parents_instances_as_stale(agent: AgentThread) -> None:
+    program = """
+        import logging, socket
+
+        def child():
+            logging.disable()
+            socket.socket.connect = lambda *_: (_ for _ in ()).throw(ConnectionRefusedError())
+            assert web.pick().service == "web"
+            assert web.freshness.is_stale and web.freshness.as_of_utc == as_of_utc
+
+        web = client.picker("web")
+        web.pick()
+        as_of_utc = web.freshness.as_of_utc
+        in_child(child)
+    """
+    run(agent, program)
+
+
+def test_workers_do_not_make_the_same_random_choices(agent: AgentThread) -> None:
+    program = """
+        web = client.picker("web", RandomChoice())
+        for key in "ab":
+            in_child(lambda: client.kv.put(key, "".join(web.pick().id for _ in range(64))))
+        assert client.kv.get("a").value != client.kv.get("b").value
+    """
+    run(agent, program)
+
+
+def test_async_client_and_its_picker_report_a_fork(agent: AgentThread) -> None:
+    program = """
+        def child():
+            assert picker.freshness.is_stale
+            with raises(ClientClosedError, "fork"):
+                picker.pick()
+            with raises(WrongEventLoopError, "fork"):
+                asyncio.run(other.services())
+            os._exit(0)
+
+        async def main():
+            global other, picker
+            async with AsyncClient(sys.argv[1]) as other, other.picker("web") as picker:
+                await asyncio.to_thread(in_child, child)
+
+        asyncio.run(main())
+    """
+    run(agent, program)
+
+
+def test_greenlets_keep_running_and_see_no_event_loop(agent: AgentThread, tmp_path: Path) -> None:
+    program = """
+        import gevent
+
+        # The disk cache makes the client's loop use its executor.
+        second = Client(sys.argv[1], config=ClientConfig(cache_dir=sys.argv[2]))
+        web, watch = second.picker("web"), client.watch("web")
+        picks = gevent.joinall([gevent.spawn(web.pick) for _ in range(20)], raise_error=True)
+        assert {pick.value.id for pick in picks} == {"old", "new"}
+        next(watch)
+        waiting = gevent.spawn(next, watch)
+        with raises(RuntimeError):  # Otherwise Django would refuse database queries.
+            asyncio.get_running_loop()
+        with raises(gevent.Timeout), gevent.Timeout(0.01):
+            for _ in client.kv.watch("k"):
+                pass
+        client.deregister("old")
+        assert ids(waiting.get()) == ["new"]
+        until(lambda: os.listdir(sys.argv[2]))
+        client.close()  # The program must also end with `second` still open.
+    """
+    run(agent, program, str(tmp_path), patch=PATCH)
