@@ -1,10 +1,13 @@
 """The blocking client, against a fake agent in a separate thread."""
 
+import logging
+import re
 import subprocess
 import sys
 import threading
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -12,6 +15,7 @@ from svcmesh.client import (
     AgentUnreachableError,
     Client,
     ClientClosedError,
+    ClientError,
     DeadlineExceededError,
     HealthStatus,
     LockLostError,
@@ -161,3 +165,30 @@ def test_a_lock_is_held_for_the_context_and_its_loss_is_raised(
         agent.do(end)
         assert place.wait_lost(DEADLINE_S)
     assert agent.fake.sessions == {}
+
+
+def test_leader_election_loop_of_the_manual_recovers_from_a_lost_lock(
+    agent: AgentThread, client: Client
+) -> None:
+    page = (Path(__file__).parents[3] / "docs/python-client.md").read_text()
+    names = {"ClientError": ClientError, "ClientClosedError": ClientClosedError}
+    names |= {"logging": logging, "time": SimpleNamespace(sleep=lambda _: None)}
+    exec(re.search(r"def run_for_leader.*?(?=```)", page, re.DOTALL)[0], names)
+    events = []
+    scheduler = SimpleNamespace(
+        start=lambda fence: events.append(fence), stop=lambda: events.append("stop")
+    )
+
+    async def end_session() -> None:
+        agent.fake.end_session(*agent.fake.sessions)
+
+    thread = threading.Thread(target=names["run_for_leader"], args=(client, scheduler))
+    thread.start()
+    wait_until(lambda: events, what="the first term")
+    agent.do(end_session)
+    wait_until(lambda: len(events) == 3, what="the second term")
+    client.close()
+    thread.join(DEADLINE_S)
+    assert not thread.is_alive()
+    assert events[1::2] == ["stop", "stop"]
+    assert events[0] < events[2]
