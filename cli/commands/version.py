@@ -1,6 +1,10 @@
 """`svcmesh version`."""
 
+import sys
+from os.path import basename
+
 from svcmesh import __version__
+from svcmesh.lib.compatibility import reported_version
 from svcmesh.revision import revision
 
 from ..errors import CommandError
@@ -13,7 +17,11 @@ def version(
     args: tuple[str, ...],
     format: str | None = flag("Output format.", "pretty|json", default="pretty"),
 ) -> None:
-    """Print the svcmesh version and the supported protocol versions."""
+    """Print the svcmesh version and the supported protocol versions.
+
+    If the program is named `consul`, the first line has the Consul version that the API reports.
+    Deployment tools read that line to decide whether to upgrade.
+    """
     if format not in (None, "", "pretty", "json"):
         raise CommandError(f"Unknown format: {format}")
     if format == "json":
@@ -27,6 +35,8 @@ def version(
         }
         echo(json.dumps(about, indent=3))
         return
+    if basename(sys.argv[0]) == "consul":
+        echo(f"Consul v{reported_version(__version__)}")
     echo(f"svcmesh v{__version__}")
     if revision():
         echo(f"Revision {revision()}")

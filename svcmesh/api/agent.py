@@ -23,7 +23,7 @@ from svcmesh.cluster.lan.servers import server_address
 from svcmesh.cluster.lan.tags import is_server
 from svcmesh.config import AgentConfig
 from svcmesh.errors import ConfigError, JoinUnreachableError
-from svcmesh.lib.compatibility import CONSUL_VERSION, ENVOY_VERSIONS
+from svcmesh.lib.compatibility import ENVOY_VERSIONS, reported_version
 from svcmesh.lib.filters.schema import Number, Schema, Text, ValueMap
 from svcmesh.lib.golang.formats import error_list
 from svcmesh.net.http.lists import Rows
@@ -87,7 +87,7 @@ async def self_(call: Call) -> Response:
                 "NodeID": components.node_id,
                 "Revision": revision(),
                 "Server": config.server,
-                "Version": _reported_version(components),
+                "Version": reported_version(components.version),
                 "BuildDate": build_date(),
             },
             "DebugConfig": debug_config(
@@ -106,15 +106,10 @@ async def version(call: Call) -> Response:
     body = {
         "SHA": revision(),
         "BuildDate": build_date(),
-        "HumanVersion": _reported_version(call.components),
+        "HumanVersion": reported_version(call.components.version),
         "FIPS": "",
     }
     return await json_response(call, body)
-
-
-def _reported_version(components: AgentComponents) -> str:
-    """Return the Consul version, with the svcmesh version as its build metadata."""
-    return f"{CONSUL_VERSION}+svcmesh.{components.version}"
 
 
 def _xds_section(config: AgentConfig) -> dict[str, object]:
