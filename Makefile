@@ -100,9 +100,15 @@ docs: $(INSTALLED)  ## Regenerate the reference pages from the code.
 	$(BIN)/python -m svcmesh_cli.reference > docs/cli.md
 	$(BIN)/python -m tests.references.endpoints > docs/endpoints.md
 
-.PHONY: deb
-deb: $(PROGRAM)  ## Build a Debian package of the last commit in dist/.
-	packaging/debian/build.sh $(BIN)/python dist
+.PHONY: dist deb pins
+dist:  ## Build the single file and the archive of the last commit in dist/. Needs micromamba and binutils.
+	packaging/bundle/build.sh dist
+
+deb: dist  ## Also build the Debian package.
+	packaging/debian/build.sh dist
+
+pins: $(PROGRAM)  ## Pin the newest interpreter, OpenSSL and dependencies for `make dist`. Needs micromamba.
+	$(BIN)/python packaging/bundle/pin.py
 
 define INSTALL
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \

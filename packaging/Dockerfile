@@ -1,29 +1,19 @@
-# An image that runs as any user and with a read-only root filesystem. From the repository root:
+# An image with the conventions of Consul's: see docs/install.md. From the repository root:
 #
-#   docker build -f packaging/Dockerfile -t svcmesh --build-arg REVISION=$(git rev-parse --short HEAD) .
-#   docker run --network host --read-only --user 1234 -v svcmesh:/data svcmesh agent -data-dir=/data \
-#       -retry-join=10.0.0.1
-#
-# With --build-arg BASE=python:3.13-alpine the image is smaller, but filters and templates do not support
-# regular expressions, because google-re2 has no wheel for Alpine.
+#   make dist && docker build -f packaging/Dockerfile -t svcmesh .
 
-ARG BASE=python:3.13-slim
+FROM debian:12-slim
+RUN apt-get update \
+    && apt-get install --yes --no-install-recommends ca-certificates curl \
+    && rm -rf /var/lib/apt/lists/*
 
-FROM $BASE AS build
-ARG REVISION=""
-WORKDIR /source
-COPY . .
-RUN echo "$REVISION" >svcmesh/REVISION \
-    && if [ -e /etc/alpine-release ]; then sed -i '/google-re2/d' pyproject.toml; fi \
-    && python -m venv /opt/svcmesh \
-    && /opt/svcmesh/bin/pip install --no-cache-dir --only-binary :all: \
-        --constraint packaging/requirements.txt '.[template]'
+ARG TARGETARCH
+ADD dist/svcmesh_*_linux_${TARGETARCH:-*}.tar.gz /opt/
+COPY dist/docker-entrypoint.sh /usr/local/bin/
+COPY packaging/container/setup.sh /tmp/
+RUN sh /tmp/setup.sh && rm /tmp/setup.sh
 
-FROM $BASE
-COPY --from=build /opt/svcmesh /opt/svcmesh
-RUN mkdir -m 1777 /data
-VOLUME /data
-ENV PATH=/opt/svcmesh/bin:$PATH PYTHONDONTWRITEBYTECODE=1
-USER nobody
-ENTRYPOINT ["svcmesh"]
-CMD ["agent", "-data-dir=/data"]
+VOLUME /consul/data /data
+EXPOSE 8300 8301 8301/udp 8302 8302/udp 8500 8600 8600/udp
+ENTRYPOINT ["docker-entrypoint.sh"]
+CMD ["agent", "-dev", "-client", "0.0.0.0"]

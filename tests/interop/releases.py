@@ -1,6 +1,6 @@
 """Extract earlier svcmesh releases from Git history, to run them alongside this one."""
 
-import shutil
+import fcntl
 import subprocess
 import sys
 import tempfile
@@ -37,7 +37,13 @@ def earlier_release(commit: str, folder: Path) -> Path:
 
 
 def debian_package(commit: str, cache: Path) -> Path:
-    """Return the Debian package of `commit`. If `cache` lacks it, build it there with pip."""
+    """Return the Debian package of `commit`. If `cache` lacks it, build it there."""
+    (package,) = artifacts(commit, cache).glob("*.deb")
+    return package
+
+
+def artifacts(commit: str, cache: Path) -> Path:
+    """Return a directory in `cache` with what `make deb` builds from `commit`."""
     require_program("dpkg-deb")
     found = subprocess.run(
         ["git", "-C", ROOT, "rev-parse", "--verify", f"{commit}^{{commit}}"],
@@ -48,12 +54,27 @@ def debian_package(commit: str, cache: Path) -> Path:
         pytest.skip(f"commit {commit} is not in this clone; git fetch --unshallow fetches it")
     full_hash = found.stdout.strip()
     built = cache / full_hash
-    if not built.exists():
-        with tempfile.TemporaryDirectory() as clone:
-            subprocess.run(["git", "clone", "-q", "--shared", "-n", ROOT, clone], check=True)
-            subprocess.run(["git", "-C", clone, "checkout", "-q", full_hash], check=True)
-            build = [f"{clone}/packaging/debian/build.sh", sys.executable, f"{clone}/dist"]
-            subprocess.run(build, check=True)
-            shutil.move(f"{clone}/dist", built)
-    (package,) = built.glob("*.deb")
-    return package
+    with (cache / f"{full_hash}.lock").open("w") as lock:
+        # Tests in parallel workers share one build.
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not built.exists():
+            with tempfile.TemporaryDirectory(dir=cache) as clone:
+                _build(full_hash, Path(clone))
+                Path(clone, "dist").rename(built)
+    return built
+
+
+def _build(commit: str, clone: Path) -> None:
+    subprocess.run(["git", "clone", "-q", "--shared", "-n", ROOT, clone], check=True)
+    subprocess.run(["git", "-C", clone, "checkout", "-q", commit], check=True)
+    if (clone / "packaging/bundle").exists():
+        require_program("micromamba")
+        require_program("strip")
+        # Share the interpreter and the dependencies that `make dist` has cached.
+        (ROOT / "build").mkdir(exist_ok=True)
+        (clone / "build").symlink_to(ROOT / "build")
+        subprocess.run(["make", "-C", clone, "deb"], check=True)
+    else:
+        # Up to 1.1.0, the package used the system's Python.
+        build = [clone / "packaging/debian/build.sh", sys.executable, clone / "dist"]
+        subprocess.run(build, check=True)

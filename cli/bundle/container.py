@@ -1,0 +1,188 @@
+"""The entry point of the container image, which follows the conventions of Consul's image."""
+
+import ctypes
+import os
+import pwd
+import shutil
+import signal
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NoReturn
+
+import click
+from msgspec import Struct
+
+from svcmesh.config.interfaces import host_addresses
+from svcmesh.config.sources import forced_format, read_files, read_fragments
+from svcmesh.errors import ConfigError
+from svcmesh.lib.disk.durable import write_all
+from svcmesh.lib.golang.formats import os_reason
+
+from ..commands.agent import agent
+from ..errors import CommandError
+from ..main import COMMANDS, UNSUPPORTED_COMMANDS
+from ..output import echo
+from .environment import restore_environment
+
+USER: Final = "consul"
+PROGRAMS: Final = Path("/usr/local/bin")
+PROGRAM_NAMES: Final = ("consul", "svcmesh")
+LOCAL_CONFIG_FD: Final = 63
+LOCAL_CONFIG_LINK: Final = Path(sys.prefix, "share/svcmesh/CONSUL_LOCAL_CONFIG.json")
+"""A link to the descriptor `LOCAL_CONFIG_FD`, which holds the value of `CONSUL_LOCAL_CONFIG`.
+
+A real file would need a writable directory, and `-hcl` would show secrets in the process list.
+"""
+
+
+class Plan(Struct, frozen=True):
+    """The command line to execute."""
+
+    command: list[str]
+    is_svcmesh: bool = True
+    data_dir: Path | None = None
+    """The directory that the command's agent writes to, if there is one."""
+
+
+def plan_command(args: Sequence[str], environ: Mapping[str, str]) -> Plan:
+    """Return what to execute for the container's command `args`.
+
+    Raises:
+        CommandError: A variable names an interface that has no IPv4 address.
+    """
+    first, *rest = args or ["-help"]
+    if first == "agent":
+        return _plan_agent(rest, environ)
+    if Path(first).name in PROGRAM_NAMES:
+        if rest[:1] != ["agent"]:
+            return Plan([first, *rest])
+        flags = [*_local_config_flags(environ), *rest[1:]]
+        return Plan([first, "agent", *flags], data_dir=_data_dir(flags, default=None))
+    # Commands such as `find` and `watch` are also the names of programs.
+    is_command = first in COMMANDS or first in UNSUPPORTED_COMMANDS
+    if not is_command and ("/" in first or shutil.which(first)):
+        return Plan([first, *rest], is_svcmesh=False)
+    return Plan([str(PROGRAMS / "svcmesh"), first, *rest])
+
+
+def _plan_agent(given: Sequence[str], environ: Mapping[str, str]) -> Plan:
+    flags = [
+        f"-config-dir={environ.get('CONSUL_CONFIG_DIR') or '/consul/config'}",
+        *_local_config_flags(environ),
+        *_interface_flags(environ),
+        *given,
+    ]
+    default = Path(environ.get("CONSUL_DATA_DIR") or "/consul/data")
+    data_dir = _data_dir(flags, default=default)
+    if data_dir is default:
+        flags.insert(0, f"-data-dir={default}")
+    return Plan([str(PROGRAMS / "consul"), "agent", *flags], data_dir=data_dir)
+
+
+def _local_config_flags(environ: Mapping[str, str]) -> list[str]:
+    return [f"-config-file={LOCAL_CONFIG_LINK}"] if environ.get("CONSUL_LOCAL_CONFIG") else []
+
+
+def _interface_flags(environ: Mapping[str, str]) -> Iterator[str]:
+    for flag in ("bind", "client"):
+        variable = f"CONSUL_{flag.upper()}_INTERFACE"
+        if name := environ.get(variable):
+            ipv4 = [address for address in host_addresses() if address.ip.version == 4]
+            found = [address.ip for address in ipv4 if address.name == name]
+            if not found:
+                names = ", ".join(dict.fromkeys(address.name for address in ipv4))
+                raise CommandError(
+                    f"{variable}: {name} is not an interface with an IPv4 address. "
+                    f"These are: {names}"
+                )
+            yield f"-{flag}={found[0]}"
+
+
+def _data_dir(flags: Sequence[str], *, default: Path | None) -> Path | None:
+    """Return the data directory that the agent's `flags` or their files set, or else `default`.
+
+    Return None with `-dev`, and if the configuration is invalid, which the agent will report.
+    """
+    try:
+        values = agent.make_context("svcmesh agent", list(flags)).params
+        paths = [Path(path) for path in values["config_file"]]
+        if not all(path.is_dir() or path.is_file() for path in paths):
+            return None  # Reading a pipe would leave nothing for the agent.
+        files = read_files(paths, forced_format({"config-format": values["config_format"]}))
+        settings = [source.values.get("data_dir") for source in files]
+        settings += [values["data_dir"]]
+        settings += [source.values.get("data_dir") for source in read_fragments(values)]
+    except (CommandError, ConfigError):
+        return None
+    if values["dev"]:
+        return None
+    return next((Path(str(path)) for path in reversed(settings) if path), default)
+
+
+def change_owner(directory: Path, uid: int, gid: int) -> None:
+    """Give a directory tree to a user, without following the links in it."""
+    for _, directories, files, fd in os.fwalk(directory.resolve()):
+        for name in (".", *directories, *files):
+            if os.stat(name, dir_fd=fd, follow_symlinks=False).st_uid != uid:
+                os.chown(name, uid, gid, dir_fd=fd, follow_symlinks=False)
+
+
+def _drop_privileges(data_dir: Path | None) -> None:
+    user = pwd.getpwnam(USER)
+    if data_dir is not None:
+        try:
+            data_dir.mkdir(parents=True, exist_ok=True)
+            change_owner(data_dir, user.pw_uid, user.pw_gid)
+        except OSError as error:
+            # The directory may be writable anyway, as on NFS. If not, the agent reports it.
+            echo(f"Cannot make {USER} the owner of {data_dir}: {os_reason(error)}", err=True)
+    try:
+        # Keep the groups that `--group-add` gave, for example for Docker's socket.
+        os.setgroups([group for group in os.getgroups() if group != 0])
+        os.setgid(user.pw_gid)
+        os.setuid(user.pw_uid)
+    except OSError as error:
+        raise CommandError(
+            f"Cannot become the user {USER}: {os_reason(error)}. Start the container as that "
+            "user, or set CONSUL_DISABLE_PERM_MGMT to run as root."
+        ) from None
+    os.environ["HOME"] = user.pw_dir
+
+
+def _open_local_config(content: bytes) -> None:
+    # The bundle's Python lacks `os.memfd_create`, because it was built for an older glibc.
+    fd = ctypes.CDLL(None, use_errno=True).memfd_create(b"CONSUL_LOCAL_CONFIG", 0)
+    if fd < 0:
+        raise CommandError(f"CONSUL_LOCAL_CONFIG: memfd_create: {os.strerror(ctypes.get_errno())}")
+    write_all(fd, content)
+    os.dup2(fd, LOCAL_CONFIG_FD)
+    os.close(fd)
+
+
+def _run(args: Sequence[str]) -> NoReturn:
+    if local_config := os.environb.get(b"CONSUL_LOCAL_CONFIG"):
+        _open_local_config(local_config)
+    plan = plan_command(args, os.environ)
+    if plan.is_svcmesh and os.geteuid() == 0 and "CONSUL_DISABLE_PERM_MGMT" not in os.environ:
+        _drop_privileges(plan.data_dir)
+    # Python ignores these signals, and `exec` would pass that on.
+    for number in (signal.SIGPIPE, signal.SIGXFSZ):
+        signal.signal(number, signal.SIG_DFL)
+    try:
+        os.execvp(plan.command[0], plan.command)  # noqa: S606 -- the container's command
+    except OSError as error:
+        status = 127 if isinstance(error, FileNotFoundError) else 126
+        raise CommandError(f"{plan.command[0]}: {os_reason(error)}", status=status) from None
+
+
+if __name__ == "__main__":
+    restore_environment()
+    try:
+        # `agent -help` prints its text and exits while its flags are parsed.
+        with suppress(click.exceptions.Exit):
+            _run(sys.argv[1:])
+    except CommandError as failure:
+        echo(failure.text, err=True)
+        sys.exit(failure.status)

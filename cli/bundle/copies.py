@@ -1,0 +1,62 @@
+"""Locks and deletes the copies of the bundle that the single file unpacks into a cache directory.
+
+After unpacking, the single file runs this module to delete the old copies next to the new one.
+"""
+
+import fcntl
+import os
+import re
+import sys
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+COPY_NAME: Final = r"svcmesh-[0-9a-f]{32}"
+"""The name that `packaging/bundle/single-file.sh` gives to a copy."""
+TEMPORARY_SUFFIX: Final = r"\.[0-9A-Za-z]{6}"
+"""What follows that name while a copy is being unpacked or deleted."""
+KEEP_S: Final = 24 * 3600
+
+
+def is_copy(prefix: Path) -> bool:
+    """Return whether the single file unpacked the Python installation at `prefix`."""
+    return re.fullmatch(COPY_NAME, prefix.name) is not None
+
+
+def lock_if_copy(prefix: Path) -> None:
+    """Keep `delete_old_copies` and systemd-tmpfiles from deleting a copy until the process ends."""
+    if is_copy(prefix):
+        # Some network file systems cannot lock directories. Nothing is deleted there either.
+        with suppress(OSError):
+            fd = os.open(prefix, os.O_RDONLY | os.O_DIRECTORY)
+            # The agent restarts itself with `exec`, which must not release the lock.
+            os.set_inheritable(fd, True)
+            fcntl.flock(fd, fcntl.LOCK_SH)
+
+
+def delete_old_copies(cache: Path, *, now_utc: float) -> None:
+    """Delete this user's unlocked copies in `cache` that were unpacked over a day ago."""
+    for path in list(cache.iterdir()):
+        if re.fullmatch(f"{COPY_NAME}({TEMPORARY_SUFFIX})?", path.name):
+            with suppress(OSError):
+                _delete_if_old(path, now_utc)
+
+
+def _delete_if_old(path: Path, now_utc: float) -> None:
+    # Lazy import: every command imports this module.
+    import shutil
+
+    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    try:
+        status = os.fstat(fd)
+        if status.st_uid == os.geteuid() and now_utc - status.st_mtime > KEEP_S:
+            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            # Rename the copy first, so that a half-deleted one is never run.
+            shutil.rmtree(path.rename(path.with_suffix(f".{os.urandom(3).hex()}")))
+    finally:
+        os.close(fd)
+
+
+if __name__ == "__main__":
+    delete_old_copies(Path(sys.prefix).parent, now_utc=time.time())

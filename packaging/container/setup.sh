@@ -1,0 +1,10 @@
+#!/bin/sh
+# Creates the image's user, directories and links, with the IDs and paths of Consul's image.
+set -eu
+groupadd --non-unique --gid 1000 consul
+useradd --system --non-unique --uid 100 --gid consul --home-dir /consul --shell /usr/sbin/nologin consul
+install -d -o consul -g consul /consul /consul/config
+# The container may be started as any user.
+install -d -o consul -g consul -m 1777 /consul/data /data
+ln -s /opt/svcmesh/bin/svcmesh /usr/local/bin/svcmesh
+ln -s /opt/svcmesh/bin/svcmesh /usr/local/bin/consul
