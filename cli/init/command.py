@@ -47,6 +47,9 @@ def init(
     Without -join or -join-wan, create a new cluster with this host as its first server, and print
     the commands that add more hosts. Those need a join token (see `svcmesh join-token`).
 
+    Run as root from the single file, on a host with systemd but without svcmesh.service, it also
+    creates the user svcmesh and installs that unit.
+
     The command writes ordinary configuration files. If it fails or is interrupted, repeat it. Once
     it has succeeded, repeating it changes nothing, except that you can add -forward-dns. See
     docs/deployment.md.

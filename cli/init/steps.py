@@ -25,7 +25,7 @@ from svcmesh.net.tls.cluster_ca import certificates_by_pin, create_cluster_ca
 from ..commands.keygen import KEY_BYTES
 from ..errors import CommandError
 from ..output import echo
-from . import resolved, systemd
+from . import resolved, single_file, systemd
 from .bootstrap import bootstrap
 from .host import Host, Identity, State, new_secret, write_public
 from .joining import join
@@ -50,11 +50,14 @@ def set_up(options: Options) -> None:
     try:
         if options.forward_dns:
             resolved.check(_dns_config(host, options))
+        program = None if options.no_start else single_file.program_to_install(host)
         with host.locked() as lock_fd:
             if host.settings_file.exists():
                 _confirm(host, options)
             else:
-                _configure(host, options, lock_fd)
+                _configure(host, options, lock_fd, creates_user=program is not None)
+            if program is not None:
+                single_file.install_unit(host, program)
         _start(host, options)
     except ConfigError as error:
         raise CommandError(f"{error}\nCorrect the flags or the files, and try again.") from None
@@ -110,12 +113,14 @@ def _was_asked_for(host: Host, options: Options, state: State) -> bool:
     )
 
 
-def _configure(host: Host, options: Options, lock_fd: int) -> None:
+def _configure(host: Host, options: Options, lock_fd: int, *, creates_user: bool) -> None:
     token, saved = options.read_token(), host.load_state()
     state = _next_state(options, token, saved)
     _check_host(host, options, saved, state)
     options = replace(options, bind=options.bind or default_bind(options))
     addresses = check_addresses(options)
+    if creates_user:
+        single_file.create_user(host)
     host.create_directories()
 
     if token is None:

@@ -30,11 +30,16 @@ ADVICE: Final = f"The host is configured. See `journalctl -u {UNIT}`, and repeat
 
 def can_start(host: Host) -> bool:
     """Return whether systemd is running, and has a unit that uses the host's directories."""
-    return (
-        (host.config_dir, host.data_dir) == UNIT_DIRECTORIES
-        and is_running()
-        and systemctl("cat", UNIT).returncode == 0
-    )
+    return _suits_unit(host) and systemctl("cat", UNIT).returncode == 0
+
+
+def lacks_unit(host: Host) -> bool:
+    """Return whether a missing unit is all that keeps systemd from starting the agent."""
+    return _suits_unit(host) and not can_start(host)
+
+
+def _suits_unit(host: Host) -> bool:
+    return (host.config_dir, host.data_dir) == UNIT_DIRECTORIES and is_running()
 
 
 def start(config: AgentConfig) -> None:

@@ -71,8 +71,10 @@ def temporary_agent(
             "log_level": "warn",
         }
         given = [directory, settings, json.dumps(overrides)]
+        # The bundle's interpreter runs with -I, so that the host's PYTHONHOME cannot break it.
+        isolation = "-I" if sys.flags.isolated else "-P"
         process = subprocess.Popen(  # noqa: S603 -- runs this module
-            [sys.executable, "-P", "-m", __name__, "-bootstrap-expect=1"],
+            [sys.executable, isolation, "-m", __name__, "-bootstrap-expect=1"],
             stdin=subprocess.PIPE,
             stdout=log,
             stderr=log,
