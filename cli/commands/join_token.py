@@ -33,8 +33,8 @@ def create(
         "How long the token can be used, or 0 for no limit. Default: 24h for a client, else 1h."
     ),
     ephemeral: bool = flag(
-        "For autoscaled clients. A new host can take the name of one that is gone, and the agent "
-        "token of a host that has been gone for a day is deleted."
+        "For autoscaled clients. A host leaves the cluster when it shuts down, a new host can take "
+        "the name of one that is gone, and after a day its agent token is deleted."
     ),
     description: str | None = flag("Text to show in the list of join tokens."),
 ) -> None:

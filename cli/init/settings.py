@@ -31,6 +31,9 @@ def render_settings(
         "server": server is not None,
         # A client's services stay in DNS while its agent restarts.
         "leave_on_terminate": None if server else False,
+        # Scaling in is not a failure, but the host may also only be rebooting.
+        "leave_on_shutdown": grant.is_ephemeral or None,
+        "rejoin_after_leave": grant.is_ephemeral or None,
     }
     network = {
         "bind_addr": options.bind,

@@ -20,7 +20,8 @@ VARIABLE: Final = "NOTIFY_SOCKET"
 POLL_S: Final = 0.1
 RETRY_S_MAX: Final = 1.0
 """Upper limit of the retry delay, which doubles after each failed notification."""
-SYSTEMCTL_TIMEOUT_S: Final = 1.0
+SYSTEMCTL_TIMEOUT_S: Final = 5.0
+"""systemd can be slow to respond while it stops all units."""
 
 _SYSTEM_STATE_COMMAND: Final = ("systemctl", "is-system-running")
 

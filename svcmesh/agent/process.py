@@ -15,7 +15,7 @@ from gossip import WatchedEventLoop
 from gossip.errors import GossipError
 from svcmesh import __version__
 from svcmesh.agent.agent import Agent
-from svcmesh.agent.notify import is_managed, notify_service_manager
+from svcmesh.agent.notify import is_host_shutting_down, is_managed, notify_service_manager
 from svcmesh.agent.startup_error import startup_error_text, startup_exit_code
 from svcmesh.config import AgentConfig
 from svcmesh.diagnostics.ports import port_uses, taken_ports
@@ -179,13 +179,8 @@ class _Process:
                     await agent.parts.reloading.reload()
                 continue
             config = agent.config
-            leaves = (
-                not config.skip_leave_on_interrupt
-                if number is signal.SIGINT
-                else config.leave_on_terminate
-            )
             logger.info("Caught: signal=%s", number.name)
-            if not leaves:
+            if not await should_leave(config, number):
                 logger.info("Graceful shutdown disabled. Exiting")
                 await agent.parts.components.hand_over()
                 await agent.announce_restart()
@@ -214,6 +209,16 @@ class _Process:
             return got.result()
         got.cancel()
         return None
+
+
+async def should_leave(config: AgentConfig, number: signal.Signals) -> bool:
+    """Return whether the agent leaves the cluster when SIGINT or SIGTERM stops it."""
+    if number is signal.SIGINT:
+        return not config.skip_leave_on_interrupt
+    if config.leave_on_terminate:
+        return True
+    # Only systemd can tell a restart from a shutdown. In a container, SIGTERM is the shutdown.
+    return config.leave_on_shutdown and (not is_managed() or await is_host_shutting_down())
 
 
 def _log_failure(leaving: "asyncio.Future[None]") -> None:

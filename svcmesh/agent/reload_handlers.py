@@ -49,7 +49,8 @@ READ_AT_USE: Final = (
     *("limits.rpc_rate", "limits.rpc_max_burst"),
     *("limits.kv_max_value_size", "limits.txn_max_req_len", "limits.http_max_request_body_size"),
     *("limits.http_max_conns_per_client",),
-    *("leave_on_terminate", "skip_leave_on_interrupt", "restart_wait", "disable_lookup_stats"),
+    *("leave_on_terminate", "leave_on_shutdown", "skip_leave_on_interrupt", "restart_wait"),
+    *("disable_lookup_stats",),
 )
 """Settings that are looked up whenever they are needed."""
 

@@ -83,7 +83,7 @@ _SECTIONS: Final[Mapping[str, str]] = {
         "locality.* pid_file auto_reload_config"
     ),
     "Joining and leaving": (
-        "start_join* retry_* rejoin_after_leave leave_on_terminate skip_leave_on_interrupt "
+        "start_join* retry_* rejoin_after_leave leave_on_* skip_leave_on_interrupt "
         "restart_wait reconnect_timeout*"
     ),
     "Addresses and ports": (

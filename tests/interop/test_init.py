@@ -243,10 +243,28 @@ def test_ephemeral_host_takes_the_name_of_one_that_failed(cluster: Cluster) -> N
     new.wait_for_write()
     wait_until(lambda: first.members()["web"] == ("127.0.0.3", 1), what=first.agent.output)
 
-    # The first host comes back after its successor has gone, and finds its token replaced.
-    new.http("agent/leave", "")
+    # The first host comes back, and finds its name taken.
     old.start()
     wait_until(lambda: "svcmesh init -join" in old.agent.output(), what=old.agent.output)
+    assert first.members()["web"] == ("127.0.0.3", 1)
+
+
+def test_ephemeral_host_leaves_at_shutdown_and_rejoins_through_known_members(
+    cluster: Cluster,
+) -> None:
+    first, host = cluster.first_server(), Host(cluster, "web", "127.0.0.2")
+    token = first.http("acl/join-token", {"Role": "client", "Ephemeral": True})["Token"]
+    host.init(token, "-join=127.0.0.1")
+    host.start()
+    host.wait_for_write()
+    host.agent.process.terminate()
+    assert host.agent.process.wait() == 0
+    wait_until(lambda: first.members()["web"][1] == 3, what="web has left")
+    assert "web" not in first.cli("doctor")
+    settings = host.etc / "svcmesh.hcl"
+    settings.write_text(re.sub("retry_join.*", "", settings.read_text()))
+    host.start()
+    host.wait_for_write()
 
 
 def test_join_tokens_wait_for_servers_of_1_0_0_but_its_clients_work(cluster: Cluster) -> None:

@@ -147,17 +147,18 @@ class Enrollment:
         # 3. Create the ACL token if the name is free. The caller has no ACL token, so this server
         # writes on its own behalf.
         TOKEN.set(None)
+        is_ephemeral = False
         if used.role is JoinRole.DATACENTER:
             await self._admit_datacenter(request.name, request.acl_secret, used)
         else:
-            await self._admit_node(request, used)
+            is_ephemeral = await self._admit_node(request, used)
         logger.info(
             "enrolled a host: join_token=%s role=%s name=%s address=%s",
             *(used.id, used.role, request.name, CALLER.get()),
         )
 
         # 4. Only now do secrets leave this server.
-        return self._grant(used.role, request.name, ca)
+        return replace(self._grant(used.role, request.name, ca), is_ephemeral=is_ephemeral)
 
     async def _authenticate(self, request: Join) -> JoinTokenRecord:
         """Return the stored join token, if the request has its secret and it has not expired."""
@@ -180,8 +181,8 @@ class Enrollment:
 
     # -- names and ACL tokens ---------------------------------------------------------------------
 
-    async def _admit_node(self, request: Join, used: JoinTokenRecord) -> None:
-        """Create the node's agent token, unless the name is in use."""
+    async def _admit_node(self, request: Join, used: JoinTokenRecord) -> bool:
+        """Create the node's agent token, unless the name is in use. Return True if ephemeral."""
         name, secret = request.name, request.acl_secret
         if not IDENTITY.fullmatch(name):
             raise _refused("The node name may contain only a-z, 0-9, _ and -. Use -node.")
@@ -199,7 +200,7 @@ class Enrollment:
             # The host already has this token, so it is repeating the command or joining again.
             if is_ephemeral and not used.is_ephemeral:
                 await self._write(replace(before, description=token.description), before)
-            return
+            return is_ephemeral and used.is_ephemeral
         unseen_s = 0.0
         if before is not None and is_ephemeral and used.is_ephemeral:
             unseen_s = await self.cleanup.unseen_s(GetUnseen(before.id, before.modify_index))
@@ -209,6 +210,7 @@ class Enrollment:
             raise RpcError(ErrorCode.BUSY if is_temporary else ErrorCode.REFUSED, conflict)
         self._check_new_secret(secret)
         await self._write(replace(token, created_ns_utc=time.time_ns()), before)
+        return used.is_ephemeral
 
     async def _admit_datacenter(self, name: str, secret: str, used: JoinTokenRecord) -> None:
         """Create the datacenter's replication token, unless the name is in use."""

@@ -53,6 +53,8 @@ class Grant(Struct, frozen=True, array_like=True):
     """The LAN gossip addresses of the datacenter's other live servers."""
     server: ServerSecrets | None = None
     """None for a client."""
+    is_ephemeral: bool = False
+    """Whether the node's name and agent token are released once the host is gone."""
 
     def __repr__(self) -> str:
         """Omit the secrets, because the result may be logged."""

@@ -1,13 +1,16 @@
-"""The PID file and the temporary directory."""
+"""The PID file, the temporary directory, and when a signal makes the agent leave."""
 
 import logging
 import os
+import signal
 import tempfile
 from pathlib import Path
 
 import pytest
 
-from svcmesh.agent.process import ensure_temporary_directory, write_pid_file
+from svcmesh.agent import process
+from svcmesh.agent.process import ensure_temporary_directory, should_leave, write_pid_file
+from svcmesh.config import load_config
 from svcmesh.errors import SvcmeshError
 
 
@@ -33,3 +36,31 @@ def test_data_dir_replaces_an_unusable_temporary_directory(
     monkeypatch.setenv("TMPDIR", str(tmp_path / "missing"))
     ensure_temporary_directory(tmp_path / "data")
     assert tempfile.gettempdir() == str(tmp_path / "data")
+
+
+@pytest.mark.parametrize(
+    ("on_terminate", "on_shutdown", "systemd", "leaves"),
+    [
+        (False, True, "", True),
+        (False, True, "stopping", True),
+        (False, True, "running", False),
+        (False, False, "stopping", False),
+        (False, False, "", False),
+        (True, True, "running", True),
+    ],
+)
+async def test_leave_on_shutdown_does_not_apply_to_a_restart_by_systemd(
+    monkeypatch: pytest.MonkeyPatch,
+    on_terminate: bool,
+    on_shutdown: bool,
+    systemd: str,
+    leaves: bool,
+) -> None:
+    async def is_stopping() -> bool:
+        return systemd == "stopping"
+
+    monkeypatch.setattr(process, "is_managed", lambda: bool(systemd))
+    monkeypatch.setattr(process, "is_host_shutting_down", is_stopping)
+    hcl = f"leave_on_terminate = {on_terminate} leave_on_shutdown = {on_shutdown}".lower()
+    config = load_config({"data-dir": "/data", "bind": "127.0.0.1", "hcl": (hcl,)}, [])
+    assert await should_leave(config, signal.SIGTERM) is leaves

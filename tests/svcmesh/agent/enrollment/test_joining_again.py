@@ -70,3 +70,18 @@ async def test_saved_secret_is_used_only_while_its_token_exists(
         assert await server.http("GET", "/v1/acl/token/self", token=second)
         with pytest.raises(ApiError, match="ACL not found"):
             await server.http("GET", "/v1/acl/token/self", token=first)
+
+
+async def test_only_an_ephemeral_host_leaves_at_shutdown(tmp_path: Path) -> None:
+    async with running_server(tmp_path) as server:
+        ephemeral, permanent = [
+            await server.token("client", Ephemeral=one) for one in (True, False)
+        ]
+        # A permanent token makes the host permanent for good.
+        for token, expected in zip(
+            (ephemeral, ephemeral, permanent, ephemeral), (True, True, False, False), strict=True
+        ):
+            await init(tmp_path, token)
+            config = load_config({}, [tmp_path / "etc"])
+            assert (config.leave_on_shutdown, config.rejoin_after_leave) == (expected, expected)
+            assert not config.leave_on_terminate
