@@ -15,6 +15,11 @@ def join_truncated(
     return separator.join(names[:most]) + (f" and {more} more" if more else "")
 
 
+def shorten(text: str, most: int = 200) -> str:
+    """Cut untrusted text to `most` characters for an error message, and mark the cut."""
+    return text if len(text) <= most else f"{text[:most]}..."
+
+
 def format_count(count: int, noun: str) -> str:
     """Format a count with its noun in singular or plural: `1 node`, `2 nodes`."""
     return f"{count} {noun}{'' if count == 1 else 's'}"

@@ -10,6 +10,8 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Final
 
+from svcmesh.lib.phrases import shorten
+
 PORT_MAX: Final = 65535
 UINT_MAX: Final = 2**64 - 1
 
@@ -82,10 +84,10 @@ def parse_duration(text: str) -> float:
     if text in {"0", "+0", "-0"}:
         return 0.0
     if not _DURATION.fullmatch(text):
-        raise ValueError(f'time: {_duration_problem(text)} duration "{text}"')
+        raise ValueError(f'time: {_duration_problem(text)} duration "{shorten(text)}"')
     total_s = sum(float(count) * _UNIT_S[unit] for count, unit in _DURATION_PART.findall(text))
     if total_s * 1e9 >= _NANOSECONDS_MAX:
-        raise ValueError(f'time: invalid duration "{text}"')
+        raise ValueError(f'time: invalid duration "{shorten(text)}"')
     return -total_s if text.startswith("-") else total_s
 
 
@@ -116,7 +118,7 @@ def _duration_problem(text: str) -> str:
         if not unit:
             return "missing unit in"
         if unit not in _UNIT_S:
-            return f'unknown unit "{unit}" in'
+            return f'unknown unit "{shorten(unit)}" in'
         remaining = remaining[part.end() :]
     return "invalid"
 

@@ -16,6 +16,7 @@ from msgspec import Struct
 from svcmesh.errors import ConfigError
 from svcmesh.lib.golang.formats import UINT_MAX, parse_duration
 from svcmesh.lib.golang.strings import valid_utf8
+from svcmesh.lib.phrases import shorten
 
 _KINDS: Final[dict[type, str]] = {
     str: "string",
@@ -122,7 +123,7 @@ class JsonFields:
                 raise FieldError(
                     f"invalid config key {path}{self._suggestion(key, misplaced or {})}"
                 )
-            raise FieldError(f'{self.options.failed}: json: unknown field "{key}"')
+            raise FieldError(f'{self.options.failed}: json: unknown field "{shorten(key)}"')
 
     def _suggestion(self, key: str, misplaced: Mapping[str, str]) -> str:
         from difflib import get_close_matches  # rarely needed

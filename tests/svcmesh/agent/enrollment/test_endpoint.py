@@ -138,6 +138,11 @@ async def test_api_validates_requests_and_lists_no_secrets(tmp_path: Path) -> No
             ({"Role": "server", "Ephemeral": True}, "Ephemeral"),
             ({"Role": "client", "TTL": "-1s"}, "TTL"),
             ({"Role": "client", "Description": 257 * "x"}, "Description"),
+            ({"Role": "client", 400_000 * "x": 1}, 'unknown field "x{200}..."$'),
+            (
+                {"Role": "client", "TTL": "1" + 400_000 * "x"},
+                '"x{200}..." in duration "1x{199}..."$',
+            ),
         ):
             with pytest.raises(ApiError, match=f"400.*{error}"):
                 await server.http("PUT", "/v1/acl/join-token", body)
