@@ -27,6 +27,7 @@ from svcmesh.net.http_response import InvalidResponseError
 from .errors import ApiError, CommandError
 from .flags import HTTP_OPTIONS, NO_PARTITIONS, Flag, FlagGroup
 from .http_connection import CHUNK_BYTES, Connection, Response
+from .output import echo
 from .response_schemas import Shape, fits, shape_of
 
 Json: TypeAlias = Any  # a decoded API response; the caller knows its shape
@@ -419,11 +420,15 @@ def access_from_flags(flags: Mapping[str, object]) -> ApiConnection:
         server_name=text("tls_server_name"),
     )
     try:
-        return resolve_api_connection(
+        access = resolve_api_connection(
             text("http_addr"), token=text("token"), token_file=text("token_file"), tls=tls
         )
     except AccessError as error:
         raise CommandError(f"Error connecting to Consul agent: {error}") from None
+    if access.token_file is not None and not access.token:
+        # Not an error, because a long-running command uses a token that is written later.
+        echo("Warning: the token file is empty, so requests have no ACL token", err=True)
+    return access
 
 
 def _access_without_namespace(flags: Mapping[str, object]) -> ApiConnection:

@@ -216,3 +216,12 @@ def test_namespace_variable_applies_only_to_namespaced_endpoints(
     assert result.status == 1
     assert result.err == "CONSUL_NAMESPACE=team1: namespaces are not supported\n"
     assert len(api.requests) == 4
+
+
+@pytest.mark.parametrize("content", ["\n", "secret"])
+def test_empty_token_file_causes_a_warning(
+    run: Run, api: StubApi, tmp_path: Path, content: str
+) -> None:
+    (tmp_path / "token").write_text(content)
+    result = run("info", f"-token-file={tmp_path / 'token'}")
+    assert ("token file is empty" in result.err) is (content != "secret")
