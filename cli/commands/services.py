@@ -107,8 +107,15 @@ def deregister(
         return
     require_local_datacenter(client)
     ids = [definition.id for definition in _load(args)] if args else [str(id)]
+    errors = []
     for service_id in ids:
-        _deregister(client, service_id)
+        try:
+            _deregister(client, service_id)
+        except CommandError as error:
+            # Continue: an agent with a full disk removes each service, but reports an error.
+            errors.append(error.text)
+    if errors:
+        raise CommandError("\n".join(errors))
 
 
 @services.subcommand("List the services exported to cluster peers")

@@ -101,8 +101,14 @@ class Configured:
 
     def delete_persisted(self, plan: FileChanges) -> None:
         """Delete the persisted entries named in `plan`, if they exist, in the background."""
-        if deletions := {name: None for name in plan if self._committer.data_dir.has_entry(name)}:
-            self._committer.submit(deletions).add_done_callback(_log_failure)
+        committer = self._committer
+        deletions = {
+            name: None
+            for name in plan
+            if committer.data_dir.has_entry(name) or name in committer.unsaved
+        }
+        if deletions:
+            committer.submit(deletions, keeps_on_failure=True).add_done_callback(_log_failure)
 
     def _drop(self, service_ids: Iterable[str]) -> None:
         """Remove configured services, except those since re-registered through the API."""

@@ -72,10 +72,10 @@ class LastStatePersister:
         if self._timer is None:
             self._timer = self._loop.call_later(SAVE_PAUSE_S, self._on_timer)
 
-    async def save(self, check_id: str) -> None:
-        """Save a check's state durably. Raise `StorageError` if the write fails."""
+    def take_plan(self, check_id: str) -> FileChanges:
+        """Return the file changes that save a check's state, for the caller to write now."""
         self._renewed.pop(check_id, None)
-        await self._committer.commit(self._plan([check_id]))
+        return self._plan([check_id])
 
     def _on_timer(self) -> None:
         self._timer = None

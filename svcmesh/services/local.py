@@ -1,14 +1,15 @@
 """The agent's local services and checks, registered over HTTP or defined in configuration.
 
-HTTP registrations are persisted before they are published. Definitions from configuration files
-are not persisted, because the files are read again at the next start.
+HTTP registrations are persisted before they are published. A change that withdraws traffic is
+published first, so that it works with a failing disk. Definitions from configuration files are not
+persisted, because the files are read again at the next start.
 
 | topic | module |
 | --- | --- |
 | in-memory state, probes and catalog records | `active.py` |
 | definitions from configuration files | `configured.py` |
 | sidecar proxies | `sidecars.py` |
-| persistence | `persistence.py`, `last_states.py` |
+| persistence | `persistence.py`, `last_states.py`, `withdrawals.py` |
 | validation | `validation.py` |
 """
 
@@ -52,6 +53,7 @@ from svcmesh.services.probes.dialing import Dialer
 from svcmesh.services.probes.kind import ProbeResult
 from svcmesh.services.sidecars import Sidecars
 from svcmesh.services.validation import ScriptPolicy, validate_check, validate_id, validate_service
+from svcmesh.services.withdrawals import WithdrawalSaver
 
 logger = logging.getLogger("agent.checks")
 services_logger = logging.getLogger("agent.services")
@@ -105,6 +107,7 @@ class LocalState:
         self._configured = Configured(running, committer, settings.scripts)
         self._sidecars = Sidecars(settings.sidecar_ports, running.services, committer)
         self._last_states = LastStatePersister(committer, running.table)
+        self._withdrawals = WithdrawalSaver(committer)
         self._claimed: dict[str, str] = {}
         """Service IDs by check ID, for checks whose registration is in progress."""
         self._changing: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
@@ -114,9 +117,10 @@ class LocalState:
         """Cancel all probes and save the latest check results."""
         await self._expiring.cancel_all()
         await self.running.close()
+        await self._withdrawals.close()
         await self._last_states.close()
         with suppress(StorageError):
-            # Flush pending deletions to disk.
+            # Flush pending deletions and unsaved withdrawals to disk.
             await self._committer.commit({})
 
     # -- loading ----------------------------------------------------------------------------
@@ -263,10 +267,11 @@ class LocalState:
 
         Raises:
             UnknownServiceError: No service has this ID.
-            StorageError: The removal could not be persisted. The service stays published.
+            StorageError: The removal could not be persisted yet. It still takes effect.
         """
         async with self._service_lock(service_id):
             if service_id not in self.running.services:
+                await self._withdrawals.confirm(service_plan(service_id, None))
                 raise UnknownServiceError(service_id)
             sidecar = self.running.services.get(service_id + SIDECAR)
             has_sidecar = sidecar is not None and sidecar.is_sidecar
@@ -274,14 +279,13 @@ class LocalState:
             plan = FileChanges()
             for removed_id in service_ids:
                 plan |= service_removal(removed_id, self.running.check_ids(removed_id))
-            await self._committer.commit(plan)
-            for removed_id in service_ids:
                 services_logger.info("deregistered: service=%s", removed_id)
                 if removed_id in self.running.configured_services:
                     services_logger.warning(
                         "service %s: a reload restores it from its configuration file", removed_id
                     )
                 self.running.drop_service(removed_id)
+            await self._withdrawals.save(plan)
 
     def _service_lock(self, service_id: str) -> asyncio.Lock:
         """Return the lock that serializes changes to a service and its sidecar.
@@ -307,15 +311,21 @@ class LocalState:
         Raises:
             UnknownServiceError: The check's service does not exist.
             ScriptsDisabledError, ConfigError: The check is rejected. Nothing has changed.
-            StorageError: It could not be persisted. Nothing was published.
+            StorageError: It could not be persisted. Nothing was published, unless it is a
+                maintenance check.
         """
         self._catalog.check_identity()
         async with self._service_lock(definition.service_id or definition.id):
             service = self.running.services.get(definition.service_id)
             if definition.service_id and service is None:
                 raise UnknownServiceError(definition.service_id)
+            plan = check_plan(definition.id, definition)
             with self._claiming([definition], service):
-                await self._committer.commit(check_plan(definition.id, definition))
+                if isinstance(definition.source, Maintenance):
+                    self._put_check(definition)
+                    await self._withdrawals.save(plan)
+                    return
+                await self._committer.commit(plan)
             if not definition.service_id or definition.service_id in self.running.services:
                 self._warn_about([definition])
                 self._put_check(definition)
@@ -334,7 +344,11 @@ class LocalState:
         Raises:
             StorageError: The removal could not be persisted. The check stays published.
         """
-        if check_id in self.running.table:
+        if check_id not in self.running.table:
+            return
+        async with self._service_lock(
+            self.running.table[check_id].definition.service_id or check_id
+        ):
             await self._committer.commit(check_removal(check_id))
             self.running.drop_check(check_id)
 
@@ -346,7 +360,7 @@ class LocalState:
 
         Raises:
             UnknownCheckError: No TTL check has this ID.
-            StorageError: The update could not be persisted. It still takes effect.
+            StorageError: The update could not be persisted yet. It still takes effect.
         """
         table = self.running.table
         if check_id not in table or not isinstance(table[check_id].definition.source, Ttl):
@@ -355,10 +369,12 @@ class LocalState:
         self.running.report(check_id, status, output)
         # The status in the definition is not restored, so a first update must be saved even if it
         # confirms that status.
-        if before.status is status and before.checked_at is not None:
-            self._last_states.save_soon(check_id)
-        else:
-            await self._last_states.save(check_id)
+        if before.status is not status or before.checked_at is None:
+            await self._withdrawals.save(self._last_states.take_plan(check_id))
+            return
+        self._last_states.save_soon(check_id)
+        if status is not HealthStatus.PASSING:
+            await self._withdrawals.confirm(last_state_plan(check_id, None))
 
     async def set_maintenance(
         self, service_id: str, reason: str | None, *, ends_utc: float = 0.0
@@ -370,7 +386,8 @@ class LocalState:
 
         Raises:
             UnknownServiceError: The service does not exist.
-            StorageError: The change could not be persisted. Nothing has changed.
+            StorageError: The change could not be persisted. Enabling still takes effect, and is
+                saved later. Disabling does not.
         """
         if service_id and service_id not in self.running.services:
             raise UnknownServiceError(service_id)
@@ -379,6 +396,8 @@ class LocalState:
             await self.deregister_check(check_id)
         elif check_id not in self.running.table or ends_utc:
             await self.register_check(maintenance_check(service_id, reason, ends_utc=ends_utc))
+        else:
+            await self._withdrawals.confirm(check_plan(check_id, None))
 
     async def _expire_maintenance(self, check_id: str, maintenance: Maintenance) -> None:
         table = self.running.table
@@ -423,5 +442,7 @@ class LocalState:
     async def _expire(self, service_id: str) -> None:
         try:
             await self.deregister_service(service_id)
-        except (UnknownServiceError, StorageError) as error:
+        except UnknownServiceError as error:
             logger.error("service %s: not deregistered: %s", service_id, error)
+        except StorageError as error:
+            logger.error("service %s: deregistered: %s", service_id, error)

@@ -71,6 +71,18 @@ def test_deregister_reads_ids_from_a_file(run: Run, api: StubApi, web_file: str)
     assert run("services", "deregister", web_file).out == "Deregistered service: web-1\n"
 
 
+def test_deregister_continues_after_an_error(run: Run, api: StubApi, tmp_path: Path) -> None:
+    path = tmp_path / "two.json"
+    path.write_text('{"services": [{"name": "a"}, {"name": "b"}]}')
+    for name in "ab":
+        api.answer(f"/v1/agent/service/{name}", {})
+    api.answer("/v1/agent/service/deregister/a", "not saved", status=500)
+    api.answer("/v1/agent/service/deregister/b", "")
+    result = run("services", "deregister", str(path))
+    assert (result.status, result.out) == (1, "Deregistered service: b\n")
+    assert "not saved" in result.err
+
+
 def test_deregister_escapes_the_id(run: Run, api: StubApi) -> None:
     api.answer("/v1/agent/service/a%2Fb%20c", {})
     api.answer("/v1/agent/service/deregister/a%2Fb%20c", "")

@@ -21,7 +21,13 @@ from msgspec.structs import replace
 from svcmesh.acl.catalog_permissions import service_permissions
 from svcmesh.acl.resolver import UNKNOWN, AclResolver, AclUnavailableError
 from svcmesh.config import AgentConfig
-from svcmesh.errors import ConfigError, ScriptsDisabledError, SvcmeshError, UnknownServiceError
+from svcmesh.errors import (
+    ConfigError,
+    ScriptsDisabledError,
+    StorageError,
+    SvcmeshError,
+    UnknownServiceError,
+)
 from svcmesh.integrations.docker.containers import (
     OF_CONTAINER,
     SHORT_ID_CHARS,
@@ -255,7 +261,8 @@ class ContainerFollower:
         if health is not None:
             known = self._local.running.check_record(check_id)
             if (known.status, known.output) != (health, container.condition):
-                await self._local.report(check_id, health, container.condition)
+                with suppress(StorageError):  # The update is in effect, and is saved later.
+                    await self._local.report(check_id, health, container.condition)
 
     async def _put(self, definition: ServiceDefinition) -> None:
         """Register a service unless it is already registered with the same definition."""
@@ -275,7 +282,8 @@ class ContainerFollower:
         }
 
     async def _deregister(self, service_id: str) -> None:
-        with suppress(UnknownServiceError):
+        # With a failing disk, the removal is in effect, and is saved later.
+        with suppress(UnknownServiceError, StorageError):
             await self._local.deregister_service(service_id)
 
     def _authorize(self, service: ServiceDefinition) -> None:

@@ -21,7 +21,7 @@ from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.catalog.view.rows import ServiceRow
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.errors import UnknownCheckError, UnknownServiceError
+from svcmesh.errors import StorageError, UnknownCheckError, UnknownServiceError
 from svcmesh.integrations.eureka.instances import (
     REASON,
     UNKNOWN,
@@ -172,7 +172,13 @@ class InstanceRegistry:
         if is_operators:
             # An operator's maintenance mode is kept, whatever status the instance reports.
             wanted = replace(wanted, checks=wanted.checks[:1])
-        await self._local.register_service(wanted, replaces_checks=True)
+        try:
+            await self._local.register_service(wanted, replaces_checks=True)
+        except StorageError:
+            # A status other than UP must withdraw traffic even if the disk fails.
+            if len(wanted.checks) > 1 and wanted.id in self._local.running.services:
+                await self._local.register_check(wanted.checks[1])
+            raise
         await self._local.report(lease_id((app, instance.id)), HealthStatus.PASSING, "")
         if not is_operators and len(wanted.checks) == 1:
             await self._local.set_maintenance(wanted.id, None)

@@ -5,11 +5,13 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.acl.resolver import AclResolver
+from svcmesh.errors import StorageError
 from svcmesh.integrations.docker import follower
 from svcmesh.integrations.docker.containers import Placement
 from svcmesh.integrations.docker.follower import ContainerFollower
@@ -293,3 +295,23 @@ def test_failed_inspection_is_retried_without_an_event(
         assert {*published.ports} == {"host1:db:6379"}
 
     play(tmp_path, story, before=before)
+
+
+def test_containers_leave_the_catalog_with_a_full_disk(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def story(docker: Docker, _: LocalState, published: Published) -> None:
+        web, db = container("web", health="healthy"), container("db")
+        for one in web, db:
+            await docker.put(one)
+        await until(lambda: len(published.ports) == 2)
+        with patch.object(DataDir, "commit", side_effect=StorageError("disk full")):
+            web["State"]["Health"]["Status"] = "unhealthy"
+            await docker.tell(web, "health_status: unhealthy")
+            await until(lambda: published.statuses == {"container:host1:web:6379": "critical"})
+            for one in web, db:
+                await docker.end(one)
+            await until(lambda: not published.ports)
+        assert "container services are not updated" not in caplog.text
+
+    play(tmp_path, story)

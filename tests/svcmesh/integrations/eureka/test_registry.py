@@ -14,6 +14,7 @@ from svcmesh.acl.authorizer import EVERYTHING, AccessLevel, Authorizer, Resource
 from svcmesh.catalog.records import Body, CheckRecord, Kind, NodeId, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import NodeBound, NodeUnbound, OwnNode, RecordChanged
 from svcmesh.catalog.view.view import CatalogView
+from svcmesh.errors import StorageError
 from svcmesh.integrations.eureka.instances import Instance, Port, definition
 from svcmesh.integrations.eureka.registry import InstanceRegistry, Registered
 from svcmesh.lib.disk.data_dir import DataDir
@@ -242,5 +243,16 @@ def test_an_operators_maintenance_outlives_a_restart_of_the_instance(tmp_path: P
         await local.set_maintenance("eureka:WEB:i1", None)
         await until(lambda: local.running.find_check(maintenance) is not None)
         assert local.running.check_record(maintenance).notes == "Eureka's client: OUT_OF_SERVICE"
+
+    play(tmp_path, story)
+
+
+def test_status_other_than_up_withdraws_traffic_with_a_full_disk(tmp_path: Path) -> None:
+    async def story(registry: InstanceRegistry, local: LocalState, _: CatalogView) -> None:
+        await registry.register("WEB", WEB)
+        with patch.object(DataDir, "commit", side_effect=StorageError("disk full")):
+            with pytest.raises(StorageError, match="in effect"):
+                await registry.register("WEB", replace(WEB, status="DOWN"))
+            assert any("maintenance" in check_id for check_id in local.running.table)
 
     play(tmp_path, story)
