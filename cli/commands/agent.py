@@ -1,5 +1,6 @@
 """`svcmesh agent`: runs an agent. Most flags are generated from the settings table."""
 
+import signal
 from contextlib import ExitStack
 from typing import Final
 
@@ -10,6 +11,7 @@ from svcmesh.config.settings.agent import SETTINGS
 from svcmesh.config.unsupported import UNSUPPORTED
 from svcmesh.config.values import Kind
 from svcmesh.errors import ConfigError
+from svcmesh.lib.init_process import fork_if_init
 from svcmesh.lib.loop.gc_tuning import freezing_new_objects
 from svcmesh.net.http.listeners import listen_early
 
@@ -116,6 +118,8 @@ def _assign_free_ports(flags: dict[str, object]) -> None:
 def _run(args: tuple[str, ...], **values: object) -> int:
     if args:
         raise CommandError(f"==> Unexpected extra arguments: [{' '.join(args)}]")
+    # Do this before the agent's modules are loaded, so that PID 1 needs little memory.
+    fork_if_init(forwarded=(signal.SIGINT, signal.SIGTERM, signal.SIGHUP))
     names = {param.name: param.names[0] for param in agent.params if isinstance(param, Flag)}
     flags = {names[name]: value for name, value in values.items() if value is not None}
     files = flags.pop("config-file")
@@ -148,7 +152,8 @@ agent: Final = GoCommand(
 
     SIGINT and SIGTERM stop the agent gracefully, and a second signal stops it immediately. The
     settings skip_leave_on_interrupt and leave_on_terminate control whether it leaves the cluster
-    first. SIGHUP reloads the configuration, like `svcmesh reload`.
+    first. SIGHUP reloads the configuration, like `svcmesh reload`. As PID 1 of a container, the
+    command also reaps orphaned processes, so no init process is needed.
 
     Flags override configuration files, and -hcl fragments override flags. Lists from all sources
     are appended. docs/configuration.md lists every setting, including those without a flag.

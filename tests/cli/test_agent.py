@@ -1,6 +1,7 @@
 """Tests for how `svcmesh agent` and `svcmesh validate` load the configuration."""
 
 import json
+import signal
 import sys
 from pathlib import Path
 from types import ModuleType
@@ -48,6 +49,18 @@ def test_all_flag_forms_reach_the_agent_and_its_exit_code_is_returned(
 def test_dev_mode_needs_no_other_flags(run: Run, started: list[AgentConfig]) -> None:
     assert run("agent", "-dev").status == 7
     assert started[0].dev
+
+
+def test_agent_prepares_for_being_pid_1(
+    run: Run, started: list[AgentConfig], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    calls = []
+    monkeypatch.setattr(
+        "cli.commands.agent.fork_if_init",
+        lambda forwarded: calls.append((set(forwarded), len(started))),
+    )
+    run("agent", "-dev")
+    assert calls == [({signal.SIGINT, signal.SIGTERM, signal.SIGHUP}, 0)]
 
 
 def test_config_files_and_directories_apply_in_command_line_order(
