@@ -405,12 +405,16 @@ class Resolver:
         return given[0] if given else ""
 
     def _ip_addresses(self, path: str, *, allows_unix: bool = False) -> tuple[str, ...]:
-        text = self._values.text(path)
-        expanded = expand(text, self._host_addresses, at=path)
-        if text.strip() and not expanded.strip():
-            problem = f"{path} cannot be empty: {text} finds no address on this host"
-            raise ConfigError(problem) from OSError(EADDRNOTAVAIL, os.strerror(EADDRNOTAVAIL))
+        expanded = self._expanded(self._values.text(path), at=path)
         return parse_listen_addresses(expanded, at=path, allows_unix=allows_unix)
+
+    def _expanded(self, text: str, *, at: str) -> str:
+        """Return `text` with its address templates evaluated, which must find an address."""
+        expanded = expand(text, self._host_addresses, at=at)
+        if text.strip() and not expanded.strip():
+            problem = f"{at} cannot be empty: {text} finds no address on this host"
+            raise ConfigError(problem) from OSError(EADDRNOTAVAIL, os.strerror(EADDRNOTAVAIL))
+        return expanded
 
     def _tagged_addresses(self) -> dict[str, str]:
         given = self._values.mapping("tagged_addresses")
@@ -475,7 +479,11 @@ class Resolver:
         """Return the DNS recursors, excluding this agent's own address to avoid a query loop."""
         if not {"0.0.0.0", "::"}.isdisjoint(own_addrs):  # noqa: S104 -- compared with, not bound
             own_addrs = ("127.0.0.1", "::1", advertise_addr)
-        words = self._values.texts("recursors")
+        words = [
+            word
+            for text in self._values.texts("recursors")
+            for word in self._expanded(text, at="recursors").split() or [text]
+        ]
         found = dict.fromkeys(parse_recursor(word, at="recursors") for word in words)
         for own in [
             address for address in found if address[0] in own_addrs and address[1] == own_port

@@ -2,6 +2,7 @@
 
 import pytest
 
+from svcmesh.config import load_config
 from svcmesh.config.address_templates import expand
 from svcmesh.config.interfaces import host_addresses
 from svcmesh.errors import ConfigError
@@ -105,3 +106,26 @@ def test_preferred_address_without_a_network_is_replaced_by_another_such_address
     )
     with pytest.raises(ConfigError, match="expected an address"):
         expand('{{ GetPreferredIP "ppp0" "203.0.114.1" }}', lambda: HOST, at="x")
+
+
+def recursors(*texts: str) -> tuple[tuple[str, int], ...]:
+    return load_config(
+        {"dev": True, "recursor": texts}, [], addresses_of_host=lambda: HOST
+    ).recursors
+
+
+def test_recursors_accept_templates_with_a_port_or_several_results() -> None:
+    both = '{{ GetAllInterfaces | include "name" "eth1" | join "address" " " }}'
+    assert recursors("{{ GetPrivateIP }}:5353", both) == (
+        ("10.1.2.3", 5353),
+        ("10.9.0.7", 53),
+        ("fd00::7", 53),
+    )
+
+
+@pytest.mark.parametrize(
+    ("text", "problem"), [('{{ GetInterfaceIP "eth9" }}', "finds no address"), ("", "invalid ip")]
+)
+def test_recursor_without_an_address_is_an_error(text: str, problem: str) -> None:
+    with pytest.raises(ConfigError, match=f"^recursors.*{problem}"):
+        recursors(text)
