@@ -65,6 +65,7 @@ DNS: dict[str, Callable[[], str]] = {
     "unknown service": lambda: f"x{RNG.randrange(10**9)}.service.consul A",
     "AAAA, no records": lambda: f"{service()}.service.consul AAAA",
     "with a tag": lambda: f"t{RNG.randrange(2)}.{service()}.service.consul A",
+    "unknown tag": lambda: f"x{RNG.randrange(10**9)}.{service()}.service.consul A",
     "SRV by RFC 2782": lambda: f"_{service()}._t1.service.consul SRV",
     "node": lambda: f"h{RNG.randrange(50)}.node.consul A",
     "node by address": lambda: f"{RNG.randrange(50) + 1}.1.1.10.in-addr.arpa PTR",
