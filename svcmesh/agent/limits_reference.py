@@ -6,8 +6,10 @@ Run it with `python -m svcmesh.agent.limits_reference`. A test checks that the f
 import sys
 from typing import Final
 
-from dnsserver.config import ServerLimits
+from dnsserver.config import RecursorConfig, ServerLimits
 from dnsserver.query import QUERY_BYTES_MAX
+from dnsserver.recursion import WAITING_MAX
+from dnsserver.recursor_reply import RECORDS_MAX
 from gossip.config import SerfConfig
 from svcmesh.api.sessions import TTL_S_MAX
 from svcmesh.api.snapshot import FILE_BYTES_MAX
@@ -105,6 +107,12 @@ unless that column names a different metric.
 | DNS response forwarded by BIND \
 | 100 records of one type, or [BIND's `max-records-per-type`](dns.md) | SERVFAIL from BIND | |
 | Instances of a service in a remote datacenter, over DNS | {INSTANCES_MAX:,} | random subset | |
+| DNS records of a host name that is a service's or node's address | {RECORDS_MAX} of each type \
+| a subset, which varies if the response is cached | |
+| DNS queries in flight to recursors | {RecursorConfig().queries_max} | an old one gets SERVFAIL \
+| `dns.dropped` `recursor_limit` |
+| DNS queries that wait for an identical one | {WAITING_MAX:,} | an old one gets SERVFAIL \
+| `dns.dropped` `recursor_duplicate` |
 | DNS connections | {ServerLimits().tcp_connections_max} | longest-idle connection closed \
 | `dns.dropped` `tcp_limit` |
 | xDS request | {format_size(MESSAGE_BYTES_MAX)} | RESOURCE_EXHAUSTED \
