@@ -90,6 +90,7 @@ types: $(INSTALLED)
 	@echo "Checking types. The first run takes about half a minute."
 	$(BIN)/mypy
 	$(BIN)/mypy --strict examples/fastapi-app/*.py tests/svcmesh/client/typing_sample.py
+	$(BIN)/mypy --strict examples/django-celery/*.py
 
 types-macos: $(INSTALLED)  ## Check that the code uses no Linux-only names outside svcmesh/lib/system.py.
 	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
@@ -99,6 +100,7 @@ docs: $(INSTALLED)  ## Regenerate the reference pages from the code.
 	$(BIN)/python -m svcmesh.agent.limits_reference > docs/limits.md
 	$(BIN)/python -m svcmesh_cli.reference > docs/cli.md
 	$(BIN)/python -m tests.references.endpoints > docs/endpoints.md
+	$(BIN)/python -m tests.references.python_client > docs/python-client-reference.md
 
 .PHONY: dist deb pins
 dist:  ## Build the single file and the archive of the last commit in dist/. Needs micromamba and binutils.
