@@ -36,6 +36,8 @@ class FailureCause(Struct, frozen=True):
 
     text: str
     advice: str = f"Check that its host is up and its agent is running. {FORCE_LEAVE_ADVICE}"
+    is_host_up: bool = False
+    """True if the host refused a connection to the gossip port, so only its agent is down."""
 
 
 def explain_failure(steps: Sequence[StateChange], result_filter: ResultFilter) -> FailureCause:
@@ -54,7 +56,9 @@ def explain_failure(steps: Sequence[StateChange], result_filter: ResultFilter) -
     reasons = {change.reason for change in steps if change.step is not Step.RETURNED}
     # A refused connection is more informative than a timeout, so it takes precedence.
     found = next((reason for reason in _ADVICE if reason in reasons), None)
-    return FailureCause(text) if found is None else FailureCause(text, _ADVICE[found])
+    if found is None:
+        return FailureCause(text)
+    return FailureCause(text, _ADVICE[found], is_host_up=found is Reason.REFUSED)
 
 
 def _last_reasons(steps: Sequence[StateChange]) -> set[Reason | None]:

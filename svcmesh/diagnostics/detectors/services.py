@@ -37,6 +37,7 @@ STEP: Final = 50
 SCAN_STEP: Final = 500
 """Number of checks to scan before yielding to the event loop."""
 SILENT: Final = "does not answer"
+NO_AGENT: Final = "has no running agent"
 NO_REASON: Final = "its check gives no reason"
 
 
@@ -260,8 +261,8 @@ class CatalogProblems:
         text, advice = "is in maintenance" if is_planned else "is not healthy", ""
         severity = Severity.MAINTENANCE if is_planned else Severity.DEGRADED
         if any(is_serf_check(check) for check in checks):
-            text = SILENT
-            advice = self._verdict(node.name, self._result_filter).advice
+            verdict = self._verdict(node.name, self._result_filter)
+            text, advice = NO_AGENT if verdict.is_host_up else SILENT, verdict.advice
         if not steady:
             severity, text = Severity.FLAPPING, "is flapping"
         rows = filter(self._result_filter.instances, node.services.values())

@@ -38,7 +38,7 @@ export const nodeProblems = memoize((overview) => {
   return new Map(
     problems.reverse().map((one) => {
       // Show an unhealthy node as failed (gossip) or critical (a check), not as degraded.
-      const word = one.Text === "does not answer" ? "failed" : "critical";
+      const word = ["does not answer", "has no running agent"].includes(one.Text) ? "failed" : "critical";
       const status = one.Subject === "node" && one.Severity === "degraded" ? word : one.Severity;
       return [one.Name, [status, [one.Text, one.Causes[0]?.Text].filter(Boolean).join(": ")]];
     }),

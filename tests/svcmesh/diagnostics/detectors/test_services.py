@@ -86,6 +86,16 @@ def test_failed_node_and_service_that_ran_only_there_are_separate_problems(world
     assert service.since_utc == node.since_utc == world.now_utc - 1
 
 
+def test_node_whose_host_is_up_is_titled_by_its_missing_agent(world: World) -> None:
+    world.apply(NodeHealthChanged(N2.node_id, is_alive=False))
+    problems = world.explainer.problems(
+        lambda *_: FailureCause("refused", is_host_up=True),
+        ResultFilter(EVERYTHING),
+        now_utc=world.now_utc,
+    )
+    assert "has no running agent" in [one.text for one in asyncio.run(problems.find())]
+
+
 def test_maintenance_sorts_last_even_if_no_instance_is_left(world: World) -> None:
     world.put(N1, check("critical", "web-1", "_service_maintenance:web-1", notes="disk"))
     world.put(N2, check("warning", "web-2", output="slow"))
