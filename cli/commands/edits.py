@@ -18,8 +18,29 @@ def describe_edit(label: str, old: str, new: str) -> str:
 
 def describe_edits(edits: Iterable[dict[str, Json]]) -> str:
     """Format several values, such as `port 8111 → 8011 and version 2.3.0 → 2.3.1`."""
-    texts = [describe_edit(edit["What"], edit["From"], edit["To"]) for edit in edits]
+    texts = [
+        (_describe_policy_edit if edit["What"].startswith("routing policy") else describe_edit)(
+            edit["What"], edit["From"], edit["To"]
+        )
+        for edit in edits
+    ]
     return " and ".join(filter(None, (", ".join(texts[:-1]), *texts[-1:])))
+
+
+def _describe_policy_edit(label: str, old: str, new: str) -> str:
+    """Format a change to a routing policy without the settings that stayed."""
+    if not (old and new):
+        return describe_edit(label, old, new)
+    before, after = old.split(", "), new.split(", ")
+    # A setting that moved has changed too, because the order of failovers matters.
+    kept = [one for one in before if one in after], [one for one in after if one in before]
+    same = {one for one, other in zip(*kept, strict=False) if one == other}
+    removed, added = (", ".join(one for one in each if one not in same) for each in (before, after))
+    if removed and added:
+        return describe_edit(label, removed, added)
+    if not (removed or added):
+        return f"{label} changed"
+    return f"{label} adds {added}" if added else f"{label} drops {removed}"
 
 
 def author_names(client: Client, accessors: Iterable[str]) -> dict[str, str]:

@@ -62,8 +62,21 @@ export const edit = (label, from, value) => [
 export const edits = (all) =>
   all.map((one, place) => [
     place ? (place < all.length - 1 ? ", " : " and ") : "",
-    edit(one.What, one.From, one.To),
+    one.What.startsWith("routing policy") ? policyEdit(one) : edit(one.What, one.From, one.To),
   ]);
+
+/** Render a change to a routing policy without the settings that stayed, as `svcmesh changes` does. */
+function policyEdit({ What: label, From: from, To: value }) {
+  if (!from || !value) return edit(label, from, value);
+  const [before, after] = [from.split(", "), value.split(", ")];
+  // A setting that moved has changed too, because the order of failovers matters.
+  const [kept, keptAfter] = [before.filter((one) => after.includes(one)), after.filter((one) => before.includes(one))];
+  const same = kept.filter((one, place) => one === keptAfter[place]);
+  const [removed, added] = [before, after].map((all) => all.filter((one) => !same.includes(one)).join(", "));
+  if (removed && added) return edit(label, removed, added);
+  if (!removed && !added) return `${label} changed`;
+  return [`${label} ${added ? "adds" : "drops"} `, h("strong", added || removed)];
+}
 
 const valuesOf = (entry) => JSON.stringify([entry.VersionBefore, entry.Version, entry.Text, entry.Edits]);
 const checkOf = (entry) => `${entry.Node}/${entry.ServiceID}/${entry.CheckID}`;

@@ -72,7 +72,7 @@ async def test_policy_changes_are_in_the_history_and_precede_problems(agent: Fak
         problems = (await api.get(OVERVIEW)).json["Problems"]
     assert [describe_change(change) for change in changes] == [
         "unrelated routing policy none → defaults",
-        "web routing policy canary.web=0, web=90 → canary.web=10, web=90",
+        "web routing policy canary.web=0 → canary.web=10",
         "shop routing policy none → target web",
         "db routing policy replica.db fail-open → none",
         "db routing policy replica.db none → fail-open",
