@@ -14,6 +14,7 @@ from dnsserver.names import CONNECT, Name, NodeName, QueryName, ServiceName, par
 from dnsserver.records import AAAA, CNAME, NOERROR, RCODE_NAMES, A
 from dnsserver.zones import Zones
 from svcmesh.catalog.view.health import is_served
+from svcmesh.lib.domains import display_domain
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.golang.urls import path_segment
 from svcmesh.routing.reasons import address_reason, check_reason, has_ip_address
@@ -68,7 +69,10 @@ def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORM
         raise CommandError("Expected a name, optionally followed by a record type")
     agent = get_agent_self(client)
     settings = agent["DebugConfig"]
-    name, type_ = _question(args, settings["DNSDomain"])
+    domain = settings["DNSDomain"]
+    if not as_json:  # Scripts may depend on the names in the JSON output.
+        domain = display_domain(domain, settings["DNSAltDomain"])
+    name, type_ = _question(args, domain)
     host, port = _dns_address(settings["DNSAddrs"], client.host)
     reply = _query_dns(host, port, name, type_)
     parsed_name = _parse_query_name(name, reply.q.qtype, settings)

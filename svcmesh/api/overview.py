@@ -26,6 +26,7 @@ from svcmesh.diagnostics.detectors.store import StoreFacts
 from svcmesh.diagnostics.findings import Facts
 from svcmesh.diagnostics.problems import Severity
 from svcmesh.diagnostics.root_cause import headline
+from svcmesh.lib.domains import display_domain
 from svcmesh.lib.golang.formats import format_rfc3339
 from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.net.http.encoding import json_bytes
@@ -56,11 +57,18 @@ def add_routes(endpoints: Endpoints) -> None:
 
 
 async def datacenters(call: Call) -> Response:
-    """Report each datacenter's health, the local one first. Unknown values are 0 or null."""
+    """Report each datacenter's health, the local one first. Unknown values are 0 or null.
+
+    The local one also has the DNS domain for the web UI, whose users may lack `agent:read`.
+    """
     known = (await call.components.findings.recent_facts()).datacenters
     # Servers of older versions report only the datacenter names.
     found = known or [DcHealth(name, 0, 0) for name in call.components.wan.datacenters()]
-    return await json_response(call, [{**_datacenter_json(dc), "RttMs": dc.rtt_ms} for dc in found])
+    listed = [{**_datacenter_json(dc), "RttMs": dc.rtt_ms} for dc in found]
+    config = call.components.config
+    for local in listed[:1]:
+        local["Domain"] = display_domain(config.domain, config.alt_domain)
+    return await json_response(call, listed)
 
 
 async def overview(responses: SingleFlight[Response], call: Call) -> Response:

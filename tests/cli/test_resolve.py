@@ -9,14 +9,12 @@ from dnslib.server import BaseResolver, DNSHandler, DNSLogger, DNSServer
 
 from tests.cli.conftest import Run, StubApi
 
-ZONE = "web.service.svcmesh. 0 IN A 10.0.0.1"
-
 
 class Resolver(BaseResolver):
     def resolve(self, request: DNSRecord, handler: DNSHandler) -> DNSRecord:
         reply = request.reply()
-        if str(request.q.qname) == "web.service.svcmesh.":
-            reply.add_answer(*RR.fromZone(ZONE))
+        if str(request.q.qname) in ("web.service.svcmesh.", "web.service.consul."):
+            reply.add_answer(*RR.fromZone(f"{request.q.qname} 0 IN A 10.0.0.1"))
         elif str(request.q.qname) == "db.node.svcmesh.":
             reply.add_answer(*RR.fromZone("db.node.svcmesh. 0 IN CNAME db.example.com."))
         else:
@@ -61,15 +59,36 @@ def test_service_shows_records_and_excluded_instances(run: Run, api: StubApi) ->
     api.answer("/v1/health/service/web", entries)
 
     assert run("resolve", "web").out.splitlines() == [
-        "web.service.svcmesh. A: n1 answers NOERROR",
+        "web.service.consul. A: n1 answers NOERROR",
         "",
-        "Name                  TTL  Type  Data",
-        "web.service.svcmesh.  0    A     10.0.0.1",
+        "Name                 TTL  Type  Data",
+        "web.service.consul.  0    A     10.0.0.1",
         "",
         "Instance  Node  Address      Left out because",
         "web-1     n1    10.0.0.1:80  -",
         "web-2     n2    10.0.0.2:80  its node has failed",
     ]
+
+
+@pytest.mark.parametrize(
+    ("domain", "alt_domain", "shown"),
+    [
+        ("svcmesh.", "consul.", "consul"),
+        ("svcmesh", "CONSUL", "consul"),
+        ("svcmesh.", "", "svcmesh"),
+        ("corp.", "consul.", "corp"),
+    ],
+)
+def test_bare_name_is_shown_in_consul_if_the_default_domains_are_served(
+    run: Run, api: StubApi, agent: dict[str, object], domain: str, alt_domain: str, shown: str
+) -> None:
+    agent |= {"DNSDomain": domain, "DNSAltDomain": alt_domain}
+    api.answer("/v1/agent/self", {"Config": {"NodeName": "n1"}, "DebugConfig": agent})
+    api.answer("/v1/health/service/web", [instance(1)])
+
+    assert run("resolve", "web").out.startswith(f"web.service.{shown}. A")
+    as_json = json.loads(run("resolve", "-format=json", "web").out)
+    assert as_json["Name"] == f"web.service.{domain.rstrip('.')}."
 
 
 def test_connect_name_queries_mesh_instances(run: Run, api: StubApi) -> None:

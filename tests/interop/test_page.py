@@ -159,7 +159,7 @@ def test_search_and_navigation_work_with_keyboard_only(page: Page) -> None:
     page.type("sho")
     wait_until(lambda: "shop" in page.text("dialog"), what="the service is found")
     page.press("Enter")
-    page.wait_for("shop-1 on n1", "shop.service.svcmesh")
+    page.wait_for("shop-1 on n1", "shop.service.consul")
     page.press("ArrowDown")
     page.press("Enter")
     page.wait_for("Included in DNS")
@@ -337,7 +337,7 @@ def test_prepared_query_is_previewed_saved_and_deleted(cluster: Cluster, page: P
         what="another agent has it",
     )
     page.click("Query\nask\nweb")
-    page.wait_for("ask.query.svcmesh")
+    page.wait_for("ask.query.consul")
     page.click("Delete")
     page.click("Delete", "dialog button")
     page.wait_for("There are no queries")
@@ -408,14 +408,14 @@ def test_five_faults_are_listed_most_severe_first(cluster: Cluster, page: Page) 
     cluster.n2.http(maintenance, method="PUT")
     cluster.n3.kill()
     text = page.wait_for(
-        "n3 does not answer, taking down db",
+        "n3 has no running agent, taking down db",
         "Outage 2", "Degraded 2", "Warning 1", "Maintenance 1",
     )  # fmt: skip
     problems = text.partition("Latest changes")[0]
     places = [
         problems.index(one)
         for one in (
-            "n3 does not answer", "db its only instance is down",
+            "n3 has no running agent", "db its only instance is down",
             "pay its only instance is down", "n1 no database",
             "web 1 of 2 instances is down", "n2 timeout",
             "mail has a warning", "n2 queue is long",
@@ -600,7 +600,7 @@ def test_acl_objects_can_be_created_and_token_limits_what_is_visible(
 
 def test_force_leave_removes_failed_node(cluster: Cluster, page: Page) -> None:
     page.go(f"http://{cluster.n1.address}:8500/ui/dc1/nodes/n3")
-    page.wait_for("does not answer")
+    page.wait_for("has no running agent")
     page.click("Force leave")
     page.click("Force leave", "dialog button")
     page.wait_for("2 nodes")
@@ -623,7 +623,7 @@ def test_ui_reports_server_outage_and_keeps_working(browser: Browser, cluster: C
     page.wait_for("agree with n2")
     cluster.n1.kill()
     # The agent may or may not be able to distinguish a failed server from a partition.
-    page.wait_for("The store", "sessions", "n1 does not answer")
+    page.wait_for("The store", "sessions", "n1 has no running agent")
     page.click("Services")
     page.wait_for("Sort by", "shop")
     assert page.errors == []

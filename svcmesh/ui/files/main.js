@@ -52,7 +52,7 @@ const CLOCK_MS = 10000;
 const about = {
   dc: "",
   datacenters: [],
-  domain: "svcmesh",
+  domain: "consul",
   dashboards: {},
   node: "",
   hasAccess: null,
@@ -88,12 +88,16 @@ function shell() {
   ];
 }
 
-/** Return a page's context: its route, the parameters for every request, and a redraw function. */
+/**
+ * Return a page's context: its route, the parameters for every request, a redraw function, and `visit`, a
+ * signal that is aborted when the user leaves the page.
+ */
 function contextOf(at) {
   const dc = at.dc || about.dc;
   const isHere = dc === about.dc;
   const isReadOnly = Boolean(current.known);
-  return { ...at, dc, isHere, isReadOnly, params: isHere ? {} : { dc }, about, redraw };
+  const visit = current.ending.signal;
+  return { ...at, dc, isHere, isReadOnly, params: isHere ? {} : { dc }, about, redraw, visit };
 }
 
 /** Render the heading that is shown until the page's data arrives. */
@@ -201,6 +205,7 @@ const value = (answer) => answer.value;
 
 async function fetchDatacenters() {
   about.datacenters = await get("/v1/agent/datacenters").then(value, () => about.datacenters);
+  about.domain = about.datacenters[0]?.Domain ?? about.domain;
   redraw();
 }
 
@@ -212,7 +217,6 @@ async function fetchAgentInfo() {
   // If the request failed, assume that ACLs denied it.
   about.hasAccess = config?.ACLsEnabled ?? true;
   about.hasMesh = config?.ConnectEnabled ?? null;
-  about.domain = config?.DNSDomain?.replace(/\.$/, "") || about.domain;
   about.dashboards = config?.UIConfig?.DashboardURLTemplates ?? {};
   complete(about.dc);
   fetchDatacenters();
