@@ -1,5 +1,7 @@
 """`/v1/lookups`: which clients look up which services. Not in Consul."""
 
+from collections import defaultdict
+from collections.abc import Generator
 from functools import cache, lru_cache
 from typing import Final
 
@@ -15,6 +17,7 @@ from svcmesh.cluster.lan.tags import CLIENT_ROLE, SERVER_ROLE
 from svcmesh.diagnostics.lookups.table import RETENTION_S
 from svcmesh.diagnostics.lookups.usage import AgentRow, client_node, remote_targets
 from svcmesh.lib.golang.formats import format_rfc3339, parse_duration
+from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.net.http.lists import Rows
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
@@ -27,7 +30,10 @@ def add_routes(endpoints: Endpoints) -> None:
 
 
 async def lookups(call: Call) -> Response:
-    """List the lookups that the agents reported, the unused services, and what is not known."""
+    """List the lookups that the agents reported, the unused services, and what is not known.
+
+    With `?by-service`, count each registered service's clients instead of listing the lookups.
+    """
     components, acl_filter, view = call.components, result_filter_of(call), call.components.view
     server = components.lookups.server
     assert server is not None, "the leader is a server"
@@ -74,19 +80,31 @@ async def lookups(call: Call) -> Response:
             **({"Targets": targets} if targets else {}),
         }
 
-    silent = (
+    def count_clients() -> Generator[None, None, dict[str, int]]:
+        clients = defaultdict[str, set[str]](set)
+        for one in found.usage.rows:
+            if keep is None or keep(one):
+                for service in filter(may_read_service, filter(view.service_rows, one.services)):
+                    clients[service].add(client_node(view, one.agent, one.row) or one.row.client)
+            yield
+        return {service: len(names) for service, names in clients.items()}
+
+    silent = [
         member.name
         for member in components.lan.members()
         if member.status in (MemberStatus.ALIVE, MemberStatus.FAILED)
         and member.tags.get("role") in (CLIENT_ROLE, SERVER_ROLE)
         and member.name not in found.reporting
-    )
+    ]
     head = {
         "Unused": [*filter(acl_filter.service, found.usage.unused)],
         "NoReport": sorted(filter(acl_filter.node, silent)),
+        "AllReported": not silent,
         "KnownSince": _timestamp(found.known_since_utc),
     }
     keep = None if acl_filter.instances is None else is_readable
+    if flag(call, "by-service"):
+        return await json_response(call, head | {"Clients": await run_sliced(count_clients())})
     return await json_response(
         call, Rows(found.usage.rows, row_json, keep=keep, head=head, name="Lookups")
     )

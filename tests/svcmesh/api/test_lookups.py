@@ -84,6 +84,25 @@ async def test_acls_hide_rows_without_making_their_service_unused() -> None:
             "no-agent": ([], ["idle"], []),
             "no-service": ([], [], ["old"]),
         }
+        for token in tokens:
+            found = (await call_as(client, token, "GET", "/v1/lookups?by-service")).json
+            assert found["Clients"] == ({"billing": 1} if token in ("all", "client") else {})
+            assert found["AllReported"] is False  # even if the token cannot see the silent agent
+
+
+async def test_clients_are_counted_once_for_each_registered_service_that_they_use() -> None:
+    agent = agent_with_acls(Tokens({"reader": "service:r:db service:r:spare node:r:*"}))
+    for name in ("db", "spare", "secret"):
+        register(agent, name)
+    set_policy(agent.view, "db", Failover=["spare", "secret"])
+    for name, address in (("db", "7"), ("a.db", "7"), ("a.db", "8"), ("typo", "9")):
+        query = wire_name(f"{name}.service.consul")
+        agent.lookups.counts.count_dns(query, 0, f"10.7.0.{address}", None)
+    await agent.lookups.close()
+    async with serving(agent) as client:
+        found = (await call_as(client, "reader", "GET", "/v1/lookups?by-service")).json
+    assert (found["Clients"], found["AllReported"]) == ({"db": 2, "spare": 1}, True)
+    assert "Lookups" not in found
 
 
 async def test_lookup_that_a_policy_sends_to_another_datacenter_is_listed_for_its_target() -> None:
