@@ -125,6 +125,8 @@ def with_root(
         not_before=datetime.fromtimestamp(int(now_utc), UTC) - SKEW,
         not_after=min(issuer.not_valid_after_utc, subject.not_valid_after_utc),
         key_usages=CA_KEY_USAGES,
+        # By this URI, agents know that the new key cannot certify a server (`is_from_mesh_ca`).
+        extensions=[_uri(f"spiffe://{authority.trust_domain}")],
         key_id=key_id_of(subject),
     )
     return replace(rekeyed, roots=(replace(root, bridge=_pem(bridge)), former, *others))

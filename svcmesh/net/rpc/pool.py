@@ -17,7 +17,14 @@ from svcmesh.net.rpc.connection import Connection, RpcLimits
 from svcmesh.net.rpc.declarations import Address, Notification, Result, Rpc
 from svcmesh.net.rpc.errors import RpcRefusedError
 from svcmesh.net.rpc.frames import Body
-from svcmesh.net.rpc.security import ENROLLMENT, ConnectionRejection, OutgoingTlsPolicy, dns_names
+from svcmesh.net.rpc.security import (
+    ENROLLMENT,
+    ConnectionRejection,
+    OutgoingTlsPolicy,
+    dns_names,
+    is_from_mesh_ca,
+    verified_chain,
+)
 from svcmesh.net.rpc.sockets import keep_alive
 from svcmesh.net.rpc.throttled_log import ThrottledLog
 from svcmesh.net.rpc.watchdog import Watchdog
@@ -348,6 +355,9 @@ class RpcPool:
             if names and set(names).isdisjoint(found):
                 text = f"its certificate is for {', '.join(found)}, not for {' or '.join(names)}"
                 raise rejected(ConnectionRejection("wrong-name", text))
+            if tls and is_from_mesh_ca(verified_chain(transport.get_extra_info("ssl_object"))):
+                text = "its certificate is from the mesh CA, which cannot certify a server"
+                raise rejected(ConnectionRejection("wrong-purpose", text))
             try:
                 await connection.ready()
             except (RpcRefusedError, OSError) as error:

@@ -3,6 +3,7 @@
 `tls/contexts.py` supplies the SSL contexts and names. This module reads no files.
 """
 
+import re
 import ssl
 import sys
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -27,6 +28,8 @@ NOT_ISSUED: Final = "not-issued"
 exist, or there is another cause.
 """
 HUNG_UP: Final = "the peer closed the connection before accepting it"
+
+_MESH_URI: Final = re.compile(rb"spiffe://[0-9a-fA-F-]{36}\.consul")
 
 
 class IncomingTlsPolicy(Struct, frozen=True, kw_only=True):
@@ -55,15 +58,16 @@ class IncomingTlsPolicy(Struct, frozen=True, kw_only=True):
     per_address_max: int = 100
     """Maximum connections from one IP address."""
 
-    def is_from_client_ca(self, connection: ssl.SSLObject | None) -> bool:
-        """Return whether the peer may owe its admission to `client_ca`, and so is not a server.
+    def rules_out_server(self, connection: ssl.SSLObject | None) -> bool:
+        """Return whether the peer's certificate may come from `client_ca` or the mesh CA.
 
-        The certificate's content proves nothing, because `operator:write` can choose that CA's key.
+        The names in such a certificate prove nothing, because `operator:write` can choose the keys
+        of both CAs.
         """
-        if not self.client_ca:
+        if connection is None or not connection.getpeercert():
             return False
-        chain = [] if connection is None else verified_chain(connection)
-        return not chain or self.client_ca in chain
+        chain = verified_chain(connection)
+        return not chain or self.client_ca in chain or is_from_mesh_ca(chain)
 
     def has_same_tls(self, other: "IncomingTlsPolicy") -> bool:
         """Return whether `other` has the same `tls`, `requires_tls` and `server_names`.
@@ -155,6 +159,15 @@ def verified_chain(connection: ssl.SSLObject) -> list[bytes]:
     # Python 3.10 to 3.12 have the same method only on the underlying object.
     chain = connection._sslobj.get_verified_chain() or ()  # type: ignore[attr-defined]
     return [ssl.PEM_cert_to_DER_cert(certificate.public_bytes()) for certificate in chain]
+
+
+def is_from_mesh_ca(chain: Iterable[bytes]) -> bool:
+    """Return whether a chain of DER certificates includes one that the mesh CA has issued.
+
+    Such a chain is valid if `ca_file` has the mesh's root or that root's issuer. The mesh CA puts
+    its trust domain into every certificate, and their holders cannot remove it.
+    """
+    return any(map(_MESH_URI.search, chain))
 
 
 class ConnectionRejection(Struct, frozen=True):

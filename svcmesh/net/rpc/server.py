@@ -193,7 +193,7 @@ class RpcServer:
             if is_enrollment:
                 connection.distrust()
                 connection.limit_lifetime(ENROLLMENT_S)
-            elif policy.is_from_client_ca(transport.get_extra_info("ssl_object")):
+            elif policy.rules_out_server(transport.get_extra_info("ssl_object")):
                 connection.distrust()
             elif policy.server_names:
                 if set(dns_names(certificate)).isdisjoint(policy.server_names):

@@ -5,7 +5,7 @@ anything, and it is replaced whenever that key is. It is a separate root: a mesh
 does not chain to it, and its certificates are not valid in the mesh.
 
 Only the servers' RPC listeners trust it. They treat every peer that it has certified as a client
-agent, whatever the certificate says (`IncomingTlsPolicy.is_from_client_ca`).
+agent, whatever the certificate says (`IncomingTlsPolicy.rules_out_server`).
 """
 
 import secrets

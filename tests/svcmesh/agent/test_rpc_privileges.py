@@ -3,6 +3,7 @@
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from datetime import UTC, datetime
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -15,9 +16,12 @@ from msgspec import structs
 from svcmesh.agent.rpc import AgentRpc
 from svcmesh.config import load_config
 from svcmesh.config.net_settings import tls_settings
-from svcmesh.net.rpc import RpcError, RpcPool
+from svcmesh.mesh.certificates import certify_authority, make_authority, public_key, with_root
+from svcmesh.mesh.records import SETTINGS
+from svcmesh.net.rpc import RpcError, RpcPool, RpcRefusedError
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 from svcmesh.net.tls.client_ca import ClientCa, generate_key
+from svcmesh.net.tls.cluster_ca import ClusterCa, create_cluster_ca
 from svcmesh.net.tls.contexts import TlsMaterial
 from tests.svcmesh.net.rpc.wire import RawMethods, raw
 from tests.svcmesh.net.tls.certificates import make_certificate
@@ -146,3 +150,36 @@ def test_issued_certificate_is_valid_only_for_clients() -> None:
     certificate = x509.load_pem_x509_certificate(issue(ClientCa("secret"))[0])
     usages = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
     assert [*usages] == [ExtendedKeyUsageOID.CLIENT_AUTH]
+
+
+@pytest.mark.parametrize("kind", ["intermediate", "cross-signed"])
+async def test_mesh_ca_cannot_certify_a_server_even_below_the_configured_ca(
+    tmp_path: Path, kind: str
+) -> None:
+    """One CA is both the TLS CA and the mesh's root. `operator:write` gets a CA below it."""
+    shared, own, now = create_cluster_ca(), create_cluster_ca(), time.time()
+    mesh = make_authority(dict(SETTINGS), now_utc=now)
+    mesh = with_root(
+        mesh, shared.key.decode(), shared.certificate.decode(), leaf_life_s=1, now_utc=now
+    )
+    if kind == "intermediate":
+        issuer = certify_authority(mesh, public_key(own.key.decode()), datacenter="x", now_utc=now)
+    else:
+        mesh = with_root(
+            mesh, own.key.decode(), own.certificate.decode(), leaf_life_s=1, now_utc=now
+        )
+        issuer = mesh.roots[0].bridge
+    (tmp_path / "ca.pem").write_bytes(shared.certificate)
+
+    def server(name: str, key: bytes, certificate: bytes) -> AgentRpc:
+        file = tmp_path / name
+        leaf = ClusterCa(key, [certificate]).issue(["server.dc1.consul"], now_utc=datetime.now(UTC))
+        file.write_bytes(leaf + certificate)
+        files = f'ca_file = "{tmp_path}/ca.pem" cert_file = "{file}" key_file = "{file}" '
+        return agent_rpc(SERVER + files + "verify_incoming = true verify_server_hostname = true")
+
+    real, forged = ("real", shared.key, shared.certificate), ("forged", own.key, issuer.encode())
+    assert await counts_as_server(server(*real), server(*real))
+    assert not await counts_as_server(server(*real), server(*forged))
+    with pytest.raises(RpcRefusedError, match="from the mesh CA"):
+        await counts_as_server(server(*forged), server(*real))
