@@ -88,7 +88,7 @@ class Transport:
         self._pid = 0
         """The process that runs `_loop`."""
         self._tls: ssl.SSLContext | None = None
-        self._tls_stamp: tuple[object, ...] = ()
+        self._tls_stamp: tuple[object, ...] | None = None
         self._closed = asyncio.Event()
 
     @property
@@ -294,6 +294,9 @@ class Transport:
         Raises:
             AccessError: The files are invalid, and no earlier context is available.
         """
+        if not isinstance(self._tls, ssl.SSLContext):
+            # If gevent has replaced that class since, aiohttp would skip the verification.
+            self._tls, self._tls_stamp = None, None
         files = self.access.tls
         if self.access.scheme != "https" or (stamp := files.stamp()) == self._tls_stamp:
             return self._tls

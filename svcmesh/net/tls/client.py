@@ -69,7 +69,12 @@ class ClientContext(ssl.SSLContext):
 
     def __new__(cls) -> Self:
         """Create the context. `SSLContext` takes its protocol here, not in `__init__`."""
-        context = super().__new__(cls, ssl.PROTOCOL_TLS_CLIENT)
+        kind: Any = cls
+        if not issubclass(kind, ssl.SSLContext):
+            # gevent has replaced the base class since this module was imported. The original's
+            # setters now recurse forever, and aiohttp would not verify with an instance of it.
+            kind = type(cls.__name__, (cls, ssl.SSLContext), {})
+        context: Self = super().__new__(kind, ssl.PROTOCOL_TLS_CLIENT)
         ssl.SSLContext.check_hostname.__set__(context, False)  # type: ignore[attr-defined]
         # Trust a CA even if it is not self-signed. Unlike `ssl.create_default_context` since
         # Python 3.13, do not set VERIFY_X509_STRICT, which rejects many corporate CAs.

@@ -10,6 +10,7 @@ import pytest
 
 from tests.patience import DEADLINE_S
 from tests.svcmesh.client.fakes import AgentThread
+from tests.svcmesh.client.test_transport import server_context
 
 PRELUDE = f"""
 import asyncio, os, sys, time, traceback, warnings
@@ -217,3 +218,32 @@ def test_greenlets_keep_running_and_see_no_event_loop(agent: AgentThread, tmp_pa
         client.close()  # The program must also end with `second` still open.
     """
     run(agent, program, str(tmp_path), patch=PATCH)
+
+
+def test_certificates_are_still_verified_after_a_late_monkey_patch(
+    agent: AgentThread, tmp_path: Path
+) -> None:
+    agent.stop()
+    agent.do(lambda: agent.fake.start(tls=server_context(tmp_path)))
+    program = """
+        address = f"https://{sys.argv[1]}"
+        trusting = Client(address, tls=TlsFiles(ca_file=sys.argv[2], server_name="localhost"))
+        mismatched = Client(address, tls=TlsFiles(ca_file=sys.argv[2], server_name="other"))
+
+        def check():
+            assert trusting.services()
+            with raises(AgentUnreachableError, "CERTIFICATE_VERIFY_FAILED"):
+                mismatched.services()
+
+        def patch_and_check():
+            from gevent import monkey
+
+            with warnings.catch_warnings(action="ignore"):
+                monkey.patch_all()
+            check()
+
+        check()
+        in_child(patch_and_check)
+        patch_and_check()
+    """
+    run(agent, program, str(tmp_path / "ca.pem"))
