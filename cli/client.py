@@ -215,11 +215,21 @@ class Client:
         Raises:
             ApiError: The request failed, or the status is not 200.
         """
+        return self.exchange(method, path, query, body)[0]
+
+    def exchange(
+        self,
+        method: str,
+        path: str,
+        query: Parameters = (),
+        body: Mapping[str, object] | str | bytes = "",
+    ) -> tuple[Json, Response]:
+        """Like `send`, but also return the finished response, for its header."""
         text = body if isinstance(body, str | bytes) else json.dumps(body)
         encoded = text if isinstance(text, bytes) else text.encode(errors="surrogateescape")
         with self._request(method, path, query, encoded, TIMEOUT_S) as response:
             content = response.read()
-        return self._read_untrusted(method, path, content)
+        return self._read_untrusted(method, path, content), response
 
     @contextmanager
     def stream(self, path: str, query: Parameters = (), *, timeout_s: float) -> Iterator["Stream"]:

@@ -4,12 +4,14 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from svcmesh.lib.golang.urls import path_segment
+from svcmesh.routing.definition import UNCONFIRMED
 from svcmesh.routing.names import split_name
 
 from ..client import READER, Client, Json, failing
 from ..errors import ApiError, CommandError
 from ..flags import flag, only_argument
 from ..groups import LazyGroup
+from ..http_connection import Response
 from ..output import echo
 from ..tables import FORMAT, print_table, show, table
 
@@ -70,14 +72,14 @@ def set_(
         "Weighted": weighted,
     }
     with failing("Error writing routing policy"):
-        policy = client.send("PUT", _path(name), body=body)
+        policy, response = client.exchange("PUT", _path(name), body=body)
     try:
         policy = client.get(_path(name), [("status", "")])
         warnings = [*_unregistered_targets(client, policy), *_ttl_warning(policy)]
     except ApiError as error:
         warnings = [f"the policy is saved, but its targets could not be checked: {error}"]
     _print(policy)
-    _warn(warnings)
+    _warn([*warnings, *_unconfirmed_warning(response)])
 
 
 @routing.subcommand("Show a routing policy", arguments="NAME")
@@ -105,10 +107,11 @@ def delete(args: tuple[str, ...], client: Client = READER) -> None:
     name = only_argument(args, "NAME")
     is_missing = client.is_missing(_path(name))
     with failing("Error deleting routing policy"):
-        client.send("DELETE", _path(name))
+        _, response = client.exchange("DELETE", _path(name))
     echo(f"Success! Deleted routing policy: {name}")
     if is_missing:
         echo(f"Nothing was deleted: no routing policy is named {name}", err=True)
+    _warn(_unconfirmed_warning(response))
 
 
 def describe_policy(policy: Json) -> Iterator[str]:
@@ -140,6 +143,14 @@ def _target(text: str) -> dict[str, object]:
     except ValueError:
         problem = "expected NAME or NAME=WEIGHT, where Weight is a whole number"
         raise CommandError(f"Invalid -target={text}: {problem}") from None
+
+
+def _unconfirmed_warning(response: Response) -> Iterator[str]:
+    if response.header(UNCONFIRMED):
+        yield (
+            "no server has confirmed this change. It is in effect on the agent and on the peers "
+            "that it can reach, and spreads to the others when they are back"
+        )
 
 
 def _ttl_warning(policy: Json) -> Iterator[str]:

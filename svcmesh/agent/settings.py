@@ -31,7 +31,8 @@ def local_node(config: AgentConfig, own: OwnState) -> LocalNode:
         index_start=own.index_start,
         expects_peers=bool(config.start_join or config.retry_join or own.lan.known_peers),
         known=[peer.name for peer in own.lan.known_peers],
-        directory=config.data_dir if config.server else None,
+        directory=config.data_dir,
+        is_server=config.server,
     )
 
 

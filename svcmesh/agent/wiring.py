@@ -42,7 +42,7 @@ from svcmesh.agent.watches import Watches
 from svcmesh.api import HttpApi
 from svcmesh.catalog import confirmation
 from svcmesh.catalog.catalog import Catalog
-from svcmesh.catalog.policy_file import PolicyFile
+from svcmesh.catalog.imported_policies import ImportedPolicies
 from svcmesh.catalog.view.coordinates import NodeCoordinates
 from svcmesh.cluster.lan.events import UserEvents
 from svcmesh.cluster.lan.lan import LanPool, gossip_config
@@ -161,13 +161,10 @@ class Wiring:
             close=catalog.close,
             counters=lambda: {"catalog": catalog.replica.metrics},
         )
-        if not config.server:
-            policies = PolicyFile(disk, catalog, has_server=lambda: bool(self._servers.alive()))
-            add(
-                start=policies.start,
-                tasks=lambda: [policies.await_current(), policies.keep_saved()],
-                close=policies.save,
-            )
+        imported = ImportedPolicies(
+            disk, catalog, is_server=config.server, has_server=lambda: bool(self._servers.alive())
+        )
+        add(start=imported.start, tasks=lambda: [imported.run()])
         self.local = local = LocalState(
             disk, catalog, local_settings(config), rng=Random(), agent_tls=self._tls.for_checks
         )

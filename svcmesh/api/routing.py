@@ -28,6 +28,7 @@ from svcmesh.net.http.messages import ApiError, HandlerResult, Response
 from svcmesh.net.http.responses import empty_response, json_response
 from svcmesh.routing.definition import (
     POLICIES_MAX,
+    UNCONFIRMED,
     check_policy_name,
     parse_policy,
     policy_json,
@@ -114,8 +115,8 @@ async def write(call: Call) -> Response:
     catalog.put_external("", record)
     # Another agent's write can replace or delete the policy while this one is being saved.
     written = _row_json(_row(call))
-    await catalog.saved()
-    return await json_response(call, written)
+    is_confirmed = await catalog.saved()
+    return _marked(await json_response(call, written), is_confirmed=is_confirmed)
 
 
 async def delete(call: Call) -> Response:
@@ -126,8 +127,14 @@ async def delete(call: Call) -> Response:
     catalog.check_identity()
     # Written even for an unknown policy, so that it wins over a write that has not arrived yet.
     catalog.delete_external("", Kind.ROUTING, call.rest.lower())
-    await catalog.saved()
-    return empty_response()
+    return _marked(empty_response(), is_confirmed=await catalog.saved())
+
+
+def _marked(response: Response, *, is_confirmed: bool) -> Response:
+    """Add the header `UNCONFIRMED` to the response to a write that no server has yet."""
+    if is_confirmed:
+        return response
+    return Response(response.body, {**response.headers, UNCONFIRMED: "true"})
 
 
 def _require(access: AccessLevel, call: Call) -> None:

@@ -15,8 +15,9 @@ from typing import Final, get_args
 from msgspec import Struct
 
 from gossip.types import Address, MemberName
-from svcmesh.catalog.external_file import ExternalFile
+from svcmesh.catalog.external_file import FILE_NAME, ExternalFile
 from svcmesh.catalog.external_repair import ExternalRepair
+from svcmesh.catalog.policy_file import PolicyFile
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import Body, CheckRecord, HealthStatus, Kind, NodeId, NodeRecord
 from svcmesh.catalog.replica.bodies import body_key
@@ -39,7 +40,7 @@ from svcmesh.catalog.replica.changes import (
     ViewChange,
 )
 from svcmesh.catalog.replica.config import ReplicaConfig
-from svcmesh.catalog.replica.entries import RecordKey
+from svcmesh.catalog.replica.entries import Origin, RecordKey
 from svcmesh.catalog.replica.errors import CatalogFullError
 from svcmesh.catalog.replica.replica import Replica
 from svcmesh.catalog.view.change_log import ChangeLog
@@ -123,7 +124,9 @@ class LocalNode(Struct, frozen=True):
     known: Sequence[str] = ()
     """Names of the peers known before the last restart."""
     directory: Path | None = None
-    """Directory in which a server persists external records. None keeps them in memory only."""
+    """Directory in which to persist external records. None keeps them in memory only."""
+    is_server: bool = True
+    """If False, only routing policies are persisted."""
 
 
 class Catalog:
@@ -153,8 +156,9 @@ class Catalog:
         self.view = CatalogView(
             local_node_id=NodeId(node.id), datacenter=node.datacenter, index_start=node.index_start
         )
+        self._config = ReplicaConfig()
         self.replica = Replica(
-            ReplicaConfig(),
+            self._config,
             name=node.name,
             node_id=NodeId(node.id),
             epoch=node.epoch,
@@ -167,12 +171,20 @@ class Catalog:
         self.change_log = ChangeLog(started_utc=time.time())
         self.has_published = False
         """Whether the initial local records are published. Republishing them is not a change."""
-        self._file = None if node.directory is None else ExternalFile(node.directory, self.replica)
+        self._file: ExternalFile | None = None
+        self._policy_file: PolicyFile | None = None
+        if node.directory is not None and node.is_server:
+            self._file = ExternalFile(node.directory / FILE_NAME, self.replica)
+        elif node.directory is not None:
+            self._policy_file = PolicyFile(node.directory, node.datacenter, self.replica)
+            self._file = self._policy_file.journal
+        self._saved_policies = self.replica.written_policies
+        """The version of this agent's writes of routing policies that is known to be on disk."""
         self._send = send
         self._outbox = Outbox(lambda to, payload: send(to, payload, False))
         self._received = asyncio.Event()
-        self.wait_for_servers: Callable[[], Awaitable[None]] | None = None
-        """Waits until the live servers have the external records written so far."""
+        self.wait_for_servers: Callable[[], Awaitable[bool]] | None = None
+        """Waits for the live servers to get the writes so far. Returns whether one has them."""
         self.lost_identity: IdentityContested | None = None
         """The current conflict, if another agent holds this node's name or ID."""
         self._timer = DeadlineTimer(self._on_timer)
@@ -181,7 +193,7 @@ class Catalog:
             NodeId(node.id),
             self.replica.external,
             self.view,
-            write=self._write_external_at,
+            write=self.write_external_at,
             may_write=lambda: self.lost_identity is None and self.replica.is_ready,
         )
 
@@ -193,11 +205,25 @@ class Catalog:
         """
         if self._file is not None:
             with freezing_new_objects():
-                records, versions = self._file.load()
-                effects = self.replica.restore_external(records, versions, now=self._loop.time())
-                self._apply_effects(effects)
+                self._restore(self._file)
             self._file.start()
         self._timer.set(self.replica.next_deadline_at)
+
+    def _restore(self, file: ExternalFile) -> None:
+        now = self._loop.time()
+        if self._policy_file is None:
+            records, versions = file.load()
+        else:
+            # An agent that has never had peers cannot have missed a deletion.
+            expired_ms = _wall_ms() - int(1000 * self._config.tombstone_s)
+            records, versions = self._policy_file.load(
+                expired_ms=expired_ms if self._node.expects_peers else 0, now=now
+            )
+        self._apply_effects(
+            self.replica.restore_external(
+                records, versions, only_policies=not self._node.is_server, now=now
+            )
+        )
 
     async def close(self) -> None:
         """Stop sending to other agents and persist any unsaved external records."""
@@ -231,19 +257,36 @@ class Catalog:
         if self.lost_identity is not None:
             raise NameReservedError(self._node.name, self.lost_identity.holder)
 
-    async def saved(self) -> None:
+    async def saved(self) -> bool:
         """Wait until the external records written so far are on disk and on the live servers.
 
-        Only a server writes them to disk. The wait for other servers is limited, and ends without
-        an error if one does not confirm (see `confirmation.py`).
+        A client agent writes only routing policies to disk. The wait for other servers is limited,
+        and ends without an error if one does not confirm (see `confirmation.py`). Return whether
+        any server, which may be this agent, has the records.
 
         Raises:
             StorageError: The disk write failed. The records are still in effect.
         """
+        version, policy_file, clock = self.replica.written_policies, self._policy_file, 0
+        if policy_file is not None and version[1] and version != self._saved_policies:
+            clock = self.read_clock()
+            policy_file.note_write(clock, now=self._loop.time())
+        if self._node.is_server or clock:
+            await self.flush()
+            self._saved_policies = version
+        is_confirmed = self.wait_for_servers is not None and await self.wait_for_servers()
+        if is_confirmed and policy_file is not None:
+            policy_file.note_shared(clock)
+        return is_confirmed or self._node.is_server
+
+    async def flush(self) -> None:
+        """Wait until the external records that this agent persists are on its disk.
+
+        Raises:
+            StorageError: The disk write failed.
+        """
         if self._file is not None:
             await self._file.saved()
-        if self.wait_for_servers is not None:
-            await self.wait_for_servers()
 
     def forget_past(self) -> None:
         """Schedule the removal of old record versions, which may hold secrets, from the disk.
@@ -289,9 +332,10 @@ class Catalog:
         """
         key = body_key(body, node=node_name.lower())
         clock = self.replica.external.clock_after(key, wall_ms=_wall_ms())
-        self._write_external_at(key, body, clock)
+        self.write_external_at(key, body, clock)
 
-    def _write_external_at(self, key: RecordKey, body: Body | None, clock: int) -> None:
+    def write_external_at(self, key: RecordKey, body: Body | None, clock: int) -> None:
+        """Publish an external record, or its deletion, with the given timestamp."""
         self._apply_effects(self.replica.write_external_at(key, body, clock, now=self._loop.time()))
 
     def external_records(self) -> Iterator[tuple[RecordKey, Body]]:
@@ -340,9 +384,13 @@ class Catalog:
         """Wait until the next catalog message from another agent has been processed."""
         await self._received.wait()
 
-    def resend_external(self, peer: str, *, after: int, by_stream: bool = False) -> None:
-        """Send a peer one page of this agent's external records, after sequence number `after`."""
-        self._apply_effects(self.replica.resend_external(peer, after=after, by_stream=by_stream))
+    def resend_external(
+        self, peer: str, origin: Origin, *, after: int, by_stream: bool = False
+    ) -> None:
+        """Send a peer one page of an origin's external records, after sequence number `after`."""
+        self._apply_effects(
+            self.replica.resend_external(peer, origin, after=after, by_stream=by_stream)
+        )
 
     def _apply_effects(
         self,
@@ -456,6 +504,8 @@ class Catalog:
 
     def _on_timer(self) -> None:
         self._apply_effects(self.replica.handle_timer(now=self._loop.time(), wall_ms=_wall_ms()))
+        if self._policy_file is not None:
+            self._policy_file.check_peers()
 
 
 def _is_new_and_healthy(change: ViewChange) -> bool:

@@ -65,7 +65,8 @@ class WriteConfirmation:
     ) -> None:
         """`servers` returns the name and RPC address of each live server except this agent."""
         self._catalog, self._calls, self._alive = catalog, calls, servers
-        self._servers: dict[str, _Server] = {}
+        self._servers: dict[tuple[str, Origin], _Server] = {}
+        """By server name and by origin. Routing policies have an origin of their own."""
         self._tasks = BackgroundTasks()
 
     @property
@@ -75,31 +76,32 @@ class WriteConfirmation:
     async def close(self) -> None:
         await self._tasks.cancel_all()
 
-    async def wait(self) -> None:
+    async def wait(self) -> bool:
         """Wait up to `CONFIRM_S` until the live servers have this agent's external records.
 
-        Servers that failed to confirm earlier are not waited for. A timeout is not an error.
+        Servers that failed to confirm earlier are not waited for. A timeout is not an error. Return
+        whether any server has confirmed all records.
         """
-        version = self._catalog.replica.written_external
-        if not version[1]:
-            return
-        alive = dict(self._alive())
-        servers = self._servers = {name: self._servers.get(name) or _Server() for name in alive}
-        for name, server in servers.items():
-            if not (server.is_polled or server.has(version)):
+        replica, alive = self._catalog.replica, dict(self._alive())
+        versions = [one for one in (replica.written_external, replica.written_policies) if one[1]]
+        wanted = {(name, version[0]): version for name in alive for version in versions}
+        servers = self._servers = {key: self._servers.get(key) or _Server() for key in wanted}
+        for (name, origin), server in servers.items():
+            if not (server.is_polled or server.has(wanted[name, origin])):
                 server.is_polled = True
-                self._tasks.spawn(self._poll(name, alive[name], server))
+                self._tasks.spawn(self._poll(name, alive[name], origin, server))
         try:
             async with asyncio.timeout(CONFIRM_S):
-                for server in servers.values():
-                    while not (server.is_lagging or server.has(version)):
+                for key, server in servers.items():
+                    while not (server.is_lagging or server.has(wanted[key])):
                         await server.progress.wait()
         except TimeoutError:
-            for server in servers.values():
-                server.is_lagging |= not server.has(version)
+            for key, server in servers.items():
+                server.is_lagging |= not server.has(wanted[key])
+        return any(all(servers[name, one[0]].has(one) for one in versions) for name in alive)
 
-    async def _poll(self, name: str, address: Address, server: _Server) -> None:
-        """Query a server until it has every write, fails, or stops making progress."""
+    async def _poll(self, name: str, address: Address, origin: Origin, server: _Server) -> None:
+        """Query a server until it has every write of `origin`, fails, or stops making progress."""
         TOKEN.set(None)
         clock = asyncio.get_running_loop().time
         ends_at = clock() + CONFIRM_S
@@ -108,7 +110,7 @@ class WriteConfirmation:
             # Servers of earlier releases respond with an error, and are not waited for.
             with suppress(SvcmeshError):
                 while clock() < ends_at:
-                    origin, wanted = self._catalog.replica.written_external
+                    wanted = self._through(origin)
                     if server.has((origin, wanted)):
                         return
                     self._overtake_broadcast(name, server, origin)
@@ -121,7 +123,7 @@ class WriteConfirmation:
                         # If the previous copy did not arrive either, datagrams may be blocked.
                         by_stream, resent_after = through == resent_after, through
                         self._catalog.resend_external(
-                            name, after=max(0, through), by_stream=by_stream
+                            name, origin, after=max(0, through), by_stream=by_stream
                         )
                     else:
                         server.is_lagging = False
@@ -140,20 +142,19 @@ class WriteConfirmation:
         """
         is_batched = self._catalog.replica.broadcast_mode is BroadcastMode.TREE
         if is_batched and server.version is not None and server.version[0] == origin:
-            self._catalog.resend_external(name, after=max(0, server.version[1]))
+            self._catalog.resend_external(name, origin, after=max(0, server.version[1]))
 
     async def _handle(self, request: ConfirmRecords, _: float) -> int:
-        catalog, origin = self._catalog, Origin(request.origin_id, request.epoch)
-
-        def through() -> int:
-            log = catalog.replica.external.log(origin)
-            return 0 if log is None else log.through
-
+        origin = Origin(request.origin_id, request.epoch)
         with suppress(TimeoutError):
             async with asyncio.timeout(BROADCAST_S):
-                while through() < request.wanted:
-                    await catalog.next_message()
-        return through()
+                while self._through(origin) < request.wanted:
+                    await self._catalog.next_message()
+        return self._through(origin)
+
+    def _through(self, origin: Origin) -> int:
+        log = self._catalog.replica.external.log(origin)
+        return 0 if log is None else log.through
 
 
 def _notify(server: _Server) -> None:

@@ -1,7 +1,7 @@
-"""Persistence of external records and prepared queries on a server's disk.
+"""Persistence of external records: all of them on a server, and routing policies on a client.
 
 A restarted agent can recover these records from its peers, but if the whole datacenter stops, only
-the servers' copies remain. The journal is written in the background; await `saved` to know that a
+the copies on disk remain. The journal is written in the background; await `saved` to know that a
 write is durable.
 """
 
@@ -24,6 +24,7 @@ from svcmesh.lib.loop.threads import in_thread
 logger = logging.getLogger("agent.catalog")
 
 FILE_NAME: Final = "external.journal"
+"""The journal of a server."""
 VALUES_MAX: Final = 500
 """Values per journal commit; encoding this many takes a few milliseconds."""
 REST_S: Final = 0.05
@@ -31,24 +32,26 @@ REST_S: Final = 0.05
 RETRY_S: Final = 1.0
 """Pause after a failed write."""
 REPEAT_LOG_S: Final = 60.0
-WRITER_STOPPED: Final = (
-    f"{FILE_NAME} is no longer being written, so this server does not save changes to external "
-    "nodes and prepared queries until it is restarted"
-)
 
 
 class ExternalFile:
-    """Persists external nodes and prepared queries in a journal file on a server.
+    """Persists external records in a journal file.
 
     These catalog records belong to no agent that could register them again. A background task,
-    which runs from `start` to `close`, writes each change that `replica` receives.
+    which runs from `start` to `close`, writes each change that `replica` reports as unsaved.
     """
 
-    def __init__(self, directory: Path, replica: Replica) -> None:
-        self._journal = Journal(directory / FILE_NAME, contents="copies of external records")
+    def __init__(self, path: Path, replica: Replica, *, contents: str = "external records") -> None:
+        """`contents` names the records in messages."""
+        self._journal = Journal(path, contents=f"copies of {contents}")
+        self._name, self._contents = path.name, contents
+        self._stopped = (
+            f"{path.name} is no longer being written, so this agent does not save changes to "
+            f"{contents} until it is restarted"
+        )
         self._replica = replica
         self._unwritten: dict[str, bytes | None] = {}
-        """Values whose write failed; they are retried with the next changes."""
+        """Values from `put`, and those whose write failed. They precede the next changes."""
         self._is_changed = asyncio.Event()
         self._is_awaited = asyncio.Event()
         """Set when a caller waits in `saved` or `close`, to skip the pause between commits."""
@@ -72,24 +75,33 @@ class ExternalFile:
             values = self._journal.load()
         except OSError as error:
             raise StorageError(
-                f"cannot read {error.filename or FILE_NAME}: {error.strerror}"
+                f"cannot read {error.filename or self._name}: {error.strerror}"
             ) from error
         for warning in self._journal.warnings:
             logger.error("data_dir: %s", warning)
         records, versions, broken = unpack_untrusted(values.items())
         if broken:
             logger.error(
-                "data_dir: %s: %d values are not readable: fetching external records from other "
-                "agents instead",
-                FILE_NAME,
+                "data_dir: %s: %d values are not readable: fetching %s from other agents instead",
+                self._name,
                 broken,
+                self._contents,
             )
         if broken or self._journal.has_lost_data:
             # It is unknown which records are missing, so fetch all of them from peers.
             versions = []
         if records:
-            logger.info("external records on disk: %d", len(records))
+            logger.info("%s on disk: %d", self._contents, len(records))
         return records, versions
+
+    def value(self, name: str) -> bytes | None:
+        """Return a value that is in the journal, or None."""
+        return self._journal.values.get(name)
+
+    def put(self, name: str, value: bytes | None) -> None:
+        """Schedule the write of a journal value, or its removal if `value` is None."""
+        self._unwritten[name] = value
+        self._is_changed.set()
 
     def start(self) -> None:
         """Start the background task that writes changes to the journal."""
@@ -113,7 +125,7 @@ class ExternalFile:
                 effect, and other servers may have persisted them.
         """
         if self._task is None or self._task.done():
-            raise StorageError(WRITER_STOPPED)
+            raise StorageError(self._stopped)
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiting.append(done)
         self._is_changed.set()
@@ -149,7 +161,7 @@ class ExternalFile:
             problem = await self._write(changes)
         is_done = problem is None and await self._drop_past()
         if is_done and self._error_suppressor.reset():
-            logger.info("%s can be written again: nothing is lost", FILE_NAME)
+            logger.info("%s can be written again: nothing is lost", self._name)
         resolve_write_waiters(waiting, problem)
         return is_done
 
@@ -165,11 +177,11 @@ class ExternalFile:
         try:
             await in_thread(partial(self._journal.commit, changes))
         except OSError as error:
-            self._unwritten = changes
+            self._unwritten = changes | self._unwritten
             self._is_changed.set()
-            problem = StorageError(f"cannot write {FILE_NAME}: {error.strerror}")
+            problem = StorageError(f"cannot write {self._name}: {error.strerror}")
             self._log_error(
-                f"{problem}; external records are in memory only until a write succeeds"
+                f"{problem}; {self._contents} are in memory only until a write succeeds"
             )
             return problem
         return None
@@ -186,7 +198,7 @@ class ExternalFile:
             self._is_past_unwanted = True
             self._is_changed.set()
             self._log_error(
-                f"cannot compact {FILE_NAME}, so it still has secrets of earlier records: "
+                f"cannot compact {self._name}, so it still has secrets of earlier records: "
                 f"{error.strerror}"
             )
             return False
@@ -194,8 +206,8 @@ class ExternalFile:
 
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()) is not None:
-            logger.error("%s", WRITER_STOPPED, exc_info=error)
-        resolve_write_waiters(self._waiting, StorageError(WRITER_STOPPED))
+            logger.error("%s", self._stopped, exc_info=error)
+        resolve_write_waiters(self._waiting, StorageError(self._stopped))
 
     def _log_error(self, text: str) -> None:
         if self._error_suppressor.is_due(now=asyncio.get_running_loop().time()):

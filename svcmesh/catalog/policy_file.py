@@ -1,100 +1,109 @@
-"""A client agent's copy of the routing policies on disk.
+"""A client agent's journal of routing policies, which replicate from there after a restart.
 
-Agents that restart while no server is reachable still answer with their own instances. Without the
-policies, they would return instances that those exclude, such as a canary with weight 0.
+A policy is saved with its writer and timestamp, and so is a deletion. Loading them is not a write.
 
-The saved policies go into the view only. They are not replicated, so they cannot bring back a
-policy that was deleted in the meantime.
+Deletions are forgotten after `tombstone_s`. By then, the versions of the writers show which
+policies were deleted, but only for the writes that other agents have seen. A write that reached no
+other agent in that time could undo a later deletion, so it is dropped when the journal is loaded.
 """
 
-import asyncio
-from collections.abc import Callable
+import logging
+from pathlib import Path
 from typing import Final
 
-import msgspec
+from msgspec.structs import replace
 
-from svcmesh.catalog.catalog import Catalog
-from svcmesh.catalog.records import Kind, RoutingRecord
-from svcmesh.catalog.replica.changes import RecordChanged
-from svcmesh.catalog.replica.entries import RecordKey
-from svcmesh.catalog.view.view import NO_NODE
-from svcmesh.lib.disk.group_commit import GroupCommitter
-from svcmesh.lib.disk.write_behind import WriteBehindFile
+from svcmesh.catalog.external_file import ExternalFile
+from svcmesh.catalog.replica.entries import Entry, Origin
+from svcmesh.catalog.replica.hlc import COUNTER_BITS
+from svcmesh.catalog.replica.persistence import SavedVersion, record_name, version_name
+from svcmesh.catalog.replica.policies import IMPORTED_CLOCK
+from svcmesh.catalog.replica.replica import Replica
 
-FILE: Final = "routing-policies"
-INTERVAL_S: Final = 0.5
-"""The pause between writes, and between comparisons of the saved policies with the replica."""
-LATE_SERVER_S: Final = 30.0
-"""How long a server that returns after the initial sync has to deliver its policies."""
+logger = logging.getLogger("agent.catalog")
 
-_DECODER: Final = msgspec.msgpack.Decoder(list[RoutingRecord])
+_SHARED: Final = "shared"
+"""The journal value with the timestamp up to which this agent's writes have reached a peer."""
 
 
 class PolicyFile:
-    """Saves the routing policies, and applies them after a restart until current ones arrive."""
+    """Loads the journal, and records which of this agent's writes have reached another agent."""
 
-    def __init__(
-        self, disk: GroupCommitter, catalog: Catalog, *, has_server: Callable[[], bool]
-    ) -> None:
-        self._disk, self._file = disk, WriteBehindFile(disk, FILE)
-        self._catalog, self._has_server = catalog, has_server
-        self._saved: list[RoutingRecord] = []
-        self._unconfirmed: set[str] = set()
-        """The names of the saved policies that the replica has neither written nor deleted."""
-        self._is_unsaved = asyncio.Event()
+    def __init__(self, directory: Path, datacenter: str, replica: Replica) -> None:
+        # A host that is moved to another datacenter must not bring its policies along.
+        self._path = directory / f"routing-{datacenter.lower()}.journal"
+        self.journal = ExternalFile(self._path, replica, contents="routing policies")
+        self._replica = replica
+        self._shared_clock = self._written_clock = 0
+        self._written_at = 0.0
 
-    def start(self) -> None:
-        """Apply the saved policies. Call this before the catalog receives records."""
-        view = self._catalog.view
-        self._saved = self._disk.data_dir.load(FILE, _DECODER.decode) or []
-        self._unconfirmed = {policy.id for policy in self._saved}
-        view.apply(*(_change(policy.id, policy) for policy in self._saved))
-        view.routing.listen(lambda _: self._is_unsaved.set())
-        self._catalog.readiness.when_ready(lambda: self._compare(is_final=self._is_current()))
+    def load(
+        self, *, expired_ms: int, now: float
+    ) -> tuple[list[tuple[Origin, Entry]], list[SavedVersion]]:
+        """Return the records and versions as `ExternalFile.load` does, without the expired writes.
 
-    async def await_current(self) -> None:
-        """Check the policies loaded from disk against the catalog, and remove the deleted ones.
-
-        Return once each has been confirmed or removed.
+        A write of this agent has expired if it was made before the wall-clock time `expired_ms` and
+        never reached a peer.
         """
-        current_s = 0.0
-        while self._unconfirmed:
-            await asyncio.sleep(INTERVAL_S)
-            current_s = current_s + INTERVAL_S if self._is_current() else 0.0
-            self._compare(is_final=current_s >= LATE_SERVER_S)
-
-    async def keep_saved(self) -> None:
-        """Save changes until canceled."""
-        while await self._is_unsaved.wait():
-            await self.save()
-            await asyncio.sleep(INTERVAL_S)
-
-    async def save(self) -> None:
-        """Write the policies if they have changed. Without policies, there is no file."""
-        self._is_unsaved.clear()
-        policies = [row.record for row in self._catalog.view.routing]
-        if policies != self._saved:
-            await self._file.save(msgspec.msgpack.encode(policies) if policies else None)
-            self._saved = policies
-
-    def _is_current(self) -> bool:
-        # A sync alone is not enough: restarted client agents can sync with each other although none
-        # of them has the policies.
-        return self._catalog.readiness.is_whole and self._has_server()
-
-    def _compare(self, *, is_final: bool) -> None:
-        """Remove the loaded policies that the replica has deleted.
-
-        With `is_final`, also remove those for which the replica has no record.
-        """
-        for name in [*self._unconfirmed]:
-            entry = self._catalog.replica.external.winner(RecordKey("", Kind.ROUTING, name))
-            if entry is None and not is_final:
+        if not self._path.exists():
+            # The first policy creates the file, so that a full disk does not prevent the start.
+            return [], []
+        records, versions = self.journal.load()
+        shared = self.journal.value(_SHARED) or b""
+        self._shared_clock = int(shared) if shared.isdigit() else 0
+        own_id = self._replica.written_policies[0].node_id
+        floors = {version.origin: version.floor for version in versions}
+        kept: list[tuple[Origin, Entry]] = []
+        expired: list[tuple[Origin, Entry]] = []
+        for origin, entry in records:
+            is_unshared = origin.node_id == own_id and entry.clock > self._shared_clock
+            is_old = IMPORTED_CLOCK < entry.clock < expired_ms << COUNTER_BITS
+            # Dropping a write lowers its log's version, which must still cover purged deletions.
+            is_droppable = entry.raw is not None and entry.seq > floors.get(origin, 0)
+            if is_unshared and is_old and is_droppable:
+                expired.append((origin, entry))
                 continue
-            self._unconfirmed.remove(name)
-            if entry is None or entry.body is None:
-                self._catalog.view.apply(_change(name, None))
+            kept.append((origin, entry))
+            if is_unshared:
+                self.note_write(entry.clock, now=now)
+        return kept, self._drop(expired, versions)
 
+    def _drop(
+        self, expired: list[tuple[Origin, Entry]], versions: list[SavedVersion]
+    ) -> list[SavedVersion]:
+        """Remove records from the journal, and return versions that do not cover them.
 
-def _change(name: str, new: RoutingRecord | None) -> RecordChanged:
-    return RecordChanged(NO_NODE, Kind.ROUTING, name, None, new)
+        A peer may have such a record after all. A version that covers it would delete it there.
+        """
+        by_origin = {version.origin: version for version in versions}
+        for origin, entry in expired:
+            if (version := by_origin.get(origin)) is not None:
+                version = replace(version, through=min(version.through, entry.seq - 1))
+                by_origin[origin] = version
+                self.journal.put(version_name(origin), version.pack())
+        for _, entry in expired:
+            logger.warning(
+                "dropped a write of routing policy %s that reached no other agent in time, because "
+                "the policy may have been deleted since: set it again if it is still needed",
+                entry.key.id,
+            )
+            self.journal.put(record_name(entry.key), None)
+        return [*by_origin.values()]
+
+    def note_write(self, clock: int, *, now: float) -> None:
+        """Record that this agent has written policies up to the timestamp `clock`."""
+        self._written_clock, self._written_at = max(self._written_clock, clock), now
+
+    def note_shared(self, clock: int) -> None:
+        """Record that another agent has this agent's writes up to the timestamp `clock`."""
+        if clock > self._shared_clock:
+            self._shared_clock = clock
+            self.journal.put(_SHARED, b"%d" % clock)
+
+    def check_peers(self) -> None:
+        """Record this agent's writes as shared if a peer has had the same catalog since."""
+        if self._written_clock > self._shared_clock and any(
+            peer is not None and peer.agrees and peer.compared_at > self._written_at
+            for peer in self._replica.peers.values()
+        ):
+            self.note_shared(self._written_clock)

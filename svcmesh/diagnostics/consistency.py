@@ -4,8 +4,8 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
-from svcmesh.catalog.records import NodeId
 from svcmesh.catalog.replica.peer_consistency import Difference, PeerAgreement, Version
+from svcmesh.catalog.replica.policies import agent_of
 from svcmesh.catalog.replica.replica import Replica
 from svcmesh.catalog.view.view import CatalogView
 
@@ -105,7 +105,7 @@ class CatalogConsistency:
     def _named(self, difference: Difference, now: float) -> NamedDifference:
         item = difference.item
         return NamedDifference(
-            node=self._view.node_name(NodeId(item.node_id)) or item.node_id,
+            node=self._view.node_name(agent_of(item.node_id)) or item.node_id,
             is_external=item.is_external,
             local=difference.ours,
             remote=difference.theirs,

@@ -18,6 +18,9 @@ from svcmesh.routing.names import is_valid_name, split_name
 POLICIES_MAX: Final = 10_000
 """The maximum number of policies in a datacenter."""
 
+UNCONFIRMED: Final = "X-Svcmesh-Unconfirmed"
+"""The header of the response to a write or deletion that no server has confirmed."""
+
 _READ_ONLY: Final = ("CreateIndex", "ModifyIndex", "Step", "Stages", "Warnings", "DNSTTL")
 """Fields of responses. They are skipped, so that a policy that was read can be written back."""
 

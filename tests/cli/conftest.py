@@ -30,6 +30,8 @@ class StubApi:
     address: str = ""
     answers: dict[str, list[tuple[int, object, int]]] = field(default_factory=dict)
     requests: list[Request] = field(default_factory=list)
+    headers: dict[str, str] = field(default_factory=dict)
+    """Added to every response."""
     otherwise: tuple[int, object, int] = (404, "404", 0)
 
     def answer(self, path: str, value: object, *, status: int = 200, index: int = 0) -> None:
@@ -87,6 +89,8 @@ def api() -> Iterator[StubApi]:
             status, value, index = answers.pop(0) if len(answers) > 1 else answers[0]
             content = value if isinstance(value, bytes) else _text(value).encode()
             self.send_response(status)
+            for name, text in stub.headers.items():
+                self.send_header(name, text)
             if index:
                 self.send_header("X-Consul-Index", str(index))
             if answers == [stub.otherwise] and status == 200:

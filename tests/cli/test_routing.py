@@ -28,3 +28,16 @@ def test_set_warns_about_a_split_of_a_service_with_a_ttl(
 ) -> None:
     serve_policy(api, *targets, DNSTTL=ttl_s)
     assert ("web has a DNS TTL of 5 s" in run("routing", "set", "web").err) is warns
+
+
+@pytest.mark.parametrize("command", ["set", "delete"])
+def test_change_that_no_server_has_confirmed_gets_a_warning(
+    run: Run, api: StubApi, command: str
+) -> None:
+    serve_policy(api, "web")
+    if command == "delete":
+        api.answer("/v1/routing/web", "")
+    assert run("routing", command, "web").err == ""
+    api.headers["X-Svcmesh-Unconfirmed"] = "true"
+    result = run("routing", command, "web")
+    assert (result.status, "no server has confirmed this change" in result.err) == (0, True)

@@ -1,4 +1,4 @@
-"""Replication of external records: nodes without an agent, and prepared queries.
+"""Replication of external records: nodes without an agent, prepared queries and routing policies.
 
 Any agent can write them. Each writer (one run of one agent) has its own `Log` of numbered writes,
 and `external_space.py` decides which entry wins a key. A tombstone can be in a different log than
@@ -35,7 +35,6 @@ from svcmesh.catalog.replica.persistence import (
     SavedVersion,
     Unsaved,
     pack_record,
-    pack_version,
     record_name,
     version_name,
 )
@@ -207,10 +206,7 @@ class ExternalStore:
         )
         if self._unsaved is not None:
             for origin, key in forgotten:
-                self._unsaved.origins[origin] = None
-                # The tombstone was never persisted, so the disk may still hold the record.
-                if key not in self._unsaved.keys:
-                    self._unsaved.forgotten[key] = None
+                self._unsaved.add_forgotten(origin, key)
 
     # -- saving -----------------------------------------------------------------------------
 
@@ -219,15 +215,16 @@ class ExternalStore:
         records: Iterable[tuple[Origin, Entry]],
         versions: Iterable[SavedVersion],
         *,
+        only_policies: bool = False,
         now: float,
     ) -> None:
         """Load persisted external records and start tracking changes for persistence.
 
         Call this before any other method. Records above their writer's saved sequence number are
         treated as received out of order. Records beyond the limits on records and writers are
-        dropped.
+        dropped. With `only_policies`, only the changes of routing policies are tracked.
         """
-        self._unsaved = Unsaved.nothing()
+        self._unsaved = Unsaved(only_policies=only_policies)
         space = self._space
         for origin, entry in records:
             if not self._has_room(entry) or self._has_too_many_writers(origin):
@@ -265,7 +262,8 @@ class ExternalStore:
         while unsaved.origins and len(changes) < values_max:
             origin = next(iter(unsaved.origins))
             del unsaved.origins[origin]
-            changes[version_name(origin)] = pack_version(space.logs[origin])
+            log = space.logs[origin]
+            changes[version_name(origin)] = SavedVersion(origin, log.through, log.floor).pack()
         while not unsaved.origins and unsaved.forgotten and len(changes) < values_max:
             key = next(iter(unsaved.forgotten))
             del unsaved.forgotten[key]
@@ -466,14 +464,17 @@ class ExternalStore:
         """Mark everything that a full transfer of external records changed as unsaved."""
         if self._unsaved is None:
             return
-        self._unsaved.origins |= dict.fromkeys(after.logs)
-        for entry in chain(before.winners(), after.winners()):
-            if _version_of(before, entry.key) != _version_of(after, entry.key):
-                self._unsaved.keys[entry.key] = None
+        for origin in after.logs:
+            self._unsaved.add_origin(origin)
+        self._unsaved.add_keys(
+            entry.key
+            for entry in chain(before.winners(), after.winners())
+            if _version_of(before, entry.key) != _version_of(after, entry.key)
+        )
 
     def _note_version(self, log: Log) -> None:
         if self._unsaved is not None:
-            self._unsaved.origins[log.origin] = None
+            self._unsaved.add_origin(log.origin)
         self._space.unsettled[log.origin] = None
 
     def _extend(self, log: Log, entries: Sequence[Entry]) -> bool:
@@ -485,7 +486,7 @@ class ExternalStore:
         if not self._space.extend(log, entries):
             return False
         if self._unsaved is not None:
-            self._unsaved.keys |= dict.fromkeys([entry.key for entry in entries])
+            self._unsaved.add_keys([entry.key for entry in entries])
         for entry in entries:
             if entry.body is not None:
                 self._emit(_change_of(entry))
@@ -497,7 +498,7 @@ class ExternalStore:
         if old is entry:
             return False
         if self._unsaved is not None:
-            self._unsaved.keys[entry.key] = None
+            self._unsaved.add_keys((entry.key,))
         self._report(entry, old)
         return True
 

@@ -20,7 +20,7 @@ from svcmesh.catalog.records import NodeId, Number
 from svcmesh.catalog.replica.bodies import decode_body_untrusted
 from svcmesh.catalog.replica.entries import Entry, Origin, RecordKey
 from svcmesh.catalog.replica.fields import Epoch
-from svcmesh.catalog.replica.log import Log
+from svcmesh.catalog.replica.policies import is_policy, is_policy_origin
 from svcmesh.errors import DecodeError
 from svcmesh.net.rpc.bodies import read_untrusted
 
@@ -44,21 +44,40 @@ class SavedVersion(Struct, frozen=True):
     through: int
     floor: int
 
+    def pack(self) -> bytes:
+        """Encode the version as a journal value."""
+        return _pack([*self.origin, self.through, self.floor])
 
-class Unsaved(Struct):
-    """The external record keys and writers that changed since they were last persisted."""
 
-    keys: dict[RecordKey, None]
-    origins: dict[Origin, None]
-    forgotten: dict[RecordKey, None]
-    """Keys whose tombstones were purged."""
+class Unsaved:
+    """The external record keys and writers that changed since they were last persisted.
 
-    @classmethod
-    def nothing(cls) -> "Unsaved":
-        return cls({}, {}, {})
+    With `only_policies`, it ignores all but routing policies and the origins that write only those.
+    """
+
+    def __init__(self, *, only_policies: bool) -> None:
+        self._only_policies = only_policies
+        self.keys: dict[RecordKey, None] = {}
+        self.origins: dict[Origin, None] = {}
+        self.forgotten: dict[RecordKey, None] = {}
+        """Keys whose tombstones were purged."""
 
     def __bool__(self) -> bool:
         return bool(self.keys or self.origins or self.forgotten)
+
+    def add_keys(self, keys: Iterable[RecordKey]) -> None:
+        self.keys |= dict.fromkeys(filter(is_policy, keys) if self._only_policies else keys)
+
+    def add_origin(self, origin: Origin) -> None:
+        if not self._only_policies or is_policy_origin(origin):
+            self.origins[origin] = None
+
+    def add_forgotten(self, origin: Origin, key: RecordKey) -> None:
+        """Record that the tombstone at `key`, which `origin` wrote, has been purged."""
+        self.add_origin(origin)
+        # The tombstone was never persisted, so the disk may still hold the record.
+        if key not in self.keys and (not self._only_policies or is_policy(key)):
+            self.forgotten[key] = None
 
 
 def record_name(key: RecordKey) -> str:
@@ -76,15 +95,13 @@ def pack_record(entry: Entry, origin: Origin) -> bytes:
     return _pack([*entry.key, *origin, entry.seq, entry.clock, entry.raw])
 
 
-def pack_version(log: Log) -> bytes:
-    """Encode a writer's replication state (the fields of `SavedVersion`) as a journal value."""
-    return _pack([*log.origin, log.through, log.floor])
-
-
 def unpack_untrusted(
     values: Iterable[tuple[str, bytes]],
 ) -> tuple[list[tuple[Origin, Entry]], list[SavedVersion], int]:
-    """Decode journal values. Return the records, the versions and the number of bad values."""
+    """Decode journal values. Return the records, the versions and the number of bad values.
+
+    Values with other names than those of records and versions are skipped.
+    """
     records: list[tuple[Origin, Entry]] = []
     versions: list[SavedVersion] = []
     broken = 0
@@ -92,7 +109,7 @@ def unpack_untrusted(
         try:
             if name.startswith(_VERSION):
                 versions.append(_unpack_version(value))
-            else:
+            elif name.startswith(_RECORD):
                 records.append(_unpack_record(value))
         except DecodeError:
             broken += 1

@@ -61,6 +61,7 @@ from svcmesh.catalog.replica.name_conflict import NameConflictTracker
 from svcmesh.catalog.replica.node_records import NodeRecordStore
 from svcmesh.catalog.replica.peer_consistency import PeerAgreement
 from svcmesh.catalog.replica.persistence import SavedVersion
+from svcmesh.catalog.replica.policies import policy_origin
 from svcmesh.catalog.replica.publishing import Publisher
 from svcmesh.catalog.replica.relay import TreeRelay
 from svcmesh.catalog.replica.requests import Requests
@@ -195,8 +196,18 @@ class Replica:
 
     @property
     def written_external(self) -> tuple[Origin, int]:
-        """This agent run, and the sequence number of its last external record write, or 0."""
-        origin = self._state.own_log.origin
+        """This agent run, and the sequence number of its last external record write, or 0.
+
+        Routing policies are numbered separately, in `written_policies`.
+        """
+        return self._written(self._state.own_log.origin)
+
+    @property
+    def written_policies(self) -> tuple[Origin, int]:
+        """The origin of this run's routing policies, and the sequence number of the last, or 0."""
+        return self._written(policy_origin(self._state.own_log.origin))
+
+    def _written(self, origin: Origin) -> tuple[Origin, int]:
         log = self.external.log(origin)
         return origin, 0 if log is None else log.through
 
@@ -317,9 +328,11 @@ class Replica:
         self._publisher.write_external_at(key, body, clock, now=now)
         return self._take_effects()
 
-    def resend_external(self, peer: str, *, after: int, by_stream: bool) -> list[CatalogEffect]:
-        """Send a peer one page of this agent's external records, after sequence number `after`."""
-        want = Want(True, self._state.own_log.origin, after, None)
+    def resend_external(
+        self, peer: str, origin: Origin, *, after: int, by_stream: bool
+    ) -> list[CatalogEffect]:
+        """Send a peer one page of an origin's external records, after sequence number `after`."""
+        want = Want(True, origin, after, None)
         if pages := self.external.pages(want, self._config.page_bytes):
             self._send(peer, Pages(tuple(pages), is_answer=False), by_stream)
         return self._take_effects()
@@ -331,13 +344,14 @@ class Replica:
         records: Iterable[tuple[Origin, Entry]],
         versions: Iterable[SavedVersion],
         *,
+        only_policies: bool = False,
         now: float,
     ) -> list[CatalogEffect]:
         """Load persisted external records and start tracking changes for persistence.
 
         Call this before writing or receiving anything.
         """
-        self._state.external.restore(records, versions, now=now)
+        self._state.external.restore(records, versions, only_policies=only_policies, now=now)
         return self._take_effects()
 
     # -- the member table -------------------------------------------------------------------

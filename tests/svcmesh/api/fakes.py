@@ -429,14 +429,16 @@ class FakeRecords:
         """The agent supplies simulated name conflicts and disk failures."""
         self.clock = 0
         self.amended: list[Body] = []
+        self.is_confirming = True
 
     def check_identity(self) -> None:
         if self.agent is not None:
             self.agent.check_identity()
 
-    async def saved(self) -> None:
+    async def saved(self) -> bool:
         if self.agent is not None and self.agent.disk_failure is not None:
             raise self.agent.disk_failure
+        return self.is_confirming
 
     def put_external(self, node_name: str, body: Body) -> None:
         key, owner = body_key(body), ExternalNode(node_name.lower())

@@ -41,6 +41,18 @@ async def test_policy_has_defaults_and_can_be_written_back_unchanged(agent: Fake
             assert again | {"ModifyIndex": 0} == written | {"ModifyIndex": 0}
 
 
+@pytest.mark.parametrize("is_confirmed", [True, False])
+async def test_write_that_no_server_has_confirmed_is_marked(
+    client: Client, agent: FakeAgent, is_confirmed: bool
+) -> None:
+    agent.catalog.is_confirming = is_confirmed
+    for answer in (
+        await client.put("/v1/routing/web", {}),
+        await client.call("DELETE", "/v1/routing/web"),
+    ):
+        assert (answer.status, "X-Svcmesh-Unconfirmed" in answer.headers) == (200, not is_confirmed)
+
+
 async def test_list_is_sorted_and_delete_accepts_an_unknown_policy(agent: FakeAgent) -> None:
     async with serving(agent) as api:
         for name in "web", "a.web", "db":

@@ -13,6 +13,8 @@ from svcmesh.catalog.confirmation import WriteConfirmation
 from svcmesh.catalog.records import NodeRecord
 from svcmesh.catalog.replica.relay import TreeRelay
 from svcmesh.net.rpc import Address, RpcError, RpcPool
+from svcmesh.routing.definition import parse_policy
+from tests import virtual
 from tests.svcmesh.net.rpc.wire import handler_of, on_the_wire
 
 
@@ -127,3 +129,20 @@ async def test_server_of_an_earlier_release_is_not_awaited(monkeypatch: pytest.M
     await asyncio.wait_for(pair.write("db"), 30)
     assert pair.writer.view.node("db") is not None
     await pair.close()
+
+
+def test_policy_is_confirmed_only_if_a_server_has_it() -> None:
+    async def scenario() -> None:
+        pair = Pair()
+        pair.is_responsive.set()
+        await pair.write("db")
+        pair.is_lossy = True
+        pair.writer.put_external("", parse_policy("web", {}))
+        assert await pair.waiting.wait()
+        assert pair.server.view.routing.get("web") is not None
+        pair.is_responsive.clear()
+        pair.writer.put_external("", parse_policy("db", {}))
+        assert not await pair.waiting.wait()
+        await pair.close()
+
+    virtual.run(scenario())

@@ -184,7 +184,7 @@ async def test_deregistering_agent_repairs_without_waiting(pool: Pool) -> None:
     register(pool.b, NODE)
     await asyncio.sleep(0.1)
     pool.isolated.clear()
-    pool.a.resend_external("b", after=0, by_stream=False)
+    pool.a.resend_external("b", pool.a.replica.written_external[0], after=0, by_stream=False)
     await asyncio.sleep(0.2)
     assert pool.b.view.node("db1").services == {}
 

@@ -1,0 +1,72 @@
+"""The policies in the file of a client agent of 1.1.0 apply until a server decides on them."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from svcmesh.catalog.imported_policies import LATE_SERVER_S
+from tests.svcmesh.catalog.datacenter import SYNC_S, TOMBSTONE_S, Datacenter, simulate
+
+FILE_OF_1_1_0 = b"\x92" + b"".join(
+    b"\x99\xa3%b\xa3%b\x91\x92\xa3%b\x01\x90\x00\x07\xa0\xc2\xc2" % (name, name, name)
+    for name in (b"api", b"web")
+)
+"""The policies `api` and `web`, each with `MinHealthy` 7."""
+
+
+@pytest.fixture
+def old_file(tmp_path: Path) -> Path:
+    path = tmp_path / "c" / "routing-policies"
+    path.parent.mkdir()
+    path.write_bytes(FILE_OF_1_1_0)
+    return path
+
+
+def test_sync_with_a_server_replaces_them_before_any_answer(tmp_path: Path, old_file: Path) -> None:
+    async def scenario(dc: Datacenter) -> None:
+        await dc.boot("s")
+        await dc.set("s", "web", 2)
+        seen = []
+        dc.start("c").readiness.when_ready(lambda: seen.append(dc.policies("c")))
+        await asyncio.sleep(SYNC_S)
+        assert seen == [{"web": 2}]
+        assert dc.running["c"].replica.written_policies[1] == 0
+
+    simulate(tmp_path, scenario)
+    assert not old_file.exists()
+
+
+@pytest.mark.parametrize("is_server_older", [False, True])
+def test_they_replicate_without_servers_until_a_server_lacks_them(
+    tmp_path: Path, old_file: Path, is_server_older: bool
+) -> None:
+    async def scenario(dc: Datacenter) -> None:
+        await dc.boot("s")
+        await dc.set("s", "web", 2)
+        await dc.stop()
+        await dc.boot("c")
+        await dc.stop()
+        await asyncio.sleep(2 * TOMBSTONE_S)
+        await dc.boot("c", "c2")
+        await asyncio.sleep(2 * LATE_SERVER_S)
+        dc.assert_everywhere(api=7, web=7)
+        dc.start("s", is_older=is_server_older)
+        await asyncio.sleep(SYNC_S)
+        if is_server_older:
+            dc.assert_everywhere(api=7, web=2)
+            await asyncio.sleep(LATE_SERVER_S)
+        dc.assert_everywhere(web=2)
+
+    simulate(tmp_path, scenario)
+    assert not old_file.exists()
+
+
+def test_they_lose_to_an_earlier_deletion(tmp_path: Path, old_file: Path) -> None:
+    async def scenario(dc: Datacenter) -> None:
+        await dc.boot("c2")
+        await dc.delete("c2", "web")
+        await dc.boot("c")
+        dc.assert_everywhere(api=7)
+
+    simulate(tmp_path, scenario)
