@@ -1,5 +1,7 @@
 """Splitting one writer's catalog records into pages, and tracking which pages have arrived."""
 
+from svcmesh.catalog.records import CheckRecord, Kind
+from svcmesh.catalog.replica.entries import Entry
 from svcmesh.catalog.replica.log import Log
 from svcmesh.catalog.replica.messages import Page
 
@@ -20,9 +22,27 @@ def next_page(
     The first record is included whatever its size.
     """
     entries, through = log.page(after, budget_bytes)
+    if len(entries) > 1 and through < log.through:
+        following, _ = log.page(through, 0)
+        if following and _belong_together(entries[-1], following[0]):
+            entries.pop()
+            through = entries[-1].seq
     return Page(
         is_external, log.origin, log.base, log.floor, after, through, is_full, tuple(entries)
     )
+
+
+def _belong_together(first: Entry, second: Entry) -> bool:
+    """Return whether `second` without `first` would leave a service without its check.
+
+    Such a service appears healthy, and a page can be lost or overtaken by the next one.
+    """
+    if first.raw is None:
+        is_deletion = second.raw is None
+        return is_deletion and (first.key.kind, second.key.kind) == (Kind.SERVICE, Kind.CHECK)
+    is_service = second.key.kind == Kind.SERVICE
+    check = first.body
+    return is_service and isinstance(check, CheckRecord) and check.service_id == second.key.id
 
 
 def loose_pages(log: Log, after: int, budget_bytes: int, *, is_external: bool) -> list[Page]:
