@@ -56,7 +56,7 @@ _PortNumber = Annotated[int, Meta(ge=0, le=65535)]
 
 
 class Port(Struct, frozen=True, gc=False, rename="camel"):
-    """A port of a Service or an EndpointSlice. A number that is absent is 0."""
+    """A port of a Service. `node_port` is 0 if it has none."""
 
     name: _Name = ""
     port: _PortNumber = 0
@@ -206,14 +206,19 @@ class _Endpoint(Struct, rename="camel"):
     zone: _Name | None = None
 
 
+class _EndpointPort(Struct):
+    name: _Name | None = None
+    port: _PortNumber | None = None
+
+
 class _EndpointSlice(Struct):
     endpoints: list[_Endpoint] | None = None
-    ports: list[Port] | None = None
+    ports: list[_EndpointPort] | None = None
 
 
 def _decode_slice(raw: Raw) -> EndpointSlice:
     found = msgspec.json.decode(raw, type=_EndpointSlice)
-    ports = {one.name: one.port for one in found.ports or () if one.port}
+    ports = {one.name or "": one.port for one in found.ports or () if one.port}
     return EndpointSlice(ports, tuple(map(_endpoint, found.endpoints or ())))
 
 
