@@ -14,6 +14,8 @@ import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
 from importlib import import_module
 from typing import Any, ParamSpec, Protocol, TypeVar
 
@@ -106,12 +108,16 @@ class _GeventExecutor(ThreadPoolExecutor):
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         future: Future[T] = Future()
         future.set_running_or_notify_cancel()
+        loop = asyncio.get_running_loop()
 
         def run() -> None:
             try:
-                future.set_result(fn(*args, **kwargs))
+                finish = partial(future.set_result, fn(*args, **kwargs))
             except Exception as error:
-                future.set_exception(error)
+                finish = partial(future.set_exception, error)
+            # asyncio does not wake its loop for a future that is completed in the loop's thread.
+            with suppress(RuntimeError):  # The loop is closed.
+                loop.call_soon_threadsafe(finish)
 
         import_module("gevent").spawn(run)
         return future
