@@ -151,7 +151,6 @@ def _key_change(change: dict[str, Json]) -> str:
 
 def describe_change(change: dict[str, Json]) -> str:
     """Return a one-line description of a change from `/v1/agent/history`."""
-    # Older agents do not send the old and new values.
     edits = change.get("Edits", [])
     if change["About"] == "keys":
         return _key_change(change) + (f" ({describe_edits(edits)})" if edits else "")

@@ -62,24 +62,20 @@ def _port_users() -> list[str]:
 
 
 def _print(client: Client, report: dict[str, Json]) -> None:
-    found, members = report["Problems"], report["Members"]
+    members = report["Members"]
     if summary := report.get("Summary"):
         print_lines([*map(Line, f"{summary}.".splitlines()), Line()])
-    if found:
-        # Older agents send only one string per problem.
-        details = report.get("Details")
-        authors = authors_of(client, details or ())
-        lines = problem_lines(details, authors) if details else (Line(text, "  ") for text in found)
+    if details := report["Details"]:
+        lines = problem_lines(details, authors_of(client, details))
         print_lines([*lines, Line()])
     if _is_unusual(report):
         print_lines([Line(_own_health(report), f"{report['Node']}: "), Line()])
     if unhealthy := [member for member in members if member["Problems"]]:
         print_table(_HEADER, [_row(member) for member in unhealthy])
         print_lines([Line()])
-    if not report.get("HasServers", True):  # Older agents do not send this field.
+    if not report["HasServers"]:
         print_lines([Line(NO_SERVERS), Line()])
-    hidden = report.get("HiddenMembers", 0)
-    print_lines([Line(_summary(report.get("ProblemCount", len(found)), members, hidden))])
+    print_lines([Line(_summary(report["ProblemCount"], members, report["HiddenMembers"]))])
 
 
 def _is_unusual(report: dict[str, Json]) -> bool:

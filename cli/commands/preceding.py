@@ -32,7 +32,7 @@ def last_intention_change(client: Client, source: str, destination: str) -> str:
     try:
         history = client.get("/v1/agent/history", [("about", "intentions")])
     except ApiError:
-        return ""  # Older agents do not record these changes.
+        return ""
     sources, destinations = ({name.lower(), "*"} for name in (source, destination))
     for change in history["Changes"]:
         if change["Source"].lower() in sources and change["Destination"].lower() in destinations:
@@ -53,7 +53,6 @@ def preceding_changes(
     merged: dict[object, Change] = {}
     unlisted = 0
     for problem in problems:
-        # Older agents do not send these fields.
         before = problem.get("Before", [])
         unlisted = max(unlisted, problem.get("BeforeCount", 0) - len(before))
         for change in before:

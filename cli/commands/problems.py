@@ -38,7 +38,7 @@ def problem_lines(
             printed = set()
         lines = list(_entry_lines(entry))
         lines[1:1] = _change_lines(entry, printed, authors or {})
-        # Older agents do not send `Under`. A problem stays attached to the one that caused it.
+        # A problem stays attached to the one that caused it.
         if previous and not entry[0].get("Under") and max(len(previous), len(lines)) > 1:
             yield Line()
         yield from lines
@@ -63,7 +63,6 @@ def _entry_lines(entry: Entry) -> Iterator[Line]:
     details = [*_causes(entry)]
     if len(entry) > 1:
         details.append(", ".join(sorted(problem["Name"] for problem in entry)))
-    # Older agents do not send `Clients`.
     details += [
         (f"{problem['Name']}: " if len(entry) > 1 else "")
         + format_clients(problem["Clients"], problem["ClientCount"])
@@ -125,7 +124,6 @@ def _causes(entry: Entry) -> Iterator[str]:
     shown_count = 0
     for position, cause in enumerate(entry[0]["Causes"]):
         same = [other for problem in entry for other in problem["Causes"][position : position + 1]]
-        # Older agents do not send `Count`.
         count = sum(other.get("Count", 1) for other in same)
         shown_count += count
         line, *_ = cause["Text"].strip().splitlines() or [""]

@@ -200,10 +200,6 @@ def test_denied_since_lists_only_recent_denials(run: Run, api: StubApi) -> None:
         *(True, True), *(False, True),
     ]  # fmt: skip
     assert late.status == 2
-    del token["Missing"]  # older servers omit this field
-    token["Last"] = rows[0]["Last"]
-    assert run("acl", "denied").status == 2
-    assert run("acl", "denied", "-since=24h").status == 0
 
 
 def test_repeated_bootstrap_explains_how_to_reset(run: Run, api: StubApi) -> None:

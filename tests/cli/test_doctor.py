@@ -28,7 +28,10 @@ SICK = {
 REPORT = {
     "Node": "n1",
     "Healthy": True,
-    "Problems": [],
+    "Details": [],
+    "ProblemCount": 0,
+    "HasServers": True,
+    "HiddenMembers": 0,
     "LoopLagMs": 1.5,
     "ClockDriftMs": -3.0,
     "HealthScore": 0,
@@ -63,11 +66,10 @@ def test_summary_without_visible_members(run: Run, api: StubApi) -> None:
 
 
 def test_unhealthy_member_or_agent_exits_with_2(run: Run, api: StubApi) -> None:
-    sick = {**REPORT, "Healthy": False, "Members": [SICK, FINE], "Problems": ["its clock is off"]}
+    sick = {**REPORT, "Healthy": False, "Members": [SICK, FINE], "ProblemCount": 1}
     api.answer("/v1/agent/doctor", sick)
     result = run("doctor")
     assert result.status == 2
-    assert "  its clock is off" in result.out.splitlines()
     assert "no answer by UDP; slow" in result.out
     assert result.out.endswith("1 problem, 1 of 2 other agents had connectivity problems\n")
 
@@ -98,7 +100,7 @@ def test_problem_is_printed_with_causes_and_advice(run: Run, api: StubApi) -> No
         "Severity": "outage", "Subject": "service", "Name": "web", "Text": "is out", "Since": None,
         "Causes": [cause], "CauseCount": 3, "Advice": "Start it.",
     }  # fmt: skip
-    sick = {**REPORT, "Healthy": False, "Problems": ["web: is out"], "Details": [problem]}
+    sick = {**REPORT, "Healthy": False, "Details": [problem]}
     api.answer("/v1/agent/doctor", {**sick, "ProblemCount": 7})
     lines = [line.strip() for line in run("doctor").out.splitlines()]
     assert lines[:4] == [
@@ -119,7 +121,7 @@ def test_problems_with_the_same_reason_are_one_entry(run: Run, api: StubApi) -> 
         }
         for name, text in (("a", "db:5432 refused"), ("b", "no db:5432"), ("c", "no db:5432"))
     ]  # fmt: skip
-    api.answer("/v1/agent/doctor", {**REPORT, "Problems": ["a", "b", "c"], "Details": problems})
+    api.answer("/v1/agent/doctor", {**REPORT, "Details": problems})
     assert run("doctor").out.splitlines()[:5] == [
         "OUTAGE                3 services are down",
         "                      3x, such as a: db:5432 refused",

@@ -82,18 +82,10 @@ def denied(
 def _denied_since(tokens: list[Json], begin: datetime) -> Iterator[Json]:
     """Yield the tokens denied at or after `begin`, with only the rules missing since then."""
     for token in tokens:
-        missing = [row for row in _rows(token) if datetime.fromisoformat(row["Last"]) >= begin]
+        missing = [row for row in token["Missing"] if datetime.fromisoformat(row["Last"]) >= begin]
         if missing:
             rules = [row["Rule"] for row in missing]
             yield {**token, "Rules": rules, "Missing": missing}
-
-
-def _rows(token: Json) -> list[Json]:
-    """Return a token's missing rules. Older servers report only one timestamp per token."""
-    found: list[Json] = token.get("Missing") or [
-        {"Rule": rule, "Last": token["Last"]} for rule in token["Rules"]
-    ]
-    return found
 
 
 def _print(found: dict[str, Json]) -> None:
@@ -102,13 +94,11 @@ def _print(found: dict[str, Json]) -> None:
         echo(f"{token['AccessorID']}{about}")
         times, by = format_count(token["Count"], "time"), join_truncated(token["Nodes"], NAMES_MAX)
         echo(f"  {times} since {token['Since']}, last {token['Last']}, by {by}")
-        rows = _rows(token)
+        rows = token["Missing"]
         width = max(len(row["Rule"]) for row in rows)
         for row in rows:
-            line = f"    {row['Rule']:{width}}"
-            if "Count" in row:
-                line += f"  # {format_count(row['Count'], 'time')}, last {row['Last']}"
-            echo(line.rstrip())
+            times = format_count(row["Count"], "time")
+            echo(f"    {row['Rule']:{width}}  # {times}, last {row['Last']}")
         echo()
     if not found["Tokens"]:
         echo("No requests were denied, or would have been")
