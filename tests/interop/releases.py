@@ -11,12 +11,11 @@ import pytest
 from tests.interop.processes import require_program
 
 ROOT = Path(__file__).parents[2]
-RELEASE_0_1_0 = "32795ef"
-"""The commit of release 0.1.0, whose servers have no cluster ID or cluster version."""
 RELEASE_1_0_0 = "4f6073a2"
+"""A release that is too old for a mixed cluster. Tests check that its agents are reported."""
 RELEASE_1_1_0 = "5882dba9"
 PREVIOUS_RELEASE = RELEASE_1_1_0
-"""The commit of the latest release, from which the package upgrade test starts."""
+"""The commit of the latest release, which the mixed-version and upgrade tests run."""
 
 
 def earlier_release(commit: str, folder: Path) -> Path:

@@ -1,4 +1,4 @@
-"""Lookup statistics with real agents, the CLI and Chromium, and beside agents of 1.0.0."""
+"""Lookup statistics with real agents, the CLI and Chromium, and beside the previous release."""
 
 import asyncio
 import socket
@@ -12,7 +12,7 @@ import pytest
 from tests.dnsserver.fakes import query
 from tests.interop.browser import Browser
 from tests.interop.processes import PATIENCE_S, Svcmesh, running, wait_until
-from tests.interop.releases import RELEASE_1_0_0, earlier_release
+from tests.interop.releases import PREVIOUS_RELEASE, earlier_release
 from tests.patience import until
 from tests.svcmesh.agent.test_integrations import XdsClient
 
@@ -94,25 +94,12 @@ def test_doctor_and_web_ui_name_the_clients_of_an_outage_and_of_a_retired_servic
         assert app.http("/v1/lookups")["Unused"] == ["idle"]
 
 
-def test_agent_of_1_0_is_listed_as_not_reporting(tmp_path: Path) -> None:
-    s1 = Svcmesh("s1", f"{ADDRESS}1", tmp_path, *SERVER)
-    tree = earlier_release(RELEASE_1_0_0, tmp_path)
-    old = Svcmesh("old", f"{ADDRESS}2", tmp_path, *JOIN, tree=tree)
-    with running(s1, old):
-        wait_until(lambda: s1.http("/v1/lookups")["NoReport"] == ["old"], what="old is listed")
-
-
-def test_server_of_1_0_gets_no_reports_until_it_is_upgraded(tmp_path: Path) -> None:
-    tree = earlier_release(RELEASE_1_0_0, tmp_path)
-    old = Svcmesh("s1", f"{ADDRESS}1", tmp_path, *SERVER, tree=tree)
-    app = Svcmesh("app-1", f"{ADDRESS}2", tmp_path, "-log-level=debug", *JOIN)
-    with running(app, old):
-        wait_until(lambda: app.http("/v1/status/leader"), what="s1 leads")
+@pytest.mark.parametrize("is_server_old", [True, False])
+def test_reports_reach_a_server_of_the_other_release(tmp_path: Path, is_server_old: bool) -> None:
+    old = earlier_release(PREVIOUS_RELEASE, tmp_path)
+    s1 = Svcmesh("s1", f"{ADDRESS}1", tmp_path, *SERVER, tree=old if is_server_old else None)
+    app = Svcmesh("app-1", f"{ADDRESS}2", tmp_path, *JOIN, tree=None if is_server_old else old)
+    with running(s1, app):
+        wait_until(lambda: app.http("/v1/catalog/service/consul"), what="app-1 has synced")
         assert resolve(app, "consul.service") == 1
-        wait_until(lambda: "upgrade it" in cli(app, "lookups"), what="the CLI explains the error")
-        assert app.http("/v1/agent/overview")["Ready"]
-        assert "agent.parts.lookups: failed" not in app.output()
-        old.terminate()
-        with running(Svcmesh("s1", f"{ADDRESS}1", tmp_path, *SERVER)):
-            expected = {("consul", "app-1", "dns", 1)}
-            wait_until(lambda: rows(app) == expected, what="the rows reach the upgraded server")
+        wait_until(lambda: ("consul", "app-1", "dns", 1) in rows(s1), what="the report")

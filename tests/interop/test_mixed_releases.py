@@ -1,4 +1,4 @@
-"""Agents of this code and of 1.0.0 work together in both directions, with ACLs enforced."""
+"""Agents of this code and of the previous release work together in both directions."""
 
 import base64
 import urllib.error
@@ -7,9 +7,10 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+from dnslib import DNSRecord
 
-from tests.interop.processes import Svcmesh, fetch, killed_on_exit, wait_until
-from tests.interop.releases import RELEASE_1_0_0, earlier_release
+from tests.interop.processes import Svcmesh, fetch, killed_on_exit, running, wait_until
+from tests.interop.releases import PREVIOUS_RELEASE, earlier_release
 
 pytestmark = pytest.mark.interop
 
@@ -77,7 +78,7 @@ def wait_for_two_servers(agents: list[Svcmesh]) -> None:
 
 @pytest.mark.parametrize("is_leader_old", [True, False])
 def test_old_and_new_agents_forward_to_each_other(tmp_path: Path, is_leader_old: bool) -> None:
-    old = earlier_release(RELEASE_1_0_0, tmp_path)
+    old = earlier_release(PREVIOUS_RELEASE, tmp_path)
 
     def start(name: str, number: int, is_old: bool, *flags: str) -> Svcmesh:
         common = ("-hcl", SETTINGS, "-retry-join", LEADER, "-retry-interval", "1s")
@@ -94,16 +95,47 @@ def test_old_and_new_agents_forward_to_each_other(tmp_path: Path, is_leader_old:
         start("new-client", 3, False),
         start("follower", 4, not is_leader_old, "-server"),
     ]
-    with ExitStack() as running:
-        running.enter_context(killed_on_exit(*agents))
+    with ExitStack() as stack:
+        stack.enter_context(killed_on_exit(*agents))
         wait_for_two_servers(agents)
         if not is_leader_old:
             agents[0].terminate()
             agents[0] = start("leader", 1, False, *leader_flags)
-            running.enter_context(killed_on_exit(agents[0]))
+            stack.enter_context(killed_on_exit(agents[0]))
             wait_for_two_servers(agents)
         for agent, other in zip(agents, [*agents[1:], agents[0]], strict=True):
             make_forwarded_requests(agent, other)
         assert agents[0].http("/v1/status/leader") == f"{LEADER}:8300"
         for agent in agents:
             assert "Traceback" not in agent.output()
+
+
+def test_old_and_new_datacenters_write_to_each_other(tmp_path: Path) -> None:
+    old = earlier_release(PREVIOUS_RELEASE, tmp_path)
+
+    def start(name: str, number: int, tree: Path | None, *flags: str) -> Svcmesh:
+        retry = ("-retry-interval=1s", "-retry-interval-wan=1s")
+        return Svcmesh(name, f"127.0.48.{number}", tmp_path, *retry, *flags, tree=tree)
+
+    server = ("-server", "-bootstrap-expect=1")
+    in_dc1 = [start("s1", 1, old, *server), start("c1", 2, None, f"-retry-join={LEADER}")]
+    in_dc2 = [
+        start("s2", 3, None, "-datacenter=dc2", *server, f"-retry-join-wan={LEADER}"),
+        start("c2", 4, old, "-datacenter=dc2", "-retry-join=127.0.48.3"),
+    ]
+
+    def write_and_read(agent: Svcmesh, datacenter: str) -> None:
+        path = f"/v1/kv/{agent.name}?dc={datacenter}"
+        wait_until(lambda: agent.http(path, method="PUT", body=7), what=agent.output)
+        assert agent.http(f"{path}&raw") == 7
+        name = DNSRecord.question(f"consul.service.{datacenter}.consul")
+        wait_until(
+            lambda: DNSRecord.parse(name.send(agent.address, 8600, timeout=10)).rr,
+            what=f"{agent.name} resolves a name in {datacenter}",
+        )
+
+    with running(*in_dc1, *in_dc2):
+        for agents, datacenter in ((in_dc1, "dc2"), (in_dc2, "dc1")):
+            for agent in agents:
+                write_and_read(agent, datacenter)
+                assert len(agent.http("/v1/agent/datacenters")) == 2

@@ -1,4 +1,4 @@
-"""Rolling upgrades from an earlier release, one agent at a time, while clients write."""
+"""Rolling upgrades from the previous release, one agent at a time, while clients write."""
 
 import contextlib
 import time
@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.interop.processes import Svcmesh, fetch, killed_on_exit, wait_until
-from tests.interop.releases import RELEASE_0_1_0, earlier_release
+from tests.interop.releases import PREVIOUS_RELEASE, earlier_release
 from tests.interop.writers import Writers
 
 pytestmark = [pytest.mark.interop, pytest.mark.slow]
@@ -37,7 +37,7 @@ def entries(of: Svcmesh) -> bytes:
 def test_rolling_server_upgrade_preserves_writes_and_locks(
     tmp_path: Path,
 ) -> None:
-    tree = earlier_release(RELEASE_0_1_0, tmp_path)
+    tree = earlier_release(PREVIOUS_RELEASE, tmp_path)
     servers = {name: server(name, tmp_path, tree) for name in ADDRESSES}
     client = Svcmesh("c1", "127.0.7.9", tmp_path, *JOIN, "-retry-interval", "2s")
     with killed_on_exit(client), current_agents_killed_on_exit(servers):
@@ -111,7 +111,7 @@ def cluster_id_of(agent: Svcmesh, name: str) -> str:
 
 
 def test_agents_of_both_releases_have_the_same_catalog(tmp_path: Path) -> None:
-    tree = earlier_release(RELEASE_0_1_0, tmp_path)
+    tree = earlier_release(PREVIOUS_RELEASE, tmp_path)
     names = list(ADDRESSES)
 
     def start(name: str, tree: Path | None) -> Svcmesh:
