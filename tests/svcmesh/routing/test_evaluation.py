@@ -1,0 +1,97 @@
+"""The order of a routing policy's rules, with a source that returns what the test says."""
+
+import pytest
+
+from svcmesh.catalog.records import Locality
+from svcmesh.routing.definition import parse_policy
+from svcmesh.routing.evaluation import Unreachable, evaluate
+from svcmesh.routing.selectors import Client, Selector
+
+IN_ZONE = Client("n1", Locality("eu", "a"))
+
+
+class Source:
+    """Returns instances by `SERVICE[@DATACENTER][ failing][ LEVEL]`. None means "fetch first"."""
+
+    datacenter = "dc1"
+
+    def __init__(self, results: dict[str, object], nearest: object = ()) -> None:
+        self._results, self.nearest, self.asked = results, lambda: nearest, []
+
+    def local(self, selector: Selector) -> object:
+        return self.remote("", selector)
+
+    def remote(self, datacenter: str, selector: Selector) -> object:
+        name = f"{selector.service}@{datacenter}".rstrip("@")
+        parts = [
+            name,
+            selector.includes_failing and "failing",
+            selector.scope and selector.scope.level,
+        ]
+        self.asked.append(" ".join(filter(None, parts)))
+        return self._results.get(self.asked[-1], [])
+
+
+def decide(source: Source, targets: dict[str, int] | None = None, **fields: object):
+    """Return the step and all chosen instances, or None if something must be fetched first."""
+    listed = [{"Name": name, "Weight": weight} for name, weight in (targets or {}).items()]
+    decision = evaluate(parse_policy("web", {"Targets": listed, **fields}), source, IN_ZONE)
+    if decision is None:
+        return None
+    return decision.step, [one for choice in decision.choices for one in choice.instances]
+
+
+@pytest.mark.parametrize(
+    ("min_healthy", "expected"), [(3, ("targets", [1, 2, 3])), (4, ("failover", [4, 5, 6, 7]))]
+)
+def test_min_healthy_counts_all_targets_of_a_stage_together(min_healthy, expected):
+    source = Source({"a": [1, 2], "b": [3], "spare": [4, 5, 6, 7]})
+    assert decide(source, {"a": 1, "b": 1}, Failover=["spare"], MinHealthy=min_healthy) == expected
+
+
+def test_stage_with_too_few_instances_is_used_even_if_one_of_its_targets_has_none():
+    assert decide(Source({"a": [1]}), {"a": 1, "b": 1}, MinHealthy=2) == ("targets", [1])
+
+
+def test_fail_open_uses_only_local_targets_with_a_weight():
+    source = Source({"a failing": [1], "b failing": [2], "c@dc2 failing": [3], "d failing": [4]})
+    targets = {"a": 1, "b": 0, "c.service.dc2": 1}
+    assert decide(source, targets, Failover=["d"], FailOpen=True) == ("fail-open", [1])
+    assert decide(source, targets) == ("none", [])
+
+
+def test_last_known_instances_are_used_if_fail_open_finds_none():
+    source = Source({"web@dc2": Unreachable(), "web@dc3": Unreachable([1])}, ["dc2", "dc3"])
+    assert decide(source, NearestN=2, FailOpen=True) == ("stale", [1])
+    assert decide(source, NearestN=1, FailOpen=True) == ("unreachable", [])
+
+
+@pytest.mark.parametrize(
+    ("results", "nearest", "fields"),
+    [
+        ({"web": None}, (), {}),
+        ({"web failing": None}, (), {"FailOpen": True}),
+        ({"web": [1], "web zone": None}, (), {"Prefer": "zone"}),
+        ({}, None, {"NearestN": 1}),
+    ],
+)
+def test_nothing_is_decided_while_a_needed_result_is_missing(results, nearest, fields):
+    assert decide(Source(results, nearest), **fields) is None
+
+
+def test_all_targets_of_a_stage_are_fetched_at_the_same_time():
+    source = Source({"a@dc2": None, "b@dc3": None})
+    assert decide(source, {"a.service.dc2": 1, "b.service.dc3": 1}) is None
+    assert source.asked == ["a@dc2", "b@dc3"]
+
+
+def test_list_of_datacenters_matters_only_with_nearest_n():
+    source = Source({}, Unreachable())
+    assert decide(source) == ("none", [])
+    assert decide(source, NearestN=1) == ("unreachable", [])
+
+
+def test_prefer_narrows_fail_open_but_not_a_remote_target():
+    source = Source({"web failing": [1, 2], "web failing zone": [2], "a@dc2": [3], "a zone": [4]})
+    assert decide(source, Prefer="zone", FailOpen=True) == ("fail-open", [2])
+    assert decide(source, {"a.service.dc2": 1}, Prefer="zone") == ("targets", [3])

@@ -1,0 +1,180 @@
+"""How long lookups wait for other datacenters, and the limits on the state that they share."""
+
+import asyncio
+from functools import wraps
+from random import Random
+
+import pytest
+
+from dnsserver.directory import PendingLookup, RemoteLookupFailure
+from dnsserver.pool import ServicePool
+from svcmesh.cluster.wan.topology import DcPlace
+from svcmesh.routing import remote
+from svcmesh.routing.evaluation import Unreachable
+from svcmesh.routing.remote import (
+    ORDER_FRESH_S,
+    ORDER_VALID_S,
+    RETRY_S,
+    WAIT_S,
+    RemoteLookup,
+    RemoteName,
+    RemoteTargets,
+)
+from svcmesh.routing.selectors import Selector
+from tests import virtual
+
+UNREACHABLE = RemoteLookupFailure.UNREACHABLE
+POOL = ServicePool(Random(1))
+
+
+class Datacenters:
+    """Responds to everything after `delay_s`, and caches nothing but `cached`."""
+
+    def __init__(self) -> None:
+        self.delay_s, self.result, self.cached = 0.1, POOL, None
+        self.names, self.knows_names = ["dc1", "DC2"], True
+        self.fetches = self.listings = 0
+        self.targets = RemoteTargets(self, self._places, lambda: self.knows_names, Random(1))
+
+    def live_service(self, _: RemoteName) -> object:
+        return self.cached or PendingLookup(self._fetch)
+
+    def last_known(self, _: RemoteName) -> None:
+        return None
+
+    async def _fetch(self) -> object:
+        self.fetches += 1
+        return await asyncio.sleep(self.delay_s, self.result)
+
+    async def _places(self) -> list[DcPlace]:
+        self.listings += 1
+        return await asyncio.sleep(self.delay_s, [DcPlace(name, ()) for name in self.names])
+
+    async def look_up(self, service="web", datacenter="dc2", lookup=None):
+        """Return the result and the time that the lookup waited."""
+        lookup = lookup or RemoteLookup(self.targets)
+        return await timed(lookup, lambda: lookup.remote(datacenter, Selector(service)))
+
+    async def nearest(self):
+        lookup = RemoteLookup(self.targets)
+        return await timed(lookup, lookup.nearest)
+
+
+async def timed(lookup, ask):
+    clock = asyncio.get_running_loop().time
+    began_at = clock()
+    if (result := ask()) is None:
+        await lookup.wait()
+        result = ask()
+    assert lookup.is_used
+    return result, round(clock() - began_at, 3)
+
+
+def with_datacenters(test):
+    async def scenario():
+        there = Datacenters()
+        await test(there)
+        await there.targets.close()
+        assert len(asyncio.all_tasks()) == 1
+
+    run = wraps(test)(lambda: virtual.run(scenario()))
+    del run.__wrapped__  # pytest must not treat the parameter as a fixture.
+    return run
+
+
+@with_datacenters
+async def test_lookup_waits_a_limited_total_time_for_each_datacenter(there):
+    there.delay_s, lookup = 0.6 * WAIT_S, RemoteLookup(there.targets)
+    assert await there.look_up("a", "dc2", lookup) == (POOL, 0.6 * WAIT_S)
+    assert await there.look_up("b", "dc2", lookup) == (Unreachable(), 0.4 * WAIT_S)
+    assert await there.look_up("c", "dc2", lookup) == (Unreachable(), 0)
+    assert await there.look_up("a", "dc3", lookup) == (POOL, 0.6 * WAIT_S)
+
+
+@with_datacenters
+async def test_result_stays_the_same_during_one_lookup(there):
+    there.cached, lookup = RemoteLookupFailure.UNKNOWN, RemoteLookup(there.targets)
+    first = await there.look_up(lookup=lookup)
+    there.cached = UNREACHABLE
+    assert await there.look_up(lookup=lookup) == first
+
+
+@with_datacenters
+async def test_lookups_beyond_the_limit_do_not_wait(there):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(remote, "WAITING_MAX", 2)
+        for _ in range(2):
+            results = await asyncio.gather(*(there.look_up() for _ in range(3)))
+            assert results == [(POOL, 0.1), (POOL, 0.1), (Unreachable(), 0)]
+
+
+@with_datacenters
+async def test_no_lookup_waits_until_a_retry_reaches_the_datacenter(there):
+    there.result = UNREACHABLE
+    assert await there.look_up() == (Unreachable(), 0.1)
+    await asyncio.sleep(3 * RETRY_S)
+    assert there.fetches == 3
+    assert await there.look_up() == (Unreachable(), 0)
+    there.result = POOL
+    await asyncio.sleep(2 * RETRY_S)
+    assert await there.look_up() == (POOL, 0.1)
+
+
+@with_datacenters
+async def test_any_successful_fetch_ends_an_outage_before_the_next_retry(there):
+    there.cached = UNREACHABLE
+    await there.look_up()
+    there.cached = None
+    assert await there.look_up() == (Unreachable(), 0)
+    await asyncio.sleep(0.2)
+    assert await there.look_up() == (POOL, 0.1)
+
+
+@with_datacenters
+async def test_number_of_retried_datacenters_is_limited(there):
+    there.cached = UNREACHABLE
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(remote, "DATACENTERS_MAX", 2)
+        for number in range(5):
+            await there.look_up(datacenter=f"made-up-{number}")
+    there.cached = None
+    await asyncio.sleep(1.5 * RETRY_S)
+    assert there.fetches == 2
+
+
+@with_datacenters
+async def test_order_is_refreshed_in_the_background_until_it_is_too_old_to_use(there):
+    assert await there.nearest() == (["dc2"], 0.1)
+    there.names = ["dc1", "dc3"]
+    await asyncio.sleep(ORDER_FRESH_S - 1)
+    assert await there.nearest() == (["dc2"], 0)
+    await asyncio.sleep(2)
+    assert await there.nearest() == (["dc2"], 0)
+    await asyncio.sleep(1)
+    assert await there.nearest() == (["dc3"], 0)
+    there.names = ["dc1", "dc4"]
+    await asyncio.sleep(ORDER_VALID_S)
+    assert await there.nearest() == (["dc4"], 0.1)
+    assert there.listings == 3
+
+
+@with_datacenters
+async def test_unknown_order_is_requested_again_after_a_second(there):
+    there.knows_names = False
+    assert await there.nearest() == (Unreachable(), 0.1)
+    there.knows_names = True
+    assert await there.nearest() == (Unreachable(), 0)
+    await asyncio.sleep(1.1 * WAIT_S)
+    assert await there.nearest() == (["dc2"], 0.1)
+
+
+@with_datacenters
+async def test_lookups_stop_waiting_for_a_slow_order_until_it_is_fast_again(there):
+    there.delay_s = 5 * WAIT_S
+    assert await there.nearest() == (Unreachable(), WAIT_S)
+    await asyncio.sleep(WAIT_S)
+    assert await there.nearest() == (Unreachable(), 0)
+    there.delay_s = 0.1
+    for waited_s in (0, 0.1):
+        await asyncio.sleep(2 * ORDER_VALID_S)
+        assert await there.nearest() == (["dc2"], waited_s)
