@@ -152,3 +152,74 @@ def test_memory_full_of_running_writes_accepts_no_more_records(
         running.cancel()
 
     run(scenario)
+
+
+def test_evicting_a_slow_older_write_does_not_make_a_delayed_copy_look_new() -> None:
+    async def scenario(memory: RequestMemory, ticket: Ticket) -> None:
+        slow, fast = Work(), Work()
+        slow.may_end.clear()
+        running = asyncio.create_task(memory.run(b"slow", ticket, slow))
+        await asyncio.sleep(1)
+        later_ticket = memory.issue_ticket()
+        await memory.run(b"fast", later_ticket, fast)
+        await asyncio.sleep(1)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(idempotency, "ANSWER_BYTES_MAX", 0)
+            await code_of(memory.settle(b"evicts fast", ticket))
+            slow.may_end.set()
+            await running
+            assert await code_of(memory.run(b"fast", later_ticket, fast)) == ErrorCode.VOID
+        assert fast.times == 1
+
+    run(scenario)
+
+
+def test_cache_holds_as_many_results_as_fit_in_its_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(idempotency, "ANSWER_BYTES_MAX", 200)
+
+    async def hundred_bytes() -> object:
+        return [{"key": 47 * "v", "k": 9 * "v"}, bytes(40)]
+
+    async def scenario(memory: RequestMemory, _: Ticket) -> None:
+        tickets = []
+        for number in range(6):
+            await asyncio.sleep(0.001)
+            tickets.append(memory.issue_ticket())
+            await memory.run(b"%d" % number, tickets[-1], hundred_bytes)
+        assert await code_of(memory.settle(b"3", tickets[3])) == ErrorCode.FORGOTTEN
+        assert await memory.settle(b"4", tickets[4]) == await hundred_bytes()
+
+    run(scenario)
+
+
+def test_voided_request_is_not_confirmed_to_a_ticket_that_the_cache_no_longer_covers() -> None:
+    async def scenario(memory: RequestMemory, ticket: Ticket) -> None:
+        foreign = replace(ticket, boot_id=b"other")
+        assert await code_of(memory.settle(b"voided", ticket)) == ErrorCode.VOID
+        assert await code_of(memory.settle(b"voided", foreign)) == ErrorCode.FORGOTTEN
+        assert await code_of(memory.settle(b"id", foreign)) == ErrorCode.FORGOTTEN
+        assert await memory.run(b"id", ticket, Work()) == ["done", 1]
+
+    run(scenario)
+
+
+def test_voided_requests_expire_too() -> None:
+    async def scenario(memory: RequestMemory, ticket: Ticket) -> None:
+        await code_of(memory.settle(b"id", ticket))
+        await asyncio.sleep(REMEMBER_S + 1)
+        assert await code_of(memory.settle(b"id", ticket)) == ErrorCode.FORGOTTEN
+
+    run(scenario)
+
+
+def test_closing_cancels_running_writes() -> None:
+    async def scenario(memory: RequestMemory, ticket: Ticket) -> None:
+        work = Work()
+        work.may_end.clear()
+        running = asyncio.create_task(memory.run(b"id", ticket, work))
+        await asyncio.sleep(1)
+        await memory.close()
+        await asyncio.sleep(1)
+        assert running.cancelled()
+
+    run(scenario)
