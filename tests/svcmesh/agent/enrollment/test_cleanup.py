@@ -30,11 +30,11 @@ class Leader:
     def __init__(self) -> None:
         self.state, self.members = StoreState(), list[Any]()
         self.raft = SimpleNamespace(term=1)
-        consensus = SimpleNamespace(is_leader=True, has_lease=True, raft=self.raft)
-        store: Any = SimpleNamespace(service=self)
-        server: Any = SimpleNamespace(state=self.state, consensus=consensus)
+        self.consensus = SimpleNamespace(is_leader=True, has_lease=True, raft=self.raft)
+        self.store: Any = SimpleNamespace(service=self)
+        server: Any = SimpleNamespace(state=self.state, consensus=self.consensus)
         lan: Any = SimpleNamespace(members=lambda: self.members, force_leave=self._force_leave)
-        self.cleanup = EnrollmentCleanup(store, server, lan, datacenter="dc1")
+        self.cleanup = EnrollmentCleanup(self.store, server, lan, datacenter="dc1")
 
     def _force_leave(self, name: str, *, prune: bool) -> None:
         self.members = [member("left", name) if one.name == name else one for one in self.members]
@@ -132,5 +132,50 @@ def test_pruned_ephemeral_node_loses_its_name_at_once() -> None:
         assert not conflict(EPHEMERAL, "", token, unseen_s=await leader.cleanup.unseen_s(request))
         leader.raft.term += 1
         assert await leader.cleanup.unseen_s(request) == 0
+
+    run(scenario())
+
+
+def test_leader_deletes_nothing_until_it_has_a_lease() -> None:
+    async def scenario() -> None:
+        leader = Leader()
+        leader.consensus.has_lease = False
+        await leader.write(JoinTokenCreate(replace(CLIENT, expires_ns_utc=1)))
+        task = asyncio.create_task(leader.cleanup.run())
+        await asyncio.sleep(HOUR_S)
+        assert leader.state.index == 1
+        leader.consensus.has_lease = True
+        await asyncio.sleep(HOUR_S)
+        task.cancel()
+        assert not leader.state.part(JoinTokenComponent).all()
+        assert leader.state.index == 2, "a check that finds nothing must not write to the log"
+
+    run(scenario())
+
+
+def test_follower_asks_the_leader_how_long_a_node_is_gone() -> None:
+    async def scenario() -> None:
+        follower = Leader()
+        follower.consensus.is_leader = False
+        follower.store.access = SimpleNamespace(forward=lambda *_, **__: asyncio.sleep(0, 42.0))
+        assert await follower.cleanup.unseen_s(GetUnseen("id", 1)) == 42
+
+    run(scenario())
+
+
+def test_members_match_their_tokens_in_every_spelling() -> None:
+    async def scenario() -> None:
+        leader = Leader()
+        for node in ("live", "gone", "going"):
+            await leader.write(AclSet(encode_record(agent_token(EPHEMERAL, node)), 0))
+        leader.members = [
+            *(member("alive", "Live"), member("failed", "live")),
+            *(member("failed", "Gone"), member("leaving", "going")),
+        ]
+        task = asyncio.create_task(leader.cleanup.run())
+        await asyncio.sleep(25 * HOUR_S)
+        task.cancel()
+        assert leader.nodes() == {"live"}
+        assert [one.status.value for one in leader.members[2:]] == ["left", "leaving"]
 
     run(scenario())

@@ -102,3 +102,31 @@ def test_host_waits_only_for_an_ephemeral_predecessor_or_its_own_agent(
     is_alive = status != "failed"
     assert should_wait(name, used, node_id="1") is is_alive
     assert should_wait(name, used, node_id="") is (is_alive and earlier is used is EPHEMERAL)
+
+
+@pytest.mark.parametrize(
+    ("grants", "has_identity"),
+    [
+        ({"nodes": (NodeIdentity("Web", "DC1"),)}, True),
+        ({"nodes": (NodeIdentity("web", "dc2"),)}, False),
+        ({"templates": (TemplatedPolicy("builtin/node", "Web"),)}, True),
+        ({"templates": (TemplatedPolicy("builtin/node", "web", ("DC1",)),)}, True),
+        ({"templates": (TemplatedPolicy("builtin/node", "web", ("dc2",)),)}, False),
+        ({"templates": (TemplatedPolicy("builtin/service", "web"),)}, False),
+    ],
+)
+def test_only_the_nodes_identity_in_this_datacenter_keeps_its_name(
+    grants: dict[str, Any], has_identity: bool
+) -> None:
+    tokens = [Token("direct", **grants), Token("through a role", roles=("id",))]
+    found = tokens_of_node("web", "dc1", tokens, [Role("id", "role", **grants)])
+    assert found == (tokens if has_identity else [])
+
+
+def test_agent_token_keeps_the_name_after_its_identity_is_removed() -> None:
+    edited = Token(agent_accessor("web", "dc1"))
+    assert tokens_of_node("web", "dc1", [edited], []) == [edited]
+
+
+def test_conflict_with_a_raft_peer_says_how_to_remove_it() -> None:
+    assert "raft remove-peer" in conflict(SERVER, "", is_raft_peer=True)
