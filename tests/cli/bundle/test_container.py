@@ -1,0 +1,98 @@
+"""The command lines that the container image's entry point runs."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+from cli.bundle.container import LOCAL_CONFIG_LINK, Plan, change_owner, plan_command
+from cli.errors import CommandError
+
+CONSUL, SVCMESH = "/usr/local/bin/consul", "/usr/local/bin/svcmesh"
+
+
+@pytest.fixture
+def environ(tmp_path: Path) -> dict[str, str]:
+    return {"CONSUL_CONFIG_DIR": str(tmp_path)}
+
+
+def test_agent_gets_the_directories_and_addresses_before_its_flags(environ: dict[str, str]) -> None:
+    environ |= {"CONSUL_BIND_INTERFACE": "lo", "CONSUL_CLIENT_INTERFACE": "lo"}
+    directories = ["-data-dir=/consul/data", f"-config-dir={environ['CONSUL_CONFIG_DIR']}"]
+    command = [CONSUL, "agent", *directories, "-bind=127.0.0.1", "-client=127.0.0.1", "-server"]
+    assert plan_command(["agent", "-server"], environ) == Plan(command, True, Path("/consul/data"))
+
+
+def test_variable_overrides_the_default_data_directory(environ: dict[str, str]) -> None:
+    plan = plan_command(["agent"], environ | {"CONSUL_DATA_DIR": "/state"})
+    assert (plan.command[2], plan.data_dir) == ("-data-dir=/state", Path("/state"))
+
+
+@pytest.mark.parametrize(
+    ("flags", "expected"),
+    [
+        ([], "/file"),
+        (["-data-dir", "/flag"], "/flag"),
+        (['-hcl=data_dir = "/hcl"', "--data-dir=/flag"], "/hcl"),
+    ],
+)
+def test_configured_data_directory_is_not_overridden(
+    tmp_path: Path, environ: dict[str, str], flags: list[str], expected: str
+) -> None:
+    (tmp_path / "agent.hcl").write_text('data_dir = "/file"')
+    plan = plan_command(["agent", *flags], environ)
+    assert plan.command == [CONSUL, "agent", f"-config-dir={tmp_path}", *flags]
+    assert plan.data_dir == Path(expected)
+
+
+@pytest.mark.parametrize("flag", ["-dev", "-no-such-flag", "-hcl={", "-config-file=/dev/null"])
+def test_no_data_directory_is_used_with_dev_or_an_unreadable_configuration(
+    tmp_path: Path, environ: dict[str, str], flag: str
+) -> None:
+    command = [CONSUL, "agent", f"-config-dir={tmp_path}", flag]
+    assert plan_command(["agent", flag], environ) == Plan(command)
+
+
+@pytest.mark.parametrize("program", [[], ["consul"]])
+def test_local_configuration_is_read_from_a_file(
+    environ: dict[str, str], program: list[str]
+) -> None:
+    environ["CONSUL_LOCAL_CONFIG"] = '{"encrypt": "secret"}'
+    command = plan_command([*program, "agent", "-server"], environ).command
+    assert command[-2:] == [f"-config-file={LOCAL_CONFIG_LINK}", "-server"]
+
+
+def test_unknown_interface_is_an_error_that_lists_the_known_ones() -> None:
+    with pytest.raises(CommandError) as caught:
+        plan_command(["agent"], {"CONSUL_BIND_INTERFACE": "eth99"})
+    assert caught.value.text.startswith("CONSUL_BIND_INTERFACE: eth99 is not an interface")
+    assert "These are: lo" in caught.value.text
+
+
+@pytest.mark.parametrize(
+    ("args", "plan"),
+    [
+        (["members", "-wan"], Plan([SVCMESH, "members", "-wan"])),
+        (["find", "web"], Plan([SVCMESH, "find", "web"])),
+        (["--version"], Plan([SVCMESH, "--version"])),
+        (["consul", "members"], Plan(["consul", "members"])),
+        (
+            ["svcmesh", "agent", "-data-dir=/data"],
+            Plan(["svcmesh", "agent", "-data-dir=/data"], data_dir=Path("/data")),
+        ),
+        (["sh", "-c", "id"], Plan(["sh", "-c", "id"], is_svcmesh=False)),
+        (["/missing.sh"], Plan(["/missing.sh"], is_svcmesh=False)),
+    ],
+)
+def test_other_commands_run_as_given(args: list[str], plan: Plan) -> None:
+    assert plan_command(args, {}) == plan
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can change a file's owner")
+def test_changing_the_owner_does_not_follow_links(tmp_path: Path) -> None:
+    (tmp_path / "data/raft").mkdir(parents=True)
+    (tmp_path / "data/raft/log").touch()
+    (tmp_path / "data/link").symlink_to(tmp_path)
+    change_owner(tmp_path / "data", 100, 1000)
+    paths = ("data", "data/raft", "data/raft/log", ".")
+    assert [(tmp_path / path).stat().st_uid for path in paths] == [100, 100, 100, 0]

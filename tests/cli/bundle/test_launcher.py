@@ -1,0 +1,138 @@
+"""The single file's shell script, with a stand-in for the archive that is quick to unpack."""
+
+import hashlib
+import os
+import shutil
+import subprocess
+import sys
+import tarfile
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from cli.bundle.copies import is_copy
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the bundle is for Linux")
+
+SCRIPTS = Path(__file__).parents[3] / "packaging/bundle"
+IS_ROOT = os.geteuid() == 0
+PRINT_ENVIRONMENT = (
+    "import os; from svcmesh_cli.bundle.environment import restore_environment;"
+    "restore_environment(); os.execv('/usr/bin/env', ['env'])"
+)
+
+
+def build(folder: Path, interpreter: str = 'printf %s "${0%/libexec/*}"') -> Path:
+    """Return a single file that has `folder` in place of /var. By default, it prints its copy."""
+    folder.chmod(0o755)
+    bundle = folder / "source"
+    (bundle / "libexec").mkdir(parents=True, mode=0o755)
+    bundle.chmod(0o755)
+    (bundle / "THIRD-PARTY-LICENSES").touch()
+    shutil.copy(SCRIPTS / "start.sh", bundle / "libexec")
+    for name, script in {"python3": "", "svcmesh": interpreter}.items():
+        (bundle / "libexec" / name).write_text(f"#!/bin/sh\n{script}\n")
+        (bundle / "libexec" / name).chmod(0o755)
+    with tarfile.open(folder / "archive", "w:gz") as tar:
+        tar.add(bundle, "svcmesh")
+    archive = (folder / "archive").read_bytes()
+    header = (SCRIPTS / "single-file.sh").read_text().replace("/var/", f"{folder}/")
+    header = header.replace("@SHA256@", hashlib.sha256(archive).hexdigest())
+    header = header.replace("@ARCHIVE_LINE@", str(header.count("\n") + 1))
+    (folder / "svcmesh").write_bytes(header.encode() + archive)
+    return folder / "svcmesh"
+
+
+def run(program: Path, *args: str, **environ: object) -> subprocess.CompletedProcess[str]:
+    variables = {name: str(value) for name, value in environ.items()}
+    command = ["/bin/sh", program, *args]
+    return subprocess.run(command, env=variables, capture_output=True, text=True, umask=0o077)
+
+
+def test_concurrent_first_runs_leave_one_copy(tmp_path: Path) -> None:
+    program = build(tmp_path)
+    with ThreadPoolExecutor(4) as pool:
+        printed = {done.stdout for done in pool.map(run, [program] * 4)}
+    (copy,) = (tmp_path / "cache/svcmesh").iterdir()
+    assert printed == {str(copy)}
+    assert is_copy(copy)
+    assert sorted(os.listdir(copy)) == ["THIRD-PARTY-LICENSES", "libexec"]
+    # Root's copy serves all users, whatever the umask.
+    assert copy.parent.stat().st_mode & 0o777 == (0o755 if IS_ROOT else 0o700)
+
+
+@pytest.mark.parametrize(
+    ("parent_mode", "mode", "is_used"),
+    [
+        (0o755, 0o755, True),
+        (0o1777, 0o700, True),
+        (0o777, 0o700, False),
+        (0o775, 0o700, False),
+        (0o755, 0o775, False),
+        (0o755, 0o1777, False),
+    ],
+)
+def test_cache_directory_is_used_only_if_others_cannot_change_it(
+    tmp_path: Path, parent_mode: int, mode: int, is_used: bool
+) -> None:
+    cache = tmp_path / "a parent/cache"
+    cache.mkdir(parents=True)
+    cache.parent.chmod(parent_mode)
+    cache.chmod(mode)
+    copy = Path(run(build(tmp_path), SVCMESH_CACHE_DIR=cache).stdout)
+    assert copy.parent == (cache if is_used else tmp_path / "cache/svcmesh")
+
+
+@pytest.mark.parametrize("suffix", ["", "/"])
+def test_cache_directory_that_is_a_link_is_not_used(tmp_path: Path, suffix: str) -> None:
+    (tmp_path / "link").symlink_to(tmp_path)
+    copy = Path(run(build(tmp_path), SVCMESH_CACHE_DIR=f"{tmp_path}/link{suffix}").stdout)
+    assert copy.parent == tmp_path / "cache/svcmesh"
+
+
+@pytest.mark.skipif(not IS_ROOT, reason="only root can change a file's owner")
+@pytest.mark.parametrize("levels_up", [0, 1, 2])
+def test_copy_is_not_run_if_another_user_owns_it_or_a_parent(
+    tmp_path: Path, levels_up: int
+) -> None:
+    program = build(tmp_path)
+    copy = Path(run(program).stdout)
+    os.chown([copy, *copy.parents][levels_up], 1234, 1234)
+    assert Path(run(program).stdout).parent == tmp_path / "tmp/svcmesh-0"
+
+
+def test_data_directory_is_the_last_resort_except_for_root(tmp_path: Path) -> None:
+    program = build(tmp_path)
+    (tmp_path / "cache").touch()
+    (tmp_path / "tmp").touch()
+    done = run(program, "agent", "-data-dir", f"{tmp_path}/data")
+    if IS_ROOT:
+        assert (done.returncode, done.stderr.count("\n")) == (1, 1)
+        assert "set SVCMESH_CACHE_DIR" in done.stderr
+    else:
+        assert Path(done.stdout).parent == tmp_path / "data/.svcmesh-cache"
+
+
+def test_partly_deleted_copy_is_replaced(tmp_path: Path) -> None:
+    program = build(tmp_path)
+    copy = Path(run(program).stdout)
+    (copy / "THIRD-PARTY-LICENSES").unlink()
+    assert run(program).stdout == str(copy)
+    assert (copy / "THIRD-PARTY-LICENSES").exists()
+
+
+def test_truncated_file_is_reported_and_leaves_no_copy(tmp_path: Path) -> None:
+    program = build(tmp_path)
+    program.write_bytes(program.read_bytes()[:-1])
+    done = run(program)
+    assert (done.returncode, done.stdout) == (1, "")
+    assert done.stderr.startswith("svcmesh: this file is damaged")
+    assert os.listdir(tmp_path / "cache/svcmesh") == []
+
+
+def test_children_get_exactly_the_callers_environment(tmp_path: Path) -> None:
+    program = build(tmp_path, f'exec {sys.executable} -I -c "{PRINT_ENVIRONMENT}"')
+    environ = {"app.mode": "a b=c", "PATH": "/app", "svcmesh_root": "x", "PYTHONEXECUTABLE": "/y"}
+    printed = run(program, **environ).stdout.splitlines()
+    assert printed == [f"{name}={value}" for name, value in environ.items()]

@@ -1,0 +1,67 @@
+"""Where the single file must be for `svcmesh init` to install a unit that runs it."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+from cli.init import single_file
+from cli.init.single_file import location_problem
+
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="the files must belong to root")
+
+
+@pytest.fixture
+def program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """A file in a suitable place, if the parents of `tmp_path` are ignored."""
+    traversed = single_file._traversed
+    monkeypatch.setattr(
+        single_file,
+        "_traversed",
+        lambda path: (p for p in traversed(path) if tmp_path in p.parents),
+    )
+    for name in ("bin", "opt"):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "svcmesh").touch()
+    for path in tmp_path.rglob("*"):
+        path.chmod(0o755)
+    return tmp_path / "bin/svcmesh"
+
+
+@needs_root
+@pytest.mark.parametrize("is_directory", [False, True])
+@pytest.mark.parametrize(
+    ("mode", "owner", "problem"),
+    [
+        (0o755, 0, ""),
+        (0o775, 0, "users other than root can write {}"),
+        (0o757, 0, "users other than root can write {}"),
+        (0o755, 100, "users other than root can write {}"),
+        (0o754, 0, "the user svcmesh cannot access {}"),
+    ],
+)
+def test_only_root_may_write_and_the_agent_must_reach_the_file(
+    program: Path, is_directory: bool, mode: int, owner: int, problem: str
+) -> None:
+    path = program.parent if is_directory else program
+    path.chmod(mode)
+    os.chown(path, owner, 0)
+    assert location_problem(program) == problem.format(path)
+
+
+@needs_root
+def test_target_of_a_link_is_checked_too(tmp_path: Path, program: Path) -> None:
+    program.unlink()
+    program.symlink_to("../opt/svcmesh")
+    assert location_problem(program) == ""
+    (tmp_path / "opt").chmod(0o777)
+    assert location_problem(program) == f"users other than root can write {tmp_path}/opt"
+
+
+def test_directory_that_the_sandbox_hides_is_rejected() -> None:
+    assert location_problem(Path("/tmp/svcmesh")) == "the unit's sandbox hides /tmp"
+
+
+@pytest.mark.parametrize("path", ["/opt/my tools/svcmesh", "/opt/100%/svcmesh", "/opt/$x/svcmesh"])
+def test_path_that_systemd_would_interpret_is_rejected(path: str) -> None:
+    assert location_problem(Path(path)) == "its path has spaces or special characters"
