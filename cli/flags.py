@@ -233,8 +233,12 @@ class GoCommand(click.Command):
     def get_help(self, ctx: click.Context) -> str:
         """Return the usage line, the description, an example and the flags by section."""
         parts = [self._usage_line(ctx)]
+        # Paths of the manual must stay in one piece, so that they can be copied.
+        wrapper = textwrap.TextWrapper(
+            _WIDTH, "  ", "  ", break_long_words=False, break_on_hyphens=False
+        )
         parts += [
-            textwrap.fill(paragraph, _WIDTH, initial_indent="  ", subsequent_indent="  ")
+            wrapper.fill(paragraph)
             for paragraph in expand_manual_paths(inspect.cleandoc(self.help or "")).split("\n\n")
         ]
         if example := example_of(ctx.command_path):
