@@ -102,7 +102,8 @@ def test_image_runs_an_agent_as_root_or_as_any_user_on_a_read_only_root(
     def run_agent(options: str, flags: str) -> str:
         """Run an agent until it serves its configuration. Return its user ID and name."""
         machine.shell(f"""
-            systemd-run --unit=agent -E 'CONSUL_LOCAL_CONFIG={{"datacenter": "west"}}' {options} \\
+            systemd-run --collect --unit=agent {options} \\
+                -E 'CONSUL_LOCAL_CONFIG={{"datacenter": "west"}}' \\
                 /usr/local/bin/docker-entrypoint.sh agent -bootstrap -server -node=n1 {flags}
         """)
         url = "http://127.0.0.1:8500/v1/agent/service/web"
