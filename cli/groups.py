@@ -2,10 +2,9 @@
 
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from importlib import import_module
 from types import MappingProxyType
-from typing import Final
+from typing import Final, NamedTuple
 
 import click
 
@@ -24,8 +23,7 @@ UNIX_COMMANDS: Final = frozenset({
 """Commands that need Unix signals, process groups or file modes."""
 
 
-@dataclass(frozen=True, slots=True)
-class Lazy:
+class Lazy(NamedTuple):
     """The location of a command that is not imported yet, and its summary for the help."""
 
     module: str

@@ -15,7 +15,7 @@ import click
 from .examples import example_of
 from .flags import COMMAND_OPTIONS, HTTP_OPTIONS, Flag, GoCommand
 from .groups import LazyGroup
-from .main import ROOT
+from .root import ROOT
 
 INTRODUCTION: Final = """\
 # CLI reference

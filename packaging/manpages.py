@@ -9,9 +9,9 @@ from pathlib import Path
 import click
 from svcmesh_cli.examples import example_of
 from svcmesh_cli.flags import COMMAND_OPTIONS, HTTP_OPTIONS, GoCommand
-from svcmesh_cli.main import ROOT
 from svcmesh_cli.manual import PAGE
 from svcmesh_cli.reference import flags, subcommands, walk
+from svcmesh_cli.root import ROOT
 
 from svcmesh import __version__
 

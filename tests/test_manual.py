@@ -11,7 +11,7 @@ import pytest
 
 from cli.groups import LazyGroup
 from cli.main import AUTOCOMPLETE_FLAGS
-from cli.main import ROOT as COMMANDS
+from cli.root import ROOT as COMMANDS
 from svcmesh.acl.rules import parse_policy
 from svcmesh.config.sources import read_fragments
 from svcmesh.simulate.scenario_files import load

@@ -1,1 +1,1 @@
-"""The commands, with one module or package for each. `COMMANDS` in `cli/main.py` lists them."""
+"""The commands, with one module or package for each. `COMMANDS` in `cli/root.py` lists them."""

@@ -5,8 +5,8 @@ import click
 import pytest
 
 from cli.examples import EXAMPLES, example_of
-from cli.main import ROOT
 from cli.reference import reference, walk
+from cli.root import ROOT
 
 COMMANDS = dict(walk(ROOT, "svcmesh"))
 

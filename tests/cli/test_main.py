@@ -16,7 +16,7 @@ import pytest
 
 from cli.flags import HTTP_OPTIONS, Flag
 from cli.groups import LazyGroup
-from cli.main import ROOT
+from cli.root import ROOT
 from svcmesh import __version__
 from svcmesh.revision import revision as found_revision
 from tests.cli.conftest import Run, StubApi

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from cli.groups import LazyGroup
-from cli.main import ROOT
+from cli.root import ROOT
 from tests.cli.conftest import Run, StubApi
 
 OFFLINE_COMMANDS = {
