@@ -22,7 +22,6 @@ import struct
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
 from functools import partial
 from importlib import import_module
 from math import inf
@@ -134,14 +133,14 @@ class _UpstreamQuery(Struct, frozen=True):
     asked: Query
 
 
-@dataclass(slots=True)
-class _Duplicates:
+class _Duplicates(Struct):
     """The queries forwarded for one question, until one is answered or all have failed."""
 
     started: int = 0
     failed: int = 0
     answered_by: Address | None = None
-    done: asyncio.Event = field(default_factory=asyncio.Event)
+    done: asyncio.Event | None = None
+    """Created by the first query that has to wait."""
 
 
 class Recursors:
@@ -325,6 +324,7 @@ class Recursors:
         send = partial(self._send, query, key, is_tcp=is_tcp, bytes_max=bytes_max)
         duplicates = self._duplicates.setdefault(question, _Duplicates())
         if duplicates.started >= DUPLICATES_MAX:
+            duplicates.done = duplicates.done or asyncio.Event()
             with suppress(EvictedError):
                 await self._waiting.run(duplicates.done.wait)
             if duplicates.answered_by is None:
@@ -340,10 +340,11 @@ class Recursors:
         finally:
             duplicates.failed += reply is None
             is_decided = reply is not None or duplicates.failed == duplicates.started
-            if is_decided and not duplicates.done.is_set():
-                duplicates.answered_by = address
-                duplicates.done.set()
+            if is_decided and self._duplicates.get(question) is duplicates:
                 del self._duplicates[question]
+                duplicates.answered_by = address
+                if duplicates.done is not None:
+                    duplicates.done.set()
         return reply
 
     async def _send(
@@ -522,7 +523,7 @@ async def _query_udp(query: _UpstreamQuery, address: Address) -> RecursorReply:
     with socket.socket(_family(address), socket.SOCK_DGRAM) as sock:
         sock.setblocking(False)
         sock.connect(address)
-        await loop.sock_sendall(sock, query.packet)
+        sock.send(query.packet)  # The buffer of a new socket has room, so this cannot block.
         for _ in range(REPLIES_MAX):
             packet = await loop.sock_recv(sock, _RECEIVE_BYTES)
             if (reply := read_reply_untrusted(packet, query.id, query.asked)) is not None:

@@ -27,7 +27,7 @@ class WithdrawalSaver:
         """Write `plan` durably.
 
         Raises:
-            StorageError: The write failed, and will be retried. The message says so.
+            StorageError: The write failed, and will be retried.
         """
         try:
             await self._committer.submit(plan, keeps_on_failure=True)

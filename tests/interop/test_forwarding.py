@@ -81,7 +81,7 @@ QUERIES = {
 
 @dataclass
 class Response:
-    """What dig printed. Names are in lowercase, except in the question."""
+    """A response, parsed from dig's output. Names are in lowercase, except in the question."""
 
     rcode: str
     flags: str
