@@ -7,6 +7,7 @@ client of this server. Only the extended response code and the client subnet sco
 
 import struct
 from collections.abc import Iterator
+from contextlib import suppress
 from itertools import repeat
 from random import Random
 from typing import TYPE_CHECKING, Final
@@ -142,25 +143,22 @@ def read_reply_untrusted(packet: bytes, id_: int, query: Query) -> RecursorReply
     # This server is not the authority. Stub resolvers reject an empty response that has neither
     # AA nor RA, so RA replaces AA.
     reply = RecursorReply(flags & ~(AA | 15) | (RA if flags & AA else 0), flags & 15, packet=packet)
+    if not questions or len(packet) == HEADER_BYTES:
+        # An extended response code is in the OPT record.
+        with suppress(IndexError, struct.error):
+            _read_records(reply, HEADER_BYTES, query.type)
+        return None if reply.rcode == NOERROR else RecursorReply(QR, SERVFAIL)
     start = HEADER_BYTES + len(query.question)
-    has_question = questions and len(packet) > HEADER_BYTES
     # A recursor may change the case of the name.
-    if has_question and (
-        questions != 1 or packet[HEADER_BYTES:start].lower() != query.question.lower()
-    ):
+    if questions != 1 or packet[HEADER_BYTES:start].lower() != query.question.lower():
         return None
     try:
-        options = _read_records(reply, start if has_question else HEADER_BYTES, query.type)
+        options = _read_records(reply, start, query.type)
     except (IndexError, struct.error) as error:
-        if not has_question:
-            options = b""
-        elif reply.is_truncated:
+        if reply.is_truncated:
             # Some servers cut a long response in the middle of a record.
             return reply.truncated()
-        else:
-            raise MalformedReplyError("the response has a malformed record") from error
-    if not has_question:
-        return None if reply.rcode == NOERROR else RecursorReply(QR, SERVFAIL)
+        raise MalformedReplyError("the response has a malformed record") from error
     asked = b"" if query.edns is None else query.edns.subnet_option
     if asked and (subnet := _subnet_option(options)):
         # RFC 7871 section 7.3: a response for a different subnet must be dropped.

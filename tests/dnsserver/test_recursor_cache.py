@@ -45,17 +45,17 @@ class Cache:
 
     def __init__(self) -> None:
         self.now = 100.0
-        self._cache = RecursorCache(lambda: self.now)
+        self.entries = RecursorCache(lambda: self.now)
 
     def put(self, packet: bytes, response: bytes) -> None:
         asked = decode_query_untrusted(packet)
         if (key := cache_key(asked, packet)) is not None:
-            self._cache.put(key, read_reply_untrusted(response, 0x1234, asked))
+            self.entries.put(key, read_reply_untrusted(response, 0x1234, asked))
 
     def get(self, packet: bytes) -> Seen | None:
         asked = decode_query_untrusted(packet)
         key = cache_key(asked, packet)
-        entry = None if key is None else self._cache.get(key)
+        entry = None if key is None else self.entries.get(key)
         return None if entry is None else decode(entry.reply.encode(asked))
 
 
@@ -90,6 +90,9 @@ def test_cached_response_has_the_clients_question_and_reduced_ttls() -> None:
         (reply(ADDRESS, soa(300, 10)), 300),
         (reply(soa(300, 300)), 0),
         (reply("", ADDRESS), 0),
+        (reply("", f'{NAME}. 300 TXT "{"x" * 30}"'), 0),
+        (reply()[:8] + b"\0\0\0\1" + reply("", soa(300, 300))[12:], 0),
+        (reply()[:8] + b"\0\1\0\0" + WWW[12:] + b"\0\0\6\0\1\0\0\0\5\0\x14" + b"\1" * 20, 0),
     ],
 )
 def test_lifetime_of_a_response(response: bytes, lifetime_s: int) -> None:
@@ -146,6 +149,13 @@ def test_least_recently_used_response_is_dropped(monkeypatch: pytest.MonkeyPatch
         cache.put(packet, reply(ADDRESS, to=packet))
         cache.get(packets[0])
     assert [cache.get(packet) is not None for packet in packets] == [True, False, True]
+
+
+def test_entry_says_how_long_its_ttls_stay_unchanged() -> None:
+    cache, key = Cache(), cache_key(decode_query_untrusted(WWW), WWW)
+    cache.put(WWW, reply(ADDRESS))
+    cache.now += 7.25
+    assert cache.entries.get(key).unchanged_s == 0.75
 
 
 def test_replacing_a_response_frees_its_size(monkeypatch: pytest.MonkeyPatch) -> None:

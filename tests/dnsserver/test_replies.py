@@ -177,6 +177,12 @@ def test_client_subnet_must_match_the_query(options: bytes, scope: int | None) -
     assert read(packet).subnet_scope == 0
 
 
+def test_client_subnet_without_a_scope_does_not_match_an_empty_subnet() -> None:
+    asked = query("www.example.com", opt=opt_record(1232, options=b"\0\x08\0\4\0\1\0\0"))
+    for cut in b"\0\x08\0\3\0\1\0", b"\0\x08\0\0":
+        assert read(with_opt(reply(ANSWERS), opt_record(512, options=cut)), asked) is None
+
+
 def orders(packet: bytes) -> set[tuple[str, ...]]:
     """Return the different orders of the records in many responses."""
     found = read(packet)
