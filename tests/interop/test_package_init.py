@@ -70,8 +70,8 @@ def test_one_command_per_host_creates_a_healthy_cluster(
         assert "dns.md" in client.machine.run("svcmesh", "init", "-forward-dns").stderr
         client.machine.shell(f"""
             dpkg-deb --fsys-tarfile {resolved} | tar -x --keep-directory-symlink -C /
-            systemd-sysusers && systemctl daemon-reload && systemctl start systemd-resolved
             ln -sf /run/systemd/resolve/stub-resolv.conf /etc/resolv.conf
+            systemd-sysusers && systemctl daemon-reload && systemctl start systemd-resolved
         """)
         first.machine.shell("""
             echo 'service { name = "web", port = 80 }' >/etc/svcmesh.d/web.hcl
@@ -82,6 +82,8 @@ def test_one_command_per_host_creates_a_healthy_cluster(
 
         output = first.machine.shell("svcmesh init")
         add_server, add_client = re.findall("SVCMESH_JOIN_TOKEN=.*", output)
+        create = f"{AS_ADMIN} svcmesh join-token create -role=client -ephemeral"
+        add_client = re.sub(r"svcmesh1\S+", first.machine.shell(create).strip(), add_client)
         commands = {client: f"{add_client} -forward-dns"} | dict.fromkeys(servers, add_server)
         list(pool.map(lambda host: host.machine.shell(commands[host]), commands))
 
@@ -97,3 +99,13 @@ def test_one_command_per_host_creates_a_healthy_cluster(
 
         wait_until(lambda: doctor().returncode == 0, what=lambda: doctor().stdout, every_s=1.0)
         print(output, doctor().stdout)  # noqa: T201 -- what `pytest -s` shows
+
+        # The ephemeral client leaves when its host shuts down, but not when its agent restarts.
+        client.machine.shell("systemctl restart svcmesh")
+        assert "leaving the cluster" not in client.machine.shell("journalctl -u svcmesh")
+        client.machine.run("systemctl", "--no-block", "exit")
+
+        def members() -> str:
+            return first.machine.shell(f"{AS_ADMIN} svcmesh members")
+
+        wait_until(lambda: re.search(r"^c1 .* left ", members(), re.M), what=members, every_s=1.0)
