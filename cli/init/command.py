@@ -24,7 +24,10 @@ def init(
     config_dir: str = flag("Directory for the configuration.", "path", default="/etc/svcmesh.d"),
     data_dir: str = flag("Directory for the agent's state.", "path", default="/var/lib/svcmesh"),
     no_start: bool = flag("Do not start the agent with systemd."),
-    forward_dns: bool = flag("Forward the svcmesh and consul domains from systemd-resolved."),
+    forward_dns: bool = flag(
+        "Forward the svcmesh and consul domains from systemd-resolved. If its global settings "
+        "prevent that, change nothing and name the setting."
+    ),
     node: str | None = flag(
         "Name of this node. Default: the host name in lowercase, up to its first dot.", "name"
     ),
@@ -33,7 +36,8 @@ def init(
     ),
     bind: str | None = flag(
         "Address for gossip and RPC. Default: the host's private address, or with -join the "
-        "address from which it reaches the server.",
+        "address from which it reaches the server. If the host loses that address, the agent takes "
+        "its interface's new one.",
         "address",
     ),
     advertise: str | None = flag("Address that other agents use for this one.", "address"),

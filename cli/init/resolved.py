@@ -143,8 +143,8 @@ def _lost_fallbacks(settings: Mapping[str, list[_Value]], server: str) -> Iterat
         for address in _nameservers(ROOT / "run/systemd/resolve/resolv.conf"):
             if address != server:
                 yield (
-                    f"this host has only the default of FallbackDNS= in resolved.conf ({address}), "
-                    f"{loss}. {advice}"
+                    f"this host has only {address}, probably as the default of FallbackDNS= in "
+                    f"resolved.conf, {loss}. {advice}"
                 )
 
 
