@@ -77,7 +77,9 @@ def _print_all(found: list[dict[str, Json]]) -> None:
         (
             token["ID"],
             token["Role"] + (" (ephemeral)" if token["Ephemeral"] else ""),
-            _expiry(token["ExpirationTime"]),
+            "invalid (CA rotated)"
+            if token.get("Invalidated")
+            else _expiry(token["ExpirationTime"]),
             token["Description"],
         )
         for token in found

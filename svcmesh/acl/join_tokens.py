@@ -100,6 +100,10 @@ class JoinTokenRecord(Struct, frozen=True, array_like=True):
         """Compare `secret` with the stored hash, in constant time."""
         return compare_digest(hash_secret(secret), self.secret_hash)
 
+    def is_invalidated(self, pin: str) -> bool:
+        """Return whether a server's CA, `pin`, is no longer the token's. "" means unknown."""
+        return pin not in ("", self.pin)
+
     def is_expired(self, *, now_ns_utc: int) -> bool:
         return 0 < self.expires_ns_utc <= now_ns_utc
 

@@ -352,3 +352,12 @@ def test_joining_again_is_refused_if_another_file_would_override_the_token(init:
     assert "tokens.hcl sets acl.tokens.agent" in init("-join=a").err
     (init.etc / "tokens.hcl").rename(init.etc / "acl.hcl")
     assert init("-join=a").status == 0
+
+
+def test_join_token_of_a_rotated_ca_is_listed_as_invalid(run: Run, api: StubApi) -> None:
+    fields = {"Role": "client", "Ephemeral": False, "ExpirationTime": None, "Description": ""}
+    api.answer(
+        "/v1/acl/join-tokens", [{"ID": "a", "Invalidated": True, **fields}, {"ID": "b", **fields}]
+    )
+    _, old, new = run("join-token", "list").out.splitlines()
+    assert (old.split()[2:], new.split()[2:]) == (["invalid", "(CA", "rotated)"], ["never"])

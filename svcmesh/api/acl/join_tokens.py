@@ -86,7 +86,10 @@ async def create_token(call: Call) -> Response:
 
 
 async def list_tokens(call: Call) -> Response:
-    """List the join tokens, oldest first, including those that expired in the last week."""
+    """List the join tokens, oldest first, including those that expired in the last week.
+
+    `Invalidated` is true if the CA has been rotated since a token was created.
+    """
     # Imported lazily: only servers need it.
     from svcmesh.store.state.join_token_component import JoinTokenComponent
 
@@ -94,7 +97,11 @@ async def list_tokens(call: Call) -> Response:
     await store.service.wait_until_current(ConsistencyMode.DEFAULT)
     assert store.server is not None
     state = store.server.state
-    found = [_json(record) for record in state.part(JoinTokenComponent).all()]
+    pin = "" if call.components.enrollment is None else call.components.enrollment.pin
+    found = [
+        {**_json(record), "Invalidated": record.is_invalidated(pin)}
+        for record in state.part(JoinTokenComponent).all()
+    ]
     return await json_response(call, found, leader_headers(state.index))
 
 

@@ -117,6 +117,8 @@ async def test_rotating_the_ca_invalidates_join_tokens(tmp_path: Path) -> None:
             await server.join(token, "s2")
         grant = await server.join(await server.token("client"), "web1")
         assert grant.ca_certificates == server.ca.certificate + new.certificate
+        listed = await server.http("GET", "/v1/acl/join-tokens")
+        assert [one["Invalidated"] for one in listed] == [True, False]
 
 
 async def test_insecure_server_names_what_is_missing(tmp_path: Path) -> None:
