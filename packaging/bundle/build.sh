@@ -30,11 +30,14 @@ version=$(sed -n 's/^__version__.*"\(.*\)"/\1/p' svcmesh/__init__.py)
 # The interpreter and the dependencies take most of the time, and change only with these files.
 inputs=(packaging/requirements.txt packaging/bundle/{*.txt,licenses.py,runtime.sh})
 runtime=$checkout/build/runtime-$architecture-$(cat "${inputs[@]}" | sha256sum | cut -c -16)
+mkdir -p "$checkout/build"
+# A concurrent build with other inputs would delete this one's directory.
+exec 9<"$checkout/build"
+flock 9
 if [ ! -d "$runtime" ]; then
     echo "Assembling Python and the dependencies in $runtime"
     packaging/bundle/runtime.sh "$work/runtime"
     rm -rf "$checkout/build/runtime-$architecture-"*
-    mkdir -p "$checkout/build"
     mv "$work/runtime" "$runtime.new"
     mv "$runtime.new" "$runtime"
 fi
