@@ -2,11 +2,14 @@
 # svcmesh as a single file: this script, followed by a tar.gz archive of svcmesh and its Python interpreter.
 # The first run unpacks the archive into a cache directory. The script needs only the tools that BusyBox has.
 
-# Succeeds if only root and this user can change the directory $1, and sets $directory to its real path.
+# Succeeds if only root and the user $user can change the cache directory $1 and the copy in it, if there is one.
+# Sets $directory to the real path of $1. Every command runs this, so it starts only one process.
 is_trusted() {
-    [ ! -L "$1" ] && directory=$(cd -P -- "$1" && pwd -P) || return
-    parent=$directory
+    [ ! -L "$1" ] && [ ! -k "$1" ] && cd -P -- "$1" || return
+    directory=$PWD parent=$PWD
+    cd "$OLDPWD"
     set --
+    [ ! -e "$directory/$copy" ] || set -- "$directory/$copy"
     while [ -n "$parent" ]; do
         set -- "$@" "$parent"
         parent=${parent%/*}
@@ -57,7 +60,8 @@ try() {
         is_intact "$directory/$copy" || return
         "$directory/$copy/libexec/python3" -I -B -m svcmesh_cli.bundle.copies
     fi
-    is_trusted "$directory/$copy" && printf %s "$directory" && exit
+    printf %s "$directory/$copy"
+    exit
 }
 
 # Prints the path of the copy to run, or else the reason why there is none. The arguments are those of svcmesh.
@@ -66,14 +70,16 @@ find_copy() {
     copy=svcmesh-${checksum%????????????????????????????????}
     failure="no directory to unpack into; set SVCMESH_CACHE_DIR to one that only you can write, with 200 MB free and without noexec"
     unset CDPATH GZIP TAR_OPTIONS
+
+    user=0
+    if is_intact "/var/cache/svcmesh/$copy" && is_trusted /var/cache/svcmesh; then
+        printf %s "$directory/$copy"
+        exit
+    fi
+
     user=$(id -u)
     # Root's copy serves all users.
     if [ "$user" = 0 ]; then umask 022; else umask 077; fi
-
-    if is_intact "/var/cache/svcmesh/$copy" && is_trusted /var/cache/svcmesh && is_trusted "$directory/$copy"; then
-        printf %s "$directory"
-        exit
-    fi
     try "${SVCMESH_CACHE_DIR%/}"
     try /var/cache/svcmesh
     [ -O "$HOME" ] && try "$HOME/.cache/svcmesh"
