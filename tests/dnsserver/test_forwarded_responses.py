@@ -8,7 +8,16 @@ from dnslib import DNSRecord
 
 from dnsserver.clock import ElapsedClock
 from tests.dnsserver.fakes import decode, opt_record, query
-from tests.dnsserver.test_recursion import EXAMPLE, LONG, Recursor, alias_directory, records, run
+from tests.dnsserver.test_recursion import (
+    EXAMPLE,
+    LONG,
+    Recursor,
+    alias_directory,
+    rcode,
+    records,
+    run,
+)
+from tests.dnsserver.test_recursor_cache import CacheableDirectory
 from tests.dnsserver.test_replies import SUBNET, with_opt
 from tests.dnsserver.test_server import ask_udp
 
@@ -218,13 +227,45 @@ def test_elapsed_time_counts_a_step_forward_once_and_ignores_a_step_back(monkeyp
     assert seen == [101, 102, 103, 114]
 
 
-def test_cached_response_is_used_up_to_the_clients_exact_size_limit() -> None:
+def test_response_is_complete_up_to_the_clients_exact_size_limit() -> None:
     recursor = Recursor(records(LONG))
 
-    async def scenario(_, address) -> None:
+    async def scenario(server, address) -> None:
         size = len(await ask(address, query(NAME, opt=opt_record(4096))))
         assert len(await ask(address, query(NAME, opt=opt_record(size)))) == size
         assert len(recursor.asked) == 1
+        server.clear_recursor_cache()
+        assert len(await ask(address, query(NAME, opt=opt_record(size)))) == size
         assert "tc" in decode(await ask(address, query(NAME, opt=opt_record(size - 1)))).flags
 
     run(scenario, recursor, has_cache=True)
+
+
+def test_reused_response_for_a_host_name_rotates_and_counts_down(monkeypatch) -> None:
+    clocks = Clocks(monkeypatch)
+    recursor = Recursor(
+        records(f"{NAME}. 9 A 192.0.2.1\n{NAME}. 9 A 192.0.2.2\n{NAME}. 9 AAAA ::1")
+    )
+
+    async def scenario(server, address) -> None:
+        for ttl_s in 9, 8:
+            seen = [
+                DNSRecord.parse(await ask(address, query("db.node.consul", "ANY"))).rr[1]
+                for _ in range(10)
+            ]
+            assert {(str(one.rdata), one.ttl) for one in seen} == {
+                ("192.0.2.1", ttl_s),
+                ("192.0.2.2", ttl_s),
+            }
+            clocks.advance(1)
+        # Once a second, for each address type.
+        assert server.counters.recursor_cache_hits == 4
+
+    run(scenario, recursor, directory=CacheableDirectory(), has_cache=True)
+
+
+def test_refusal_of_the_last_recursor_becomes_servfail() -> None:
+    async def scenario(_, address) -> None:
+        assert decode(await ask(address, query(NAME, opt=opt_record(1232)))).rcode == "SERVFAIL"
+
+    run(scenario, Recursor(rcode(5)))

@@ -9,6 +9,7 @@ import pytest
 from dnslib import RR, DNSRecord
 
 from dnsserver import DnsServer, recursor_cache
+from dnsserver import responder as responder_module
 from dnsserver.config import DnsConfig, RecursorConfig
 from dnsserver.counters import DnsCounters
 from dnsserver.instances import CacheValidity
@@ -330,3 +331,21 @@ def test_forwarded_response_is_reused_only_until_its_ttls_count_down() -> None:
         assert responder.respond_udp(WWW, now_utc) == reply(ADDRESS)
         lookups.append(look_up.call_count)
     assert lookups == [1, 2, 2, 3, 4]
+
+
+@pytest.mark.parametrize(
+    ("records_bytes", "others", "is_reused"), [(16, 1, True), (16, 3, False), (20_000, 0, False)]
+)
+def test_memory_for_reused_responses_is_bounded(
+    records_bytes: int, others: int, is_reused: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(responder_module, "CACHE_BYTES_MAX", 3 * responder_module.REPLY_BYTES_MIN)
+    look_up = Mock(return_value=(bytes(10), repeat(bytes(records_bytes)), 1.0))
+    recursors = Mock(CachedRecursors, **{"responses_like.return_value": look_up})
+    config = DnsConfig(recursors=RecursorConfig(addresses=(("127.0.0.1", 53),)))
+    responder = Responder(FakeDirectory(), config, DnsCounters(), Random(1), recursors)
+    for packet in WWW, WWW, *(query(f"{number}.example.com") for number in range(others)):
+        responder.respond_tcp(packet, 100.0)
+    look_up.reset_mock()
+    responder.respond_tcp(WWW, 100.0)
+    assert look_up.called != is_reused

@@ -83,6 +83,17 @@ async def test_waiting_queries_share_the_cached_response() -> None:
         assert forwarder.counters.recursor_cache_hits == 600 - DUPLICATES_MAX
 
 
+async def test_waiting_queries_do_not_fail_while_an_identical_one_may_succeed() -> None:
+    recursor = SlowRecursor(b"www")
+    async with forwarding(recursor) as forwarder:
+        first, *others = [forwarder.ask("www.example.com") for _ in range(DUPLICATES_MAX + 1)]
+        await until(lambda: len(recursor.asked) == DUPLICATES_MAX)
+        first.cancel()
+        await asyncio.wait([first])
+        recursor.release()
+        assert {one.rcode for one in await asyncio.gather(*others)} == {"NOERROR"}
+
+
 async def test_new_operation_replaces_the_oldest_outside_the_reserved_half() -> None:
     slots = Slots(4)
     for _round in range(2):
