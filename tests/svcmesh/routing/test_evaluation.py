@@ -4,7 +4,7 @@ import pytest
 
 from svcmesh.catalog.records import Locality
 from svcmesh.routing.definition import parse_policy
-from svcmesh.routing.evaluation import Unreachable, evaluate
+from svcmesh.routing.evaluation import Unreachable, evaluate, local_services
 from svcmesh.routing.selectors import Client, Selector
 
 IN_ZONE = Client("n1", Locality("eu", "a"))
@@ -95,3 +95,15 @@ def test_prefer_narrows_fail_open_but_not_a_remote_target():
     source = Source({"web failing": [1, 2], "web failing zone": [2], "a@dc2": [3], "a zone": [4]})
     assert decide(source, Prefer="zone", FailOpen=True) == ("fail-open", [2])
     assert decide(source, {"a.service.dc2": 1}, Prefer="zone") == ("targets", [3])
+
+
+def test_target_with_weight_0_does_not_make_a_split():
+    targets = [{"Name": "a", "Weight": 0}, {"Name": "b"}]
+    assert not evaluate(
+        parse_policy("web", {"Targets": targets}), Source({"b": [1]}), IN_ZONE
+    ).is_split
+
+
+def test_policy_depends_only_on_the_local_services_among_its_targets():
+    policy = parse_policy("web", {"Failover": ["a.service.dc1", "b.service.dc2"]})
+    assert local_services(policy, "dc1") == ("web", "a")

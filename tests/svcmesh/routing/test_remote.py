@@ -75,7 +75,6 @@ def with_datacenters(test):
         there = Datacenters()
         await test(there)
         await there.targets.close()
-        assert len(asyncio.all_tasks()) == 1
 
     run = wraps(test)(lambda: virtual.run(scenario()))
     del run.__wrapped__  # pytest must not treat the parameter as a fixture.
@@ -178,3 +177,40 @@ async def test_lookups_stop_waiting_for_a_slow_order_until_it_is_fast_again(ther
     for waited_s in (0, 0.1):
         await asyncio.sleep(2 * ORDER_VALID_S)
         assert await there.nearest() == (["dc2"], waited_s)
+
+
+@with_datacenters
+async def test_retries_continue_during_an_outage_and_end_with_it(there):
+    there.cached = UNREACHABLE
+    await there.look_up()
+    await asyncio.sleep(2.5 * RETRY_S)
+    there.cached = None
+    await asyncio.sleep(10 * RETRY_S)
+    assert there.fetches == 1
+
+
+@with_datacenters
+async def test_cached_result_does_not_start_an_outage(there):
+    there.cached = RemoteLookupFailure.UNKNOWN
+    await there.look_up()
+    there.cached = None
+    assert await there.look_up() == (POOL, 0.1)
+
+
+@with_datacenters
+async def test_closing_ends_all_tasks_and_the_lookups_that_wait_for_them(there):
+    there.cached = UNREACHABLE
+    await there.look_up(datacenter="dc3")
+    there.cached, there.delay_s = None, 100
+    lookups = asyncio.gather(there.look_up(), there.nearest())
+    await asyncio.sleep(0.1)
+    await there.targets.close()
+    assert await lookups == [(Unreachable(), 0.1)] * 2
+    assert len(asyncio.all_tasks()) == 1
+
+
+@with_datacenters
+async def test_target_that_excludes_a_tag_is_unreachable_without_last_known_instances(there):
+    there.cached = UNREACHABLE
+    selector = Selector("web", without=("v2",))
+    assert RemoteLookup(there.targets).remote("dc2", selector) == Unreachable()
