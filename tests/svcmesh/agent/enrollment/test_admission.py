@@ -17,9 +17,9 @@ from svcmesh.acl.agent_tokens import TokenKind
 from svcmesh.acl.join_tokens import JoinRole, JoinTokenRecord, agent_accessor, hash_secret
 from svcmesh.acl.records import NodeIdentity, Token, encode_record
 from svcmesh.agent.enrollment.endpoint import Enrollment
-from svcmesh.agent.enrollment.messages import Grant, Join
+from svcmesh.agent.enrollment.messages import Grant, HasAclToken, Join
 from svcmesh.agent.enrollment.names import UNSEEN_S
-from svcmesh.net.rpc import RpcError
+from svcmesh.net.rpc import ErrorCode, RpcError
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.store.state import encode_command
 from svcmesh.store.state.acl_component import AclComponent
@@ -312,3 +312,33 @@ async def test_gossip_key_is_shared_while_the_wan_pool_still_accepts_the_lan_key
     assert not server.enrollment.shares_gossip_key
     server.wan.keys.keys.append(b"lan")
     assert server.enrollment.shares_gossip_key
+
+
+@pytest.mark.parametrize("used", [CLIENT, DATACENTER], ids=["client", "datacenter"])
+@in_virtual_time
+async def test_only_a_valid_join_token_learns_whether_a_secret_is_current(
+    used: JoinTokenRecord,
+) -> None:
+    server, secret = Server(), new_secret()
+
+    async def has_token(acl_secret: str, join_secret: str = "s") -> bool:
+        request = HasAclToken(Join(used.id, join_secret, used.role, "web", acl_secret))
+        return await server.enrollment.methods[request.METHOD].handler(request, 1.0)
+
+    assert not await has_token(secret)
+    await server.join(used, "web", secret)
+    assert (await has_token(secret), await has_token(new_secret())) == (True, False)
+    with pytest.raises(RpcError, match="revoked or mistyped"):
+        await has_token(secret, "wrong")
+
+
+@in_virtual_time
+async def test_host_is_told_to_wait_only_if_the_live_holder_of_its_name_can_be_replaced() -> None:
+    server = Server()
+    server.lan.add("db")
+    await server.join(EPHEMERAL)
+    server.lan.add("web")
+    for used, code in ((EPHEMERAL, ErrorCode.BUSY), (CLIENT, ErrorCode.REFUSED)):
+        with pytest.raises(RpcError) as refused:
+            await server.join(used)
+        assert refused.value.code == code
