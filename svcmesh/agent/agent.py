@@ -100,7 +100,7 @@ class Agent:
         # Transfer leadership before announcing the leave.
         await parts.store.transfer_leadership()
         # Leaving removes local services from the catalog. Clients should keep their cached data.
-        parts.readiness.change(is_ready=False, is_alone=False)
+        parts.readiness.change(is_ready=False, is_isolated=False)
         await parts.joining.leave()
         parts.own.has_left = True
         await parts.own.save()

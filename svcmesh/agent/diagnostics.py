@@ -147,7 +147,7 @@ def pool_facts(lan: LanPool, wan: "WanPool | None", catalog: Catalog) -> PoolFac
     has_server = any(server.status is MemberStatus.ALIVE for server in lan.servers)
     return PoolFacts(
         is_ready=readiness.is_ready,
-        is_alone=readiness.is_alone,
+        is_isolated=readiness.is_isolated,
         is_partial=readiness.is_partial,
         awaited_peers=lan.pool.missing_peers() if readiness.is_partial else (),
         since_utc=readiness.since_utc,

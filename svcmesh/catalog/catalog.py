@@ -482,7 +482,7 @@ class Catalog:
             logger.error("cannot delete the external records of this node: %s", error)
 
     def _change_readiness(self, change: ReadinessChanged) -> None:
-        if change.is_alone:
+        if change.is_isolated:
             logger.warning(
                 "no other agent is reachable: serving the local catalog until one responds"
             )
@@ -497,7 +497,7 @@ class Catalog:
             self._loop.call_soon(self._delete_former_records)
         self.readiness.change(
             is_ready=change.is_ready,
-            is_alone=change.is_alone,
+            is_isolated=change.is_isolated,
             is_partial=change.is_partial,
             heard_at=self.replica.heard_at,
         )

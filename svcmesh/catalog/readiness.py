@@ -1,7 +1,7 @@
 """Whether the local catalog has synced with its peers, for requests that must wait for that.
 
 Before the sync, a record that is missing locally may still exist in the cluster. An agent that
-reaches no peer for a while sets `is_alone` and serves its local data. If it serves that data
+reaches no peer for a while sets `is_isolated` and serves its local data. If it serves that data
 without having completed a sync, it sets `is_partial`, and must not report that something does not
 exist.
 """
@@ -19,7 +19,7 @@ class Readiness:
 
     def __init__(self, *, is_ready: bool) -> None:
         self.is_ready = is_ready
-        self.is_alone = False
+        self.is_isolated = False
         """Whether peers are expected but none is reachable."""
         self.is_partial = False
         """Whether the agent serves a catalog that it could not finish syncing."""
@@ -36,15 +36,15 @@ class Readiness:
         self._listeners.append(on_change)
 
     def change(
-        self, *, is_ready: bool, is_alone: bool, is_partial: bool = False, heard_at: float = 0.0
+        self, *, is_ready: bool, is_isolated: bool, is_partial: bool = False, heard_at: float = 0.0
     ) -> None:
         """Update the sync status and, if `is_ready`, run the waiting callbacks.
 
-        `is_alone` means that peers are expected but none is reachable. `heard_at` is the monotonic
-        time of the last contact with another agent.
+        `is_isolated` means that peers are expected but none is reachable. `heard_at` is the
+        monotonic time of the last contact with another agent.
         """
-        self.is_ready, self.is_alone, self._heard_at = is_ready, is_alone, heard_at
-        self.is_whole, self.is_partial = is_ready and not (is_alone or is_partial), is_partial
+        self.is_ready, self.is_isolated, self._heard_at = is_ready, is_isolated, heard_at
+        self.is_whole, self.is_partial = is_ready and not (is_isolated or is_partial), is_partial
         self.since_utc = time.time()
         if is_ready:
             waiting, self._waiting = self._waiting, {}
@@ -54,8 +54,8 @@ class Readiness:
             on_change()
 
     def silent_s(self, now: float) -> float:
-        """Return the seconds since the last contact with a peer if `is_alone`, otherwise 0."""
-        return now - self._heard_at if self.is_alone else 0.0
+        """Return the seconds since the last contact with a peer if `is_isolated`, otherwise 0."""
+        return now - self._heard_at if self.is_isolated else 0.0
 
     def when_ready(self, call: Callable[[], None]) -> Callable[[], None]:
         """Run `call` once the catalog is ready, and return a function that cancels it.

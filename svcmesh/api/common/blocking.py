@@ -120,7 +120,7 @@ class ReadService:
         # older.
         index = self._view.topic_index(read.topics)
         topics, built_at_index, cache_key = read.topics, index, None
-        is_cacheable = read.is_cacheable and not readiness.is_alone
+        is_cacheable = read.is_cacheable and not readiness.is_isolated
         if "near" in call.params:
             # Coordinate updates invalidate the cache entry, but do not wake blocking queries.
             topics = (*topics, COORDINATES)

@@ -86,7 +86,7 @@ _IN_CONTACT: Final = Contact(True, 0, contact_headers(True, 0))
 def contact(call: Call) -> Contact:
     """Return the catalog's current staleness. An isolated agent reports no known leader."""
     readiness = call.components.readiness
-    if not readiness.is_alone:
+    if not readiness.is_isolated:
         return _IN_CONTACT
     silent_ms = int(readiness.silent_s(asyncio.get_running_loop().time()) * 1000)
     return Contact(False, silent_ms, {**contact_headers(False, silent_ms), ALONE: "true"})

@@ -68,10 +68,10 @@ class NodeUnbound(Struct, frozen=True):
 
 
 class ReadinessChanged(Struct, frozen=True):
-    """The sync status changed. `is_alone` means that peers are expected but unreachable."""
+    """The sync status changed. `is_isolated` means that peers are expected but unreachable."""
 
     is_ready: bool
-    is_alone: bool
+    is_isolated: bool
     is_partial: bool = False
     """Whether the agent serves a catalog that it could not finish syncing."""
 

@@ -157,7 +157,7 @@ class Replica:
             config, self._state, requests=self._requests, progress=self._sync, rng=rng
         )
         self._announced = (False, False, False)
-        """The values of `is_ready`, `is_alone` and `is_partial` last emitted as an effect."""
+        """The values of `is_ready`, `is_isolated` and `is_partial` last emitted as an effect."""
         self._repair_at = now + rng.random() * config.repair_interval_s
         self._quiet_at = now + config.quiet_repair_interval_s
         """When anti-entropy switches to the longer interval, unless something changes first."""
@@ -177,9 +177,9 @@ class Replica:
         return self._sync.is_ready
 
     @property
-    def is_alone(self) -> bool:
+    def is_isolated(self) -> bool:
         """Whether peers are expected but none has been heard from recently."""
-        return self._sync.is_alone
+        return self._sync.is_isolated
 
     @property
     def is_partial(self) -> bool:
@@ -605,7 +605,7 @@ class Replica:
 
         The epoch (agent run number) is raised if a peer has records from another run of this node.
         """
-        status = (self.is_ready, self.is_alone, self.is_partial)
+        status = (self.is_ready, self.is_isolated, self.is_partial)
         if self._announced != status:
             self._announced = status
             self._emit(ReadinessChanged(*self._announced))

@@ -4,7 +4,7 @@
 |-----------------|--------------------------------------------------------------------------|
 | not ready       | the agent has all records of a ready peer, or no peer is left to ask     |
 | ready           | a peer appears after a period without any, since it may have new records |
-| ready and alone | a peer appears                                                           |
+| ready, isolated | a peer appears                                                           |
 | shut out        | the conflict over the local node name or ID ends                         |
 
 A timeout never completes the first sync. While gossip lists an alive peer that may have records
@@ -54,7 +54,7 @@ class SyncState:
             now: Monotonic seconds.
         """
         self.is_ready = not expects_peers
-        self.is_alone = False
+        self.is_isolated = False
         """Whether peers are expected but none has been heard from recently."""
         self._config, self._peers, self._expects_peers = config, peers, expects_peers
         self._epoch_of = epoch_of
@@ -133,7 +133,7 @@ class SyncState:
 
     def shut_out(self) -> None:
         """Become not ready, because another agent holds the local node name or ID."""
-        self._is_shut_out, self.is_ready, self.is_alone = True, False, False
+        self._is_shut_out, self.is_ready, self.is_isolated = True, False, False
         self._silence_check_at = inf
 
     def let_in(self, *, now: float) -> None:
@@ -153,7 +153,7 @@ class SyncState:
         ready while another agent holds the local node name or ID.
         """
         if any_more or not self._has_peers:
-            self._has_peers = self._expects_peers = self.is_alone = self._needs_sync = False
+            self._has_peers = self._expects_peers = self.is_isolated = self._needs_sync = False
             self._sources.clear()
             self._partial_peers.clear()
             self._become_ready()
@@ -169,7 +169,7 @@ class SyncState:
         if peer in self._sources or peer in self._partial_peers:
             self._sources.discard(peer)
             self._partial_peers.pop(peer, None)
-            if self.is_ready and not (self.is_alone or self._awaits_records):
+            if self.is_ready and not (self.is_isolated or self._awaits_records):
                 self._complete()
 
     def note_contact(self, *, now: float) -> bool:
@@ -182,7 +182,7 @@ class SyncState:
         if self._has_peers:
             return False
         self._has_peers = self._expects_peers = self._knows_of_peers = True
-        self.is_ready = self.is_alone = False
+        self.is_ready = self.is_isolated = False
         self._progress_at = now
         self._forget_comparisons()
         return True
@@ -319,7 +319,7 @@ class SyncState:
         if self._is_shut_out:
             return
         if is_silent:
-            self._has_peers, self.is_alone = False, self._expects_peers
+            self._has_peers, self.is_isolated = False, self._expects_peers
         self.is_ready = self._has_served = True
         self._has_served_partial |= self._awaits_records
         self._silence_check_at = self.heard_at + self._config.silent_s if self._has_peers else inf

@@ -39,14 +39,14 @@ class PoolFacts(Struct, frozen=True, kw_only=True):
 
     is_ready: bool = True
     """True if the agent has synchronized its catalog with its peers, or runs alone."""
-    is_alone: bool = False
+    is_isolated: bool = False
     """True if the agent expects peers but cannot reach any."""
     is_partial: bool = False
     """True if the agent serves a catalog that it could not finish syncing."""
     awaited_peers: Sequence[str] = ()
     """The agent's former peers, if it has reached none of them since it restarted."""
     since_utc: float = 0.0
-    """When `is_ready` or `is_alone` last changed."""
+    """When `is_ready` or `is_isolated` last changed."""
     joins: Sequence[JoinFacts] = ()
     duplicate_names: Sequence[DuplicateName] = ()
     name_holder_address: str = ""
@@ -67,7 +67,7 @@ def pool_problems(facts: PoolFacts, name: str, result_filter: ResultFilter) -> I
         more = ", ..." if len(facts.awaited_peers) > PEERS_SHOWN_MAX else ""
         state = (
             "cannot reach any other agent since it restarted: it serves its own instances"
-            if facts.is_alone
+            if facts.is_isolated
             else "lost its peers during the catalog sync: it serves the records that it received"
         )
         yield agent.degraded(
@@ -79,7 +79,7 @@ def pool_problems(facts: PoolFacts, name: str, result_filter: ResultFilter) -> I
             since_utc=facts.since_utc,
             causes=failures,
         )
-    elif facts.is_alone:
+    elif facts.is_isolated:
         yield agent.degraded(
             "cannot reach any other agent, and serves only its local state",
             _join_advice(facts.joins)

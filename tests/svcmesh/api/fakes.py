@@ -389,7 +389,7 @@ class FakeAgent:
 
     @is_ready.setter
     def is_ready(self, is_ready: bool) -> None:
-        self.readiness.change(is_ready=is_ready, is_alone=False)
+        self.readiness.change(is_ready=is_ready, is_isolated=False)
 
     @property
     def local(self) -> LocalState:

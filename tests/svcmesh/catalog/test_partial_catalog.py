@@ -31,15 +31,15 @@ async def test_catalog_reports_a_restart_without_peers_as_partial(
 
 def test_partial_catalog_is_not_whole() -> None:
     readiness = Readiness(is_ready=True)
-    readiness.change(is_ready=True, is_alone=False, is_partial=True)
+    readiness.change(is_ready=True, is_isolated=False, is_partial=True)
     assert not readiness.is_whole
 
 
-@pytest.mark.parametrize("is_alone", [False, True])
-async def test_http_api_fails_only_if_the_result_is_empty(is_alone: bool) -> None:
+@pytest.mark.parametrize("is_isolated", [False, True])
+async def test_http_api_fails_only_if_the_result_is_empty(is_isolated: bool) -> None:
     agent = FakeAgent()
     agent.change(OwnNode(NodeId(NODE_ID)), ServiceRecord(id="web", name="web"))
-    agent.readiness.change(is_ready=True, is_alone=is_alone, is_partial=True)
+    agent.readiness.change(is_ready=True, is_isolated=is_isolated, is_partial=True)
     async with serving(agent) as client:
         assert (await client.get("/v1/health/service/web")).status == 200
         assert (await client.get("/v1/health/service/db")).status == 500

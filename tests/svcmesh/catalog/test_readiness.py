@@ -10,7 +10,7 @@ async def test_wait_returns_true_when_the_catalog_becomes_ready() -> None:
     waiting = asyncio.create_task(readiness.wait(60.0))
     await asyncio.sleep(0)
     assert not waiting.done()
-    readiness.change(is_ready=True, is_alone=False)
+    readiness.change(is_ready=True, is_isolated=False)
     assert await waiting
     assert await readiness.wait(0.0)
 
@@ -25,7 +25,7 @@ def test_callback_runs_once_unless_canceled() -> None:
     readiness.when_ready(lambda: called.append("one"))
     readiness.when_ready(lambda: called.append("other"))()
     for _ in range(2):
-        readiness.change(is_ready=True, is_alone=True)
+        readiness.change(is_ready=True, is_isolated=True)
     assert called == ["one"]
     readiness.when_ready(lambda: called.append("at once"))
     assert called == ["one", "at once"]

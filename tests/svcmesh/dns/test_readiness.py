@@ -19,7 +19,7 @@ async def test_queries_wait_until_the_catalog_has_synced() -> None:
     first, second = (asyncio.ensure_future(dns.wait()) for _ in range(2))
     await asyncio.sleep(0)
     assert not first.done()
-    catalog.change(is_ready=True, is_alone=False)
+    catalog.change(is_ready=True, is_isolated=False)
     assert await asyncio.gather(first, second) == [True, True]
     assert dns.is_ready()
 
@@ -46,12 +46,12 @@ async def test_wait_times_out_and_stops_after_prolonged_unreadiness(
     assert [await dns.wait() for _ in range(4)] == [False] * 4
     monkeypatch.setattr(readiness, "WAIT_S", 60.0)
     assert not await dns.wait(), "fails immediately"
-    catalog.change(is_ready=True, is_alone=True)
+    catalog.change(is_ready=True, is_isolated=True)
     assert dns.is_ready()
-    catalog.change(is_ready=False, is_alone=False)
+    catalog.change(is_ready=False, is_isolated=False)
     again = asyncio.ensure_future(dns.wait())
     await asyncio.sleep(0)
-    catalog.change(is_ready=True, is_alone=False)
+    catalog.change(is_ready=True, is_isolated=False)
     assert await again
 
 
@@ -62,5 +62,5 @@ async def test_number_of_waiting_queries_is_limited(monkeypatch: pytest.MonkeyPa
     first = asyncio.ensure_future(dns.wait())
     await asyncio.sleep(0)
     assert not await dns.wait()
-    catalog.change(is_ready=True, is_alone=False)
+    catalog.change(is_ready=True, is_isolated=False)
     assert await first

@@ -65,7 +65,7 @@ class StartingAgent:
         asyncio.get_running_loop().call_later(delay_s, call)
 
     def sync(self) -> None:
-        self.catalog.change(is_ready=True, is_alone=False)
+        self.catalog.change(is_ready=True, is_isolated=False)
 
     async def ask(self, name: str = "web.service") -> tuple[str, float]:
         """Return the address or else the response code, and the seconds that the query took."""

@@ -252,7 +252,7 @@ def test_partially_applied_transaction_is_not_readable(monkeypatch: pytest.Monke
 def test_snapshot_is_not_saved_or_restored_while_the_catalog_is_syncing() -> None:
     async def main() -> None:
         async with cluster() as servers:
-            servers.catalogs[0].readiness.change(is_ready=False, is_alone=False)
+            servers.catalogs[0].readiness.change(is_ready=False, is_isolated=False)
             snapshots = servers.leader.snapshots
             with pytest.raises(StoreError, match="still syncing"):
                 await snapshots.save(ConsistencyMode.DEFAULT)

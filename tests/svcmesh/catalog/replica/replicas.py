@@ -83,7 +83,7 @@ class Agent:
     """Effects that are neither rows nor messages, in order."""
     dropped: dict[str, int] = field(default_factory=dict)
     is_ready: bool = False
-    is_alone: bool = False
+    is_isolated: bool = False
     is_partial: bool = False
     accepts_streams: bool = True
     """False models a firewall that rejects incoming TCP connections."""
@@ -425,9 +425,9 @@ class Cluster:
                     agent.epoch = epoch
                     agent.facts.append(effect)
                 case ReadinessChanged():
-                    status = effect.is_ready, effect.is_alone, effect.is_partial
-                    assert status != (agent.is_ready, agent.is_alone, agent.is_partial)
-                    agent.is_ready, agent.is_alone, agent.is_partial = status
+                    status = effect.is_ready, effect.is_isolated, effect.is_partial
+                    assert status != (agent.is_ready, agent.is_isolated, agent.is_partial)
+                    agent.is_ready, agent.is_isolated, agent.is_partial = status
                     agent.facts.append(effect)
                 case IdentityContested() | IdentityRestored():
                     agent.is_contested = isinstance(effect, IdentityContested)

@@ -166,7 +166,7 @@ def test_agent_that_reaches_no_peer_is_partial_only_if_it_had_peers(known: list[
     cluster = Cluster(1)
     agent = cluster.start("new", expects_peers=True, known=known)
     cluster.run(10.5)
-    assert (agent.is_ready, agent.is_alone, agent.is_partial) == (True, True, bool(known))
+    assert (agent.is_ready, agent.is_isolated, agent.is_partial) == (True, True, bool(known))
 
 
 def test_sync_with_slow_replies_completes_without_repeating_work() -> None:

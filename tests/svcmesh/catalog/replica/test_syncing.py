@@ -23,7 +23,7 @@ def test_agent_without_peers_is_immediately_ready_and_not_alone() -> None:
     cluster.run(0.01)
     assert agent.is_ready
     cluster.run(60.0)
-    assert (agent.is_ready, agent.is_alone) == (True, False)
+    assert (agent.is_ready, agent.is_isolated) == (True, False)
 
 
 def test_agent_that_joins_only_itself_is_ready() -> None:
@@ -31,7 +31,7 @@ def test_agent_that_joins_only_itself_is_ready() -> None:
     agent = cluster.start("n0", expects_peers=True)
     assert not agent.replica.is_ready
     agent.replica.expect_no_peers(now=cluster.clock.now)
-    assert (agent.replica.is_ready, agent.replica.is_alone) == (True, False)
+    assert (agent.replica.is_ready, agent.replica.is_isolated) == (True, False)
 
 
 def test_agent_whose_peers_rolled_back_to_consul_is_not_alone() -> None:
@@ -41,7 +41,7 @@ def test_agent_whose_peers_rolled_back_to_consul_is_not_alone() -> None:
     cluster.leave(other)
     agent.replica.expect_no_peers(any_more=True, now=cluster.clock.now)
     cluster.run(60.0)
-    assert (agent.is_ready, agent.is_alone) == (True, False)
+    assert (agent.is_ready, agent.is_isolated) == (True, False)
 
 
 def test_new_agent_is_ready_once_it_has_its_peers_records() -> None:
@@ -76,27 +76,27 @@ def test_new_agent_becomes_ready_despite_constant_changes() -> None:
     assert len(joiner.shown.services("old")) == 301
 
 
-def test_agent_that_reaches_no_peer_is_alone_after_ten_seconds() -> None:
+def test_agent_that_reaches_no_peer_is_isolated_after_ten_seconds() -> None:
     cluster = Cluster(1)
     first, joiner = cluster.start("n0"), cluster.start("n1")
     cluster.partition([first], [joiner])
     cluster.run(9.5)
-    assert (joiner.is_ready, joiner.is_alone) == (False, False)
+    assert (joiner.is_ready, joiner.is_isolated) == (False, False)
     cluster.run(1.0)
-    assert (joiner.is_ready, joiner.is_alone) == (True, True)
+    assert (joiner.is_ready, joiner.is_isolated) == (True, True)
 
 
-def test_isolated_agent_is_alone_but_stays_ready() -> None:
+def test_isolated_agent_stays_ready() -> None:
     cluster = Cluster(1)
     agents = cluster.start_many(3)
     cluster.run(5.0)
     cluster.partition(agents[:1], agents[1:])
     cluster.run(15.0)
-    assert [peer.is_alone for peer in agents] == [True, False, False]
+    assert [peer.is_isolated for peer in agents] == [True, False, False]
     assert all(peer.is_ready for peer in agents)
     cluster.heal()
     cluster.run(5.0)
-    assert not agents[0].is_alone
+    assert not agents[0].is_isolated
 
 
 def test_isolated_agent_resyncs_after_reconnecting() -> None:
@@ -174,7 +174,7 @@ def test_name_conflict_loser_is_not_ready_until_the_conflict_ends() -> None:
     clone = cluster.start(other.name)
     cluster.run(20.0)
     assert clone.is_contested
-    assert (clone.is_ready, clone.is_alone) == (False, False)
+    assert (clone.is_ready, clone.is_isolated) == (False, False)
     assert holder.is_ready
     cluster.leave(other)
     assert ready_with(cluster, clone, limit_s=30.0) == 2

@@ -44,7 +44,7 @@ def test_catalog_converges_without_any_datagrams(count: int, config: ReplicaConf
     block_datagrams(cluster, permutations(agents, 2))
     replace_services(cluster)
     cluster.run(30.0)
-    assert not any(agent.is_alone for agent in agents)
+    assert not any(agent.is_isolated for agent in agents)
 
 
 @pytest.mark.parametrize("is_incoming", [False, True])

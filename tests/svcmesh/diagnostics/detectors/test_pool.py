@@ -24,7 +24,7 @@ def test_an_agent_in_its_pool_has_no_problem() -> None:
 
 
 def test_isolated_agent_is_reported_with_join_error_and_advice() -> None:
-    (text,) = messages(PoolFacts(is_alone=True, joins=[OTHER_KEY]))
+    (text,) = messages(PoolFacts(is_isolated=True, joins=[OTHER_KEY]))
     advice = (
         "Its gossip key differs from the cluster's. Correct encrypt, delete "
         "serf/local.keyring in its data_dir (which takes precedence), and restart it."
@@ -56,7 +56,7 @@ def test_member_of_a_running_cluster_is_told_that_retry_join_is_outdated(
 ) -> None:
     lan = MagicMock(servers=[MagicMock(status=server_status)])
     lan.joiner = MagicMock(what="the cluster", failure=JoinFailure(reason, 100.0))
-    readiness = MagicMock(is_ready=True, is_alone=False, is_partial=False)
+    readiness = MagicMock(is_ready=True, is_isolated=False, is_partial=False)
     (text,) = messages(pool_facts(lan, None, MagicMock(readiness=readiness, lost_identity=None)))
     assert text.startswith(summary)
     assert ("update retry_join" in text) is ("retry_join" in summary)
@@ -64,14 +64,14 @@ def test_member_of_a_running_cluster_is_told_that_retry_join_is_outdated(
 
 def test_catalog_that_is_partial_because_of_a_peer_is_reported() -> None:
     lan = MagicMock(joiner=MagicMock(failure=None), **{"pool.missing_peers.return_value": []})
-    readiness = MagicMock(is_ready=True, is_alone=False, is_partial=True, since_utc=100.0)
+    readiness = MagicMock(is_ready=True, is_isolated=False, is_partial=True, since_utc=100.0)
     (text,) = messages(pool_facts(lan, None, MagicMock(readiness=readiness, lost_identity=None)))
     assert "synced only with agents whose catalog is incomplete" in text
 
 
 def test_conflicting_node_id_suggests_a_copied_data_dir() -> None:
     why = "10.0.0.1: Member 'c1' has conflicting node ID '6238b4cf-47ae-457b-b8eb-a2cda246f50c'"
-    (text,) = messages(PoolFacts(is_alone=True, joins=[JoinFacts("the cluster", why, 100.0)]))
+    (text,) = messages(PoolFacts(is_isolated=True, joins=[JoinFacts("the cluster", why, 100.0)]))
     assert text.endswith("Delete node-id from one copy and restart there.")
 
 
@@ -103,5 +103,5 @@ def test_agent_that_lost_its_name_or_id_reports_the_holder() -> None:
     ],
 )
 def test_join_advice_distinguishes_the_port_from_the_gossip_key(why: str, advice: str) -> None:
-    (text,) = messages(PoolFacts(is_alone=True, joins=[JoinFacts("the cluster", why, 100.0)]))
+    (text,) = messages(PoolFacts(is_isolated=True, joins=[JoinFacts("the cluster", why, 100.0)]))
     assert advice in text

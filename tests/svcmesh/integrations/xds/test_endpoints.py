@@ -159,7 +159,7 @@ def test_endpoints_are_withheld_until_the_catalog_is_in_sync() -> None:
         subject.follow("web", news.put_nowait)
         await asyncio.sleep(1.5)
         assert news.empty()
-        readiness.change(is_ready=True, is_alone=False)
+        readiness.change(is_ready=True, is_isolated=False)
         whole_at = clock()
         await news.get()
         await subject.close()
