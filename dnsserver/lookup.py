@@ -211,25 +211,31 @@ class Lookup:
                 pool = self._suspecting.without_suspects(pool)
             ttl_s = self._ttls.ttl_s(service)
             return self._instances(request, zone, pool, datacenter, ttl_s, stamp)
-        if self._is_empty_non_terminal(service, tag, datacenter):
+        if self._is_empty_non_terminal(request, service, tag, datacenter):
             return negative(request, zone, records.NOERROR, None)
         if not request.is_ready and request.fetched.get(("early", service, tag)) is pool:
             # This directory has not synced, but the result came from a source that has.
             return nxdomain(request, zone, None, uses_zone_soa=uses_zone_soa)
         return self._absent(request, zone, stamp, datacenter, uses_zone_soa=uses_zone_soa)
 
-    def _is_empty_non_terminal(self, service: str, tag: str | None, datacenter: str) -> bool:
+    def _is_empty_non_terminal(
+        self, request: LookupRequest, service: str, tag: str | None, datacenter: str
+    ) -> bool:
         """Return True if longer names end in this service name, which has no instances itself.
 
         Such a name gets an empty response instead of NXDOMAIN (RFC 8020).
+
+        Raises:
+            UnavailableError: The name may have instances that the directory lacks.
         """
         if tag is None:
             return service[:1] == "_"  # as `_tcp.service`
-        return (
-            datacenter == self._directory.datacenter
-            and self._dotted is not None
-            and self._dotted.has_tag_below(service, tag)
-        )
+        if datacenter != self._directory.datacenter or self._dotted is None:
+            return False
+        if not self._dotted.has_tag_below(service, tag):
+            return False
+        self._reader.require_complete(request)
+        return True
 
     def _empty_non_terminal(
         self, request: LookupRequest, zone: Zone, datacenter: str | None
@@ -279,6 +285,7 @@ class Lookup:
             and self._dotted_queries is not None
             and self._dotted_queries.has_query_below(name.query)
         ):
+            self._reader.require_complete(request)
             return negative(request, zone, records.NOERROR, None)
         return self._absent(request, zone)
 
@@ -300,7 +307,8 @@ class Lookup:
             self._reader.require_ready(request)
             node, stamp = self._directory.node(name.node), self._directory.node_stamp(name.node)
             if node is None and self._dotted is not None and self._dotted.has_node_below(name.node):
-                return negative(request, zone, records.NOERROR, stamp)
+                self._reader.require_complete(request)
+                return negative(request, zone, records.NOERROR, None)
         if node is None:
             # Do not cache unknown node names, because their number is unbounded.
             return self._absent(request, zone, None, datacenter)
@@ -337,6 +345,8 @@ class Lookup:
             for server in self._directory.servers()
             for packed in host_addresses(server.address, server.lan_ipv4, server.lan_ipv6)
         )
+        if not addresses:
+            self._reader.require_complete(request)
         return records_or_nodata(request, zone, self._address_records(request, addresses), None)
 
     def _apex(self, request: LookupRequest, zone: Zone) -> LookupResult:
@@ -354,6 +364,7 @@ class Lookup:
             return LookupResult(DnsAnswer(answers=[soa], authority=nameservers, additional=glue))
         answers = nameservers if request.type == records.NS else [soa, *nameservers]
         if not answers:
+            self._reader.require_complete(request)
             return negative(request, zone, records.NOERROR, None)
         return LookupResult(DnsAnswer(answers=answers, additional=glue))
 
@@ -483,7 +494,7 @@ class Lookup:
             raise UnavailableError
         if route.targets:
             result = self._route_instances(request, zone, route, self._ttls.ttl_s(service))
-        elif self._is_empty_non_terminal(service, tag, self._directory.datacenter):
+        elif self._is_empty_non_terminal(request, service, tag, self._directory.datacenter):
             result = negative(request, zone, records.NOERROR, None)
         else:
             result = self._absent(request, zone, route.stamp)

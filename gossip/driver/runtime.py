@@ -364,6 +364,11 @@ class Gossip:
         """Return the other alive and failed peers, to pass as `known_peers` after a restart."""
         return self._machine.peers()
 
+    @property
+    def unanswered_probe_count(self) -> int:
+        """The number of consecutive probes to which neither the target nor a relay responded."""
+        return self._machine.unanswered_probe_count
+
     def stats(self) -> dict[str, int]:
         """Return the health score, Lamport times, queue lengths and member counts."""
         return self._machine.stats()

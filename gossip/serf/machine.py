@@ -295,6 +295,11 @@ class Serf:
         ]
         return [*present, *self._members.lost]
 
+    @property
+    def unanswered_probe_count(self) -> int:
+        """The number of consecutive probes to which neither the target nor a relay responded."""
+        return self._swim.unanswered_probe_count
+
     def stats(self) -> dict[str, int]:
         """Return the health score, Lamport times, queue lengths and member counts."""
         return {

@@ -96,6 +96,11 @@ class Swim:
         """The Lifeguard local health score: 0 is healthy, and higher is worse."""
         return self._context.awareness.score
 
+    @property
+    def unanswered_probe_count(self) -> int:
+        """The number of consecutive probes to which neither the target nor a relay responded."""
+        return self._prober.unanswered_count
+
     def heed_refusals(self, *, is_heeded: bool) -> None:
         """Set whether refused connections shorten suspicions, if `crash_evidence` allows it."""
         self._context.uses_crash_evidence = is_heeded and self._config.crash_evidence

@@ -64,6 +64,11 @@ class ProbeRound:
             nacks_expected=self._nacks_expected, nacks_received=self._nacks_received
         )
 
+    @property
+    def has_nack(self) -> bool:
+        """Whether a relay has responded, which shows that the local network works."""
+        return self._nacks_received > 0
+
     def expect_nacks(self, count: int) -> None:
         """Record how many relays will send a nack if the target does not respond."""
         self._nacks_expected = count

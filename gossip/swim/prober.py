@@ -74,6 +74,8 @@ class Prober:
         self._failed: ProbeRound | None = None
         """The last round that failed."""
         self._relayed: dict[SeqNo, _RelayedPing] = {}
+        self.unanswered_count = 0
+        """The number of consecutive rounds in which neither the target nor a relay responded."""
 
     def start(self, first_tick_at: float) -> None:
         """Probe every interval, beginning at `first_tick_at`."""
@@ -93,6 +95,7 @@ class Prober:
         if probe is not None and seq_no == probe.seq_no:
             if payload and probe.is_direct():
                 self._ping_answered(probe.target, payload, now - probe.begun_at)
+            self.unanswered_count = 0
             self._end_round(-1, now=now)
         elif (relayed := self._relayed.pop(seq_no, None)) is not None:
             self._deadlines.cancel(relayed.deadline)
@@ -104,12 +107,14 @@ class Prober:
         """Count a nack: a relay was reachable but got no response from the target."""
         if self._round is not None and nack.seq_no == self._round.seq_no:
             self._round.handle_nack()
+            self.unanswered_count = 0
             return
         late = self._failed
         # A memberlist relay sends its nack just as the round ends. That is too late for the result,
         # but still shows that the local network works.
         if late is not None and nack.seq_no == late.seq_no and late.handle_nack():
             self._awareness.apply(-1)
+            self.unanswered_count = 0
 
     def handle_tcp_ack(self, stream_id: int, ack: Ack) -> None:
         """Record a TCP ack if it belongs to the current round's fallback ping."""
@@ -196,9 +201,11 @@ class Prober:
             case ProbeStep.PASSED_BY_TCP:
                 detail = f"{probe.target}: check whether UDP is blocked"
                 self._emit(MessageDropped(drops.TCP_PING_ONLY, detail))
+                self.unanswered_count = 0
                 self._end_round(-1, now=now)
             case ProbeStep.FAILED:
                 self._failed = probe
+                self.unanswered_count += not probe.has_nack
                 self._end_round(probe.failure_delta, now=now)
                 self._merger.handle_suspect(self._suspect_message(probe), now=now)
 

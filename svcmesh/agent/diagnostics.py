@@ -21,6 +21,7 @@ from gossip.serf.events import MemberStatus
 from svcmesh.agent.acl import AccessControl
 from svcmesh.agent.rpc import older_servers
 from svcmesh.catalog.catalog import Catalog
+from svcmesh.catalog.readiness import Doubt
 from svcmesh.catalog.records import ServiceRecord
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.lan.lan import LanPool
@@ -148,8 +149,9 @@ def pool_facts(lan: LanPool, wan: "WanPool | None", catalog: Catalog) -> PoolFac
     return PoolFacts(
         is_ready=readiness.is_ready,
         is_isolated=readiness.is_isolated,
-        is_partial=readiness.is_partial,
-        awaited_peers=lan.pool.missing_peers() if readiness.is_partial else (),
+        is_partial=readiness.doubt is Doubt.PARTIAL,
+        is_alone=readiness.doubt is Doubt.ALONE,
+        awaited_peers=() if readiness.doubt in (None, Doubt.SYNCING) else lan.pool.missing_peers(),
         since_utc=readiness.since_utc,
         joins=[
             JoinFacts(

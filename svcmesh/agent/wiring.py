@@ -46,6 +46,7 @@ from svcmesh.catalog.imported_policies import ImportedPolicies
 from svcmesh.catalog.view.coordinates import NodeCoordinates
 from svcmesh.cluster.lan.events import UserEvents
 from svcmesh.cluster.lan.lan import LanPool, gossip_config
+from svcmesh.cluster.lan.lost_peers import LostPeers
 from svcmesh.cluster.lan.servers import FailedServers, Servers
 from svcmesh.cluster.lan.tags import CUT_OFF_TAG
 from svcmesh.cluster.remote_commands.delivery import Delivery
@@ -190,6 +191,7 @@ class Wiring:
         )
         add(close=calls.pool.close)
         self.wan = wan = create_wan(config, self._disk, self.own, lan, self.catalog, calls.pool)
+        self.readiness.knows_datacenters = lambda: wan.knows_datacenters
         add(methods=wan.methods)
         self._wan_pool = pool = None if isinstance(wan, WanDisabled | WanViaServers) else wan
         if pool is not None:
@@ -244,6 +246,9 @@ class Wiring:
             methods=store.methods,
             counters=lambda: {"raft": store.counters()},
         )
+        lost = LostPeers(self.lan.pool, catalog, is_leader=lambda: store.access.is_leader)
+        self.lan.on_member_event = lost.note
+        add(start=lost.start, close=lost.close)
         writes = confirmation.WriteConfirmation(
             catalog,
             calls,
@@ -363,15 +368,13 @@ class Wiring:
         self.coordinates = NodeCoordinates(self.view, moves=self.lan.moves)
         add(tasks=lambda: [startup.refresh_coordinates(self.coordinates)], starts_after_join=True)
         failover = self._migration.query_failover(
-            self.remote, wan.places, lambda: wan.knows_datacenters
+            self.remote, wan.places, self.readiness.knows_datacenters
         )
         engine = QueryEngine(self.view, self.coordinates, node_name=config.node_name, rng=Random())
         self.queries = PreparedQueries(
             engine, catalog, self.store.service, failover, self.acl_resolver
         )
-        offered = QueryMethods(
-            self.queries, lambda: catalog.is_ready, lambda: catalog.readiness.is_partial
-        )
+        offered = QueryMethods(self.queries, self.readiness)
         upkeep = partial(startup.query_maintenance, catalog, self.store, self.acl_resolver)
         add(tasks=upkeep, close=failover.close, remote_methods=offered.methods)
 
@@ -398,11 +401,7 @@ class Wiring:
     def _create_dns(self, config: AgentConfig) -> None:
         add, catalog = self.components.add, self.catalog
         names = RemoteDnsEndpoint(
-            self.view,
-            is_ready=lambda: catalog.is_ready,
-            is_partial=lambda: catalog.readiness.is_partial,
-            rng=Random(),
-            resolver=self.acl_resolver,
+            self.view, self.readiness, rng=Random(), resolver=self.acl_resolver
         )
         add(remote_methods=names.methods)
         # Routing policies need its cache of other datacenters even if DNS is disabled.

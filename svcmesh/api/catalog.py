@@ -60,7 +60,7 @@ def add_routes(endpoints: Endpoints) -> None:
     def all_services(call: Call) -> HandlerResult | Awaitable[HandlerResult]:
         return global_services(call) if "global" in call.params else reads.answer(call, services)
 
-    endpoints.add_read("/v1/catalog/nodes", nodes, list_of(Resource.NODE))
+    endpoints.add_diagnostic_read("/v1/catalog/nodes", nodes, list_of(Resource.NODE))
     endpoints.add("GET", "/v1/catalog/services", all_services, some_service, DcForwarding.CATALOG)
     add_instance_list(endpoints, "/v1/catalog/service/", service)
     add_instance_list(endpoints, "/v1/catalog/connect/", connect)
@@ -238,7 +238,7 @@ async def global_services(call: Call) -> Response:
     found = await call.components.wan.services()
     if found is None:
         raise ApiError(500, "No known Consul servers")
-    if call.components.config.server and not call.components.wan.knows_datacenters:
+    if call.components.config.server and not call.components.readiness.knows_datacenters():
         raise ApiError(500, "cannot list global services: the other datacenters are not known yet")
     keep = result_filter_of(call).named(Resource.SERVICE, lambda service: service.name)
     return await json_response(call, Rows(found, _service_json, keep=keep))

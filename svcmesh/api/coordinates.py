@@ -22,8 +22,8 @@ from svcmesh.net.http.responses import empty_response, json_response
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    endpoints.add_read("/v1/coordinate/nodes", nodes, CATALOG)
-    endpoints.add_read("/v1/coordinate/node/", node, NODE_READ)
+    endpoints.add_diagnostic_read("/v1/coordinate/nodes", nodes, CATALOG)
+    endpoints.add_diagnostic_read("/v1/coordinate/node/", node, NODE_READ)
     endpoints.add("GET", "/v1/coordinate/datacenters", datacenters, OPEN, DcForwarding.LOCAL)
     endpoints.add("PUT", "/v1/coordinate/update", update, CATALOG, DcForwarding.IN_BODY)
 

@@ -12,12 +12,13 @@ from svcmesh.api.common.endpoints import Endpoints
 from svcmesh.api.common.instances import instances
 from svcmesh.api.common.parameters import all_of, flag, near, node_meta, row_filter
 from svcmesh.api.common.permissions import CATALOG, KNOWN, ONE_NODE, ONE_SERVICE
+from svcmesh.api.common.readiness import doubt_of
 from svcmesh.api.common.routed import RoutedLists
 from svcmesh.api.common.rows import check_json, has_shown_node, health_json
 from svcmesh.api.components import Call
 from svcmesh.catalog.records import HealthStatus
-from svcmesh.catalog.view.health import is_passing
-from svcmesh.catalog.view.rows import CheckRow, NodeRow
+from svcmesh.catalog.view.health import instance_status, is_passing
+from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
 from svcmesh.catalog.view.topics import (
     CHECKS,
     NODES,
@@ -33,9 +34,9 @@ def add_routes(endpoints: Endpoints) -> None:
     add_instance_list(endpoints, "/v1/health/service/", RoutedLists(endpoints.reads, service).read)
     add_instance_list(endpoints, "/v1/health/connect/", connect)
     endpoints.add_read("/v1/health/ingress/", ingress, KNOWN, "service name")
-    endpoints.add_read("/v1/health/node/", node, ONE_NODE, "node name")
-    endpoints.add_read("/v1/health/checks/", checks, ONE_SERVICE, "service name")
-    endpoints.add_read("/v1/health/state/", state, CATALOG, "check state")
+    endpoints.add_diagnostic_read("/v1/health/node/", node, ONE_NODE, "node name")
+    endpoints.add_diagnostic_read("/v1/health/checks/", checks, ONE_SERVICE, "service name")
+    endpoints.add_diagnostic_read("/v1/health/state/", state, CATALOG, "check state")
 
 
 def service(call: Call) -> Read:
@@ -49,14 +50,23 @@ def connect(call: Call) -> Read:
 
 
 def _instances(call: Call, name: str) -> Read:
+    also = None
+    if call.params:
+        # Clients drop the critical instances of a routed list, which must not leave them with none.
+        is_usable_only = flag(call, "usable") or (flag(call, "routed") and doubt_of(call))
+        also = is_passing if flag(call, "passing") else _is_usable if is_usable_only else None
     return instances(
         call,
         name,
         (service_topic(name), service_checks_topic(name)),
         health_json,
         selectors.HEALTH,
-        also=is_passing if call.params and flag(call, "passing") else None,
+        also=also,
     )
+
+
+def _is_usable(row: ServiceRow) -> bool:
+    return instance_status(row) is not HealthStatus.CRITICAL
 
 
 def ingress(call: Call) -> Read:

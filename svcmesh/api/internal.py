@@ -50,11 +50,11 @@ Summaries = BoundedDict[str, tuple[int, orjson.Fragment]]
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    endpoints.add_read(
+    endpoints.add_diagnostic_read(
         "/v1/internal/ui/services", partial(services, BoundedDict(SUMMARIES_MAX)), CATALOG
     )
-    endpoints.add_read("/v1/internal/ui/nodes", nodes, CATALOG)
-    endpoints.add_read("/v1/internal/ui/node/", node, ONE_NODE, "node name")
+    endpoints.add_diagnostic_read("/v1/internal/ui/nodes", nodes, CATALOG)
+    endpoints.add_diagnostic_read("/v1/internal/ui/node/", node, ONE_NODE, "node name")
     gateway = "/v1/internal/ui/gateway-services-nodes/"
     endpoints.add_read(gateway, gateway_services, SERVICE_READ, "gateway name")
 

@@ -24,9 +24,9 @@ from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import ReadOptions, agent_name, read_options
 from svcmesh.api.common.permissions import checked_by_handler
 from svcmesh.api.common.readiness import (
-    PartialCatalogError,
     contact,
     contact_json,
+    require_no_doubt,
     wait_for_catalog_sync,
 )
 from svcmesh.api.common.remote_cache import cache_policy, stale_headers
@@ -75,8 +75,7 @@ def add_routes(endpoints: Endpoints) -> None:
                 return await explain(call)
             return await await_result(reads.answer(call, partial(get_query, await _secrets(call))))
         except QueryNotFoundError:
-            if call.components.readiness.is_partial:
-                raise PartialCatalogError from None
+            require_no_doubt(call)
             raise
 
     query_only, permission = (
@@ -98,6 +97,7 @@ def list_queries(secrets: Mapping[str, str], call: Call) -> Read:
         (QUERIES,),
         lambda: Rows(tuple(queries), lambda row: _row_json(call, row, secrets), keep=is_readable),
         is_cacheable=call.identity is None,
+        is_diagnostic=True,
     )
 
 
@@ -179,8 +179,8 @@ def _query_source(call: Call) -> QuerySource:
 
 
 async def _result_response(call: Call, options: ReadOptions, outcome: QueryResult) -> Response:
-    if not outcome.rows and call.components.readiness.is_partial:
-        raise PartialCatalogError
+    if not outcome.rows:
+        require_no_doubt(call)
     is_local = outcome.datacenter == call.components.view.datacenter
     translates = call.components.config.translate_wan_addrs and not is_local
     value = Rows(

@@ -42,9 +42,9 @@ from svcmesh.api.common.kv_cache import KvResponseCache
 from svcmesh.api.common.leader import LEADER_PATHS
 from svcmesh.api.common.parameters import TENANCY_HEADERS
 from svcmesh.api.common.permissions import OPEN
-from svcmesh.api.common.readiness import NotReadyError
+from svcmesh.api.common.readiness import UnknownResultError
 from svcmesh.api.components import AgentComponents, Call, Handler
-from svcmesh.cluster.wan.errors import UnreachableError
+from svcmesh.cluster.wan.errors import doubt_error
 from svcmesh.config.net_settings import guard_settings, unix_socket_settings
 from svcmesh.errors import SvcmeshError
 from svcmesh.net.http.cache import ResponseCache
@@ -142,7 +142,9 @@ class HttpApi:
         self._components = components
         self._catalog_cache = ResponseCache(components.view)
         self._kv_cache = KvResponseCache(components.store.service)
-        self._reads = ReadService(components.view, self._catalog_cache, Random())
+        self._reads = ReadService(
+            components.view, components.readiness, self._catalog_cache, Random()
+        )
         self._run_id = secrets.token_hex(6)
         """Identifies this process as the issuer of the catalog indexes in forwarded responses."""
         self.endpoints = self._endpoints(page or _no_page, extra_routes)
@@ -228,9 +230,8 @@ class HttpApi:
         """Serve an HTTP request from another datacenter.
 
         Raises:
-            RpcError: The request is malformed, or its endpoint is agent-local.
-            UnreachableError: The catalog is not in sync yet, so the caller should try another
-                server.
+            RpcError: The request is malformed, its endpoint is agent-local, or this server cannot
+                know the result.
         """
         return await self._serve(packed, _is_datacenter_wide, timeout_s)
 
@@ -252,9 +253,7 @@ class HttpApi:
         """Serve an ACL or mesh write from a secondary datacenter.
 
         Raises:
-            RpcError: The request is malformed, or this is not the primary datacenter.
-            UnreachableError: The catalog is not in sync yet, so the caller should try another
-                server.
+            RpcError: As for `serve_datacenter`, or this is not the primary datacenter.
         """
         config = self._components.config
         if config.followed_datacenter:
@@ -268,7 +267,7 @@ class HttpApi:
         """Serve an HTTP request forwarded by another agent, if `is_offered` allows its endpoint.
 
         Raises:
-            RpcError, UnreachableError: As for `serve_datacenter`.
+            RpcError: As for `serve_datacenter`.
         """
         request = forwarding.unpack_request_untrusted(packed)
         deadline_at = asyncio.get_running_loop().time() + min(timeout_s, LEADERLESS_S)
@@ -288,8 +287,8 @@ class HttpApi:
             call = Call(self._components, request, route, rest, params, origin=packed.origin)
             forwarding.limit_wait(call, timeout_s)
             answer = await self._answer_with_leader(call, deadline_at)
-        except NotReadyError as error:
-            raise UnreachableError from error
+        except UnknownResultError as error:
+            raise doubt_error(error.doubt) from error
         except SvcmeshError as error:
             if not error.http_status:
                 raise

@@ -15,7 +15,7 @@ from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.hash_blocking import with_hash_blocking
 from svcmesh.api.common.parameters import flag
 from svcmesh.api.common.permissions import checked_by_handler
-from svcmesh.api.common.readiness import PartialCatalogError, wait_for_catalog_sync
+from svcmesh.api.common.readiness import require_no_doubt, wait_for_catalog_sync
 from svcmesh.api.common.routed import caller_of
 from svcmesh.api.components import Call
 from svcmesh.catalog.records import Kind
@@ -71,8 +71,8 @@ async def list_status(call: Call) -> Response:
     await wait_for_catalog_sync(call)
     router, caller = call.components.router, caller_of(call)
     rows = await collect(call.components.view.routing, _is_listed(call))
-    if not rows and call.components.readiness.is_partial:
-        raise PartialCatalogError
+    if not rows:
+        require_no_doubt(call, is_diagnostic=True)
     results = await router.route_all([row.record for row in rows], caller)
     listed = [
         _row_json(row) | await status_json(router, routed, caller.authorizer)
@@ -158,8 +158,8 @@ def _row(call: Call) -> RoutingRow:
     view = call.components.view
     if (row := view.routing.row(call.rest)) is not None:
         return row
-    if call.components.readiness.is_partial:
-        raise PartialCatalogError
+    # `why` and `resolve` ask for the status, to learn whether DNS follows a policy.
+    require_no_doubt(call, is_diagnostic=flag(call, "status"))
     index = {"X-Consul-Index": str(view.topic_index((policy_topic(call.rest),)))}
     raise ApiError(404, f"No routing policy is named {call.rest!r:.100}", index)
 

@@ -14,7 +14,7 @@ from svcmesh.net.http.lists import IncrementalJson, Rows
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    endpoints.add_read("/v1/catalog/details", details, CATALOG)
+    endpoints.add_diagnostic_read("/v1/catalog/details", details, CATALOG)
 
 
 def details(call: Call) -> Read:

@@ -56,7 +56,7 @@ async def global_usage(call: Call) -> Response:
     """
     await wait_for_catalog_sync(call)
     places = await all_places(call.components.wan.places, ())
-    if not call.components.wan.knows_datacenters:
+    if not call.components.readiness.knows_datacenters():
         raise ApiError(500, "cannot get the global usage: the other datacenters are not known yet")
     usage: dict[str, Any] = {}
     for found in await asyncio.gather(*(_usage_of(call, place.name) for place in places)):

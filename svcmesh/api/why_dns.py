@@ -7,7 +7,7 @@ from dnsserver.records import AAAA, A
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.api.common.authorization import result_filter_of
 from svcmesh.api.common.explanations import dns_explainer, uses_consul_catalog
-from svcmesh.api.common.readiness import PartialCatalogError, wait_for_catalog_sync
+from svcmesh.api.common.readiness import require_no_doubt, wait_for_catalog_sync
 from svcmesh.api.components import Call
 from svcmesh.lib.loop.time_slicing import collect
 from svcmesh.net.http.lists import Rows
@@ -42,8 +42,8 @@ async def why_dns(call: Call) -> Response:
         "Step": "" if routed is None else routed.decision.step,
     }
     entries = await collect(_entries(found, acl_filter))
-    if not entries and call.components.readiness.is_partial:
-        raise PartialCatalogError
+    if not entries:
+        require_no_doubt(call, is_diagnostic=True)
     return await json_response(call, Rows(entries, dict, head=head, name="Instances"))
 
 

@@ -175,8 +175,10 @@ class ServiceQuery:
         parameters = [("tag", tag) for tag in self.tags]
         node_meta = arguments.text_pairs("node_meta", self.node_meta)
         parameters += [("node-meta", f"{key}:{value}") for key, value in node_meta]
-        if self.health == "passing":
-            parameters.append(("passing", "1"))
+        if self.health != "any":
+            # With `usable`, an agent that is alone returns an error instead of only instances that
+            # seem critical. Consul and older agents ignore that parameter.
+            parameters.append((self.health, "1"))
         for name, value in (("near", self.near), ("filter", self.filter), ("dc", self.datacenter)):
             if value:
                 parameters.append((name, value))

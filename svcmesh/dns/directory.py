@@ -126,7 +126,7 @@ class CatalogDirectory:
             view: The local catalog.
             is_ready: Returns whether the catalog is in sync with the cluster.
             when_ready: Waits briefly for the sync, and returns whether it has finished.
-            is_partial: Returns whether the catalog lacks the records of other nodes.
+            is_partial: Returns whether a name that the catalog lacks may still exist.
             rng: Shuffles instances.
             only_passing: Exclude instances with a warning as well as critical ones.
             omits_suspects: Omit the instances on nodes with a confirmed suspicion.
@@ -217,6 +217,15 @@ class CatalogDirectory:
     def is_partial(self) -> bool:
         """Whether a name that is missing from the catalog may exist on other nodes."""
         return self._is_partial()
+
+    def discard_negative_responses(self) -> None:
+        """Invalidate the cached responses without records, because `is_partial` has changed."""
+        for pools in self._pools.values():
+            for tracked in pools.values():
+                if not len(tracked.pool):
+                    tracked.pool.renew()
+        if self._routed is not None:
+            self._routed.clear()
 
     async def ready(self) -> bool:
         """Wait briefly for the catalog to sync. Return True if the directory is ready."""

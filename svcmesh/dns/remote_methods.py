@@ -12,10 +12,12 @@ from typing import Final
 from svcmesh.acl.authorizer import Authorizer
 from svcmesh.acl.resolver import AclResolver, AclUnavailableError, UnknownTokenError
 from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.catalog.view.health import has_tags, instance_status, is_passing
 from svcmesh.catalog.view.topics import Topic, node_topic, service_checks_topic, service_topic
 from svcmesh.catalog.view.view import CatalogView
+from svcmesh.cluster.wan.errors import check_answerable
 from svcmesh.dns.remote_codec import (
     INSTANCES_MAX,
     FoundInstances,
@@ -43,19 +45,16 @@ class RemoteDnsEndpoint:
     def __init__(
         self,
         view: CatalogView,
+        readiness: Readiness,
         *,
-        is_ready: Callable[[], bool],
         rng: Random,
         resolver: AclResolver | None = None,
-        is_partial: Callable[[], bool] = lambda: False,
     ) -> None:
         """Create the endpoint. `resolver` resolves callers' tokens; None if ACLs are disabled.
 
-        Until `is_ready` reports a synced catalog, all lookups fail, so that callers try another
-        server. While `is_partial` reports an incomplete catalog, lookups that find nothing fail.
+        `readiness` decides when a lookup fails, so that the caller tries another server.
         """
-        self._is_partial = is_partial
-        self._view, self._is_ready, self._rng, self._resolver = view, is_ready, rng, resolver
+        self._view, self._readiness, self._rng, self._resolver = view, readiness, rng, resolver
         self._run_id = secrets.token_hex(6)
         """Version prefix, so that versions from other servers or earlier runs never match."""
 
@@ -121,7 +120,6 @@ class RemoteDnsEndpoint:
                 row.node.is_shown and (may_read is None or may_read(row)) and has_tags(row, wanted)
             ),
         )
-        self._check_ready(is_found=bool(found))
         self._rng.shuffle(found)
         packed: list[PackedInstance] = []
         for row in found:
@@ -130,12 +128,11 @@ class RemoteDnsEndpoint:
                 packed.append(pack_instance(RemoteInstance(answer, is_passing(row))))
             if len(packed) >= INSTANCES_MAX:
                 break
+        self._check_ready(is_found=bool(packed))
         return packed
 
     def _check_ready(self, *, is_found: bool) -> None:
-        if not self._is_ready() or (not is_found and self._is_partial()):
-            # The caller can retry on another server, whose catalog may have the name.
-            raise RpcError(ErrorCode.UNREACHABLE, "the catalog is not in sync yet")
+        check_answerable(self._readiness.doubt, is_empty=not is_found)
 
     def _version(self, topics: tuple[Topic, ...]) -> str:
         return f"{self._run_id}:{self._view.topic_index(topics)}"

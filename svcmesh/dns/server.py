@@ -109,7 +109,7 @@ class DnsRuntime:
             catalog.view,
             is_ready=self._readiness.is_ready,
             when_ready=self._readiness.wait,
-            is_partial=lambda: catalog.readiness.is_partial,
+            is_partial=lambda: catalog.readiness.doubt is not None,
             rng=Random(),
             only_passing=config.dns.only_passing,
             omits_suspects=config.dns.omit_suspected_nodes,
@@ -123,6 +123,7 @@ class DnsRuntime:
             on_hidden=self._report_denial,
             before_sync=None if config.server else self._startup,
         )
+        catalog.readiness.listen(self._directory.discard_negative_responses)
         directory: Directory = self._directory
         if external is not None:
             directory = external.wrap_directory(self._directory, token or str)

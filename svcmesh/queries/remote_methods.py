@@ -1,12 +1,12 @@
 """Server-side handlers for the prepared query RPCs that `failover.py` sends."""
 
-from collections.abc import Callable
 from typing import Final
 
 from msgspec.structs import replace
 
+from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import QueryRecord
-from svcmesh.cluster.wan.errors import UnreachableError
+from svcmesh.cluster.wan.errors import check_answerable
 from svcmesh.errors import DecodeError
 from svcmesh.lib.loop.time_slicing import collect
 from svcmesh.net.rpc import ErrorCode, RpcError, RpcMethods
@@ -32,18 +32,9 @@ ROWS_MAX: Final = 8192
 class QueryMethods:
     """RPC handlers that execute prepared queries on behalf of other agents."""
 
-    def __init__(
-        self,
-        queries: PreparedQueries,
-        is_ready: Callable[[], bool],
-        is_partial: Callable[[], bool] = lambda: False,
-    ) -> None:
-        """Create the handlers for `queries`.
-
-        Until `is_ready` reports a synced catalog, all RPCs fail, so that callers try another
-        server. While `is_partial` reports an incomplete catalog, RPCs that find nothing fail.
-        """
-        self._queries, self._is_ready, self._is_partial = queries, is_ready, is_partial
+    def __init__(self, queries: PreparedQueries, readiness: Readiness) -> None:
+        """`readiness` decides when an RPC fails, so that the caller tries another server."""
+        self._queries, self._readiness = queries, readiness
 
     @property
     def methods(self) -> RpcMethods:
@@ -82,8 +73,7 @@ class QueryMethods:
         return NamedQueryResult(pack_query(query), outcome.datacenter, outcome.failovers, rows)
 
     def _check_ready(self, *, is_empty: bool = False) -> None:
-        if not self._is_ready() or (is_empty and self._is_partial()):
-            raise UnreachableError
+        check_answerable(self._readiness.doubt, is_empty=is_empty)
 
 
 def _query_untrusted(packed: PackedQuery) -> QueryRecord:

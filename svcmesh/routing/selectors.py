@@ -126,9 +126,10 @@ def _is_loopback(address: str) -> bool:
 
 
 def _may_fail_open(row: ServiceRow) -> bool:
-    """Return False if the instance is in maintenance, or its agent has failed."""
+    """Return False if the instance is in maintenance, or its agent is known to have failed."""
+    failure = None if row.node.is_lost else SERF_CHECK_ID
     return not any(
         is_maintenance(check.record.id)
-        or (check.record.id == SERF_CHECK_ID and check.record.status == HealthStatus.CRITICAL)
+        or (check.record.id == failure and check.record.status == HealthStatus.CRITICAL)
         for check in (*row.node.node_checks, *row.checks)
     )

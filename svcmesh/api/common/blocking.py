@@ -15,8 +15,14 @@ from msgspec import Struct
 
 from svcmesh.api.common.authorization import filtered_header, is_still_authorized, reauthorize
 from svcmesh.api.common.parameters import ReadOptions, read_options
-from svcmesh.api.common.readiness import PartialCatalogError, contact, wait_for_catalog_sync
+from svcmesh.api.common.readiness import (
+    UnknownResultError,
+    contact,
+    doubt_of,
+    wait_for_catalog_sync,
+)
 from svcmesh.api.components import Call
+from svcmesh.catalog.readiness import Doubt, Readiness
 from svcmesh.catalog.view.topics import COORDINATES, Topic
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.lib.loop.time_slicing import run_sliced, try_run_inline
@@ -62,6 +68,8 @@ class Read(Struct, frozen=True):
     """False if the result also depends on data outside `topics`, so it must not be cached."""
     respond: Callable[[], Awaitable[HandlerResult]] | None = None
     """If set, this responds instead of `build`, and handles blocking itself."""
+    is_diagnostic: bool = False
+    """True if the result may be empty while the agent is alone (`readiness.doubt_of`)."""
 
 
 Endpoint = Callable[[Call], Read]
@@ -70,9 +78,12 @@ Endpoint = Callable[[Call], Read]
 class ReadService:
     """Serves catalog reads, and owns one HTTP server's blocking queries and response cache."""
 
-    def __init__(self, view: CatalogView, cache: ResponseCache, rng: Random) -> None:
+    def __init__(
+        self, view: CatalogView, readiness: Readiness, cache: ResponseCache, rng: Random
+    ) -> None:
         """Create the service. `rng` adds jitter to the timeouts of blocking queries."""
         self._view, self._cache, self._rng = view, cache, rng
+        self._readiness = readiness
         self.waiting = BlockingQueries(view, self._ready)
         """The pending blocking queries. Other endpoints also use it to wait for changes."""
         self._fragments = RowJsonCache()
@@ -109,18 +120,17 @@ class ReadService:
         """Return the current response to `read`, waiting first if the catalog is not in sync.
 
         Raises:
-            ApiError: The endpoint failed, or the catalog did not sync (`NotReadyError`).
+            ApiError: The endpoint failed, or the catalog did not sync (`UnknownResultError`).
         """
         if read.respond is not None:
             return read.respond()
-        readiness = call.components.readiness
-        if not readiness.is_ready:
+        if not self._readiness.is_ready:
             return self._build_when_synced(call, options, read)
         # Read the index first. A concurrent change then makes the data newer than its index, never
         # older.
         index = self._view.topic_index(read.topics)
         topics, built_at_index, cache_key = read.topics, index, None
-        is_cacheable = read.is_cacheable and not readiness.is_isolated
+        is_cacheable = read.is_cacheable and self._readiness.is_whole
         if "near" in call.params:
             # Coordinate updates invalidate the cache entry, but do not wake blocking queries.
             topics = (*topics, COORDINATES)
@@ -147,8 +157,8 @@ class ReadService:
             return response
 
         steps = encode(read.build(), pretty="pretty" in call.params, fragments=self._fragments)
-        if readiness.is_partial:
-            steps = _unless_empty(steps)
+        if (doubt := doubt_of(call, is_diagnostic=read.is_diagnostic)) is not None:
+            steps = _unless_empty(steps, doubt)
         body = try_run_inline(steps)
         if body is not None and len(body) <= COMPRESS_INLINE_BYTES_MAX:
             return respond(*maybe_compress(call, body))
@@ -171,17 +181,17 @@ class ReadService:
         return await await_result(self.build(call, options, read))
 
     def _ready(self, cache_key: QueryKey) -> CachedResponse | None:
-        cached = self._cache.get(cache_key)
+        cached = self._cache.get(cache_key) if self._readiness.is_whole else None
         return (
             cached if cached is not None and len(cached.response.body) <= DIRECT_BYTES_MAX else None
         )
 
 
-def _unless_empty(steps: Steps) -> Steps:
-    """Run the encoding `steps`, and raise `PartialCatalogError` if the result is empty."""
+def _unless_empty(steps: Steps, doubt: Doubt) -> Steps:
+    """Run the encoding `steps`, and raise `UnknownResultError` if the result is empty."""
     body = yield from steps
     if len(body) <= EMPTY_BYTES_MAX and b"".join(body.split()) in EMPTY_RESULTS:
-        raise PartialCatalogError
+        raise UnknownResultError(doubt)
     return body
 
 

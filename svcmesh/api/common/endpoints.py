@@ -10,6 +10,7 @@ from operator import attrgetter
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from svcmesh.acl.resolver import AclResolver
 from svcmesh.api.common import blocking
@@ -85,6 +86,14 @@ class Endpoints:
 
         self.router.add(
             method, path, handle, plain=local_handler, body_max=body_max, argument=argument
+        )
+
+    def add_diagnostic_read(
+        self, path: str, endpoint: blocking.Endpoint, permission: Permission, argument: str = ""
+    ) -> None:
+        """Register a catalog read whose result may be empty while the agent is alone."""
+        self.add_read(
+            path, lambda call: replace(endpoint(call), is_diagnostic=True), permission, argument
         )
 
     def add_read(

@@ -1,9 +1,9 @@
-"""Prevents clients from mistaking a partially synced catalog for a complete one.
+"""Prevents clients from mistaking an incomplete catalog for a complete one.
 
 Until this agent has synced with its peers, catalog reads wait and then fail, because tools that
 generate configuration would drop the missing entries. An agent that cannot reach any peer responds
-with the data it has, and reports this in response headers. If it could not finish its first
-sync, it returns an error instead of an empty result.
+with the data it has, and reports this in response headers. While `catalog/readiness.py` has a
+doubt, it returns an error instead of an empty result.
 """
 
 import asyncio
@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from svcmesh.api.components import Call
+from svcmesh.catalog.readiness import Doubt
 from svcmesh.net.http.messages import ApiError
 
 WAIT_S: Final = 10.0
@@ -18,35 +19,46 @@ WAIT_S: Final = 10.0
 ALONE: Final = "X-Svcmesh-Alone"
 
 
-class NotReadyError(ApiError):
-    """The local catalog is not in sync yet, so it may be missing entries."""
+class UnknownResultError(ApiError):
+    """The local catalog may be missing entries, so the result of the request is unknown."""
 
-    def __init__(self, reason: str = "") -> None:
-        super().__init__(500, f"The catalog is not in sync yet{reason}")
+    def __init__(self, doubt: Doubt) -> None:
+        super().__init__(500, doubt.value)
+        self.doubt = doubt
 
 
-class PartialCatalogError(NotReadyError):
-    """The result is empty, but the agent does not know the records of other nodes."""
+def doubt_of(call: Call, *, is_diagnostic: bool = False) -> Doubt | None:
+    """Return why the response must not be empty, or None if it may be.
 
-    def __init__(self) -> None:
-        super().__init__(
-            ": this agent has not synced with its former peers since it started, so the result "
-            "is unknown. Run 'svcmesh doctor'"
-        )
+    Operators diagnose an agent that is alone with lists of nodes and checks, and with the web UI.
+    Those reads set `is_diagnostic`, and get what the agent last knew.
+    """
+    doubt = call.components.readiness.doubt
+    return None if is_diagnostic and doubt is Doubt.ALONE else doubt
+
+
+def require_no_doubt(call: Call, *, is_diagnostic: bool = False) -> None:
+    """Check that the agent may report that nothing was found; see `doubt_of`.
+
+    Raises:
+        UnknownResultError: It may not.
+    """
+    if (doubt := doubt_of(call, is_diagnostic=is_diagnostic)) is not None:
+        raise UnknownResultError(doubt)
 
 
 async def wait_for_catalog_sync(call: Call) -> None:
     """Wait until the local catalog is in sync.
 
     Raises:
-        NotReadyError: The wait timed out, or the request was forwarded and does not wait.
+        UnknownResultError: The wait timed out, or the request was forwarded and does not wait.
     """
     readiness = call.components.readiness
     if readiness.is_ready:
         return
     # A remote datacenter can retry on another server, so fail without waiting.
     if call.origin is not None or not await readiness.wait(WAIT_S):
-        raise NotReadyError
+        raise UnknownResultError(Doubt.SYNCING)
 
 
 class Contact(NamedTuple):

@@ -18,7 +18,7 @@ from dnsserver.pool import ServicePool
 from svcmesh.api.common.authorization import authorizer_of, reauthorize
 from svcmesh.api.common.blocking import Endpoint, Read, ReadService, read_headers
 from svcmesh.api.common.parameters import flag, read_options
-from svcmesh.api.common.readiness import PartialCatalogError, wait_for_catalog_sync
+from svcmesh.api.common.readiness import require_no_doubt, wait_for_catalog_sync
 from svcmesh.api.common.rows import health_json
 from svcmesh.api.components import Call
 from svcmesh.catalog.records import RoutingRecord
@@ -123,8 +123,8 @@ class RoutedLists:
                 "has no healthy instance, and a datacenter of its routing policy is unreachable"
             )
             raise ApiError(500, f"{policy.id} {problem}")
-        if not routed.decision.choices and call.components.readiness.is_partial:
-            raise PartialCatalogError
+        if not routed.decision.choices:
+            require_no_doubt(call)
         entries = await collect(_entries(router, routed))
         body = await run_sliced(encode(Rows(entries, dict), pretty="pretty" in call.params))
         digest = blake2b(body, digest_size=16, salt=written_at.to_bytes(16, "big")).digest()

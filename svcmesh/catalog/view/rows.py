@@ -70,6 +70,8 @@ class NodeRow(Struct, eq=False):
     checks_by_service: "dict[str, tuple[CheckRow, ...]]" = {}
     """Keyed by service ID. Node checks are under the empty string."""
     is_shown: bool = False
+    is_lost: bool = False
+    """Whether the node's agent only seems failed because the local agent is alone."""
     create_index: int = 0
     modify_index: int = 0
     rows_index: int = 0

@@ -145,6 +145,16 @@ class CatalogView:
                     assert_never(change)
         self._rows.commit()
 
+    def mark_lost(self, name: str, *, is_lost: bool) -> None:
+        """Set `is_lost` of an agent's node, and wake the watches on the health of its instances."""
+        node = self.node(name)
+        if node is None or not node.is_own:
+            return
+        node.is_lost, check = is_lost, node.checks[SERF_CHECK_ID]
+        self._rows.begin()
+        self._rows.replace_check(check, check.record)
+        self._rows.commit()
+
     def touch_coordinates(self) -> None:
         """Advance the index and wake watches after the agents' coordinates changed."""
         self._rows.begin()

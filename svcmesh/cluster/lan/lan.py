@@ -33,6 +33,7 @@ from gossip.wire import decode_tags_untrusted
 from gossip.wire.messages import Coordinate
 from svcmesh import __version__
 from svcmesh.catalog.catalog import Catalog
+from svcmesh.catalog.readiness import Doubt
 from svcmesh.cluster.lan.conflicts import NameClaim, NameClaims
 from svcmesh.cluster.lan.duplicate_ids import PREFIX, DuplicateIds, Identity
 from svcmesh.cluster.lan.events import UserEvents
@@ -114,6 +115,8 @@ class LanPool:
         self.on_query: Callable[[IncomingQuery], None] = lambda _query: None
         """Called with each Serf query that the gossip library does not handle itself."""
         self._on_change: list[Callable[[], None]] = [state.note_change]
+        self.on_member_event: Callable[[MemberEvent], None] = lambda _event: None
+        """Called with each member event, before the catalog is changed."""
         self._is_coexisting = config.consul.is_coexisting
         self.servers: tuple[Member, ...] = ()
         """The server members, including Consul's, as of the latest member event. Starting or
@@ -181,7 +184,7 @@ class LanPool:
         Former peers are the members known before the restart. Each has then been removed, or has
         been reached without supplying a catalog.
         """
-        if catalog.readiness.is_partial and not self.pool.missing_peers():
+        if catalog.readiness.doubt is Doubt.PARTIAL and not self.pool.missing_peers():
             catalog.expect_no_peers()
 
     def _recall_failed(self, members: Catalog) -> None:
@@ -323,6 +326,7 @@ class LanPool:
         tags = member.tags
         self._changed[member.name] = None
         self._note_server(member, is_known=not isinstance(event, MemberReaped))
+        self.on_member_event(event)
         for on_change in self._on_change:
             on_change()
         match event:

@@ -1,6 +1,8 @@
 """Errors for requests that cannot reach a remote datacenter."""
 
+from svcmesh.catalog.readiness import Doubt
 from svcmesh.errors import SvcmeshError
+from svcmesh.net.rpc import ErrorCode, RpcError
 
 
 class NoPathError(SvcmeshError):
@@ -26,3 +28,21 @@ class NoServersError(UnreachableError):
 
 class NotDoneError(SvcmeshError):
     """One attempt of a write has had no effect, and will have none."""
+
+
+def doubt_error(doubt: Doubt) -> RpcError:
+    """Return the error for another agent's catalog read whose result this server cannot know.
+
+    With either code, the caller tries another server. After `UNREACHABLE`, it also avoids this one
+    for a while, which would be wrong for a server that is alone: that still has its own instances.
+    """
+    if doubt is Doubt.ALONE:
+        text = "the server has lost contact with all other agents in its datacenter"
+        return RpcError(ErrorCode.NO_LEADER, f"{text}, so the result is unknown")
+    return RpcError(ErrorCode.UNREACHABLE, "the catalog is not in sync yet")
+
+
+def check_answerable(doubt: Doubt | None, *, is_empty: bool) -> None:
+    """Raise `doubt_error` if this server must not return a result to another agent."""
+    if doubt is Doubt.SYNCING or (doubt is not None and is_empty):
+        raise doubt_error(doubt)

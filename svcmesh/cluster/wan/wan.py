@@ -121,7 +121,7 @@ class WanPool:
         self._summaries = SummaryRuntime(
             Peer(self.name, config.datacenter, lan.node_id),
             catalog.view,
-            is_ready=lambda: catalog.is_ready and not catalog.readiness.is_partial,
+            is_ready=lambda: catalog.readiness.doubt is None,
             send=lambda to, payload, by_stream: pool.send_payload(
                 MemberName(to), payload, by_stream
             ),

@@ -43,8 +43,10 @@ class PoolFacts(Struct, frozen=True, kw_only=True):
     """True if the agent expects peers but cannot reach any."""
     is_partial: bool = False
     """True if the agent serves a catalog that it could not finish syncing."""
+    is_alone: bool = False
+    """True if the agent has synced, and has then lost all its peers."""
     awaited_peers: Sequence[str] = ()
-    """The agent's former peers, if it has reached none of them since it restarted."""
+    """The former peers that the agent cannot reach, if `is_partial` or `is_alone`."""
     since_utc: float = 0.0
     """When `is_ready` or `is_isolated` last changed."""
     joins: Sequence[JoinFacts] = ()
@@ -62,9 +64,19 @@ def pool_problems(facts: PoolFacts, name: str, result_filter: ResultFilter) -> I
         Cause(f"joining {join.pool} fails: {join.reason}", since_utc=join.since_utc)
         for join in facts.joins
     )
-    if facts.awaited_peers:
-        names = [redact_node(peer, result_filter) for peer in facts.awaited_peers[:PEERS_SHOWN_MAX]]
-        more = ", ..." if len(facts.awaited_peers) > PEERS_SHOWN_MAX else ""
+    names = [redact_node(peer, result_filter) for peer in facts.awaited_peers[:PEERS_SHOWN_MAX]]
+    more = ", ..." if len(facts.awaited_peers) > PEERS_SHOWN_MAX else ""
+    if facts.is_alone:
+        yield agent.degraded(
+            "is alone: it cannot reach any other agent, and returns an error (500, SERVFAIL) where "
+            "the result would be empty",
+            "Check that its gossip port is open for TCP and UDP in both directions; it rejoins by "
+            f"itself. If its peers ({', '.join(names)}{more}) are gone for good, run "
+            "`svcmesh force-leave NAME` on this host for each.",
+            since_utc=facts.since_utc,
+            causes=failures,
+        )
+    elif facts.awaited_peers:
         state = (
             "cannot reach any other agent since it restarted: it serves its own instances"
             if facts.is_isolated

@@ -146,7 +146,7 @@ class LookupNames:
             return _ERROR
         if is_registered:
             return _EMPTY
-        return _ERROR if self._readiness.is_partial else _UNKNOWN
+        return _UNKNOWN if self._readiness.doubt is None else _ERROR
 
     def _parse_dns(self, name: bytes) -> Name | None:
         end = 1 + name[0]

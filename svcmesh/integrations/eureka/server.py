@@ -169,7 +169,7 @@ class EurekaServer:
 
     def _require_peers(self) -> None:
         """Raise 503 if an empty result may only mean that the agent cannot reach its peers."""
-        if self._readiness.is_partial:
+        if self._readiness.doubt is not None:
             raise ApiError(503, "The agent does not know the whole catalog yet")
 
     async def _registered(self, call: ServerCall) -> Registered:

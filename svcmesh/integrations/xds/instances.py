@@ -16,7 +16,7 @@ from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.acl.cache_key import permissions_key
 from svcmesh.acl.resolver import AclResolver, AclUnavailableError, UnknownTokenError
 from svcmesh.acl.result_filter import ResultFilter
-from svcmesh.catalog.readiness import Readiness
+from svcmesh.catalog.readiness import Doubt, Readiness
 from svcmesh.catalog.records import HealthStatus, RoutingRecord
 from svcmesh.catalog.view.health import has_tags, instance_status, is_passing
 from svcmesh.catalog.view.rows import ServiceRow
@@ -188,9 +188,9 @@ class Instances:
         """
         if self._external is None or not self._external.serves(self._datacenter):
             service = self._own_query(query)
-            if not service and (self._readiness.is_partial or not self._readiness.is_ready):
+            if not service and (doubt := self._readiness.doubt) is not None:
                 # Reporting the query as missing would remove a sidecar's working listener.
-                raise SvcmeshError("the catalog is not in sync yet")
+                raise SvcmeshError(doubt.value)
             return service
         found = await self._external.execute_query(query, self._datacenter, token)
         return "" if found is None else found.service
@@ -232,7 +232,7 @@ class Instances:
             return await self._find_remote(name, datacenter, token)
         # An empty result from an incomplete catalog would break calls that currently succeed.
         if not self._readiness.is_ready:
-            raise SvcmeshError("the catalog is not in sync yet")
+            raise SvcmeshError(Doubt.SYNCING.value)
         authorizer = await self.authorizer(token)
         if isinstance(name, QueryName):
             found = await self._execute(name.query, token, authorizer)
@@ -241,10 +241,10 @@ class Instances:
         else:
             await self._note_hidden(name, token, authorizer)
             found = Found(self._view.datacenter, self._in_catalog(name, authorizer), authorizer)
-        if self._readiness.is_partial and not found.shares:
+        if (doubt := self._readiness.doubt) is not None and not found.shares:
             found = replace(found, instances=[*found.instances])
             if not any(found.instances):
-                raise SvcmeshError("this agent has reached none of its former peers")
+                raise SvcmeshError(doubt.value)
         return found
 
     def _policy(self, name: ServiceName, authorizer: Authorizer) -> RoutingRecord | None:

@@ -36,6 +36,7 @@ from svcmesh.catalog.view.coordinates import NodeCoordinates
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.lan.events import UserEvents
 from svcmesh.cluster.wan.errors import NoPathError
+from svcmesh.cluster.wan.messages import from_rpc
 from svcmesh.cluster.wan.summaries.listing import GlobalService
 from svcmesh.cluster.wan.topology import DcPlace, DcServer
 from svcmesh.cluster.wan.wan_keys import KeyChange
@@ -55,7 +56,7 @@ from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.mesh.mesh import Mesh
 from svcmesh.migration.coexistence.coexistence import Coexistence
-from svcmesh.net.rpc import Callers
+from svcmesh.net.rpc import Callers, RpcError
 from svcmesh.queries.execution import QueryEngine
 from svcmesh.queries.prepared import PreparedQueries
 from svcmesh.services.checks.table import CheckConfig
@@ -180,7 +181,6 @@ class FakeWan:
     """Reports the datacenters that a test has set. It has a WAN pool only if `pool` is set."""
 
     pool: FakePool | None = None
-    knows_datacenters: bool = True
     has_own_key: bool = False
     table: list[Member] = field(default_factory=list)
     found: list[DcPlace] = field(default_factory=lambda: [DcPlace("dc1", ())])
@@ -485,4 +485,7 @@ class FakeRemote:
             raise self.failure
         if datacenter.lower() not in self.others:
             raise NoPathError
-        return await self.others[datacenter.lower()](body, timeout_s)
+        try:
+            return await self.others[datacenter.lower()](body, timeout_s)
+        except RpcError as error:
+            raise from_rpc(error) from None

@@ -10,6 +10,6 @@ from tests.svcmesh.api.fakes import FakeAgent, config
 async def test_global_list_fails_while_the_other_datacenters_are_unknown(path: str) -> None:
     agent = FakeAgent(config(server=True))
     async with serving(agent) as client:
-        agent.wan.knows_datacenters = False
+        agent.readiness.knows_datacenters = lambda: False
         answer = await client.get(path)
         assert (answer.status, "not known yet" in answer.text) == (500, True)

@@ -4,7 +4,7 @@ import pytest
 
 from svcmesh.catalog import catalog as catalog_module
 from svcmesh.catalog.catalog import Catalog, LocalNode
-from svcmesh.catalog.readiness import Readiness
+from svcmesh.catalog.readiness import Doubt, Readiness
 from svcmesh.catalog.records import NodeId, ServiceRecord
 from svcmesh.catalog.replica.changes import OwnNode
 from svcmesh.catalog.replica.config import ReplicaConfig
@@ -25,7 +25,7 @@ async def test_catalog_reports_a_restart_without_peers_as_partial(
     catalog = Catalog(node, send=lambda *_: None, raise_epoch=lambda _: None)
     catalog.start()
     assert await catalog.readiness.wait(30.0)
-    assert catalog.readiness.is_partial
+    assert catalog.readiness.doubt is Doubt.PARTIAL
     await catalog.close()
 
 

@@ -35,7 +35,7 @@ async def test_new_agent_syncs_over_its_own_connections_only() -> None:
     old.put_own(ServiceRecord(id="web", name="web", port=80))
     try:
         assert await new.readiness.wait(30.0)
-        assert not new.readiness.is_partial
+        assert new.readiness.doubt is None
         assert len(list(new.view.service_rows("web"))) == 1
     finally:
         await old.close()

@@ -12,6 +12,7 @@ from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource, Rule
 from svcmesh.acl.denials import missing_rules
 from svcmesh.acl.resolver import AclResolver
+from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import (
     Body,
     CheckRecord,
@@ -241,7 +242,7 @@ def test_remote_lookup_is_filtered_by_the_callers_token() -> None:
     async def ask(token: str | None) -> tuple[int, bool]:
         resolver = AclResolver(own, tokens, node_name="n1")
         names = RemoteDnsEndpoint(
-            view_with_web(), is_ready=lambda: True, rng=Random(1), resolver=resolver
+            view_with_web(), Readiness(is_ready=True), rng=Random(1), resolver=resolver
         )
         TOKEN.set(token)
         _, found = await handler_of(names.methods, "names.service")(["web", None, "", 0.0], 1.0)
@@ -267,7 +268,7 @@ async def test_remote_lookup_records_the_permission_that_hides_all_instances(
     own = AgentTokenStore(load_config({"dev": True}, []).acl, GroupCommitter(DataDir(None)))
     resolver = AclResolver(own, Tokens({"caller": permissions}), node_name="n1")
     names = RemoteDnsEndpoint(
-        view_with_web(), is_ready=lambda: True, rng=Random(1), resolver=resolver
+        view_with_web(), Readiness(is_ready=True), rng=Random(1), resolver=resolver
     )
     TOKEN.set("caller")
     await handler_of(names.methods, "names.service")(["web", None, "", 0.0], 1.0)

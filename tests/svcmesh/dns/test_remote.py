@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from dnsserver import NodeAnswer, PendingLookup, RemoteLookupFailure, RemoteNode, ServicePool
+from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import (
     Body,
     CheckRecord,
@@ -42,13 +43,8 @@ class RemoteDatacenter:
         self.put(Kind.NODE, "", NodeRecord("n1", "10.0.0.1", "dc2", meta={"k": "v"}))
         self.view.apply(NodeBound(A, "n1", is_alive=True))
         self.service("web-1", tags=("Blue",))
-        self.is_ready, self.is_partial = True, False
-        self.names = RemoteDnsEndpoint(
-            self.view,
-            is_ready=lambda: self.is_ready,
-            is_partial=lambda: self.is_partial,
-            rng=Random(1),
-        )
+        self.readiness = Readiness(is_ready=True)
+        self.names = RemoteDnsEndpoint(self.view, self.readiness, rng=Random(1))
         self.failure: Exception | None = None
         self.silent = False
         self.delay_s = 0.0
@@ -393,7 +389,7 @@ def test_large_service_is_sampled(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_unsynced_server_returns_no_instances() -> None:
     async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
-        there.is_ready = False
+        there.readiness.change(is_ready=False)
         assert await web(names) is RemoteLookupFailure.UNREACHABLE
 
     run(scenario)
@@ -401,7 +397,7 @@ def test_unsynced_server_returns_no_instances() -> None:
 
 def test_server_with_a_partial_catalog_reports_unreachable_for_unknown_names() -> None:
     async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
-        there.is_partial = True
+        there.readiness.change(is_ready=True, is_partial=True)
         with pytest.raises(RpcError) as refused:
             await there.call(
                 "dc2", raw(LookupService.METHOD, ["nope", None, "", 0.0]), timeout_s=1.0
@@ -414,7 +410,7 @@ def test_server_with_a_partial_catalog_reports_unreachable_for_unknown_names() -
 
 def test_version_from_another_server_does_not_block() -> None:
     async def scenario(_: RemoteNames, there: RemoteDatacenter) -> None:
-        other = RemoteDnsEndpoint(there.view, is_ready=lambda: True, rng=Random(1))
+        other = RemoteDnsEndpoint(there.view, Readiness(is_ready=True), rng=Random(1))
         body = ["web", None, "", 0.0]
         version, _instances = await handler_of(other.methods, LookupService.METHOD)(body, 1.0)
         answer = await there.call(

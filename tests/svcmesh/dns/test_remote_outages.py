@@ -9,6 +9,7 @@ import pytest
 
 from dnsserver import PendingLookup, RemoteLookupFailure
 from svcmesh.catalog.catalog import Catalog, LocalNode
+from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import Kind, ServiceRecord
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.dns import remote
@@ -217,7 +218,7 @@ def test_server_that_cannot_resolve_the_token_does_not_report_an_empty_result() 
         world, tokens = World(), Tokens({})
         world.there.names = RemoteDnsEndpoint(
             world.there.view,
-            is_ready=lambda: True,
+            Readiness(is_ready=True),
             rng=Random(1),
             resolver=agent_with_acls(tokens, "enabled = true").acl_resolver,
         )

@@ -6,6 +6,7 @@ from gossip.serf.events import MemberStatus
 from svcmesh.acl.authorizer import EVERYTHING
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.agent.diagnostics import pool_facts
+from svcmesh.catalog.readiness import Readiness
 from svcmesh.cluster.lan.joining import JoinFailure
 from svcmesh.diagnostics.detectors.pool import DuplicateName, JoinFacts, PoolFacts, pool_problems
 from svcmesh.diagnostics.problems import format_problem
@@ -56,7 +57,7 @@ def test_member_of_a_running_cluster_is_told_that_retry_join_is_outdated(
 ) -> None:
     lan = MagicMock(servers=[MagicMock(status=server_status)])
     lan.joiner = MagicMock(what="the cluster", failure=JoinFailure(reason, 100.0))
-    readiness = MagicMock(is_ready=True, is_isolated=False, is_partial=False)
+    readiness = Readiness(is_ready=True)
     (text,) = messages(pool_facts(lan, None, MagicMock(readiness=readiness, lost_identity=None)))
     assert text.startswith(summary)
     assert ("update retry_join" in text) is ("retry_join" in summary)
@@ -64,7 +65,9 @@ def test_member_of_a_running_cluster_is_told_that_retry_join_is_outdated(
 
 def test_catalog_that_is_partial_because_of_a_peer_is_reported() -> None:
     lan = MagicMock(joiner=MagicMock(failure=None), **{"pool.missing_peers.return_value": []})
-    readiness = MagicMock(is_ready=True, is_isolated=False, is_partial=True, since_utc=100.0)
+    readiness = Readiness(is_ready=False)
+    readiness.change(is_ready=True, is_partial=True)
+    readiness.since_utc = 100.0
     (text,) = messages(pool_facts(lan, None, MagicMock(readiness=readiness, lost_identity=None)))
     assert "synced only with agents whose catalog is incomplete" in text
 

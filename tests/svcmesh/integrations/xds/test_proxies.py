@@ -3,13 +3,13 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from svcmesh.acl.authorizer import Authorizer
 from svcmesh.acl.resolver import ResolvedToken
+from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import ServiceRecord
 from svcmesh.integrations.xds.delta import DeltaStream
 from svcmesh.integrations.xds.endpoints import ServiceEndpoints
@@ -304,12 +304,12 @@ def test_sidecar_binds_its_registered_address_only_if_this_host_has_it(
 def test_sidecar_gets_no_listeners_while_its_prepared_query_may_not_be_synced() -> None:
     async def scene() -> None:
         agent = FakeAgent()
-        agent.readiness = SimpleNamespace(is_ready=False, is_partial=False)
+        agent.readiness = Readiness(is_ready=False)
         await register(agent, QUERY)
         with connected(agent) as envoy:
             await asyncio.sleep(3)
             assert envoy.has == {}
-            agent.readiness.is_ready = True
+            agent.readiness.change(is_ready=True)
             await asyncio.sleep(3)
             assert "inbound" in envoy.has[LISTENER]
 
