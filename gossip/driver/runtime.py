@@ -360,6 +360,14 @@ class Gossip:
         offset_s = time.time() - self._now()
         self._machine.recall_failed((member, at_utc - offset_s) for member, at_utc in failed)
 
+    def is_suspect(self, name: MemberName) -> bool:
+        """Return whether a member is suspected of having failed. Its status is still alive."""
+        return self._machine.is_suspect(name)
+
+    def add_known_peers(self, peers: Sequence[Peer]) -> None:
+        """Treat these peers like the `known_peers` of `create`, unless they are already known."""
+        self._machine.add_known_peers(peers, now=self._now())
+
     def peers(self) -> list[Peer]:
         """Return the other alive and failed peers, to pass as `known_peers` after a restart."""
         return self._machine.peers()

@@ -286,6 +286,17 @@ class Serf:
         """
         self._members.restore_failed(entry for entry in failed if entry[0].name != self._name)
 
+    def is_suspect(self, name: MemberName) -> bool:
+        """Return whether a member is suspected of having failed. Its status is still alive."""
+        return self._swim.is_suspect(name)
+
+    def add_known_peers(self, peers: Iterable[Peer], *, now: float) -> None:
+        """Reconnect to these peers until they are found or removed. Skip those already known."""
+        members = self._members
+        for name, address in ((peer.name, peer.address) for peer in peers):
+            if members.get(name) is None and members.lost.get(name) is None:
+                members.lost.add(name, address, now=now)
+
     def peers(self) -> list[Peer]:
         """Return the other alive and failed peers, to persist for rejoining after a restart."""
         present = [

@@ -101,6 +101,10 @@ class Swim:
         """The number of consecutive probes to which neither the target nor a relay responded."""
         return self._prober.unanswered_count
 
+    def is_suspect(self, name: MemberName) -> bool:
+        entry = self._context.table.get(name)
+        return entry is not None and entry.state == MemberState.SUSPECT
+
     def heed_refusals(self, *, is_heeded: bool) -> None:
         """Set whether refused connections shorten suspicions, if `crash_evidence` allows it."""
         self._context.uses_crash_evidence = is_heeded and self._config.crash_evidence

@@ -34,4 +34,4 @@ def create_wan(
 
     if config.ports.serf_wan < 0:
         return WanDisabled(config.datacenter, lan, catalog.view)
-    return WanPool(config, disk, lan, catalog, own.wan)
+    return WanPool(config, disk, lan, catalog, own.wan, calls)

@@ -538,7 +538,9 @@ class Wiring:
 
     def _create_rpc_server(self) -> None:
         """Create the RPC server for the methods that all components offer."""
-        self._remote_serving = RemoteServing(self.remote, self.components.remote_methods())
+        self._remote_serving = RemoteServing(
+            self.remote, self.components.remote_methods(), self.lan.sees_server_majority
+        )
         self.offers: RpcMethods = {**self.components.methods(), **self._remote_serving.methods}
         joining = {} if self.enrollment is None else self.enrollment.methods
         unauthenticated = {**self._create_auto_encrypt(), **joining}

@@ -46,6 +46,10 @@ class ExecuteQuery(Rpc[PackedRows], frozen=True):
     limit: int
     """The maximum number of instances, or 0 for the server's limit."""
 
+    @property
+    def reads_catalog(self) -> bool:
+        return True
+
 
 class NamedQueryResult(Struct, frozen=True, array_like=True):
     query: PackedQuery
@@ -65,6 +69,10 @@ class ExecuteNamedQuery(Rpc[NamedQueryResult], frozen=True):
     client: str
     """The IP address of the client."""
     limit: int
+
+    @property
+    def reads_catalog(self) -> bool:
+        return True
 
 
 def pack_query(record: QueryRecord) -> PackedQuery:

@@ -230,6 +230,15 @@ class LanPool:
             if is_consul_server(member.tags) and member.status is not MemberStatus.LEFT
         }
 
+    def sees_server_majority(self) -> bool:
+        """Return whether most servers that have not left are alive and not suspected."""
+        is_suspect = self.pool.gossip.is_suspect
+        servers = [one for one in self.servers if one.status is not MemberStatus.LEFT]
+        seen = sum(
+            one.status is not MemberStatus.FAILED and not is_suspect(one.name) for one in servers
+        )
+        return 2 * seen > len(servers)
+
     def name_claims(self) -> Sequence[NameClaim]:
         """Return the current node name conflicts."""
         now = asyncio.get_running_loop().time()

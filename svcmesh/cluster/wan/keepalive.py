@@ -8,7 +8,7 @@ and restarts while a large frame is being transferred.
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
 from itertools import islice
 from math import inf
@@ -99,6 +99,10 @@ class KeepaliveMonitor:
                 if now + RETRY_S >= ends_at or not self._losses.may_return(targets, now=now):
                     raise
             await asyncio.sleep(RETRY_S)
+
+    def down(self, targets: Sequence[ServerAddress]) -> Collection[ServerAddress]:
+        """Return those of `targets` that have recently failed to respond."""
+        return self._losses.among(targets, self._loop.time())
 
     def note_down(self, to: ServerAddress) -> None:
         """Record that a server failed to respond to a request."""

@@ -6,7 +6,7 @@ All are open to any agent, because a request is authorized where it is executed.
 from typing import Annotated, Final
 
 from msgspec import Meta, Struct
-from msgspec.structs import astuple
+from msgspec.structs import astuple, replace
 
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.errors import SvcmeshError
@@ -51,9 +51,11 @@ class Request(_OpenRpc[object], frozen=True):
     waits_s: float
     """How long the request may block, as in a blocking query."""
 
-    def for_next_hop(self, *, is_client: bool) -> "Forward | Execute":
+    def for_next_hop(self, *, is_client: bool, prefers_majority: bool) -> "Forward | Execute":
         """Return the RPC with which a client agent or a server sends this read."""
-        return (Forward if is_client else Execute)(*astuple(self))
+        if is_client:
+            return Forward(*astuple(self))
+        return replace(Execute(*astuple(self)), prefers_majority=prefers_majority)
 
 
 class Forward(Request, frozen=True):
@@ -62,10 +64,14 @@ class Forward(Request, frozen=True):
     METHOD = "dc.forward"
 
 
-class Execute(Request, frozen=True):
+class Execute(Request, frozen=True, omit_defaults=True):
     """Asks a server in the target datacenter to execute a read."""
 
     METHOD = "dc.call"
+
+    prefers_majority: bool = False
+    """Whether a server that does not see a majority of its datacenter's servers must decline a
+    catalog read with `MINORITY`. Servers of 1.1.0 ignore it."""
 
 
 class Cancel(Notification, frozen=True):

@@ -60,6 +60,12 @@ class Router:
         self._distances_s.update(found)
         return list(found)
 
+    def failed(self, datacenter: str) -> Sequence[ServerAddress]:
+        """Return a remote datacenter's servers that WAN gossip has declared failed."""
+        name = datacenter.lower()
+        servers = () if self._topology is None else self._topology.servers(name)
+        return [ServerAddress(one.address, name) for one in servers if not one.is_alive]
+
     def nearest(self) -> Sequence[ServerAddress]:
         """Return the nearest servers of each remote datacenter, or none on a client agent."""
         if self._topology is None:

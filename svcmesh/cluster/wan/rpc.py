@@ -6,7 +6,7 @@ server never forwards a request, so it cannot reach a third datacenter.
 A read is sent to at most two servers, the second if the first fails or is slow. Failed connection
 attempts do not count toward this limit. Unresponsive servers are tried last for a while. If all
 servers have only just stopped responding, they are retried briefly (`server_failures.py`), because
-one may merely be busy.
+one may merely be busy. `read_order.py` describes the choice of a server for catalog reads.
 """
 
 import asyncio
@@ -19,6 +19,7 @@ from typing import Final, Protocol
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.cluster.wan.keepalive import KeepaliveMonitor
 from svcmesh.cluster.wan.messages import NOT_DONE, Cancel, GetLink, Link, Request, from_rpc
+from svcmesh.cluster.wan.read_order import Attempt, ReadOrder
 from svcmesh.cluster.wan.routing import Router
 from svcmesh.cluster.wan.server_failures import ServerAddress
 from svcmesh.cluster.wan.topology import DATACENTERS_MAX, Topology
@@ -38,8 +39,6 @@ from svcmesh.net.rpc import (
     RpcTimeoutError,
 )
 
-ASKED_MAX: Final = 2
-"""The maximum number of servers that one read is sent to."""
 SLOW_S: Final = 1.0
 """How long to wait for a remote server before also sending a read to another one."""
 SLOW_ROUND_TRIPS: Final = 3
@@ -209,40 +208,44 @@ class DatacenterRpc:
         self, request: Request, ends_at: float, servers: Sequence[ServerAddress]
     ) -> object:
         """Send a read, hedging to a second server if needed, and return the first response."""
-        targets = iter(servers)
-        pending: dict[asyncio.Task[object], ServerAddress] = {}
-        sent = 0
+        failed = {*self._router.failed(request.datacenter), *self._keepalive.down(servers)}
+        order = ReadOrder(servers, failed)
+        pending: dict[asyncio.Task[object], Attempt] = {}
         failure: SvcmeshError = UnreachableError()
+        is_next_due = True
         try:
             while True:
-                if sent < ASKED_MAX and (to := next(targets, None)) is not None:
-                    pending[self._loop.create_task(self._send_to(to, request, ends_at))] = to
-                    sent += 1
-                elif not pending:
+                if is_next_due and order.has_next:
+                    attempt = order.next()
+                    pending[self._loop.create_task(self._send(attempt, request, ends_at))] = attempt
+                if not pending:
                     raise failure
-                done: Collection[asyncio.Task[object]]
-                if sent < min(ASKED_MAX, len(servers)) and len(pending) == 1:
-                    ((task, to),) = pending.items()
-                    await self._wait_unless_slow(task, to, request)
-                    done = [task] if task.done() else []
+                latest = next(reversed(pending))
+                if order.has_next:
+                    await self._wait_unless_slow(pending, pending[latest].to, request)
                 else:
-                    done, _ = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+                    await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+                done = [task for task in pending if task.done()]
+                is_next_due = latest.done() or not done
                 for task in done:
-                    to = pending.pop(task)
-                    error = task.exception()
+                    attempt, error = pending.pop(task), task.exception()
                     if error is None:
                         return task.result()
-                    failure, was_sent = self._classify_failure(to, error)
-                    sent -= not was_sent
+                    if attempt.prefers_majority and _is_declined(error):
+                        order.note_declined(attempt)
+                        continue
+                    failure, was_sent = self._classify_failure(attempt.to, error)
+                    if not was_sent:
+                        order.note_unsent(attempt)
         finally:
-            for task, to in pending.items():
+            for task, (to, *_) in pending.items():
                 task.cancel()
                 self._pool.notify(to.address, Cancel(request.id), datacenter=to.datacenter)
 
     async def _wait_unless_slow(
-        self, read: "asyncio.Task[object]", to: ServerAddress, request: Request
+        self, reads: "Collection[asyncio.Task[object]]", to: ServerAddress, request: Request
     ) -> None:
-        """Wait until `read` is done, or is overdue given the link's round-trip time.
+        """Wait until one of `reads` is done, or the latest, which went to `to`, is overdue.
 
         The wait is extended while a large transfer advances, because asking a second server would
         only take bandwidth from that transfer.
@@ -255,8 +258,8 @@ class DatacenterRpc:
         wait_s = slow_s + request.waits_s
         answer_due_at = self._loop.time() + request.waits_s
         while wait_s >= WAIT_S_MIN:
-            await asyncio.wait([read], timeout=wait_s)
-            if read.done():
+            done, _ = await asyncio.wait(reads, timeout=wait_s, return_when=asyncio.FIRST_COMPLETED)
+            if done:
                 return
             link = await self._link_through(to, request.datacenter)
             quiet_s = min(self._loop.time() - answer_due_at, link.idle_s)
@@ -281,7 +284,7 @@ class DatacenterRpc:
                 return from_rpc(error), True
             case RpcError(code=code) if code == ErrorCode.NO_LEADER and to.datacenter:
                 # The remote server may be cut off from its leader. It is not marked as down,
-                # because it still serves stale reads and the catalog.
+                # because it still serves stale reads and the instances that it has.
                 return error, True
             case RpcRefusedError():
                 self._keepalive.note_down(to)
@@ -297,7 +300,14 @@ class DatacenterRpc:
             case _:
                 raise error
 
-    async def _send_to(self, to: ServerAddress, request: Request, ends_at: float) -> object:
-        sent = request.for_next_hop(is_client=self._router.is_client)
-        left_s = max(0.001, ends_at - self._loop.time())
-        return await self._keepalive.use(to, sent, timeout_s=left_s)
+    async def _send(self, attempt: Attempt, request: Request, ends_at: float) -> object:
+        sent = request.for_next_hop(
+            is_client=self._router.is_client, prefers_majority=attempt.prefers_majority
+        )
+        # Silent servers may have used up the time, but a server that declined is responsive.
+        left_s = max(SLOW_S if attempt.is_fallback else 0.001, ends_at - self._loop.time())
+        return await self._keepalive.use(attempt.to, sent, timeout_s=left_s)
+
+
+def _is_declined(error: BaseException) -> bool:
+    return isinstance(error, RpcError) and error.code == ErrorCode.MINORITY

@@ -66,7 +66,7 @@ class ServerFailures:
             UnreachableError: There are no targets, or each has been unresponsive for at least
                 `HOLD_S` and last failed within `FAIL_FAST_S`.
         """
-        lost = self._among(targets, now)
+        lost = self.among(targets, now)
         is_known = all(now - loss.seen_at < FAIL_FAST_S for loss in lost.values())
         if len(lost) == len(targets) and is_known and not self.may_return(targets, now=now):
             raise UnreachableError
@@ -77,11 +77,12 @@ class ServerFailures:
 
         Such a server may only be busy, so a retry is worthwhile.
         """
-        lost = self._among(targets, now)
+        lost = self.among(targets, now)
         is_recent = any(now - loss.began_at < HOLD_S for loss in lost.values())
         return is_recent and len(lost) == len(targets)
 
-    def _among(self, targets: Sequence[ServerAddress], now: float) -> dict[ServerAddress, _Failure]:
+    def among(self, targets: Sequence[ServerAddress], now: float) -> dict[ServerAddress, _Failure]:
+        """Return the failures of those `targets` that were unresponsive within `DOWN_S`."""
         return {
             to: loss
             for to in targets

@@ -5,7 +5,7 @@ them.
 """
 
 import asyncio
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from msgspec.structs import replace
@@ -48,14 +48,20 @@ RESPONSE_S_MAX: Final = 0.5
 class RemoteServing:
     """Handles cross-datacenter RPCs on a server."""
 
-    def __init__(self, calls: DatacenterRpc, methods: RpcMethods) -> None:
+    def __init__(
+        self,
+        calls: DatacenterRpc,
+        methods: RpcMethods,
+        sees_majority: Callable[[], bool] = lambda: True,
+    ) -> None:
         """`calls` forwards requests; `methods` are those that remote datacenters may call.
 
         They must be declared as open to all and authorize the caller themselves, because any agent
-        can send a request this way.
+        can send a request this way. `sees_majority` returns whether this server is in contact with
+        most of its datacenter's servers.
         """
         assert all(one.message.CALLERS is AllowedCallers.ALL for one in methods.values())
-        self._calls, self._methods = calls, methods
+        self._calls, self._methods, self._sees_majority = calls, methods, sees_majority
         self._datacenter = calls.datacenter
         self._counters = calls.counters
         self._loop = asyncio.get_running_loop()
@@ -125,7 +131,16 @@ class RemoteServing:
         self._counters["served"] += 1
 
         async def handle() -> object:
-            return await method.handler(method.request_untrusted(request.payload), timeout_s)
+            message = method.request_untrusted(request.payload)
+            if not (
+                isinstance(request, Execute) and request.prefers_majority and message.reads_catalog
+            ):
+                return await method.handler(message, timeout_s)
+            self._require_majority()
+            result = await method.handler(message, timeout_s)
+            # Losing the other servers can be the change that a blocking query returns.
+            self._require_majority()
+            return result
 
         if not request.is_write:
             return await _for_rpc(self._cancellable(request, handle()))
@@ -143,6 +158,11 @@ class RemoteServing:
             if error.code == ErrorCode.FORGOTTEN:
                 raise
             return Outcome(None, error.code, error.text)
+
+    def _require_majority(self) -> None:
+        if not self._sees_majority():
+            self._counters["declined"] += 1
+            raise RpcError(ErrorCode.MINORITY, "the server does not see a majority of the servers")
 
     def _is_local(self, datacenter: str) -> bool:
         return datacenter.lower() == self._datacenter

@@ -14,9 +14,10 @@ from typing import Final
 from gossip import KeyReport
 from gossip.config import GossipConfig
 from gossip.errors import StateError
-from gossip.serf.events import Event, Member, MemberEvent, UserPayloadReceived
+from gossip.serf.events import Event, Member, MemberEvent, MemberStatus, UserPayloadReceived
 from gossip.swim.effects import StallNoticed
 from gossip.types import Address, MemberName
+from gossip.types import Peer as GossipPeer
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.cluster.lan.cluster_selection import SelectedCluster
 from svcmesh.cluster.lan.joining import Joiner
@@ -26,12 +27,14 @@ from svcmesh.cluster.lan.missing import MissingMembers
 from svcmesh.cluster.lan.peers import WAN_FILES, PoolState
 from svcmesh.cluster.lan.pool import GossipPool
 from svcmesh.cluster.lan.pool_log import PoolLog
-from svcmesh.cluster.lan.tags import WanAdmission, wan_name, wan_tags
+from svcmesh.cluster.lan.tags import WanAdmission, is_consul_server, server_port, wan_name, wan_tags
 from svcmesh.cluster.wan.flooding import Flooding
+from svcmesh.cluster.wan.learning import DatacenterLearner, ListWanPeers, WanPeers
 from svcmesh.cluster.wan.summaries.listing import GlobalService
 from svcmesh.cluster.wan.summaries.machine import Peer
 from svcmesh.cluster.wan.summary_loop import SummaryRuntime
 from svcmesh.cluster.wan.topology import (
+    SERVERS_MAX,
     DcPlace,
     DcServer,
     datacenters_by_distance,
@@ -47,7 +50,7 @@ from svcmesh.errors import JoinError
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.loop.events import is_set_within
 from svcmesh.lib.loop.tasks import BackgroundTasks
-from svcmesh.net.rpc import RpcMethods
+from svcmesh.net.rpc import RpcMethods, RpcPool
 
 logger = logging.getLogger("agent.wan")
 
@@ -74,6 +77,7 @@ class WanPool:
         lan: LanPool,
         catalog: Catalog,
         state: PoolState,
+        calls: RpcPool,
     ) -> None:
         """Load the pool's keyring. `state` is the pool state persisted by earlier runs.
 
@@ -93,7 +97,8 @@ class WanPool:
         self._discovery_until = 0.0
         """Until this time, configured or previously known datacenters may not have joined yet."""
         self._unreached = {_datacenter_of(peer.name) for peer in state.known_peers}
-        """The datacenters that the previous run knew, and that gossip has not reported yet."""
+        """The datacenters that the previous run or another local server knew, and that gossip has
+        not reported yet."""
         self._unreached.discard(config.datacenter)
         self._expects_others = bool(
             self._unreached or config.start_join_wan or config.retry_join_wan
@@ -130,7 +135,12 @@ class WanPool:
         """The selected Raft cluster of each datacenter."""
         self._flooding = Flooding(node_name=config.node_name, datacenter=config.datacenter)
         self._log = PoolLog(logger, role="server", own_name=self.name)
+        self._readiness = catalog.readiness
+        self._learner = DatacenterLearner(
+            calls, others=self._other_local_servers, listed=self._listed, add_peers=self._add_peers
+        )
         lan.listen(self._changed.set)
+        lan.listen(self._learner.note_lan_change)
 
     async def start(self) -> None:
         """Start WAN gossip and begin joining the other servers of this datacenter.
@@ -155,6 +165,7 @@ class WanPool:
             self._discovery_until = asyncio.get_running_loop().time() + DISCOVERY_WAIT_S
         self._summaries.set_members(self.members())
         self._tasks.spawn(self._keep_flooding())
+        self._tasks.spawn(self._learner.run())
 
     async def leave(self) -> None:
         """Leave the WAN pool gracefully. `start` can be called again afterward."""
@@ -190,12 +201,46 @@ class WanPool:
         except StateError:
             logger.debug("not joining servers to the WAN pool: this agent is leaving")
 
+    # -- learning the datacenters from other local servers ---------------------------------------
+
+    def _other_local_servers(self) -> list[tuple[str, int]]:
+        return [
+            (one.address.host, server_port(one.tags))
+            for one in self._lan.servers
+            if one.status is MemberStatus.ALIVE
+            and one.name != self._config.node_name
+            and not is_consul_server(one.tags)
+        ]
+
+    def _add_peers(self, peers: Sequence[GossipPeer]) -> None:
+        self.pool.gossip.add_known_peers(peers)
+        self._unreached.update(_datacenter_of(peer.name) for peer in peers)
+        self._state.note_change()
+
+    async def _list_peers(self, _: ListWanPeers, __: float) -> WanPeers:
+        peers = self.pool.gossip.peers() if self.pool.is_started else []
+        others = set(self._listed()[1:])
+        remote = [one for one in peers if _datacenter_of(one.name) in others]
+        return WanPeers(
+            [(one.name, one.address.host, one.address.port) for one in remote[:SERVERS_MAX]],
+            is_complete=self._learner.has_learned and self.knows_datacenters,
+        )
+
+    @property
+    def is_learning(self) -> bool:
+        """Whether another local server may know a datacenter that this one does not."""
+        if self._learner.has_learned or not self.pool.is_started:
+            return False
+        # A new server that has not synced may not have found the other servers yet.
+        is_joining = not (self._readiness.is_ready or self._state.known_peers)
+        return is_joining or bool(self._other_local_servers())
+
     # -- queries --------------------------------------------------------------------------------
 
     @property
     def methods(self) -> RpcMethods:
         """The RPC methods offered to agents in this datacenter."""
-        return offered(self)
+        return {**offered(self), **ListWanPeers.handled_by(self._list_peers)}
 
     def members(self) -> Sequence[Member]:
         """Return all members of the WAN pool, including this server."""
@@ -203,7 +248,9 @@ class WanPool:
 
     @property
     def knows_datacenters(self) -> bool:
-        """False while this server expects other datacenters, but has not reached any yet."""
+        """False while `is_learning`, or if other datacenters are expected but none was reached."""
+        if self.is_learning:
+            return False
         if self._has_seen_others:
             return True
         self._update_unreached()
@@ -212,11 +259,14 @@ class WanPool:
 
     def datacenters(self) -> list[str]:
         """Return all datacenters: the local one, others by distance, then unreachable ones."""
+        return self._listed() + self._learner.unlisted()
+
+    def _listed(self) -> list[str]:
         listed = datacenters_by_distance(self._servers(), self._config.datacenter)
         return listed + self._remembered()
 
     def _remembered(self) -> list[str]:
-        """Return the datacenters from before the restart that have no member in the pool yet."""
+        """Return the remembered or learned datacenters that have no member in the pool yet."""
         self._update_unreached()
         return sorted(self._unreached) if self.pool.is_started else []
 
@@ -229,7 +279,7 @@ class WanPool:
     def failures(self) -> dict[str, str]:
         """Return the federation problems that datacenter health does not show, for `doctor`."""
         found = {
-            f"datacenter {name}": "none of its servers has responded since this server restarted. "
+            f"datacenter {name}": "none of its servers has responded since this server started. "
             "If it is gone for good, run `svcmesh force-leave -wan NODE.DATACENTER` for each"
             for name in self._remembered()
         }
@@ -276,7 +326,7 @@ class WanPool:
         """Shortly after startup, wait for an expected remote datacenter to appear."""
         clock = asyncio.get_running_loop().time
         # Poll, because the wait can also end by timeout.
-        while clock() < self._discovery_until and not self._lists_others():  # noqa: ASYNC110
+        while clock() < self._discovery_until and (self.is_learning or not self._lists_others()):  # noqa: ASYNC110
             await asyncio.sleep(DISCOVERY_POLL_S)
 
     def _lists_others(self) -> bool:

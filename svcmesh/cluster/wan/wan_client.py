@@ -129,7 +129,7 @@ class WanViaServers(_NonMember):
 class WanDisabled(_NonMember):
     """The WAN view of a server with `ports.serf_wan` set to -1: only the local datacenter."""
 
-    knows_datacenters = True
+    knows_datacenters, is_learning = True, False
 
     def __init__(self, datacenter: str, lan: LanPool, view: CatalogView) -> None:
         # Imported lazily: only servers need it.
@@ -163,6 +163,9 @@ class DatacenterSource(Protocol):
     @property
     def knows_datacenters(self) -> bool: ...
 
+    @property
+    def is_learning(self) -> bool: ...
+
     async def places(self) -> list[DcPlace]: ...
 
     async def services(self) -> list[GlobalService]: ...
@@ -189,7 +192,7 @@ def offered(server: DatacenterSource) -> RpcMethods:
     async def handle_places(_: ListPlaces, __: float) -> list[DcPlace]:
         found = await server.places()
         # A restarted server lists the datacenters that it remembers, even before it reaches one.
-        if len(found) < 2:
+        if len(found) < 2 or server.is_learning:
             require_known_datacenters()
         return found
 

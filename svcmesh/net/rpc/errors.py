@@ -25,6 +25,9 @@ class ErrorCode(StrEnum):
     # Calls between datacenters.
     NO_PATH = "no-path"
     UNREACHABLE = "unreachable"
+    MINORITY = "minority"
+    """The server does not see most of its datacenter's servers, and the caller prefers one that
+    does."""
     VOID = "void"
     """The write was not applied and never will be."""
     FORGOTTEN = "forgotten"

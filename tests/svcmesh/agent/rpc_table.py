@@ -22,6 +22,7 @@ from svcmesh.catalog.records import QueryRecord
 from svcmesh.cluster.remote_commands.command import PollCommand, RemoteCommand, SubmitCommand
 from svcmesh.cluster.wan import messages as wan
 from svcmesh.cluster.wan.health import GetDcHealth
+from svcmesh.cluster.wan.learning import ListWanPeers
 from svcmesh.cluster.wan.summaries.listing import ListGlobalServices
 from svcmesh.cluster.wan.topology import ListPlaces
 from svcmesh.cluster.wan.wan_keys import KeyChange
@@ -62,6 +63,7 @@ ADDED_AFTER_1_0 = {
     "lookups.failing",
     "lookups.report",
     "names.local",
+    "wan.peers",
 }
 """The methods that are not in the recording of 1.0.0."""
 
@@ -89,6 +91,7 @@ SERVERS_ONLY = [
     ClaimNodeId("s1", True, False, 1),
     Ping(),
     GetUnseen("accessor", 1),
+    ListWanPeers(),
 ]
 
 AUTHORIZED = [

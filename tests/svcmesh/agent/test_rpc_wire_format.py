@@ -47,7 +47,8 @@ def test_request_and_response_match_the_recording(row: dict) -> None:
     if isinstance(recorded, list):
         sent = sent[: len(recorded)]  # Receivers ignore appended fields.
     assert pack(sent).hex() == row["request"]
-    assert field_names(request) == row["request_fields"]
+    # A later release may append fields.
+    assert f"{field_names(request)} ".startswith(f"{row['request_fields']} ")
     if row["response"] is not None:
         response = request.response_untrusted(unpack(row["response"]))
         assert pack(response).hex() == row["response"]

@@ -38,6 +38,7 @@ METHODS_WITH_BODIES = (
 class Place:
     address: Address
     distance_s: float = 0.0
+    is_alive: bool = True
 
 
 class Map:

@@ -29,7 +29,7 @@ async def test_datacenters_are_not_known_while_expected_ones_are_missing(
         monkeypatch.setattr(wan, component, MagicMock())
     config = MagicMock(node_name="s1", datacenter="dc1")
     state = MagicMock(known_peers=[SimpleNamespace(name=known_peer)])
-    pool = wan.WanPool(config, MagicMock(), MagicMock(), MagicMock(), state)
+    pool = wan.WanPool(config, MagicMock(), MagicMock(), MagicMock(), state, MagicMock())
     pool.joiner.failure = join_failure
     pool.pool.missing_peers.return_value = [known_peer]
     assert pool.knows_datacenters is expected
@@ -48,7 +48,7 @@ def restarted(monkeypatch: pytest.MonkeyPatch, *servers: DcServer) -> wan.WanPoo
     monkeypatch.setattr(wan, "wan_servers", lambda *_, **__: [*servers])
     state = MagicMock(known_peers=[SimpleNamespace(name="s1.dc2")])
     config = MagicMock(node_name="s1", datacenter="dc1")
-    pool = wan.WanPool(config, MagicMock(), MagicMock(), MagicMock(), state)
+    pool = wan.WanPool(config, MagicMock(), MagicMock(), MagicMock(), state, MagicMock())
     pool.pool.missing_peers.return_value = ["s1.dc2"]
     return pool
 

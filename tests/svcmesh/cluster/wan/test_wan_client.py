@@ -38,5 +38,7 @@ async def test_server_whose_wan_join_is_pending_lists_no_global_services() -> No
 
 async def test_restarted_server_lists_the_datacenters_that_it_remembers() -> None:
     places = [DcPlace("dc1", ()), DcPlace("dc2", ())]
-    server = MagicMock(knows_datacenters=False, places=AsyncMock(return_value=places))
+    server = MagicMock(
+        knows_datacenters=False, is_learning=False, places=AsyncMock(return_value=places)
+    )
     assert len(await offered(server)[ListPlaces.METHOD].handler(ListPlaces(), 1.0)) == 2

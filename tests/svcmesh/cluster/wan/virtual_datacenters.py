@@ -40,6 +40,9 @@ class Datacenters:
         self.network, self.tasks = Network(patch), BackgroundTasks()
         self.distance_s = 0.001
         """Gossip's estimate, which is far too low at first."""
+        self.failed: set[str] = set()
+        """The servers that WAN gossip has declared failed."""
+        self.in_minority: set[str] = set()
         self.applied: list[Any] = []
         self.methods: dict[str, RawHandler] = {"write": self._write, "read": self._read}
         self.agents: dict[str, DatacenterRpc] = {}
@@ -56,7 +59,9 @@ class Datacenters:
 
     def servers(self, datacenter: str) -> Sequence[Any]:
         return [
-            SimpleNamespace(address=address(name), distance_s=self.distance_s)
+            SimpleNamespace(
+                address=address(name), distance_s=self.distance_s, is_alive=name not in self.failed
+            )
             for name in SERVERS[datacenter]
         ]
 
@@ -68,7 +73,11 @@ class Datacenters:
         datacenter = "dc1" if name in SERVERS["dc1"] else "dc2"
         if address(name) in self.network.hosts:
             self.host(name).kill()
-        serving = RemoteServing(self._agent(name, datacenter, self), RawMethods(self.methods))
+        serving = RemoteServing(
+            self._agent(name, datacenter, self),
+            RawMethods(self.methods),
+            lambda: name not in self.in_minority,
+        )
         self._servings.append(serving)
         offered = dict(serving.methods)
         if is_1_0:

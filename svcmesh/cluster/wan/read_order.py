@@ -1,0 +1,59 @@
+"""The order in which one cross-datacenter read is sent to servers. No I/O.
+
+A server that does not see a majority of its datacenter's servers may be cut off from most services.
+It therefore declines a catalog read that prefers a majority, and the next server is asked. If no
+other server responds, those that declined are asked again without the preference, so that discovery
+does not need a quorum.
+"""
+
+from collections import deque
+from collections.abc import Container, Sequence
+from typing import Final, NamedTuple
+
+from svcmesh.cluster.wan.server_failures import ServerAddress
+
+ASKED_MAX: Final = 2
+"""The maximum number of servers that one read is sent to, apart from those that decline it."""
+
+
+class Attempt(NamedTuple):
+    to: ServerAddress
+    prefers_majority: bool
+    is_fallback: bool = False
+    """Whether the server has declined the read before."""
+
+
+class ReadOrder:
+    """Yields the attempts of one read. `failed` has the servers that are known to be down."""
+
+    def __init__(self, servers: Sequence[ServerAddress], failed: Container[ServerAddress]) -> None:
+        self._failed = failed
+        self._has_choice = sum(to not in failed for to in servers) > 1
+        self._unasked = deque(servers)
+        self._declined: deque[ServerAddress] = deque()
+        self._asked_count = 0
+
+    @property
+    def has_next(self) -> bool:
+        return self._may_ask_another or bool(self._declined)
+
+    @property
+    def _may_ask_another(self) -> bool:
+        return bool(self._unasked) and self._asked_count < ASKED_MAX
+
+    def next(self) -> Attempt:
+        """Return the next attempt. `has_next` must be true."""
+        if self._may_ask_another:
+            self._asked_count += 1
+            return Attempt(self._unasked.popleft(), prefers_majority=self._has_choice)
+        return Attempt(self._declined.popleft(), prefers_majority=False, is_fallback=True)
+
+    def note_unsent(self, attempt: Attempt) -> None:
+        """Record that the connection failed, so that the attempt does not count."""
+        self._asked_count -= not attempt.is_fallback
+
+    def note_declined(self, attempt: Attempt) -> None:
+        """Record that the server declined. It will be asked again, before any that has failed."""
+        self._asked_count -= 1
+        self._declined.append(attempt.to)
+        self._unasked = deque(to for to in self._unasked if to not in self._failed)
