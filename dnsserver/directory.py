@@ -60,6 +60,8 @@ class RemoteNode:
 
     node: NodeAnswer | None
     stamp: CacheValidity
+    has_names_below: bool = False
+    """Whether other nodes' names end in this name, which then exists without records."""
 
 
 class RemoteLookupFailure(Enum):

@@ -91,6 +91,8 @@ class DirectoryReader:
         request.is_ready = request.is_ready or self._directory.is_ready
         if request.is_ready:
             return None
+        if "ready" in request.fetched:
+            return None
         key = "early", *name
         if key not in request.fetched:
             raise FetchRequiredError(key, partial(look_up, *name))

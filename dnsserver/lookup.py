@@ -64,10 +64,12 @@ from dnsserver.node_records import meta_records, nameserver_records
 from dnsserver.pool import HOST_ENCODING, Encoding, Records, Row, ServicePool, address_encoding
 from dnsserver.records import QNAME_POINTER, Record, address_record, record
 from dnsserver.routes import (
+    EarlyRoutes,
     Route,
     RouteTarget,
     RoutingDirectory,
     SplitRow,
+    TaggedRoutes,
     WeightedRow,
     weighted_encoding,
 )
@@ -110,6 +112,9 @@ class Lookup:
         self._early = directory.before_sync if isinstance(directory, StartingDirectory) else None
         self._delegating = directory if isinstance(directory, DelegatingDirectory) else None
         self._routing = directory if isinstance(directory, RoutingDirectory) else None
+        early: object = self._early
+        self._early_routes = early if isinstance(early, EarlyRoutes) else None
+        self._tagged_routes = directory if isinstance(directory, TaggedRoutes) else None
         self._routed_services: Container[str] = (
             () if self._routing is None else self._routing.routed_services
         )
@@ -192,13 +197,9 @@ class Lookup:
         tag: str | None = None,
         datacenter: str | None = None,
     ) -> LookupResult:
-        if (
-            service in self._routed_services
-            and datacenter is None
-            and (routed := self._routed(request, zone, service, tag)) is not None
-        ):
-            return routed
-        omits_suspects = self._suspects and datacenter is None and not service.startswith(CONNECT)
+        follows_policy = datacenter is None and not service.startswith(CONNECT)
+        if follows_policy and (route := self._route(request, service, tag)) is not None:
+            return self._routed(request, zone, service, tag, route)
         datacenter = datacenter or self._directory.datacenter
         pool = self._reader.pool(request, datacenter, service, tag)
         # Use the zone's SOA, as Consul does: resolvers do not forward `connect` on its own.
@@ -207,19 +208,29 @@ class Lookup:
             return self._absent(request, zone, uses_zone_soa=uses_zone_soa)
         stamp = pool.stamp if pool.is_complete and pool.is_cacheable else None
         if len(pool):
-            if omits_suspects and self._suspecting is not None:
+            if self._suspects and follows_policy and self._suspecting is not None:
                 pool = self._suspecting.without_suspects(pool)
             ttl_s = self._ttls.ttl_s(service)
             return self._instances(request, zone, pool, datacenter, ttl_s, stamp)
-        if self._is_empty_non_terminal(request, service, tag, datacenter):
+        if pool.has_names_below or self._is_empty_non_terminal(
+            request, service, tag, datacenter, follows_policy=follows_policy
+        ):
             return negative(request, zone, records.NOERROR, None)
         if not request.is_ready and request.fetched.get(("early", service, tag)) is pool:
             # This directory has not synced, but the result came from a source that has.
             return nxdomain(request, zone, None, uses_zone_soa=uses_zone_soa)
+        # The pool of a tag does not change when a longer tag appears below it.
+        stamp = stamp if tag is None else None
         return self._absent(request, zone, stamp, datacenter, uses_zone_soa=uses_zone_soa)
 
     def _is_empty_non_terminal(
-        self, request: LookupRequest, service: str, tag: str | None, datacenter: str
+        self,
+        request: LookupRequest,
+        service: str,
+        tag: str | None,
+        datacenter: str,
+        *,
+        follows_policy: bool,
     ) -> bool:
         """Return True if longer names end in this service name, which has no instances itself.
 
@@ -228,14 +239,17 @@ class Lookup:
         Raises:
             UnavailableError: The name may have instances that the directory lacks.
         """
-        if tag is None:
-            return service[:1] == "_"  # as `_tcp.service`
-        if datacenter != self._directory.datacenter or self._dotted is None:
+        if tag is None and service[:1] == "_":
+            return True  # as `_tcp.service`
+        if datacenter != self._directory.datacenter or is_srv_name(request.name):
             return False
-        if not self._dotted.has_tag_below(service, tag):
-            return False
-        self._reader.require_complete(request)
-        return True
+        dotted, routes = self._dotted, self._tagged_routes if follows_policy else None
+        has_names_below = (
+            tag is not None and dotted is not None and dotted.has_tag_below(service, tag)
+        ) or (routes is not None and routes.has_route_below(service, tag))
+        if has_names_below:
+            self._reader.require_complete(request)
+        return has_names_below
 
     def _empty_non_terminal(
         self, request: LookupRequest, zone: Zone, datacenter: str | None
@@ -298,6 +312,8 @@ class Lookup:
             )
             if remote is None:
                 return self._absent(request, zone)
+            if remote.has_names_below:
+                return negative(request, zone, records.NOERROR, None)
             node, stamp = remote.node, None
         elif self._early is not None and (
             early := self._reader.before_sync(request, self._early.node, name.node)
@@ -478,26 +494,42 @@ class Lookup:
 
     # -- routing policies ------------------------------------------------------------------------
 
-    def _routed(
-        self, request: LookupRequest, zone: Zone, service: str, tag: str | None
-    ) -> LookupResult | None:
-        """Resolve a service name by its routing policy. Return None if it has none."""
+    def _route(self, request: LookupRequest, service: str, tag: str | None) -> Route | None:
+        """Return the result of a service name's routing policy, or None if it has none.
+
+        Before the first sync, only another server knows whether there is a policy.
+        """
+        if self._early_routes is not None and not request.is_ready:
+            early = self._early_routes.route
+            if route := self._reader.before_sync(request, early, service, tag, request.client):
+                return route
+        if service not in self._routed_services:
+            return None
         assert self._routing is not None
         self._reader.require_ready(request)
         found = self._routing.route(service, tag, request.client)
-        route: Route | None = None
-        if found is not None:
-            route = self._reader.unwrap(request, ("route", service, tag), found)
-        if route is None:
+        if found is None:
             return None
+        return self._reader.unwrap(request, ("route", service, tag), found)
+
+    def _routed(
+        self, request: LookupRequest, zone: Zone, service: str, tag: str | None, route: Route
+    ) -> LookupResult:
         if route.is_unreachable:
             raise UnavailableError
+        datacenter = self._directory.datacenter
         if route.targets:
             result = self._route_instances(request, zone, route, self._ttls.ttl_s(service))
-        elif self._is_empty_non_terminal(request, service, tag, self._directory.datacenter):
+        elif route.has_names_below or self._is_empty_non_terminal(
+            request, service, tag, datacenter, follows_policy=True
+        ):
             result = negative(request, zone, records.NOERROR, None)
+        elif self._early_routes is not None and not request.is_ready:
+            # This directory has not synced, but the route came from a source that has.
+            result = nxdomain(request, zone, None, uses_zone_soa=False)
         else:
-            result = self._absent(request, zone, route.stamp)
+            # Not cached, because the route does not change when a name appears below it.
+            result = self._absent(request, zone)
         if route.client_group is not None:
             result.client_group = route.client_group
             result.answer = replace(result.answer, is_for_subnet=True)

@@ -151,6 +151,7 @@ class ServicePool:
         "_making",
         "_rng",
         "_rows",
+        "has_names_below",
         "is_cacheable",
         "is_complete",
         "is_reused",
@@ -168,6 +169,8 @@ class ServicePool:
         self.is_complete = True
         """Whether all instances have been loaded."""
         self.is_cacheable = True
+        self.has_names_below = False
+        """Set on an empty pool from another server if longer names end in its name (RFC 8020)."""
         self.is_reused = False
         """Whether the directory reuses this pool, in which case rows can be built incrementally."""
         self.stamp = CacheValidity()

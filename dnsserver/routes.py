@@ -53,6 +53,8 @@ class Route:
     """Whether an A or AAAA response has one address, chosen by the instances' weights."""
     client_group: ClientGroup | None = None
     """Set if the route depends on the client."""
+    has_names_below: bool = False
+    """Whether longer names end in this name, so that it exists even without targets (RFC 8020)."""
     _rows: dict[Hashable, Any] = field(default_factory=dict, init=False)
 
     def cached(self, key: Hashable, make: Callable[[], T]) -> T:
@@ -75,6 +77,25 @@ class RoutingDirectory(Protocol):
         self, service: str, tag: str | None, client: str
     ) -> Route | PendingLookup[Route] | None:
         """Evaluate the name's policy for the client IP `client`. Return None if it has none."""
+
+
+@runtime_checkable
+class TaggedRoutes(Protocol):
+    """Optional `RoutingDirectory` method for names that exist only as parents (RFC 8020)."""
+
+    def has_route_below(self, service: str, tag: str | None) -> bool:
+        """Return True if, because of policies, a longer name can resolve when this one does not.
+
+        Either the longer name has a policy, or the policy of `[tag.]service` hides its instances.
+        """
+
+
+@runtime_checkable
+class EarlyRoutes(Protocol):
+    """Optional `EarlyLookups` method for service names that may have a routing policy."""
+
+    async def route(self, service: str, tag: str | None, client: str) -> Route | None:
+        """Return the instances for the IP address `client`, as one target if there is no policy."""
 
 
 class WeightedRow(Generic[T]):

@@ -400,10 +400,6 @@ class Wiring:
 
     def _create_dns(self, config: AgentConfig) -> None:
         add, catalog = self.components.add, self.catalog
-        names = RemoteDnsEndpoint(
-            self.view, self.readiness, rng=Random(), resolver=self.acl_resolver
-        )
-        add(remote_methods=names.methods)
         # Routing policies need its cache of other datacenters even if DNS is disabled.
         self._names = dns = DnsRuntime(
             config,
@@ -414,7 +410,14 @@ class Wiring:
             self._migration.dns_source(),
             self.lookups.counts.count_dns,
         )
-        add(close=dns.close)
+        names = RemoteDnsEndpoint(
+            self.view,
+            self.readiness,
+            rng=Random(),
+            resolver=self.acl_resolver,
+            remote_targets=dns.remote_targets,
+        )
+        add(close=dns.close, remote_methods=names.methods)
         self.router = Router(self.view, dns.remote_targets, lambda: self.config.dns.only_passing)
         self._dns = dns if config.ports.dns > 0 else None
         if self._dns is not None:

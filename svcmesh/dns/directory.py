@@ -32,6 +32,7 @@ from svcmesh.catalog.view.health import has_tags, instance_status, is_passing, i
 from svcmesh.catalog.view.rows import NodeRow, ServiceRow, group_keys
 from svcmesh.catalog.view.topics import QUERIES
 from svcmesh.catalog.view.view import CatalogView
+from svcmesh.dns.non_terminals import has_policy_below, has_tag_below
 from svcmesh.dns.queries import QueryNames
 from svcmesh.dns.routing import RoutedNames
 from svcmesh.dns.suspects import SuspectFilter
@@ -224,8 +225,6 @@ class CatalogDirectory:
             for tracked in pools.values():
                 if not len(tracked.pool):
                     tracked.pool.renew()
-        if self._routed is not None:
-            self._routed.clear()
 
     async def ready(self) -> bool:
         """Wait briefly for the catalog to sync. Return True if the directory is ready."""
@@ -257,14 +256,19 @@ class CatalogDirectory:
 
     def has_tag_below(self, service: str, tag: str) -> bool:
         """Return True if a tag of the service ends in `.tag`, as `v1.2` does for `2`."""
-        suffix = f".{tag}"
-        if not any(name.endswith(suffix) for name in self._view.folded_tags(service)):
+        return has_tag_below(self._view, service, tag, self._filter)
+
+    def has_route_below(self, service: str, tag: str | None) -> bool:
+        """Return True if, because of policies, a longer name can resolve when this one does not."""
+        if service not in self.routed_services:
             return False
-        return self._may_read is None or any(
-            one.lower().endswith(suffix)
-            for row in filter(self._may_read, self._view.service_rows(service))
-            for one in row.record.tags
-        )
+        if has_policy_below(self._view, service, tag, self._filter):
+            return True
+        if tag is not None or not self._view.folded_tags(service):
+            return False
+        # The service's own policy does not apply to the names of its tags.
+        pool = self.service(service, None)
+        return isinstance(pool, PendingLookup) or len(pool) > 0
 
     def has_query_below(self, name: str) -> bool:
         """Return True if a prepared query or template matches a name that ends in `.name`."""
@@ -409,9 +413,10 @@ class CatalogDirectory:
                     tracked.pool.renew()
 
     def _on_policy_change(self, policy: RoutingRecord) -> None:
-        """Invalidate the responses that were cached while the name had no routing policy."""
-        if tracked := self._pools.get(policy.service.lower(), {}).get(policy.tag):
-            tracked.pool.renew()
+        """Invalidate the cached responses for the policy's name and for the service above it."""
+        for tag in (policy.tag, None):
+            if tracked := self._pools.get(policy.service.lower(), {}).get(tag):
+                tracked.pool.renew()
 
     def _answer_for_target(self, selector: Selector) -> _ToAnswer:
         def answer(row: ServiceRow) -> ServiceAnswer | None:

@@ -336,7 +336,7 @@ class RemoteNames:
         )
         if isinstance(found, FoundNode):
             node = None if found.node is None else NodeAnswer(*found.node)
-            return found.version, RemoteNode(node, CacheValidity())
+            return found.version, RemoteNode(node, CacheValidity(), found.has_names_below)
         answers = [
             instance.answer
             for instance in map(unpack_instance, found.instances)
@@ -345,6 +345,7 @@ class RemoteNames:
         pool = ServicePool.of(answers, self._rng)
         # Bypass the response cache, so that each query marks the name as still in use.
         pool.is_cacheable = False
+        pool.has_names_below = found.has_names_below
         return found.version, pool
 
     # -- watching  ------------------------------------------------------------------------------

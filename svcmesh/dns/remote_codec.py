@@ -10,7 +10,7 @@ from typing import Annotated, Final
 from msgspec import Meta, Struct
 
 from dnsserver.instances import NodeAnswer, ServiceAnswer
-from svcmesh.catalog.records import U16
+from svcmesh.catalog.records import U16, Locality
 from svcmesh.net.rpc import AllowedCallers, Result, Rpc
 
 INSTANCES_MAX: Final = 1024
@@ -29,11 +29,33 @@ PackedInstance = tuple[PackedNode, str, str, U16, U16, tuple[str, ...], str, str
 class FoundInstances(Struct, frozen=True, array_like=True):
     version: _Version
     instances: Annotated[list[PackedInstance], Meta(max_length=INSTANCES_MAX)]
+    has_names_below: bool = False
+    """Whether longer names end in this name, which has no instances (RFC 8020)."""
 
 
 class FoundNode(Struct, frozen=True, array_like=True):
     version: _Version
     node: PackedNode | None
+    has_names_below: bool = False
+
+
+class FoundTarget(Struct, frozen=True, array_like=True):
+    datacenter: _Name
+    weight: Annotated[int, Meta(gt=0)]
+    instances: Annotated[list[PackedInstance], Meta(max_length=INSTANCES_MAX)]
+
+
+class FoundRoute(Struct, frozen=True, array_like=True):
+    """The result of a routing policy. The flags are those of `dnsserver.routes.Route`."""
+
+    targets: list[FoundTarget]
+    services: list[_Name]
+    """The local services whose instances the policy can select."""
+    is_unreachable: bool = False
+    is_split: bool = False
+    is_weighted: bool = False
+    depends_on_client: bool = False
+    has_names_below: bool = False
 
 
 class _Lookup(Rpc[Result], frozen=True):
@@ -73,6 +95,25 @@ class LookupLocalService(Rpc[FoundInstances | None], frozen=True):
 
     name: _Name
     tag: _Name | None
+
+
+class LookupLocalRoute(Rpc[FoundRoute], frozen=True):
+    """Evaluates the routing policy of a name that the server declined in `LookupLocalService`.
+
+    A name without a policy has one target. The response omits what the caller's token may not read.
+    """
+
+    METHOD = "names.route"
+    CALLERS = AllowedCallers.ALL
+
+    name: _Name
+    tag: _Name | None
+    client: _Name
+    """The IP address of the DNS client."""
+    node: _Name
+    locality: Locality | None
+    """The node and locality of the calling agent, whose records the server may not have yet."""
+    only_passing: bool
 
 
 class RemoteInstance(Struct, frozen=True):

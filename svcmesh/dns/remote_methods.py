@@ -9,7 +9,8 @@ from functools import partial
 from random import Random
 from typing import Final
 
-from svcmesh.acl.authorizer import Authorizer
+from dnsserver.pool import ServicePool
+from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.acl.resolver import AclResolver, AclUnavailableError, UnknownTokenError
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.readiness import Readiness
@@ -18,10 +19,14 @@ from svcmesh.catalog.view.health import has_tags, instance_status, is_passing
 from svcmesh.catalog.view.topics import Topic, node_topic, service_checks_topic, service_topic
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.wan.errors import check_answerable
+from svcmesh.dns.non_terminals import has_policy_below, has_tag_below
 from svcmesh.dns.remote_codec import (
     INSTANCES_MAX,
     FoundInstances,
     FoundNode,
+    FoundRoute,
+    FoundTarget,
+    LookupLocalRoute,
     LookupLocalService,
     LookupNode,
     LookupService,
@@ -33,8 +38,12 @@ from svcmesh.dns.remote_codec import (
 from svcmesh.lib.loop.events import is_true_within
 from svcmesh.lib.loop.time_slicing import collect
 from svcmesh.net.rpc import ErrorCode, RpcError, RpcMethods, seconds_untrusted
-from svcmesh.net.rpc.token_context import TOKEN
-from svcmesh.routing.answers import instance_answer, node_answer
+from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
+from svcmesh.routing.answers import instance_answer, node_answer, weighted_answer
+from svcmesh.routing.evaluation import Choice, Step, local_services
+from svcmesh.routing.remote import RemoteTargets
+from svcmesh.routing.router import Caller, Router, Rows
+from svcmesh.routing.selectors import Client
 
 WAIT_S_MAX: Final = 600.0
 
@@ -49,11 +58,14 @@ class RemoteDnsEndpoint:
         *,
         rng: Random,
         resolver: AclResolver | None = None,
+        remote_targets: RemoteTargets | None = None,
     ) -> None:
         """Create the endpoint. `resolver` resolves callers' tokens; None if ACLs are disabled.
 
-        `readiness` decides when a lookup fails, so that the caller tries another server.
+        `readiness` decides when a lookup fails, so that the caller tries another server. Without
+        `remote_targets`, routing policies do not apply.
         """
+        self._remote_targets = remote_targets
         self._view, self._readiness, self._rng, self._resolver = view, readiness, rng, resolver
         self._run_id = secrets.token_hex(6)
         """Version prefix, so that versions from other servers or earlier runs never match."""
@@ -64,6 +76,7 @@ class RemoteDnsEndpoint:
         return {
             **LookupService.handled_by(self._handle_service),
             **LookupLocalService.handled_by(self._handle_local_service),
+            **LookupLocalRoute.handled_by(self._handle_local_route),
             **LookupNode.handled_by(self._handle_node),
         }
 
@@ -72,48 +85,100 @@ class RemoteDnsEndpoint:
         topics = (service_topic(name), service_checks_topic(name))
         await self._wait(topics, lookup.version, min(lookup.wait_s, timeout_s))
         version = self._version(topics)
-        return FoundInstances(version, await self._instances(name, lookup.tag, lookup.prefers_wan))
+        visible, tag = await self._visible(), lookup.tag and lookup.tag.lower()
+        found = await self._instances(name, tag, visible, prefers_wan=lookup.prefers_wan)
+        if found or tag is None:
+            return FoundInstances(version, found)
+        return FoundInstances(version, [], has_tag_below(self._view, name.lower(), tag, visible))
 
     async def _handle_local_service(
         self, lookup: LookupLocalService, _: float
     ) -> FoundInstances | None:
+        """Return the instances, or None if the DNS response depends on more than those."""
         self._check_ready(is_found=False)
-        if self._declines(lookup.name.lower(), lookup.tag and lookup.tag.lower()):
-            return None
-        return FoundInstances("", await self._instances(lookup.name, lookup.tag, prefers_wan=False))
-
-    def _declines(self, name: str, tag: str | None) -> bool:
-        """Return True if the DNS response for a name depends on more than its instances.
-
-        The client agent then waits for its own catalog.
-        """
+        name, tag = lookup.name.lower(), lookup.tag and lookup.tag.lower()
         if self._view.routing.find(name, tag) is not None:
-            return True
-        tags = self._view.folded_tags(name)
-        # The suffix of a dotted tag exists without records (RFC 8020).
-        return tag is not None and tag not in tags and any(one.endswith(f".{tag}") for one in tags)
+            return None
+        visible = await self._visible()
+        found = await self._instances(name, tag, visible)
+        if not found and self._has_names_below(name, tag, visible):
+            return None
+        return FoundInstances("", found)
+
+    async def _handle_local_route(self, lookup: LookupLocalRoute, _: float) -> FoundRoute:
+        self._check_ready(is_found=False)
+        name, tag = lookup.name.lower(), lookup.tag and lookup.tag.lower()
+        authorizer, datacenter = await self._authorizer(), self._view.datacenter.lower()
+        visible = ResultFilter(authorizer)
+        is_parent = self._has_names_below(name, tag, visible)
+        policy = self._view.routing.find(name, tag)
+        if policy is None or self._remote_targets is None or not visible.policy(policy):
+            plain = FoundTarget(datacenter, 1, await self._instances(name, tag, visible))
+            return FoundRoute([plain], [name], has_names_below=is_parent)
+        router = Router(self._view, self._remote_targets, lambda: lookup.only_passing)
+        token = "" if self._resolver is None else TOKEN.get() or ANONYMOUS
+        caller = Caller(lookup.client, authorizer, token, Client(lookup.node, lookup.locality))
+        decision = (await router.route(policy, caller)).decision
+        targets = [
+            FoundTarget(
+                one.of.target.datacenter or datacenter, one.of.weight, self._chosen(one, router)
+            )
+            for one in decision.choices
+        ]
+        if not targets and tag is None and self._view.folded_tags(name):
+            # The service's own policy does not apply to the names of its tags.
+            is_parent = is_parent or bool(await self._instances(name, None, visible))
+        self._check_ready(is_found=bool(targets))
+        return FoundRoute(
+            targets,
+            [*local_services(policy, datacenter)],
+            is_unreachable=decision.step is Step.UNREACHABLE,
+            is_split=decision.is_split,
+            is_weighted=policy.is_weighted,
+            depends_on_client=bool(policy.prefer),
+            has_names_below=is_parent,
+        )
+
+    def _chosen(self, choice: Choice[Rows], router: Router) -> list[PackedInstance]:
+        """Pack the instances of a routing target. All count as passing, even with `FailOpen`."""
+        chosen = choice.instances
+        if isinstance(chosen, ServicePool):
+            answers = [*chosen.instances()[:INSTANCES_MAX]]
+        else:
+            rows = self._rng.sample(chosen, min(len(chosen), INSTANCES_MAX))
+            answers = [
+                weighted_answer(row, node_answer(row.node), router.weight(row))
+                for row in rows
+                if row.is_shown
+            ]
+        return [pack_instance(RemoteInstance(answer, is_passing=True)) for answer in answers]
+
+    def _has_names_below(self, name: str, tag: str | None, visible: ResultFilter) -> bool:
+        return has_policy_below(self._view, name, tag, visible) or (
+            tag is not None and has_tag_below(self._view, name, tag, visible)
+        )
 
     async def _handle_node(self, lookup: LookupNode, timeout_s: float) -> FoundNode:
         topics = (node_topic(lookup.name),)
         await self._wait(topics, lookup.version, min(lookup.wait_s, timeout_s))
+        visible, version = await self._visible(), self._version(topics)
         row = self._view.node(lookup.name)
-        if row is not None and self._resolver is not None:
-            row = row if (await _caller_filter(self._resolver)).node(row.name) else None
-        self._check_ready(is_found=row is not None)
-        node = None if row is None else pack_node(node_answer(row, prefers_wan=lookup.prefers_wan))
-        return FoundNode(self._version(topics), node)
+        if row is not None and visible.node(row.name):
+            self._check_ready(is_found=True)
+            return FoundNode(version, pack_node(node_answer(row, prefers_wan=lookup.prefers_wan)))
+        self._check_ready(is_found=False)
+        suffix = f".{lookup.name.lower()}"
+        below = (one for one in self._view.nodes() if one.key.endswith(suffix))
+        return FoundNode(version, None, any(visible.node(one.name) for one in below))
 
     async def _instances(
-        self, name: str, tag: str | None, prefers_wan: bool
+        self, name: str, tag: str | None, visible: ResultFilter, *, prefers_wan: bool = False
     ) -> list[PackedInstance]:
-        wanted = () if tag is None else (tag.lower(),)
-        may_read = None
-        if self._resolver is not None:
-            result_filter = await _caller_filter(self._resolver)
-            may_read = result_filter.instances
-            if missing := result_filter.missing_for_all(self._view.service_rows(name.lower())):
-                what = f"a lookup of {name} from another datacenter or a starting agent"
-                await self._resolver.hide_from_token(TOKEN.get() or "", missing, what)
+        wanted, may_read = () if tag is None else (tag,), visible.instances
+        missing = visible.missing_for_all(self._view.service_rows(name.lower()))
+        if missing and self._resolver is not None:
+            what = f"a lookup of {name} from another datacenter or a starting agent"
+            await self._resolver.hide_from_token(TOKEN.get() or "", missing, what)
         found = await collect(
             tuple(self._view.service_rows(name.lower())),
             lambda row: (
@@ -146,16 +211,20 @@ class RemoteDnsEndpoint:
         wait_s = seconds_untrusted(wait_s, max_s=WAIT_S_MAX)
         await is_true_within(lambda: version != self._version(topics), wait_s, watch)
 
+    async def _visible(self) -> ResultFilter:
+        return ResultFilter(await self._authorizer())
 
-async def _caller_filter(resolver: AclResolver) -> ResultFilter:
-    """Return the result filter for the current RPC's token. An unknown token may read nothing.
+    async def _authorizer(self) -> Authorizer:
+        """Return the permissions of the current RPC's token. An unknown token may read nothing.
 
-    Raises:
-        RpcError: The token cannot be resolved now. An empty result would become NXDOMAIN.
-    """
-    try:
-        return ResultFilter((await resolver.find(TOKEN.get() or "")).authorizer)
-    except UnknownTokenError:
-        return ResultFilter(Authorizer(()))
-    except AclUnavailableError as error:
-        raise RpcError(ErrorCode.NO_LEADER, str(error)) from error
+        Raises:
+            RpcError: The token cannot be resolved now. An empty result would become NXDOMAIN.
+        """
+        if self._resolver is None:
+            return EVERYTHING
+        try:
+            return (await self._resolver.find(TOKEN.get() or "")).authorizer
+        except UnknownTokenError:
+            return Authorizer(())
+        except AclUnavailableError as error:
+            raise RpcError(ErrorCode.NO_LEADER, str(error)) from error

@@ -2,11 +2,11 @@
 
 Syncing a large catalog takes many seconds. Unlike the cache for other datacenters (`remote.py`),
 this starts no watches and never serves a stale result: if no server answers, the query waits for
-the sync and then fails.
+the sync and then fails. So does a name with a routing policy if the server runs 1.1.0.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Hashable
+from collections.abc import Awaitable, Callable, Hashable, Iterable
 from contextlib import suppress
 from enum import Enum
 from functools import partial
@@ -15,16 +15,28 @@ from typing import Any, Final, TypeVar
 
 from dnsserver.instances import NodeAnswer
 from dnsserver.pool import ServicePool
+from dnsserver.routes import Route, RouteTarget
 from svcmesh.acl.authorizer import Authorizer
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.wan.rpc import Calls
 from svcmesh.dns.readiness import WAIT_S, WAITING_MAX, DnsReadiness
-from svcmesh.dns.remote_codec import LookupLocalService, LookupNode, unpack_instance
+from svcmesh.dns.remote_codec import (
+    FoundRoute,
+    FoundTarget,
+    LookupLocalRoute,
+    LookupLocalService,
+    LookupNode,
+    LookupService,
+    PackedInstance,
+    unpack_instance,
+)
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.tasks import SharedTasks, cancel_and_wait
+from svcmesh.net.rpc import Rpc
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
+from svcmesh.routing.selectors import locate_client
 
 T = TypeVar("T")
 
@@ -83,30 +95,73 @@ class StartupLookups:
         """Return a node, or None after waiting for the sync without getting it."""
         return await self._look_up(("node", name), partial(self._fetch_node, name))
 
+    async def route(self, service: str, tag: str | None, client: str) -> Route | None:
+        """Like `service`, but follow the name's routing policy, as evaluated by the server."""
+        fetch = partial(self._fetch_route, service, tag, client)
+        return await self._look_up(("route", service, tag, client), fetch)
+
     async def _fetch_service(
         self, name: str, tag: str | None, visible: ResultFilter
     ) -> ServicePool | None:
-        lookup = LookupLocalService(name, tag)
-        found = await self._servers.call(self._view.datacenter, lookup, timeout_s=WAIT_S)
+        found = await self._call(LookupLocalService(name, tag))
+        is_declined = found is None
         if found is None:
+            # The name has a routing policy, which does not apply here, or longer names below it.
+            found = await self._call(LookupService(name, tag, "", 0.0))
+        pool = self._pool(found.instances, visible)
+        pool.has_names_below = found.has_names_below
+        is_unsure = (is_declined and not found.has_names_below) or self._has_own([name])
+        return None if is_unsure and not len(pool) else pool
+
+    async def _fetch_route(
+        self, name: str, tag: str | None, client: str, visible: ResultFilter
+    ) -> Route | None:
+        plain = await self._call(LookupLocalService(name, tag))
+        if plain is None:
+            own = locate_client(self._view, "")
+            found = await self._call(
+                LookupLocalRoute(name, tag, client, own.node, own.locality, self._only_passing())
+            )
+        else:
+            target = FoundTarget(self._view.datacenter.lower(), 1, plain.instances)
+            found = FoundRoute([target], [name])
+        targets = [
+            RouteTarget(pool, one.datacenter, one.weight)
+            for one in found.targets
+            if len(pool := self._pool(one.instances, visible))
+        ]
+        if not targets and self._has_own(found.services):
             return None
+        return Route(
+            targets,
+            is_unreachable=found.is_unreachable,
+            is_split=found.is_split,
+            is_weighted=found.is_weighted,
+            client_group=str.encode if found.depends_on_client else None,
+            has_names_below=found.has_names_below,
+        )
+
+    def _has_own(self, services: Iterable[str]) -> bool:
+        """Return whether this agent has instances that the server may not know are back."""
+        return any(map(self._view.service_rows, services))
+
+    def _pool(self, instances: Iterable[PackedInstance], visible: ResultFilter) -> ServicePool:
         answers = [
             one.answer
-            for one in map(unpack_instance, found.instances)
+            for one in map(unpack_instance, instances)
             if (one.is_passing or not self._only_passing())
             and visible.service(one.answer.service)
             and visible.node(one.answer.node.name)
         ]
-        if not answers and self._view.service_rows(name):
-            # The server may not know yet that this agent is back, with its own instances.
-            return None
         pool = ServicePool.of(answers, self._rng)
         pool.is_cacheable = False
         return pool
 
+    async def _call(self, request: Rpc[T]) -> T:
+        return await self._servers.call(self._view.datacenter, request, timeout_s=WAIT_S)
+
     async def _fetch_node(self, name: str, visible: ResultFilter) -> NodeAnswer | None:
-        lookup = LookupNode(name, None, "", 0.0)
-        found = await self._servers.call(self._view.datacenter, lookup, timeout_s=WAIT_S)
+        found = await self._call(LookupNode(name, None, "", 0.0))
         node = None if found.node is None else NodeAnswer(*found.node)
         return node if node is not None and visible.node(node.name) else None
 

@@ -41,6 +41,8 @@ class Caller(Struct, frozen=True):
     authorizer: Authorizer = EVERYTHING
     token: str = ""
     """The ACL token for other datacenters. Empty means the agent's token for DNS."""
+    agent: Client | None = None
+    """The location of the agent that received the lookup, if it is not this one."""
 
 
 class Routed(Struct, frozen=True):
@@ -127,7 +129,7 @@ class Router:
             policy,
             self._view,
             RemoteLookup(self._remote, caller.token, permissions),
-            locate_client(self._view, caller.address),
+            locate_client(self._view, caller.address, caller.agent),
             caller.authorizer,
             only_passing=self.only_passing,
         )

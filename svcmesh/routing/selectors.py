@@ -102,13 +102,16 @@ def scope_of(place: Client, level: Level) -> Scope | None:
     return Scope(level, region=locality.region, zone=locality.zone) if locality.zone else None
 
 
-def locate_client(view: CatalogView, address: str) -> Client:
+def locate_client(view: CatalogView, address: str, agent: Client | None = None) -> Client:
     """Return the location of the node with this IP address.
 
-    For an empty or loopback address, or one that no node has, return the agent's own node.
+    For an empty or loopback address, or one that no node has, return the agent's own node. `agent`
+    is the location of the agent that received the lookup, if that is another one.
     """
     own = view.node(view.node_name(view.local_node_id))
     nodes = () if _is_loopback(address) else view.nodes_by_address(address)
+    if agent is not None and (not nodes or any(one.key == agent.node for one in nodes)):
+        return agent
     # Every agent must choose the same node if several share the address.
     node = own if not nodes or own in nodes else min(nodes, key=_agents_first)
     return Client() if node is None else Client(node.key, node.body.locality)

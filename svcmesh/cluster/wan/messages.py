@@ -64,7 +64,7 @@ class Forward(Request, frozen=True):
     METHOD = "dc.forward"
 
 
-class Execute(Request, frozen=True, omit_defaults=True):
+class Execute(Request, frozen=True):
     """Asks a server in the target datacenter to execute a read."""
 
     METHOD = "dc.call"

@@ -109,6 +109,10 @@ class CoexistenceDirectory:
         """Return whether any tag of `service` is a subdomain of `tag`. False while using Consul."""
         return not self.asks_others and self._own.has_tag_below(service, tag)
 
+    def has_route_below(self, service: str, tag: str | None) -> bool:
+        """Return whether routing policies let a longer name resolve. False while using Consul."""
+        return not self.asks_others and self._own.has_route_below(service, tag)
+
     def has_query_below(self, name: str) -> bool:
         """Return whether any prepared query is a subdomain of `name`. False while using Consul."""
         return not self.asks_others and self._own.has_query_below(name)

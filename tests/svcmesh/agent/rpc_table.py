@@ -27,7 +27,7 @@ from svcmesh.cluster.wan.summaries.listing import ListGlobalServices
 from svcmesh.cluster.wan.topology import ListPlaces
 from svcmesh.cluster.wan.wan_keys import KeyChange
 from svcmesh.diagnostics.lookups.messages import ListFailingClients, LookupReport
-from svcmesh.dns.remote_codec import LookupLocalService, LookupNode, LookupService
+from svcmesh.dns.remote_codec import LookupLocalRoute, LookupLocalService, LookupNode, LookupService
 from svcmesh.mesh.certificates import make_key, public_key
 from svcmesh.mesh.connection_reports import ConnectionReport
 from svcmesh.mesh.replica import PollMesh
@@ -63,6 +63,7 @@ ADDED_AFTER_1_0 = {
     "lookups.failing",
     "lookups.report",
     "names.local",
+    "names.route",
     "wan.peers",
 }
 """The methods that are not in the recording of 1.0.0."""
@@ -143,6 +144,7 @@ AUTHORIZED_BY_HANDLER = [
     (SignIntermediate("", "dc2", public_key(make_key())), OPERATOR_WRITE, b"CERTIFICATE"),
     (LookupService("web", None, "", 0.0), INSTANCE_READ, b"n1"),
     (LookupLocalService("web", None), INSTANCE_READ, b"n1"),
+    (LookupLocalRoute("web", None, "", "n2", None, False), INSTANCE_READ, b"n1"),
     (LookupNode("n1", None, "", 0.0, True), just("node", "n1", "read"), b"n1"),
     (ExecuteQuery(QUERY, 0), INSTANCE_READ, b"n1"),
     (ExecuteNamedQuery("q", "127.0.0.1", 0), INSTANCE_READ, b"n1"),

@@ -30,6 +30,13 @@ def field_names(value: object) -> str:
     return " ".join(value.__struct_fields__) if is_array else ""
 
 
+def without_appended_fields(value: object, recorded_hex: str) -> str:
+    """Encode `value` without the fields that were appended since, which receivers ignore."""
+    sent, recorded = unpack_untrusted(pack(value)), unpack(recorded_hex)
+    is_longer = field_names(value) and isinstance(recorded, list) and len(sent) > len(recorded)
+    return pack(sent[: len(recorded)] if is_longer else value).hex()
+
+
 def test_every_rpc_is_recorded_or_listed_as_newer() -> None:
     older = {message for message in declared_rpcs() if message.METHOD not in ADDED_AFTER_1_0}
     assert {type(decode_request(row)) for row in RECORDED} == older
@@ -43,16 +50,12 @@ def test_only_tagged_requests_share_a_method_name() -> None:
 @pytest.mark.parametrize("row", RECORDED, ids=lambda row: row["method"])
 def test_request_and_response_match_the_recording(row: dict) -> None:
     request = decode_request(row)
-    sent, recorded = unpack_untrusted(pack(request.body())), unpack(row["request"])
-    if isinstance(recorded, list):
-        sent = sent[: len(recorded)]  # Receivers ignore appended fields.
-    assert pack(sent).hex() == row["request"]
-    # A later release may append fields.
+    assert without_appended_fields(request.body(), row["request"]) == row["request"]
     assert f"{field_names(request)} ".startswith(f"{row['request_fields']} ")
     if row["response"] is not None:
         response = request.response_untrusted(unpack(row["response"]))
-        assert pack(response).hex() == row["response"]
-        assert field_names(response) == row["response_fields"]
+        assert without_appended_fields(response, row["response"]) == row["response"]
+        assert f"{field_names(response)} ".startswith(f"{row['response_fields']} ")
 
 
 @pytest.mark.parametrize("asked", EXAMPLES, ids=type_name)

@@ -409,10 +409,10 @@ def test_server_with_a_partial_catalog_reports_unreachable_for_unknown_names() -
 
 
 def test_version_from_another_server_does_not_block() -> None:
-    async def scenario(_: RemoteNames, there: RemoteDatacenter) -> None:
+    async def scenario(_names: RemoteNames, there: RemoteDatacenter) -> None:
         other = RemoteDnsEndpoint(there.view, Readiness(is_ready=True), rng=Random(1))
         body = ["web", None, "", 0.0]
-        version, _instances = await handler_of(other.methods, LookupService.METHOD)(body, 1.0)
+        version, *_ = await handler_of(other.methods, LookupService.METHOD)(body, 1.0)
         answer = await there.call(
             "dc2", raw(LookupService.METHOD, ["web", None, version, 600.0]), timeout_s=600.0
         )

@@ -128,11 +128,11 @@ async def test_waiting_query_is_answered_once_a_server_is_reachable() -> None:
 
 
 @virtual_time
-async def test_name_that_the_server_declines_waits_for_the_sync() -> None:
+async def test_name_above_a_dotted_tag_exists() -> None:
     agent = StartingAgent()
     agent.server.service("web-1", tags=("v1.2",))
-    assert await agent.ask("2.web.service") == ("SERVFAIL", WAIT_S)
-    assert len(agent.server.calls) == 1
+    for name in ("2.web.service", "2.web.service.dc2"):
+        assert await agent.ask(name) == ("NOERROR", 0)
 
 
 @virtual_time
