@@ -114,6 +114,8 @@ class Problem(Struct, frozen=True):
     clients: tuple[str, ...] = ()
     """The first few nodes or addresses that have looked up the service since the problem began."""
     client_count: int = 0
+    is_listed_first: bool = False
+    """True if this problem may be the real cause of all others, whatever their severity."""
 
     @property
     def ref(self) -> Ref:
@@ -132,6 +134,7 @@ class _ProblemDetails(TypedDict, total=False):
     since_utc: float | None
     causes: tuple[Cause, ...]
     more_causes: int
+    is_listed_first: bool
 
 
 class ProblemSource(NamedTuple):

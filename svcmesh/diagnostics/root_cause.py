@@ -119,7 +119,7 @@ def causal_chain(problems: Sequence[Problem], ref: Ref) -> list[Problem]:
 def _group_order(group: Sequence[Problem]) -> tuple[object, ...]:
     severity = min(_SEVERITIES[problem.severity] for problem in group)
     affected = sum(problem.severity in _UNAVAILABLE for problem in group[1:])
-    return severity, -affected, *_order(group[0])
+    return not group[0].is_listed_first, severity, -affected, *_order(group[0])
 
 
 _SEVERITIES: Final = {severity: rank for rank, severity in enumerate(Severity)}

@@ -68,13 +68,14 @@ def pool_problems(facts: PoolFacts, name: str, result_filter: ResultFilter) -> I
     more = ", ..." if len(facts.awaited_peers) > PEERS_SHOWN_MAX else ""
     if facts.is_alone:
         yield agent.degraded(
-            "is alone: it cannot reach any other agent, and returns an error (500, SERVFAIL) where "
-            "the result would be empty",
-            "Check that its gossip port is open for TCP and UDP in both directions; it rejoins by "
-            f"itself. If its peers ({', '.join(names)}{more}) are gone for good, run "
+            "is alone: it cannot reach any other agent",
+            "Other hosts may only seem to be down, so it returns an error (500, SERVFAIL) where "
+            "the result would be empty. Check that its gossip port is open for TCP and UDP in both "
+            f"directions. If its peers ({', '.join(names)}{more}) are gone for good, run "
             "`svcmesh force-leave NAME` on this host for each.",
             since_utc=facts.since_utc,
             causes=failures,
+            is_listed_first=True,
         )
     elif facts.awaited_peers:
         state = (

@@ -9,7 +9,9 @@ from svcmesh.agent.diagnostics import pool_facts
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.cluster.lan.joining import JoinFailure
 from svcmesh.diagnostics.detectors.pool import DuplicateName, JoinFacts, PoolFacts, pool_problems
-from svcmesh.diagnostics.problems import format_problem
+from svcmesh.diagnostics.problems import Problem, Severity, Subject, format_problem
+from svcmesh.diagnostics.root_cause import arrange_problems
+from svcmesh.store.state.steps import run_to_completion
 
 REFUSED = JoinFacts("the cluster", "10.0.0.1: refused", 100.0)
 OTHER_KEY = JoinFacts("the cluster", "10.0.0.1: decrypt-failed", 100.0)
@@ -108,3 +110,15 @@ def test_agent_that_lost_its_name_or_id_reports_the_holder() -> None:
 def test_join_advice_distinguishes_the_port_from_the_gossip_key(why: str, advice: str) -> None:
     (text,) = messages(PoolFacts(is_isolated=True, joins=[JoinFacts("the cluster", why, 100.0)]))
     assert advice in text
+
+
+def test_agent_that_is_alone_is_listed_before_outages_and_told_how_to_end_that() -> None:
+    lan = MagicMock(joiner=MagicMock(failure=None), **{"pool.missing_peers.return_value": ["s1"]})
+    readiness = Readiness(is_ready=True)
+    readiness.note_peers(are_lost=True, is_leader=False, heard_at=0.0)
+    facts = pool_facts(lan, None, MagicMock(readiness=readiness, lost_identity=None))
+    outage = Problem(Severity.OUTAGE, Subject.SERVICE, "web", "its only instance is down")
+    problems = [outage, *pool_problems(facts, "c1", ResultFilter(EVERYTHING))]
+    first, _ = run_to_completion(arrange_problems(problems))
+    assert first.text.startswith("is alone")
+    assert "(s1) are gone for good, run `svcmesh force-leave NAME`" in first.advice
