@@ -30,7 +30,7 @@ from gossip.types import MemberName, MemberState
 from gossip.wire.messages import Dead, Suspect
 
 REPORTING_MEMBERS_MIN: Final = 4
-"""Smaller pools never emit `SuspicionConfirmed`. By default, they count no confirmations at all."""
+"""Pools with fewer alive or suspect members never emit `SuspicionConfirmed`."""
 
 
 class _ActiveSuspicion(Struct, eq=False):
@@ -104,7 +104,7 @@ class SuspicionTracker:
                 # of the suspicion.
                 at = max(at, now + self._config.probe_interval_s)
             self._arm_timeout(case, at)
-            if not case.is_reported and len(self._table) >= REPORTING_MEMBERS_MIN:
+            if not case.is_reported and self._table.present >= REPORTING_MEMBERS_MIN:
                 case.is_reported = True
                 self._emit(SuspicionConfirmed(suspect.node))
         return self._record_refusal(case, suspect, now=now) or confirms

@@ -77,3 +77,11 @@ def test_all_members_confirm_a_silent_host_before_any_declares_it_failed() -> No
         lambda: all(events_of(one, SuspicionConfirmed) for one in others), limit_s=30
     )
     assert not any(events_of(one, MemberFailed) for one in others)
+
+
+@pytest.mark.parametrize("reporter", ["m2", "m3"], ids=["failed", "left"])
+def test_members_that_are_gone_do_not_count_toward_the_four(reporter: str) -> None:
+    bench = Bench(members=3)
+    bench.receive(dead(name(3), 1, reporter))
+    accuse(bench, "m2", "me")
+    assert reported(bench) == []
