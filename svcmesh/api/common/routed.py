@@ -94,7 +94,8 @@ class RoutedLists:
         while (policy := _policy(call)) is not None:
             topics = router.topics(policy)
             seen = view.topic_index(topics)
-            found = await self._list(call, policy, (seen, clock() // REMOTE_POLL_S))
+            version = seen, call.components.readiness.doubt, clock() // REMOTE_POLL_S
+            found = await self._list(call, policy, version)
             if found.index != options.index or waiting.is_closed or clock() >= deadline_at:
                 headers = read_headers(call, options, found.index)
                 return Response(found.body, {**JSON_HEADERS, **headers, **found.headers})
