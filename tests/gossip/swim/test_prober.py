@@ -320,3 +320,21 @@ def request_about(target: int) -> IndirectPing:
 def test_a_member_that_never_answers_fails_and_its_death_is_gossiped() -> None:
     bench, _ = silent_bench(1, swim=NO_TCP)
     assert of_type(MemberFailed, bench.run_for(6.0))
+
+
+class TestUnansweredProbes:
+    def test_rounds_without_any_response_are_counted_until_an_ack(self) -> None:
+        bench, _ = silent_bench(4)
+        bench.run_for(5.5)
+        assert bench.machine.unanswered_probe_count == 2
+        bench.peers_answer = True
+        bench.run_for(10)
+        assert bench.machine.unanswered_probe_count == 0
+
+    @pytest.mark.parametrize("after_s", [0.9, 1.05], ids=["in time", "late"])
+    def test_nack_from_a_relay_is_a_response(self, after_s: float) -> None:
+        bench, direct = silent_bench(4)
+        bench.run_for(after_s)
+        bench.receive(Nack(direct.seq_no))
+        bench.run_for(0.2)
+        assert bench.machine.unanswered_probe_count == 0

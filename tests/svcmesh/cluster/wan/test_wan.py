@@ -5,10 +5,14 @@ from unittest.mock import MagicMock
 
 import pytest
 
+from gossip.types import Address, Peer
+from svcmesh.catalog.readiness import Readiness
 from svcmesh.cluster.lan.joining import JoinFailure
 from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.cluster.wan import wan
+from svcmesh.cluster.wan.learning import ListWanPeers
 from svcmesh.cluster.wan.topology import DcServer
+from tests.svcmesh.cluster.lan.test_lan import member
 
 
 @pytest.mark.parametrize(
@@ -80,3 +84,31 @@ async def test_two_clusters_with_one_datacenter_name_are_reported(
         monkeypatch, server("dc2", "10.0.2.1", "a"), server("dc2", "10.0.9.1", cluster)
     )
     assert ("10.0.2.1 and 10.0.9.1" in str(pool.failures())) is is_reported
+
+
+@pytest.mark.parametrize(
+    ("has_other_server", "is_synced", "is_known"),
+    [(True, True, False), (False, False, False), (False, True, True)],
+)
+async def test_new_server_calls_no_datacenter_unknown_before_it_has_asked_the_others(
+    monkeypatch: pytest.MonkeyPatch, has_other_server: bool, is_synced: bool, is_known: bool
+) -> None:
+    for component in ("PoolKeyring", "GossipPool", "SummaryRuntime"):
+        monkeypatch.setattr(wan, component, MagicMock())
+    other = member("s2", role="consul", svcmesh="1.2.0")
+    lan = MagicMock(servers=[member("s1", role="consul", svcmesh="1"), *[other] * has_other_server])
+    config, state = MagicMock(node_name="s1", datacenter="dc1"), MagicMock(known_peers=[])
+    catalog = MagicMock(readiness=Readiness(is_ready=is_synced))
+    pool = wan.WanPool(config, MagicMock(), lan, catalog, state, MagicMock())
+    pool.joiner.failure = None
+    assert pool.knows_datacenters is is_known
+
+
+async def test_peers_of_the_listed_datacenters_are_offered_to_a_new_server(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    pool = restarted(monkeypatch)
+    at = Address("10.0.0.1", 8302)
+    pool.pool.gossip.peers.return_value = [Peer(one, at) for one in ("s2.dc1", "s1.dc2", "s1.dc9")]
+    found = await pool.methods[ListWanPeers.METHOD].handler(ListWanPeers(), 1.0)
+    assert (found.peers, found.is_complete) == ([("s1.dc2", *at)], False)

@@ -12,7 +12,7 @@ from svcmesh.cluster.wan import messages
 from svcmesh.cluster.wan.rpc import DatacenterRpc
 from svcmesh.cluster.wan.serving import RemoteServing
 from svcmesh.lib.loop.tasks import BackgroundTasks
-from svcmesh.net.rpc import Address, RpcPool
+from svcmesh.net.rpc import Address, RpcMethods, RpcPool
 from tests import virtual
 from tests.svcmesh.net.rpc.virtual_network import Host, Network, Wire
 from tests.svcmesh.net.rpc.wire import RawHandler, RawMethods, raw
@@ -68,14 +68,21 @@ class Datacenters:
     def host(self, name: str) -> Host:
         return self.network.hosts[address(name)]
 
-    def start(self, name: str, *, is_1_0: bool = False, **replaced: RawHandler) -> None:
+    def start(
+        self,
+        name: str,
+        typed: RpcMethods | None = None,
+        *,
+        is_1_0: bool = False,
+        **replaced: RawHandler,
+    ) -> None:
         """Start a server process. `replaced` overrides RPC methods, by their names after `dc.`."""
         datacenter = "dc1" if name in SERVERS["dc1"] else "dc2"
         if address(name) in self.network.hosts:
             self.host(name).kill()
         serving = RemoteServing(
             self._agent(name, datacenter, self),
-            RawMethods(self.methods),
+            typed or RawMethods(self.methods),
             lambda: name not in self.in_minority,
         )
         self._servings.append(serving)

@@ -1,0 +1,173 @@
+"""When an agent is alone, judged from a real gossip state machine in virtual time."""
+
+import asyncio
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+from msgspec import structs
+
+from gossip import lan
+from gossip.serf.events import MemberEvent, MemberFailed, MemberReaped, MemberStatus
+from svcmesh.catalog.readiness import Doubt, Readiness
+from svcmesh.cluster.lan.lost_peers import REJOIN_S, LostPeers
+from tests.gossip.machines import Bench, alive, dead, name, of_type
+from tests.svcmesh.dns.test_startup import virtual_time
+
+STEP_S = 0.25
+
+
+class Agent:
+    """An agent with the peers m1 to mN. It stands in for the pool, its gossip and the view."""
+
+    def __init__(self, peers: int) -> None:
+        self.bench = Bench(members=peers, swim=replace(lan(), tcp_pings=False))
+        self.machine, self.gossip = self.bench.machine, self
+        self.readiness, self.is_leader = Readiness(is_ready=True), False
+        self.lost: set[str] = set()
+        self.doubts_at_failures: list[Doubt | None] = []
+        self.bench.effects.clear()
+        self.restart()
+
+    def restart(self) -> None:
+        replica = SimpleNamespace(heard_at=0.0, is_isolated=False)
+        catalog = SimpleNamespace(readiness=self.readiness, view=self, replica=replica)
+        self.monitor = LostPeers(self, catalog, lambda: self.is_leader)
+        self.monitor.start()
+
+    @property
+    def unanswered_probe_count(self) -> int:
+        return self.machine.unanswered_probe_count
+
+    def accusations(self, member):
+        return [(step.at, step) for step in self.machine.accusations(member)]
+
+    def failed(self):
+        return self.machine.failed()
+
+    def missing_peers(self) -> list[str]:
+        return [member.name for member, _ in self.failed()]
+
+    def present_count(self) -> int:
+        return sum(one.status is MemberStatus.ALIVE for one in self.machine.members())
+
+    def mark_lost(self, member: str, *, is_lost: bool) -> None:
+        (self.lost.add if is_lost else self.lost.remove)(member)
+
+    def receive(self, message) -> None:
+        self.bench.receive(message)
+        self.deliver()
+
+    def force_leave(self, number: int) -> None:
+        self.bench.record(self.machine.force_leave(name(number), prune=False, now=self.bench.now))
+        self.deliver()
+
+    def deliver(self) -> None:
+        for event in of_type(MemberEvent, self.bench.effects):
+            self.monitor.note(event)
+            if isinstance(event, MemberFailed):
+                self.doubts_at_failures.append(self.readiness.doubt)
+        self.bench.effects.clear()
+
+    async def run_for(self, seconds: float) -> None:
+        for _ in range(round(seconds / STEP_S)):
+            self.bench.run_for(STEP_S)
+            self.deliver()
+            await asyncio.sleep(STEP_S)
+
+    async def cut_off(self) -> None:
+        self.bench.peers_answer = False
+        while self.present_count() > 1:
+            await self.run_for(1)
+
+
+@virtual_time
+@pytest.mark.parametrize("peers", [1, 2, 4, 9])
+async def test_agent_that_is_cut_off_is_alone_from_the_first_failure(peers: int) -> None:
+    agent = Agent(peers)
+    await agent.cut_off()
+    assert agent.doubts_at_failures == [Doubt.ALONE] * peers
+    assert agent.lost == {name(number + 1) for number in range(peers)}
+
+
+@virtual_time
+async def test_peer_that_failed_while_others_answered_is_not_among_the_lost() -> None:
+    agent = Agent(3)
+    agent.receive(dead(name(1), 1, "m2"))
+    await agent.run_for(5)
+    assert agent.readiness.doubt is None
+    agent.bench.peers_answer = False
+    await agent.run_for(1.75)
+    assert agent.readiness.doubt is None, "one unanswered probe is not enough"
+    await agent.run_for(3.5)
+    assert (agent.readiness.doubt, agent.present_count()) == (Doubt.ALONE, 3)
+    await agent.cut_off()
+    assert agent.lost == {"m2", "m3"}
+
+
+@virtual_time
+@pytest.mark.parametrize(
+    ("reporter", "is_refused", "doubt"),
+    [("m1", False, None), ("m2", True, None), ("m2", False, Doubt.ALONE)],
+    ids=["left", "confirmed crash", "timeout"],
+)
+async def test_only_a_failure_without_a_confirmed_crash_counts(
+    reporter: str, is_refused: bool, doubt: Doubt | None
+) -> None:
+    agent = Agent(2)
+    agent.receive(structs.replace(dead(name(1), 1, reporter), refused=is_refused))
+    agent.receive(dead(name(2), 1, "m2"))
+    assert agent.readiness.doubt is doubt
+    agent.readiness = Readiness(is_ready=True)
+    agent.restart()
+    assert agent.readiness.doubt is doubt
+
+
+@virtual_time
+async def test_leader_is_never_alone() -> None:
+    agent = Agent(1)
+    agent.is_leader = True
+    await agent.cut_off()
+    agent.readiness.change(is_ready=True, is_isolated=True)
+    assert (agent.doubts_at_failures, agent.lost, agent.readiness.is_whole) == ([None], set(), True)
+    agent.is_leader = False
+    await agent.run_for(1)
+    assert (agent.readiness.doubt, agent.lost) == (Doubt.ALONE, {"m1"})
+
+
+@virtual_time
+async def test_state_ends_when_every_failed_peer_is_force_left() -> None:
+    agent = Agent(2)
+    await agent.cut_off()
+    agent.force_leave(1)
+    assert (agent.readiness.doubt, agent.lost) == (Doubt.ALONE, {"m2"})
+    agent.force_leave(2)
+    assert (agent.readiness.doubt, agent.lost) == (None, set())
+
+
+@virtual_time
+async def test_reaped_peer_counts_until_it_is_no_longer_dialed() -> None:
+    agent = Agent(1)
+    await agent.cut_off()
+    agent.monitor.note(MemberReaped(agent.failed()[0][0]))
+    await agent.run_for(1)
+    assert agent.readiness.doubt is Doubt.ALONE
+    agent.missing_peers = list
+    await agent.run_for(1)
+    assert agent.readiness.doubt is None
+
+
+@virtual_time
+@pytest.mark.parametrize("returning", [1, 2])
+async def test_agent_waits_briefly_for_the_other_lost_peers_after_one_returns(
+    returning: int,
+) -> None:
+    agent = Agent(2)
+    await agent.cut_off()
+    agent.bench.peers_answer = True
+    for number in range(returning):
+        agent.receive(alive(number + 1, 2))
+    await agent.run_for(REJOIN_S - 1)
+    assert agent.readiness.doubt is (Doubt.ALONE if returning == 1 else None)
+    await agent.run_for(15)
+    assert (agent.readiness.doubt, agent.lost) == (None, set())

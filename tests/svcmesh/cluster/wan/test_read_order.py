@@ -1,0 +1,130 @@
+"""Catalog reads prefer a remote server that sees a majority of its datacenter's servers."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+from gossip.serf.events import MemberStatus
+from svcmesh.api.common.forwarded_messages import PackedRequest
+from svcmesh.api.common.forwarding import DcForwarding
+from svcmesh.catalog.readiness import Doubt
+from svcmesh.cluster.lan.lan import LanPool
+from svcmesh.cluster.wan.errors import doubt_error
+from svcmesh.cluster.wan.rpc import SLOW_S
+from svcmesh.dns.remote_codec import FoundInstances, LookupService
+from svcmesh.net.rpc import RpcError
+from tests.svcmesh.api.client import all_endpoints
+from tests.svcmesh.cluster.wan.virtual_datacenters import Datacenters, now, run
+
+
+def serve_names(world: Datacenters, *, alone: str = "") -> list[str]:
+    """Make x and y respond to lookups with their own name. Return the servers that have."""
+    served: list[str] = []
+    for name in "xy":
+
+        async def handle(lookup: LookupService, _: float, name: str = name) -> FoundInstances:
+            served.append(name)
+            await asyncio.sleep(lookup.wait_s if name == "x" else 0)
+            if name in alone:
+                raise doubt_error(Doubt.ALONE)
+            return FoundInstances(name, [])
+
+        world.start(name, LookupService.handled_by(handle))
+    return served
+
+
+async def responder(world: Datacenters, agent: str = "a", wait_s: float = 0.0) -> str:
+    lookup = LookupService("web", None, "", wait_s)
+    found = await world.agents[agent].call("dc2", lookup, timeout_s=wait_s + 3, waits_s=wait_s)
+    return found.version
+
+
+@pytest.mark.parametrize("agent", ["a", "client"])
+@pytest.mark.parametrize(("minority", "expected"), [("", "x"), ("x", "y"), ("xy", "x")])
+def test_nearest_server_that_sees_a_majority_responds_or_else_any(
+    agent: str, minority: str, expected: str
+) -> None:
+    async def scenario(world: Datacenters) -> None:
+        served, began_at = serve_names(world), now()
+        world.in_minority.update(minority)
+        assert (await responder(world, agent), served) == (expected, [expected])
+        assert now() - began_at < SLOW_S
+
+    run(scenario)
+
+
+def test_blocking_query_is_not_answered_by_a_server_that_lost_its_majority_meanwhile() -> None:
+    async def scenario(world: Datacenters) -> None:
+        serve_names(world)
+        asyncio.get_running_loop().call_later(5, world.in_minority.add, "x")
+        assert await responder(world, wait_s=10) == "y"
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("is_known", [False, True])
+def test_silent_server_is_waited_for_only_until_it_is_known_to_have_failed(is_known: bool) -> None:
+    async def scenario(world: Datacenters) -> None:
+        serve_names(world)
+        world.in_minority.add("x")
+        world.start("y", call=lambda *_: asyncio.Event().wait())
+        world.failed.update("y" * is_known)
+        began_at = now()
+        assert await responder(world) == "x"
+        assert (now() - began_at < SLOW_S) is is_known
+
+    run(scenario)
+
+
+def test_server_that_is_alone_is_skipped_and_its_error_is_not_an_outage() -> None:
+    async def scenario(world: Datacenters) -> None:
+        world.in_minority.update("xy")
+        serve_names(world, alone="x")
+        assert await responder(world) == "y"
+        serve_names(world, alone="xy")
+        await asyncio.sleep(10)
+        skipped = world.agents["a"].counters["servers_skipped"]
+        with pytest.raises(RpcError, match="lost contact with all other agents"):
+            await responder(world)
+        assert world.agents["a"].counters["servers_skipped"] == skipped
+
+    run(scenario)
+
+
+def test_other_reads_and_writes_go_to_the_nearest_server() -> None:
+    async def scenario(world: Datacenters) -> None:
+        world.in_minority.add("x")
+        assert (await world.read("a"), await world.write("a", 1)) == (1, "done")
+        assert [world.agents[name].counters["served"] for name in "xy"] == [2, 0]
+
+    run(scenario)
+
+
+def test_forwarded_request_is_a_catalog_read_exactly_if_its_endpoint_is_declared_so() -> None:
+    for (method, path), endpoint in all_endpoints().items():
+        if endpoint.dc is not DcForwarding.LOCAL:
+            is_declared = method == "GET" and endpoint.dc is DcForwarding.CATALOG
+            assert PackedRequest(method, path, {}, b"", "", "").reads_catalog is is_declared, path
+
+
+@pytest.mark.parametrize(
+    ("others", "expected"),
+    [
+        ("", True),
+        ("alive failed", True),
+        ("failed failed", False),
+        ("failed suspect", False),
+        ("failed", False),
+        ("left left", True),
+        ("alive failed failed left", False),
+    ],
+)
+def test_majority_is_of_the_servers_that_have_not_left(others: str, expected: bool) -> None:
+    servers = [
+        SimpleNamespace(name=state, status=MemberStatus(state.replace("suspect", "alive")))
+        for state in ("alive", *others.split())
+    ]
+    gossip = SimpleNamespace(is_suspect=lambda name: name == "suspect")
+    lan = SimpleNamespace(servers=servers, pool=SimpleNamespace(gossip=gossip))
+    assert LanPool.sees_server_majority(lan) is expected
