@@ -20,10 +20,9 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.catalog.records import HealthStatus, ServiceRecord
-from svcmesh.catalog.view.rows import SERF_CHECK_ID, NodeRow
+from svcmesh.catalog.records import KUBERNETES_ID_PREFIX, HealthStatus, ServiceRecord
+from svcmesh.catalog.view.rows import SERF_CHECK_ID, SERF_PASSING, NodeRow
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.config.settings.kubernetes import ID_PREFIX
 from svcmesh.integrations.kubernetes.annotations import SYNC_SERVICE
 
 OVERLAP_S: Final = 2.0
@@ -38,6 +37,8 @@ If the API server itself fails or returns, both agents notice that within this t
 class Fitness(IntEnum):
     """How well an agent can publish. A higher value is better."""
 
+    FAILED = -1
+    """The agent has failed or is suspected. Only its term still matters."""
     NODE_CRITICAL = 0
     """A node check is critical, which would keep all of the agent's instances out of DNS."""
     DISCONNECTED = 1
@@ -46,7 +47,7 @@ class Fitness(IntEnum):
 
 
 class Candidate(Struct, frozen=True):
-    """A live agent that has read the whole cluster."""
+    """An agent that has read the whole cluster."""
 
     node: str
     fitness: Fitness
@@ -75,18 +76,18 @@ class Election:
     def decide(
         self, fitness: Fitness | None, others: Sequence[Candidate], *, is_alone: bool, now: float
     ) -> None:
-        """Update `term`. `fitness` is this agent's, or None if it is stopping.
+        """Update `term`. `fitness` describes this agent, and is None if it is stopping.
 
         `is_alone` means that the catalog may lack other agents, because none is reachable.
         """
-        publishers = [one for one in others if one.term is not None]
-        self._highest_term = max([self._highest_term, *(one.term or 0 for one in publishers)])
+        self._highest_term = max([self._highest_term, *(one.term or 0 for one in others)])
+        live = [one for one in others if one.fitness is not Fitness.FAILED]
         own = None if fitness is None else Candidate(self._node, fitness, self.term)
-        best = min([*others] if own is None else [own, *others], key=_rank, default=None)
+        best = min(live if own is None else [own, *live], key=_rank, default=None)
         if self.term is None and own is not None and best is own:
-            is_patient = any(one.fitness is Fitness.DISCONNECTED for one in publishers)
+            is_patient = any(one.fitness is Fitness.DISCONNECTED and one.is_active for one in live)
             if self._has_waited(PATIENCE_S if is_patient else 0.0, now):
-                # An agent that has never met the others must not displace their publisher later.
+                # Term 0 loses to any publisher that this agent could not yet reach.
                 self._highest_term += 0 if is_alone and not self._highest_term else 1
                 self.term = self._highest_term
         elif self.term is not None and best is not None and best is not own and best.is_active:
@@ -96,7 +97,7 @@ class Election:
             self.deadline_at = inf
 
     def _has_waited(self, wait_s: float, now: float) -> bool:
-        """Start or continue the wait for a change of role. Return True once it is over."""
+        """Start or continue the wait for a change of role. Return True once it has ended."""
         self.deadline_at = min(self.deadline_at, now + wait_s)
         if now < self.deadline_at:
             return False
@@ -109,26 +110,24 @@ def candidate_record(cluster: str, term: int | None, *, is_active: bool) -> Serv
     meta = {"cluster": cluster, "role": "active" if is_active else "standby"}
     if term is not None:
         meta["term"] = str(term)
-    return ServiceRecord(id=ID_PREFIX + cluster, name=SYNC_SERVICE, tags=(cluster,), meta=meta)
+    return ServiceRecord(
+        id=KUBERNETES_ID_PREFIX + cluster, name=SYNC_SERVICE, tags=(cluster,), meta=meta
+    )
 
 
 def other_candidates(view: CatalogView, cluster: str) -> Iterator[Candidate]:
-    """Yield the other agents of `cluster`, except those that have failed or are suspected."""
     for row in view.service(SYNC_SERVICE):
         node, meta = row.node, row.record.meta
-        membership = node.checks.get(SERF_CHECK_ID)
-        if (
-            meta.get("cluster") != cluster
-            or node.node_id in (None, view.local_node_id)
-            or node.name in view.suspects.names
-            or membership is None
-            or membership.record.status != HealthStatus.PASSING
-        ):
+        if meta.get("cluster") != cluster or node.node_id in (None, view.local_node_id):
             continue
-        is_watching = all(check.record.status == HealthStatus.PASSING for check in row.checks)
+        if node.checks[SERF_CHECK_ID].record != SERF_PASSING or node.name in view.suspects.names:
+            fitness = Fitness.FAILED
+        else:
+            is_watching = all(check.record.status == HealthStatus.PASSING for check in row.checks)
+            fitness = fitness_of(node, is_watching=is_watching)
         is_active, text = meta.get("role") == "active", meta.get("term", "")
         term = int(text) if text.isdecimal() else 0 if is_active else None
-        yield Candidate(node.name, fitness_of(node, is_watching=is_watching), term, is_active)
+        yield Candidate(node.name, fitness, term, is_active)
 
 
 def fitness_of(node: NodeRow | None, *, is_watching: bool) -> Fitness:

@@ -23,6 +23,7 @@ from svcmesh.integrations.kubernetes.api import ApiClient
 from svcmesh.integrations.kubernetes.cluster import Cluster
 from svcmesh.integrations.kubernetes.election import (
     Election,
+    Fitness,
     candidate_record,
     fitness_of,
     other_candidates,
@@ -83,7 +84,7 @@ class KubernetesSync:
         self._is_allowed = False
         """Whether the agent token was last found to have write access to `kubernetes-sync`."""
         self._obstacle = ""
-        """Why this agent cannot register as an instance of `kubernetes-sync`, or ""."""
+        """The error that prevents registering as an instance of `kubernetes-sync`, or ""."""
         self._is_stopping = False
         self._may_stop = asyncio.Event()
 
@@ -167,7 +168,7 @@ class KubernetesSync:
         should_publish, cluster = self._election.term is not None, self._settings.cluster
         if should_publish != self._publisher.is_publishing:
             if should_publish:
-                # Claim the term first, so that no other standby starts to publish meanwhile.
+                # Claim the term first, so that no other standby also starts to publish.
                 self._register()
             await run_sliced(self._publisher.set_publishing(should_publish))
             action = "publishing" if should_publish else "no longer publishing"
@@ -210,7 +211,9 @@ class KubernetesSync:
 
     def _awaits_successor(self) -> bool:
         others = other_candidates(self._catalog.view, self._settings.cluster)
-        return self._publisher.is_publishing and any(True for _ in others)
+        return self._publisher.is_publishing and any(
+            one.fitness is not Fitness.FAILED for one in others
+        )
 
     def _outage(self) -> str:
         """Return why the cluster is not being watched, or "" if it is."""
