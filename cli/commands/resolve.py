@@ -276,7 +276,7 @@ def _listed_instance(
 ) -> Instance:
     node, service = entry["Node"], entry["Service"]
     reasons = [
-        check_reason(check["CheckID"], check["Status"])
+        check_reason(check["CheckID"], check["Status"], check.get("Output") or "")
         for check in entry["Checks"]
         if not is_served(check["Status"], only_passing=only_passing)
     ]

@@ -6,10 +6,9 @@ from svcmesh.acl.authorizer import AccessLevel
 from svcmesh.agent.joining import Joining
 from svcmesh.agent.persistent_state import OwnState
 from svcmesh.catalog.catalog import LocalNode
-from svcmesh.catalog.records import NodeRecord, ServiceRecord
+from svcmesh.catalog.records import KUBERNETES_ID_PREFIX, NodeRecord, ServiceRecord
 from svcmesh.cluster.lan.pool import AWAY_ALONE_S, AWAY_S
 from svcmesh.config import AgentConfig
-from svcmesh.config.settings.kubernetes import ID_PREFIX
 from svcmesh.lib.compatibility import CONSUL_VERSION
 from svcmesh.services.checks.runner import concurrent_probes_max
 from svcmesh.services.checks.table import CheckConfig
@@ -86,7 +85,7 @@ def local_settings(config: AgentConfig) -> LocalSettings:
         if ports.sidecar_min_port > 0
         else range(0),
         config.locality,
-        ID_PREFIX if config.kubernetes.cluster else "",
+        KUBERNETES_ID_PREFIX if config.kubernetes.cluster else "",
     )
 
 

@@ -25,6 +25,7 @@ from svcmesh.diagnostics.history.keys import KeyGroup, group_key_changes
 from svcmesh.lib.golang.formats import format_rfc3339, parse_duration, parse_rfc3339_ns, parse_uint
 from svcmesh.lib.loop.tasks import cancel_and_wait
 from svcmesh.lib.loop.time_slicing import collect, run_sliced
+from svcmesh.lib.phrases import join_truncated
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
 from svcmesh.store.results import ConsistencyMode, NoLeaderError, StoreError
@@ -39,6 +40,7 @@ SUBJECTS: Final = (*(subject.value for subject in Subject), KEYS, INTENTIONS)
 SINCE: Final = "24h"
 LINES: Final = 200
 LINES_MAX: Final = 2000
+KUBERNETES_IDS_MAX: Final = 3
 NAMES_MAX: Final = 20
 """The maximum number of node or service names per change entry. The counts include all."""
 POLL_INTERVAL_S: Final = 1.0
@@ -345,7 +347,7 @@ def _group_json(group: ChangeGroup) -> dict[str, object]:
         "Check": group.check,
         "From": group.old,
         "To": group.new,
-        "Text": group.text,
+        "Text": group.text or join_truncated([*group.kubernetes_ids], KUBERNETES_IDS_MAX),
         "Count": group.count,
         "OutSeconds": None if group.out_s is None else round(group.out_s, 1),
         "Maintenance": group.is_maintenance,

@@ -12,7 +12,7 @@ from typing import Final
 from msgspec import Struct
 
 from svcmesh.acl.result_filter import ResultFilter
-from svcmesh.catalog.records import CheckRecord, is_maintenance
+from svcmesh.catalog.records import KUBERNETES_ID_PREFIX, CheckRecord, is_maintenance
 from svcmesh.catalog.view.change_log import Change, ChangeLog
 from svcmesh.catalog.view.health import is_served
 from svcmesh.catalog.view.rows import CheckRow, ServiceRow
@@ -132,7 +132,11 @@ class Explainer:
         """
         nodes = self._view.nodes() if matches_id else ()
         by_id = [row for node in nodes if (row := node.services.get(name))]
-        rows: Sequence[ServiceRow] = by_id or self._view.service(name)
+        rows: Sequence[ServiceRow] = self._view.service(name)
+        if by_id:
+            # A host's instance has its service's name as its default ID, but a pod never does.
+            pods = (row for row in rows if row.record.id.startswith(KUBERNETES_ID_PREFIX))
+            rows = [*by_id, *pods] if by_id[0].record.name == name else by_id
         visible = filter(result_filter.instances, rows)
         # A node can be removed while other instances are being explained.
         found = await collect(self._instance(row) for row in visible if row.node.is_shown)

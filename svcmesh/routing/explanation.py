@@ -139,7 +139,7 @@ class DnsExplainer:
             if row in found.local or not row.is_shown:
                 continue
             checks = tuple(
-                check_reason(check.record.id, check.record.status)
+                check_reason(check.record.id, check.record.status, check.record.output)
                 for check in (*row.node.node_checks, *row.checks)
                 if not is_served(check.record.status, only_passing=only_passing)
             )

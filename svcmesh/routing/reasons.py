@@ -3,11 +3,15 @@
 from dnsserver.instances import ServiceAnswer
 from dnsserver.pool import address_of, locate_all
 from dnsserver.records import A
-from svcmesh.catalog.records import NODE_MAINTENANCE, SERVICE_MAINTENANCE_PREFIX
+from svcmesh.catalog.records import (
+    KUBERNETES_ID_PREFIX,
+    NODE_MAINTENANCE,
+    SERVICE_MAINTENANCE_PREFIX,
+)
 from svcmesh.catalog.view.rows import SERF_CHECK_ID
 
 
-def check_reason(check_id: str, status: str) -> str:
+def check_reason(check_id: str, status: str, output: str = "") -> str:
     """Describe a health check that excludes an instance."""
     if check_id == SERF_CHECK_ID:
         return "its node has failed"
@@ -15,6 +19,9 @@ def check_reason(check_id: str, status: str) -> str:
         return "its node is in maintenance"
     if check_id.startswith(SERVICE_MAINTENANCE_PREFIX):
         return "it is in maintenance"
+    if check_id.startswith(KUBERNETES_ID_PREFIX) and output:
+        # The output is one sentence that names the pod and its state.
+        return output.partition("\n")[0]
     return f"check {check_id} is {status}"
 
 

@@ -5,9 +5,6 @@ from typing import Final
 
 from svcmesh.config.setting import BOOL, DUR, NOT_NEGATIVE, STRINGS, S, setting
 
-ID_PREFIX: Final = "k8s:"
-"""The start of the ID of every service instance and check that comes from Kubernetes."""
-
 _SERVICE_ACCOUNT: Final = "/var/run/secrets/kubernetes.io/serviceaccount"
 
 # Formatted by hand to keep each setting compact.

@@ -11,7 +11,7 @@ from typing import Final
 
 from msgspec import Struct, field
 
-from svcmesh.catalog.records import HealthStatus, is_maintenance
+from svcmesh.catalog.records import KUBERNETES_ID_PREFIX, HealthStatus, is_maintenance
 from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.catalog.view.edits import Edit
 from svcmesh.diagnostics.history.inventory import versions_in
@@ -60,6 +60,8 @@ class ChangeGroup(Struct):
     """True if the change happened while the agent was down."""
     edits: tuple[Edit, ...] = ()
     """The old and new values, which are the same for all changes in the group."""
+    kubernetes_ids: dict[str, None] = field(default_factory=dict)
+    """The IDs of instances from Kubernetes. Their node is the publishing agent, not their host."""
 
 
 _SUBJECTS: Final = {
@@ -156,6 +158,7 @@ def _entry_for(change: Change, ended_utc: float | None) -> ChangeGroup:
         is_maintenance(change.check_id),
         change.was_present,
         change.edits,
+        {change.service_id: None} if change.service_id.startswith(KUBERNETES_ID_PREFIX) else {},
     )
 
 
@@ -189,6 +192,7 @@ def _add(last: ChangeGroup, line: ChangeGroup) -> None:
     last.began_utc = min(last.began_utc, line.began_utc)
     last.nodes |= line.nodes
     last.services |= line.services
+    last.kubernetes_ids |= line.kubernetes_ids
     last.count += line.count
     if last.service_id != line.service_id:
         last.service_id = ""

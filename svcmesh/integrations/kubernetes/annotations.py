@@ -72,7 +72,7 @@ def read_options(key: ObjectKey, service: Service, namespaces: Collection[str]) 
         )
     for name, value in meta.items():
         if problem := check_metadata({name: value}):
-            # The start of Consul's message repeats the key and the value without escaping them.
+            # The start of that message repeats the key and the value without escaping them.
             reason = problem.rpartition("): ")[2]
             raise InvalidObjectError(f"{quoted(f'{ANNOTATION_PREFIX}meta-{name}')}: {reason}")
     weight = given.get("weight", "1")

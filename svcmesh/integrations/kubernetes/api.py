@@ -32,7 +32,7 @@ ERROR_CHARS_MAX: Final = 300
 
 CONNECT_TIMEOUT_S: Final = 5.0
 WATCH_S: Final = 10
-"""The API server is asked to end each watch after this long.
+"""The `timeoutSeconds` of each watch, after which the API server ends it.
 
 An idle watch sends nothing, not even bookmarks, so only its end proves that the server responds.
 """
@@ -53,7 +53,7 @@ class ApiError(SvcmeshError):
         """The HTTP status code that the API server reported, or 0."""
         self.retry_after_s = retry_after_s
         self.silent_s = silent_s
-        """For a timeout, how long the API server had already been silent."""
+        """Seconds without a response before a timeout. 0 for other errors."""
 
 
 class _TooLargeError(ApiError):
@@ -116,7 +116,7 @@ class ApiClient:
             try:
                 body = await self._get_page(resource, limit, next_page)
             except _TooLargeError:
-                # A few large objects must not prevent the others from being listed.
+                # A few large objects must not make the whole list fail.
                 if limit == 1:
                     raise
                 limit = max(1, limit // 8)

@@ -7,6 +7,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from svcmesh.catalog.records import (
+    KUBERNETES_ID_PREFIX,
     CheckRecord,
     HealthStatus,
     Locality,
@@ -14,7 +15,6 @@ from svcmesh.catalog.records import (
     ServiceRecord,
     TaggedAddress,
 )
-from svcmesh.config.settings.kubernetes import ID_PREFIX
 from svcmesh.integrations.kubernetes.annotations import Options
 from svcmesh.integrations.kubernetes.objects import (
     Condition,
@@ -49,7 +49,7 @@ class Instance(NamedTuple):
 
 
 class Context(Struct, frozen=True, kw_only=True):
-    """What the instances of all Services have in common."""
+    """The settings and state that apply to the instances of all Services."""
 
     cluster: str
     region: str
@@ -192,8 +192,8 @@ class _RecordBuilder:
     ) -> None:
         self._key, self._options, self._context = key, options, context
         self._port_names = [port.name for port in service.ports]
-        self._id_prefix = f"{ID_PREFIX}{context.cluster}:{key.namespace}:{key.name}:"
-        self._where = f"of Service {key} in cluster {context.cluster}"
+        self._id_prefix = f"{KUBERNETES_ID_PREFIX}{context.cluster}:{key.namespace}:{key.name}:"
+        self._where = f"Service {key}, cluster {context.cluster}"
         self._templates: dict[tuple[int, ...], ServiceRecord] = {}
 
     def build(self, target: _Target, *, has_ready: bool) -> Instance:
@@ -218,7 +218,7 @@ class _RecordBuilder:
             status = HealthStatus.PASSING
         elif target.condition is Condition.DRAINING and not has_ready:
             status = HealthStatus.WARNING
-        output = f"{target.subject} {self._where} {state}"
+        output = f"{target.subject} {state} ({self._where})"
         return with_check(record, "Kubernetes readiness", status, output)
 
     def _template(self, numbers: Sequence[int]) -> ServiceRecord:

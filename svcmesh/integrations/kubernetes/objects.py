@@ -104,7 +104,7 @@ class Decoded(Struct, frozen=True):
 
     key: ObjectKey
     service: str
-    """For an EndpointSlice, the name of its Service, or "" if it has none."""
+    """The name of the Service that an EndpointSlice belongs to, or ""."""
     value: Service | EndpointSlice | Node | Unreadable
 
 

@@ -80,7 +80,7 @@ class Publisher:
     ) -> None:
         self.is_publishing = False
         self.problems: dict[ObjectKey, str] = {}
-        """Why each Service that is meant to be published is not."""
+        """The error of each Service that should be published, but cannot be."""
         self.instance_count = 0
         self._catalog, self._cluster, self._resolver = catalog, cluster, resolver
         self._namespaces, self._local_records = frozenset(namespaces), local_records

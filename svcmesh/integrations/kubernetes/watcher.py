@@ -36,7 +36,7 @@ class Watcher:
     ) -> None:
         self.resource = resource
         self.failure = ""
-        """Why the resource is not being updated. Empty if it is."""
+        """The latest error during an outage. Empty while the resource is being updated."""
         self.lost_at: float | None = None
         """When the current interruption began, or None."""
         self._api, self._cluster, self._on_change = api, cluster, on_change

@@ -82,6 +82,9 @@ const valuesOf = (entry) => JSON.stringify([entry.VersionBefore, entry.Version, 
 const checkOf = (entry) => `${entry.Node}/${entry.ServiceID}/${entry.CheckID}`;
 const alike = (text) => summarizeOutput(text).replace(/[0-9a-f:.]*\d[0-9a-f:.]*/gi, "");
 
+/** An instance from Kubernetes is on the publishing agent's node, so only its ID says where it runs. */
+const podsOf = (entry) => (entry.ServiceID?.startsWith("k8s:") ? [entry.ServiceID] : []);
+
 const canFlap = (entry) =>
   ["health", "node failed", "node returned"].includes(entry.What) && !isMaintenance(entry);
 
@@ -132,7 +135,11 @@ function mergeRelated(changes) {
     if (last) {
       last.names.push(entry.Service);
       last.nodes.push(entry.Node);
-    } else found.push({ ...entry, names: entry.Service ? [entry.Service] : [], nodes: [entry.Node] });
+      last.pods.push(...podsOf(entry));
+    } else {
+      const names = entry.Service ? [entry.Service] : [];
+      found.push({ ...entry, names, nodes: [entry.Node], pods: podsOf(entry) });
+    }
   }
   return found;
 }
@@ -177,6 +184,9 @@ function change(dc, entry) {
         : [before && `${before} → `, h("strong", { class: kind }, what)],
       entry.Text && !values && !entry.times && entry.Version === entry.VersionBefore
         ? [" ", h("span.output", { title: entry.Text }, summarizeOutput(entry.Text))]
+        : null,
+      entry.pods?.length && entry.What !== "health"
+        ? [" ", h("span.output", some([...new Set(entry.pods)], (id) => id, 3))]
         : null,
     ),
   );
