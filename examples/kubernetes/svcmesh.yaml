@@ -89,6 +89,7 @@ spec:
             - -no-start
             - -join=$(SERVER)
             - -node=$(CLUSTER)-$(POD_NAME)
+            - -bind=$(POD_IP)
             - -config-dir=/consul/data/config
             - -data-dir=/consul/data/agent
           envFrom: &settings
@@ -97,6 +98,9 @@ spec:
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            - name: POD_IP
+              valueFrom:
+                fieldRef: {fieldPath: status.podIP}
             - name: SVCMESH_JOIN_TOKEN
               valueFrom:
                 secretKeyRef: {name: svcmesh-join, key: token, optional: true}
@@ -109,7 +113,8 @@ spec:
       containers:
         - name: agent
           image: *image
-          # The pod's address changes with each start. The HTTP API stays on 127.0.0.1.
+          # -bind overrides the address that init saved, because a new pod gets a new one.
+          # The HTTP API stays on 127.0.0.1.
           command:
             - svcmesh
             - agent
