@@ -5,12 +5,14 @@ import threading
 from contextlib import asynccontextmanager
 from itertools import repeat
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from svcmesh.catalog.records import NODE_MAINTENANCE, HealthStatus
 from svcmesh.errors import StorageError, UnknownServiceError
 from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.services import withdrawals
 from svcmesh.services.persistence import REGISTRATIONS, load_persisted
 from tests.patience import until
@@ -193,3 +195,25 @@ async def test_maintenance_that_is_enabled_while_being_disabled_stays_on(host: H
     )
     assert host.visible() == host.saved()
     assert WEB_MAINTENANCE in host.published.statuses
+
+
+async def test_each_outage_gets_retries_with_a_pause(host: Host, monkeypatch) -> None:
+    pauses = Mock(side_effect=lambda: 0.001)
+    monkeypatch.setattr(withdrawals, "retry_delays_s", lambda: iter(pauses, None))
+    for service_id in "", "web":
+        host.disk.is_full = True
+        with pytest.raises(StorageError):
+            await host.local.set_maintenance(service_id, "full")
+        host.disk.is_full = False
+        await until(lambda: not any("_retry" in repr(task) for task in asyncio.all_tasks()))
+        assert host.saved() == host.visible()
+    assert pauses.call_count >= 2
+
+
+async def test_kept_changes_are_written_in_the_order_of_their_latest_versions() -> None:
+    disk = Mock(**{"commit.side_effect": [StorageError("full"), None]})
+    committer = GroupCommitter(disk)
+    with pytest.raises(StorageError):
+        await committer.submit({"service": None, "other": None}, keeps_on_failure=True)
+    await committer.commit({"check": b"1", "service": b"2"})
+    assert [*disk.commit.call_args.args[0]] == ["other", "check", "service"]
