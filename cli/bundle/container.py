@@ -1,4 +1,4 @@
-"""The entry point of the container image, which follows the conventions of Consul's image."""
+"""The entry point of the container image, which follows the conventions of the Consul image."""
 
 import ctypes
 import os
@@ -22,8 +22,8 @@ from svcmesh.lib.golang.formats import os_reason
 
 from ..commands.agent import agent
 from ..errors import CommandError
-from ..main import COMMANDS, UNSUPPORTED_COMMANDS
 from ..output import echo
+from ..root import COMMANDS, UNSUPPORTED_COMMANDS
 from .environment import restore_environment
 
 USER: Final = "consul"

@@ -15,7 +15,7 @@ from typing import Final
 COPY_NAME: Final = r"svcmesh-[0-9a-f]{32}"
 """The name that `packaging/bundle/single-file.sh` gives to a copy."""
 TEMPORARY_SUFFIX: Final = r"\.[0-9A-Za-z]{6}"
-"""What follows that name while a copy is being unpacked or deleted."""
+"""The suffix of that name while a copy is being unpacked or deleted."""
 KEEP_S: Final = 24 * 3600
 
 

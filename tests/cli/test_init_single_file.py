@@ -1,4 +1,4 @@
-"""Where the single file must be for `svcmesh init` to install a unit that runs it."""
+"""The checks of the single file's location, before `svcmesh init` installs a unit for it."""
 
 import os
 from pathlib import Path
