@@ -97,6 +97,7 @@ class Agent:
     async def _leave(self) -> None:
         parts = self.parts
         logger.info("leaving the cluster")
+        await parts.components.hand_over()
         # Transfer leadership before announcing the leave.
         await parts.store.transfer_leadership()
         # Leaving removes local services from the catalog. Clients should keep their cached data.

@@ -212,6 +212,11 @@ class Replica:
         return origin, 0 if log is None else log.through
 
     @property
+    def has_unsent_writes(self) -> bool:
+        """Whether local writes are still waiting to be broadcast, because of the rate limit."""
+        return self._publisher.flush_at is not None
+
+    @property
     def heard_at(self) -> float:
         """Monotonic time of the last contact with a peer; initially the start time."""
         return self._sync.heard_at

@@ -45,6 +45,9 @@ logger = logging.getLogger("agent.kubernetes")
 
 HANDOVER_S_MAX: Final = 10.0
 """How long a stopping agent waits for a standby to take over."""
+FLUSH_S_MAX: Final = 5.0
+"""How long it then waits for the deletion of its instances to be broadcast."""
+FLUSH_POLL_S: Final = 0.02
 
 _CANDIDATE_TOPICS: Final = (service_topic(SYNC_SERVICE), service_checks_topic(SYNC_SERVICE))
 
@@ -116,6 +119,10 @@ class KubernetesSync:
         self._wake.set()
         if not await is_set_within(self._may_stop, HANDOVER_S_MAX):
             logger.warning("no other agent has taken over within %.0f s", HANDOVER_S_MAX)
+        # Peers keep the records of an agent that restarts, so they must receive the deletions.
+        replica, ends_at = self._catalog.replica, self._loop.time() + FLUSH_S_MAX
+        while replica.has_unsent_writes and self._loop.time() < ends_at:  # noqa: ASYNC110
+            await asyncio.sleep(FLUSH_POLL_S)
 
     async def close(self) -> None:
         await self._tasks.cancel_all()

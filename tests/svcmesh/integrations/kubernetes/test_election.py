@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from svcmesh.catalog.records import NODE_MAINTENANCE, CheckRecord, Kind, ServiceRecord
+from svcmesh.catalog.replica.config import ReplicaConfig
 from tests.svcmesh.integrations.kubernetes.objects import endpoint_slice, pod, service
 from tests.svcmesh.integrations.kubernetes.world import Agent, World, in_world
 
@@ -54,6 +55,24 @@ async def test_graceful_restart_has_no_gap_and_the_agent_returns_as_standby(worl
     await asyncio.sleep(60)
     assert history.steps == ["k1", "k1 k2", "k2"]
     assert history.observer.roles() == {"k1": "standby", "k2": "active"}
+
+
+@in_world
+async def test_stopping_agent_sends_all_deletions_despite_the_rate_limit(
+    world, monkeypatch
+) -> None:
+    slow = ReplicaConfig(publish_rate_per_s=200, publish_burst=10)
+    monkeypatch.setattr("svcmesh.catalog.catalog.ReplicaConfig", lambda: slow)
+    await world.apply(*WEB)
+    observer, active, _ = world.join("s1"), await world.start("k1"), await world.start("k2")
+    addresses = [f"10.1.{n // 250}.{n % 250}" for n in range(300)]
+    await world.apply(endpoint_slice("web", *(pod(one, one) for one in addresses)))
+    await asyncio.sleep(5)
+    await active.sync.hand_over()
+    await world.kill("k1")
+    await asyncio.sleep(0.1)
+    assert len(observer.view.node("k1").services) == 0
+    assert len(observer.records()) == 300
 
 
 @in_world
