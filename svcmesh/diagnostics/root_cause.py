@@ -199,6 +199,9 @@ def headline(problems: Sequence[Problem]) -> str:
     first = problems[0]
     if first.severity is Severity.MAINTENANCE:
         return _in_maintenance(problems)
+    if first.is_listed_first:
+        # The other problems may not be real.
+        return _describe(first)
     same = [
         first,
         *takewhile(lambda problem: problem.repeats and problem.under is None, problems[1:]),

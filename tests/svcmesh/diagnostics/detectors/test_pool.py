@@ -10,7 +10,7 @@ from svcmesh.catalog.readiness import Readiness
 from svcmesh.cluster.lan.joining import JoinFailure
 from svcmesh.diagnostics.detectors.pool import DuplicateName, JoinFacts, PoolFacts, pool_problems
 from svcmesh.diagnostics.problems import Problem, Severity, Subject, format_problem
-from svcmesh.diagnostics.root_cause import arrange_problems
+from svcmesh.diagnostics.root_cause import arrange_problems, headline
 from svcmesh.store.state.steps import run_to_completion
 
 REFUSED = JoinFacts("the cluster", "10.0.0.1: refused", 100.0)
@@ -119,6 +119,6 @@ def test_agent_that_is_alone_is_listed_before_outages_and_told_how_to_end_that()
     facts = pool_facts(lan, None, MagicMock(readiness=readiness, lost_identity=None))
     outage = Problem(Severity.OUTAGE, Subject.SERVICE, "web", "its only instance is down")
     problems = [outage, *pool_problems(facts, "c1", ResultFilter(EVERYTHING))]
-    first, _ = run_to_completion(arrange_problems(problems))
-    assert first.text.startswith("is alone")
+    first, _ = arranged = run_to_completion(arrange_problems(problems))
+    assert headline(arranged) == "c1 is alone: it cannot reach any other agent"
     assert "(s1) are gone for good, run `svcmesh force-leave NAME`" in first.advice
