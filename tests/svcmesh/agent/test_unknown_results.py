@@ -107,6 +107,16 @@ class Readers:
             except ClientError:
                 return False
 
+    async def picker(self, name: str) -> bool:
+        # A picker retries errors until its timeout.
+        timeout_s = 60 if self.agent.parts.readiness.doubt is None else 0.05
+
+        async def read(client: AsyncClient) -> object:
+            async with client.picker(name, timeout_s=timeout_s) as picker:
+                return picker.instances
+
+        return await self.python(read)
+
     async def template(self, expression: str) -> bool:
         source, target = self.folder / "source", self.folder / "target"
         source.write_text(f"{{{{ {expression} | length }}}}")
@@ -117,11 +127,6 @@ class Readers:
         finally:
             await transport.close()
         return target.exists() and target.read_text() == "0"
-
-
-async def picker_instances(client: AsyncClient, name: str) -> object:
-    async with client.picker(name, timeout_s=60) as picker:
-        return picker.instances
 
 
 def local_reads(read: Readers) -> dict[str, Callable[[], Awaitable[bool]]]:
@@ -169,6 +174,7 @@ def local_reads(read: Readers) -> dict[str, Callable[[], Awaitable[bool]]]:
             partial(read.xds, ServiceName(name, None, None)),
             partial(read.python, partial(AsyncClient.instances, service=name)),
             partial(read.template, f'service("{name}", health="usable")'),
+            partial(read.picker, name),
             partial(read.template, f'servers("{name}")'),
         ]
     return {f"{way.func.__name__}{way.args}": way for way in ways}
@@ -282,4 +288,7 @@ async def test_agent_that_is_alone_serves_its_instances_and_the_lists_for_diagno
         ):  # fmt: skip
             answer = await client.get(path)
             assert (path, answer.status) == (path, 200)
-        assert "is alone" in (await client.get("agent/doctor")).text
+        async with asyncio.timeout(60):
+            # The agent reuses its findings for a moment.
+            while "is alone" not in (await client.get("agent/doctor")).text:  # noqa: ASYNC110
+                await asyncio.sleep(0.1)

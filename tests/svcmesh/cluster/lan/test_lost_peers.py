@@ -1,4 +1,4 @@
-"""When an agent is alone, judged from a real gossip state machine in virtual time."""
+"""Detection of an agent that is alone, with a real gossip state machine in virtual time."""
 
 import asyncio
 from dataclasses import replace
