@@ -39,12 +39,12 @@ class Doubt(Enum):
 
 
 class Readiness:
-    """How much the agent knows of the catalog, with callbacks that run once it is ready."""
+    """The completeness of the local catalog, with callbacks that run once it is ready."""
 
     def __init__(self, *, is_ready: bool) -> None:
         self.is_ready = is_ready
         self.doubt = None if is_ready else Doubt.SYNCING
-        """Why an empty result must not be returned, or None if it may be."""
+        """The reason why an empty result must not be returned, or None if it may be."""
         self.is_isolated = False
         """Whether the agent is alone, or has not heard from the peers that it expects."""
         self.is_whole = is_ready

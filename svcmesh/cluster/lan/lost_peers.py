@@ -44,7 +44,7 @@ class LostPeers:
         self._failed: set[str] = set()
         """The peers that failed without a confirmed crash, and have neither left nor returned."""
         self._lost: set[str] = set()
-        """Those of them that were declared failed while no peer was answering."""
+        """The peers in `_failed` that were declared failed while no peer was answering."""
         self._marked: set[str] = set()
         """The peers that are marked as lost in the catalog view: `_lost` while alone."""
         self._rejoined_at = inf
