@@ -33,15 +33,16 @@ def template(
         "command",
     ),
     haproxy: str | None = flag(
-        "Admin socket of a running HAProxy. If only backend servers changed, they are updated "
-        "through the socket and the template's command is not run.",
+        "Admin socket of a running HAProxy. If only backend servers or their weights changed, "
+        "they are updated through the socket and the template's command is not run.",
         "socket",
     ),
 ) -> int | None:
     """Render files from templates, and update them whenever services or keys change.
 
-    Templates use Jinja2, with functions such as service("web") and key("config/web"). Files are
-    left unchanged while the agent is unreachable.
+    Templates use Jinja2, with functions such as service("web") and key("config/web"). For a load
+    balancer, use routed("web"), which follows the service's routing policy and gives each instance
+    a weight. Files are left unchanged while the agent is unreachable.
     """
     if not template:
         raise FlagError("At least one -template must be specified")

@@ -2,7 +2,9 @@
 
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -138,3 +140,50 @@ def test_nginx_is_reloaded_with_the_validated_configuration(
             what=lambda: f"nginx forwards requests\n{renderer.output()}\n{nginx.output()}",
         )
         nginx.terminate()
+
+
+@pytest.mark.parametrize("balancer", ["haproxy", "nginx"])
+def test_canary_gets_the_share_that_routing_set_gives_it(
+    agent: Svcmesh, tmp_path: Path, balancer: str
+) -> None:
+    program, is_haproxy = require_program(balancer), balancer == "haproxy"
+    name, port = ("haproxy.cfg", 8080) if is_haproxy else ("nginx.conf", 8081)
+    source, file, reloads = example(f"{name}.j2", tmp_path), tmp_path / name, tmp_path / "reloads"
+
+    def set_share(percent: int) -> None:
+        targets = f"-target=canary.web={percent}", f"-target=web={100 - percent}"
+        command = [sys.executable, "-m", "svcmesh_cli", "routing", "set"]
+        subprocess.run([*command, f"-http-addr={ADDRESS}:8500", *targets, "web"], check=True)
+
+    def canary_percent(count: int) -> float:
+        ports = Counter(int(fetch(f"http://{ADDRESS}:{port}/", timeout_s=30)) for _ in range(count))
+        return 100 * ports[canary.port] / count
+
+    canary, *_ = backends = [Backend() for _ in range(4)]
+    set_share(0)
+    for one in backends:
+        tags = ["canary"] if one is canary else []
+        agent.register(Name="web", ID=str(one.port), Address=ADDRESS, Port=one.port, Tags=tags)
+    subprocess.run(template(f"-template={source}:{file}", "-once"), check=True)
+    if is_haproxy:
+        command, started = [program, "-db", "-f", str(file)], tmp_path / "haproxy.sock"
+        flags = [f"-template={source}:{file}:echo >>'{reloads}'", f"-haproxy={started}"]
+    else:
+        command, started = [program, "-c", str(file), "-g", "daemon off;"], tmp_path / "nginx.pid"
+        flags = [f"-template={source}:{file}:{program} -c {file} -s reload"]
+    proxy = Child(command, tmp_path / "proxy.log")
+    renderer = Child(template(*flags), tmp_path / "template.log")
+    with killed_on_exit(renderer, proxy), ExitStack() as closing:
+        for one in backends:
+            closing.callback(one.close)
+        closing.callback(proxy.terminate)
+        wait_until(started.exists, what=proxy.output)
+        for percent, tolerance in (0, 0), (10, 5), (100, 0), (0, 0):
+            set_share(percent)
+            expected = pytest.approx(percent, abs=tolerance)
+            wait_until(
+                lambda: canary_percent(40) == expected,  # noqa: B023
+                what=lambda: f"the new share\n{renderer.output()}\n{proxy.output()}",
+            )
+            assert canary_percent(1000) == expected
+    assert not reloads.exists()

@@ -6,7 +6,12 @@ from collections.abc import Callable, Set
 from random import Random
 from typing import Any, Final, NamedTuple
 
-from svcmesh.client.errors import ClientClosedError, ClientError, InvalidResponseError
+from svcmesh.client.errors import (
+    ClientClosedError,
+    ClientError,
+    InvalidResponseError,
+    RequestRefusedError,
+)
 from svcmesh.client.transport import JsonResponse, Transport
 from svcmesh.client.watches import BlockingQuery, WatchConfig
 
@@ -26,6 +31,8 @@ class Dependency(NamedTuple):
 
     path: str
     query: tuple[tuple[str, str], ...] = ()
+    is_optional: bool = False
+    """Whether the file does not depend on the result, which is then None if the request fails."""
 
 
 class DependencyCache:
@@ -58,7 +65,13 @@ class DependencyCache:
 
     async def _follow(self, dependency: Dependency) -> None:
         query = BlockingQuery(
-            self._transport, *dependency, _whole, CONFIG, call_timeout_s=CALL_S, rng=self._rng
+            self._transport,
+            dependency.path,
+            dependency.query,
+            _whole,
+            CONFIG,
+            call_timeout_s=CALL_S,
+            rng=self._rng,
         )
         while True:
             try:
@@ -66,6 +79,13 @@ class DependencyCache:
             except ClientClosedError:
                 return
             except ClientError as error:
+                if dependency.is_optional:
+                    if dependency not in self._known:
+                        self._known[dependency] = None
+                        self._on_change()
+                    if isinstance(error, RequestRefusedError) and error.is_final:
+                        return
+                    continue
                 # An error is not an empty result, so keep the cached value.
                 if dependency not in self.failures:
                     logger.warning("%s: %s", dependency.path, error)

@@ -8,6 +8,7 @@ import asyncio
 import logging
 import re
 from collections.abc import Mapping
+from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
@@ -49,6 +50,8 @@ class Server(Struct, frozen=True):
 
     address: str
     options: tuple[str, ...]
+    """All but `weight`, the only one that can change at run time."""
+    weight: int = 1
 
 
 Servers = Mapping[str, Server]
@@ -101,8 +104,12 @@ class RunningHaproxy:
             if any(after[name].options != current[name].options for name in after.keys() & current):
                 raise HaproxyError("the options on an HAProxy server line have changed")
             errors = []
-            # Add servers before removing any, so that a backend is never empty in between.
-            for name in (*after, *(name for name in before if name not in after)):
+            # Raise weights first, so that a new canary never has too large a share in between. Add
+            # servers before removing any, so that a backend is never empty.
+            raised = [
+                one for one in before if one in after and after[one].weight > before[one].weight
+            ]
+            for name in dict.fromkeys((*raised, *after, *before)):
                 try:
                     await self._update_server(name, current.get(name), after.get(name))
                 except RefusedError as error:
@@ -121,11 +128,14 @@ class RunningHaproxy:
             if new.address != old.address:
                 address, _, port = new.address.rpartition(":")
                 await self._execute(f"set server {name} addr {address} port {port}", "change")
+            if new.weight != old.weight:
+                await self._execute(f"set server {name} weight {new.weight}")
             if self._leaving.pop(name, None) is not None:
                 await self._enable(name, new)
 
     async def _add(self, name: str, server: Server) -> None:
-        words = " ".join((server.address, *server.options))
+        # A `weight` that `_server` has left among the options comes later, and so takes precedence.
+        words = " ".join((server.address, "weight", str(server.weight), *server.options))
         await self._execute(f"add server {name} {words}", "New server registered.")
         if "check" in server.options:
             await self._execute(f"enable health {name}")
@@ -219,5 +229,12 @@ def read_servers(text: str) -> tuple[Servers, list[str]]:
             continue
         if len(words) < 3 or not all(_WORD.fullmatch(word) for word in (section, *words)):
             raise HaproxyError(f"cannot apply this line through the socket: {line.strip()}")
-        servers[f"{section}/{words[1]}"] = Server(words[2], tuple(words[3:]))
+        servers[f"{section}/{words[1]}"] = _server(words[2], words[3:])
     return servers, rest
+
+
+def _server(address: str, options: list[str]) -> Server:
+    for position, (option, value) in enumerate(pairwise(options)):
+        if option == "weight" and value.isdigit() and options.count(option) == 1:
+            return Server(address, (*options[:position], *options[position + 2 :]), int(value))
+    return Server(address, tuple(options))

@@ -26,6 +26,7 @@ class Haproxy:
         command = (await reader.readline()).decode().strip()
         self.commands.append(command)
         writer.write(self.refusal * command.startswith("del"))
+        writer.write(b"New server registered.\n" * command.startswith("add server web/0"))
         writer.close()
 
 
@@ -33,7 +34,7 @@ class Haproxy:
     ("old", "new"),
     [
         # Removing and adding the server would leave the backend without it in between.
-        (ONE, ONE.replace("check", "check weight 2")),
+        (ONE, ONE.replace("check", "check backup")),
         (f'{ONE} http-request set-header a "#1"\n', f'{ONE} http-request set-header a "#2"\n'),
         (ONE, f"{ONE}    server b;c 10.0.0.1:80\n"),
     ],
@@ -82,6 +83,23 @@ async def test_draining_server_that_returns_is_enabled_immediately(tmp_path: Pat
         await subject.drained()
     states = [f"set server web/a state {state}" for state in ("maint", "ready")]
     assert haproxy.commands == states
+
+
+async def test_weights_change_without_a_reload_and_rise_before_a_server_is_added(
+    tmp_path: Path,
+) -> None:
+    haproxy = Haproxy(tmp_path / "socket")
+    split = "backend web\n server 0 10.0.0.2:80 weight 1\n server a 10.0.0.1:80 weight 19 check\n"
+    async with await haproxy.start():
+        subject = RunningHaproxy(haproxy.socket)
+        await subject.apply(ONE, split)
+        await subject.apply(split, split.replace("weight 19 ", ""))
+    assert haproxy.commands == [
+        "set server web/a weight 19",
+        "add server web/0 10.0.0.2:80 weight 1",
+        "set server web/0 state ready",
+        "set server web/a weight 1",
+    ]
 
 
 def test_rejected_command_does_not_block_other_changes(tmp_path: Path) -> None:

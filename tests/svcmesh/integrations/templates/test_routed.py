@@ -1,0 +1,102 @@
+"""`routed()` follows routing policies, and `servers()` and `service()` warn that they do not."""
+
+import asyncio
+from itertools import product
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from svcmesh.integrations.templates.runner import Job, TemplateRunner
+from svcmesh.integrations.templates.weights import whole_weights
+from tests.svcmesh.integrations.templates.test_runner import Agent, instance
+
+ROUTED = "{% for one in routed('web') %}{{ one.id }}={{ one.weight }} {% endfor %}"
+
+
+def render(directory: Path, template: str, runs: int = 1, **answers: Any) -> str:
+    async def scene() -> None:
+        (directory / "in").write_text(template)
+        jobs = [Job(directory / "in", directory / "out")]
+        runner = TemplateRunner(Agent(**answers), jobs, wait_s=0)
+        for _ in range(runs):
+            assert await runner.run_once()
+
+    asyncio.run(scene())
+    return (directory / "out").read_text().strip()
+
+
+def entry(
+    id_: str, share: float = 0, weight: int = 1, status: str = "passing", address: str = "10.0.0.2"
+) -> dict[str, Any]:
+    """Return a health entry. With `share`, it is routed to the target named by `id_[0]`."""
+    found = instance(address, service_id=id_) | {"Checks": [{"CheckID": "c", "Status": status}]}
+    found["Service"]["Weights"] = {"Passing": weight, "Warning": weight}
+    routing = {"Step": "targets", "Target": id_[0], "Share": share, "Weight": weight}
+    return found | {"Routing": routing} if share else found
+
+
+@pytest.mark.parametrize(
+    ("entries", "expected"),
+    [
+        ([], ""),
+        ([entry("c", 0.1), entry("s1", 0.9), entry("s2", 0.9)], "c=2 s1=9 s2=9"),
+        ([entry("c", 0.2), entry("s1", 0.8, 3), entry("s2", 0.8, 1)], "c=1 s1=3 s2=1"),
+        ([entry("c", 0.0001), entry("s", 0.9999)], "c=1 s=256"),
+        ([entry("c", 0.5), entry("s1", 0.5, 0), entry("s2", 0.5, 0)], "c=2 s1=1 s2=1"),
+        ([entry("s1", 1, 0), entry("s2", 1, 1)], "s1=1 s2=256"),
+        # Fail-open.
+        ([entry("s", 1, status="critical")], "s=1"),
+        # The target's other instance takes the share of the one with a host name.
+        ([entry("c", 0.5), entry("s1", 0.5), entry("s2", 0.5, address="db.example")], "c=1 s1=1"),
+        # No policy.
+        ([entry("a", 0, 1000), entry("b", 0, 3000), entry("w", status="warning")], "a=1 b=3"),
+    ],
+)
+def test_weights_express_the_shares(tmp_path: Path, entries: list[object], expected: str) -> None:
+    assert render(tmp_path, ROUTED, web=entries) == expected
+
+
+@pytest.mark.parametrize("share", [0.003, 0.0137, 0.333, 0.4999])
+def test_no_two_weights_in_range_come_closer(share: float) -> None:
+    low, high = whole_weights([share, 1 - share])
+    best = min(abs(a / (a + b) - share) for a, b in product(range(1, 257), repeat=2))
+    assert abs(low / (low + high) - share) == pytest.approx(best, abs=1e-9)
+
+
+@pytest.mark.parametrize(("canaries", "warnings"), [(4, 0), (20, 1)])
+def test_share_that_weights_cannot_express_is_logged_once(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, canaries: int, warnings: int
+) -> None:
+    entries = [entry("s", 0.99), *(entry(f"c{number}", 0.01) for number in range(canaries))]
+    render(tmp_path, ROUTED, runs=2, web=entries)
+    assert caplog.text.count("because weights end at 256") == warnings
+    assert caplog.text.count("web: target c gets 7.2% instead of 1.0%") == warnings
+
+
+@pytest.mark.parametrize("function", ["servers", "service"])
+@pytest.mark.parametrize(
+    ("policies", "advice"),
+    [
+        (["a.web", "web"], 'web: use routed("web")'),
+        (["a.web"], 'a.web: use routed("web", tag="a")'),
+        (["db"], ""),
+    ],
+)
+def test_function_that_ignores_a_policy_keeps_its_result_and_warns_once(
+    tmp_path: Path,
+    caplog: pytest.LogCaptureFixture,
+    function: str,
+    policies: list[str],
+    advice: str,
+) -> None:
+    template, listed = 2 * ROUTED.replace("routed", function), [{"Name": one} for one in policies]
+    assert render(tmp_path, template, 2, web=[entry("a", 0, 999)], routing=listed) == "a=999 a=999"
+    assert caplog.text.count(f"ignore the routing policy {advice}") == bool(advice)
+
+
+def test_agent_without_routing_policies_causes_no_warning(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    assert render(tmp_path, ROUTED.replace("routed", "servers"), web=[entry("a")]) == "a=1"
+    assert "WARNING" not in caplog.text
