@@ -7,7 +7,7 @@ no publisher is an outage. Every doubt is therefore resolved by publishing.
 | this agent | condition | next |
 | --- | --- | --- |
 | standby | it is the best candidate | publishes under a new term, then has the role `active` |
-| publishing | another agent has been the best, and active, for `OVERLAP_S` | withdraws |
+| publishing | another agent has been the best, and active, for the overlap time | withdraws |
 
 The best candidate is the fittest one. Among equals, it is the publisher with the highest term, so
 an agent that returns from a pause or a partition yields to the one that replaced it.
@@ -25,8 +25,9 @@ from svcmesh.catalog.view.rows import SERF_CHECK_ID, SERF_PASSING, NodeRow
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.integrations.kubernetes.annotations import SYNC_SERVICE
 
-OVERLAP_S: Final = 2.0
-"""How long both agents publish, so that the new one's records reach every other agent."""
+OVERLAP_S_MIN: Final = 2.0
+REPAIRED_INSTANCES_PER_S: Final = 2500
+"""A cautious estimate of how fast an agent fetches the instances whose broadcast it has missed."""
 PATIENCE_S: Final = 2.5
 """How long a standby waits before it replaces an agent that has lost the API server.
 
@@ -57,6 +58,11 @@ class Candidate(Struct, frozen=True):
     """Whether it has published every Service."""
 
 
+def overlap_s(instance_count: int) -> float:
+    """Return how long both agents publish, so that the new records reach every other agent."""
+    return OVERLAP_S_MIN + instance_count / REPAIRED_INSTANCES_PER_S
+
+
 def _rank(one: Candidate) -> tuple[int, int, str]:
     """Return a sort key that puts the best candidate first."""
     return -one.fitness, 1 if one.term is None else -one.term, one.node
@@ -74,7 +80,13 @@ class Election:
         self._highest_term = 0
 
     def decide(
-        self, fitness: Fitness | None, others: Sequence[Candidate], *, is_alone: bool, now: float
+        self,
+        fitness: Fitness | None,
+        others: Sequence[Candidate],
+        *,
+        is_alone: bool,
+        overlap_s: float,
+        now: float,
     ) -> None:
         """Update `term`. `fitness` describes this agent, and is None if it is stopping.
 
@@ -91,7 +103,7 @@ class Election:
                 self._highest_term += 0 if is_alone and not self._highest_term else 1
                 self.term = self._highest_term
         elif self.term is not None and best is not None and best is not own and best.is_active:
-            if self._has_waited(OVERLAP_S, now):
+            if self._has_waited(overlap_s, now):
                 self.term = None
         else:
             self.deadline_at = inf

@@ -27,6 +27,7 @@ from svcmesh.integrations.kubernetes.election import (
     candidate_record,
     fitness_of,
     other_candidates,
+    overlap_s,
 )
 from svcmesh.integrations.kubernetes.instances import Context, with_check
 from svcmesh.integrations.kubernetes.objects import RESOURCES
@@ -45,6 +46,8 @@ logger = logging.getLogger("agent.kubernetes")
 
 HANDOVER_S_MAX: Final = 10.0
 """How long a stopping agent waits for a standby to take over."""
+WITHDRAWAL_S: Final = 2.0
+"""The part of that time that is reserved for deleting the instances."""
 FLUSH_S_MAX: Final = 5.0
 """How long it then waits for the deletion of its instances to be broadcast."""
 FLUSH_POLL_S: Final = 0.02
@@ -88,7 +91,8 @@ class KubernetesSync:
         """Whether the agent token was last found to have write access to `kubernetes-sync`."""
         self._obstacle = ""
         """The error that prevents registering as an instance of `kubernetes-sync`, or ""."""
-        self._is_stopping = False
+        self._withdraw_at = inf
+        """When a stopping agent cuts the overlap short. Infinity until `hand_over` is called."""
         self._may_stop = asyncio.Event()
 
     @property
@@ -115,7 +119,7 @@ class KubernetesSync:
 
     async def hand_over(self) -> None:
         """Let a standby take over, if there is one. Call this before the agent stops."""
-        self._is_stopping = True
+        self._withdraw_at = self._loop.time() + HANDOVER_S_MAX - WITHDRAWAL_S
         self._wake.set()
         if not await is_set_within(self._may_stop, HANDOVER_S_MAX):
             logger.warning("no other agent has taken over within %.0f s", HANDOVER_S_MAX)
@@ -130,6 +134,10 @@ class KubernetesSync:
 
     def reconfigure(self, config: AgentConfig) -> None:
         """Do nothing, because the Kubernetes settings are not reloadable."""
+
+    @property
+    def _is_stopping(self) -> bool:
+        return self._withdraw_at < inf
 
     def _on_acl_change(self) -> None:
         self._cluster.mark_all_changed()
@@ -192,11 +200,13 @@ class KubernetesSync:
             self._election.deadline_at = inf
             return
         fitness = fitness_of(view.node(self._node), is_watching=not self._outage())
+        now = self._loop.time()
         self._election.decide(
             None if self._is_stopping else fitness,
             list(other_candidates(view, self._settings.cluster)),
             is_alone=not readiness.is_whole,
-            now=self._loop.time(),
+            overlap_s=min(overlap_s(self._publisher.instance_count), self._withdraw_at - now),
+            now=now,
         )
 
     def _register(self) -> str:

@@ -6,6 +6,7 @@ import pytest
 
 from svcmesh.catalog.records import NODE_MAINTENANCE, CheckRecord, Kind, ServiceRecord
 from svcmesh.catalog.replica.config import ReplicaConfig
+from svcmesh.integrations.kubernetes import election
 from tests.svcmesh.integrations.kubernetes.objects import endpoint_slice, pod, service
 from tests.svcmesh.integrations.kubernetes.world import Agent, World, in_world
 
@@ -73,6 +74,19 @@ async def test_stopping_agent_sends_all_deletions_despite_the_rate_limit(
     await asyncio.sleep(0.1)
     assert len(observer.view.node("k1").services) == 0
     assert len(observer.records()) == 300
+
+
+@pytest.mark.parametrize(("repaired_per_s", "stop_s"), [(1 / 3, 5), (1 / 60, 8)])
+@in_world
+async def test_overlap_grows_with_the_cluster_but_ends_before_the_stop(
+    world: World, monkeypatch, repaired_per_s: float, stop_s: float
+) -> None:
+    active, _, history = await two_agents(world)
+    monkeypatch.setattr(election, "REPAIRED_INSTANCES_PER_S", repaired_per_s)
+    began_at = asyncio.get_running_loop().time()
+    await active.sync.hand_over()
+    assert asyncio.get_running_loop().time() - began_at == pytest.approx(stop_s, abs=0.1)
+    assert history.steps == ["k1", "k1 k2", "k2"]
 
 
 @in_world
