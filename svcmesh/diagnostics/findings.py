@@ -18,7 +18,12 @@ from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.cluster.wan.health import DcHealth
 from svcmesh.diagnostics.consistency import Report
 from svcmesh.diagnostics.detectors.acl import AclFacts, access_problems
-from svcmesh.diagnostics.detectors.agent import AgentFacts, agent_problems, version_problems
+from svcmesh.diagnostics.detectors.agent import (
+    AgentFacts,
+    agent_problems,
+    too_old_problems,
+    version_problems,
+)
 from svcmesh.diagnostics.detectors.backups import as_backups, backup_problems
 from svcmesh.diagnostics.detectors.certificates import CertificateFacts, certificate_problems
 from svcmesh.diagnostics.detectors.checked_ports import PortMismatch, port_problems
@@ -127,6 +132,7 @@ def problems_of(
     yield from certificate_problems(facts.certificates, now_utc=facts.at_utc)
     if facts.mesh is not None:
         yield from mesh_problems(facts.mesh, result_filter, facts.node, now_utc=facts.at_utc)
+    yield from too_old_problems(facts.members.builds, facts.datacenters, result_filter)
     yield from version_problems(facts.members.builds, result_filter)
     yield from ignoring_agent_problems(facts.routing, result_filter)
     if facts.agreement is not None:

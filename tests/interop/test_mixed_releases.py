@@ -10,7 +10,7 @@ import pytest
 from dnslib import DNSRecord
 
 from tests.interop.processes import Svcmesh, fetch, killed_on_exit, running, wait_until
-from tests.interop.releases import PREVIOUS_RELEASE, earlier_release
+from tests.interop.releases import PREVIOUS_RELEASE, RELEASE_1_0_0, earlier_release
 
 pytestmark = pytest.mark.interop
 
@@ -139,3 +139,27 @@ def test_old_and_new_datacenters_write_to_each_other(tmp_path: Path) -> None:
             for agent in agents:
                 write_and_read(agent, datacenter)
                 assert len(agent.http("/v1/agent/datacenters")) == 2
+
+
+def test_log_and_doctor_name_members_that_are_too_old(tmp_path: Path) -> None:
+    old = earlier_release(RELEASE_1_0_0, tmp_path)
+    server = ("-server", "-bootstrap-expect=1")
+    join = (f"-retry-join={LEADER}", "-retry-interval=1s")
+    join_wan = ("-datacenter=dc2", f"-retry-join-wan={LEADER}", "-retry-interval-wan=1s")
+    s1 = Svcmesh("s1", LEADER, tmp_path, *server)
+    client = Svcmesh("c1", "127.0.48.2", tmp_path, *join)
+    near = Svcmesh("near", "127.0.48.3", tmp_path, *join, tree=old)
+    far = Svcmesh("far", "127.0.48.4", tmp_path, *server, *join_wan, tree=old)
+
+    def problems() -> str:
+        return str(client.http("/v1/agent/doctor")["Details"])
+
+    with running(s1, client, near, far):
+        for text in ("in this datacenter: near", "in dc2: far"):
+            wait_until(lambda text=text: text in problems(), what=problems, every_s=1)
+        for name in ("member near", "server far.dc2"):
+            assert f"{name} runs svcmesh 1.0.0" in s1.output()
+        with pytest.raises(urllib.error.HTTPError) as refused:
+            client.http("/v1/kv/key?dc=dc2", method="PUT", body=1)
+        with refused.value as response:
+            assert b"127.0.48.4:8300: upgrade all servers" in response.read()

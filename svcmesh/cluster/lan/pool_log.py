@@ -10,12 +10,14 @@ from gossip.serf.events import (
     MemberJoined,
     MemberLeft,
     MemberReaped,
+    MemberUpdated,
     PeerFound,
 )
 from gossip.swim.effects import NameConflict, StallNoticed
 from gossip.types import Address
 from svcmesh.cluster.lan.pool import GossipPool
 from svcmesh.cluster.lan.suspicion_text import verdict
+from svcmesh.cluster.lan.tags import OLDEST_SUPPORTED_RELEASE, is_too_old
 from svcmesh.lib.loop.bounded_dict import RepeatSuppressor
 
 CONFLICT_LOG_S: Final = 60.0
@@ -23,6 +25,9 @@ CONFLICT_LOG_S: Final = 60.0
 
 STALL_LOG_S: Final = 10.0
 """At most one line about stalls in this time; `svcmesh info` counts all of them."""
+
+TOO_OLD_LOG_S: Final = 3600.0
+"""A member of an unsupported release is logged at most once in this time."""
 
 LOST_S_MIN: Final = 1.0
 """Faster reconnects are not logged, because a starting agent dials all its known peers."""
@@ -37,12 +42,16 @@ class PoolLog:
             RepeatSuppressor(CONFLICT_LOG_S),
             RepeatSuppressor(STALL_LOG_S),
         )
+        self._too_old = RepeatSuppressor(TOO_OLD_LOG_S)
 
     def note(self, event: Event, pool: GossipPool, *, now: float) -> None:
         """Log `event` if it matters to operators. May be called while `pool` is starting."""
         match event:
             case MemberJoined(member):
                 self._log_member("joined", member)
+                self._check_release(member, now=now)
+            case MemberUpdated(member):
+                self._check_release(member, now=now)
             case MemberFailed(member):
                 self._log_member("failed", member, f", {verdict(pool.gossip, member.name)}")
             case MemberLeft(member):
@@ -68,6 +77,18 @@ class PoolLog:
     def _log_member(self, what: str, member: Member, more: str = "") -> None:
         host = member.address.host
         self._logger.info("%s %s: %s %s%s", self._role, what, member.name, host, more)
+
+    def _check_release(self, member: Member, *, now: float) -> None:
+        version = member.tags.get("svcmesh", "")
+        if is_too_old(version) and self._too_old.is_due(member.name, now=now):
+            self._logger.warning(
+                "%s %s runs svcmesh %s, which does not work with this release: upgrade it to %s "
+                "first",
+                self._role,
+                member.name,
+                version,
+                OLDEST_SUPPORTED_RELEASE,
+            )
 
     def _log_conflict(self, conflict: NameConflict, *, now: float) -> None:
         if not self._conflicts.is_due(conflict.name, now=now):

@@ -54,6 +54,11 @@ ROUTING_TAG: Final = "routing"
 """Marks an agent that follows routing policies, if its release does not already imply that."""
 _RELEASES_WITHOUT_ROUTING: Final = ("0.", "1.0.")
 
+OLDEST_SUPPORTED_RELEASE: Final = "1.1.0"
+"""The oldest release whose agents work together with this one."""
+_UNSUPPORTED_RELEASES: Final = ("0.", "1.0.")
+"""The version prefixes of all releases before `OLDEST_SUPPORTED_RELEASE`."""
+
 
 def local_tags(
     *,
@@ -134,6 +139,11 @@ def is_server(tags: Mapping[str, str]) -> bool:
 def is_consul_server(tags: Mapping[str, str]) -> bool:
     """Return whether these gossip tags belong to a server that runs Consul, not svcmesh."""
     return is_server(tags) and "svcmesh" not in tags
+
+
+def is_too_old(version: str) -> bool:
+    """Return whether a version in the tag `svcmesh` is older than `OLDEST_SUPPORTED_RELEASE`."""
+    return version.startswith(_UNSUPPORTED_RELEASES)
 
 
 def catalog_version(tags: Mapping[str, str]) -> int:

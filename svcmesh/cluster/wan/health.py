@@ -49,6 +49,8 @@ class DcHealth(Struct, frozen=True, array_like=True):
     """When the last live server was declared failed; None if one is alive or that is unknown."""
     why: str = ""
     """Why the pinged servers do not accept RPCs; empty if one does or none is alive."""
+    too_old: tuple[str, ...] = ()
+    """The node names of the live servers whose release does not work with this one."""
 
     @property
     def is_lost(self) -> bool:
@@ -99,7 +101,7 @@ class DcHealthTable:
             try:
                 return await self._ask(address)
             except RpcError:
-                return []  # An older server lacks this RPC.
+                return []
             except (RpcRefusedError, RpcClosedError, RpcTimeoutError, TimeoutError, DecodeError):
                 continue
         return []
@@ -132,6 +134,7 @@ class DcHealthTable:
             None if nearest_s == inf else round(nearest_s * 1000, 1),
             None if alive else self._failed_utc(servers),
             why,
+            tuple(one.name for one in alive if one.is_too_old),
         )
 
     async def _ping(self, server: DcServer) -> str:

@@ -19,6 +19,7 @@ from svcmesh.cluster.lan.tags import (
     STORE_TAG,
     StoreTag,
     is_server,
+    is_too_old,
     port_of,
 )
 from svcmesh.errors import DecodeError
@@ -46,6 +47,8 @@ class DcServer(Struct, frozen=True):
     coordinate: Coordinate | None
     store: StoreTag = NO_STORE_TAG
     """Identifies the server's Raft cluster."""
+    is_too_old: bool = False
+    """True if the server runs a svcmesh release that does not work with this one."""
 
 
 class Topology(Protocol):
@@ -105,6 +108,7 @@ def dc_server(
         distance_s=inf if where is None else distance_s(here, where),
         coordinate=where,
         store=StoreTag.unpack(tags.get(STORE_TAG, "")),
+        is_too_old=is_too_old(tags.get("svcmesh", "")),
     )
 
 

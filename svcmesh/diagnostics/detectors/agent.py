@@ -6,6 +6,8 @@ from typing import Final
 from msgspec import Struct
 
 from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.cluster.lan.tags import OLDEST_SUPPORTED_RELEASE, is_too_old
+from svcmesh.cluster.wan.health import DcHealth
 from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Subject
 from svcmesh.diagnostics.redaction import redact_nodes
 from svcmesh.lib.phrases import format_span
@@ -74,4 +76,29 @@ def version_problems(
                 Cause(f"{build.replace(':', ' ').strip()}: {redact_nodes(names, result_filter)}")
                 for build, names in by_count
             ),
+        )
+
+
+def too_old_problems(
+    builds: Mapping[str, Sequence[str]],
+    datacenters: Sequence[DcHealth],
+    result_filter: ResultFilter,
+) -> Iterator[Problem]:
+    """Yield a problem if agents run a release that does not work with this one.
+
+    `builds` lists the agents of the local datacenter, which must be the first of `datacenters`.
+    """
+    local = [name for build, names in builds.items() if is_too_old(build) for name in names]
+    places = [("this datacenter", local), *((dc.name, dc.too_old) for dc in datacenters[1:])]
+    causes = tuple(
+        Cause(f"in {place}: {redact_nodes(names, result_filter)}")
+        for place, names in places
+        if names
+    )
+    if causes:
+        yield ProblemSource(Subject.AGENT).degraded(
+            f"agents older than {OLDEST_SUPPORTED_RELEASE} do not work with this release",
+            f"Upgrade them to {OLDEST_SUPPORTED_RELEASE} first, before any other agent gets a "
+            "later release.",
+            causes=causes,
         )

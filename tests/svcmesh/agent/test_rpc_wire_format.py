@@ -32,9 +32,15 @@ def field_names(value: object) -> str:
 
 def without_appended_fields(value: object, recorded_hex: str) -> str:
     """Encode `value` without the fields that were appended since, which receivers ignore."""
-    sent, recorded = unpack_untrusted(pack(value)), unpack(recorded_hex)
-    is_longer = field_names(value) and isinstance(recorded, list) and len(sent) > len(recorded)
-    return pack(sent[: len(recorded)] if is_longer else value).hex()
+
+    def trimmed(value: object, recorded: object) -> object:
+        if field_names(value) and isinstance(recorded, list):
+            return unpack_untrusted(pack(value))[: len(recorded)]
+        if isinstance(value, list):
+            return [trimmed(*pair) for pair in zip(value, recorded, strict=True)]
+        return value
+
+    return pack(trimmed(value, unpack(recorded_hex))).hex()
 
 
 def test_every_rpc_is_recorded_or_listed_as_newer() -> None:
