@@ -184,12 +184,15 @@ def test_async_client_and_its_picker_report_a_fork(agent: AgentThread) -> None:
                 picker.pick()
             with raises(WrongEventLoopError, "fork"):
                 asyncio.run(other.services())
+            asyncio.run(other.close())
             os._exit(0)
 
         async def main():
             global other, picker
             async with AsyncClient(sys.argv[1]) as other, other.picker("web") as picker:
                 await asyncio.to_thread(in_child, child)
+                await other.deregister("old")
+                await asyncio.to_thread(until, lambda: len(picker.instances) == 1)
 
         asyncio.run(main())
     """

@@ -315,3 +315,13 @@ async def test_agent_that_fails_during_the_wait_is_not_reported_as_a_busy_lock()
         agent._hold = fail_after_blocking
         with pytest.raises(RequestRefusedError):
             await client.lock("k", wait_s=1.0).__aenter__()
+
+
+async def test_lock_is_not_held_while_it_waits() -> None:
+    async with agent_and_client() as (agent, client), client.lock("k"):
+        second = client.lock("k")
+        waiting = asyncio.create_task(second.__aenter__())
+        await until(lambda: sum("index=" in request for request in agent.requests) == 2)
+        assert not second.is_held
+        waiting.cancel()
+        await asyncio.wait([waiting])

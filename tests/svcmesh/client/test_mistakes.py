@@ -94,3 +94,17 @@ async def test_async_picker_is_stale_after_its_block() -> None:
         assert (picker.freshness.is_stale, len(picker.stats())) == (True, 1)
         with pytest.raises(ClientClosedError, match="block has ended"):
             picker.pick()
+
+
+async def test_ended_registration_does_not_claim_to_be_registered(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async with agent_and_client() as (_, client):
+        async with client.register(Registration("api")) as ended:
+            await ended.set_status("warning")
+        assert (ended.is_registered, caplog.messages) == (False, [])
+        await ended.set_status("passing")
+        assert "its registration has ended" in caplog.text
+        async with client.register(Registration("api")) as interrupted:
+            await client.close()
+            assert not interrupted.is_registered
