@@ -25,6 +25,7 @@ from svcmesh.api.common.rows import (
 )
 from svcmesh.api.components import Call
 from svcmesh.catalog.records import HealthStatus, MeshServiceRecord
+from svcmesh.catalog.view.health import instance_status
 from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
 from svcmesh.catalog.view.topics import (
     CHECKS,
@@ -132,6 +133,7 @@ def _summary(
     """Build a service's summary from the instances that pass `keep`, yielding after each."""
     nodes, tags, counts = list[str](), set[str](), Counter[str]()
     sources, proxied, kind = set[str](), set[str](), ""
+    healthy_count = 0
     for row in instances:
         if row.record.name == name and (keep is None or keep(row)):
             nodes.append(row.node.name)
@@ -142,6 +144,7 @@ def _summary(
                 proxied.add(row.record.stands_for)
             # As in Consul, the checks of a node count for each of its instances.
             counts.update(check.record.status for check in chain(row.checks, row.node.node_checks))
+            healthy_count += instance_status(row) is not HealthStatus.CRITICAL
         yield
     return {
         **({"Kind": kind, "ProxyFor": sorted(proxied)} if kind else {}),
@@ -149,6 +152,7 @@ def _summary(
         "Tags": sorted(tags) or None,
         "Nodes": nodes,
         "InstanceCount": len(nodes),
+        "HealthyCount": healthy_count,  # Not in Consul.
         "ChecksPassing": counts[HealthStatus.PASSING],
         "ChecksWarning": counts[HealthStatus.WARNING],
         "ChecksCritical": counts[HealthStatus.CRITICAL],

@@ -7,10 +7,12 @@ from svcmesh.api.common.blocking import Read
 from svcmesh.api.common.endpoints import Endpoints
 from svcmesh.api.common.permissions import CATALOG
 from svcmesh.api.components import Call
-from svcmesh.catalog.view.topics import INSTANCES
+from svcmesh.catalog.view.rows import ServiceRow
+from svcmesh.catalog.view.topics import INSTANCES, service_topic
 from svcmesh.catalog.view.versions import version_of
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.net.http.lists import IncrementalJson, Rows
+from svcmesh.routing.selectors import location_of
 
 
 def add_routes(endpoints: Endpoints) -> None:
@@ -18,8 +20,16 @@ def add_routes(endpoints: Endpoints) -> None:
 
 
 def details(call: Call) -> Read:
-    """List each service with the distinct versions, addresses and metadata of its instances."""
+    """List each service with the distinct versions, addresses and metadata of its instances.
+
+    With `?service=`, list the version and locality of each instance of that service instead.
+    """
     view, acl_filter = call.components.view, result_filter_of(call)
+    if service := call.param("service"):
+        return Read(
+            (service_topic(service),),
+            lambda: Rows(view.service(service), _instance_json, keep=acl_filter.instances),
+        )
 
     def build() -> Generator[None, None, Rows]:
         found: list[object] = []
@@ -36,3 +46,14 @@ def details(call: Call) -> Read:
         return Rows(found, lambda row: row)
 
     return Read((INSTANCES,), lambda: IncrementalJson(build))
+
+
+def _instance_json(row: ServiceRow) -> dict[str, str]:
+    locality = location_of(row).locality
+    return {
+        "Node": row.node.name,
+        "ServiceID": row.record.id,
+        "Version": version_of(row.record),
+        "Region": "" if locality is None else locality.region,
+        "Zone": "" if locality is None else locality.zone,
+    }

@@ -27,6 +27,7 @@ async def test_service_summary_counts_node_checks_once_per_instance() -> None:
         assert answer.json == [
             {
                 "Name": "web", "Tags": ["x", "y", "z"], "Nodes": ["fx", "fx"], "InstanceCount": 2,
+                "HealthyCount": 1,
                 "ChecksPassing": 2, "ChecksWarning": 0, "ChecksCritical": 1,
                 "ExternalSources": None, "GatewayConfig": {},
             }
