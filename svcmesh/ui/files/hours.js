@@ -55,10 +55,11 @@ export function lastHour(instances, changes, overview) {
   const most = Math.max(0, ...seen);
   const total = Math.max(instances.length, most);
   const minutes = seen.filter(Boolean).length;
-  const period =
-    seen.length < MINUTES
-      ? `In the ${count(seen.length, "minute")} of the last hour that this agent recorded`
-      : "In the last hour";
+  const summary = most
+    ? `Instances were down for ${count(minutes, "minute")} of the last hour, at most ${most} of ${total} at a time.`
+    : "No instance was down in the last hour.";
+  const gap =
+    seen.length < MINUTES && ` This agent recorded only ${count(seen.length, "minute")} of that hour.`;
   return h(
     "figure",
     h(
@@ -71,11 +72,6 @@ export function lastHour(instances, changes, overview) {
         return h("rect", { ...props, class: isKnown[place] ? kind : "unknown" });
       }),
     ),
-    h(
-      "figcaption",
-      most
-        ? `${period}, up to ${most} of ${count(total, "instance")} down, for ${minutes} min`
-        : `${period}, no instance was down`,
-    ),
+    h("figcaption", summary, gap),
   );
 }

@@ -3,6 +3,7 @@
 import { path } from "./api.js";
 import { deregistration, maintenance, notify } from "./actions.js";
 import { h } from "./dom.js";
+import { exclusionsOf, policiesOf, verdictOf } from "./exclusions.js";
 import { decode } from "./names.js";
 import { at, addressOf, copyable, facts, heading, isMaintenance, lasting, some, state } from "./parts.js";
 import { move, to } from "./router.js";
@@ -17,16 +18,27 @@ const things = ({ rest }) => {
 export const title = (context) => things(context).id;
 
 export function sources(context) {
-  const { node, id } = things(context);
+  const { service, node, id } = things(context);
   return {
     node: { at: path`/v1/internal/ui/node/${node}`, params: context.params, wait: true },
     overview: { at: "/v1/agent/overview", params: context.params, or: null, everyMs: REFRESH_MS },
     // The why endpoint covers only the agent's own datacenter.
     why: context.isHere && { at: path`/v1/agent/why/service/${id}`, or: null },
+    policies: policiesOf(context, service),
   };
 }
 
-export function view(context, { node, overview, why }) {
+/**
+ * Return why DNS leaves the instance out, or null if it does not. `known` is the agent's explanation. In
+ * another datacenter there is none, and the routing policy's `verdict` and the checks must do.
+ */
+function whyExcluded(known, verdict, excluding, reason) {
+  if (known) return known.Answered ? null : (excluding.length && reason) || known.Reasons.join("; ");
+  if (verdict?.Target) return null;
+  return excluding.length ? reason : verdict?.Reason || null;
+}
+
+export function view(context, { node, overview, why, policies }) {
   const { about, dc } = context;
   const { service, id } = things(context);
   const record = node.Services.find((one) => one.ID === id);
@@ -38,6 +50,7 @@ export function view(context, { node, overview, why }) {
   const checks = known?.Checks.map((one) => ({ ...plain.get(one.CheckID), ...one })) ?? [...plain.values()];
   const excluding = checks.filter((one) => one.Excludes);
   const [status, reason] = instanceHealth(overview, node.Node, id, excluding.length ? excluding : checks);
+  const cause = whyExcluded(known, verdictOf(policies, node.Node, id), excluding, reason);
   const host = h("a", { href: to(dc, "nodes", [node.Node]) }, node.Node);
   return [
     heading(id, {
@@ -46,8 +59,8 @@ export function view(context, { node, overview, why }) {
         state(status),
         " On ",
         host,
-        excluding.length ? `. Excluded from DNS: ${reason}` : ". Included in DNS",
-        !excluding.length && reason ? `: ${reason}` : null,
+        cause === null ? ". Included in DNS" : `. Excluded from DNS: ${cause}`,
+        cause === null && reason ? `: ${reason}` : null,
       ],
       actions: actions(context, checks),
     }),
@@ -61,6 +74,7 @@ export function view(context, { node, overview, why }) {
         "Tags",
         some(record.Tags ?? [], (tag) => h("a", { href: `${up[1]}?filter=${encodeURIComponent(tag)}` }, tag)),
       ],
+      ["Routing", exclusionsOf(policies, node.Node, id, record.Tags ?? [])],
       [
         "Queries",
         // Older agents omit this field.

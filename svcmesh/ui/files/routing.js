@@ -1,7 +1,7 @@
 // Draws a service's routing policies: the stages in order, with the one in effect highlighted.
 
 import { h } from "./dom.js";
-import { count, mark } from "./parts.js";
+import { RANKS, count, mark } from "./parts.js";
 import { to } from "./router.js";
 
 /** The state, title and explanation of each step. */
@@ -22,7 +22,8 @@ function percent(share) {
 }
 
 function healthOf(target, isServing) {
-  if (target.Unreachable) return ["failed", isServing ? `unreachable, ${target.Selected} last known` : "unreachable"];
+  if (target.Unreachable)
+    return ["failed", isServing ? `unreachable, ${target.Selected} last known` : "unreachable"];
   if (target.Healthy === null) return ["unknown", target.Weight ? "looked up when needed" : "not looked up"];
   return target.Healthy ? ["healthy", `${target.Healthy} healthy`] : ["critical", "none healthy"];
 }
@@ -90,7 +91,14 @@ function picture({ dc, about }, policy) {
     h(
       "figcaption",
       h("h2", `Routing of ${policy.Name}.service.${about.domain}`),
-      h("p", mark(status), " ", h("strong", { class: status }, `${title}.`), ` ${explanation} `, options.join(" ")),
+      h(
+        "p",
+        mark(status),
+        " ",
+        h("strong", { class: status }, `${title}.`),
+        ` ${explanation} `,
+        options.join(" "),
+      ),
     ),
     h(
       "ol",
@@ -110,11 +118,47 @@ function picture({ dc, about }, policy) {
   );
 }
 
-/** Render the policies that `GET /v1/routing?status` returns, those for tags last. */
+/** Render the policies that `GET /v1/routing?status` returns. */
 export function routing(context, policies) {
-  const sorted = [...policies].sort((one, other) => one.Name.includes(".") - other.Name.includes("."));
   return h(
     "div",
-    sorted.map((policy) => picture(context, policy)),
+    policies.map((policy) => picture(context, policy)),
   );
+}
+
+/** Describe a policy's rules in a few words, such as "canary.web 5%, web 95%, failover to spare". */
+function rulesOf({ Name: name, Stages: [{ Targets: all }], ...policy }) {
+  const total = all.reduce((sum, one) => sum + one.Weight, 0);
+  const rules = [
+    ...(all.length > 1
+      ? all.map((one) => `${one.Name} ${percent(one.Weight / total)}`)
+      : all.filter((one) => one.Name !== name).map((one) => `to ${one.Name}`)),
+    policy.Prefer && `prefers ${policy.Prefer}`,
+    policy.Failover?.length && `failover to ${policy.Failover.join(" or ")}`,
+    policy.NearestN && "failover to nearest datacenter",
+    policy.MinHealthy > 1 && `needs ${policy.MinHealthy} healthy`,
+    policy.FailOpen && "fail open",
+    policy.Weighted && "weighted",
+  ].filter(Boolean);
+  return `${name.includes(".") ? `${name}: ` : ""}${rules.join(", ") || "default rules"}`;
+}
+
+/**
+ * Summarize a service's policies for a list, as `{status, alert, rules}`. `alert` names the most severe
+ * step in effect, and is empty while all policies use their targets.
+ */
+export function summarizeRouting(policies) {
+  const statusOf = (policy) => STEPS[policy.Step]?.[0] ?? "unknown";
+  const sorted = policies.toSorted(
+    (one, other) =>
+      RANKS.indexOf(statusOf(one)) - RANKS.indexOf(statusOf(other)) || one.Name.length - other.Name.length,
+  );
+  const { Step: step } = sorted[0];
+  const title = STEPS[step]?.[1] ?? step;
+  const alert = ["failover", "fail-open"].includes(step)
+    ? `${title} in effect`
+    : step === "targets"
+      ? ""
+      : title;
+  return { status: statusOf(sorted[0]), alert, rules: sorted.map(rulesOf).join("; ") };
 }

@@ -4,6 +4,7 @@ import { path } from "./api.js";
 import { latest } from "./changes.js";
 import { clients } from "./clients.js";
 import { h } from "./dom.js";
+import { exclusionsOf, policiesOf, verdictOf } from "./exclusions.js";
 import { lastHour } from "./hours.js";
 import { byText, chooser, list, memoize } from "./list.js";
 import { decode } from "./names.js";
@@ -40,7 +41,8 @@ export function sources(context) {
     },
     overview: { at: "/v1/agent/overview", params, or: null, everyMs: REFRESH_MS },
     changes: { at: "/v1/agent/changes", params: { ...params, service: name(context) }, or: [] },
-    policies: { at: "/v1/routing", params: { ...params, status: true, service: name(context) }, or: [] },
+    policies: policiesOf(context, name(context)),
+    details: { at: "/v1/catalog/details", params: { ...params, service: name(context) }, or: [] },
     everywhere: { at: "/v1/catalog/services", params: { global: true }, or: [] },
   };
 }
@@ -52,13 +54,21 @@ const ORDERS = {
   node: ["node", (one, other) => byText(one.node, other.node) || byId(one, other)],
 };
 
-const rows = memoize((instances, overview) =>
-  instances.map(({ Node: node, Service: service, Checks: checks }) => {
+const rows = memoize((instances, overview, policies, details) => {
+  // A datacenter that runs an earlier release lists services instead, which match no instance.
+  const known = new Map(details.map((one) => [`${one.Node}/${one.ServiceID}`, one]));
+  return instances.map(({ Node: node, Service: service, Checks: checks }) => {
     const [status, text] = instanceHealth(overview, node.Node, service.ID, checks);
+    const { Region: region, Zone: zone, Version: version } = known.get(`${node.Node}/${service.ID}`) ?? {};
     return {
       id: service.ID,
       node: node.Node,
       tags: service.Tags ?? [],
+      traits: [zone ? `zone ${zone}` : region && `region ${region}`, version && `version ${version}`].filter(
+        Boolean,
+      ),
+      exclusion: exclusionsOf(policies, node.Node, service.ID, service.Tags ?? []),
+      isExcluded: Boolean(verdictOf(policies, node.Node, service.ID)?.Reason),
       status,
       text,
       rank: RANKS.indexOf(status),
@@ -67,8 +77,8 @@ const rows = memoize((instances, overview) =>
       meta: Object.entries(service.Meta ?? {}).map((pair) => pair.join("=")),
       address: addressOf(node, service),
     };
-  }),
-);
+  });
+});
 
 /** Return whether `text` is a valid DNS label. */
 const isLabel = (text) => /^[\w-]{1,63}$/.test(text);
@@ -82,22 +92,63 @@ export function namesOf(service, tags, dc, about) {
 const tagsOf = memoize((all) => [...new Set(all.flatMap((one) => one.tags))].filter(isLabel));
 
 const choose = chooser(ORDERS, (one) =>
-  [one.id, one.node, one.address, one.status, one.text, ...one.tags, ...one.meta].join(" "),
+  [
+    one.id,
+    one.node,
+    one.address,
+    one.status,
+    one.text,
+    one.exclusion,
+    ...one.traits,
+    ...one.tags,
+    ...one.meta,
+  ].join(" "),
 );
 
 /** Return the status of a service that the overview does not list, such as a sidecar. */
 function summarize(all) {
   const out = all.filter((one) => one.isOut).length;
-  if (out) return [out === all.length ? "outage" : "degraded", `${out} of ${count(all.length, "instance")} down`];
+  if (out)
+    return [out === all.length ? "outage" : "degraded", `${out} of ${count(all.length, "instance")} down`];
   const hasWarning = all.some((one) => one.status === "warning");
   const note = all.some((one) => one.isChecked) ? "" : ", but no health check tests the service";
-  return [hasWarning ? "warning" : "healthy", `${count(all.length, "instance")} in use${note}`];
+  const used = all.filter((one) => !one.isExcluded).length;
+  const number = `${used < all.length ? `${used} of ` : ""}${count(all.length, "instance")}`;
+  return [hasWarning ? "warning" : "healthy", `${number} in use${note}`];
 }
 
-export function view(context, { instances, overview, changes, policies, everywhere }) {
+/** Render the `found` instances. All rows get the lines that any instance needs, to have one height. */
+function instanceList(context, service, all, found) {
+  const hasTraits = all.some((one) => one.traits.length || one.tags.length);
+  const hasExclusion = all.some((one) => one.exclusion);
+  return h(
+    "div.instance-list",
+    { class: `${hasTraits ? "with-traits" : ""} ${hasExclusion ? "with-exclusions" : ""}` },
+    list(found, "Instances", (one) => ({
+      key: `${one.node}/${one.id}`,
+      href: to(context.dc, "services", [service, "instances", one.node, one.id]),
+      cells: [
+        state(one.status),
+        h("strong", one.id, h("span.about", ` on ${one.node}`)),
+        h("span.wide", one.address),
+        h("span.more", one.text),
+        hasTraits &&
+          h(
+            "span.traits",
+            one.traits.join(" · "),
+            one.traits.length && one.tags.length ? " · " : null,
+            tags(context, one.tags),
+          ),
+        hasExclusion && h("span.exclusion", one.exclusion),
+      ],
+    })),
+  );
+}
+
+export function view(context, { instances, overview, changes, policies, details, everywhere }) {
   const { about, dc, query } = context;
   const service = name(context);
-  const all = rows(instances, overview);
+  const all = rows(instances, overview, policies, details);
   const found = choose(all, query);
   const [severity, text] = serviceProblems(overview).get(service) ?? summarize(all);
   const names = namesOf(service, tagsOf(all).slice(0, TAGS_SHOWN), dc, about);
@@ -151,16 +202,7 @@ export function view(context, { instances, overview, changes, policies, everywhe
       h(
         "div",
         tools(context, ORDERS, found.length, all.length, "instance"),
-        list(found, "Instances", (one) => ({
-          key: `${one.node}/${one.id}`,
-          href: to(dc, "services", [service, "instances", one.node, one.id]),
-          cells: [
-            state(one.status),
-            h("strong", one.id, h("span.about", ` on ${one.node}`)),
-            h("span.wide", one.address),
-            h("span.more", one.text || tags(context, one.tags)),
-          ],
-        })),
+        instanceList(context, service, all, found),
         all.length ? null : emptyMessage(context, "There are no instances"),
         clients(context, service),
       ),

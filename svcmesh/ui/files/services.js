@@ -1,9 +1,12 @@
 // All services, those with problems first.
 
+import { OLDER_RELEASE, isComplete, limits, lookups, whyUnavailable } from "./clients.js";
 import { h } from "./dom.js";
 import { byText, chooser, list, memoize } from "./list.js";
-import { RANKS, count, heading, emptyMessage, firstService, state, tags, tools } from "./parts.js";
+import { RANKS, count, heading, emptyMessage, firstService, mark, state, tags, tools } from "./parts.js";
+import { poller } from "./polling.js";
 import { to } from "./router.js";
+import { summarizeRouting } from "./routing.js";
 import { REFRESH_MS, serviceProblems } from "./verdicts.js";
 
 export const title = () => "Services";
@@ -23,7 +26,33 @@ const ORDERS = {
   instances: ["instances", (one, other) => other.instances - one.instances || byName(one, other)],
 };
 
-const rows = memoize((services, details, overview) => {
+/** The start of a problem's text that only repeats the Instances column. */
+const COUNT_OF_DOWN = /^[\d,]+ of [\d,]+ instances (is|are) down: /;
+
+const policies = poller("/v1/routing");
+
+const routingByService = memoize((all) => {
+  const groups = Map.groupBy(all ?? [], (one) => one.Name.split(".").at(-1));
+  return new Map([...groups].map(([service, own]) => [service, summarizeRouting(own)]));
+});
+
+/** Map lowercase service names to the text of their Clients column. */
+const clientsByService = memoize((found, isAllKnown) => {
+  const unused = (found?.Unused ?? []).map((name) => [
+    name.toLowerCase(),
+    isAllKnown ? "unused" : "none seen",
+  ]);
+  const used = Object.entries(found?.Clients ?? {}).map(([name, number]) => [name, count(number, "client")]);
+  return new Map([...unused, ...used]);
+});
+
+/** "3 of 4 healthy". A datacenter that runs an earlier release reports only the total. */
+function instancesText({ InstanceCount: total, HealthyCount: healthy }) {
+  if (healthy === undefined) return count(total, "instance");
+  return `${healthy.toLocaleString("en")} of ${count(total, "healthy", "healthy")}`;
+}
+
+const rows = memoize((services, details, overview, routing, clients) => {
   const detailsOf = new Map(details.map((one) => [one.Name, [...one.Addresses, ...one.Meta]]));
   return services.map((one) => {
     // Fall back to the check counts: the overview may be denied, and lists only the worst problems.
@@ -36,31 +65,85 @@ const rows = memoize((services, details, overview) => {
     const [severity, text] = problems.get(one.Name) ?? (served || [seen, ""]);
     const terms = [...(detailsOf.get(one.Name) ?? []), ...new Set(one.Nodes)];
     const [name, tags, instances] = [one.Name, one.Tags ?? [], one.InstanceCount];
-    return { name, tags, instances, severity, text, terms, rank: RANKS.indexOf(severity) };
+    return {
+      ...{ name, tags, instances, severity, text, terms },
+      rank: RANKS.indexOf(severity),
+      instancesText: instancesText(one),
+      routing: routing.get(name.toLowerCase()),
+      clients: clients.get(name.toLowerCase()) ?? "",
+    };
   });
 });
 
 const choose = chooser(ORDERS, (one) =>
-  [one.name, one.severity, one.text, ...one.tags, ...one.terms].join(" "),
+  [
+    one.name,
+    one.severity,
+    one.text,
+    one.routing?.alert,
+    one.routing?.rules,
+    one.clients,
+    ...one.tags,
+    ...one.terms,
+  ].join(" "),
 );
+
+const routingCell = ({ status, alert, rules }) => [
+  alert && [mark(status), " ", h("strong", { class: status }, alert), " · "],
+  rules,
+];
+
+const columns = () =>
+  h(
+    "div.columns",
+    h("strong", "Service"),
+    h("span.word", "Status"),
+    h("span.instances", "Instances"),
+    h("span.policy", "Routing"),
+    h("span.usage", "Clients"),
+    h("span.more", "Problem or tags"),
+  );
+
+/** Explain why the Routing or Clients column is empty or incomplete. */
+function notes(context, routing, { found, error }) {
+  const reason = error ? whyUnavailable(error) : found && !found.Clients && OLDER_RELEASE;
+  return [
+    // An agent that answers 404 has no routing policies.
+    routing.error && routing.error.status !== 404
+      ? h("p.about", `Routing policies are not available: ${routing.error.message}`)
+      : null,
+    reason ? h("p.about", `Clients are not available: ${reason}`) : found && limits(context, found),
+  ];
+}
 
 export function view(context, { services, details, overview }) {
   const { dc, query } = context;
-  const all = rows(services, details, overview);
+  const [routing, usage] = [policies(context, { status: true }), lookups(context, { "by-service": true })];
+  const counted = usage.found?.Clients ? usage.found : null;
+  const clients = clientsByService(counted, counted !== null && isComplete(context, counted));
+  const all = rows(services, details, overview, routingByService(routing.found), clients);
   const found = choose(all, query);
   return [
     heading("Services"),
     tools(context, ORDERS, found.length, all.length, "service"),
-    list(found, "Services", (one) => ({
-      key: one.name,
-      href: to(dc, "services", [one.name]),
-      cells: [
-        state(one.severity),
-        h("strong", one.name),
-        h("span.number", count(one.instances, "instance")),
-        h("span.more", one.text || tags(context, one.tags)),
-      ],
-    })),
+    h(
+      "div.catalog",
+      { class: all.some((one) => one.routing) && "routed" },
+      found.length ? columns() : null,
+      list(found, "Services", (one) => ({
+        key: one.name,
+        href: to(dc, "services", [one.name]),
+        cells: [
+          state(one.severity),
+          h("strong", one.name),
+          h("span.instances", one.instancesText),
+          h("span.policy", one.routing && routingCell(one.routing)),
+          h("span.usage", one.clients),
+          h("span.more", one.text.replace(COUNT_OF_DOWN, "") || tags(context, one.tags)),
+        ],
+      })),
+      all.length ? notes(context, routing, usage) : null,
+    ),
     overview?.SeesAll && all.every((one) => one.name === "consul")
       ? firstService()
       : !all.length && emptyMessage(context, "There are no services"),
