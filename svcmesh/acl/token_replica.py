@@ -136,6 +136,8 @@ class TokenReplica:
         self._clock = ReplicaClock()
         self._is_saved, self._saved_at = True, 0.0
         self._is_refused = False
+        self.is_agent_token_unknown = False
+        """Whether the servers' last response was that this agent's token does not exist."""
         """Whether the servers deny this agent access to token replication."""
         saved = disk.data_dir.load(FILE, _SavedReplica.unpack)
         if saved is not None and saved.datacenter == datacenter:
@@ -265,6 +267,7 @@ class TokenReplica:
         self._cache.evict(changed)
         self._found.clear()
         self.revision, self._is_refused = update.revision, False
+        self.is_agent_token_unknown = False
         self._is_saved = self._is_saved and not changed
 
     def _read(self, update: TokenUpdate, *, now: float) -> Iterator[tuple[bytes, _Entry]]:
@@ -281,9 +284,10 @@ class TokenReplica:
         """Clear the replica if the server denied this agent access. Ignore other errors."""
         if not is_refused:
             return
+        self.is_agent_token_unknown = NOT_FOUND in str(error)
         if not self._is_refused:
             self._is_refused = True
-            advice = f". {MISSING_TOKEN}" if NOT_FOUND in str(error) else ""
+            advice = f". {MISSING_TOKEN}" if self.is_agent_token_unknown else ""
             logger.warning("this agent %s%s", REFUSED, advice)
         if self._entries:
             self._entries, self._accessors, self._found = {}, {}, {}

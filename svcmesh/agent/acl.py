@@ -142,6 +142,12 @@ class AccessControl:
         return None if self._replicator is None else self._replicator.status
 
     @property
+    def has_lost_agent_token(self) -> bool:
+        """Whether this is a client agent whose agent token the servers do not know."""
+        replica = None if self.is_consul_authoritative else self._replica
+        return replica is not None and replica.is_agent_token_unknown
+
+    @property
     def problems(self) -> list[str]:
         """Descriptions of problems with this agent's token replica, for diagnostics."""
         return (

@@ -50,6 +50,7 @@ from svcmesh.diagnostics.member_summary import (
     AUTHORITY_TAG,
     CERTIFICATE_TAG,
     DISK_TAG,
+    LOST_TOKEN_TAG,
     MemberSummary,
     summarize_members,
 )
@@ -223,6 +224,7 @@ class DiagnosticsCollector:
     router: Router
     services: Callable[[], Sequence[ServiceRecord]]
     """The services that are registered with this agent."""
+    invalidated_join_tokens: Callable[[], Sequence[str]]
     _minutes: UnhealthyMinutes = field(default_factory=UnhealthyMinutes)
     _host: HostFacts | None = None
     _measured_at: float = 0.0
@@ -284,6 +286,7 @@ class DiagnosticsCollector:
             # Older agents report this only to servers, not in a gossip tag.
             not_enforcing={*member_summary.not_enforcing, *self.access.lenient()},
             token_errors=self.access.problems,
+            invalidated_join_tokens=self.invalidated_join_tokens(),
             missing_for_dns=self.access.resolver.missing_for_dns(),
         )
 
@@ -323,11 +326,13 @@ class DiagnosticsCollector:
             self._minutes.record(loop_lag_s=now.loop_lag_s, health_score=now.health_score)
 
     async def _announce_problems(self) -> None:
-        """Keep the gossip tags about this agent's disk and certificates current."""
+        """Keep the gossip tags about this agent's disk, certificates and token current."""
         while True:
             await next_tick(ANNOUNCE_S)
             disk = await _try_collect(self._disk_code(), "the disk")
-            for tag, value in {DISK_TAG: str(disk or ""), **self._expiry_tags()}.items():
+            token = "1" if self.access.has_lost_agent_token else ""
+            tags = {DISK_TAG: str(disk or ""), LOST_TOKEN_TAG: token, **self._expiry_tags()}
+            for tag, value in tags.items():
                 with suppress(ConfigError):  # The tags are at their size limit.
                     self.lan.pool.set_tag(tag, value)
 

@@ -462,6 +462,7 @@ class Wiring:
             view=self.view,
             router=self.router,
             services=self.local.running.service_records,
+            invalidated_join_tokens=self.enrollment.invalidated_ids if self.enrollment else tuple,
         )
         connectivity = ConnectivityMonitor(
             calls,

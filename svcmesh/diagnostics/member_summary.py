@@ -17,6 +17,8 @@ from svcmesh.cluster.lan.tags import (
 
 DISK_TAG: Final = "disk"
 """The gossip tag that holds a `DiskCode` while the data directory is low on space or failing."""
+LOST_TOKEN_TAG: Final = "lost_token"  # noqa: S105 -- the name of a tag
+"""The gossip tag that is set while a client agent's token does not exist."""
 CERTIFICATE_TAG: Final = "cert"
 AUTHORITY_TAG: Final = "cert_ca"
 """Gossip tags with the Unix time at which the agent's certificate or its CA expires, if soon."""
@@ -42,6 +44,8 @@ class MemberSummary(Struct, frozen=True, kw_only=True):
     """Agents that have ACLs enabled but do not enforce them."""
     cut_off: Mapping[str, str] = {}
     """Agents that cannot reach any server, each with a reason code."""
+    lost_token: Sequence[str] = ()
+    """Client agents whose agent token does not exist."""
     backups_denied: Sequence[str] = ()
     """Agents whose ACLs have denied requests of `svcmesh snapshot agent`."""
     duplicates: Mapping[str, str] = {}
@@ -57,6 +61,7 @@ def summarize_members(members: Iterable[Member]) -> Generator[None, None, Member
     builds: dict[str, list[str]] = {}
     acls_disabled, acls_enabled, not_enforcing = list[str](), set[str](), list[str]()
     cut_off: dict[str, str] = {}
+    lost_token: list[str] = []
     backups_denied: list[str] = []
     without_routing: list[str] = []
     duplicates: dict[str, str] = {}
@@ -83,6 +88,8 @@ def summarize_members(members: Iterable[Member]) -> Generator[None, None, Member
         for tag in (CERTIFICATE_TAG, AUTHORITY_TAG):
             if tag in tags and 0 < (expires_utc := number_of(tags, tag) or 0) < _UNIX_TIME_MAX:
                 expiries[name, tag] = expires_utc
+        if LOST_TOKEN_TAG in tags:
+            lost_token.append(name)
         if BACKUPS_DENIED_TAG in tags:
             backups_denied.append(name)
         if (acls := tags.get("acls")) == "0":
@@ -98,6 +105,7 @@ def summarize_members(members: Iterable[Member]) -> Generator[None, None, Member
         acls_enabled=frozenset(acls_enabled),
         not_enforcing=not_enforcing,
         cut_off=cut_off,
+        lost_token=lost_token,
         backups_denied=backups_denied,
         duplicates=duplicates,
         disks=disks,

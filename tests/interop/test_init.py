@@ -300,12 +300,19 @@ def test_client_that_is_newer_than_a_restored_backup_is_named_and_joins_again(
 ) -> None:
     first, client = cluster.first_server(), Host(cluster, "c1", "127.0.0.2")
     backup = str(cluster.folder / "backup.snap")
+    # With the mesh CA in the backup, the restore leaves the client's certificate valid.
+    wait_until(lambda: first.http("connect/ca/roots")["Roots"], what="the mesh CA exists")
     first.cli("snapshot", "save", backup)
     client.init(cluster.tokens["client"], "-join=127.0.0.1")
+    client.start()
+    client.wait_for_write()
     assert "newer than the snapshot: c1" in first.cli("snapshot", "restore", backup)
+    wait_until(lambda: "does not exist: c1" in first.cli("doctor"), what="doctor", every_s=1.0)
+    # After a restart, the client has no certificate either.
+    client.agent.kill()
     client.start()
     wait_until(
-        lambda: re.search("c1.*agent token does not exist(?s:.*)init -join", first.cli("doctor")),
+        lambda: re.search("c1.*gets no certificate(?s:.*)init -join", first.cli("doctor")),
         what=lambda: first.cli("doctor"),
         every_s=1.0,
     )

@@ -325,6 +325,14 @@ class Enrollment:
         """The pin of the CA of `ca_key_file`, or "" without that setting."""
         return "" if self._certificate.ca is None else self._certificate.ca.pin
 
+    def invalidated_ids(self) -> list[str]:
+        """Return the IDs of the join tokens that would be valid but for a rotation of the CA."""
+        now_ns = time.time_ns()
+        unexpired = (
+            one for one in self._join_tokens.all() if not one.is_expired(now_ns_utc=now_ns)
+        )
+        return [one.id for one in unexpired if one.is_invalidated(self.pin)]
+
     @property
     def shares_gossip_key(self) -> bool:
         """Whether the WAN pool accepts the LAN key, which clients receive."""

@@ -51,6 +51,8 @@ class AclFacts(Struct, frozen=True, kw_only=True):
     """Messages that explain why this agent may be unable to resolve tokens."""
     missing_for_dns: RequiredAccess | None = None
     """A permission that the DNS token lacks, which recently hid a queried name."""
+    invalidated_join_tokens: Sequence[str] = ()
+    """On a server, the IDs of the unexpired join tokens that were created for an earlier CA."""
 
 
 def access_problems(facts: AclFacts, result_filter: ResultFilter, name: str) -> Iterator[Problem]:
@@ -87,6 +89,19 @@ def access_problems(facts: AclFacts, result_filter: ResultFilter, name: str) -> 
             "tokens whose secret may not be random, which agents cannot resolve locally: "
             + format_names(seen, count=len(facts.guessable_tokens)),
             "Replace them with new tokens.",
+        )
+    if ids := facts.invalidated_join_tokens:
+        yield _ACCESS.warning(
+            "join tokens that the rotation of the CA has invalidated: "
+            + format_names(ids if result_filter.may_read(Resource.ACL) else (), count=len(ids)),
+            "Give hosts that still use them new tokens, then run `svcmesh join-token revoke ID`.",
+        )
+    # This agent's own token, and agents that are cut off, have their own problems.
+    members = facts.members
+    if lost := [one for one in members.lost_token if one != name and one not in members.cut_off]:
+        yield _ACCESS.degraded(
+            f"agents whose agent token does not exist: {redact_nodes(lost, result_filter)}",
+            f"Repair each host. {REPLACE_TOKEN}.",
         )
     for kind, expiry_utc in facts.token_expiry_utc.items():
         expires = datetime.fromtimestamp(expiry_utc, tz=UTC)

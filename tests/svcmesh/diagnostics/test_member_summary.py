@@ -19,7 +19,9 @@ def summarize(members: Iterable[Member]) -> MemberSummary:
 def test_summary_includes_only_alive_agents() -> None:
     found = summarize(
         [
-            member("a", svcmesh="1", build="1.17.0:x", acls="1", backups_denied="1"),
+            member(
+                "a", svcmesh="1", build="1.17.0:x", acls="1", backups_denied="1", lost_token="1"
+            ),
             member("b", svcmesh="2", build="1.17.0:y", acls="1", acls_enforced="0"),
             member("c", svcmesh="2", build="1.17.0:y", acls="0"),
             member("consul", build="1.8"),
@@ -32,6 +34,7 @@ def test_summary_includes_only_alive_agents() -> None:
         acls_disabled=["c"],
         acls_enabled=frozenset("ab"),
         not_enforcing=["b"],
+        lost_token=["a"],
         backups_denied=["a"],
     )
 

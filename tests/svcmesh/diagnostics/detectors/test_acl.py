@@ -130,3 +130,16 @@ def test_name_that_acls_hid_from_dns_is_shown_only_to_callers_that_can_read_it()
 def test_advice_for_a_deleted_agent_token_says_how_to_join_again() -> None:
     (problem,) = detect(AclFacts(token_expiry_utc={TokenKind.AGENT: 0.0}))
     assert "svcmesh init -join" in repr(problem)
+
+
+def test_other_agents_that_lost_their_token_are_listed_once() -> None:
+    members = MemberSummary(lost_token=["n1", "w1", "w2"], cut_off={"w2": "unknown-token"})
+    (problem,) = detect(AclFacts(members=members))
+    assert problem.text.endswith("does not exist: w1")
+    assert "svcmesh init -join" in problem.advice
+
+
+def test_invalidated_join_tokens_are_shown_only_with_acl_read() -> None:
+    facts = AclFacts(invalidated_join_tokens=["8efa8703"])
+    assert "8efa8703" in detect(facts)[0].text
+    assert "8efa8703" not in detect(facts, Authorizer(()))[0].text
