@@ -18,7 +18,7 @@ from svcmesh.config import load_config
 from svcmesh.config.net_settings import tls_settings
 from svcmesh.mesh.certificates import certify_authority, make_authority, public_key, with_root
 from svcmesh.mesh.records import SETTINGS
-from svcmesh.net.rpc import RpcError, RpcPool, RpcRefusedError
+from svcmesh.net.rpc import IncomingTlsPolicy, RpcError, RpcPool, RpcRefusedError
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 from svcmesh.net.tls.client_ca import ClientCa, generate_key
 from svcmesh.net.tls.cluster_ca import ClusterCa, create_cluster_ca
@@ -183,3 +183,13 @@ async def test_mesh_ca_cannot_certify_a_server_even_below_the_configured_ca(
     assert not await counts_as_server(server(*real), server(*forged))
     with pytest.raises(RpcRefusedError, match="from the mesh CA"):
         await counts_as_server(server(*forged), server(*real))
+
+
+def test_resumed_session_has_no_verified_chain_and_rules_out_a_server(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("svcmesh.net.rpc.security.verified_chain", lambda _: [])
+    resumed: Any = SimpleNamespace(getpeercert=lambda: {"subject": ()})
+    without_certificate: Any = SimpleNamespace(getpeercert=lambda: None)
+    assert IncomingTlsPolicy().rules_out_server(resumed)
+    assert not IncomingTlsPolicy().rules_out_server(without_certificate)

@@ -7,15 +7,17 @@ from typing import Any
 
 import pytest
 
-from cli.errors import ApiError
+from cli.errors import ApiError, CommandError
 from cli.init import steps
 from cli.init.options import Options
-from svcmesh.acl.join_tokens import JoinToken, agent_accessor
+from svcmesh.acl.join_tokens import JoinToken, agent_accessor, replication_accessor
 from svcmesh.agent.enrollment.endpoint import Enrollment
 from svcmesh.agent.enrollment.messages import HasAclToken
 from svcmesh.config import load_config
+from svcmesh.net.rpc import ErrorCode, RpcError
 from tests.networks import OWN_ADDRESS
 from tests.svcmesh.agent.enrollment.server import running_server
+from tests.svcmesh.agent.enrollment.test_names import member
 
 
 @pytest.fixture(autouse=True)
@@ -85,3 +87,51 @@ async def test_only_an_ephemeral_host_leaves_at_shutdown(tmp_path: Path) -> None
             config = load_config({}, [tmp_path / "etc"])
             assert (config.leave_on_shutdown, config.rejoin_after_leave) == (expected, expected)
             assert not config.leave_on_terminate
+
+
+async def test_superseded_secret_is_not_used_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with running_server(tmp_path) as server:
+        token = await server.token("client", Ephemeral=True)
+        first = await init(tmp_path, token)
+        pool, members = server.agent.parts.lan.pool, [member("alive", "web1")]
+        with monkeypatch.context() as patch:
+            own = pool.members
+            patch.setattr(pool, "members", lambda: [*own(), *members])
+            with pytest.raises(RpcError) as waiting:
+                await server.join(token, "web1")
+            assert waiting.value.code == ErrorCode.BUSY
+            members = [member("failed", "web1")]
+            await server.join(token, "web1")
+            assert await init(tmp_path, token) != first
+
+
+async def test_interrupted_datacenter_gets_a_new_replication_secret_if_its_token_was_deleted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def interrupt(*_: object, **__: object) -> None:
+        raise CommandError("interrupted")
+
+    async def attempt() -> str:
+        with pytest.raises(CommandError, match="interrupted"):
+            await asyncio.to_thread(steps.set_up, options)
+        return (await server.http("GET", path))["SecretID"]
+
+    monkeypatch.setattr(steps, "temporary_agent", interrupt)
+    path = f"/v1/acl/token/{replication_accessor('dc2')}"
+    options = Options(
+        join_wan=(OWN_ADDRESS,),
+        datacenter="dc2",
+        config_dir=tmp_path / "etc",
+        data_dir=tmp_path / "t1",
+        node="t1",
+        bind=OWN_ADDRESS,
+        no_start=True,
+    )
+    async with running_server(tmp_path) as server:
+        monkeypatch.setenv("SVCMESH_JOIN_TOKEN", (await server.token("datacenter")).reveal())
+        first = await attempt()
+        assert await attempt() == first
+        await server.http("DELETE", path)
+        assert await attempt() != first
