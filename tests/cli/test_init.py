@@ -147,6 +147,9 @@ class Init:
         self.requests: list[Join] = []
         self.is_refused, self.replication_token = False, ""
         monkeypatch.setattr(steps, "join", self._join)
+        # Even a faulty or mutated command must not create a user or a unit on this host.
+        monkeypatch.delattr(steps.single_file, "create_user")
+        monkeypatch.delattr(steps.single_file, "install_unit")
 
     def _join(self, _: object, token: JoinToken, request: joining.RequestBuilder) -> Grant:
         self.requests.append(request(lambda _: True))

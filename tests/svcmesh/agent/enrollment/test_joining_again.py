@@ -26,6 +26,13 @@ def shared_ports(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("cli.init.network._check_listener", lambda *_: None)
 
 
+@pytest.fixture(autouse=True)
+def unchanged_host(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep even a faulty or mutated `init` from creating a user or a unit on this host."""
+    monkeypatch.delattr(steps.single_file, "create_user")
+    monkeypatch.delattr(steps.single_file, "install_unit")
+
+
 async def init(folder: Path, token: JoinToken) -> str:
     """Join as the client web1, and return the agent token that was written."""
     (folder / "token").write_text(token.reveal())
