@@ -19,7 +19,6 @@ from msgspec.structs import replace
 from gossip.errors import ConfigError
 from gossip.serf.events import MemberStatus
 from svcmesh.agent.acl import AccessControl
-from svcmesh.agent.rpc import older_servers
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.readiness import Doubt
 from svcmesh.catalog.records import ServiceRecord
@@ -276,10 +275,8 @@ class DiagnosticsCollector:
         if self.access.resolver is None:
             return None
         tokens = self.store.tokens
-        others = (server for server in self.store.known_servers() if server.name != self.node)
         return AclFacts(
             members=member_summary,
-            older_servers=older_servers(others),
             guessable_tokens=() if tokens is None else tokens.guessable(),
             requires_gossip_key=self.lan.pool.keys is not None and self.encrypt_verify_incoming,
             verifies_server_names=bool(self.tls.incoming_policy().server_names),

@@ -1,7 +1,7 @@
 """Sets up the agent's RPC client pool and server, with TLS and server authentication."""
 
 import ssl
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from hashlib import sha256
 from hmac import new as hmac
@@ -15,22 +15,14 @@ from svcmesh.acl.resolver import AclResolver
 from svcmesh.agent.reloading import CurrentConfig
 from svcmesh.agent.rpc_authorization import authorized_methods
 from svcmesh.cluster.lan.pool import GossipPool
-from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.config import AgentConfig
 from svcmesh.config.net_settings import tls_settings
 from svcmesh.errors import ConfigError
 from svcmesh.lib.loop.threads import in_thread
 from svcmesh.net.rpc import IncomingTlsPolicy, OutgoingTlsPolicy, RpcMethods, RpcPool, RpcServer
 from svcmesh.net.tls.contexts import Contexts, TlsMaterial
-from svcmesh.store.state.cluster_version import ACCESS
 
 _ENROLLMENT_PURPOSE: Final = b"svcmesh auto_encrypt: "
-
-
-def older_servers(servers: Iterable[KnownServer]) -> list[str]:
-    """Return the alive servers whose version predates ACLs and server authentication."""
-    alive = (server for server in servers if server.presence is ServerLiveness.ALIVE)
-    return sorted(server.name for server in alive if server.store.version_max < ACCESS)
 
 
 class AgentRpc:
@@ -38,20 +30,12 @@ class AgentRpc:
 
     server: RpcServer
 
-    def __init__(
-        self,
-        current: CurrentConfig,
-        tls: TlsMaterial,
-        pool: GossipPool,
-        known_servers: Callable[[], Iterable[KnownServer]],
-    ) -> None:
-        self._current, self._tls, self._known_servers = current, tls, known_servers
+    def __init__(self, current: CurrentConfig, tls: TlsMaterial, pool: GossipPool) -> None:
+        self._current, self._tls = current, tls
         self._authenticator = ServerAuthenticator(
             lambda: () if pool.keys is None else pool.keys.keys,
             can_all_prove=lambda: (
-                current.config.acl.enabled
-                and current.config.encrypt_verify_incoming
-                and not self._older_servers()
+                current.config.acl.enabled and current.config.encrypt_verify_incoming
             ),
         )
         self._gossip = pool
@@ -109,16 +93,8 @@ class AgentRpc:
         """Load the certificates of a new configuration without activating them.
 
         Raises:
-            ConfigError: They are unusable, or `acl.enforce` is being enabled with old servers.
+            ConfigError: They are unusable.
         """
-        enables_enforcement = (
-            config.acl.enabled and config.acl.enforce and not self._current.config.acl.enforce
-        )
-        if enables_enforcement and (older := self._older_servers()):
-            raise ConfigError(
-                f"acl.enforce: the version on {', '.join(older)} does not support ACLs: upgrade "
-                "all servers first"
-            )
         return await in_thread(partial(self._tls.prepare, tls_settings(config)))
 
     def apply_tls(self, config: AgentConfig, prepared: Contexts) -> Sequence[str]:
@@ -128,10 +104,6 @@ class AgentRpc:
         self.pool.reconfigure(self._dial_rules(self._issued))
         self.server.reconfigure(self._accept_rules())
         return [f"certificates: {cert}" for cert in self._tls.certificates]
-
-    def _older_servers(self) -> list[str]:
-        own = self._current.config.node_name
-        return older_servers(server for server in self._known_servers() if server.name != own)
 
     def _dial_rules(self, issued: bytes = b"") -> OutgoingTlsPolicy:
         rules, is_server = self._tls.outgoing_policy(), self._current.config.server
@@ -194,7 +166,7 @@ class ServerAuthenticator:
         """Create the authenticator.
 
         Authentication is required only while `can_all_prove` returns True. It returns False while a
-        server may still lack the gossip key, or runs a release without this authentication.
+        server may still lack the gossip key.
         """
         self._keys, self._can_all_prove = keys, can_all_prove
 

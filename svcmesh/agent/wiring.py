@@ -186,9 +186,7 @@ class Wiring:
     def _create_network(self, config: AgentConfig) -> None:
         """Create the RPC client, the WAN pool, the join logic and the list of servers."""
         add, lan = self.components.add, self.lan
-        self.rpc = calls = AgentRpc(
-            self._current, self._tls, lan.pool, known_servers=lambda: self.store.known_servers()
-        )
+        self.rpc = calls = AgentRpc(self._current, self._tls, lan.pool)
         add(close=calls.pool.close)
         self.wan = wan = create_wan(config, self._disk, self.own, lan, self.catalog, calls.pool)
         self.readiness.knows_datacenters = lambda: wan.knows_datacenters

@@ -31,15 +31,10 @@ class AclFacts(Struct, frozen=True, kw_only=True):
 
     members: MemberSummary = MemberSummary()
     """Summary of the agents in the local datacenter."""
-    older_servers: Sequence[str] = ()
-    """Names of the servers whose version does not support ACLs."""
     guessable_tokens: Sequence[str] = ()
     """Accessor IDs of the tokens whose secret ID was chosen by a user."""
     requires_gossip_key: bool = True
-    """Whether unencrypted gossip is rejected.
-
-    If so, and there are no `older_servers`, servers must authenticate with the gossip key.
-    """
+    """Whether unencrypted gossip is rejected, so that servers must prove that they have the key."""
     verifies_server_names: bool = False
     """True if servers authenticate with the names in their certificates."""
     token_expiry_utc: Mapping[TokenKind, float] = {}
@@ -58,20 +53,11 @@ class AclFacts(Struct, frozen=True, kw_only=True):
 def access_problems(facts: AclFacts, result_filter: ResultFilter, name: str) -> Iterator[Problem]:
     """Yield the ACL problems. `name` is the local node's name."""
     agent = ProblemSource(Subject.ACCESS, name)
-    if not facts.verifies_server_names and (facts.older_servers or not facts.requires_gossip_key):
-        fix = (
-            "Upgrade all servers"
-            if facts.requires_gossip_key
-            else "Set encrypt, with encrypt_verify_incoming left at true"
-        )
+    if not facts.verifies_server_names and not facts.requires_gossip_key:
         yield _ACCESS.warning(
             "any host that can reach a server's port 8300 can read every token",
-            f"{fix}, or set verify_incoming and verify_server_hostname.",
-        )
-    if facts.older_servers:
-        yield _ACCESS.warning(
-            f"servers without ACL support: {redact_nodes(facts.older_servers, result_filter)}",
-            "Upgrade them.",
+            "Set encrypt, with encrypt_verify_incoming left at true, or set verify_incoming and "
+            "verify_server_hostname.",
         )
     if facts.members.acls_disabled:
         yield _ACCESS.warning(

@@ -36,7 +36,7 @@ def agent_rpc(hcl: str, *keys: bytes) -> AgentRpc:
     config = load_config({"data-dir": "/data", "bind": "127.0.0.1", "hcl": (hcl,)}, [])
     current: Any = SimpleNamespace(config=config)
     pool: Any = SimpleNamespace(keys=SimpleNamespace(keys=keys) if keys else None)
-    return AgentRpc(current, TlsMaterial(tls_settings(config)), pool, list)
+    return AgentRpc(current, TlsMaterial(tls_settings(config)), pool)
 
 
 async def token_of_caller(_: object, __: float) -> object:

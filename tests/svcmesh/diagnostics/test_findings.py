@@ -24,7 +24,7 @@ EVERY_SUBJECT = Facts(
     node="n1",
     members=MEMBERS,
     store=StoreFacts(SERVERS, has_leader=False),
-    access=AclFacts(members=MEMBERS, older_servers=["payroll"]),
+    access=AclFacts(members=MEMBERS),
     agent=AgentFacts(clock_drift_s=9.0),
 )
 

@@ -22,35 +22,26 @@ def test_no_problems_if_servers_authenticate_and_all_agents_use_acls() -> None:
 
 
 @pytest.mark.parametrize(
-    ("older", "has_key", "checks_names", "advice"),
-    [
-        ([], False, False, "Set encrypt,"),
-        (["old"], True, False, "Upgrade all servers,"),
-        (["old"], False, True, ""),
-    ],
+    ("has_key", "checks_names", "advice"),
+    [(False, False, "Set encrypt,"), (True, False, ""), (False, True, "")],
 )
 def test_token_exposure_is_reported_unless_servers_authenticate(
-    older: list[str], has_key: bool, checks_names: bool, advice: str
+    has_key: bool, checks_names: bool, advice: str
 ) -> None:
-    problems = detect(
-        AclFacts(
-            older_servers=older, requires_gossip_key=has_key, verifies_server_names=checks_names
-        )
-    )
+    problems = detect(AclFacts(requires_gossip_key=has_key, verifies_server_names=checks_names))
     open_to_all = [one for one in problems if "can read every token" in one.text]
     assert [advice in one.advice for one in open_to_all] == ([True] if advice else [])
 
 
 WEAK = AclFacts(
     members=MemberSummary(acls_disabled=["b"]),
-    older_servers=["old"],
     guessable_tokens=["t-1"],
     verifies_server_names=True,
 )
 
 
-def test_older_servers_agents_without_acls_and_guessable_tokens_are_listed() -> None:
-    assert [one.text.rpartition(": ")[2] for one in detect(WEAK)] == ["old", "b", "t-1"]
+def test_agents_without_acls_and_guessable_tokens_are_listed() -> None:
+    assert [one.text.rpartition(": ")[2] for one in detect(WEAK)] == ["b", "t-1"]
 
 
 def test_partial_and_missing_enforcement_are_reported() -> None:

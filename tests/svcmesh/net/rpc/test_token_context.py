@@ -101,9 +101,9 @@ def test_client_agent_stays_anonymous_while_no_proof_is_required(own: ServerAuth
     assert found == ["a", "b", ANONYMOUS, ANONYMOUS]
 
 
-def test_older_server_is_accepted_if_it_connected_before_it_was_discovered() -> None:
-    older_servers: list[str] = []
-    own = ServerAuthenticator(lambda: [KEY], can_all_prove=lambda: not older_servers)
+def test_open_connection_is_accepted_once_a_proof_is_no_longer_required() -> None:
+    servers_without_key: list[str] = []
+    own = ServerAuthenticator(lambda: [KEY], can_all_prove=lambda: not servers_without_key)
 
     async def run() -> None:
         server, pool = RpcServer(METHODS, policy=IncomingTlsPolicy(proofs=own.expected)), RpcPool()
@@ -111,7 +111,7 @@ def test_older_server_is_accepted_if_it_connected_before_it_was_discovered() -> 
         try:
             with pytest.raises(RpcError, match="for servers only"):
                 await pool.call(address, raw("secrets"), timeout_s=5)
-            older_servers.append("s1")
+            servers_without_key.append("s1")
             await pool.call(address, raw("secrets"), timeout_s=5)
             assert await pool.call(address, raw("bearer"), timeout_s=5) == ANONYMOUS
         finally:
