@@ -320,6 +320,8 @@ def _existence_notes(
     has_acls, is_missing = bool(settings.get("ACLsEnabled")), status == "NXDOMAIN"
     unless_hidden = ", or your ACL token cannot read it" if has_acls else ""
     match parsed_name:
+        case ServiceName() if not instances and status == "SERVFAIL":
+            yield "The agent cannot tell whether the service has instances: run `svcmesh doctor`."
         case ServiceName(service) if not instances:
             mesh = " in the service mesh" if service.startswith(CONNECT) else ""
             name = service.removeprefix(CONNECT)

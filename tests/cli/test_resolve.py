@@ -17,6 +17,8 @@ class Resolver(BaseResolver):
             reply.add_answer(*RR.fromZone(f"{request.q.qname} 0 IN A 10.0.0.1"))
         elif str(request.q.qname) == "db.node.svcmesh.":
             reply.add_answer(*RR.fromZone("db.node.svcmesh. 0 IN CNAME db.example.com."))
+        elif str(request.q.qname).startswith("unsure."):
+            reply.header.rcode = RCODE.SERVFAIL
         else:
             reply.header.rcode = RCODE.NXDOMAIN
         return reply
@@ -125,6 +127,12 @@ def test_unknown_service_or_node_is_explained(run: Run, api: StubApi) -> None:
 
     assert "No instance of service nope is registered." in run("resolve", "nope").out
     assert "No node is named n9." in run("resolve", "n9.node.svcmesh").out
+
+
+def test_servfail_is_not_explained_as_a_missing_service(run: Run, api: StubApi) -> None:
+    api.answer("/v1/agent/why/dns/unsure", {"Policy": "", "Instances": []})
+
+    assert run("resolve", "unsure").out.splitlines()[-1].startswith("The agent cannot tell")
 
 
 def test_an_agent_without_dns_is_an_error(run: Run, agent: dict[str, object]) -> None:
