@@ -17,12 +17,12 @@ from dnslib import DNSRecord
 from svcmesh.client import Client
 from tests.interop.manual import snippet
 from tests.interop.processes import Svcmesh, fetch, running, wait_until
-from tests.interop.releases import RELEASE_1_0_0, earlier_release
+from tests.interop.releases import RELEASE_1_0_0, RELEASE_1_1_0, earlier_release
 from tests.interop.test_grpc import Backend
 
 pytestmark = pytest.mark.interop
 
-FIRST, SECOND = "127.0.83.2", "127.0.83.3"
+FIRST, SECOND, THIRD = "127.0.83.2", "127.0.83.3", "127.0.83.4"
 SERVER = ("-server", "-bootstrap-expect=1")
 
 
@@ -164,3 +164,40 @@ def test_agent_of_1_0_blocks_writes_and_follows_policies_once_it_is_upgraded(
             wait_until(lambda: answers(upgraded, 1) == {"10.1.0.2"}, what="the alias")
             wait_until(lambda: set_weights(new, web=1) is None, what="writes are accepted")
             wait_until(lambda: answers(upgraded, 1) == {"10.1.0.1"}, what="the new policy")
+
+
+def test_upgraded_client_keeps_and_spreads_policies_while_a_server_of_1_1_is_down(
+    tmp_path: Path,
+) -> None:
+    tree, join = earlier_release(RELEASE_1_1_0, tmp_path), f"-retry-join={FIRST}"
+    flags = join, f"-retry-join={THIRD}", "-retry-interval=1s"
+
+    def names(agent: Svcmesh) -> list[str]:
+        return [one["Name"] for one in agent.http("/v1/routing")]
+
+    def wait_for(agent: Svcmesh, *expected: str) -> None:
+        wait_until(lambda: names(agent) == [*expected], what=agent.output, within_s=90)
+
+    with running(Svcmesh("s1", FIRST, tmp_path, *SERVER, tree=tree)) as server:
+        with running(Svcmesh("n2", SECOND, tmp_path, join, tree=tree)) as client:
+            for name in "deleted", "kept", "stale":
+                server.http(f"/v1/routing/{name}", method="PUT", body={})
+            file = tmp_path / "n2" / "routing-policies"
+            wait_until(lambda: b"stale" in file.read_bytes(), what="the file of 1.1.0")
+        server.http("/v1/routing/stale", method="DELETE")
+    with running(Svcmesh("n3", THIRD, tmp_path, tree=tree)) as older:
+        with running(Svcmesh("n2", SECOND, tmp_path, *flags)) as client:
+            wait_for(older, "deleted", "kept", "stale")
+            client.http("/v1/routing/deleted", method="DELETE")
+            client.http("/v1/routing/new", method="PUT", body={})
+            client.kill()
+        older.kill()
+    with (
+        running(Svcmesh("n2", SECOND, tmp_path, *flags)) as client,
+        running(Svcmesh("s1", FIRST, tmp_path, *SERVER, tree=tree)) as server,
+    ):
+        for agent in server, client:
+            wait_for(agent, "kept", "new")
+        server.http("/v1/routing/kept", method="DELETE")
+        wait_for(client, "new")
+        wait_until(lambda: server.http("/v1/agent/consistency")["Agrees"], what="equal catalogs")
