@@ -59,7 +59,8 @@ def set_(
     """Create or replace the routing policy for NAME, which is [TAG.]SERVICE, and print it.
 
     The command replaces the whole policy, so give every flag each time. The policy applies to
-    NAME.service.consul, to xDS and to the Python client's picker. See docs/routing.md.
+    NAME.service.consul, to xDS, to the Python client's picker and to routed() in templates. See
+    docs/routing.md.
     """
     name = only_argument(args, "NAME")
     body = {
@@ -155,8 +156,9 @@ def _unconfirmed_warning(response: Response) -> Iterator[str]:
 
 def _ttl_warning(policy: Json) -> Iterator[str]:
     """Yield a warning if caches would hold the answers of a split."""
+    is_split = sum(target["Weight"] > 0 for target in policy["Targets"]) > 1
     # Older agents do not send this field.
-    if len(policy["Targets"]) > 1 and (ttl_s := policy.get("DNSTTL")):
+    if is_split and (ttl_s := policy.get("DNSTTL")):
         yield (
             f"{policy['Name']} has a DNS TTL of {ttl_s} s (dns_config.service_ttl), so a caching "
             "resolver sends all of its clients to one target for that long. Use a TTL of 0"
