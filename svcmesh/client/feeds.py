@@ -133,7 +133,7 @@ class Feed:
         await self.enter(timeout_s)
 
     async def _wait_for_response(self, timeout_s: float) -> None:
-        # The time counts from the start, so that an outage does not block each later caller anew.
+        # The timeout runs from the start, so that an outage does not block each later caller too.
         try:
             async with asyncio.timeout_at(self._started_at + timeout_s):
                 await self._has_response.wait()
