@@ -93,6 +93,7 @@ def test_every_reader_has_the_pods_and_explanations_name_them(kubernetes, tmp_pa
         cli("template", "-once", f"-template={tmp_path}/in:{tmp_path}/out")
         assert (tmp_path / "out").read_text() == "10.1.0.1:8080;"
         asyncio.run(wait_for_xds(b"10.1.0.1"))
+        assert server.http("/v1/health/connect/web") == []
 
         reason = "Pod web-1 is not ready (Service shop/web, cluster east)"
         server.register(Name="web", Address="10.9.0.1")

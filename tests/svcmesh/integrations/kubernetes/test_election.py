@@ -7,6 +7,7 @@ import pytest
 from svcmesh.catalog.records import NODE_MAINTENANCE, CheckRecord, Kind, ServiceRecord
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.integrations.kubernetes import election
+from svcmesh.integrations.kubernetes.election import Candidate, Election, Fitness
 from tests.svcmesh.integrations.kubernetes.objects import endpoint_slice, pod, service
 from tests.svcmesh.integrations.kubernetes.world import Agent, World, in_world
 
@@ -223,3 +224,37 @@ async def test_only_an_active_agent_of_the_same_cluster_counts(world, cluster, p
     meta = {"cluster": cluster, "role": "active", "term": "\u00b2"}
     world.join("s1").catalog.put_own(ServiceRecord("other", "kubernetes-sync", meta=meta))
     assert (await world.start()).publishers() == publishers
+
+
+@in_world
+async def test_successor_claims_its_term_first_and_is_active_last(world: World) -> None:
+    active, standby, _ = await two_agents(world)
+    steps = []
+
+    def record(*_: object) -> None:
+        own = standby.view.node("k2").services
+        meta = own["k8s:east"].record.meta
+        steps.append((meta.get("term"), len(own) - 1, meta["role"]))
+
+    standby.view.listen(record)
+    await active.sync.hand_over()
+    assert [*dict.fromkeys(steps)][-3:] == [
+        ("2", 0, "standby"),
+        ("2", 1, "standby"),
+        ("2", 1, "active"),
+    ]
+
+
+def test_publisher_stays_until_its_successor_has_published_everything() -> None:
+    own = Election("k1")
+    own.decide(Fitness.WATCHING, [], is_alone=False, overlap_s=2, now=0)
+    for now in (1, 60):
+        successor = Candidate("k2", Fitness.WATCHING, term=2, is_active=False)
+        own.decide(Fitness.WATCHING, [successor], is_alone=False, overlap_s=2, now=now)
+    assert own.term == 1
+
+
+def test_agent_that_is_left_alone_outranks_the_publisher_that_it_knew() -> None:
+    own, lost = Election("k2"), Candidate("k1", Fitness.FAILED, term=4, is_active=True)
+    own.decide(Fitness.WATCHING, [lost], is_alone=True, overlap_s=2, now=0)
+    assert own.term == 5

@@ -99,3 +99,33 @@ async def test_instances_are_critical_after_max_stale_but_not_when_idle(world: W
     agent.api.recover()
     await asyncio.sleep(3)
     assert agent.health() == {"10.1.0.1": "passing"}
+
+
+@in_world
+async def test_max_stale_counts_from_the_first_watch_of_the_current_outage(world: World) -> None:
+    await world.apply(*WEB)
+    agent = await world.start("k1", 'max_stale = "30s"')
+    agent.api.fail()
+    await asyncio.sleep(20)
+    agent.api.recover()
+    await asyncio.sleep(20)
+    agent.api.errors["nodes"] = ApiError("forbidden", status=403)
+    world.wake_watches()
+    await asyncio.sleep(20)
+    agent.api.fail()
+    await asyncio.sleep(9.9)
+    assert agent.health() == {"10.1.0.1": "passing"}
+    await asyncio.sleep(0.2)
+    assert agent.health() == {"10.1.0.1": "critical"}
+
+
+@in_world
+async def test_first_list_is_awaited_beyond_max_stale(world: World) -> None:
+    await world.apply(*WEB)
+    agent = world.join("k1")
+    agent.api.fail()
+    await agent.watch('max_stale = "5s"', "", None)
+    await asyncio.sleep(60)
+    agent.api.recover()
+    await asyncio.sleep(5)
+    assert agent.health() == {"10.1.0.1": "passing"}
