@@ -2,14 +2,12 @@
 
 Responses follow the RFCs: whether a name exists does not depend on the query type, the answer
 section has only that type and CNAMEs, and a negative response has an SOA record.
-`fetching.py` reads data that may not be available yet, `cnames.py` follows host names, and
-`negative.py` builds negative responses. `message.py` encodes the records and drops those that do
-not fit.
+`fetching.py` reads data that may not be available yet, `service_results.py` chooses a service's
+records, `cnames.py` follows host names, and `negative.py` builds negative responses. `message.py`
+encodes the records and drops those that do not fit.
 """
 
 from collections.abc import Container, Iterable
-from functools import partial
-from itertools import chain, zip_longest
 from random import Random
 from typing import Final, assert_never
 
@@ -23,7 +21,7 @@ from dnsserver.addresses import (
     is_reverse_prefix,
     pack_address,
 )
-from dnsserver.cnames import CNAME_CHAIN_MAX, CnameFollower, draw_addresses
+from dnsserver.cnames import CNAME_CHAIN_MAX, CnameFollower
 from dnsserver.config import DnsConfig, ServiceTtls
 from dnsserver.directory import (
     SERVER_SERVICE,
@@ -36,7 +34,7 @@ from dnsserver.directory import (
     ReverseAnswer,
     StartingDirectory,
 )
-from dnsserver.fetching import DirectoryReader, address_rows, encoded_row
+from dnsserver.fetching import DirectoryReader
 from dnsserver.instances import CacheValidity, NodeAnswer
 from dnsserver.labels import encode_name, label_text, split_labels
 from dnsserver.lookup_types import (
@@ -61,19 +59,9 @@ from dnsserver.names import (
 )
 from dnsserver.negative import negative, nxdomain, records_or_nodata
 from dnsserver.node_records import meta_records, nameserver_records
-from dnsserver.pool import HOST_ENCODING, Encoding, Records, Row, ServicePool, address_encoding
 from dnsserver.records import QNAME_POINTER, Record, address_record, record
-from dnsserver.routes import (
-    EarlyRoutes,
-    Route,
-    RouteTarget,
-    RoutingDirectory,
-    SplitRow,
-    TaggedRoutes,
-    WeightedRow,
-    weighted_encoding,
-)
-from dnsserver.service_records import Target, target_encoding, without_host
+from dnsserver.routes import EarlyRoutes, Route, RoutingDirectory, TaggedRoutes
+from dnsserver.service_results import ServiceResults
 from dnsserver.suspects import SuspectingDirectory
 from dnsserver.zones import Zone, Zones
 
@@ -106,6 +94,7 @@ class Lookup:
         self._zones = Zones(config)
         self._reader = DirectoryReader(directory)
         self._cnames = CnameFollower(self._zones, self._look_up, rng)
+        self._results = ServiceResults(config, self._cnames, rng)
         self._ttls = ServiceTtls(config.service_ttl_s)
         self._dotted = directory if isinstance(directory, DottedNames) else None
         self._dotted_queries = directory if isinstance(directory, DottedQueries) else None
@@ -211,7 +200,7 @@ class Lookup:
             if self._suspects and follows_policy and self._suspecting is not None:
                 pool = self._suspecting.without_suspects(pool)
             ttl_s = self._ttls.ttl_s(service)
-            return self._instances(request, zone, pool, datacenter, ttl_s, stamp)
+            return self._results.of_pool(request, zone, pool, datacenter, ttl_s, stamp)
         if pool.has_names_below or self._is_empty_non_terminal(
             request, service, tag, datacenter, follows_policy=follows_policy
         ):
@@ -286,7 +275,7 @@ class Lookup:
             return self._absent_query(request, zone, name)
         service = found.service.removeprefix(CONNECT).lower()
         ttl_s = self._ttls.ttl_s(service) if found.ttl_s is None else found.ttl_s
-        result = self._instances(request, zone, pool, found.datacenter, ttl_s, stamp)
+        result = self._results.of_pool(request, zone, pool, found.datacenter, ttl_s, stamp)
         if not result.soa:
             # As in Consul, scope the answer to the client subnet, which can affect the order.
             result.answer.is_for_subnet = True
@@ -430,68 +419,6 @@ class Lookup:
         instances = directory.services_by_address(address)
         return ReverseAnswer("", instances[0].service if instances else ""), None
 
-    def _instances(
-        self,
-        request: LookupRequest,
-        zone: Zone,
-        pool: ServicePool,
-        datacenter: str,
-        ttl_s: int,
-        stamp: CacheValidity | None,
-    ) -> LookupResult:
-        """Build the lookup result for a non-empty pool of service instances."""
-        if request.size_limit.answers_max == 0 and not self._config.enable_truncate:
-            return negative(request, zone, records.NOERROR, stamp)
-        type_ = request.type
-        result = LookupResult(DnsAnswer(is_service=True), stamp, cname_ttl_s=ttl_s)
-        if type_ in (records.A, records.AAAA):
-            result.addresses = encoded_row(pool, address_encoding(type_, ttl_s))
-            if len(result.addresses):
-                return result
-            result.addresses = None
-        elif type_ == records.ANY and (rows := address_rows(pool, ttl_s)):
-            return self._all_addresses(request, result, rows)
-        hosts = encoded_row(pool, HOST_ENCODING)
-        if len(hosts) and request.name in map(bytes.lower, hosts):
-            # An instance's address is the queried name itself, so use its node's address. Differs
-            # from Consul, which compares case-sensitively and can return a CNAME loop.
-            pool = without_host(pool, request.name)
-            return self._instances(request, zone, pool, datacenter, ttl_s, None)
-        # An RFC 2782 name without addresses has only SRV records, so ANY returns those.
-        if type_ == records.SRV or (type_ == records.ANY and is_srv_name(request.name)):
-            result.targets = self._srv_row(zone, pool, datacenter, ttl_s)
-            if len(hosts):
-                self._cnames.follow_targets(request, result, result.targets)
-            if result.targets is None or len(result.targets):
-                return result
-        elif len(hosts) and not address_rows(pool, ttl_s) and not is_srv_name(request.name):
-            # A CNAME applies to every type, so a name with any IP address must not have one. The
-            # name still has SRV records, so TTL 0 keeps a cached CNAME from hiding them.
-            if len(hosts) > 1:
-                # Do not cache, so that responses can name different hosts.
-                result.stamp = None
-            return self._cnames.alias(request, result, hosts.draw(1, self._rng)[0], 0)
-        return negative(request, zone, records.NOERROR, stamp)
-
-    def _srv_row(self, zone: Zone, pool: ServicePool, datacenter: str, ttl_s: int) -> Row[Target]:
-        has_metadata = self._config.enable_additional_node_meta_txt
-        return encoded_row(
-            pool, target_encoding(zone, datacenter, ttl_s, has_metadata=has_metadata)
-        )
-
-    def _all_addresses(
-        self, request: LookupRequest, result: LookupResult, rows: list[Row[bytes]]
-    ) -> LookupResult:
-        """Complete the result of an ANY query with the addresses of each family in `rows`."""
-        if len(rows) == 1:
-            result.addresses = rows[0]
-            return result
-        # Alternate between the families, so that a truncated response has both.
-        drawn = zip_longest(*(draw_addresses(request, row, self._rng) for row in rows))
-        found = [one for one in chain.from_iterable(drawn) if one is not None]
-        result.answer.answers, result.stamp = found[: self._config.a_record_limit or None], None
-        return result
-
     # -- routing policies ------------------------------------------------------------------------
 
     def _route(self, request: LookupRequest, service: str, tag: str | None) -> Route | None:
@@ -519,7 +446,7 @@ class Lookup:
             raise UnavailableError
         datacenter = self._directory.datacenter
         if route.targets:
-            result = self._route_instances(request, zone, route, self._ttls.ttl_s(service))
+            result = self._results.of_route(request, zone, route, self._ttls.ttl_s(service))
         elif route.has_names_below or self._is_empty_non_terminal(
             request, service, tag, datacenter, follows_policy=True
         ):
@@ -535,65 +462,7 @@ class Lookup:
             result.answer = replace(result.answer, is_for_subnet=True)
         return result
 
-    def _route_instances(
-        self, request: LookupRequest, zone: Zone, route: Route, ttl_s: int
-    ) -> LookupResult:
-        """Build the lookup result for a route that has instances."""
-        targets, stamp = route.targets, route.stamp
-        has_room = request.size_limit.answers_max != 0 or self._config.enable_truncate
-        if has_room and request.type == records.SRV and route.is_split:
-            return self._split_srv(request, zone, route, ttl_s)
-        is_address = has_room and request.type in (records.A, records.AAAA)
-        if is_address and (len(targets) > 1 or route.is_weighted):
-            encoding = address_encoding(request.type, ttl_s)
-            direct = [one for one in targets if len(encoded_row(one.pool, encoding))]
-            aliases = [one for one in targets if _is_alias(one.pool, ttl_s)]
-            if not direct and not aliases:
-                return negative(request, zone, records.NOERROR, stamp)
-            if aliases:
-                target, stamp = self._choose([*direct, *aliases]), None
-                if target in aliases:
-                    return self._route_alias(request, zone, route, target, ttl_s)
-                direct = [target]
-            rows = [(_addresses_of(route, one.pool, encoding), one.weight) for one in direct]
-            return LookupResult(DnsAnswer(is_service=True), stamp, alternatives=rows)
-        if len(targets) > 1:
-            targets, stamp = [self._choose(targets)], None
-        return self._instances(request, zone, targets[0].pool, targets[0].datacenter, ttl_s, stamp)
-
-    def _choose(self, targets: Iterable[RouteTarget]) -> RouteTarget:
-        return WeightedRow((one, one.weight) for one in targets).choose(self._rng)
-
-    def _route_alias(
-        self, request: LookupRequest, zone: Zone, route: Route, target: RouteTarget, ttl_s: int
-    ) -> LookupResult:
-        """Build the lookup result for a target whose instances have only host names."""
-        pool = target.pool
-        if route.is_weighted:
-            weighted = ((one, one.weight) for one in target.pool.instances())
-            pool = pool.like([route.cached(pool, partial(WeightedRow, weighted)).choose(self._rng)])
-        return self._instances(request, zone, pool, target.datacenter, ttl_s, None)
-
-    def _split_srv(
-        self, request: LookupRequest, zone: Zone, route: Route, ttl_s: int
-    ) -> LookupResult:
-        """Build an SRV result with the instances of all targets."""
-        rows: list[tuple[Row[Target], int]] = []
-        has_hosts = False
-        for pool, datacenter, weight in route.targets:
-            hosts = encoded_row(pool, HOST_ENCODING)
-            has_hosts |= len(hosts) > 0
-            if request.name in map(bytes.lower, hosts):
-                pool = without_host(pool, request.name)
-            rows.append((self._srv_row(zone, pool, datacenter, ttl_s), weight))
-        split = route.cached((request.name, ttl_s), partial(SplitRow, rows))
-        if not len(split):
-            return negative(request, zone, records.NOERROR, route.stamp)
-        answer = DnsAnswer(is_service=True)
-        result = LookupResult(answer, route.stamp, targets=split, cname_ttl_s=ttl_s)
-        if has_hosts:
-            self._cnames.follow_targets(request, result, split)
-        return result
+    # -- missing names ---------------------------------------------------------------------------
 
     def _absent(
         self,
@@ -616,16 +485,3 @@ class Lookup:
         if datacenter is None or datacenter == self._directory.datacenter:
             self._reader.require_complete(request)
         return nxdomain(request, zone, stamp, uses_zone_soa=uses_zone_soa)
-
-
-def _is_alias(pool: ServicePool, ttl_s: int) -> bool:
-    """Return True if the instances have host names and no IP address, so that they get a CNAME."""
-    return len(encoded_row(pool, HOST_ENCODING)) > 0 and not address_rows(pool, ttl_s)
-
-
-def _addresses_of(route: Route, pool: ServicePool, encoding: Encoding[bytes]) -> Records[bytes]:
-    """Return the address records of one of a route's targets, which must have some."""
-    if not route.is_weighted:
-        return encoded_row(pool, encoding)
-    row = encoded_row(pool, weighted_encoding(encoding))
-    return route.cached((pool, encoding.key), lambda: WeightedRow(one[:2] for one in row))
