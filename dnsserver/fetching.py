@@ -40,11 +40,12 @@ class DirectoryReader:
         """Return the instances of a service, or None if the datacenter is unknown."""
         found: ServicePool | RemoteLookupFailure | PendingLookup[ServicePool]
         if self.is_local(datacenter):
-            if self._early is not None:
-                early = self.before_sync(request, self._early.service, service, tag)
-                if early is not None:
-                    return early
-            self.require_ready(request)
+            if not request.is_ready:
+                if self._early is not None:
+                    early = self.before_sync(request, self._early.service, service, tag)
+                    if early is not None:
+                        return early
+                self.require_ready(request)
             found = self._directory.service(service, tag)
             if isinstance(found, ServicePool):
                 return found

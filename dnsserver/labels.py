@@ -42,21 +42,17 @@ def split_labels(name: bytes) -> tuple[bytes, ...]:
     labels: list[bytes] = []
     at = 0
     while length := name[at]:
-        labels.append(name[at + 1 : at + 1 + length])
-        at += 1 + length
+        start = at + 1
+        at = start + length
+        labels.append(name[start:at])
     return tuple(labels)
 
 
 def is_name_untrusted(data: bytes) -> bool:
     """Return True if `data` is exactly one uncompressed domain name in wire format."""
-    if data == ROOT:
-        return True
-    return (
-        bool(data)
-        and data[0] <= LABEL_BYTES_MAX
-        and len(data) <= NAME_BYTES_MAX
-        and _is_suffix_untrusted(data[1 + data[0] :])
-    )
+    if not 1 < len(data) <= NAME_BYTES_MAX:
+        return data == ROOT
+    return data[0] <= LABEL_BYTES_MAX and _is_suffix_untrusted(data[1 + data[0] :])
 
 
 @lru_cache(maxsize=1024)

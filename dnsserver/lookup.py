@@ -56,6 +56,7 @@ from dnsserver.names import (
     UnsupportedName,
     is_srv_name,
     parse_name,
+    parse_service,
 )
 from dnsserver.negative import negative, nxdomain, records_or_nodata
 from dnsserver.node_records import meta_records, nameserver_records
@@ -117,12 +118,18 @@ class Lookup:
             FetchRequiredError: Some data is not available yet. Pass the error to `fetch`.
         """
         name = request.name
-        zone = self._zones.by_service_suffix.get(name[1 + name[0] :])
         is_served = request.class_ in _CLASSES
         try:
-            if zone is not None and is_served and request.type not in _TRANSFER_TYPES:
-                # Fast path for `NAME.service.DOMAIN`, by far the most common query.
-                return self._service(request, zone, label_text(name[1 : 1 + name[0]]))
+            if name.rfind(b"\7service") > 0 and is_served and request.type not in _TRANSFER_TYPES:
+                # Fast paths for `[TAG.]NAME.service.DOMAIN`, by far the most common queries.
+                service_zones, second_at = self._zones.by_service_suffix, 1 + name[0]
+                if (zone := service_zones.get(name[second_at:])) is not None:
+                    return self._service(request, zone, label_text(name[1:second_at]))
+                third_at = second_at + 1 + name[second_at]
+                if (zone := service_zones.get(name[third_at:])) is not None:
+                    first, second = name[1:second_at], name[second_at + 1 : third_at]
+                    found = parse_service([label_text(first), label_text(second)], None)
+                    return self._service(request, zone, found.service, found.tag)
             labels = split_labels(name)
             zone = self._zones.find(labels)
             if zone is not None and is_served:
@@ -186,13 +193,17 @@ class Lookup:
         tag: str | None = None,
         datacenter: str | None = None,
     ) -> LookupResult:
-        follows_policy = datacenter is None and not service.startswith(CONNECT)
-        if follows_policy and (route := self._route(request, service, tag)) is not None:
-            return self._routed(request, zone, service, tag, route)
+        # Use the zone's SOA, as Consul does: resolvers do not forward `connect` on its own.
+        uses_zone_soa = is_connect = CONNECT in service  # Faster than `startswith`.
+        follows_policy = datacenter is None and not is_connect
+        if follows_policy:
+            if self._early_routes is not None and self._directory.is_ready:
+                request.is_ready = True
+            may_have_policy = service in self._routed_services or not request.is_ready
+            if may_have_policy and (route := self._route(request, service, tag)) is not None:
+                return self._routed(request, zone, service, tag, route)
         datacenter = datacenter or self._directory.datacenter
         pool = self._reader.pool(request, datacenter, service, tag)
-        # Use the zone's SOA, as Consul does: resolvers do not forward `connect` on its own.
-        uses_zone_soa = service.startswith(CONNECT)
         if pool is None:
             return self._absent(request, zone, uses_zone_soa=uses_zone_soa)
         stamp = pool.stamp if pool.is_complete and pool.is_cacheable else None
@@ -230,15 +241,20 @@ class Lookup:
         """
         if tag is None and service[:1] == "_":
             return True  # as `_tcp.service`
-        if datacenter != self._directory.datacenter or is_srv_name(request.name):
+        if datacenter != self._directory.datacenter:
             return False
         dotted, routes = self._dotted, self._tagged_routes if follows_policy else None
         has_names_below = (
             tag is not None and dotted is not None and dotted.has_tag_below(service, tag)
-        ) or (routes is not None and routes.has_route_below(service, tag))
-        if has_names_below:
-            self._reader.require_complete(request)
-        return has_names_below
+        ) or (
+            routes is not None
+            and service in self._routed_services
+            and routes.has_route_below(service, tag)
+        )
+        if not has_names_below or is_srv_name(request.name):
+            return False
+        self._reader.require_complete(request)
+        return True
 
     def _empty_non_terminal(
         self, request: LookupRequest, zone: Zone, datacenter: str | None

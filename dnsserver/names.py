@@ -123,7 +123,7 @@ def _parse_kind(kind: bytes, before: Sequence[bytes], after: Sequence[bytes]) ->
     if kind == b"node":
         return NodeName(".".join(parts), datacenter)
     if kind == b"service":
-        return _parse_service(parts, datacenter)
+        return parse_service(parts, datacenter)
     if kind == b"query":
         return QueryName(".".join(parts), datacenter)
     if kind == b"connect":
@@ -152,7 +152,8 @@ def _parse_empty_non_terminal(after: Sequence[bytes]) -> EmptyNonTerminal | None
     return EmptyNonTerminal(label_text(after[0]) if after else None)
 
 
-def _parse_service(parts: list[str], datacenter: str | None) -> ServiceName:
+def parse_service(parts: list[str], datacenter: str | None) -> ServiceName:
+    """Parse the labels that precede `service`."""
     match parts:
         case [name, tag] if name.startswith("_") and tag.startswith("_"):
             return ServiceName(name[1:], None if tag in ("_tcp", "_") else tag[1:], datacenter)

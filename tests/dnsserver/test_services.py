@@ -267,3 +267,18 @@ def test_configured_ttls_are_applied() -> None:
     assert client.ask("x.service.svcmesh").authority == [
         "service.svcmesh. 9 IN SOA ns.svcmesh. hostmaster.svcmesh. 1795231444 1 2 3 9"
     ]
+
+
+@pytest.mark.parametrize("name", ["blue.web", "_web._blue", "_web._tcp", "red.web", "node.web"])
+@pytest.mark.parametrize("type_", ["A", "SRV", "AXFR"])
+def test_tagged_name_gets_the_same_answer_with_and_without_its_datacenter(
+    name: str, type_: str
+) -> None:
+    directory = FakeDirectory()
+    directory.add_instance(directory.add_node("n1", "10.0.0.1"), "web", 80, tags=("blue", "node"))
+    short, full = (
+        Client(directory).ask(f"{name}.service{datacenter}.consul", type_)
+        for datacenter in ("", ".dc1")
+    )
+    assert short.rcode == full.rcode
+    assert [one.split()[1:] for one in short.answer] == [one.split()[1:] for one in full.answer]
