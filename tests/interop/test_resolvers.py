@@ -341,7 +341,7 @@ server:
         async with program(path, "-d", "-c", str(config)), running(RESOLVER) as address:
             pattern = r"www\.example\.com\.\s+60\s+IN\s+A\s+192\.0\.2\.1"
             output = await wait_for_dig(pattern, address, "www.example.com")
-            assert "flags: qr aa rd ra" in output
+            assert "flags: qr rd ra" in output
             await wait_for_dig("status: NXDOMAIN", address, "no.example.com")
             await wait_for_dig(r"192\.0\.2\.1", address, "+tcp", "www.example.com")
 
