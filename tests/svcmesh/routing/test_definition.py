@@ -51,3 +51,7 @@ def test_only_a_dns_domain_is_rejected_as_a_datacenter():
     reject_domains(policy, ["consul"])
     with pytest.raises(PolicyError, match="without the DNS domain"):
         reject_domains(policy, ["consul", "dc2"])
+
+
+def test_service_is_an_ordinary_tag_unless_a_service_name_precedes_it():
+    assert split_name("service.web") == Target("web", "service")

@@ -1,13 +1,18 @@
 """Routing for callers of the HTTP API, and the status that describes the result."""
 
+import asyncio
+
 import pytest
 
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.acl.rules import parse_policy
-from svcmesh.catalog.records import NodeRecord
+from svcmesh.catalog.records import NodeId, NodeRecord
+from svcmesh.catalog.view.topics import NODES
+from svcmesh.catalog.view.view import CatalogView
+from svcmesh.lib.loop.time_slicing import TimeSlicer
 from svcmesh.routing import router
 from svcmesh.routing.router import Caller
-from svcmesh.routing.selectors import locate_client
+from svcmesh.routing.selectors import Client, locate_client
 from svcmesh.routing.status import instances_json, status_json
 from tests.svcmesh.routing.world import World, in_world
 
@@ -66,6 +71,45 @@ async def test_agent_prefers_its_own_node_among_those_that_share_an_address(worl
         world.node(number)
         world.put(number, NodeRecord(f"n{number}", "10.9.0.1", "dc1"))
     assert locate_client(world.view, "10.9.0.1").node == "n1"
+    assert locate_client(world.view, "10.9.0.1", Client("n2")).node == "n2"
+    assert locate_client(world.view, "10.9.0.1", Client("elsewhere")).node == "n1"
+
+
+def test_client_has_no_location_until_the_agents_own_node_is_in_the_catalog():
+    view = CatalogView(local_node_id=NodeId("n1"), datacenter="dc1", index_start=1)
+    assert locate_client(view, "") == Client()
+
+
+@in_world
+async def test_policy_is_found_only_by_a_token_that_can_read_its_service(world: World):
+    world.policy("web")
+    world.policy("db")
+    authorizer = Authorizer(parse_policy('service "web" { policy = "read" }').rules)
+    found = [world.router.policy(name, None, authorizer) for name in ("web", "db", "none")]
+    assert found == [world.view.routing.get("web"), None, None]
+
+
+@pytest.mark.parametrize("prefer", ["", "zone"])
+@in_world
+async def test_changes_of_nodes_matter_only_with_prefer(world: World, prefer: str):
+    world.policy("web", Prefer=prefer)
+    assert (NODES in world.router.topics(world.view.routing.get("web"))) == bool(prefer)
+
+
+@in_world
+async def test_asking_for_the_other_datacenters_fetches_them_in_the_background(world: World):
+    assert not world.router.other_datacenters
+    await asyncio.sleep(0.1)
+    assert world.router.other_datacenters == ["dc2"]
+
+
+@in_world
+async def test_long_list_of_policies_lets_other_tasks_run(world: World, monkeypatch):
+    monkeypatch.setattr(TimeSlicer, "should_pause", True)
+    world.policy("web")
+    other = asyncio.create_task(asyncio.sleep(0))
+    await world.router.route_all(10 * [world.view.routing.get("web")], Caller())
+    assert other.done()
 
 
 @in_world

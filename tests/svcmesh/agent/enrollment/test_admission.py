@@ -17,7 +17,7 @@ from svcmesh.acl.agent_tokens import TokenKind
 from svcmesh.acl.join_tokens import JoinRole, JoinTokenRecord, agent_accessor, hash_secret
 from svcmesh.acl.records import NodeIdentity, Token, encode_record
 from svcmesh.agent.enrollment.endpoint import Enrollment
-from svcmesh.agent.enrollment.messages import Grant, HasAclToken, Join
+from svcmesh.agent.enrollment.messages import Grant, HasAclToken, Hello, Join
 from svcmesh.agent.enrollment.names import UNSEEN_S
 from svcmesh.net.rpc import ErrorCode, RpcError
 from svcmesh.net.rpc.token_context import TOKEN
@@ -131,7 +131,7 @@ async def test_revocation_that_this_server_has_not_applied_yet_is_respected() ->
 
 
 @in_virtual_time
-async def test_refusal_is_logged(caplog: pytest.LogCaptureFixture) -> None:
+async def test_rejected_request_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     with pytest.raises(RpcError):
         await Server().join(replace(CLIENT, id="0000000f"))
     assert "Join token 0000000f is not valid" in caplog.text
@@ -333,7 +333,7 @@ async def test_only_a_valid_join_token_learns_whether_a_secret_is_current(
 
 
 @in_virtual_time
-async def test_host_is_told_to_wait_only_if_the_live_holder_of_its_name_can_be_replaced() -> None:
+async def test_error_is_temporary_only_if_the_live_holder_of_its_name_can_be_replaced() -> None:
     server = Server()
     server.lan.add("db")
     await server.join(EPHEMERAL)
@@ -342,3 +342,11 @@ async def test_host_is_told_to_wait_only_if_the_live_holder_of_its_name_can_be_r
         with pytest.raises(RpcError) as refused:
             await server.join(used)
         assert refused.value.code == code
+
+
+@in_virtual_time
+async def test_server_without_the_ca_key_responds_with_no_certificate() -> None:
+    server = Server()
+    server.certificate.ca = None
+    greeting = await server.enrollment.methods[Hello.METHOD].handler(Hello(), 1.0)
+    assert (greeting.ca_certificate, server.enrollment.pin) == (b"", "")

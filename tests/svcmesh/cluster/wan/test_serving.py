@@ -1,4 +1,4 @@
-"""The limits that a server applies to cross-datacenter requests, and what it releases."""
+"""The limits that a server applies to cross-datacenter requests, and its cleanup."""
 
 import asyncio
 import gc
@@ -9,20 +9,21 @@ from types import SimpleNamespace
 
 import pytest
 
-from svcmesh.cluster.wan.messages import SECONDS_MAX, Cancel, Forward, Ping, Request, Write
+from svcmesh.cluster.wan.messages import SECONDS_MAX, Cancel, Execute, Forward, Ping, Request, Write
 from svcmesh.cluster.wan.serving import RESPONSE_S_MAX, RemoteServing
 from tests import virtual
 from tests.svcmesh.net.rpc.wire import RawMethods
 
 
 class Server:
-    """A server of dc1. It responds to a read for another datacenter with what it would send."""
+    """A server of dc1. Instead of forwarding a read, it returns the wait and the deadline."""
 
     datacenter = "dc1"
+    sees_majority = True
 
     def __init__(self, **methods) -> None:
         self.counters: Counter[str] = Counter()
-        self.serving = RemoteServing(self, RawMethods(methods))
+        self.serving = RemoteServing(self, RawMethods(methods), lambda: self.sees_majority)
 
     async def read(self, request: Request, ends_at: float) -> object:
         self.read_task = weakref.ref(asyncio.current_task())
@@ -76,5 +77,15 @@ def test_closing_cancels_the_writes_in_progress():
         await server.serving.close()
         await asyncio.sleep(1)
         assert running.cancelled()
+
+    virtual.run(scenario())
+
+
+def test_server_in_a_minority_declines_only_reads_of_the_catalog():
+    async def scenario():
+        server = Server(method=lambda body, _: asyncio.sleep(0, body))
+        server.sees_majority = False
+        request = Execute("dc1", "method", 7, b"id", False, 0.0, prefers_majority=True)
+        assert await server.handle(request) == 7
 
     virtual.run(scenario())
