@@ -94,7 +94,7 @@ def _drop_in(config: AgentConfig) -> str:
 
 
 def _obstacles(config: AgentConfig) -> Iterator[str]:
-    """Yield each reason why forwarding would not work, with what to do instead."""
+    """Yield each reason why forwarding would not work, followed by an alternative."""
     version = re.match(r"systemd (\d+)", systemctl("--version").stdout)
     if version and int(version[1]) < VERSION_MIN and config.ports.dns != 53:
         yield (

@@ -106,7 +106,7 @@ def test_failed_restart_removes_the_drop_in(host: Host) -> None:
     assert not host.drop_in.exists()
 
 
-def test_refusal_precedes_all_changes_and_names_a_harmful_drop_in(host: Host, run: Run) -> None:
+def test_error_precedes_all_changes_and_names_a_harmful_drop_in(host: Host, run: Run) -> None:
     host.write({MAIN: "[Resolve]\nDNS=10.0.0.9", resolved.DROP_IN: ""})
     etc, data = host.root / "config", host.root / "data"
     result = run("init", "-forward-dns", "-node=n1", f"-config-dir={etc}", f"-data-dir={data}")

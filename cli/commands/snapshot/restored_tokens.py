@@ -1,4 +1,4 @@
-"""Tells the operator which tokens a restore has revived, and which hosts have lost theirs."""
+"""Reports the tokens that a restore has revived, and the hosts whose agent tokens it dropped."""
 
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple

@@ -108,7 +108,7 @@ class Enrollment:
         return Greeting(b"" if ca is None else ca.certificate, time.time())
 
     async def _logged(self, handling: Coroutine[None, None, T]) -> T:
-        """Return the result of a handler, and log its refusal."""
+        """Return the result of a handler, and log its error if it rejects the host."""
         try:
             return await for_rpc(handling)
         except RpcError as error:

@@ -63,7 +63,7 @@ class RpcPool:
         self.awaits_certificate = False
         """Whether this agent is still waiting for its certificate, so that servers reject it."""
         self.certificate_denial = ""
-        """Why the servers issue no certificate. It explains rejections better than TLS does."""
+        """The reason code of a denied `auto_encrypt` request. It replaces that of a rejection."""
         self._limits = limits
         self._policy = policy or OutgoingTlsPolicy()
         self._warnings = ThrottledLog(asyncio.get_running_loop().time)

@@ -86,7 +86,7 @@ async def test_only_an_ephemeral_host_leaves_at_shutdown(tmp_path: Path) -> None
         ephemeral, permanent = [
             await server.token("client", Ephemeral=one) for one in (True, False)
         ]
-        # A permanent token makes the host permanent for good.
+        # After a permanent join token, the host stays permanent.
         for token, expected in zip(
             (ephemeral, ephemeral, permanent, ephemeral), (True, True, False, False), strict=True
         ):
