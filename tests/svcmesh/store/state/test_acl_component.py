@@ -206,5 +206,6 @@ def test_latest_retired_secrets_of_init_survive_a_snapshot(
     restored = world.part.copy().retired_secrets
     found = [one for one in ("oldest", "replaced", "deleted", "manual") if one in restored]
     assert found == ["replaced", "deleted"]
-    with pytest.raises(ValueError, match="retired-secrets"):
-        AclComponent.check_untrusted({"retired-secrets": b"short"})
+    for malformed in (b"short", 16 * "x"):
+        with pytest.raises(ValueError, match="retired-secrets"):
+            AclComponent.check_untrusted({"retired-secrets": malformed})
