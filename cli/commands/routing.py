@@ -150,7 +150,7 @@ def _unconfirmed_warning(response: Response) -> Iterator[str]:
     if response.header(UNCONFIRMED):
         yield (
             "no server has confirmed this change. It is in effect on the agent and on the peers "
-            "that it can reach, and spreads to the others when they are back"
+            "that it can reach, and the other agents get it when they return"
         )
 
 

@@ -203,7 +203,7 @@ class _Instance(NamedTuple):
     health: ExplainedInstance
     row: ServiceRow
     verdict: Verdict
-    """For the name of the service, without a tag."""
+    """The verdict for the name of the service, without a tag."""
     policies: list[tuple[Routed, Verdict]]
     """The routing policies for the service's name and for the instance's tags."""
 

@@ -66,7 +66,7 @@ class WriteConfirmation:
         """`servers` returns the name and RPC address of each live server except this agent."""
         self._catalog, self._calls, self._alive = catalog, calls, servers
         self._servers: dict[tuple[str, Origin], _Server] = {}
-        """By server name and by origin. Routing policies have an origin of their own."""
+        """The progress of each server for each origin. Routing policies have a separate origin."""
         self._tasks = BackgroundTasks()
 
     @property

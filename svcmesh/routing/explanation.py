@@ -1,4 +1,4 @@
-"""Explains which instances DNS returns for a service name, and why it leaves out the others.
+"""Explains which instances DNS returns for a service name, and why it omits an instance.
 
 `why`, `resolve` and the web UI all show these verdicts. They come from the functions that DNS
 itself calls: `evaluate` chooses the instances, `may_omit` decides on suspected nodes, and
@@ -31,7 +31,7 @@ SUSPECTED: Final = "its node is suspected to have failed"
 
 
 class DnsRules(Struct, frozen=True):
-    """What an agent's DNS responses depend on, besides the catalog and `only_passing`."""
+    """The inputs of an agent's DNS responses, besides the catalog and `only_passing`."""
 
     authorizer: Authorizer | None = EVERYTHING
     """The permissions of the agent's ACL token for DNS, or None if it cannot be resolved."""

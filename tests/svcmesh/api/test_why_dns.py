@@ -3,6 +3,9 @@
 import pytest
 
 from cli.commands.why import service_report
+from dnsserver import NodeAnswer, ServiceAnswer
+from dnsserver.pool import ServicePool
+from svcmesh.acl.authorizer import EVERYTHING
 from svcmesh.catalog.records import CheckRecord, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode
 from tests.svcmesh.api.client import Client, serving
@@ -10,7 +13,7 @@ from tests.svcmesh.api.fakes import FakeAgent, config
 from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls, call_as
 from tests.svcmesh.api.test_problems import OVERVIEW
 from tests.svcmesh.api.test_routing import add
-from tests.svcmesh.routing.fakes import set_policy
+from tests.svcmesh.routing.fakes import NoOtherDatacenters, set_policy
 
 SUSPECTED = "its node is suspected to have failed"
 
@@ -116,6 +119,37 @@ async def test_caller_sees_only_the_policies_and_instances_that_its_token_can_re
         for secret, name, expected in ("web", "web", 1), ("web", "shop", 0), ("shop", "web", 0):
             found = (await call_as(api, secret, "GET", f"/v1/agent/why/dns/{name}")).json
             assert (found["Policy"], len(found["Instances"])) == ("", expected)
+
+
+async def test_remote_instances_are_listed_if_the_caller_can_read_them(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    pool = ServicePool.of([ServiceAnswer(NodeAnswer("far", "10.2.0.1"), "db", "", 80, 1)], None)
+    monkeypatch.setattr(NoOtherDatacenters, "live_service", lambda *_: pool)
+    rules = {
+        "all": "service:r:* node:r:*",
+        "no-service": "service:r:web node:r:*",
+        "no-node": "service:r:*",
+    }
+    agent = agent_with_acls(Tokens(rules), 'default_policy = "deny"')
+    monkeypatch.setattr("svcmesh.api.common.explanations._dns_authorizer", lambda _: EVERYTHING)
+    set_policy(agent.view, "web", "db.service.dc2=1")
+    set_policy(agent.view, "secret", "db.service.dc2=1")
+    async with serving(agent) as api:
+        for secret in rules:
+            found = (await call_as(api, secret, "GET", "/v1/agent/why/dns/web")).json
+            listed = [(one["Datacenter"], one["Address"]) for one in found["Instances"]]
+            assert (found["Policy"], found["Step"]) == ("web", "targets")
+            assert listed == [("dc2", "10.2.0.1")] * (secret == "all")
+        hidden = (await call_as(api, "no-service", "GET", "/v1/agent/why/dns/secret")).json
+        assert (hidden["Policy"], hidden["Step"]) == ("", "")
+
+
+async def test_agent_gives_no_verdicts_while_dns_uses_the_catalog_of_consul(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("svcmesh.api.why_dns.uses_consul_catalog", lambda _: True)
+    assert (await client.get("/v1/agent/why/dns/web")).status == 404
 
 
 async def test_split_between_address_families_is_reported(client: Client, agent: FakeAgent) -> None:

@@ -70,3 +70,26 @@ def test_they_lose_to_an_earlier_deletion(tmp_path: Path, old_file: Path) -> Non
         dc.assert_everywhere(api=7)
 
     simulate(tmp_path, scenario)
+
+
+def test_they_apply_from_the_start_unless_the_journal_has_the_name(tmp_path: Path) -> None:
+    async def scenario(dc: Datacenter) -> None:
+        dc.start("c")
+        await dc.set("c", "web", 2)
+        await dc.stop()
+        # The agent was downgraded to 1.1.0 in between.
+        (tmp_path / "c" / "routing-policies").write_bytes(FILE_OF_1_1_0)
+        dc.start("c")
+        assert dc.policies("c") == {"api": 7, "web": 2}
+
+    simulate(tmp_path, scenario)
+
+
+def test_server_writes_no_deletion_for_other_policies(tmp_path: Path) -> None:
+    async def scenario(dc: Datacenter) -> None:
+        await dc.boot("s", "c")
+        await dc.set("c", "web")
+        await asyncio.sleep(2 * LATE_SERVER_S)
+        assert [one.replica.written_policies[1] for one in dc.running.values()] == [0, 1]
+
+    simulate(tmp_path, scenario)

@@ -129,6 +129,8 @@ def test_dropped_write_stays_in_effect_if_a_peer_has_it_after_all(tmp_path: Path
         assert dc.policies("c") == {}
         await asyncio.sleep(SYNC_S)
         dc.assert_everywhere(web=1)
+        # A full transfer would mean that the client had claimed the policy to be deleted.
+        assert not any(one.replica.metrics["external_rebuilds"] for one in dc.running.values())
 
     simulate(tmp_path, scenario)
 
@@ -143,6 +145,22 @@ def test_old_write_is_kept(tmp_path: Path, reason: str) -> None:
         await asyncio.sleep(EXPIRED_S)
         dc.start("c", has_peers=has_peers)
         assert dc.policies("c") == {"web": 1}
+
+    simulate(tmp_path, scenario)
+
+
+def test_write_is_kept_if_it_reached_a_peer_only_after_a_restart(tmp_path: Path) -> None:
+    async def scenario(dc: Datacenter) -> None:
+        dc.start("c")
+        for name in "web", "db":
+            await dc.set("c", name)
+        await dc.stop()
+        await dc.boot("c", "c2")
+        await dc.stop()
+        await asyncio.sleep(EXPIRED_S)
+        for name in "c", "c2":
+            dc.start(name)
+            assert dc.policies(name) == {"web": 1, "db": 1}
 
     simulate(tmp_path, scenario)
 
