@@ -2,7 +2,7 @@
 
 import asyncio
 
-from svcmesh.catalog.readiness import Readiness
+from svcmesh.catalog.readiness import Doubt, Readiness
 
 
 async def test_wait_returns_true_when_the_catalog_becomes_ready() -> None:
@@ -29,3 +29,16 @@ def test_callback_runs_once_unless_canceled() -> None:
     assert called == ["one"]
     readiness.when_ready(lambda: called.append("at once"))
     assert called == ["one", "at once"]
+
+
+def test_first_doubt_that_applies_is_reported_and_listeners_hear_only_of_changes() -> None:
+    readiness, seen = Readiness(is_ready=False), []
+    assert readiness.doubt is Doubt.SYNCING
+    readiness.listen(lambda: seen.append(readiness.doubt))
+    for _ in range(2):
+        readiness.note_peers(are_lost=True, is_leader=False, heard_at=0.0)
+    readiness.change(is_ready=True, is_partial=True)
+    readiness.change(is_ready=True, heard_at=3.0)
+    assert (readiness.is_isolated, readiness.silent_s(10.0)) == (True, 7.0)
+    readiness.note_peers(are_lost=False, is_leader=False, heard_at=0.0)
+    assert seen == [Doubt.SYNCING, Doubt.PARTIAL, Doubt.ALONE, None]

@@ -30,8 +30,8 @@ class Agent:
         self.restart()
 
     def restart(self) -> None:
-        replica = SimpleNamespace(heard_at=0.0, is_isolated=False)
-        catalog = SimpleNamespace(readiness=self.readiness, view=self, replica=replica)
+        self.replica = SimpleNamespace(heard_at=0.0, is_isolated=False)
+        catalog = SimpleNamespace(readiness=self.readiness, view=self, replica=self.replica)
         self.monitor = LostPeers(self, catalog, lambda: self.is_leader)
         self.monitor.start()
 
@@ -95,7 +95,7 @@ async def test_peer_that_failed_while_others_answered_is_not_among_the_lost() ->
     agent = Agent(3)
     agent.receive(dead(name(1), 1, "m2"))
     await agent.run_for(5)
-    assert agent.readiness.doubt is None
+    assert agent.doubts_at_failures == [None]
     agent.bench.peers_answer = False
     await agent.run_for(1.75)
     assert agent.readiness.doubt is None, "one unanswered probe is not enough"
@@ -171,3 +171,26 @@ async def test_agent_waits_briefly_for_the_other_lost_peers_after_one_returns(
     assert agent.readiness.doubt is (Doubt.ALONE if returning == 1 else None)
     await agent.run_for(15)
     assert (agent.readiness.doubt, agent.lost) == (None, set())
+
+
+@virtual_time
+async def test_silence_isolates_a_server_only_while_it_is_not_the_leader() -> None:
+    agent = Agent(0)
+    agent.replica.is_isolated = True
+    agent.readiness.change(is_ready=True, is_isolated=True)
+    for is_leader in (True, False):
+        agent.is_leader = is_leader
+        await agent.run_for(1)
+        assert (agent.readiness.doubt, agent.readiness.is_isolated) == (None, not is_leader)
+
+
+@virtual_time
+async def test_failure_counts_even_if_its_history_was_evicted(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    agent = Agent(1)
+    agent.accusations = lambda _: []
+    await agent.cut_off()
+    await agent.run_for(5)
+    assert agent.readiness.doubt is Doubt.ALONE
+    assert sum("lost contact" in message for message in caplog.messages) == 1

@@ -11,6 +11,7 @@ from svcmesh.api.common.forwarding import DcForwarding
 from svcmesh.catalog.readiness import Doubt
 from svcmesh.cluster.lan.lan import LanPool
 from svcmesh.cluster.wan.errors import doubt_error
+from svcmesh.cluster.wan.read_order import ReadOrder
 from svcmesh.cluster.wan.rpc import SLOW_S
 from svcmesh.dns.remote_codec import FoundInstances, LookupService
 from svcmesh.net.rpc import RpcError
@@ -128,3 +129,28 @@ def test_majority_is_of_the_servers_that_have_not_left(others: str, expected: bo
     gossip = SimpleNamespace(is_suspect=lambda name: name == "suspect")
     lan = SimpleNamespace(servers=servers, pool=SimpleNamespace(gossip=gossip))
     assert LanPool.sees_server_majority(lan) is expected
+
+
+@pytest.mark.parametrize(
+    ("servers", "expected"),
+    [
+        ("silent silent silent", "0? 1?"),
+        ("refuses refuses silent silent silent", "0? 1? 2? 3?"),
+        ("declines declines silent silent silent", "0? 1? 2? 3? 0 1"),
+        ("declines silent failed", "0? 1? 0"),
+        ("silent failed", "0 1"),
+    ],
+)
+def test_order_of_attempts(servers: str, expected: str) -> None:
+    """`?` marks an attempt that prefers a majority."""
+    kinds = servers.split()
+    order = ReadOrder(range(len(kinds)), {to for to, kind in enumerate(kinds) if kind == "failed"})
+    attempts = []
+    while order.has_next:
+        attempt = order.next()
+        attempts.append(f"{attempt.to}{'?' * attempt.prefers_majority}")
+        if kinds[attempt.to] == "refuses":
+            order.note_unsent(attempt)
+        elif kinds[attempt.to] == "declines" and attempt.prefers_majority:
+            order.note_declined(attempt)
+    assert " ".join(attempts) == expected
