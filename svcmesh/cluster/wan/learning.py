@@ -29,6 +29,8 @@ class WanPeers(Struct, frozen=True, array_like=True):
     """The name, IP address and gossip port of each alive or failed server of another datacenter."""
     is_complete: bool
     """False if the responding server may not know all datacenters either."""
+    has_seen_others: bool = False
+    """Whether it has been in contact with another datacenter, and so has heard of all of them."""
 
 
 class ListWanPeers(Rpc[WanPeers], frozen=True):
@@ -68,6 +70,8 @@ class DatacenterLearner:
         """
         self._calls, self._others, self._listed, self._add_peers = calls, others, listed, add_peers
         self.has_learned = False
+        self.has_seen_others = False
+        """Whether a server that responded has been in contact with another datacenter."""
         self._named: set[str] = set()
         """The datacenters that servers of 1.1.0 list. They do not give the servers' addresses."""
         self._changed = asyncio.Event()
@@ -112,4 +116,5 @@ class DatacenterLearner:
         self._add_peers(
             [Peer(MemberName(name), Address(host, port)) for name, host, port in found.peers]
         )
+        self.has_seen_others |= found.has_seen_others
         return found.is_complete

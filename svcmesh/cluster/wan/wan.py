@@ -224,6 +224,7 @@ class WanPool:
         return WanPeers(
             [(one.name, one.address.host, one.address.port) for one in remote[:SERVERS_MAX]],
             is_complete=self._learner.has_learned and self.knows_datacenters,
+            has_seen_others=self._has_seen_others or self._learner.has_seen_others,
         )
 
     @property
@@ -251,7 +252,7 @@ class WanPool:
         """False while `is_learning`, or if other datacenters are expected but none was reached."""
         if self.is_learning:
             return False
-        if self._has_seen_others:
+        if self._has_seen_others or self._learner.has_seen_others:
             return True
         self._update_unreached()
         is_starting = asyncio.get_running_loop().time() < self._discovery_until

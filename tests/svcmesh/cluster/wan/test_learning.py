@@ -12,7 +12,7 @@ from svcmesh.net.rpc import ErrorCode, RpcError, RpcRefusedError
 from tests.gossip.machines import Bench, address, dead, name
 from tests.svcmesh.dns.test_startup import virtual_time
 
-KNOWS = WanPeers([("b.dc2", "10.2.0.1", 8302)], is_complete=True)
+KNOWS = WanPeers([("b.dc2", "10.2.0.1", 8302)], is_complete=True, has_seen_others=True)
 IS_NEW = WanPeers([], is_complete=False)
 
 
@@ -55,6 +55,7 @@ async def test_one_complete_list_or_a_response_from_every_server_is_needed(
     server.others.append(KNOWS)
     server.learner.note_lan_change()
     await server.task
+    assert server.learner.has_seen_others is bool(server.peers)
     peer = Peer(MemberName("b.dc2"), Address("10.2.0.1", 8302))
     assert server.peers == (set() if others == (IS_NEW, IS_NEW) else {peer})
 
