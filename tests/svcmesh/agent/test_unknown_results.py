@@ -175,6 +175,7 @@ def local_reads(read: Readers) -> dict[str, Callable[[], Awaitable[bool]]]:
             partial(read.python, partial(AsyncClient.instances, service=name)),
             partial(read.template, f'service("{name}", health="usable")'),
             partial(read.picker, name),
+            partial(read.template, f'routed("{name}")'),
             partial(read.template, f'servers("{name}")'),
         ]
     return {f"{way.func.__name__}{way.args}": way for way in ways}
@@ -194,6 +195,7 @@ def remote_reads(read: Readers) -> dict[str, Callable[[], Awaitable[bool]]]:
         partial(read.http, "health/service/nearest?routed"),
         partial(read.xds, ServiceName("far", None, None)),
         partial(read.xds, QueryName("far", None)),
+        partial(read.template, 'routed("far")'),
     ]
     return {f"{way.func.__name__}{way.args}": way for way in ways}
 

@@ -42,3 +42,10 @@ def test_first_doubt_that_applies_is_reported_and_listeners_hear_only_of_changes
     assert (readiness.is_isolated, readiness.silent_s(10.0)) == (True, 7.0)
     readiness.note_peers(are_lost=False, is_leader=False, heard_at=0.0)
     assert seen == [Doubt.SYNCING, Doubt.PARTIAL, Doubt.ALONE, None]
+
+
+def test_responses_may_be_cached_unless_the_agent_is_isolated() -> None:
+    readiness = Readiness(is_ready=False)
+    for is_isolated in (False, True):
+        readiness.change(is_ready=True, is_isolated=is_isolated)
+        assert (readiness.doubt, readiness.is_whole) == (None, not is_isolated)
