@@ -134,13 +134,23 @@ async def test_service_that_does_not_fit_waits_for_room(world: World, monkeypatc
 
 
 @in_world
-async def test_pods_can_be_replaced_at_the_record_limit(world: World, monkeypatch) -> None:
+async def test_pods_can_be_replaced_at_the_record_limit(world: World, monkeypatch, caplog) -> None:
     monkeypatch.setattr(publisher, "RECORDS_MAX", 20)
     monkeypatch.setattr(Publisher, "_records_max", 23)
     await world.apply(service(name="web"), pods("web", 10))
     agent = await world.start()
     await world.apply(pods("web", 10, first=100))
-    assert (len(agent.records()), agent.sync.failures) == (10, {})
+    assert len(agent.records()) == 10
+    assert "is not published" not in caplog.text
+
+
+@in_world
+async def test_published_service_stays_when_local_services_take_its_room(world: World) -> None:
+    await world.apply(*WEB)
+    agent = await world.start()
+    agent.local_records = publisher.RECORDS_MAX
+    await world.apply(pods("web", 1, first=2))
+    assert agent.health() == {"10.1.0.2": "passing"}
 
 
 @in_world
