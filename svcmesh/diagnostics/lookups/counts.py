@@ -59,7 +59,7 @@ class FloodFilter(Struct, frozen=True):
     service_suffixes: Container[bytes]
     """`service.DOMAIN` for each domain, in wire format."""
     known_services: Callable[[], Container[bytes]]
-    """Returns the wanted labels before those suffixes. Checking them is much faster."""
+    """Returns the wanted services and tags as DNS labels. Checking them is much faster."""
 
 
 class LookupCounts:
@@ -77,15 +77,23 @@ class LookupCounts:
         self._known_services: Container[bytes] | None = None
         """Set once there are `UNCHECKED_FAILURES_MAX` such keys."""
         self._has_overflowed = False
+        self._has_dropped_tag = False
+        """Whether a lookup of a known service was dropped because its tag is unknown."""
 
     def count_dns(
         self, name: bytes, rcode: int, client: str, repeats: dict[str, int] | None
     ) -> None:
         """Count a DNS query. This is a `dnsserver.responder.QueryObserver`."""
         if rcode == NXDOMAIN and (known := self._known_services) is not None:
-            end = 1 + name[0]
-            if name[end:] in self._filter.service_suffixes and name[1:end] not in known:
-                return
+            suffixes, end = self._filter.service_suffixes, 1 + name[0]
+            if name[1:end] not in known:
+                if name[end:] in suffixes:
+                    return
+                # An unknown tag. In the RFC 2782 form, the first label is not the tag.
+                service_end = end + 1 + name[end]
+                if name[service_end:] in suffixes and name[1:2] != b"_":
+                    self._has_dropped_tag |= name[end + 1 : service_end] in known
+                    return
         counts, key = self._counts, (_DNS, name, client, rcode)
         if count := counts.pop(key, 0):
             counts[key] = count + 1
@@ -118,8 +126,9 @@ class LookupCounts:
             counts[key] += repeats.pop(key[2], 0)
         self._repeats.clear()
         self._failures, self._known_services = 0, None
-        has_overflowed, self._has_overflowed = self._has_overflowed, False
-        return counts, has_overflowed
+        has_dropped = self._has_overflowed or self._has_dropped_tag
+        self._has_overflowed = self._has_dropped_tag = False
+        return counts, has_dropped
 
     def _add_failure(self, key: Key) -> bool:
         """Count the first failed DNS query with this key. Return False if it was dropped."""

@@ -83,6 +83,13 @@ class LookupNames:
         """Return the names of the services that are registered or have a routing policy."""
         return chain(self._view.service_tags(), self._view.routing.services)
 
+    def all_tags(self) -> set[str]:
+        """Return the tags that an instance or a routing policy has."""
+        routing = self._view.routing
+        return set[str]().union(
+            *self._view.service_tags().values(), *map(routing.tags, routing.services)
+        )
+
     def row(self, key: Key, count: int, now_utc: int) -> Row | None:
         """Return the row for `count` lookups of `key`, or None if `key` is not a lookup."""
         protocol, subject, client, rcode = key

@@ -2,7 +2,6 @@
 
 from collections.abc import Generator
 from enum import IntEnum
-from itertools import chain
 from typing import Final
 
 from svcmesh.diagnostics.lookups.counts import FloodFilter, Key, LookupCounts
@@ -137,7 +136,11 @@ class LookupRecorder:
         return False
 
     def _known_services(self) -> set[bytes]:
-        """Return the services that exist or have existed, as DNS labels."""
+        """Return the services and tags that exist or have existed, as DNS labels."""
         self._has_dropped |= not self._names.is_ready
-        former = (row.service for row in self.table if row.has_existed)
-        return {name.lower().encode(errors="replace") for name in chain(self._names.all(), former)}
+        names = self._names.all_tags().union(self._names.all())
+        for row in self.table:
+            if row.has_existed:
+                # A row's name starts with its tag, if it has one.
+                names.update((row.service, row.name.partition(".")[0]))
+        return {name.lower().encode(errors="replace") for name in names}

@@ -72,6 +72,17 @@ async def test_flood_of_random_tags_displaces_no_real_client(cluster: Cluster) -
 
 
 @in_cluster
+async def test_former_tag_is_still_counted_during_a_flood(cluster: Cluster) -> None:
+    node = cluster.server
+    node.dns("former.db.service")
+    await sleep(1)
+    flood(node, 0, 300)
+    node.dns("former.db.service", NXDOMAIN)
+    await sleep(1)
+    assert (await cluster.rows())["former.db"].count == 2
+
+
+@in_cluster
 async def test_dropping_a_row_of_a_registered_service_moves_known_since(cluster: Cluster) -> None:
     cluster.client.dns("legacy.service")
     await sleep(100)
