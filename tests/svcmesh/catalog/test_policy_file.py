@@ -127,7 +127,8 @@ def test_dropped_write_stays_in_effect_if_a_peer_has_it_after_all(tmp_path: Path
         await asyncio.sleep(EXPIRED_S)
         dc.start("c")
         assert dc.policies("c") == {}
-        await asyncio.sleep(SYNC_S)
+        await dc.stop("c")
+        await dc.boot("c")
         dc.assert_everywhere(web=1)
         # A full transfer would mean that the client had claimed the policy to be deleted.
         assert not any(one.replica.metrics["external_rebuilds"] for one in dc.running.values())
@@ -155,7 +156,8 @@ def test_write_is_kept_if_it_reached_a_peer_only_after_a_restart(tmp_path: Path)
         for name in "web", "db":
             await dc.set("c", name)
         await dc.stop()
-        await dc.boot("c", "c2")
+        dc.cut_off.add("c3")
+        await dc.boot("c", "c2", "c3")
         await dc.stop()
         await asyncio.sleep(EXPIRED_S)
         for name in "c", "c2":
