@@ -11,11 +11,11 @@ import subprocess
 import sys
 import tempfile
 import time
-from contextlib import suppress
 from itertools import groupby
 from pathlib import Path
 from random import Random
 
+from tests.mutation.isolation import isolate
 from tests.mutation.mutations import Mutation, find_mutations, insert_switches
 from tests.mutation.plugin import PLAN_VARIABLE, Plan
 from tests.mutation.selection import (
@@ -25,7 +25,6 @@ from tests.mutation.selection import (
     git,
     named_lines,
 )
-from tests.networks import enter_own_network
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -114,9 +113,10 @@ def main() -> int:
     print(
         f"Trying {len(mutations)} of {len(possible)} mutations, seed {arguments.seed}.", flush=True
     )
-    # Broken code may contact the wrong address. Only root on Linux can isolate it.
-    with suppress(OSError, AttributeError):
-        enter_own_network()
+    try:
+        isolate()
+    except (OSError, subprocess.CalledProcessError) as error:
+        print(f"Warning: mutated code runs as root without isolation: {error}", flush=True)
     with tempfile.TemporaryDirectory(prefix="mutate-") as scratch:
         copy = Path(scratch, "checkout")
         copy_checkout(copy, mutations)

@@ -1,5 +1,6 @@
 """Run the mutation tool on a small project."""
 
+import os
 import shutil
 import subprocess
 import sys
@@ -117,6 +118,17 @@ def test_command_succeeds_if_all_mutations_of_the_changed_lines_are_killed():
     done = mutate("--since=HEAD")
     assert "1 mutations: 1 killed" in done.stdout
     assert done.returncode == 0
+
+
+@pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="needs root on Linux")
+def test_root_cannot_write_to_system_directories_once_it_is_isolated():
+    code = "import os; from tests.mutation.isolation import isolate; isolate(); "
+    code += "print(os.access('/etc', os.W_OK))"
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True)
+    if "namespace" in done.stderr:
+        pytest.skip("this host does not permit namespaces")
+    assert done.stdout == "False\n", done.stderr
+    assert os.access("/etc", os.W_OK)
 
 
 def test_changed_lines_include_new_files_but_not_moved_lines():
