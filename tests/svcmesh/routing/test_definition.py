@@ -55,3 +55,4 @@ def test_only_a_dns_domain_is_rejected_as_a_datacenter():
 
 def test_service_is_an_ordinary_tag_unless_a_service_name_precedes_it():
     assert split_name("service.web") == Target("web", "service")
+    assert split_name("v1.2.web") == Target("web", "v1.2")

@@ -73,6 +73,7 @@ async def test_agent_prefers_its_own_node_among_those_that_share_an_address(worl
     assert locate_client(world.view, "10.9.0.1").node == "n1"
     assert locate_client(world.view, "10.9.0.1", Client("n2")).node == "n2"
     assert locate_client(world.view, "10.9.0.1", Client("elsewhere")).node == "n1"
+    assert locate_client(world.view, "127.0.0.1", Client("n2")).node == "n2"
 
 
 def test_client_has_no_location_until_the_agents_own_node_is_in_the_catalog():
