@@ -25,6 +25,7 @@ from ..errors import CommandError
 from ..output import echo
 from ..root import COMMANDS, UNSUPPORTED_COMMANDS
 from .environment import restore_environment
+from .ownership import change_owner
 
 USER: Final = "consul"
 PROGRAMS: Final = Path("/usr/local/bin")
@@ -119,14 +120,6 @@ def _data_dir(flags: Sequence[str], *, default: Path | None) -> Path | None:
     if values["dev"]:
         return None
     return next((Path(str(path)) for path in reversed(settings) if path), default)
-
-
-def change_owner(directory: Path, uid: int, gid: int) -> None:
-    """Give a directory tree to a user, without following the links in it."""
-    for _, directories, files, fd in os.fwalk(directory.resolve()):
-        for name in (".", *directories, *files):
-            if os.stat(name, dir_fd=fd, follow_symlinks=False).st_uid != uid:
-                os.chown(name, uid, gid, dir_fd=fd, follow_symlinks=False)
 
 
 def _drop_privileges(data_dir: Path | None) -> None:

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from ..bundle.copies import is_copy
+from ..bundle.ownership import change_owner
 from ..errors import CommandError
 from ..output import echo
 from . import systemd
@@ -72,7 +73,7 @@ def _traversed(path: Path) -> Iterator[Path]:
             yield part.resolve()
 
 
-def create_user(host: Host) -> None:
+def create_user(host: Host) -> pwd.struct_passwd:
     """Create the agent's user if it is missing, and close the configuration to other users."""
     try:
         user = pwd.getpwnam(AGENT_USER)
@@ -83,12 +84,18 @@ def create_user(host: Host) -> None:
         user = pwd.getpwnam(AGENT_USER)
     os.chown(host.config_dir, 0, user.pw_gid)
     host.config_dir.chmod(0o750)
+    return user
 
 
 def install_unit(host: Host, program: Path) -> None:
     """Install the package's unit for `program`, unless the host is set up for another user."""
-    # After `init -no-start`, only root can read the configuration, so the unit would fail.
-    if host.settings_file.owner() != AGENT_USER:
+    if host.settings_file.stat().st_uid == 0:
+        # `init -no-start` set the host up for root. Change this file last, in case of a crash.
+        user = create_user(host)
+        change_owner(host.data_dir, user.pw_uid, user.pw_gid)
+        for path in filter(Path.exists, (host.ca_key_file, host.settings_file)):
+            os.chown(path, user.pw_uid, -1)
+    if not _belongs_to_agent(host.settings_file):
         return
     files = Path(sys.prefix, "share/svcmesh")
     # The unit only mentions this file, so a read-only /usr is not an error.
@@ -98,6 +105,12 @@ def install_unit(host: Host, program: Path) -> None:
     write_public(UNIT_FILE, (UNIT_HEADER + unit).encode())
     _run("systemctl", "daemon-reload")
     echo(f"Installed {UNIT_FILE}, which runs {program}.")
+
+
+def _belongs_to_agent(path: Path) -> bool:
+    with suppress(KeyError):
+        return path.owner() == AGENT_USER
+    return False
 
 
 def _run(*command: str) -> None:

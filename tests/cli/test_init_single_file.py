@@ -50,6 +50,13 @@ def test_only_root_may_write_and_the_agent_must_reach_the_file(
 
 
 @needs_root
+def test_agent_must_read_the_file_but_need_not_list_its_directory(program: Path) -> None:
+    program.parent.chmod(0o711)
+    program.chmod(0o711)
+    assert location_problem(program) == f"the user svcmesh cannot access {program}"
+
+
+@needs_root
 def test_target_of_a_link_is_checked_too(tmp_path: Path, program: Path) -> None:
     program.unlink()
     program.symlink_to("../opt/svcmesh")

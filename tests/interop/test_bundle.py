@@ -88,6 +88,13 @@ def test_init_installs_a_unit_that_survives_a_new_file_and_then_the_package(
     machine.shell("test -e /etc/systemd/system/multi-user.target.wants/svcmesh.service")
 
 
+def test_init_installs_the_unit_on_a_host_that_was_set_up_with_no_start(machine: Machine) -> None:
+    init = "/srv/svcmesh init -node=s1 -bind=127.0.0.1"
+    machine.shell(f"{init} -no-start; ! getent passwd svcmesh && ! systemctl cat svcmesh")
+    assert "The agent is running" in machine.shell(init)
+    assert machine.shell(f"ps -o user= {AGENT_PID}") == "svcmesh\n"
+
+
 def test_image_runs_an_agent_as_root_or_as_any_user_on_a_read_only_root(
     machine: Machine, dist: Path
 ) -> None:

@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from cli.bundle.container import LOCAL_CONFIG_LINK, Plan, change_owner, plan_command
+from cli.bundle.container import LOCAL_CONFIG_LINK, Plan, plan_command
+from cli.bundle.ownership import change_owner
 from cli.errors import CommandError
 
 CONSUL, SVCMESH = "/usr/local/bin/consul", "/usr/local/bin/svcmesh"
@@ -45,6 +46,15 @@ def test_configured_data_directory_is_not_overridden(
     assert plan.data_dir == Path(expected)
 
 
+def test_data_directory_is_found_in_a_file_that_a_flag_names(
+    tmp_path: Path, environ: dict[str, str]
+) -> None:
+    (tmp_path / "other").mkdir()
+    (tmp_path / "other/agent.json").write_text('{"data_dir": "/file"}')
+    plan = plan_command(["agent", f"-config-file={tmp_path}/other/agent.json"], environ)
+    assert plan.data_dir == Path("/file")
+
+
 @pytest.mark.parametrize("flag", ["-dev", "-no-such-flag", "-hcl={", "-config-file=/dev/null"])
 def test_no_data_directory_is_used_with_dev_or_an_unreadable_configuration(
     tmp_path: Path, environ: dict[str, str], flag: str
@@ -74,6 +84,7 @@ def test_unknown_interface_is_an_error_that_lists_the_known_ones() -> None:
     [
         (["members", "-wan"], Plan([SVCMESH, "members", "-wan"])),
         (["find", "web"], Plan([SVCMESH, "find", "web"])),
+        ([], Plan([SVCMESH, "-help"])),
         (["--version"], Plan([SVCMESH, "--version"])),
         (["consul", "members"], Plan(["consul", "members"])),
         (
