@@ -11,6 +11,8 @@ from svcmesh.client import Client, Registration
 
 PORT = int(os.environ.get("PORT", "8000"))
 
+# The service is registered with the agent's address. Unless that is 127.0.0.1, as with
+# `svcmesh agent -dev`, listen on it here and add it to ALLOWED_HOSTS.
 bind = f"127.0.0.1:{PORT}"
 workers = 2
 preload_app = True

@@ -217,8 +217,9 @@ class AgentConfig:
         doc="Additional DNS domain to serve, or empty for none. Consul has none by default.")
     recursors: tuple[tuple[str, int], ...] = setting("recursors", STRINGS, (),
         flag="recursor", reloadable=True, aliases=("recursor",),
-        doc="Upstream DNS server (`IP` or `IP:port`) for names outside the served domains. If it "
-            "fails, the next one is tried. Can be repeated.")
+        doc="Upstream DNS server (`IP`, `IP:port`, or an address template as in `bind_addr`) for "
+            "names outside the served domains. If it fails, the next one is tried. Can be "
+            "repeated.")
     dns: DnsConfig = group(DnsConfig)
     gossip_lan: GossipLanConfig = group(GossipLanConfig)
     gossip_wan: GossipWanConfig = group(GossipWanConfig)
