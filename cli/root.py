@@ -24,7 +24,7 @@ COMMANDS: Final = {
     "find": Lazy(".find", "find", "Search nodes, services and keys"),
     "force-leave": Lazy(".join_leave", "force_leave", "Mark a failed member as left"),
     "info": Lazy(".info", "info", "Print debugging information for operators"),
-    "init": Lazy("..init", "init", "Set up this host as part of a secure cluster"),
+    "init": Lazy(".init", "init", "Set up this host as part of a secure cluster"),
     "intention": Lazy(".intention", "intention", "Manage service mesh intentions"),
     "join": Lazy(".join_leave", "join", "Join the agent to a cluster"),
     "join-token": Lazy(".join_token", "join_token", "Manage the tokens for adding hosts"),

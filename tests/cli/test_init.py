@@ -16,9 +16,9 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
+from cli.commands.init import joining, network, progress, steps
+from cli.commands.init.options import Options
 from cli.errors import CommandError
-from cli.init import joining, network, progress, steps
-from cli.init.options import Options
 from svcmesh.acl.join_tokens import JoinRole, JoinToken
 from svcmesh.agent.enrollment.messages import Grant, Greeting, Hello, Join, ServerSecrets
 from svcmesh.agent.rpc_authorization import authorized_methods

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from cli.commands.init import resolved
 from cli.errors import CommandError
-from cli.init import resolved
 from svcmesh.config import load_config
 from tests.cli.conftest import Run
 

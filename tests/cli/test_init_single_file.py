@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from cli.init import single_file
-from cli.init.single_file import location_problem
+from cli.commands.init import single_file
+from cli.commands.init.single_file import location_problem
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="the files must belong to root")
 

@@ -28,7 +28,7 @@ SVCMESH = [sys.executable, "-m", "svcmesh_cli"]
 KILLED_AT_STEP = """
 import os, sys
 from svcmesh_cli.main import main
-import svcmesh_cli.init.steps
+import svcmesh_cli.commands.init.steps
 
 steps_left = int(sys.argv.pop(1))
 

@@ -12,8 +12,8 @@ from typing import Any
 from urllib.error import HTTPError
 from urllib.request import Request
 
+from cli.commands.init.host import new_secret
 from cli.errors import ApiError
-from cli.init.host import new_secret
 from svcmesh.acl.join_tokens import JoinToken
 from svcmesh.agent.agent import Agent
 from svcmesh.agent.enrollment.messages import Grant, Join

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from cli.init.host import new_secret
+from cli.commands.init.host import new_secret
 from gossip.serf.events import MemberStatus
 from gossip.types import Address
 from svcmesh.acl import join_tokens

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from cli.commands.init.host import new_secret
 from cli.errors import ApiError
-from cli.init.host import new_secret
 from svcmesh.acl.join_tokens import JoinRole, agent_accessor
 from svcmesh.agent.enrollment.endpoint import SharedReads
 from svcmesh.agent.enrollment.messages import Grant

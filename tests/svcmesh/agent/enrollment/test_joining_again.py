@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
+from cli.commands.init import steps
+from cli.commands.init.options import Options
 from cli.errors import ApiError, CommandError
-from cli.init import steps
-from cli.init.options import Options
 from svcmesh.acl.join_tokens import JoinToken, agent_accessor, replication_accessor
 from svcmesh.agent.enrollment.endpoint import Enrollment
 from svcmesh.agent.enrollment.messages import HasAclToken
@@ -23,7 +23,7 @@ from tests.svcmesh.agent.enrollment.test_names import member
 @pytest.fixture(autouse=True)
 def shared_ports(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let `init` run on the address of the server, because it starts no agent here."""
-    monkeypatch.setattr("cli.init.network._check_listener", lambda *_: None)
+    monkeypatch.setattr("cli.commands.init.network._check_listener", lambda *_: None)
 
 
 @pytest.fixture(autouse=True)

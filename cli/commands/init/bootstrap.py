@@ -6,8 +6,8 @@ from typing import Final, TypeVar
 from svcmesh.acl.join_tokens import JoinRole, agent_accessor
 from svcmesh.acl.records import ANONYMOUS
 
-from ..client import Client, ForbiddenError, NotFoundError
-from ..errors import ApiError, CommandError
+from ...client import Client, ForbiddenError, NotFoundError
+from ...errors import ApiError, CommandError
 from .host import State
 from .progress import NotYetError, keep_trying
 from .temporary_agent import TemporaryAgent

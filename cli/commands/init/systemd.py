@@ -16,9 +16,9 @@ from svcmesh.net.tls.contexts import TlsMaterial
 from svcmesh.store.forwarding.operator_messages import GetConfiguration
 from svcmesh.store.results import ConsistencyMode
 
-from ..client import Client
-from ..errors import ApiError, CommandError
-from ..output import echo
+from ...client import Client
+from ...errors import ApiError, CommandError
+from ...output import echo
 from .host import Host
 from .network import local_address
 from .progress import NotYetError, keep_trying

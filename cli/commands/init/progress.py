@@ -4,8 +4,8 @@ import time
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from ..errors import CommandError
-from ..output import echo
+from ...errors import CommandError
+from ...output import echo
 
 WAIT_S: Final = 60.0
 QUIET_S: Final = 2.0

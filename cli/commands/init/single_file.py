@@ -11,10 +11,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from ..bundle.copies import is_copy
-from ..bundle.ownership import change_owner
-from ..errors import CommandError
-from ..output import echo
+from ...bundle.copies import is_copy
+from ...bundle.ownership import change_owner
+from ...errors import CommandError
+from ...output import echo
 from . import systemd
 from .host import AGENT_USER, Host, write_public
 

@@ -20,8 +20,8 @@ from typing import IO, Final
 from svcmesh.lib.files import CONFIG_FILE
 from svcmesh.net.api_connection import ApiConnection
 
-from ..client import Client
-from ..errors import CommandError
+from ...client import Client
+from ...errors import CommandError
 
 STOP_S: Final = 15.0
 LOG_LINES: Final = 5
@@ -102,7 +102,7 @@ def temporary_agent(
 
 
 def _run() -> int:
-    from ..main import main
+    from ...main import main
 
     directory, *fragments = json.loads(sys.stdin.buffer.readline(CONFIG_FILE.bytes_max))
 

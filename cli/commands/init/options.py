@@ -14,8 +14,8 @@ from svcmesh.acl.templates import IDENTITY
 from svcmesh.lib.files import CREDENTIAL_FILE
 from svcmesh.net.rpc import Address
 
-from ..errors import CommandError
-from ..inputs import read_file, read_stdin
+from ...errors import CommandError
+from ...inputs import read_file, read_stdin
 
 TOKEN_VARIABLE: Final = "SVCMESH_JOIN_TOKEN"  # noqa: S105 -- the name of a variable
 RPC_PORT: Final = 8300

@@ -29,7 +29,7 @@ from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.net.tls.client_ca import CLOCK_SKEW
 from svcmesh.net.tls.cluster_ca import certificates_by_pin
 
-from ..errors import CommandError
+from ...errors import CommandError
 from .progress import NotYetError, keep_trying
 
 DOMAINS: Final = ("svcmesh", "consul")

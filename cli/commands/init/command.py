@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from ..flags import command, flag
+from ...flags import command, flag
 
 
 @command()

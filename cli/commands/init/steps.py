@@ -22,9 +22,9 @@ from svcmesh.errors import ConfigError
 from svcmesh.lib.golang.formats import os_reason
 from svcmesh.net.tls.cluster_ca import certificates_by_pin, create_cluster_ca
 
-from ..commands.keygen import KEY_BYTES
-from ..errors import CommandError
-from ..output import echo
+from ...errors import CommandError
+from ...output import echo
+from ..keygen import KEY_BYTES
 from . import resolved, single_file, systemd
 from .bootstrap import bootstrap
 from .host import Host, Identity, State, new_secret, write_public

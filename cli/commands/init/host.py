@@ -21,7 +21,7 @@ from svcmesh.lib.disk.config_dir import list_config_files
 from svcmesh.lib.disk.durable import fsync_directory, write_all
 from svcmesh.lib.files import CREDENTIAL_FILE, read_limited
 
-from ..errors import CommandError
+from ...errors import CommandError
 from .progress import NotYetError, keep_trying
 
 AGENT_USER: Final = "svcmesh"

@@ -17,9 +17,9 @@ from svcmesh.config import AgentConfig
 from svcmesh.lib.files import SYSTEM_FILE, read_limited
 from svcmesh.lib.golang.formats import join_host_port
 
-from ..errors import CommandError
-from ..manual import expand_manual_paths
-from ..output import echo
+from ...errors import CommandError
+from ...manual import expand_manual_paths
+from ...output import echo
 from .host import write_public
 from .network import local_address
 from .systemd import is_running, systemctl

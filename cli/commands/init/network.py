@@ -11,8 +11,8 @@ from svcmesh.config.interfaces import host_addresses
 from svcmesh.config.network import UNIX
 from svcmesh.lib.golang.formats import join_host_port, os_reason
 
-from ..errors import CommandError
-from ..output import echo
+from ...errors import CommandError
+from ...output import echo
 from .options import Options
 
 
