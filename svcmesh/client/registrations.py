@@ -368,23 +368,32 @@ class ServiceRegistration:
                 self._changed.clear()
                 self._holder.publish(self._own)
                 try:
-                    await (self._send_heartbeat() if state.is_registered else self._register())
+                    await self._renew(state)
                 except ClientClosedError:
                     raise
-                except RequestRefusedError as error:
-                    if state.is_registered:
-                        logger.warning(
-                            "heartbeat rejected; registering service %s again: %s",
-                            self.registration.service_id,
-                            error,
-                        )
-                        state.handle_forgotten(now=clock())
-                    else:
-                        self._record_failure(error)
-                        state.handle_failure(now=clock())
                 except ClientError as error:
                     self._record_failure(error)
                     state.handle_failure(now=clock())
+
+    async def _renew(self, state: RegistrationState) -> None:
+        """Send a heartbeat. If the agent rejects it or lacks the service, register the service."""
+        if state.is_registered:
+            try:
+                await self._send_heartbeat()
+            except RequestRefusedError as error:
+                if error.is_final or self.failure is None:
+                    logger.warning(
+                        "heartbeat rejected; registering service %s again: %s",
+                        self.registration.service_id,
+                        error,
+                    )
+                # Status 500 can mean an unknown check, but also a full disk. Registering then
+                # fails too, and only further heartbeats keep the TTL from expiring.
+                if error.is_final:
+                    state.handle_forgotten(now=asyncio.get_running_loop().time())
+            else:
+                return
+        await self._register()
 
     def _record_failure(self, error: ClientError) -> None:
         if self.failure is None:

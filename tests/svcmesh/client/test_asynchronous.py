@@ -222,6 +222,26 @@ async def test_service_is_registered_again_after_agent_loses_it() -> None:
         await until(lambda: registration.failure is None)
 
 
+async def test_heartbeats_continue_while_the_agent_cannot_save_changes() -> None:
+    async with agent_and_client() as (agent, client), client.register(WEB) as registration:
+        # With a full disk, a status change and a registration both get status 500.
+        agent.refusals = {"/check/update/": 500, "/service/register": 500}
+        await registration.set_status(HealthStatus.WARNING)
+        await until(lambda: registration.failure is not None)
+        assert registration.is_registered
+        del agent.refusals["/check/update/"]
+        await until(lambda: registration.failure is None)
+        assert agent.statuses["service:web-80"] == "warning"
+
+
+async def test_lost_service_is_not_reported_as_registered_until_it_is() -> None:
+    async with agent_and_client() as (agent, client), client.register(WEB) as registration:
+        agent.refusals = {"/check/update/": 404, "/service/register": 500}
+        await registration.set_status(HealthStatus.WARNING)
+        await until(lambda: registration.failure is not None)
+        assert not registration.is_registered
+
+
 async def test_service_without_ttl_is_registered_again_if_lost(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
