@@ -3,7 +3,6 @@
 import asyncio
 import logging
 import math
-import os
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -18,6 +17,7 @@ from svcmesh.client.errors import (
     DeadlineExceededError,
     InvalidResponseError,
 )
+from svcmesh.client.forks import this_process
 from svcmesh.client.instances import Json
 from svcmesh.client.picking import Freshness, Picker, PickerConfig
 from svcmesh.client.policies import Nearest, Policy
@@ -61,7 +61,7 @@ class Feed:
         self._watch, self._transport = watch, transport
         self._cache_file, self._wants_rtts = cache_file, isinstance(policy, Nearest)
         self._call_timeout_s, self._rng = call_timeout_s, rng
-        self._pid = os.getpid()
+        self._process = this_process()
         self._task: asyncio.Task[None] | None = None
         self._started_at = 0.0
         self._stop_reason = ""
@@ -95,14 +95,14 @@ class Feed:
     def stop(self, reason: str = "it was closed, or its `with` block has ended") -> None:
         """Stop updating the picker, which then refuses to pick."""
         self._stop_reason = self._stop_reason or reason
-        if self._task is not None and self._pid == os.getpid():
+        if self._task is not None and self._process == this_process():
             with suppress(RuntimeError):  # The event loop is closed.
                 self._task.get_loop().call_soon_threadsafe(self._task.cancel)
 
     async def close(self) -> None:
         """Stop, and wait for the task to end."""
         self.stop()
-        if self._task is not None and self._pid == os.getpid():
+        if self._task is not None and self._process == this_process():
             with suppress(asyncio.CancelledError):
                 await self._task
 
@@ -151,7 +151,7 @@ class Feed:
 
     def _interruption(self) -> ClientError | None:
         """Return the reason why the picker gets no updates, or None if it does."""
-        if self._pid != os.getpid():
+        if self._process != this_process():
             reason = "it was created by an AsyncClient before a fork"
         elif self._transport.is_closed:
             reason = "the client is closed"

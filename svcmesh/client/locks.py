@@ -9,7 +9,6 @@ import asyncio
 import json
 import logging
 import math
-import os
 import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
@@ -27,6 +26,7 @@ from svcmesh.client.errors import (
     LockLostError,
     RequestRefusedError,
 )
+from svcmesh.client.forks import ProcessKey, this_process
 from svcmesh.client.lock_lease import LeaseState, LockConfig
 from svcmesh.client.lockkeys import Attempt, LockKeys, SemaphoreKeys
 from svcmesh.client.transport import Transport
@@ -101,7 +101,7 @@ class Lock:
         self._state: LeaseState | None = None
         self._token: int | None = None
         self._lost_reason = ""
-        self._pid: int | None = None
+        self._process: ProcessKey | None = None
         """The process that entered the lock."""
         self._tasks: list[asyncio.Task[None]] = []
         call = "semaphore" if isinstance(keys, SemaphoreKeys) else "lock"
@@ -110,7 +110,7 @@ class Lock:
     @property
     def is_inherited(self) -> bool:
         """Whether this is a forked child's copy of its parent's lock. The child never holds it."""
-        return self._pid not in (None, os.getpid())
+        return self._process not in (None, this_process())
 
     @property
     def key(self) -> str:
@@ -166,9 +166,9 @@ class Lock:
             LockLostError: This object has already been entered.
             ClientError: A request failed permanently, or `wait_s` is None and no session is live.
         """
-        if self._pid is not None:
+        if self._process is not None:
             raise LockLostError(f"{self.key}: a Lock can be entered only once; create a new one")
-        self._pid = os.getpid()
+        self._process = this_process()
         self._cancel_warning()
         self._transport.check_loop()
         try:

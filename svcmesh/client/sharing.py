@@ -23,6 +23,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from svcmesh.client.forks import this_process
 from svcmesh.client.instances import HealthStatus
 from svcmesh.net.api_connection import ApiConnection
 
@@ -68,7 +69,7 @@ class Holder:
         identity = repr((_agent_identity(agent), service_id)).encode()
         self._prefix = f"{hashlib.sha256(identity).hexdigest()[:32]}-"
         self._name = f"{self._prefix}{secrets.token_hex(8)}"
-        self._service_id, self._pid = service_id, os.getpid()
+        self._service_id, self._process = service_id, this_process()
         self._state = LEAVING
         self._directory: Path | None = None
         self._descriptor: int | None = None
@@ -77,7 +78,7 @@ class Holder:
     @property
     def is_inherited(self) -> bool:
         """Whether this is a forked child's copy of its parent's holder."""
-        return self._pid != os.getpid()
+        return self._process != this_process()
 
     def publish(self, state: HolderState) -> None:
         """Write `state` to this holder's file, for the other processes that register the service.

@@ -8,7 +8,6 @@ forked child. Registrations and locks stay with the process that entered them.
 """
 
 import asyncio
-import os
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
 from functools import wraps
@@ -19,7 +18,7 @@ from svcmesh.client import arguments, unentered
 from svcmesh.client.asynchronous import AsyncClient, ClientConfig, api_connection, should_wait
 from svcmesh.client.blocking_picker import BlockingPicker
 from svcmesh.client.errors import ClientClosedError, DeadlineExceededError
-from svcmesh.client.forks import PerProcess
+from svcmesh.client.forks import PerProcess, ProcessKey, this_process
 from svcmesh.client.instances import HealthStatus, Instance, ServiceQuery
 from svcmesh.client.kv import AsyncKvStore
 from svcmesh.client.kv_entries import KvEntry
@@ -190,7 +189,7 @@ class _BlockingContext(Generic[T, M]):
     ) -> None:
         """`call` is the client's method, and `wrap` makes the entered value a blocking object."""
         self._loop_thread, self._call, self._create, self._wrap = loop_thread, call, create, wrap
-        self._entered: tuple[int, AbstractAsyncContextManager[T]] | None = None
+        self._entered: tuple[ProcessKey, AbstractAsyncContextManager[T]] | None = None
         """The process that is in the block, and its async context manager."""
         self._cancel_warning = unentered.warn_unless_entered(self, call, "with")
 
@@ -204,7 +203,7 @@ class _BlockingContext(Generic[T, M]):
         self, kind: type[BaseException] | None, error: BaseException | None, _: object
     ) -> None:
         entered, self._entered = self._entered, None
-        if entered is not None and entered[0] == os.getpid():
+        if entered is not None and entered[0] == this_process():
             # If the client is closed, the context's tasks have already been canceled.
             with suppress(ClientClosedError):
                 self._loop_thread.run(entered[1].__aexit__(kind, error, None))
@@ -227,7 +226,7 @@ class _BlockingContext(Generic[T, M]):
     async def _enter(self) -> T:
         context = self._create()
         value = await context.__aenter__()
-        self._entered = os.getpid(), context
+        self._entered = this_process(), context
         return value
 
 

@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import os
 import ssl
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -20,6 +19,7 @@ from svcmesh.client.errors import (
     RequestRefusedError,
     WrongEventLoopError,
 )
+from svcmesh.client.forks import ProcessKey, this_process
 from svcmesh.client.instances import Json
 from svcmesh.lib.golang.formats import parse_uint
 from svcmesh.net.api_connection import AccessError, ApiConnection
@@ -85,7 +85,7 @@ class Transport:
         self.access, self._decode = access, decode
         self._session: aiohttp.ClientSession | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._pid = 0
+        self._process: ProcessKey | None = None
         """The process that runs `_loop`."""
         self._tls: ssl.SSLContext | None = None
         self._tls_stamp: tuple[object, ...] | None = None
@@ -100,14 +100,14 @@ class Transport:
         """Close all connections. Requests in progress raise `ClientClosedError`."""
         self._closed.set()
         # A forked child shares the connections with its parent, which still needs them.
-        if self._session is not None and self._pid == os.getpid():
+        if self._session is not None and self._process == this_process():
             await self._session.close()
 
     def check_loop(self) -> None:
         """Raise `WrongEventLoopError` if an earlier request was sent from another event loop."""
         if self._loop in (None, asyncio.get_running_loop()):
             return
-        where = "in another event loop" if self._pid == os.getpid() else "before a fork"
+        where = "in another event loop" if self._process == this_process() else "before a fork"
         raise WrongEventLoopError(
             f"this AsyncClient was first used {where}; create one AsyncClient in each event loop, "
             "or use the blocking Client"
@@ -254,7 +254,7 @@ class Transport:
         self.check_loop()
         if self._session is None:
             self._session = self._create_session()
-            self._loop, self._pid = asyncio.get_running_loop(), os.getpid()
+            self._loop, self._process = asyncio.get_running_loop(), this_process()
         access, timeout_s = self.access, request.timeout_s
         host = access.host or "localhost"
         base = URL.build(scheme=access.scheme, host=host, port=access.port or None)

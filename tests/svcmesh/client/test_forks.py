@@ -250,3 +250,24 @@ def test_certificates_are_still_verified_after_a_late_monkey_patch(
         patch_and_check()
     """
     run(agent, program, str(tmp_path / "ca.pem"))
+
+
+def test_descendant_with_the_process_id_of_an_ancestor_has_its_own_state(
+    agent: AgentThread,
+) -> None:
+    program = """
+        web, first_pid = client.picker("web"), os.getpid()
+        assert ids(web.instances) == ["old", "new"]
+
+        def worker():
+            # The kernel can reuse the first ID once a program has daemonized.
+            os.getpid = lambda: first_pid
+            assert not held.is_held and not registered.is_registered
+            assert client.deregister("old")
+            until(lambda: ids(web.instances) == ["new"])
+
+        with client.lock("job") as held, client.register(Registration("api")) as registered:
+            in_child(worker)
+            assert held.is_held and registered.is_registered
+    """
+    run(agent, program)
