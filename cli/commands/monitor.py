@@ -26,8 +26,10 @@ def monitor(
     query = [("loglevel", log_level)]
     if log_json:
         query.append(("logjson", "true"))
+    has_started = False
     try:
         with client.stream("/v1/agent/monitor", query, timeout_s=SILENCE_S_MAX) as stream:
+            has_started = True
             try:
                 while chunk := stream.read(CHUNK_BYTES):
                     sys.stdout.buffer.write(chunk)
@@ -37,7 +39,9 @@ def monitor(
     except KeyboardInterrupt:
         return
     except ApiError as error:
-        raise CommandError(f"Error starting monitor: {error}") from None
+        # An agent that exits closes the connection in the middle of the response.
+        if not has_started:
+            raise CommandError(f"Error starting monitor: {error}") from None
     raise CommandError(
         "\nRemote side ended the monitor! This usually means that the\n"
         "remote side has exited or crashed."

@@ -7,7 +7,8 @@ from contextlib import contextmanager
 import pytest
 
 from cli.client import Client
-from cli.errors import ApiError
+from cli.commands.monitor import monitor
+from cli.errors import ApiError, CommandError
 from cli.http_connection import HEADER_BYTES_MAX
 from svcmesh.net.api_connection import resolve_api_connection
 
@@ -75,3 +76,11 @@ def test_shared_connection_is_opened_again_after_the_server_closes_it():
     closing = OK + b'Connection: close\r\nContent-Length: 5\r\n\r\n"a:1"'
     with responding(closing, closing) as (client, _), client.one_connection():
         assert [client.get(PATH), client.get(PATH)] == ["a:1", "a:1"]
+
+
+def test_monitor_says_that_the_agent_has_ended_if_the_stream_breaks(capsys):
+    response = OK + b"Transfer-Encoding: chunked\r\n\r\n4\r\none\n\r\n"
+    with responding(response) as (client, _), pytest.raises(CommandError) as caught:
+        monitor.main([f"-http-addr={client._access.base_url}"], standalone_mode=False)
+    assert "Remote side ended the monitor!" in caught.value.text
+    assert capsys.readouterr().out == "one\n"
