@@ -179,10 +179,10 @@ async def test_watch_sends_query_parameters_and_index() -> None:
         watch = client.watch(ServiceQuery("a/b", tags=("x",)))
         await anext(watch)
         agent.put("1", "a/b")
-        assert agent.requests == ["GET /v1/health/service/a%2Fb?tag=x"]
+        assert agent.requests == ["GET /v1/health/service/a%2Fb?tag=x&usable=1"]
         following = asyncio.create_task(anext(watch))
         await until(lambda: len(agent.requests) >= 2)
-        assert agent.requests[1] == "GET /v1/health/service/a%2Fb?tag=x&index=100&wait=20s"
+        assert agent.requests[1] == "GET /v1/health/service/a%2Fb?tag=x&usable=1&index=100&wait=20s"
         following.cancel()
         with contextlib.suppress(asyncio.CancelledError):
             await following

@@ -66,7 +66,7 @@ async def test_dot_dot_service_name_is_escaped_under_path_prefix() -> None:
     async with AsyncClient(f"{agent.address}/consul", config=EAGER) as client:
         with pytest.raises(RequestRefusedError, match="404"):
             await client.instances("..")
-    assert agent.requests == ["GET /consul/v1/health/service/%2E%2E"]
+    assert agent.requests == ["GET /consul/v1/health/service/%2E%2E?usable=1"]
     await agent.stop()
 
 
