@@ -249,7 +249,7 @@ def _without_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dns_readiness, "WAIT_S", 0.0)
     monkeypatch.setattr(eureka, "READY_S", 0.0)
     # The tests set the state, which the agent's real view of its peers must not replace.
-    monkeypatch.setattr(LostPeers, "check", lambda _: None)
+    monkeypatch.setattr(LostPeers, "_update", lambda _: None)
 
 
 @pytest.mark.parametrize("state", STATES)
