@@ -261,6 +261,7 @@ class Wiring:
             datacenter=config.datacenter,
             node_name=config.node_name,
             own_servers=servers.addresses,
+            lost_servers=lambda: servers.failed_addresses() if catalog.readiness.is_alone else (),
             topology=self.wan if config.server else None,
         )
         add(tasks=lambda: [remote.run()], counters=lambda: {"wan_calls": remote.counters})

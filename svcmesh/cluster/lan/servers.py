@@ -126,6 +126,10 @@ class Servers:
         """Return the RPC addresses of the servers that `alive` returns."""
         return [known.address for known in self.alive()]
 
+    def failed_addresses(self) -> list[Address]:
+        """Return the RPC addresses of the servers that gossip reports as failed."""
+        return [one.address for one in self.known() if one.presence is ServerLiveness.FAILED]
+
     def address_of(self, node_id: str) -> Address | None:
         """Return a server's RPC address, or None if the server is unknown."""
         return next((one.address for one in self._named(node_id)), None)

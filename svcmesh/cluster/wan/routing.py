@@ -27,11 +27,12 @@ class Router:
         datacenter: str,
         node_name: str,
         own_servers: Callable[[], Sequence[Address]],
+        lost_servers: Callable[[], Sequence[Address]] = tuple,
         topology: Topology | None,
     ) -> None:
         """See `DatacenterRpc` for the parameters. `datacenter` is in lower case."""
         self._datacenter, self._node_name = datacenter, node_name
-        self._own_servers, self._topology = own_servers, topology
+        self._own_servers, self._lost_servers, self._topology = own_servers, lost_servers, topology
         self.is_client: Final = topology is None
         self._distances_s: BoundedDict[ServerAddress, float] = BoundedDict(SERVERS_MAX)
 
@@ -43,10 +44,9 @@ class Router:
             UnreachableError: No local server is known, or the WAN join is still pending.
         """
         if self._topology is None:
-            addresses = sorted(self._own_servers(), key=self._preference)
-            if not addresses:
+            if not (addresses := self._own_servers()):
                 raise NoServersError
-            return [ServerAddress(address, "") for address in addresses]
+            return self._local_hops(addresses)
         wanted = datacenter.lower()
         if wanted == self._datacenter:
             raise NoPathError
@@ -59,6 +59,10 @@ class Router:
         }
         self._distances_s.update(found)
         return list(found)
+
+    def lost_hops(self) -> Sequence[ServerAddress]:
+        """Return the local servers that a client agent that is alone can still try for a read."""
+        return self._local_hops(self._lost_servers())
 
     def failed(self, datacenter: str) -> Sequence[ServerAddress]:
         """Return a remote datacenter's servers that WAN gossip has declared failed."""
@@ -76,6 +80,9 @@ class Router:
     def distance_s(self, to: ServerAddress) -> float:
         """Return gossip's estimate of the round-trip time to a server; infinite if it has none."""
         return self._distances_s.get(to, inf) if to.datacenter else 0.0
+
+    def _local_hops(self, addresses: Sequence[Address]) -> list[ServerAddress]:
+        return [ServerAddress(address, "") for address in sorted(addresses, key=self._preference)]
 
     def _preference(self, address: Address) -> int:
         """Return a sort key that gives each agent its own stable order of servers."""

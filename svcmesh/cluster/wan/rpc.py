@@ -16,7 +16,7 @@ from functools import partial
 from math import inf
 from typing import Final, Protocol
 
-from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
+from svcmesh.cluster.wan.errors import NoPathError, NoServersError, UnreachableError
 from svcmesh.cluster.wan.keepalive import KeepaliveMonitor
 from svcmesh.cluster.wan.messages import NOT_DONE, Cancel, GetLink, Link, Request, from_rpc
 from svcmesh.cluster.wan.read_order import Attempt, ReadOrder
@@ -84,6 +84,7 @@ class DatacenterRpc:
         datacenter: str,
         node_name: str,
         own_servers: Callable[[], Sequence[Address]],
+        lost_servers: Callable[[], Sequence[Address]] = tuple,
         topology: Topology | None = None,
     ) -> None:
         """Create the client without connecting.
@@ -93,6 +94,8 @@ class DatacenterRpc:
             datacenter: The local datacenter.
             node_name: This node's name, hashed to spread agents across servers.
             own_servers: Returns the live local servers' RPC addresses. Unused on a server.
+            lost_servers: Returns the failed local servers' RPC addresses while the agent is alone.
+                Only gossip may be blocked, so reads try them if no server is alive.
             topology: The WAN topology on a server; None on a client agent.
         """
         self.counters: Counter[str] = Counter()
@@ -104,6 +107,7 @@ class DatacenterRpc:
             datacenter=self.datacenter,
             node_name=node_name,
             own_servers=own_servers,
+            lost_servers=lost_servers,
             topology=topology,
         )
         self._keepalive = KeepaliveMonitor(pool, self._router, self.counters)
@@ -200,9 +204,23 @@ class DatacenterRpc:
 
         `ends_at` is the deadline in event loop time.
         """
-        targets = self._router.next_hops(request.datacenter)
+        try:
+            targets = self._router.next_hops(request.datacenter)
+        except NoServersError:
+            return await self._read_through_lost_servers(request, ends_at)
         attempt = partial(self._read, request, ends_at)
         return await self._keepalive.try_servers(targets, attempt, ends_at)
+
+    async def _read_through_lost_servers(self, request: Request, ends_at: float) -> object:
+        """Try the local servers that gossip has declared failed, without retries."""
+        targets = self._router.lost_hops()
+        down = self._keepalive.down(targets)
+        try:
+            return await self._read(request, ends_at, [to for to in targets if to not in down])
+        except UnreachableError:
+            if len(self._keepalive.down(targets)) == len(targets):
+                raise NoServersError from None
+            raise
 
     async def _read(
         self, request: Request, ends_at: float, servers: Sequence[ServerAddress]

@@ -225,6 +225,31 @@ def test_client_without_servers_raises_no_servers() -> None:
     run(scenario)
 
 
+def test_client_that_is_alone_reads_but_does_not_write_through_lost_servers() -> None:
+    async def scenario(world: World) -> None:
+        client = DatacenterRpc(
+            world.pool,
+            datacenter="dc1",
+            node_name="c",
+            own_servers=tuple,
+            lost_servers=world.own_servers,
+        )
+        await world["a"].die()
+        assert await client.call("dc2", raw("name"), timeout_s=5.0) == "x"
+        with pytest.raises(NoServersError):
+            await client.call("dc2", raw("write"), timeout_s=5.0, is_write=True)
+        await world["b"].die()
+        with pytest.raises(NoServersError):
+            await client.call("dc2", raw("name"), timeout_s=5.0)
+        # Servers that did not respond are not waited for again.
+        skipped = client.counters["servers_skipped"]
+        with pytest.raises(NoServersError):
+            await client.call("dc2", raw("name"), timeout_s=5.0)
+        assert client.counters["servers_skipped"] == skipped
+
+    run(scenario)
+
+
 def test_request_is_never_forwarded_to_a_third_datacenter() -> None:
     async def scenario(world: World) -> None:
         world.map.addresses["dc3"] = world.map.addresses["dc2"]
