@@ -9,6 +9,7 @@ import pytest
 ROOT = Path(__file__).parent.parent
 PACKAGES = ("cli", "dnsserver", "gossip", "svcmesh")
 PACKAGE_DATA_READERS = {
+    "cli/commands/init/single_file.py": 2,
     "svcmesh/revision.py": 2,
     "svcmesh/simulate/scenario_files.py": 1,
     "svcmesh/ui/page.py": 1,

@@ -7,6 +7,8 @@ import os
 from binascii import a2b_base64
 from typing import Final
 
+from svcmesh.lib.files import SYSTEM_FILE, read_limited
+
 SAVED_VARIABLE: Final = "SVCMESH_CALLER_ENVIRONMENT"
 """The launcher's `/proc/self/environ` in Base64. It is empty if the launcher could not save it."""
 
@@ -25,5 +27,4 @@ def restore_environment() -> None:
 
 
 def _initial_environment() -> bytes:
-    with open("/proc/self/environ", "rb") as file:
-        return file.read()
+    return read_limited("/proc/self/environ", SYSTEM_FILE)

@@ -57,7 +57,7 @@ async def test_check_requires_access_to_its_registered_service_not_to_the_name_i
 async def test_service_whose_node_record_has_not_arrived_is_protected_from_replacement() -> None:
     agent = agent_with_acls(Tokens({"t": "node:w:host service:w:web"}))
     agent.change(ExternalNode("host"), ServiceRecord(id="db-1", name="db", port=1))
-    assert agent.parts.view.node("host") is None
+    assert agent.view.node("host") is None
     async with serving(agent) as client:
         replacement = {**NODE, "Service": {**DB, "Service": "web"}}
         answer = await call_as(client, "t", "PUT", REGISTER, replacement)
