@@ -28,7 +28,8 @@ SAVE_RETRY_S: Final = 60.0
 
 JOIN_AGAIN: Final = (
     "If `svcmesh init` set up this host, join again: stop the agent, delete svcmesh.hcl, and run "
-    "`svcmesh init -join` with a join token"
+    "`svcmesh init -join` with a join token. If it refuses the name, run the commands that it "
+    "prints, and repeat it"
 )
 REPLACE_TOKEN: Final = (
     f"{JOIN_AGAIN}. Otherwise, set a valid token in acl.tokens.agent, and send the agent SIGHUP"
