@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 
 def large(name: str) -> Scenario:
     """Load one of the scenarios that `make simulations` runs."""
-    return load(str(ROOT / "bench" / "simulations" / f"{name}.toml"))
+    return load(str(ROOT / "bench/membership/scenarios" / f"{name}.toml"))
 
 
 def must_hold(scenario: Scenario, seed: int) -> None:
