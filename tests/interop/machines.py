@@ -63,7 +63,10 @@ class Machine:
 
     def run(self, *command: str) -> subprocess.CompletedProcess[str]:
         """Run a command in the container as root."""
-        return subprocess.run([*self._inside, *command], capture_output=True, text=True)
+        # Set the umask, because a library that another test uses may have changed it.
+        return subprocess.run(
+            [*self._inside, *command], capture_output=True, text=True, umask=0o022
+        )
 
     def shell(self, script: str) -> str:
         """Run a shell script as root, assert that it succeeds, and return its output."""
