@@ -66,7 +66,7 @@ def test_doctor_and_web_ui_name_the_clients_of_an_outage_and_of_a_retired_servic
         resolve(s1, f"{HOSTILE}.db.service")
         asyncio.run(subscribe(app, "grpc"))
         page = browser.open(f"http://{app.address}:8500/ui/dc1/services/idle")
-        page.wait_for("No client has looked up this service.", "Known since")
+        page.wait_for("No client has looked up this service.", "Lookups are known since")
         cli(app, "why", "idle")
         expected = {
             ("db", "app-1", "dns", 5),
