@@ -106,7 +106,10 @@ class CoexistenceDirectory:
         return not self.asks_others and self._own.has_node_below(name)
 
     def has_tag_below(self, service: str, tag: str) -> bool:
-        """Return whether any tag of `service` is a subdomain of `tag`. False while using Consul."""
+        """Return whether `service` has a longer tag that ends in `tag`, as `v1.eu` ends in `eu`.
+
+        Always False while lookups go to the Consul servers.
+        """
         return not self.asks_others and self._own.has_tag_below(service, tag)
 
     def has_route_below(self, service: str, tag: str | None) -> bool:
