@@ -121,11 +121,6 @@ def endpoint(address: str, port: int, weight: int) -> bytes:
     return message(2, message(1, at), message(4, number(1, weight)) if weight > 1 else b"")
 
 
-def assignment(name: str, where: bytes, endpoints: Iterable[bytes]) -> bytes:
-    """Encode a `ClusterLoadAssignment` from an encoded locality and endpoints."""
-    return assignment_of(name, [(where, endpoints)])
-
-
 def assignment_of(name: str, localities: Iterable[tuple[bytes, Iterable[bytes]]]) -> bytes:
     """Encode a `ClusterLoadAssignment` from encoded localities, each with its endpoints."""
     return text(1, name) + b"".join(message(2, where, *each) for where, each in localities)

@@ -36,7 +36,7 @@ from svcmesh.config import load_config
 from svcmesh.integrations.xds.calls import CallError
 from svcmesh.integrations.xds.endpoints import PAUSE_SHARE, ServiceEndpoints, Subscription
 from svcmesh.integrations.xds.instances import Instances
-from svcmesh.integrations.xds.messages import assignment, endpoint, locality
+from svcmesh.integrations.xds.messages import endpoint, locality
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.queries.execution import QuerySource
 from svcmesh.queries.failover import Requester
@@ -45,6 +45,7 @@ from tests.patience import until
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls
 from tests.svcmesh.dns.test_directory import put, view_with_web
+from tests.svcmesh.integrations.xds.assignments import assignment
 from tests.virtual import run
 
 READY = Readiness(is_ready=True)

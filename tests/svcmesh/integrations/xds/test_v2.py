@@ -10,12 +10,13 @@ from dnsserver.names import QueryName
 from svcmesh.integrations.xds import messages
 from svcmesh.integrations.xds.calls import PERMISSION_DENIED, CallError
 from svcmesh.integrations.xds.endpoints import Subscription
-from svcmesh.integrations.xds.messages import assignment, endpoint, locality, response
+from svcmesh.integrations.xds.messages import endpoint, locality, response
 from svcmesh.integrations.xds.stream import NAMES_MAX
 from svcmesh.integrations.xds.v2 import CHECK, ENDPOINTS, STREAM, methods
 from svcmesh.lib.golang.protobuf import fields_untrusted, message, text, text_untrusted
 from svcmesh.mesh.records import SETTINGS, CertificateAuthority, Intention
 from svcmesh.mesh.table import MeshTable
+from tests.svcmesh.integrations.xds.assignments import assignment
 
 DOMAIN = "112f6461-c226-203e-3375-45349fbdf652.consul"
 CLUSTER = f"db31938f~db.default.dc1.internal.{DOMAIN}"

@@ -5,10 +5,11 @@ import json
 from collections.abc import Callable
 
 from svcmesh.cluster.wan.errors import UnreachableError
-from svcmesh.integrations.xds.messages import assignment, endpoint, locality
+from svcmesh.integrations.xds.messages import endpoint, locality
 from svcmesh.migration.coexistence.xds_catalog import ConsulXdsCatalog
 from svcmesh.net.http.messages import Response
 from svcmesh.net.rpc.token_context import TOKEN
+from tests.svcmesh.integrations.xds.assignments import assignment
 from tests.svcmesh.integrations.xds.test_endpoints import WEB, following
 
 
