@@ -83,14 +83,14 @@ def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORM
         address_type = reply.q.qtype if reply.q.qtype in (A, AAAA) else None
         with failing("Error retrieving service instances"):
             is_plain = not parsed_name.datacenter and not parsed_name.service.startswith(CONNECT)
+            policy = _routing(client, parsed_name) if is_plain else None
             explained = _explanation(client, parsed_name, address_type) if is_plain else None
             if explained is not None:
                 instances = [_explained_instance(one) for one in explained["Instances"]]
-                routing = _routing(client, explained["Policy"]) if explained["Policy"] else None
+                routing = policy if explained["Policy"] else None
             else:
                 instances = _listed_instances(client, parsed_name, address_type, settings)
-                policy = ".".join(filter(None, (parsed_name.tag, parsed_name.service)))
-                if is_plain and _routing(client, policy):
+                if policy:
                     notes.append(UNEXPLAINED_POLICY)
         instances.sort(key=lambda one: (not one.is_answered, one.node, one.service_id))
     status = RCODE_NAMES.get(reply.header.rcode, str(reply.header.rcode))
@@ -220,10 +220,11 @@ def _explained_instance(one: Json) -> Instance:
     )
 
 
-def _routing(client: Client, policy: str) -> Json:
-    """Return the named routing policy with its status, or None if there is no readable one."""
+def _routing(client: Client, name: ServiceName) -> Json:
+    """Return the name's routing policy with its status, or None if it has no readable one."""
+    policy = path_segment(".".join(filter(None, (name.tag, name.service))))
     try:
-        return client.get(f"/v1/routing/{path_segment(policy)}", [("status", "")])
+        return client.get(f"/v1/routing/{policy}", [("status", ""), ("instances", "")])
     except (NotFoundError, ForbiddenError):
         return None
 

@@ -188,7 +188,10 @@ def test_verdicts_of_the_agent_are_shown_unchanged(run: Run, api: StubApi) -> No
     api.answer("/v1/agent/why/dns/web", {"Policy": "", "Instances": [verdict]})
 
     assert reasons(run, "blue.web.service.consul", "AAAA") == {"web-1": ["a new rule"]}
-    assert api.paths()[1:] == ["/v1/agent/why/dns/web?tag=blue&type=AAAA"]
+    assert api.paths()[1:] == [
+        "/v1/routing/blue.web?instances=&status=",
+        "/v1/agent/why/dns/web?tag=blue&type=AAAA",
+    ]
 
 
 def test_policy_that_an_older_agent_cannot_explain_is_mentioned(run: Run, api: StubApi) -> None:
