@@ -4,7 +4,7 @@ import socket
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 import pytest
@@ -30,7 +30,7 @@ def echo() -> Iterator[int]:
     with closing(socket.create_server((ADDRESS, 0))) as server:
 
         def serve(connection: socket.socket) -> None:
-            with connection:
+            with connection, suppress(ConnectionError):
                 while data := connection.recv(100):
                     connection.sendall(data)
 

@@ -98,7 +98,9 @@ class Targets:
         def handle(sock: socket.socket) -> None:
             with sock.makefile("rb") as file:
                 line, headers = file.readline().decode(), {}
-                while field := file.readline().decode().strip():
+                while (field := file.readline().decode()) != "\r\n":
+                    if not field:
+                        return  # The agent was killed before it had sent the whole request.
                     name, _, value = field.partition(":")
                     earlier = headers.get(name.lower())
                     headers[name.lower()] = (f"{earlier}," if earlier else "") + value.strip()
