@@ -13,6 +13,8 @@ from svcmesh.config import load_config
 from svcmesh.integrations.kubernetes import api
 from svcmesh.integrations.kubernetes.api import ApiClient, ApiError, Event
 from svcmesh.integrations.kubernetes.objects import SERVICES, Unreadable
+from tests.gossip.driver.pool import open_descriptors
+from tests.patience import until
 from tests.svcmesh.integrations.kubernetes.objects import Json, service
 from tests.svcmesh.net.tls.authorities import Issuer
 
@@ -60,7 +62,7 @@ class Server:
 @pytest.fixture
 @asynccontextmanager
 async def server(tmp_path: Path) -> AsyncIterator[Server]:
-    server = Server(tmp_path)
+    server, descriptors = Server(tmp_path), open_descriptors()
     runner = web.ServerRunner(web.Server(server.handle))
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", 0, ssl_context=server.ca.server("127.0.0.1")).start()
@@ -72,7 +74,7 @@ async def server(tmp_path: Path) -> AsyncIterator[Server]:
         await server.client.close()
         await runner.cleanup()
         # Let both ends finish their TLS shutdown.
-        await asyncio.sleep(0.02)
+        await until(lambda: open_descriptors() <= descriptors)
 
 
 def event(type: str, body: Json, version: str = "8") -> bytes:
