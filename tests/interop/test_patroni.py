@@ -2,6 +2,7 @@
 
 import json
 import logging
+import os
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -10,8 +11,11 @@ import pytest
 
 from tests.interop.processes import Svcmesh, running, wait_until
 
+# Importing Patroni sets the umask, which would then apply to all other tests.
+umask = os.umask(0o022)
 patroni = pytest.importorskip("patroni.dcs.consul", reason="patroni is not installed")
 mpp = pytest.importorskip("patroni.postgresql.mpp", reason="patroni is not installed")
+os.umask(umask)
 
 pytestmark = pytest.mark.interop
 
