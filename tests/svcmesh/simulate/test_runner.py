@@ -211,7 +211,7 @@ def test_event_delivered_by_the_first_push_pull_is_emitted() -> None:
         swim=replace(lan(), push_pull_interval_s=0.05, gossip_interval_s=2.0, gossip_nodes=1),
         serf=SerfConfig(coordinates=False),
     )
-    scenario = replace(QUIET, members=40, duration_s=15, gossip=busy)
+    scenario = replace(QUIET, members=40, duration_s=2, gossip=busy)
     event = Fault(do=Action.EVENT, at_s=0.0)
     for seed in range(5):
         done = run(replace(scenario, faults=(event,)), seed)

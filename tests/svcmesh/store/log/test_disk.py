@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from math import inf
 from pathlib import Path
+from unittest.mock import patch
 
 import msgpack
 import pytest
@@ -121,7 +122,9 @@ def test_write_with_missing_sectors_preserves_synced_data(
     directory = tmp_path_factory.mktemp("raft")
     disk = RaftDisk(directory)
     disk.load()
-    disk.append(*save(1, entry(1)))
+    # Loading a torn log searches all preallocated bytes for a frame, which is slow.
+    with patch.object(disk_module, "PREALLOCATE_BYTES", 8192):
+        disk.append(*save(1, entry(1)))
     synced_bytes = disk.log_bytes
     disk.append(*save(1, *(entry(number, data=b"x" * 300) for number in range(2, 12))))
     sectors = range(0, disk.log_bytes, 512)
