@@ -30,8 +30,9 @@ cluster: $(PROGRAM) dig  ## Start three agents on 127.0.0.2-4 and print commands
 datacenters: $(PROGRAM) dig  ## Start two datacenters of three servers each and print commands to try.
 	$(BIN)/python examples/start.py multi-dc
 
+# While the type checker uses one core, collecting the tests compiles them on the other. Otherwise, every worker would.
 test: $(INSTALLED)  ## Run the linters, the type checker and the quick tests, which need only Python.
-	@.ci/parts lint types quick
+	@$(BIN)/pytest --collect-only >/dev/null 2>&1 & .ci/parts lint types quick
 
 test-extended: $(INSTALLED)  ## Install third-party programs, then run the slow tests and the interop tests.
 	@.ci/parts programs types-macos slow interop
