@@ -194,9 +194,9 @@ class AclResolver:
         self._version = 0
         """Incremented whenever cached responses are invalidated."""
         self._has_hidden = False
+        """Whether results were hidden from a tokenless client since the last invalidation."""
         self._dns_denial: tuple[RequiredAccess, float] | None = None
         """The permission whose lack last hid a name from DNS, and when."""
-        """Whether results were hidden from a tokenless client since the last invalidation."""
         self.tokens, self._source = tokens, source
         self._recovery = ResolvedToken("agent-master-token", _recovery_authorizer(node_name))
         self._both = self._recovery, self._recovery

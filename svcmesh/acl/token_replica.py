@@ -136,9 +136,9 @@ class TokenReplica:
         self._clock = ReplicaClock()
         self._is_saved, self._saved_at = True, 0.0
         self._is_refused = False
+        """Whether the servers deny this agent access to token replication."""
         self.is_agent_token_unknown = False
         """Whether the servers' last response was that this agent's token does not exist."""
-        """Whether the servers deny this agent access to token replication."""
         saved = disk.data_dir.load(FILE, _SavedReplica.unpack)
         if saved is not None and saved.datacenter == datacenter:
             self._clock = ReplicaClock(saved.latest)

@@ -8,9 +8,9 @@ VALUE_BYTES_MAX = 3 * 1024 * 1024
 """Agents may enforce a lower limit (`limits.kv_max_value_size`)."""
 
 Packed = list[Any]
+"""A list of msgpack values."""
 PackedSession = list[object]
 """The fields of a `Session`. With `Any`, the type checker would take it for a list of sessions."""
-"""A list of msgpack values."""
 
 
 class KvEntry(NamedTuple):
