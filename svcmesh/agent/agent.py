@@ -6,7 +6,7 @@
 import asyncio
 import logging
 from contextlib import AsyncExitStack
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from svcmesh.agent.address_change import AddressMonitor
 from svcmesh.agent.notify import is_host_shutting_down, is_managed
@@ -17,10 +17,6 @@ from svcmesh.agent.wiring import Wiring
 from svcmesh.config import AgentConfig
 from svcmesh.errors import JoinError
 from svcmesh.lib.disk.data_dir import DataDir
-
-if TYPE_CHECKING:
-    pass
-
 
 logger = logging.getLogger("agent")
 

@@ -2,7 +2,7 @@
 
 import logging
 from collections.abc import Coroutine, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -10,10 +10,7 @@ from svcmesh.acl.authorizer import EVERYTHING
 from svcmesh.acl.resolver import AclResolver
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.agent.diagnostics import DiagnosticsCollector
-from svcmesh.agent.settings import (
-    node_record,
-    server_record,
-)
+from svcmesh.agent.settings import node_record, server_record
 from svcmesh.api import HttpApi
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.view.coordinates import SNAPSHOT_INTERVAL_S, NodeCoordinates
@@ -25,10 +22,6 @@ from svcmesh.net.http.listeners import TcpAddress
 from svcmesh.services.local import LocalState
 from svcmesh.services.persistence import load_persisted
 from svcmesh.store.store import ConsistentStore
-
-if TYPE_CHECKING:
-    pass
-
 
 logger = logging.getLogger("agent")
 
