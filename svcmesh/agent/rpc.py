@@ -2,6 +2,7 @@
 
 import ssl
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from hashlib import sha256
 from hmac import new as hmac
@@ -21,6 +22,8 @@ from svcmesh.errors import ConfigError
 from svcmesh.lib.loop.threads import in_thread
 from svcmesh.net.rpc import IncomingTlsPolicy, OutgoingTlsPolicy, RpcMethods, RpcPool, RpcServer
 from svcmesh.net.tls.contexts import Contexts, TlsMaterial
+
+MEMORY_DIRECTORY: Final = Path("/dev/shm")  # noqa: S108 -- only for files with random names
 
 _ENROLLMENT_PURPOSE: Final = b"svcmesh auto_encrypt: "
 
@@ -130,15 +133,25 @@ class AgentRpc:
         return replace(rules, proofs=self._authenticator.expected)
 
 
-def _load_certificate(context: ssl.SSLContext, pem: bytes, directory: Path | None) -> None:
-    """Load a certificate and its key through a temporary file, which `ssl` requires."""
+def _load_certificate(context: ssl.SSLContext, pem: bytes, data_dir: Path | None) -> None:
+    """Load a certificate and its key through a temporary file, which `ssl` requires.
+
+    The file is in memory if possible, so that a full disk does not cut the agent off from the
+    servers. Only the agent's user can read it.
+    """
     from tempfile import NamedTemporaryFile
 
-    try:
+    def load(directory: Path | None) -> None:
         with NamedTemporaryFile(dir=directory) as file:
             file.write(pem)
             file.flush()
             context.load_cert_chain(file.name)
+
+    with suppress(OSError):
+        load(MEMORY_DIRECTORY)
+        return
+    try:
+        load(data_dir)
     except OSError as error:
         raise ConfigError(f"cannot load the issued certificate: {error}") from error
 
