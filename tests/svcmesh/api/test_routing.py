@@ -6,6 +6,7 @@ from gossip.serf.events import MemberStatus
 from svcmesh.api import routing
 from svcmesh.catalog.records import CheckRecord, Kind, ServiceRecord
 from svcmesh.catalog.replica.bodies import decode_body_untrusted, encode_body
+from svcmesh.errors import StorageError
 from svcmesh.routing.definition import parse_policy
 from tests.svcmesh.api.client import Client, serving, waiting
 from tests.svcmesh.api.fakes import FakeAgent, config, member
@@ -51,6 +52,20 @@ async def test_write_that_no_server_has_confirmed_is_marked(
         await client.call("DELETE", "/v1/routing/web"),
     ):
         assert (answer.status, "X-Svcmesh-Unconfirmed" in answer.headers) == (200, not is_confirmed)
+
+
+async def test_error_of_a_full_disk_says_that_the_change_is_in_effect(
+    client: Client, agent: FakeAgent
+) -> None:
+    agent.disk_failure = StorageError("disk full")
+    written = await client.put("/v1/routing/web", {})
+    assert (await client.get("/v1/routing/web")).status == 200
+    deleted = await client.call("DELETE", "/v1/routing/web")
+    assert (await client.get("/v1/routing/web")).status == 404
+    for answer in written, deleted:
+        assert answer.status == 500
+        assert answer.text.startswith("the change is in effect")
+        assert answer.text.endswith("disk full")
 
 
 async def test_list_is_sorted_and_delete_accepts_an_unknown_policy(agent: FakeAgent) -> None:
