@@ -22,6 +22,8 @@ class Cluster:
     """The Services, EndpointSlices and Nodes that the API server last reported."""
 
     def __init__(self) -> None:
+        self.unreadable_nodes: dict[str, str] = {}
+        """The error of each Node that could not be decoded, by name."""
         self._objects: dict[Resource, dict[ObjectKey, Decoded]] = {one: {} for one in RESOURCES}
         self._unlisted = set(RESOURCES)
         self._slices: dict[ObjectKey, dict[str, Decoded]] = {}
@@ -54,6 +56,10 @@ class Cluster:
             objects[key] = new
         if resource is NODES:
             self._changed_nodes.add(key.name)
+            if new is not None and isinstance(new.value, Unreadable):
+                self.unreadable_nodes[key.name] = new.value.reason
+            else:
+                self.unreadable_nodes.pop(key.name, None)
         elif resource is SERVICES:
             self._changed_services[key] = None
         else:

@@ -101,6 +101,10 @@ class KubernetesSync:
             f"Kubernetes Service {key}": f"is not published: {reason}"
             for key, reason in self._publisher.problems.items()
         }
+        for name, reason in self._cluster.unreadable_nodes.items():
+            found[f"Kubernetes Node {name}"] = (
+                f"is ignored, so its addresses and its region and zone labels are unused: {reason}"
+            )
         if outage := self._outage():
             found["kubernetes.server"] = outage
         if self._obstacle:

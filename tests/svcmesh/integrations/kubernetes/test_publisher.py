@@ -105,6 +105,19 @@ async def test_invalid_object_withdraws_only_its_service_until_corrected(
 
 
 @in_world
+async def test_invalid_node_is_reported_until_it_is_corrected_or_deleted(world: World) -> None:
+    invalid = node("a", zone="z" * 254)
+    await world.apply(WEB[0], endpoint_slice("web", pod("10.1.0.1", node="a")), invalid)
+    agent = await world.start()
+    assert agent.health() == {"10.1.0.1": "passing"}
+    for repair in world.apply, world.delete:
+        await world.apply(invalid)
+        assert "length <= 253" in agent.sync.failures["Kubernetes Node a"]
+        await repair(node("a"))
+        assert agent.sync.failures == {}
+
+
+@in_world
 async def test_service_at_the_limits_of_tags_and_metadata_is_published(world: World) -> None:
     meta = {f"meta-{n:02}": "" for n in range(60)}
     await world.apply(service(name="web", tags="x" * (8192 - 120), **meta), WEB[1])
