@@ -162,8 +162,10 @@ A write that exceeds a limit is rejected with 400.
 | {META_PAIRS_MAX} pairs | the Service is not published |
 | Page of a list | {api.PAGE_OBJECTS_MAX} objects, {format_size(api.MESSAGE_BYTES_MAX)} \
 | the page is requested again with fewer objects |
-| Watch event, or a single object | {format_size(api.MESSAGE_BYTES_MAX)}, \
-ten times what etcd stores by default | treated as an outage of the API server |
+| One object | {format_size(api.MESSAGE_BYTES_MAX)}, ten times what etcd stores by default \
+| its Service is not published, or the Node is ignored. Each change to it causes a new list |
+| `metadata` of one object | {format_size(api.MESSAGE_BYTES_MAX)} \
+| treated as an outage of the API server |
 | Objects of one resource in a list | {api.LIST_OBJECTS_MAX:,} \
 | treated as an outage of the API server |
 | Time without a byte from the API server | {api.SILENCE_S_MAX:.0f} s \

@@ -6,18 +6,25 @@ See "Kubernetes API Concepts" in the Kubernetes documentation. `watcher.py` hand
 import re
 import ssl
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from http import HTTPStatus
 from typing import Final
 
 import aiohttp
 import msgspec
 from msgspec import Raw, Struct
+from msgspec.structs import replace
 
 from svcmesh import __version__
 from svcmesh.config.settings.kubernetes import KubernetesConfig
 from svcmesh.errors import SvcmeshError
-from svcmesh.integrations.kubernetes.objects import Decoded, ObjectKey, Resource, decode_untrusted
+from svcmesh.integrations.kubernetes.objects import (
+    Decoded,
+    ObjectKey,
+    Resource,
+    Unreadable,
+    decode_untrusted,
+)
 from svcmesh.lib.files import CREDENTIAL_FILE, format_size, read_limited
 from svcmesh.lib.loop.threads import in_thread
 from svcmesh.lib.loop.time_slicing import TimeSlicer
@@ -39,6 +46,8 @@ An idle watch sends nothing, not even bookmarks, so only its end proves that the
 SILENCE_S_MAX: Final = 15.0
 PAGE_TIMEOUT_S: Final = 60.0
 
+_JSON: Final = "application/json"
+_ONLY_METADATA: Final = f"{_JSON};as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"
 _TOKEN: Final = re.compile(r"[!-~]+")
 
 
@@ -114,19 +123,19 @@ class ApiClient:
         limit, next_page, count = PAGE_OBJECTS_MAX, "", 0
         while count <= LIST_OBJECTS_MAX:
             try:
-                body = await self._get_page(resource, limit, next_page)
+                body, is_whole = await self._get_page(resource, limit, next_page), True
             except _TooLargeError:
                 # A few large objects must not make the whole list fail.
-                if limit == 1:
-                    raise
-                limit = max(1, limit // 8)
-                continue
+                if limit > 1:
+                    limit = max(1, limit // 8)
+                    continue
+                body, is_whole = await self._get_oversized(resource, next_page)
             slicer = TimeSlicer()
             with _decoding():
                 page = msgspec.json.decode(body, type=_Page)
                 for raw in page.items or ():
                     found = decode_untrusted(resource, raw)
-                    objects[found.key] = found
+                    objects[found.key] = found if is_whole else _as_oversized(found)
                     if slicer.should_pause:
                         await slicer.pause()
             if not (next_page := page.metadata.next_page):
@@ -135,10 +144,25 @@ class ApiClient:
             limit = min(PAGE_OBJECTS_MAX, 2 * limit)
         raise ApiError(f"there are more than {LIST_OBJECTS_MAX} objects")
 
-    async def _get_page(self, resource: Resource, limit: int, next_page: str) -> bytearray:
+    async def _get_page(
+        self, resource: Resource, limit: int, next_page: str, *, accept: str = _JSON
+    ) -> bytearray:
         query = {"limit": str(limit)} | ({"continue": next_page} if next_page else {})
-        async with self._get(resource, query, total_s=PAGE_TIMEOUT_S) as response:
+        async with self._get(resource, query, total_s=PAGE_TIMEOUT_S, accept=accept) as response:
             return await _read_body(response)
+
+    async def _get_oversized(self, resource: Resource, next_page: str) -> tuple[bytearray, bool]:
+        """Fetch a page again whose single object was too large.
+
+        Return the page, and whether it has the whole object instead of only its metadata.
+        """
+        metadata = await self._get_page(resource, 1, next_page, accept=_ONLY_METADATA)
+        if not next_page:
+            # Each request for the first page reads the current state, so the metadata may be that
+            # of a different object, which must not be rejected.
+            with suppress(_TooLargeError):
+                return await self._get_page(resource, 1, next_page), True
+        return metadata, False
 
     @asynccontextmanager
     async def watch(self, resource: Resource, version: str) -> AsyncIterator[AsyncIterator[Event]]:
@@ -183,7 +207,12 @@ class ApiClient:
 
     @asynccontextmanager
     async def _get(
-        self, resource: Resource, query: dict[str, str], *, total_s: float | None
+        self,
+        resource: Resource,
+        query: dict[str, str],
+        *,
+        total_s: float | None,
+        accept: str = _JSON,
     ) -> AsyncIterator[aiohttp.ClientResponse]:
         self._token, tls = await in_thread(self._read_credentials)
         if self._session is None:
@@ -191,7 +220,6 @@ class ApiClient:
             self._session = aiohttp.ClientSession(
                 connector=aiohttp.TCPConnector(force_close=True, use_dns_cache=False),
                 headers={
-                    "Accept": "application/json",
                     "Accept-Encoding": "identity",
                     "User-Agent": f"svcmesh/{__version__}",
                 },
@@ -205,7 +233,7 @@ class ApiClient:
             async with self._session.get(
                 f"{server}{resource.group_path}/{resource.name}",
                 params=query,
-                headers={"Authorization": f"Bearer {self._token}"},
+                headers={"Accept": accept, "Authorization": f"Bearer {self._token}"},
                 ssl=tls,
                 timeout=timeout,
                 allow_redirects=False,
@@ -269,6 +297,10 @@ class ApiClient:
                 ) from None
             self._trust = trust = pem, context
         return token, trust[1]
+
+
+def _as_oversized(found: Decoded) -> Decoded:
+    return replace(found, value=Unreadable(f"the object exceeds {format_size(MESSAGE_BYTES_MAX)}"))
 
 
 def _read_text(path: str, setting: str) -> str:

@@ -28,6 +28,8 @@ class Server:
         self.ca, self.token_file = Issuer(folder, "ca"), folder / "token"
         self.token_file.write_text(TOKEN + "\n")
         self.objects: list[Json] | None = None
+        self.changed_objects: list[Json] | None = None
+        """Replaces `objects` just before a request for only their metadata."""
         self.status, self.headers, self.chunks = 200, {}, list[bytes]()
         self.requests: list[web.BaseRequest] = []
         self.may_end = asyncio.Event()
@@ -40,7 +42,12 @@ class Server:
             end = start + int(request.query["limit"])
             more = {"continue": str(end)} if end < len(self.objects) else {}
             metadata = {"resourceVersion": "7", **more}
-            return web.json_response({"metadata": metadata, "items": self.objects[start:end]})
+            if "as=PartialObjectMetadataList" in request.headers["Accept"]:
+                self.objects = self.changed_objects or self.objects
+                items = [{"metadata": one["metadata"]} for one in self.objects[start:end]]
+            else:
+                items = self.objects[start:end]
+            return web.json_response({"metadata": metadata, "items": items})
         response = web.StreamResponse(status=self.status, headers=self.headers)
         await response.prepare(request)
         for chunk in self.chunks:
@@ -99,6 +106,26 @@ async def test_page_that_is_too_large_is_requested_with_fewer_objects(server, mo
     server.objects = [service(tags="x" * 10_000)]
     with pytest.raises(ApiError, match="exceeds 9 KiB"):
         await server.client.list(SERVICES)
+
+
+@pytest.mark.parametrize("position", range(3))
+async def test_oversized_object_is_the_only_unreadable_one(server, monkeypatch, position) -> None:
+    monkeypatch.setattr(api, "MESSAGE_BYTES_MAX", 10_000)
+    server.objects = [service(f"s{n}") for n in range(3)]
+    server.objects[position] = service("large", ports=[{"port": 80}] * 1000)
+    objects, _ = await server.client.list(SERVICES)
+    unreadable = {
+        key.name: one.value for key, one in objects.items() if type(one.value) is Unreadable
+    }
+    assert (len(objects), unreadable) == (3, {"large": Unreadable("the object exceeds 9 KiB")})
+
+
+async def test_object_that_replaces_an_oversized_first_one_is_readable(server, monkeypatch) -> None:
+    monkeypatch.setattr(api, "MESSAGE_BYTES_MAX", 10_000)
+    server.objects = [service("large", ports=[{"port": 80}] * 1000)]
+    server.changed_objects = [service("small")]
+    (found,) = (await server.client.list(SERVICES))[0].values()
+    assert (found.key.name, found.value.type) == ("small", "ClusterIP")
 
 
 async def test_endless_list_is_an_error(server: Server, monkeypatch) -> None:
