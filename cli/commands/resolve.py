@@ -36,6 +36,7 @@ ACL_ADVICE: Final = (
     "DNS queries use the agent's ACL token for DNS, not yours. It needs read access to services "
     "and nodes: `svcmesh acl set-agent-token dns SECRET`."
 )
+FILTERED_HEADER: Final = "X-Consul-Results-Filtered-By-ACLs"
 UNEXPLAINED_POLICY: Final = (
     "The name has a routing policy, which this agent cannot explain. The list of instances "
     "ignores the policy."
@@ -84,16 +85,25 @@ def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORM
         with failing("Error retrieving service instances"):
             is_plain = not parsed_name.datacenter and not parsed_name.service.startswith(CONNECT)
             policy = _routing(client, parsed_name) if is_plain else None
-            explained = _explanation(client, parsed_name, address_type) if is_plain else None
+            explained, is_filtered = (
+                _explanation(client, parsed_name, address_type) if is_plain else (None, False)
+            )
             if explained is not None:
                 instances = [_explained_instance(one) for one in explained["Instances"]]
                 routing = policy if explained["Policy"] else None
+                if routing and settings.get("ACLsEnabled"):
+                    notes += _token_notes(routing, explained, is_filtered=is_filtered)
             else:
                 instances = _listed_instances(client, parsed_name, address_type, settings)
                 if policy:
                     notes.append(UNEXPLAINED_POLICY)
         instances.sort(key=lambda one: (not one.is_answered, one.node, one.service_id))
     status = RCODE_NAMES.get(reply.header.rcode, str(reply.header.rcode))
+    is_unsure = status == "SERVFAIL" and not any(one.is_answered for one in instances)
+    if isinstance(parsed_name, ServiceName) and is_unsure:
+        notes.append(
+            "The agent cannot tell whether the service has healthy instances: run `svcmesh doctor`."
+        )
     if routing is None:
         notes += _existence_notes(client, parsed_name, instances, status, settings)
         notes += _notes(parsed_name, instances, status, settings)
@@ -197,16 +207,21 @@ def _parse_query_name(name: str, type_: int, settings: Json) -> Name | None:
     return None if zone is None else parse_name(labels[: -len(zone.labels)], type_)
 
 
-def _explanation(client: Client, name: ServiceName, address_type: int | None) -> Json:
-    """Return the agent's verdict on each instance, or None if the agent gives none."""
+def _explanation(client: Client, name: ServiceName, address_type: int | None) -> tuple[Json, bool]:
+    """Return the agent's verdict on each instance, and whether ACLs hide some from the caller.
+
+    The verdicts are None if the agent gives none.
+    """
     query = [("tag", name.tag)] if name.tag else []
     query += [("type", _type_name(address_type))] if address_type else []
     try:
-        return client.get(f"/v1/agent/why/dns/{path_segment(name.service)}", query)
+        path = f"/v1/agent/why/dns/{path_segment(name.service)}"
+        verdicts, response = client.exchange("GET", path, query)
     except (NotFoundError, ForbiddenError):
         # Consul and agents in coexistence mode have no verdicts. Agents of earlier releases take
         # the path for a node name.
-        return None
+        return None, False
+    return verdicts, bool(response.header(FILTERED_HEADER))
 
 
 def _explained_instance(one: Json) -> Instance:
@@ -321,9 +336,7 @@ def _existence_notes(
     has_acls, is_missing = bool(settings.get("ACLsEnabled")), status == "NXDOMAIN"
     unless_hidden = ", or your ACL token cannot read it" if has_acls else ""
     match parsed_name:
-        case ServiceName() if not instances and status == "SERVFAIL":
-            yield "The agent cannot tell whether the service has instances: run `svcmesh doctor`."
-        case ServiceName(service) if not instances:
+        case ServiceName(service) if not instances and status != "SERVFAIL":
             mesh = " in the service mesh" if service.startswith(CONNECT) else ""
             name = service.removeprefix(CONNECT)
             if has_acls and status == "NOERROR":
@@ -369,6 +382,18 @@ def _notes(
         yield f"Each response is limited to {limit} addresses (a_record_limit)."
     if (limit := min(8, settings["DNSUDPAnswerLimit"])) < answered:
         yield f"UDP responses without EDNS0 are limited to {limit} records (udp_answer_limit)."
+
+
+def _token_notes(policy: Json, explained: Json, *, is_filtered: bool) -> Iterator[str]:
+    """Yield a note if the policy's status for the caller's token may not hold for DNS."""
+    is_hidden_from_dns = any(one["HiddenByACLs"] for one in explained["Instances"])
+    if is_filtered or is_hidden_from_dns or explained["Step"] != policy["Step"]:
+        yield (
+            "The step and the stages above count the instances that your ACL token can read. "
+            f"DNS uses the agent's token for DNS, and its step is {explained['Step']}."
+        )
+    if is_hidden_from_dns:
+        yield ACL_ADVICE
 
 
 def _routing_notes(policy: Json, type_: int) -> Iterator[str]:

@@ -199,3 +199,60 @@ def test_policy_that_an_older_agent_cannot_explain_is_mentioned(run: Run, api: S
     assert "routing policy" not in run("resolve", "web").out
     api.answer("/v1/routing/web", {"Name": "web", "Targets": [], "Failover": []})
     assert "The list of instances ignores the policy." in run("resolve", "web").out
+
+
+def answer_policy(api: StubApi, name: str, *, step_of_dns: str, hidden: str = "") -> None:
+    """Give `name` a policy that finds no instance with the caller's token."""
+    policy = {
+        "Name": name, "Targets": [{"Name": name, "Weight": 1}], "Failover": [], "NearestN": 0,
+        "MinHealthy": 1, "Prefer": "", "FailOpen": False, "Weighted": False, "Step": "none",
+        "Stages": [],
+    }  # fmt: skip
+    verdict = {
+        "Node": "n1", "ServiceID": "a", "Datacenter": "", "Address": "10.0.0.1", "Port": 80,
+        "Answered": False, "Reasons": ["its node has failed"], "HiddenByACLs": hidden,
+    }  # fmt: skip
+    api.answer(f"/v1/routing/{name}", policy)
+    explained = {"Policy": name, "Step": step_of_dns, "Instances": [verdict]}
+    api.answer(f"/v1/agent/why/dns/{name}", explained)
+
+
+@pytest.mark.parametrize(
+    ("step", "hidden", "is_filtered", "has_note"),
+    [
+        ("none", "", False, False),
+        ("targets", "", False, True),
+        ("none", "denied", False, True),
+        ("none", "", True, True),
+    ],
+)
+def test_policy_status_for_another_token_than_that_of_dns_has_a_note(
+    run: Run,
+    api: StubApi,
+    agent: dict[str, object],
+    step: str,
+    hidden: str,
+    is_filtered: bool,
+    has_note: bool,
+) -> None:
+    agent["ACLsEnabled"] = True
+    answer_policy(api, "web", step_of_dns=step, hidden=hidden)
+    if is_filtered:
+        api.headers["X-Consul-Results-Filtered-By-ACLs"] = "true"
+
+    output = run("resolve", "web").out
+    assert "Step:    none" in output
+    assert (f"token for DNS, and its step is {step}." in output) is has_note
+    assert ("set-agent-token dns" in output) is bool(hidden)
+
+
+def test_servfail_is_explained_although_instances_or_a_policy_are_known(
+    run: Run, api: StubApi
+) -> None:
+    note = "cannot tell whether the service has healthy instances"
+    api.answer("/v1/health/service/unsure", [instance(1, ("serfHealth", "critical"))])
+    assert note in run("resolve", "unsure").out
+    answer_policy(api, "unsure", step_of_dns="none")
+    assert note in run("resolve", "unsure").out
+    answer_policy(api, "gone", step_of_dns="none")
+    assert note not in run("resolve", "gone").out
