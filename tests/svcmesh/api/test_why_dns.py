@@ -167,6 +167,20 @@ async def test_split_between_address_families_is_reported(client: Client, agent:
     assert (problem["Name"], problem["Causes"][0]["Text"]) == ("web", warning)
 
 
+async def test_family_is_shared_among_the_local_and_remote_targets_that_have_it(
+    client: Client, agent: FakeAgent, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pool = ServicePool.of([ServiceAnswer(NodeAnswer("far", "fd00::9"), "web", "", 80, 1)], None)
+    monkeypatch.setattr(NoOtherDatacenters, "live_service", lambda *_: pool)
+    add_node(agent, "a", "10.0.0.1")
+    add_node(agent, "b", "fd00::2", "canary")
+    set_policy(agent.view, "web", "canary.web=5", "web=80", "web.service.dc2=15")
+    _, warning = (await client.get("/v1/routing/web?status")).json["Warnings"]
+    assert warning.endswith(
+        "canary.web gets 25% instead of 5%, web.service.dc2 gets 75% instead of 15%"
+    )
+
+
 async def test_target_with_only_host_names_answers_for_both_families(
     client: Client, agent: FakeAgent
 ) -> None:
