@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Final
 
 from svcmesh.lib.loop.backoff import retry_delays_s
-from svcmesh.lib.loop.children import start_child
+from svcmesh.lib.loop.children import managed_child
 
 VARIABLE: Final = "NOTIFY_SOCKET"
 POLL_S: Final = 0.1
@@ -24,6 +24,8 @@ SYSTEMCTL_TIMEOUT_S: Final = 5.0
 """systemd can be slow to respond while it stops all units."""
 
 _SYSTEM_STATE_COMMAND: Final = ("systemctl", "is-system-running")
+_UNKNOWN_STATES: Final = (b"", b"unknown", b"offline")
+"""The outputs of that command when it cannot reach systemd."""
 
 logger = logging.getLogger("agent")
 
@@ -49,18 +51,28 @@ async def notify_service_manager(is_ready: Callable[[], bool]) -> None:
         await asyncio.sleep(every_s)
 
 
-async def is_host_shutting_down() -> bool:
-    """Return whether systemd manages this agent and reports that the host is shutting down."""
+async def is_host_shutting_down() -> bool | None:
+    """Return whether systemd reports that the host is shutting down.
+
+    Return None if that is unknown, because systemd does not manage this agent or does not respond.
+    """
     if not is_managed():
-        return False
+        return None
     with suppress(OSError, TimeoutError):
-        async with asyncio.timeout(SYSTEMCTL_TIMEOUT_S):
-            process = await start_child(
+        async with (
+            asyncio.timeout(SYSTEMCTL_TIMEOUT_S),
+            managed_child(
                 _SYSTEM_STATE_COMMAND, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
-            )
+            ) as process,
+        ):
             output, _ = await process.communicate()
-        return output.strip() == b"stopping"
-    return False
+        if (state := output.strip()) not in _UNKNOWN_STATES:
+            return state == b"stopping"
+    logger.warning(
+        "cannot tell whether the host is shutting down: `%s` gave no answer. It needs D-Bus",
+        " ".join(_SYSTEM_STATE_COMMAND),
+    )
+    return None
 
 
 def watchdog_s(environment: Mapping[str, str]) -> float | None:

@@ -218,7 +218,9 @@ async def should_leave(config: AgentConfig, number: signal.Signals) -> bool:
     if config.leave_on_terminate:
         return True
     # Only systemd can tell a restart from a shutdown. In a container, SIGTERM is the shutdown.
-    return config.leave_on_shutdown and (not is_managed() or await is_host_shutting_down())
+    # If systemd does not respond, leave too: a restarted agent rejoins within seconds, whereas a
+    # host that vanishes without leaving keeps getting traffic, and then raises an alert.
+    return config.leave_on_shutdown and await is_host_shutting_down() is not False
 
 
 def _log_failure(leaving: "asyncio.Future[None]") -> None:

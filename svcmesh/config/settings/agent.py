@@ -181,7 +181,8 @@ class AgentConfig:
     leave_on_shutdown: bool = setting("leave_on_shutdown", BOOL, False, reloadable=True,
         doc="Leave the cluster when the host shuts down, even if leave_on_terminate is false. "
             "Under systemd, the agent then stays a member if only its unit stops or restarts. "
-            "Without systemd, every SIGTERM counts as a shutdown. Not available in Consul.")
+            "Without systemd, or if systemd does not respond over D-Bus within 5 seconds, "
+            "SIGTERM counts as a shutdown. Not available in Consul.")
     skip_leave_on_interrupt: bool = setting("skip_leave_on_interrupt", BOOL, None, reloadable=True,
         doc="Do not leave the cluster on SIGINT. Default: true on a server, false otherwise.")
     restart_wait_s: float | None = setting("restart_wait", DUR, None, reloadable=True,

@@ -144,14 +144,18 @@ def test_watchdog_interval_is_read_from_the_environment(
     assert notify.watchdog_s(environment) == every_s
 
 
-@pytest.mark.parametrize(("state", "is_shutdown"), [("stopping", True), ("running", False)])
+@pytest.mark.parametrize(
+    ("state", "is_shutdown"),
+    [("stopping", True), ("degraded", False), ("unknown", None), ("", None)],
+)
 def test_host_shutdown_is_distinguished_from_an_agent_restart(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, state: str, is_shutdown: bool
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, state: str, is_shutdown: bool | None
 ) -> None:
     systemctl = tmp_path / "systemctl"
     systemctl.write_text(f"#!/bin/sh\necho {state}\n")
     systemctl.chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:/usr/bin:/bin")
-    assert asyncio.run(notify.is_host_shutting_down()) is False
+    assert asyncio.run(notify.is_host_shutting_down()) is None
     monkeypatch.setenv(notify.VARIABLE, "/run/notify")
+    monkeypatch.setattr(notify, "SYSTEMCTL_TIMEOUT_S", 60.0)
     assert asyncio.run(notify.is_host_shutting_down()) is is_shutdown

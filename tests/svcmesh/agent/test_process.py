@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from svcmesh.agent import process
+from svcmesh.agent import notify, process
 from svcmesh.agent.process import ensure_temporary_directory, should_leave, write_pid_file
 from svcmesh.config import load_config
 from svcmesh.errors import SvcmeshError
@@ -56,11 +56,22 @@ async def test_leave_on_shutdown_does_not_apply_to_a_restart_by_systemd(
     systemd: str,
     leaves: bool,
 ) -> None:
-    async def is_stopping() -> bool:
-        return systemd == "stopping"
+    async def is_stopping() -> bool | None:
+        return systemd == "stopping" if systemd else None
 
-    monkeypatch.setattr(process, "is_managed", lambda: bool(systemd))
     monkeypatch.setattr(process, "is_host_shutting_down", is_stopping)
     hcl = f"leave_on_terminate = {on_terminate} leave_on_shutdown = {on_shutdown}".lower()
     config = load_config({"data-dir": "/data", "bind": "127.0.0.1", "hcl": (hcl,)}, [])
     assert await should_leave(config, signal.SIGTERM) is leaves
+
+
+async def test_leave_on_shutdown_applies_if_systemd_does_not_respond(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setenv(notify.VARIABLE, "/run/notify")
+    monkeypatch.setattr(notify, "_SYSTEM_STATE_COMMAND", ("sleep", "600"))
+    monkeypatch.setattr(notify, "SYSTEMCTL_TIMEOUT_S", 0.1)
+    hcl = "leave_on_terminate = false leave_on_shutdown = true"
+    config = load_config({"data-dir": "/data", "bind": "127.0.0.1", "hcl": (hcl,)}, [])
+    assert await should_leave(config, signal.SIGTERM)
+    assert "cannot tell whether the host is shutting down" in caplog.text
