@@ -159,8 +159,8 @@ class CertificateRenewer:
         """Create the renewer. `is_enabled` returns False while Consul servers are authoritative."""
         self._rpc, self._servers, self._token = rpc, servers, token
         self._node_name, self._is_enabled, self._rng = node_name, is_enabled, rng
-        self._ca_id = ""
-        """The CA of the certificate in use. Empty if there is none."""
+        self._issued: Issued | None = None
+        """The certificate in use."""
         self._renew_utc = 0.0
         self._rejections_seen = 0
         self.failures: Mapping[str, str] = {}
@@ -190,9 +190,20 @@ class CertificateRenewer:
 
     def _discard(self) -> None:
         """Go back to `cert_file`, for example after a rollback to Consul."""
-        if self._ca_id:
+        if self._issued is not None:
             self._rpc.use_certificate(b"")
-        self._ca_id, self._renew_utc, self.failures = "", 0.0, {}
+        self._issued, self._renew_utc, self.failures = None, 0.0, {}
+
+    def _may_end_rejections(self, new: Issued) -> bool:
+        """Return whether servers that reject the certificate in use may accept `new` instead."""
+        from svcmesh.net.tls.client_ca import is_valid_at
+
+        old, now_utc = self._issued, time.time()
+        if old is None or old.ca_id != new.ca_id:
+            return True
+        # A clock was wrong when `old` was issued. Use this host's clock to decide: otherwise, two
+        # servers whose clocks disagree would keep replacing each other's certificates.
+        return is_valid_at(new.certificate, now_utc) and not is_valid_at(old.certificate, now_utc)
 
     async def _try_renewal(self) -> bool:
         """Request a certificate. Return True if a new one is in use."""
@@ -203,8 +214,7 @@ class CertificateRenewer:
         private_key, public_key = generate_key()
         try:
             issued = await self._request(servers, public_key)
-            # If the CA is unchanged, a rejection had a cause that a new certificate does not fix.
-            is_needed = self._is_due() or issued.ca_id != self._ca_id
+            is_needed = self._is_due() or self._may_end_rejections(issued)
             if is_needed:
                 self._rpc.use_certificate(issued.certificate + private_key)
         except SvcmeshError as error:
@@ -218,9 +228,9 @@ class CertificateRenewer:
         self.failures, self._rejections_seen = {}, self._rejections()
         self._rpc.pool.certificate_denial = ""
         if is_needed:
-            action = "renewed the" if self._ca_id else "obtained a"
+            action = "obtained a" if self._issued is None else "renewed the"
             logger.info("auto_encrypt: %s certificate: valid_for=%ds", action, issued.life_s)
-            self._ca_id = issued.ca_id
+            self._issued = issued
             self._renew_utc = time.time() + issued.life_s * self._rng.uniform(*RENEW_AT)
         return is_needed
 

@@ -91,3 +91,16 @@ def generate_key() -> tuple[bytes, bytes]:
     """Return a new private key in PEM, and its public key in DER."""
     key = ec.generate_private_key(ec.SECP256R1())
     return key_pem(key), public_der(key.public_key())
+
+
+def is_valid_at(pem: bytes, now_utc: float) -> bool:
+    """Return whether `now_utc` is within the validity period of the certificate `pem`.
+
+    Return False if the certificate is malformed.
+    """
+    try:
+        certificate = x509.load_pem_x509_certificate(pem)
+    except ValueError:
+        return False
+    now = datetime.fromtimestamp(now_utc, UTC)
+    return certificate.not_valid_before_utc <= now <= certificate.not_valid_after_utc

@@ -65,6 +65,58 @@ def test_certificate_is_renewed_before_it_expires_and_only_after_the_cutover(
     assert 0.5 * HOUR_S <= second - first < 0.75 * HOUR_S
 
 
+@pytest.mark.parametrize(
+    ("first_offset_s", "later_offset_s", "is_replaced"),
+    [
+        (24 * HOUR_S, 0.0, True),
+        (-24 * HOUR_S, 0.0, True),
+        (0.0, 0.0, False),
+        (0.0, 24 * HOUR_S, False),
+        (24 * HOUR_S, 24 * HOUR_S, False),
+    ],
+)
+def test_rejected_certificate_is_replaced_if_a_wrong_clock_issued_it_and_is_now_correct(
+    monkeypatch: pytest.MonkeyPatch, first_offset_s: float, later_offset_s: float, is_replaced: bool
+) -> None:
+    installed: list[bytes] = []
+    ca, now_utc = ClientCa("key"), 1.8e9
+
+    async def nothing(*_: object) -> None:
+        pass
+
+    async def sign(_: object, request: auto_encrypt.Enroll, timeout_s: float) -> object:
+        server_utc = now_utc + (later_offset_s if installed else first_offset_s)
+        certificate = ca.issue(
+            request.public_key, node="web", datacenter="dc1", life_s=HOUR_S, now_utc=server_utc
+        )
+        return auto_encrypt.Issued(certificate, ca.id, HOUR_S)
+
+    pool = SimpleNamespace(call=sign, close=nothing, counters=Counter())
+    monkeypatch.setattr(auto_encrypt, "RpcPool", lambda policy: pool)
+    monkeypatch.setattr(auto_encrypt, "import_in_thread", nothing)
+    monkeypatch.setattr(auto_encrypt, "time", SimpleNamespace(time=lambda: now_utc))
+    rpc: Any = SimpleNamespace(
+        pool=pool,
+        enrollment_policy=lambda: None,
+        enrollment_proofs=lambda _: [],
+        use_certificate=installed.append,
+    )
+
+    async def scenario() -> None:
+        renewer = CertificateRenewer(
+            rpc, lambda: [("server", 1)], str,
+            node_name="web", is_enabled=lambda: True, rng=Random(1),
+        )  # fmt: skip
+        task = asyncio.create_task(renewer.run())
+        for _ in range(3):
+            await asyncio.sleep(20)
+            pool.counters["not_connected.hung-up"] += 1
+        task.cancel()
+
+    run(scenario())
+    assert len(installed) == (2 if is_replaced else 1)
+
+
 def test_each_new_reason_for_a_failure_is_logged_once(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
