@@ -17,6 +17,7 @@ from svcmesh.net.rpc.connection import Connection, RpcLimits
 from svcmesh.net.rpc.declarations import Address, Notification, Result, Rpc
 from svcmesh.net.rpc.errors import RpcRefusedError
 from svcmesh.net.rpc.frames import Body
+from svcmesh.net.rpc.redial import RedialBackoff
 from svcmesh.net.rpc.security import (
     ENROLLMENT,
     ConnectionRejection,
@@ -38,7 +39,7 @@ HANDSHAKE_ROUND_TRIPS: Final = 5
 DIALS_MAX: Final = 3
 """How often a call dials if each new connection closes immediately."""
 REDIAL_S: Final = 0.25
-"""Minimum interval between dial attempts triggered by notifications. Calls dial immediately."""
+"""Minimum interval between dial attempts triggered by notifications. For calls, see `redial.py`."""
 RECONNECT_DELAY_S: Final = 0.02
 """The delay before redialing after a new connection turned out to be unusable."""
 QUEUED_NOTIFICATIONS_MAX: Final = 64
@@ -73,6 +74,8 @@ class RpcPool:
         """All connections, including those that are draining."""
         self._dialing: dict[Peer, asyncio.Task[Connection]] = {}
         self._dialed_at: dict[Peer, float] = {}
+        self._backoffs: dict[Peer, RedialBackoff] = {}
+        """The backoff of each peer whose last dial with the current TLS policy was rejected."""
         self._loss = asyncio.Event()
         """Set when the next connection is lost."""
         self._queued_notifications: dict[Peer, list[tuple[str, Body]]] = {}
@@ -236,6 +239,7 @@ class RpcPool:
         if policy == self._policy:
             return
         self._policy = policy
+        self._backoffs.clear()
         for connection in list(self._open.values()):
             connection.leave()
 
@@ -290,7 +294,7 @@ class RpcPool:
             ) as limit:
                 while True:
                     policy = self._policy
-                    connection = await self._open_connection(peer, policy, allow_handshake)
+                    connection = await self._open_with_backoff(peer, policy, allow_handshake)
                     if policy == self._policy and connection.is_open:
                         break
                     # The local or the peer's TLS policy changed during the handshake.
@@ -304,6 +308,22 @@ class RpcPool:
         finally:
             self._dialing.pop(peer, None)
             self.counters["dropped.notes"] += len(self._queued_notifications.pop(peer, ()))
+
+    async def _open_with_backoff(
+        self, peer: Peer, policy: OutgoingTlsPolicy, on_connected: Callable[[], None]
+    ) -> Connection:
+        """Call `_open_connection`, unless the peer's last rejection is too recent to try again."""
+        clock = asyncio.get_running_loop().time
+        backoff = self._backoffs.get(peer) or RedialBackoff()
+        backoff.check(now=clock())
+        self._backoffs.pop(peer, None)
+        try:
+            return await self._open_connection(peer, policy, on_connected)
+        except RpcRefusedError as error:
+            if policy == self._policy:
+                backoff.record_rejection(error, now=clock())
+                self._backoffs[peer] = backoff
+            raise
 
     async def _open_connection(
         self, peer: Peer, policy: OutgoingTlsPolicy, on_connected: Callable[[], None]

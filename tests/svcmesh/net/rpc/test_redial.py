@@ -1,0 +1,49 @@
+"""The backoff after repeatedly rejected connections."""
+
+import asyncio
+from contextlib import suppress
+from itertools import pairwise
+
+import pytest
+
+from svcmesh.agent.enrollment.messages import Hello
+from svcmesh.net.rpc import OutgoingTlsPolicy, RpcPool, RpcRefusedError, redial
+from svcmesh.net.rpc.frames import rejection_frame
+
+
+def test_delay_starts_after_twenty_rejections_and_doubles_up_to_five_seconds() -> None:
+    backoff, dialed_at = redial.RedialBackoff(), []
+    for step in range(200):
+        with suppress(RpcRefusedError):
+            backoff.check(now=step / 8)
+            backoff.record_rejection(RpcRefusedError("rejected"), now=step / 8)
+            dialed_at.append(step / 8)
+    gaps_s = [later - earlier for earlier, later in pairwise(dialed_at)]
+    assert gaps_s == [1 / 8] * 20 + [0.25, 0.5, 1, 2, 4, 5, 5]
+
+
+async def test_rejected_pool_repeats_the_error_without_dialing_until_its_policy_changes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(redial, "UNDELAYED_REDIALS", 2)
+    monkeypatch.setattr(redial, "REDIAL_DELAY_S_MIN", 3600.0)
+    monkeypatch.setattr("svcmesh.net.rpc.pool.DIAL_TIMEOUT_S", 30.0)
+    pool = RpcPool()
+
+    def reject(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(rejection_frame("it has no certificate"))
+        writer.close()
+
+    async def call() -> tuple[object, ...]:
+        with pytest.raises(RpcRefusedError) as caught:
+            await pool.call(server.sockets[0].getsockname(), Hello(), timeout_s=30)
+        return str(caught.value), caught.value.reason, caught.value.is_listening
+
+    async with await asyncio.start_server(reject, "127.0.0.1", 0) as server:
+        errors = [await call() for _ in range(10)]
+        assert pool.counters["dialled"] == 3
+        assert errors[3:] == [errors[2]] * 7
+        pool.reconfigure(OutgoingTlsPolicy(expires_utc=1e10))
+        await call()
+        assert pool.counters["dialled"] == 4
+        await pool.close()
