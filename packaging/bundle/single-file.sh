@@ -31,6 +31,11 @@ is_intact() {
     [ ! -L "$1" ] && [ -f "$1/THIRD-PARTY-LICENSES" ] && [ -x "$1/libexec/python3" ]
 }
 
+# Succeeds if $directory has clearly too little space for the archive and a copy. Some file systems report no size.
+is_full() {
+    space=$(stat -f -c '%b %f %S' "$directory") && set -- $space && [ "$1" != 0 ] && [ $(($2 * $3)) -lt 120000000 ]
+}
+
 # Unpacks the archive in the temporary directory $1, then moves the copy into $directory.
 unpack() {
     # Running an empty file fails on a file system that is mounted with noexec.
@@ -54,6 +59,8 @@ unpack() {
 try() {
     [ -n "$1" ] && { [ -d "$1" ] || mkdir -p -- "$1"; } && [ -O "$1" ] && is_trusted "$1" || return
     if ! is_intact "$directory/$copy"; then
+        # Otherwise every command would spend seconds on filling this disk, before it uses the next directory.
+        ! is_full || return
         temporary=$(mktemp -d "$directory/$copy.XXXXXX") || return
         unpack "$temporary"
         rm -rf "$temporary"

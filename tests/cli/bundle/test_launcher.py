@@ -114,6 +114,21 @@ def test_data_directory_is_the_last_resort_except_for_root(tmp_path: Path) -> No
         assert Path(done.stdout).parent == tmp_path / "data/.svcmesh-cache"
 
 
+@pytest.mark.parametrize(("size", "is_used"), [("100m", False), ("200m", True), ("0", True)])
+def test_cache_directory_without_room_for_a_copy_is_skipped(
+    tmp_path: Path, size: str, is_used: bool
+) -> None:
+    if not shutil.which("unshare") or subprocess.run(["unshare", "--mount", "true"]).returncode:
+        pytest.skip("no permission to create a mount namespace")
+    cache = tmp_path / "small"
+    cache.mkdir()
+    # A tmpfs of size 0 has no limit.
+    script = f'mount -t tmpfs -o size={size},mode=700 tmpfs "$1" && SVCMESH_CACHE_DIR=$1 sh "$2"'
+    command = ["unshare", "--mount", "sh", "-c", script, "sh", cache, build(tmp_path)]
+    copy = Path(subprocess.check_output(command, text=True))
+    assert copy.parent == (cache if is_used else tmp_path / "cache/svcmesh")
+
+
 def test_partly_deleted_copy_is_replaced(tmp_path: Path) -> None:
     program = build(tmp_path)
     copy = Path(run(program).stdout)
