@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.machines import SYSTEMD, boot_machine
+from tests.interop.machines import SYSTEMD, Machine, boot_machine
 from tests.interop.packaged_cluster import Host, connect
 from tests.interop.processes import require_program, wait_until
 from tests.interop.releases import debian_package
@@ -43,6 +43,14 @@ def resolved_package(cache: Path) -> Path:
     return package
 
 
+def start_resolved(machine: Machine, package: Path) -> None:
+    machine.shell(f"""
+        dpkg-deb --fsys-tarfile {package} | tar -x --keep-directory-symlink -C /
+        ln -sf /run/systemd/resolve/stub-resolv.conf /etc/resolv.conf
+        systemd-sysusers && systemctl daemon-reload && systemctl start systemd-resolved
+    """)
+
+
 def test_one_command_per_host_creates_a_healthy_cluster(
     tmp_path: Path, cache: pytest.Cache
 ) -> None:
@@ -68,11 +76,7 @@ def test_one_command_per_host_creates_a_healthy_cluster(
 
         list(pool.map(install, hosts))
         assert "dns.md" in client.machine.run("svcmesh", "init", "-forward-dns").stderr
-        client.machine.shell(f"""
-            dpkg-deb --fsys-tarfile {resolved} | tar -x --keep-directory-symlink -C /
-            ln -sf /run/systemd/resolve/stub-resolv.conf /etc/resolv.conf
-            systemd-sysusers && systemctl daemon-reload && systemctl start systemd-resolved
-        """)
+        start_resolved(client.machine, resolved)
         first.machine.shell("""
             echo 'service { name = "web", port = 80 }' >/etc/svcmesh.d/web.hcl
             chmod 644 /etc/svcmesh.d/web.hcl
@@ -109,3 +113,16 @@ def test_one_command_per_host_creates_a_healthy_cluster(
             return first.machine.shell(f"{AS_ADMIN} svcmesh members")
 
         wait_until(lambda: re.search(r"^c1 .* left ", members(), re.M), what=members, every_s=1.0)
+
+
+def test_purge_stops_forwarding_dns_to_the_agent(tmp_path: Path, cache: pytest.Cache) -> None:
+    packages = cache.mkdir("debian-packages")
+    package, resolved = debian_package("HEAD", packages), resolved_package(packages)
+    (tmp_path / "files").mkdir()
+    with boot_machine(tmp_path, shared=[packages]) as machine:
+        machine.shell(f"dpkg --no-triggers --install {package}")
+        start_resolved(machine, resolved)
+        machine.shell("svcmesh init -no-start -forward-dns -node=s1 -bind=127.0.0.1")
+        assert "127.0.0.1:8600" in machine.shell("resolvectl dns")
+        machine.shell("dpkg --no-triggers --purge svcmesh")
+        assert "127.0.0.1:8600" not in machine.shell("resolvectl dns")
