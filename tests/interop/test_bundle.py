@@ -4,6 +4,7 @@ The build is shared with the tests of the Debian package through pytest's cache 
 """
 
 import json
+import re
 import subprocess
 import zipfile
 from collections.abc import Iterator
@@ -17,7 +18,8 @@ from tests.interop.releases import ROOT, artifacts
 
 pytestmark = pytest.mark.slow
 
-AS_ADMIN = "CONSUL_HTTP_TOKEN_FILE=/etc/svcmesh.d/private/management.token"
+TOKEN_FILE = "/etc/svcmesh.d/private/management.token"
+AS_ADMIN = f"CONSUL_HTTP_TOKEN_FILE={TOKEN_FILE}"
 AGENT_PID = "$(systemctl show svcmesh --value -p MainPID)"
 
 
@@ -81,11 +83,27 @@ def test_init_installs_a_unit_that_survives_a_new_file_and_then_the_package(
     """)
     assert_runs_from("/var/lib/svcmesh/.cache/svcmesh/")
 
+    manual = (ROOT / "docs/backup-recovery.md").read_text()
+    (add_backup_unit,) = re.findall(r"\$ (tar .*-snapshot.service .*\n.*)", manual)
+    machine.shell(f"cd {dist}; {add_backup_unit.replace('amd64', '*')}")
+
     (package,) = dist.glob("*.deb")
     assert "Delete /usr/local/bin/svcmesh" in machine.shell(f"dpkg --no-triggers -i {package}")
     assert_runs_from("/usr/lib/svcmesh/")
     assert machine.shell("systemctl is-enabled svcmesh") == "enabled\n"
     machine.shell("test -e /etc/systemd/system/multi-user.target.wants/svcmesh.service")
+
+    # The manual's unit for backups works without the single file, too.
+    machine.shell(f"""
+        rm /usr/local/bin/svcmesh
+        echo CONSUL_HTTP_TOKEN=$(cat {TOKEN_FILE}) >/etc/default/svcmesh-snapshot
+        systemctl start svcmesh-snapshot
+    """)
+    wait_until(
+        lambda: ".snap\n" in machine.shell("ls /var/backups/svcmesh"),
+        what=lambda: machine.shell("journalctl --unit=svcmesh-snapshot"),
+        every_s=0.5,
+    )
 
 
 def test_init_installs_the_unit_on_a_host_that_was_set_up_with_no_start(machine: Machine) -> None:
