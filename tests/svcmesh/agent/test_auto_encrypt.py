@@ -66,25 +66,31 @@ def test_certificate_is_renewed_before_it_expires_and_only_after_the_cutover(
 
 
 @pytest.mark.parametrize(
-    ("first_offset_s", "later_offset_s", "is_replaced"),
+    ("first_offset_s", "later_offset_s", "later_key", "is_replaced"),
     [
-        (24 * HOUR_S, 0.0, True),
-        (-24 * HOUR_S, 0.0, True),
-        (0.0, 0.0, False),
-        (0.0, 24 * HOUR_S, False),
-        (24 * HOUR_S, 24 * HOUR_S, False),
+        (24 * HOUR_S, 0.0, "key", True),
+        (-24 * HOUR_S, 0.0, "key", True),
+        (0.0, 0.0, "rotated", True),
+        (0.0, 0.0, "key", False),
+        (0.0, 24 * HOUR_S, "key", False),
+        (24 * HOUR_S, 24 * HOUR_S, "key", False),
     ],
 )
-def test_rejected_certificate_is_replaced_if_a_wrong_clock_issued_it_and_is_now_correct(
-    monkeypatch: pytest.MonkeyPatch, first_offset_s: float, later_offset_s: float, is_replaced: bool
+def test_rejected_certificate_is_replaced_after_a_ca_rotation_or_a_clock_correction(
+    monkeypatch: pytest.MonkeyPatch,
+    first_offset_s: float,
+    later_offset_s: float,
+    later_key: str,
+    is_replaced: bool,
 ) -> None:
     installed: list[bytes] = []
-    ca, now_utc = ClientCa("key"), 1.8e9
+    now_utc = 1.8e9
 
     async def nothing(*_: object) -> None:
         pass
 
     async def sign(_: object, request: auto_encrypt.Enroll, timeout_s: float) -> object:
+        ca = ClientCa(later_key if installed else "key")
         server_utc = now_utc + (later_offset_s if installed else first_offset_s)
         certificate = ca.issue(
             request.public_key, node="web", datacenter="dc1", life_s=HOUR_S, now_utc=server_utc

@@ -47,3 +47,30 @@ async def test_rejected_pool_repeats_the_error_without_dialing_until_its_policy_
         await call()
         assert pool.counters["dialled"] == 4
         await pool.close()
+
+
+@pytest.mark.parametrize("event", ["another outcome", "a new policy"])
+async def test_earlier_rejections_are_forgotten_after_an_event_during_a_dial(
+    monkeypatch: pytest.MonkeyPatch, event: str
+) -> None:
+    is_reconfigured = event == "a new policy"
+    monkeypatch.setattr(redial, "UNDELAYED_REDIALS", 1)
+    monkeypatch.setattr(redial, "REDIAL_DELAY_S_MIN", 3600.0)
+    pool, dials = RpcPool(), 0
+
+    async def dial(*_: object) -> None:
+        nonlocal dials
+        dials += 1
+        if dials == 2:
+            if not is_reconfigured:
+                raise ConnectionRefusedError
+            pool.reconfigure(OutgoingTlsPolicy(expires_utc=1e10))
+        raise RpcRefusedError("rejected")
+
+    monkeypatch.setattr(pool, "_open_connection", dial)
+    for _ in range(10):
+        with pytest.raises(RpcRefusedError):
+            await pool.call(("127.0.0.1", 1), Hello(), timeout_s=30)
+    # After the second dial, the peer gets a first dial and one undelayed redial again.
+    assert dials == 4
+    await pool.close()
