@@ -48,12 +48,11 @@ def explain_failure(steps: Sequence[StateChange], result_filter: ResultFilter) -
     if not steps:
         return FailureCause("reason not recorded: too many members failed")
     text = sentence(steps[-1], partial(redact_node, result_filter=result_filter))
+    reasons = _last_reasons(steps)
     if sum(change.step is Step.RETURNED for change in steps) >= RECOVERIES_MIN:
         return FailureCause(
-            text,
-            RESTART_LOOP_ADVICE if Reason.REFUSED in _last_reasons(steps) else PACKET_LOSS_ADVICE,
+            text, RESTART_LOOP_ADVICE if Reason.REFUSED in reasons else PACKET_LOSS_ADVICE
         )
-    reasons = {change.reason for change in steps if change.step is not Step.RETURNED}
     # A refused connection is more informative than a timeout, so it takes precedence.
     found = next((reason for reason in _ADVICE if reason in reasons), None)
     if found is None:
@@ -65,7 +64,7 @@ def _last_reasons(steps: Sequence[StateChange]) -> set[Reason | None]:
     """Return the reasons that were reported for the member's most recent failure."""
     reasons = set[Reason | None]()
     for change in reversed(steps):
-        if change.step is not Step.RETURNED:
+        if change.step not in (Step.RETURNED, Step.REFUTED):
             reasons.add(change.reason)
         elif reasons:
             break

@@ -10,6 +10,7 @@ from svcmesh.diagnostics.failure_cause import explain_failure
 
 SILENT, REFUSED = (Step.SUSPECTED, Reason.TIMEOUT), (Step.CONFIRMED, Reason.REFUSED)
 FAILED, RETURNED = (Step.FAILED, Reason.TIMEOUT), (Step.RETURNED, None)
+REFUTED = (Step.REFUTED, None)
 
 
 @pytest.mark.parametrize(
@@ -18,6 +19,9 @@ FAILED, RETURNED = (Step.FAILED, Reason.TIMEOUT), (Step.RETURNED, None)
         ([], "host is up and its agent is running"),
         ([SILENT, FAILED], "host is up and that the network allows gossip"),
         ([SILENT, REFUSED, FAILED], "Start the agent"),
+        # The agent was restarted earlier, which says nothing about the present failure.
+        ([REFUSED, FAILED, RETURNED, SILENT, FAILED], "the network allows gossip"),
+        ([REFUSED, REFUTED, SILENT, FAILED], "the network allows gossip"),
         ([SILENT, FAILED, RETURNED, FAILED, RETURNED, FAILED], "packets are being lost"),
         ([REFUSED, FAILED, RETURNED, FAILED, RETURNED], "packets are being lost"),
         ([SILENT, FAILED, RETURNED, REFUSED, FAILED, RETURNED], "keeps exiting"),
