@@ -178,3 +178,44 @@ def test_names_use_a_domain_that_the_operator_has_set(browser: Browser, tmp_path
         wait_until(lambda: "web.service.corp" in page.text(), what=page.text)
         assert ".consul" not in page.text()
         page.close()
+
+
+def test_instances_hidden_by_acls_are_not_an_outage(browser: Browser, tmp_path: Path) -> None:
+    acl = 'acl { enabled = true, default_policy = "deny", tokens { master = "root" } }'
+    other = Svcmesh("n3", "127.0.98.3", tmp_path, "-ui", "-server", "-bootstrap", f"-hcl={acl}")
+
+    def put(path: str, **body: object) -> object:
+        return other.http(path, method="PUT", body=body, token="root")
+
+    with killed_on_exit(other):
+        # The token can read the service but not its node.
+        rules = 'service "web" { policy = "read" }'
+        wait_until(lambda: put("/v1/acl/policy", Name="web", Rules=rules), what=other.output)
+        put("/v1/acl/token/00000000-0000-0000-0000-000000000002", Policies=[{"Name": "web"}])
+        put("/v1/agent/service/register", Name="web")
+        put("/v1/routing/web", FailOpen=True)
+        page = browser.open("http://127.0.98.3:8500/ui/dc1/services")
+        wait_until(lambda: "fail open" in page.text(), what=page.text)
+        assert "none visible ? Unknown · fail open" in row(page, "web")
+        assert "DNS may answer differently" in page.text()
+        page.go("http://127.0.98.3:8500/ui/dc1/services/web")
+        page.wait_for("No instance that your token can read is healthy", "may answer differently")
+        page.close()
+
+
+@pytest.mark.parametrize(
+    ("screen", "path"),
+    [("services", "/v1/internal/ui/services"), ("services/web", "/v1/health/service/")],
+)
+def test_pages_warn_while_the_agent_is_alone(page: Page, screen: str, path: str) -> None:
+    function = """(all) => {
+        const headers = new Headers(response.headers);
+        if (!window.hasPeers) headers.set("X-Svcmesh-Alone", "true");
+        headers.set("X-Consul-Index", "1");  // The next blocking query returns at once.
+        return new Response(JSON.stringify(all), {headers});
+    }"""
+    alter(page, path, function)
+    page.go(f"{UI}/{screen}")
+    page.wait_for("cannot reach any other agent", "web")
+    page.run("window.hasPeers = true")
+    wait_until(lambda: "cannot reach" not in page.text(), what=page.text)

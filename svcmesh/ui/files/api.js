@@ -59,7 +59,8 @@ async function send(method, target, { body, signal, secret = token.get() } = {})
   if (!response.ok) throw new ApiError(response.status, text.trim() || response.statusText, index);
   const isJson = response.headers.get("Content-Type")?.startsWith("application/json");
   const value = isJson && text ? json.read(text) : text;
-  return { value, index, chars: text.length, known: knownBy(response.headers) };
+  const isAlone = response.headers.has("X-Svcmesh-Alone");
+  return { value, index, chars: text.length, known: knownBy(response.headers), isAlone };
 }
 
 /** For a response served without a leader, return the server and its last contact with a leader. */

@@ -19,8 +19,9 @@ const LATE_MS = 700;
  * source is `{at, params, wait, or}`, or false to skip it. `or` is the fallback for an HTTP error.
  * If one has `everyMs`, all are refreshed that often. `{load}` is a function that fetches the value itself.
  *
- * `onUpdate(values, known)` receives the responses by name. Without a leader the values are stale, and
- * `known` has the server and time that they are from. `onError(error)` is called if there is no data.
+ * `onUpdate(values, known, isAlone)` receives the responses by name. Without a leader the values are stale,
+ * and `known` has the server and time that they are from. `isAlone` is true if the agent that answered
+ * cannot reach any other. `onError(error)` is called if there is no data.
  */
 export async function follow(sources, signal, onUpdate, onError) {
   const names = Object.keys(sources).filter((name) => sources[name]);
@@ -31,6 +32,7 @@ export async function follow(sources, signal, onUpdate, onError) {
   let chars = 0;
   let failures = 0;
   let isFresh = false;
+  let isAlone = false;
   let ending = endOrHidden(signal);
 
   async function fetchSource(name, ending, more) {
@@ -50,7 +52,9 @@ export async function follow(sources, signal, onUpdate, onError) {
     const found = await fetchSource(name, ending, more);
     values[name] = found.value;
     chars += found.chars;
-    return name === waited ? found.index : null;
+    if (name !== waited) return null;
+    isAlone = Boolean(found.isAlone);
+    return found.index;
   }
 
   /** Report stale data if there is no leader. Return whether any was reported. */
@@ -94,7 +98,7 @@ export async function follow(sources, signal, onUpdate, onError) {
       }
       failures = 0;
       isFresh = true;
-      onUpdate(values);
+      onUpdate(values, null, isAlone);
       if (index === null && !everyMs) return;
       await pause(index === null ? everyMs : Math.min(PACE_MS + chars / CHARS_PER_MS, PACE_MS_MAX));
       chars = 0;

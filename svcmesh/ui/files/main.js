@@ -107,7 +107,7 @@ function named({ screen, rest }, dc, title) {
 }
 
 function redraw() {
-  const { module, at, values, known, lastError } = current;
+  const { module, at, values, known, isAlone, lastError } = current;
   const context = contextOf(at);
   draw(document.getElementById("top"), shell());
   const main = document.getElementById("main");
@@ -138,6 +138,14 @@ function redraw() {
         h("strong", `Stale data from ${known.server}, as of `, when(known.at), "."),
         " There is no leader, so nothing can be saved. ",
         h("a", { href: "/ui/" }, "See why"),
+      ),
+    isAlone &&
+      h(
+        "p.note",
+        { role: "status" },
+        h("strong", "The agent that answered cannot reach any other agent."),
+        " Other hosts and their services may only seem to be down. ",
+        h("a", { href: to(context.dc, "now") }, "See why"),
       ),
     values
       ? module.view(context, values)
@@ -180,7 +188,7 @@ async function onMove() {
   keepUpToDate(
     mine.module.sources(contextOf(at)),
     ending.signal,
-    (values, known) => show({ values, known }),
+    (values, known, isAlone) => show({ values, known, isAlone }),
     (lastError) => show({ lastError }),
   );
 }

@@ -13,7 +13,14 @@ const STEPS = {
   unreachable: ["outage", "Unreachable", "Nothing is healthy, and a datacenter is unreachable."],
   none: ["outage", "No answer", "No instance is healthy."],
 };
+/** Replaces the step `none` if ACLs hide instances, because DNS may well return those. */
+const NONE_VISIBLE = ["unknown", "Unknown", "No instance that your token can read is healthy."];
+export const FILTERED = "Instances that your token cannot read are not counted, so DNS may answer differently.";
 const KINDS = { targets: "Targets", failover: "Failover", nearest: "Nearest datacenter" };
+
+/** Return the `STEPS` entry of a policy. The agent evaluates policies with the user's token. */
+const stepOf = ({ Step: step }, isFiltered) =>
+  isFiltered && step === "none" ? NONE_VISIBLE : (STEPS[step] ?? ["unknown", step, ""]);
 
 /** "5%". A share is rounded to neither 0 nor 100% unless it is exactly that. */
 function percent(share) {
@@ -76,14 +83,15 @@ function stagesOf(dc, policy) {
   return stages;
 }
 
-function picture({ dc, about }, policy) {
-  const [status, title, explanation] = STEPS[policy.Step] ?? ["unknown", policy.Step, ""];
+function picture({ dc, about }, policy, isFiltered) {
+  const [status, title, explanation] = stepOf(policy, isFiltered);
   const stages = stagesOf(dc, policy);
   const active = stages.findIndex((stage) => stage.isActive);
   const options = [
     policy.Prefer && `Prefers the client's ${policy.Prefer}.`,
     policy.MinHealthy > 1 && `Needs ${policy.MinHealthy} healthy instances.`,
     policy.Weighted && "Returns one address, chosen by the instances' weights.",
+    isFiltered && FILTERED,
   ].filter(Boolean);
   return h(
     "figure.routing",
@@ -118,11 +126,11 @@ function picture({ dc, about }, policy) {
   );
 }
 
-/** Render the policies that `GET /v1/routing?status` returns. */
-export function routing(context, policies) {
+/** Render the policies that `GET /v1/routing?status` returns. `isFiltered` if ACLs hide instances. */
+export function routing(context, policies, isFiltered) {
   return h(
     "div",
-    policies.map((policy) => picture(context, policy)),
+    policies.map((policy) => picture(context, policy, isFiltered)),
   );
 }
 
@@ -147,14 +155,14 @@ function rulesOf({ Name: name, Stages: [{ Targets: all }], ...policy }) {
  * Summarize a service's policies for a list, as `{status, alert, rules}`. `alert` names the most severe
  * step in effect, and is empty while all policies use their targets.
  */
-export function summarizeRouting(policies) {
-  const statusOf = (policy) => STEPS[policy.Step]?.[0] ?? "unknown";
+export function summarizeRouting(policies, isFiltered) {
+  const statusOf = (policy) => stepOf(policy, isFiltered)[0];
   const sorted = policies.toSorted(
     (one, other) =>
       RANKS.indexOf(statusOf(one)) - RANKS.indexOf(statusOf(other)) || one.Name.length - other.Name.length,
   );
   const { Step: step } = sorted[0];
-  const title = STEPS[step]?.[1] ?? step;
+  const [, title] = stepOf(sorted[0], isFiltered);
   const alert = ["failover", "fail-open"].includes(step)
     ? `${title} in effect`
     : step === "targets"

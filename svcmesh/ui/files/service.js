@@ -23,7 +23,7 @@ import {
 } from "./parts.js";
 import { to } from "./router.js";
 import { routing } from "./routing.js";
-import { REFRESH_MS, healthOf, instanceHealth, serviceProblems } from "./verdicts.js";
+import { REFRESH_MS, healthOf, instanceHealth, isFiltered, serviceProblems } from "./verdicts.js";
 
 const TAGS_SHOWN = 3;
 
@@ -195,7 +195,7 @@ export function view(context, { instances, overview, changes, policies, details,
           ),
       ],
     ]),
-    routing(context, policies),
+    routing(context, policies, isFiltered(overview)),
     overview && all.length ? lastHour(all, changes, overview) : null,
     h(
       "div.sides",

@@ -6,8 +6,8 @@ import { byText, chooser, list, memoize } from "./list.js";
 import { RANKS, count, heading, emptyMessage, firstService, mark, state, tags, tools } from "./parts.js";
 import { poller } from "./polling.js";
 import { to } from "./router.js";
-import { summarizeRouting } from "./routing.js";
-import { REFRESH_MS, serviceProblems } from "./verdicts.js";
+import { FILTERED, summarizeRouting } from "./routing.js";
+import { REFRESH_MS, isFiltered, serviceProblems } from "./verdicts.js";
 
 export const title = () => "Services";
 
@@ -31,9 +31,9 @@ const COUNT_OF_DOWN = /^[\d,]+ of [\d,]+ instances (is|are) down: /;
 
 const policies = poller("/v1/routing");
 
-const routingByService = memoize((all) => {
+const routingByService = memoize((all, hidesSome) => {
   const groups = Map.groupBy(all ?? [], (one) => one.Name.split(".").at(-1));
-  return new Map([...groups].map(([service, own]) => [service, summarizeRouting(own)]));
+  return new Map([...groups].map(([service, own]) => [service, summarizeRouting(own, hidesSome)]));
 });
 
 /** Map lowercase service names to the text of their Clients column. */
@@ -48,6 +48,7 @@ const clientsByService = memoize((found, isAllKnown) => {
 
 /** "3 of 4 healthy". A datacenter that runs an earlier release reports only the total. */
 function instancesText({ InstanceCount: total, HealthyCount: healthy }) {
+  if (!total) return "none visible";
   if (healthy === undefined) return count(total, "instance");
   return `${healthy.toLocaleString("en")} of ${count(total, "healthy", "healthy")}`;
 }
@@ -121,7 +122,7 @@ export function view(context, { services, details, overview }) {
   const [routing, usage] = [policies(context, { status: true }), lookups(context, { "by-service": true })];
   const counted = usage.found?.Clients ? usage.found : null;
   const clients = clientsByService(counted, counted !== null && isComplete(context, counted));
-  const all = rows(services, details, overview, routingByService(routing.found), clients);
+  const all = rows(services, details, overview, routingByService(routing.found, isFiltered(overview)), clients);
   const found = choose(all, query);
   return [
     heading("Services"),
@@ -142,6 +143,7 @@ export function view(context, { services, details, overview }) {
           h("span.more", one.text.replace(COUNT_OF_DOWN, "") || tags(context, one.tags)),
         ],
       })),
+      all.length && isFiltered(overview) ? h("p.about", FILTERED) : null,
       all.length ? notes(context, routing, usage) : null,
     ),
     overview?.SeesAll && all.every((one) => one.name === "consul")

@@ -7,6 +7,9 @@ import { isMaintenance } from "./parts.js";
 /** How often a page refreshes the overview if its own data does not change. */
 export const REFRESH_MS = 5000;
 
+/** Return whether ACLs may hide services or nodes from the user. */
+export const isFiltered = (overview) => overview?.SeesAll === false;
+
 /** Return the health status that results from `checks`, and the reason. */
 export function healthOf(checks) {
   const critical = checks.filter((one) => one.Status === "critical");
