@@ -250,6 +250,7 @@ class AsyncClient:
             policy,
             self._transport,
             config=self._config.picker,
+            watch_config=self._config.watch,
             cache_file=None if cache_dir is None else CacheFile(Path(cache_dir), query),
             call_timeout_s=self._config.timeout_s,
             rng=self._child_rng(),

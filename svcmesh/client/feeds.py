@@ -19,10 +19,11 @@ from svcmesh.client.errors import (
 )
 from svcmesh.client.forks import this_process
 from svcmesh.client.instances import Json
+from svcmesh.client.locks import clock_s
 from svcmesh.client.picking import Freshness, Picker, PickerConfig
 from svcmesh.client.policies import Nearest, Policy
 from svcmesh.client.transport import Transport
-from svcmesh.client.watches import ServiceWatch
+from svcmesh.client.watches import ServiceWatch, WatchConfig
 
 logger = logging.getLogger("svcmesh.client")
 
@@ -44,6 +45,7 @@ class Feed:
         transport: Transport,
         *,
         config: PickerConfig,
+        watch_config: WatchConfig,
         cache_file: CacheFile | None,
         call_timeout_s: float,
         rng: Random,
@@ -54,13 +56,18 @@ class Feed:
             config=config,
             rng=Random(rng.getrandbits(64)),
             service=self._service,
-            interruption=self._interruption,
+            interruption=lambda: self._interruption() or self._overdue_error(),
         )
         self.is_ready = False
         """Whether picking no longer needs to wait for `enter` or `prepare`."""
         self._watch, self._transport = watch, transport
         self._cache_file, self._wants_rtts = cache_file, isinstance(policy, Nearest)
         self._call_timeout_s, self._rng = call_timeout_s, rng
+        pause_s = max(watch_config.pace_s, watch_config.poll_s * 1.1)
+        self._update_interval_s_max = pause_s + watch_config.wait_s * 17 / 16 + call_timeout_s
+        """The longest time after a response until the next request has succeeded or failed."""
+        self._overdue_at = math.inf
+        """When the last response stops counting as current, on the clock `clock_s`."""
         self._process = this_process()
         self._task: asyncio.Task[None] | None = None
         self._started_at = 0.0
@@ -165,6 +172,14 @@ class Feed:
             return ClientError("the client's event loop is not running")
         return ClientClosedError(f'the picker of service "{self._service}" has stopped: {reason}')
 
+    def _overdue_error(self) -> ClientError | None:
+        """Return an error if the watch has missed an update, as after the process was suspended."""
+        if clock_s() < self._overdue_at:
+            return None
+        return DeadlineExceededError(
+            f"no response for service {self._service} within {self._update_interval_s_max:.0f} s"
+        )
+
     def _handle_end(self, task: asyncio.Task[None]) -> None:
         error = None if task.cancelled() else task.exception()
         self.stop("its event loop has ended" if error is None else f"an update failed: {error!r}")
@@ -209,6 +224,7 @@ class Feed:
             now_utc = time.time()
             self.picker.update(instances)
             self.picker.update_freshness(Freshness(False, now_utc, None))
+            self._overdue_at = clock_s() + self._update_interval_s_max
             self._rejection = None
             self._has_tried.set()
             self._has_response.set()
@@ -220,6 +236,7 @@ class Feed:
     def _mark_stale(self, failure: ClientError | None) -> None:
         as_of_utc = self.picker.freshness.as_of_utc
         self.picker.update_freshness(Freshness(True, as_of_utc, failure))
+        self._overdue_at = math.inf  # `failure` is the more precise reason.
         self._has_tried.set()
 
     async def _poll_coordinates(self) -> None:

@@ -65,7 +65,8 @@ class Freshness:
     is_stale: bool
     """True until the agent's first response, while requests fail, and once the picker is closed.
 
-    The instances then date from `as_of_utc`.
+    It is also true if a response is overdue, as after the process was suspended. The instances
+    then date from `as_of_utc`.
     """
     as_of_utc: float | None
     """Unix time of the last response, or None if there is no response and no disk cache."""

@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import itertools
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -124,6 +125,22 @@ def test_unused_picker_of_a_closed_client_is_stale(client: Client) -> None:
     assert (web.instances, web.stats(), web.freshness.is_stale) == ((), [], True)
     with pytest.raises(ClientClosedError):
         web.pick()
+
+
+def test_picker_is_stale_after_a_suspend_until_the_next_response(
+    agent: AgentThread, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    web = client.picker("web")
+    web.pick()
+    assert not web.freshness.is_stale
+    # An hour passes between any two readings, so even a response that arrives now is overdue.
+    monkeypatch.setattr("svcmesh.client.feeds.clock_s", itertools.count(1e9, 3600).__next__)
+    assert web.freshness.is_stale
+    assert isinstance(web.freshness.failure, DeadlineExceededError)
+    assert web.pick().id == "web-1"
+    monkeypatch.setattr("svcmesh.client.feeds.clock_s", lambda: 2e9)
+    agent.put("web-2")
+    wait_until(lambda: not web.freshness.is_stale, what="the picker is up to date")
 
 
 def test_picker_whose_policy_fails_an_update_stops(agent: AgentThread, client: Client) -> None:
