@@ -28,7 +28,7 @@ def in_child(function):
             traceback.print_exc()
             os._exit(1)
         sys.exit()  # runs the exits of `with` blocks, and finalizers
-    assert os.waitpid(pid, 0)[1] == 0
+    assert (code := os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])) == 0, code
 
 def until(condition):
     deadline_at = time.monotonic() + {DEADLINE_S}
