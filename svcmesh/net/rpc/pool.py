@@ -348,7 +348,11 @@ class RpcPool:
         if policy.is_enrollment:
             target = {"sock": await _begin_enrollment(to)}
 
+        is_reached = False
+
         def new_connection() -> Connection:
+            nonlocal is_reached
+            is_reached = True
             on_connected()
             return Connection(
                 limits=self._limits,
@@ -366,7 +370,7 @@ class RpcPool:
                 server_hostname=None if tls is None else (names[0] if names else ""),
             )
         except OSError as error:
-            if tls is not None and not isinstance(error, ConnectionRefusedError):
+            if tls is not None and is_reached:
                 raise rejected(policy.explain_failure(error, now_utc=time.time())) from error
             raise
         try:

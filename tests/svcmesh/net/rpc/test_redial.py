@@ -1,6 +1,8 @@
 """The backoff after repeatedly rejected connections."""
 
 import asyncio
+import errno
+import ssl
 from contextlib import suppress
 from itertools import pairwise
 
@@ -47,6 +49,23 @@ async def test_rejected_pool_repeats_the_error_without_dialing_until_its_policy_
         await call()
         assert pool.counters["dialled"] == 4
         await pool.close()
+
+
+async def test_unreachable_tls_peer_does_not_count_as_rejecting(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def connect(*_: object, **__: object) -> None:
+        raise OSError(errno.EHOSTUNREACH, "No route to host")
+
+    monkeypatch.setattr(redial, "UNDELAYED_REDIALS", 0)
+    monkeypatch.setattr(asyncio.get_running_loop(), "create_connection", connect)
+    pool = RpcPool(policy=OutgoingTlsPolicy(tls=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)))
+    for _ in range(5):
+        with pytest.raises(RpcRefusedError, match="No route to host") as caught:
+            await pool.call(("127.0.0.1", 1), Hello(), timeout_s=30)
+        assert not caught.value.is_listening
+    assert pool.counters["dialled"] == 5
+    await pool.close()
 
 
 @pytest.mark.parametrize("event", ["another outcome", "a new policy"])
