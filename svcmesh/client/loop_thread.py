@@ -1,15 +1,19 @@
 """Runs coroutines for the blocking client on an event loop in a background thread."""
 
 import asyncio
+import atexit
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from svcmesh.client import threads
 from svcmesh.client.errors import ClientClosedError
-from svcmesh.client.forks import PerProcess
+from svcmesh.client.forks import PerProcess, this_process
 
 T = TypeVar("T")
+
+PAUSE_WAIT_S: Final = 5.0
+"""How long an exiting process waits for the loop thread to pause."""
 
 
 class LoopThread:
@@ -35,7 +39,7 @@ class LoopThread:
         with self._lock.get():
             if self._is_closed:
                 raise ClientClosedError("the client is closed")
-            self._running.get().loop.call_soon_threadsafe(function)
+            self._running.get().call_soon(function)
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the loop thread and return its result.
@@ -54,22 +58,57 @@ class LoopThread:
             running = self._running.peek()
         if was_closed or running is None:
             return
-        _run(last(), running.loop.call_soon_threadsafe)
-        running.loop.call_soon_threadsafe(running.loop.stop)
-        running.join()
+        _run(last(), running.call_soon)
+        running.stop()
 
 
 class _RunningLoop:
     def __init__(self, owner: object) -> None:
         self.loop: asyncio.AbstractEventLoop
         self._failure: Exception | None = None
+        self._process = this_process()
+        self._resume: Callable[[], None] | None = None
+        """Ends the pause of the thread, if it is paused."""
         # The thread creates the loop, because gevent ties sockets to the thread that creates them.
         self._starting = threads.new_lock()
         self._starting.acquire()
-        self.join = threads.start_thread(lambda: self._run(owner), "svcmesh client")
+        self._join = threads.start_thread(lambda: self._run(owner), "svcmesh client")
         self._starting.acquire()
         if self._failure is not None:
             raise self._failure
+        if threads.uses_gevent():
+            atexit.register(self._pause)
+
+    def call_soon(self, function: Callable[[], object]) -> None:
+        resume, self._resume = self._resume, None
+        if resume is not None:
+            resume()
+        self.loop.call_soon_threadsafe(function)
+
+    def stop(self) -> None:
+        atexit.unregister(self._pause)
+        self.call_soon(self.loop.stop)
+        self._join()
+
+    def _pause(self) -> None:
+        """Block the thread until the next `call_soon`, which a later exit handler may still make.
+
+        Python ends a thread that wakes up during the interpreter's shutdown. If the thread is
+        waiting in a greenlet then, as it does under gevent, that crashes the process.
+        """
+        if self._process != this_process():
+            return
+        pausing, paused = threads.new_lock(), threads.new_lock()
+        pausing.acquire()
+        paused.acquire()
+
+        def block() -> None:
+            pausing.release()
+            paused.acquire()
+
+        self.call_soon(block)
+        self._resume = paused.release
+        pausing.acquire(timeout=PAUSE_WAIT_S)
 
     def _run(self, _owner: object) -> None:
         # A forked child never releases this frame, so `_owner` is not finalized there. Its

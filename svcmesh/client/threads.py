@@ -33,18 +33,18 @@ class Signal(Protocol):
 
 def new_signal() -> Signal:
     """Return a signal. Under gevent, other greenlets keep running while one waits for it."""
-    return _GeventSignal() if _uses_gevent() else threading.Event()
+    return _GeventSignal() if uses_gevent() else threading.Event()
 
 
 def new_lock() -> threading.Lock:
     """Return a lock that blocks the whole thread. Do not wait for I/O while holding it."""
-    lock: threading.Lock = _original("allocate_lock")() if _uses_gevent() else threading.Lock()
+    lock: threading.Lock = _original("allocate_lock")() if uses_gevent() else threading.Lock()
     return lock
 
 
 def start_thread(function: Callable[[], None], name: str) -> Callable[[], None]:
     """Run `function` in a daemon thread. Return a function that waits for the thread to end."""
-    if not _uses_gevent():
+    if not uses_gevent():
         thread = threading.Thread(target=function, name=name, daemon=True)
         thread.start()
         return thread.join
@@ -69,12 +69,12 @@ def start_thread(function: Callable[[], None], name: str) -> Callable[[], None]:
 def new_event_loop() -> asyncio.AbstractEventLoop:
     """Return an event loop for the calling thread, which must come from `start_thread`."""
     loop = asyncio.new_event_loop()
-    if _uses_gevent():
+    if uses_gevent():
         loop.set_default_executor(_GeventExecutor())
     return loop
 
 
-def _uses_gevent() -> bool:
+def uses_gevent() -> bool:
     monkey = sys.modules.get("gevent.monkey")
     return monkey is not None and bool(monkey.is_anything_patched())
 

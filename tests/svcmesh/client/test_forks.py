@@ -271,3 +271,23 @@ def test_descendant_with_the_process_id_of_an_ancestor_has_its_own_state(
             assert held.is_held and registered.is_registered
     """
     run(agent, program)
+
+
+def test_loop_thread_pauses_at_exit_under_gevent_until_it_is_needed(agent: AgentThread) -> None:
+    program = """
+        import atexit
+
+        @atexit.register  # This runs after the exit handler that the client registers later.
+        def check():
+            as_of_utc = web.freshness.as_of_utc
+            time.sleep(0.3)
+            assert web.freshness.as_of_utc == as_of_utc
+            assert client.deregister("old")
+            client.close()
+
+        client = Client(sys.argv[1], config=ClientConfig(watch=WatchConfig(wait_s=0.01)))
+        web = client.picker("web")
+        web.pick()
+        in_child(lambda: atexit.unregister(check))  # A child must not wait for its parent's thread.
+    """
+    run(agent, program, patch=PATCH)
