@@ -1,5 +1,5 @@
-# Setup, demo clusters and checks. `make cluster`, `make datacenters` and `make test` require only Debian with
-# Python 3.11 or later. They install a system package only if Python's venv module or dig is missing, with sudo unless
+# Setup, demo clusters and checks. `make cluster`, `make datacenters` and `make test` require only Debian 12
+# or later. They install a system package only if Python, its venv module or dig is missing, with sudo unless
 # you are root. `make test-extended` installs many more; see docs/development.md.
 
 # Prefer the system Python: its profile-guided build is about 10% faster than most other builds.
@@ -114,6 +114,8 @@ pins: $(PROGRAM)  ## Pin the newest interpreter, OpenSSL and dependencies for `m
 	$(BIN)/python packaging/bundle/pin.py
 
 define INSTALL
+	@[ "$(PYTHON)" != python3 ] || command -v python3 >/dev/null || \
+		{ echo "Python is missing. Installing the Debian package python3-venv."; $(APT_INSTALL) python3-venv; }
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
 		{ echo "svcmesh needs Python 3.11 or later. Install it, or pass its path as PYTHON=..." >&2; exit 1; }
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || \
