@@ -80,18 +80,20 @@ class KeepaliveMonitor:
 
     async def try_servers(
         self,
-        targets: Sequence[ServerAddress],
+        list_targets: Callable[[], Sequence[ServerAddress]],
         attempt: Callable[[Sequence[ServerAddress]], Awaitable[T]],
         ends_at: float,
     ) -> T:
-        """Run `attempt` on `targets`, with the recently unresponsive servers last.
+        """Run `attempt` on the listed servers, with the recently unresponsive ones last.
 
-        If it raises UnreachableError, it is repeated while a server may merely be busy.
+        If it raises UnreachableError, it is repeated while a server may merely be busy. The
+        servers are listed again each time, because gossip may have announced another one.
 
         Raises:
             UnreachableError: There are no targets, or all are down (`server_failures.py`).
         """
         while True:
+            targets = list_targets()
             try:
                 return await attempt(self._losses.in_order(targets, now=self._loop.time()))
             except UnreachableError:

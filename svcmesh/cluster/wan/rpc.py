@@ -204,12 +204,12 @@ class DatacenterRpc:
 
         `ends_at` is the deadline in event loop time.
         """
+        list_targets = partial(self._router.next_hops, request.datacenter)
+        attempt = partial(self._read, request, ends_at)
         try:
-            targets = self._router.next_hops(request.datacenter)
+            return await self._keepalive.try_servers(list_targets, attempt, ends_at)
         except NoServersError:
             return await self._read_through_lost_servers(request, ends_at)
-        attempt = partial(self._read, request, ends_at)
-        return await self._keepalive.try_servers(targets, attempt, ends_at)
 
     async def _read_through_lost_servers(self, request: Request, ends_at: float) -> object:
         """Try the local servers that gossip has declared failed, without retries."""

@@ -85,8 +85,8 @@ class Writer:
             RpcError: The servers that respond are too old to issue tickets.
         """
         attempt = partial(self._first_route, datacenter, ends_at)
-        targets = self._router.next_hops(datacenter)
-        return await self._keepalive.try_servers(targets, attempt, ends_at)
+        list_targets = partial(self._router.next_hops, datacenter)
+        return await self._keepalive.try_servers(list_targets, attempt, ends_at)
 
     async def _first_route(
         self, datacenter: str, ends_at: float, targets: Sequence[ServerAddress]

@@ -347,6 +347,23 @@ def test_read_is_retried_until_the_only_server_is_ready() -> None:
     run(scenario)
 
 
+def test_retry_uses_a_server_that_was_listed_after_the_read_began(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def scenario(world: World) -> None:
+        listed = Map.servers
+
+        async def fail_and_list_all(_: object, __: float) -> object:
+            monkeypatch.setattr(Map, "servers", listed)
+            raise UnreachableError
+
+        world["x"].methods["name"] = fail_and_list_all
+        monkeypatch.setattr(Map, "servers", lambda known, name: listed(known, name)[:1])
+        assert await world["a"].remote.call("dc2", raw("name"), timeout_s=5.0) == "y"
+
+    run(scenario)
+
+
 def test_requests_fail_fast_during_a_lasting_outage(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server_failures, "HOLD_S", 0.0)
 

@@ -44,8 +44,8 @@ class Servers:
     def next_hops(self, datacenter: str) -> list[ServerAddress]:
         return [ServerAddress((name, 1), "" if self.is_client else datacenter) for name in "ab"]
 
-    async def try_servers(self, targets: list, attempt: Any, _: float) -> object:
-        return await attempt(targets)
+    async def try_servers(self, list_targets: Any, attempt: Any, _: float) -> object:
+        return await attempt(list_targets())
 
     async def ticket(self, _: ServerAddress) -> Ticket:
         return (await self._respond("route")).ticket
