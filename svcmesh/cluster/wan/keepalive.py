@@ -87,7 +87,7 @@ class KeepaliveMonitor:
         """Run `attempt` on the listed servers, with the recently unresponsive ones last.
 
         If it raises UnreachableError, it is repeated while a server may merely be busy. The
-        servers are listed again each time, because gossip may have announced another one.
+        servers are listed again each time, because gossip may have announced a new server.
 
         Raises:
             UnreachableError: There are no targets, or all are down (`server_failures.py`).

@@ -364,6 +364,25 @@ def test_retry_uses_a_server_that_was_listed_after_the_read_began(
     run(scenario)
 
 
+def test_write_uses_a_server_that_was_listed_after_it_began(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def scenario(world: World) -> None:
+        listed = Map.servers
+
+        def only_the_first_once(known: Map, name: str) -> Sequence[Place]:
+            monkeypatch.setattr(Map, "servers", listed)
+            return listed(known, name)[:1]
+
+        await world["x"].die()
+        world["y"].hold.set()
+        monkeypatch.setattr(Map, "servers", only_the_first_once)
+        await world["a"].remote.call("dc2", raw("write", 1), timeout_s=5.0, is_write=True)
+        assert world["y"].writes == [1]
+
+    run(scenario)
+
+
 def test_requests_fail_fast_during_a_lasting_outage(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server_failures, "HOLD_S", 0.0)
 
