@@ -383,6 +383,23 @@ def test_write_uses_a_server_that_was_listed_after_it_began(
     run(scenario)
 
 
+@pytest.mark.parametrize(("hold_s", "timeout_s"), [(600.0, 5.0), (0.0, 600.0)])
+def test_no_retry_past_the_deadline_or_after_a_lasting_outage(
+    monkeypatch: pytest.MonkeyPatch, hold_s: float, timeout_s: float
+) -> None:
+    monkeypatch.setattr(server_failures, "HOLD_S", hold_s)
+    # A retry would sleep for longer than the scenario may run.
+    monkeypatch.setattr(keepalive, "RETRY_S", 100.0)
+
+    async def scenario(world: World) -> None:
+        await world["x"].die()
+        await world["y"].die()
+        with pytest.raises(UnreachableError):
+            await world["a"].remote.call("dc2", raw("name"), timeout_s=timeout_s)
+
+    run(scenario)
+
+
 def test_requests_fail_fast_during_a_lasting_outage(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server_failures, "HOLD_S", 0.0)
 
