@@ -43,8 +43,9 @@ _ADVICE: Final = {
     "not-yet-valid": "Check its clock, and synchronize it with a time service such as chrony.",
 }
 _IMPACT: Final = (
-    "Until then it cannot use the KV store or locks or, with ACLs, register services, and it "
-    "allows or denies calls by the intentions that it last received."
+    "Until then it cannot use the KV store or locks, or verify ACL tokens that are new to it. It "
+    "still publishes its services, and allows or denies calls by the intentions that it last "
+    "received."
 )
 _IMPACT_BEFORE_CUTOVER: Final = "It will need the servers after the store cutover from Consul."
 

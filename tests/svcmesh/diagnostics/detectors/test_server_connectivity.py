@@ -11,6 +11,7 @@ def test_agent_rejected_by_servers_is_reported_with_the_reason() -> None:
     assert problem.text.startswith("is cut off from the servers: its certificate and the servers'")
     assert problem.text.endswith("are from different CAs")
     assert "cannot use the KV store or locks" in problem.advice
+    assert "still publishes its services" in problem.advice
     (early,) = contact_problems({"batch": "unknown-authority"}, ALL, is_store_authoritative=False)
     assert "after the store cutover" in early.advice
 
