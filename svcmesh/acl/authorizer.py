@@ -104,9 +104,10 @@ class Authorizer:
     ) -> None:
         """Merge `rules`. `default` applies to names that match no rule.
 
-        `default` applies to the `acl` resource only if `manages` is true.
+        `default` applies to the `acl` resource only if `manages` is true, and to `keyring` only if
+        it grants write access.
         """
-        self._default, self._manages = default, manages
+        self.default, self._manages = default, manages
         self._given: dict[Resource, _Table] = {}
         for rule in rules:
             self._given.setdefault(rule.resource, _Table()).add(rule)
@@ -154,7 +155,7 @@ class Authorizer:
 
     def with_rules(self, rules: Iterable[Rule]) -> "Authorizer":
         """Return a new authorizer with `rules` added. For the same name, deny takes precedence."""
-        return Authorizer((*self.rules(), *rules), default=self._default, manages=self._manages)
+        return Authorizer((*self.rules(), *rules), default=self.default, manages=self._manages)
 
     def rules(self) -> list[Rule]:
         """Return the effective rules: for each name, the rule with the highest precedence."""
@@ -186,8 +187,11 @@ class Authorizer:
         return self.readable(resource) is ALL_READABLE
 
     def _default_access(self, resource: Resource) -> AccessLevel:
+        if resource is Resource.KEYRING and self.default < AccessLevel.WRITE:
+            # Reading the gossip key would permit every catalog write.
+            return AccessLevel.DENY
         # As in Consul, a default policy of "allow" does not grant access to the ACL system.
-        return AccessLevel.DENY if resource is Resource.ACL and not self._manages else self._default
+        return AccessLevel.DENY if resource is Resource.ACL and not self._manages else self.default
 
     def _tables_of(self, resource: Resource) -> "tuple[_Table, ...]":
         """Return the tables that must all grant an access to `resource`."""

@@ -101,7 +101,7 @@ class ServerSync:
 
     async def follow(
         self,
-        poll: type[ReplicaPoll],
+        poll: Callable[[str, int, int], ReplicaPoll],
         replica: Replicated,
         *,
         wait_s: float,
@@ -110,12 +110,12 @@ class ServerSync:
         """Keep a replica up to date with blocking queries to a server, until cancelled.
 
         Args:
-            poll: The RPC that returns the changes since the replica's revision.
+            poll: Builds the query from the node name and the two parts of the replica's revision.
             replica: Receives the updates and errors.
             wait_s: How long the server blocks if nothing changes.
             interval_s: Minimum time between the starts of two queries.
         """
-        method, clock = poll.METHOD, asyncio.get_running_loop().time
+        clock = asyncio.get_running_loop().time
         server = None
         while True:
             # Restart the query immediately if the agent token changes.
@@ -124,23 +124,21 @@ class ServerSync:
                     sent_at, pause_s, alive = clock(), interval_s, self.alive()
                     if server not in alive:
                         server = self.rng.choice(alive) if alive else None
+                    request = poll(self.node_name, *replica.revision)
                     try:
-                        await replica.apply_untrusted(
-                            await self._query(server, poll, replica, wait_s)
-                        )
+                        await replica.apply_untrusted(await self._query(server, request, wait_s))
                     except SvcmeshError as error:
-                        logger.debug("%s: failed to fetch updates from a server: %s", method, error)
+                        logger.debug(
+                            "%s: failed to fetch updates from a server: %s", request.METHOD, error
+                        )
                         is_refused = isinstance(error, RpcError) and error.code == ErrorCode.REFUSED
                         replica.handle_error(error, is_refused=is_refused)
                         server, pause_s = None, DENIED_RETRY_S if is_refused else RETRY_S
                     rest_s = max(0.0, sent_at + pause_s - clock())
                     await asyncio.sleep(rest_s + self.rng.uniform(0.0, JITTER_S))
 
-    async def _query(
-        self, server: Address | None, poll: type[ReplicaPoll], replica: Replicated, wait_s: float
-    ) -> bytes:
+    async def _query(self, server: Address | None, request: ReplicaPoll, wait_s: float) -> bytes:
         if server is None:
             raise SvcmeshError("no server is alive")
         TOKEN.set(self._tokens.agent or ANONYMOUS)
-        request = poll(self.node_name, *replica.revision)
         return await self.calls.call(server, request, timeout_s=wait_s + RESPONSE_GRACE_S)

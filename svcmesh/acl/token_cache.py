@@ -20,6 +20,7 @@ from svcmesh.acl.authorizer import (
     from_wire_name,
     to_wire_name,
 )
+from svcmesh.acl.default_policy import DefaultPolicy
 from svcmesh.acl.resolver import AclUnavailableError, ResolvedToken
 from svcmesh.acl.rpc_methods import AuthorizedRpc
 from svcmesh.errors import DecodeError, SvcmeshError
@@ -55,6 +56,8 @@ class TokenRules(Struct, frozen=True, array_like=True):
     """The result of `pack_rules`."""
     left_ms: int
     """The remaining lifetime, or 0 if the token never expires."""
+    servers_deny: bool | None = None
+    """Whether the server's default policy is "deny". None from an earlier release."""
 
 
 class ResolveToken(Rpc[TokenRules | None], frozen=True):
@@ -124,11 +127,11 @@ class TokenCache:
         Args:
             calls: The RPC connection pool.
             servers: Returns the addresses of the live servers.
-            default: The default policy, for names that match no rule.
+            default: The configured default policy, for names that match no rule.
             joined: Returns once this agent has joined the cluster or has tried for long enough.
         """
-        self._calls, self._servers, self._default = calls, servers, default
-        self._joined = joined
+        self._calls, self._servers, self._joined = calls, servers, joined
+        self.default_policy = DefaultPolicy(default)
         self._loop = asyncio.get_running_loop()
         self._entries: BoundedDict[ResolveToken, _CacheEntry] = BoundedDict(ENTRIES_MAX)
         self._in_flight = SharedTasks[tuple[ResolveToken, int], ResolvedToken | None]()
@@ -152,7 +155,7 @@ class TokenCache:
     def known(self, secret: str) -> ResolvedToken | None:
         """Return the token if the cache has a fresh entry for it, else None."""
         entry = self._entries.get(ResolveToken(SECRET, secret))
-        return entry.token if entry is not None and self._is_fresh(entry) else None
+        return self._token_of(entry) if entry is not None and self._is_fresh(entry) else None
 
     async def find(self, secret: str) -> ResolvedToken | None:
         """Resolve a secret ID. If no server responds, fall back to a stale cache entry.
@@ -191,13 +194,18 @@ class TokenCache:
         entry = self._entries.get(ResolveToken(SECRET, secret))
         return None if entry is None or entry.expires_at == inf else entry.expires_at - boot_time()
 
+    def _token_of(self, entry: _CacheEntry) -> ResolvedToken | None:
+        if entry.token is not None:
+            entry.token = self.default_policy.apply_to(entry.token)
+        return entry.token
+
     def _is_fresh(self, entry: _CacheEntry) -> bool:
         return entry.write_count == self._write_count and entry.fresh_until > self._loop.time()
 
     async def _find(self, key: ResolveToken) -> ResolvedToken | None:
         entry = self._entries.get(key)
         if entry is not None and self._is_fresh(entry):
-            return entry.token
+            return self._token_of(entry)
         # A lookup that started before a write cannot serve a request that arrived after it.
         count = self._write_count
         query = self._in_flight.get_or_start((key, count), lambda: self._query(key, count))
@@ -221,7 +229,7 @@ class TokenCache:
         if entry is None or entry.token is None or boot_time() >= entry.expires_at:
             raise AclUnavailableError
         entry.fresh_until, entry.write_count = self._loop.time() + STALE_RETRY_S, write_count
-        return entry.token
+        return self._token_of(entry)
 
     async def _call(self, server: Address, key: ResolveToken) -> TokenRules | None:
         if index := self.index_min:
@@ -239,15 +247,16 @@ class TokenCache:
         if found is None:
             entry.token = None
         else:
+            self.default_policy.observe(found.servers_deny)
             accessor, rules = found.accessor, found.rules
             # Reuse the object if the rules are unchanged, so that watchers see no change.
             if entry.token is None or (entry.token.accessor, entry.rules) != (accessor, rules):
-                authorizer = Authorizer(unpack_rules_untrusted(rules), default=self._default)
+                authorizer = Authorizer(unpack_rules_untrusted(rules))
                 entry.token, entry.rules = ResolvedToken(accessor, authorizer), rules
             entry.expires_at = boot_time() + found.left_ms / 1000 if found.left_ms else inf
         entry.fresh_until, entry.write_count = self._loop.time() + FRESH_S, write_count
         self._entries[key] = entry
-        return entry.token
+        return self._token_of(entry)
 
 
 INTENTIONS: Final = "\0intentions "
@@ -255,7 +264,7 @@ INTENTIONS: Final = "\0intentions "
 
 
 def pack_rules(rules: Sequence[Rule]) -> bytes:
-    """Serialize rules for another agent, which applies its own default policy."""
+    """Serialize rules for another agent, which applies the default policy itself."""
     return pack([_to_wire(rule) for rule in rules])
 
 

@@ -67,6 +67,10 @@ class PollTokens(ReplicaPoll, frozen=True):
 
     METHOD = "acl.book"
 
+    servers_deny: bool | None = None
+    """The agent's copy of `TokenUpdate.servers_deny`. If it is outdated, the query does not block.
+    """
+
     def missing(self, authorizer: Authorizer) -> RequiredAccess | None:
         # Enforced even in permissive mode, because this exposes ACL data.
         return super().missing(strict(authorizer))
@@ -83,6 +87,8 @@ class TokenUpdate(Struct, frozen=True, array_like=True):
     tokens: list[ReplicatedToken]
     removed: list[str]
     """Accessor IDs of tokens to remove from the replica."""
+    servers_deny: bool | None = None
+    """Whether the server's default policy is "deny". None from an earlier release."""
 
     def pack(self) -> bytes:
         return msgspec.msgpack.encode(self)

@@ -7,12 +7,14 @@ from msgspec import Struct
 
 from gossip.serf.events import Member, MemberStatus
 from svcmesh.cluster.lan.tags import (
+    ALLOW_TAG,
     BACKUPS_DENIED_TAG,
     CUT_OFF_TAG,
     DUPLICATE_TAG,
     ENFORCED_TAG,
     ignores_routing,
     number_of,
+    reports_default_policy,
 )
 
 DISK_TAG: Final = "disk"
@@ -42,6 +44,10 @@ class MemberSummary(Struct, frozen=True, kw_only=True):
     """Agents with ACLs enabled."""
     not_enforcing: Sequence[str] = ()
     """Agents that have ACLs enabled but do not enforce them."""
+    allowing: Sequence[str] = ()
+    """Agents that have ACLs enabled and allow by default."""
+    denying: Sequence[str] = ()
+    """Agents that are known to deny by default."""
     cut_off: Mapping[str, str] = {}
     """Agents that cannot reach any server, each with a reason code."""
     lost_token: Sequence[str] = ()
@@ -60,6 +66,7 @@ def summarize_members(members: Iterable[Member]) -> Generator[None, None, Member
     """Summarize the alive members' tags, in time slices (`lib/loop/time_slicing.py`)."""
     builds: dict[str, list[str]] = {}
     acls_disabled, acls_enabled, not_enforcing = list[str](), set[str](), list[str]()
+    allowing, denying = list[str](), list[str]()
     cut_off: dict[str, str] = {}
     lost_token: list[str] = []
     backups_denied: list[str] = []
@@ -98,12 +105,16 @@ def summarize_members(members: Iterable[Member]) -> Generator[None, None, Member
             acls_enabled.add(name)
             if tags.get(ENFORCED_TAG) == "0":
                 not_enforcing.append(name)
+            if reports_default_policy(tags):
+                (allowing if ALLOW_TAG in tags else denying).append(name)
     return MemberSummary(
         builds=builds,
         without_routing=without_routing,
         acls_disabled=acls_disabled,
         acls_enabled=frozenset(acls_enabled),
         not_enforcing=not_enforcing,
+        allowing=allowing,
+        denying=denying,
         cut_off=cut_off,
         lost_token=lost_token,
         backups_denied=backups_denied,

@@ -398,5 +398,6 @@ def _tags(config: AgentConfig, node_id: str, *, is_coexisting: bool) -> dict[str
         wan_join_addr=config.serf_wan_addr if is_elsewhere else "",
         has_acls=config.acl.enabled,
         enforces_acls=config.acl.enforce,
+        allows_by_default=config.acl.default_policy == "allow",
         is_coexisting=is_coexisting,
     )

@@ -34,6 +34,9 @@ voter.
 """
 ENFORCED_TAG: Final = "acls_enforced"
 """With ACLs enabled, "0" while they are not enforced (`acl.enforce`)."""
+ALLOW_TAG: Final = "acls_allow"
+"""With ACLs enabled, set if `acl.default_policy` is "allow". It serves only for diagnostics."""
+_RELEASES_WITHOUT_ALLOW_TAG: Final = ("0.", "1.0.", "1.1.", "1.2.")
 
 BACKUPS_DENIED_TAG: Final = "backups_denied"
 """Set while ACLs deny the snapshot agent's requests to this agent (`agent/backups.py`)."""
@@ -73,6 +76,7 @@ def local_tags(
     wan_join_addr: str,
     has_acls: bool = False,
     enforces_acls: bool = True,
+    allows_by_default: bool = False,
     revision: str = "",
     is_coexisting: bool = False,
 ) -> dict[str, str]:
@@ -98,6 +102,8 @@ def local_tags(
     }
     if version.startswith(_RELEASES_WITHOUT_ROUTING):
         tags[ROUTING_TAG] = "1"
+    if has_acls and allows_by_default:
+        tags[ALLOW_TAG] = "1"
     if has_acls and not enforces_acls:
         tags[ENFORCED_TAG] = "0"
     if is_server and is_coexisting:
@@ -144,6 +150,11 @@ def is_consul_server(tags: Mapping[str, str]) -> bool:
 def is_too_old(version: str) -> bool:
     """Return whether a version in the tag `svcmesh` is older than `OLDEST_SUPPORTED_RELEASE`."""
     return version.startswith(_UNSUPPORTED_RELEASES)
+
+
+def reports_default_policy(tags: Mapping[str, str]) -> bool:
+    """Return whether the agent with these tags would set `ALLOW_TAG` if it allowed by default."""
+    return not tags.get("svcmesh", "0.").startswith(_RELEASES_WITHOUT_ALLOW_TAG)
 
 
 def catalog_version(tags: Mapping[str, str]) -> int:

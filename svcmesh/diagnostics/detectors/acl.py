@@ -65,6 +65,13 @@ def access_problems(facts: AclFacts, result_filter: ResultFilter, name: str) -> 
             f"{redact_nodes(facts.members.acls_disabled, result_filter)}",
             "They allow every request. Set acl.enabled on them.",
         )
+    if facts.members.allowing and facts.members.denying:
+        yield _ACCESS.warning(
+            "agents that allow by default, although others deny: "
+            f"{redact_nodes(facts.members.allowing, result_filter)}",
+            'Set acl.default_policy = "deny" on them, and restart them. To see first what they '
+            "would deny, also set acl.enforce = false, and run `svcmesh acl denied`.",
+        )
     yield from _enforcement_problems(facts, result_filter)
     if facts.replication_failure is not None:
         yield _replication_problem(facts.replication_failure, name)

@@ -98,7 +98,8 @@ class TokenSyncEndpoint:
         revision = request.revision
         if not self._server.consensus.has_caught_up:
             return False
-        if not self._part.is_urgent_since(revision):
+        knows_policy = request.servers_deny in (None, self._part.denies_by_default)
+        if knows_policy and not self._part.is_urgent_since(revision):
             self._waiting.append(_Waiting(self._loop.time(), revision, reply))
             if not self._is_replying:
                 self._is_replying = True
@@ -233,4 +234,6 @@ class TokenSyncEndpoint:
             tokens.append(
                 (hash_of(token.secret), token.id, rules_index, left_ms(token.expires_ns_utc))
             )
-        return TokenUpdate(revision, changed is None, [*rules], tokens, sorted(removed)).pack()
+        return TokenUpdate(
+            revision, changed is None, [*rules], tokens, sorted(removed), part.denies_by_default
+        ).pack()

@@ -246,7 +246,9 @@ class StoredTokens:
         if resolved is None or token is None:
             return None
         rules = [rule for rule in resolved.authorizer.rules() if rule.resource in resources]
-        return TokenRules(token.id, pack_rules(rules), left_ms(token.expires_ns_utc))
+        return TokenRules(
+            token.id, pack_rules(rules), left_ms(token.expires_ns_utc), self._part.denies_by_default
+        )
 
     async def _handle_at_index(
         self, request: ResolveTokenAtIndex, timeout_s: float

@@ -223,6 +223,10 @@ class AclComponent:
         return self.revision[0]
 
     @property
+    def denies_by_default(self) -> bool:
+        return self._default is AccessLevel.DENY
+
+    @property
     def is_bootstrapped(self) -> bool:
         """Whether the ACL system has been bootstrapped with a management token."""
         return self.bootstrap_index > 0

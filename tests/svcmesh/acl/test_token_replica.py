@@ -92,14 +92,13 @@ def new_replica(
     calls: Any = None,
     servers: Sequence[tuple[str, int]] = (),
     tokens: AgentTokenStore | None = None,
+    default: AccessLevel = AccessLevel.DENY,
 ) -> TokenReplica:
     calls = calls or RpcPool()
-    cache = TokenCache(
-        calls, lambda: servers, default=AccessLevel.DENY, joined=partial(asyncio.sleep, 0)
-    )
+    cache = TokenCache(calls, lambda: servers, default=default, joined=partial(asyncio.sleep, 0))
     own = tokens or own_tokens()
     to_servers = ServerSync(calls, lambda: servers, own, node_name="n1", rng=Random(1))
-    return TokenReplica(cache, to_servers, disk, datacenter=datacenter, default=AccessLevel.DENY)
+    return TokenReplica(cache, to_servers, disk, datacenter=datacenter)
 
 
 def run(scenario: Callable[[], Coroutine[None, None, None]]) -> None:
@@ -508,7 +507,7 @@ async def test_replica_is_bypassed_until_it_has_a_write_made_through_this_agent(
     )
     sync = ServerSync(calls, list, own_tokens(), node_name="n1", rng=Random(1))
     disk = GroupCommitter(DataDir(None))
-    replica = TokenReplica(cache, sync, disk, datacenter="dc1", default=AccessLevel.DENY)
+    replica = TokenReplica(cache, sync, disk, datacenter="dc1")
     server.write(Token("a", SECRET, policies=("p",)))
     server.write(Token("b", OTHER, policies=("p",)))
     await server.sync(replica)

@@ -34,6 +34,8 @@ def test_summary_includes_only_alive_agents() -> None:
         acls_disabled=["c"],
         acls_enabled=frozenset("ab"),
         not_enforcing=["b"],
+        allowing=[],
+        denying=["a", "b"],
         lost_token=["a"],
         backups_denied=["a"],
     )

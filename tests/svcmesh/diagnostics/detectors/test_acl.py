@@ -11,6 +11,8 @@ from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.detectors.acl import AclFacts, AclReplicationFailure, access_problems
 from svcmesh.diagnostics.member_summary import MemberSummary
 from svcmesh.diagnostics.problems import Problem, Severity
+from tests.svcmesh.api.fakes import member
+from tests.svcmesh.diagnostics.test_member_summary import summarize
 
 
 def detect(facts: AclFacts, authorizer: Authorizer = EVERYTHING) -> list[Problem]:
@@ -134,3 +136,19 @@ def test_invalidated_join_tokens_are_shown_only_with_acl_read() -> None:
     facts = AclFacts(invalidated_join_tokens=["8efa8703"])
     assert "8efa8703" in detect(facts)[0].text
     assert "8efa8703" not in detect(facts, Authorizer(()))[0].text
+
+
+@pytest.mark.parametrize(
+    ("server_tags", "is_reported"),
+    [
+        ({"svcmesh": "1.3.0"}, True),
+        ({"svcmesh": "1.3.0", "acls_allow": "1"}, False),
+        ({"svcmesh": "1.2.0"}, False),
+        ({}, False),
+    ],
+)
+def test_allowing_agent_is_named_only_if_another_is_known_to_deny(server_tags, is_reported):
+    client = member("c1", svcmesh="1.3.0", acls="1", acls_allow="1")
+    members = summarize([client, member("s1", acls="1", **server_tags)])
+    texts = [problem.text for problem in detect(AclFacts(members=members))]
+    assert texts == ["agents that allow by default, although others deny: c1"] * is_reported

@@ -1,0 +1,55 @@
+"""Combines a client agent's `acl.default_policy` with that of the servers.
+
+Each agent authorizes its own catalog writes, so one client that allows by default would open the
+catalog of a cluster whose servers deny. Such a client therefore denies the writes that no rule
+allows. It still allows reads, so that the servers' setting cannot empty its DNS responses.
+
+Servers report their setting in every response that has a token's rules, and the token replica
+saves both in one file. A client that loses the setting has thus lost its tokens too, and denies
+every request until a server responds.
+"""
+
+import logging
+
+from svcmesh.acl.authorizer import AccessLevel, Authorizer
+from svcmesh.acl.resolver import ResolvedToken
+
+logger = logging.getLogger("acl")
+
+
+class DefaultPolicy:
+    """The access that a client agent grants if none of a token's rules match."""
+
+    def __init__(self, configured: AccessLevel) -> None:
+        self._configured = configured
+        self.access = configured
+        """The default access that is in effect. It never exceeds the configured one."""
+        self.servers_deny = False
+        """Whether the last server that reported its default policy denies by default."""
+        self._has_warned = False
+
+    @property
+    def is_restricted(self) -> bool:
+        """Whether the servers' default policy overrides the configured one."""
+        return self.access is not self._configured
+
+    def observe(self, servers_deny: bool | None) -> None:
+        """Apply a server's default policy. None, from a server that reports none, has no effect."""
+        if servers_deny is None:
+            return
+        self.servers_deny = servers_deny
+        self.access = min(self._configured, AccessLevel.LIST if servers_deny else AccessLevel.WRITE)
+        if self.is_restricted and not self._has_warned:
+            self._has_warned = True
+            logger.warning(
+                'acl.default_policy is "allow" on this agent, but "deny" on the servers: writes '
+                "and the gossip keys require a rule, and other reads do not. "
+                'Set acl.default_policy = "deny" on this agent'
+            )
+
+    def apply_to(self, token: ResolvedToken) -> ResolvedToken:
+        """Return `token` with the current default access: the same object if it already has it."""
+        if token.authorizer.default is self.access:
+            return token
+        authorizer = Authorizer(token.authorizer.rules(), default=self.access)
+        return ResolvedToken(token.accessor, authorizer)
