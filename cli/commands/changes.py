@@ -139,8 +139,10 @@ def _new_service(service: dict[str, Json]) -> str:
 
 def _outage(outage: dict[str, Json]) -> str:
     name = f"node {outage['Name']}" if outage["IsNode"] else outage["Name"]
-    where = f" on one of {outage['Instances']} instances" if outage["Instances"] > 1 else ""
-    return f"{name} {span(outage['Seconds'])}{where}{', ongoing' if outage['IsOut'] else ''}"
+    lasted = span(outage["Seconds"])
+    if outage["Instances"] > 1:
+        lasted = f"up to {lasted} on {outage['Instances']} instances"
+    return f"{name} {lasted}{', ongoing' if outage['IsOut'] else ''}"
 
 
 def _key_change(change: dict[str, Json]) -> str:
@@ -159,6 +161,8 @@ def describe_change(change: dict[str, Json]) -> str:
         description = f' ("{change["Text"]}")' if change["Text"] else ""
         return describe_edit(name, change["From"], change["To"]) + description
     nodes, services = (_names(change, noun) for noun in ("Node", "Service"))
+    if instances := change.get("Instances"):
+        services += f" ({instances})"
     where = f" on {nodes}" if nodes else ""
     away = " while this agent was down" if change["WhileAway"] else ""
     match change["About"], change["What"]:

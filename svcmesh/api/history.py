@@ -40,7 +40,7 @@ SUBJECTS: Final = (*(subject.value for subject in Subject), KEYS, INTENTIONS)
 SINCE: Final = "24h"
 LINES: Final = 200
 LINES_MAX: Final = 2000
-KUBERNETES_IDS_MAX: Final = 3
+IDS_MAX: Final = 3
 NAMES_MAX: Final = 20
 """The maximum number of node or service names per change entry. The counts include all."""
 POLL_INTERVAL_S: Final = 1.0
@@ -344,16 +344,25 @@ def _group_json(group: ChangeGroup) -> dict[str, object]:
         "Services": [*group.services][:NAMES_MAX],
         "ServiceCount": len(group.services),
         "ServiceID": group.service_id,
+        "Instances": _instances_text(group),
         "Check": group.check,
         "From": group.old,
         "To": group.new,
-        "Text": group.text or join_truncated([*group.kubernetes_ids], KUBERNETES_IDS_MAX),
+        "Text": group.text or join_truncated([*group.kubernetes_ids], IDS_MAX),
         "Count": group.count,
         "OutSeconds": None if group.out_s is None else round(group.out_s, 1),
         "Maintenance": group.is_maintenance,
         "WhileAway": group.was_created,
         "Edits": edits_json(group.edits),
     }
+
+
+def _instances_text(group: ChangeGroup) -> str:
+    """List the instance IDs of an entry about one service, unless other fields already say them."""
+    is_implied = group.service_ids == group.services or (group.kubernetes_ids and not group.text)
+    if len(group.services) != 1 or is_implied:
+        return ""
+    return join_truncated(sorted(group.service_ids), IDS_MAX)
 
 
 def _key_line_json(group: KeyGroup, edit: KeyEdit | None) -> dict[str, object]:

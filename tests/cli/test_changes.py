@@ -45,7 +45,7 @@ def test_summary_is_printed_before_the_changes(run: Run, api: StubApi) -> None:
         "New         new (5 instances), node n9",
         "Gone        old",
         "Keys        45 keys in a/ deleted",
-        "Were out    web 4 min on one of 3 instances, ongoing",
+        "Were out    web up to 4 min on 3 instances, ongoing",
         "",
         "2026-12-20",
         "  14:04:29  web on n1 passing → critical, for 4 min: no disk",

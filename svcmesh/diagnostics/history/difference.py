@@ -65,6 +65,9 @@ def compare(
             key = change.node, change.service
             then, _ = tallies.get(key, (change.old, ""))
             tallies[key] = then, change.new
+            outages.note_presence(change, is_registered=bool(change.new))
+        elif change.what is ChangeKind.REGISTERED and result_filter.change(change):
+            outages.note_presence(change, is_registered=True)
         elif change.check_id and result_filter.change(change):
             outages.add(change)
     for change in not_passing:
@@ -84,7 +87,11 @@ def compare(
 
 
 class _Outages:
-    """Adds up how long each check was critical. Maintenance does not count as downtime."""
+    """Adds up how long each check was critical. Maintenance does not count as downtime.
+
+    If a service's last instance is deregistered while it is critical, its downtime continues until
+    the service is registered again.
+    """
 
     def __init__(self, since_utc: float, until_utc: float) -> None:
         self._since_utc, self._until_utc = since_utc, until_utc
@@ -92,6 +99,19 @@ class _Outages:
         """Downtime by node, service name, service ID and check ID."""
         self._open: dict[tuple[str, str, str, str], float] = {}
         """When each check that is still critical became critical."""
+        self._removed: dict[str, tuple[tuple[str, str, str, str], float]] = {}
+        """By service, the latest check that was removed while it was critical, and when."""
+
+    def note_presence(self, change: Change, *, is_registered: bool) -> None:
+        """Account for a change that shows whether its service has any instance."""
+        if change.service not in self._removed:
+            return
+        key, removed_utc = self._removed[change.service]
+        if is_registered:
+            del self._removed[change.service]
+            self._out_s[key] += change.at_utc - self._open.pop(key, change.at_utc)
+        else:
+            self._open[key] = removed_utc
 
     def add(self, change: Change) -> None:
         """Account for a check's state change. Changes must be added oldest first."""
@@ -108,6 +128,10 @@ class _Outages:
             self._open[key] = change.at_utc
         if out_s or not is_first or key in self._open:
             self._out_s[key] = self._out_s.get(key, 0.0) + out_s
+            if change.service and change.old == HealthStatus.CRITICAL and not change.new:
+                self._removed[change.service] = key, change.at_utc
+            elif change.service in self._removed and self._removed[change.service][0] == key:
+                del self._removed[change.service]
 
     def add_ongoing(self, change: Change) -> None:
         """Account for a check whose last change was before the period, if it is critical."""

@@ -1,13 +1,14 @@
 """Groups related catalog changes into single history entries. No I/O.
 
 A deployment is one entry regardless of the number of nodes, and so are the registrations of agents
-that started together. An outage and its recovery are one entry.
+that started together. An outage and its recovery are one entry. Merging never moves a change past a
+different change of the same service or node.
 """
 
 import re
 from collections.abc import Generator, Sequence
 from enum import StrEnum
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import Struct, field
 
@@ -62,6 +63,7 @@ class ChangeGroup(Struct):
     """The old and new values, which are the same for all changes in the group."""
     kubernetes_ids: dict[str, None] = field(default_factory=dict)
     """The IDs of instances from Kubernetes. Their node is the publishing agent, not their host."""
+    service_ids: dict[str, None] = field(default_factory=dict)
 
 
 _SUBJECTS: Final = {
@@ -101,20 +103,48 @@ def group_changes(changes: Sequence[Change]) -> Generator[None, None, list[Chang
             elif before is not None and change.count == 1:
                 continue  # The recovery is part of the outage's entry.
         listed[number] = change
-    found: list[ChangeGroup] = []
-    latest_by_key: dict[tuple[object, ...], ChangeGroup] = {}
+    entries = _Entries()
     for number, change in reversed(listed.items()):
         yield
-        line = _entry_for(change, ended_utc.get(number))
-        group = _group_key(line)
-        last = latest_by_key.get(group)
+        entries.add(_entry_for(change, ended_utc.get(number)))
+    return entries.found
+
+
+class _Run(NamedTuple):
+    """Consecutive changes with the same effect on one service or node."""
+
+    effect: object
+    first: int
+    """The first position in the list that such a change can take without overtaking another."""
+    last: int
+    """The last position that one of them has."""
+
+
+class _Entries:
+    """Builds the list of history entries from changes that are added newest first."""
+
+    def __init__(self) -> None:
+        self.found: list[ChangeGroup] = []
+        self._positions: dict[tuple[object, ...], int] = {}
+        """The position of the oldest entry for each `_group_key`."""
+        self._runs: dict[tuple[bool, str], _Run] = {}
+        """The oldest run of each service and node."""
+
+    def add(self, line: ChangeGroup) -> None:
+        key = _group_key(line)
+        owner = bool(line.services), next(iter(line.services or line.nodes), "").lower()
+        # Instances that fail together may report different errors, whose order does not matter.
+        effect = (line.new, line.out_s is None) if line.subject is Subject.HEALTH else key
+        run = self._runs.get(owner, _Run(effect, 0, 0))
+        first = run.first if run.effect == effect else run.last + 1
+        position = self._positions.get(key, -1)
         window_s = ROLLOUT_S if line.subject is Subject.VERSIONS else GROUP_WINDOW_S
-        if last is not None and last.began_utc - line.at_utc <= window_s:
-            _add(last, line)
+        if position >= first and self.found[position].began_utc - line.at_utc <= window_s:
+            _add(self.found[position], line)
         else:
-            latest_by_key[group] = line
-            found.append(line)
-    return found
+            position = self._positions[key] = len(self.found)
+            self.found.append(line)
+        self._runs[owner] = _Run(effect, first, max(position, run.last))
 
 
 def _was_missed(change: Change) -> bool:
@@ -159,6 +189,7 @@ def _entry_for(change: Change, ended_utc: float | None) -> ChangeGroup:
         change.was_present,
         change.edits,
         {change.service_id: None} if change.service_id.startswith(KUBERNETES_ID_PREFIX) else {},
+        {change.service_id: None} if change.service_id and change.node else {},
     )
 
 
@@ -193,6 +224,7 @@ def _add(last: ChangeGroup, line: ChangeGroup) -> None:
     last.nodes |= line.nodes
     last.services |= line.services
     last.kubernetes_ids |= line.kubernetes_ids
+    last.service_ids |= line.service_ids
     last.count += line.count
     if last.service_id != line.service_id:
         last.service_id = ""

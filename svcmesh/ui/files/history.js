@@ -176,8 +176,9 @@ function rows(context, found) {
       "Downtime",
       list(found.Out, (one) => [
         one.IsNode ? node(one.Name) : service(one.Name),
+        one.Instances > 1 ? " up to" : "",
         ` ${span(one.Seconds * 1000, Math.round)}`,
-        one.Instances > 1 ? ` on one of ${one.Instances}` : "",
+        one.Instances > 1 ? ` on ${one.Instances} instances` : "",
         one.IsOut ? h("strong", { class: "critical" }, ", ongoing") : "",
       ]),
     ],
@@ -223,7 +224,7 @@ function line(context, one) {
   const nodes = one.NodeCount ? named(one.Nodes, one.NodeCount, "node", "nodes") : null;
   const services = one.ServiceCount ? named(one.Services, one.ServiceCount, "service", "services") : null;
   return [
-    services ? [services, nodes && [" on ", nodes]] : nodes,
+    services ? [services, one.Instances && ` (${one.Instances})`, nodes && [" on ", nodes]] : nodes,
     " ",
     one.Edits?.length ? [one.What === "registered" && "registered with ", edits(one.Edits)] : happened(one),
     one.WhileAway ? " while this agent was down" : "",

@@ -90,3 +90,12 @@ def test_unreadable_services_and_nodes_are_omitted() -> None:
     )  # fmt: skip
     assert ([one.service for one in difference.services], difference.new_nodes) == ([], [])
     assert difference.out == []
+
+
+def test_downtime_continues_after_the_last_instance_is_deregistered() -> None:
+    removed = health(100, "n1", "passing", "critical"), health(160, "n1", "critical", "")
+    gone, fewer = tally("web", '{"":1}', ""), tally("web", '{"":2}', '{"":1}')
+    back = Change(280.0, ChangeKind.REGISTERED, "n2", service="web")
+    assert difference_of(*removed, gone).out == [Downtime("web", False, 900.0, 1, True)]
+    assert difference_of(*removed, gone, back).out == [Downtime("web", False, 180.0, 1)]
+    assert difference_of(*removed, fewer, gone, back).out == [Downtime("web", False, 60.0, 1)]

@@ -88,3 +88,27 @@ def test_changes_missed_during_downtime_follow_the_downtime_entry() -> None:
 def test_a_flapping_check_has_the_time_of_all_its_outages(count: int) -> None:
     flapped = health(100, "n1", "passing", "passing", count=count, began_utc=10.0, out_s=30.0)
     assert entries(flapped) == ["100 health health web n1 passing passing 30 s"]
+
+
+@pytest.mark.parametrize(
+    "story",
+    [
+        "-shop/n1 +shop/n1 -stock/n1",
+        "+shop/n1 -shop/n1 +shop/n1",
+        "-shop/n1 +shop/n1 -shop/n2 +shop/n2",
+        "-/n1 +/n1 -/n2",
+    ],
+)
+def test_change_is_not_merged_past_another_change_of_its_service_or_node(story: str) -> None:
+    changes = []
+    for at, step in enumerate(story.split()):
+        service, node = step[1:].split("/")
+        kinds = (K.DEREGISTERED, K.REGISTERED) if service else (K.NODE_LEFT, K.NODE_JOINED)
+        changes.append(Change(at, kinds[step[0] == "+"], node, service=service))
+    assert entries(*changes) == [entries(one)[0] for one in reversed(changes)]
+
+
+def test_instances_that_fail_together_have_one_entry_for_each_error() -> None:
+    errors = ["refused", "timeout"] * 3
+    failures = (health(n, f"n{n}", "passing", "critical", text) for n, text in enumerate(errors))
+    assert len(entries(*failures)) == 2
