@@ -48,13 +48,9 @@ class Corrections:
             suspect = Suspect(entry.incarnation, entry.name, local.node)
             self.send(entry.address, suspect, now=now)
         else:
-            self.send(source, _as_alive(entry), now=now)
+            self.send(source, entry.as_alive(), now=now)
 
     def send(self, to: Address | None, message: Alive | Suspect | Dead, *, now: float) -> None:
         """Send a message, unless `to` is None or the rate limit is exceeded."""
         if to is not None and self._rate_limit.try_acquire(now=now):
             self._packets.send_state(to, message)
-
-
-def _as_alive(entry: MemberEntry) -> Alive:
-    return Alive(entry.incarnation, entry.name, entry.addr, entry.port, entry.meta, entry.vsn)

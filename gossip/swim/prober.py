@@ -15,10 +15,11 @@ from gossip.swim.effects import MessageDropped, OpenTcpPing
 from gossip.swim.events import Emit
 from gossip.swim.piggyback import PacketBuilder
 from gossip.swim.probe import ProbeRound, ProbeStep
+from gossip.swim.relays import ping_indirectly
 from gossip.swim.state_merge import StateMerger
 from gossip.swim.table import MemberEntry
 from gossip.swim.tcp_ping import REFUSED, TcpPinger
-from gossip.swim.versions import PMAX_NACK, PMAX_TCP_PING, pmax
+from gossip.swim.versions import PMAX_TCP_PING, pmax
 from gossip.types import Address, MemberName, MemberState, SeqNo
 from gossip.wire.messages import Ack, IndirectPing, Nack, Ping, Suspect, make
 
@@ -213,27 +214,10 @@ class Prober:
         target = self._table.get(probe.target)
         if target is None:
             return
-        own_name = self._context.name
-
-        def may_relay(entry: MemberEntry) -> bool:
-            return entry.state == MemberState.ALIVE and entry.name not in (own_name, probe.target)
-
-        relays = self._table.sample(self._config.indirect_count, may_relay)
-        nackers = [r for r in relays if self._config.lifeguard and pmax(r.vsn) >= PMAX_NACK]
+        nackers = ping_indirectly(
+            self._context, self._packets, target, probe.seq_no, count=self._config.indirect_count
+        )
         probe.expect_nacks(len(nackers))
-        local = self._context.local
-        for relay in relays:
-            request = IndirectPing(
-                probe.seq_no,
-                target.addr,
-                target.port,
-                target.name,
-                relay in nackers,
-                local.addr,
-                local.port,
-                local.node,
-            )
-            self._packets.send(relay.address, request)
         if self._config.tcp_pings and pmax(target.vsn) >= PMAX_TCP_PING:
             probe.tcp_stream_id = next(self._context.stream_ids)
             ping = self._ping(probe.seq_no, target.name)

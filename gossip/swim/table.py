@@ -72,6 +72,9 @@ class MemberEntry:
             and node.port == self.port
         )
 
+    def as_alive(self) -> Alive:
+        return Alive(self.incarnation, self.name, self.addr, self.port, self.meta, self.vsn)
+
     def as_node(self) -> PushPullNode:
         """Return the entry in push/pull format (6.1)."""
         node = self._cached_node

@@ -1,0 +1,28 @@
+"""Indirect pings: chooses the members that ping a target on this member's behalf (8.2)."""
+
+from gossip.swim.context import SwimContext
+from gossip.swim.piggyback import PacketBuilder
+from gossip.swim.table import MemberEntry
+from gossip.swim.versions import PMAX_NACK, pmax
+from gossip.types import MemberState, SeqNo
+from gossip.wire.messages import IndirectPing
+
+
+def ping_indirectly(
+    context: SwimContext, packets: PacketBuilder, target: MemberEntry, seq_no: SeqNo, *, count: int
+) -> list[MemberEntry]:
+    """Ask up to `count` random alive members, and at most `indirect_count`, to ping `target`.
+
+    Return the relays that will send a nack if the target does not respond.
+    """
+    config, local = context.config.swim, context.local
+
+    def may_relay(entry: MemberEntry) -> bool:
+        return entry.state == MemberState.ALIVE and entry.name not in (local.node, target.name)
+
+    relays = context.table.sample(min(count, config.indirect_count), may_relay)
+    nackers = [relay for relay in relays if config.lifeguard and pmax(relay.vsn) >= PMAX_NACK]
+    to, sender = (target.addr, target.port, target.name), (local.addr, local.port, local.node)
+    for relay in relays:
+        packets.send(relay.address, IndirectPing(seq_no, *to, relay in nackers, *sender))
+    return nackers
