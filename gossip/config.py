@@ -75,6 +75,13 @@ class SwimConfig:
     """Minimum time from the first refused connection to declaring the member dead on crash
     evidence. A process that restarts within this time stays a member.
     """
+    ring_pings: bool = False
+    """Also ping a fixed successor in every interval, and tell all members if its host is silent.
+
+    `SuspicionConfirmed` then follows a host's failure within about `probe_interval_s` plus
+    `probe_timeout_s`, in pools of three or more. Meant for a LAN. It relies on `crash_evidence`,
+    `lifeguard`, `tcp_pings` and indirect probes, and detects nothing without them.
+    """
     own_stalls: bool = True
     """After a stall of this process, worsen the local health score and extend running probes and
     suspicions.

@@ -26,7 +26,7 @@ from gossip.driver.packets import PacketSocket
 from gossip.driver.payloads import DATAGRAM_BYTES_MAX, PayloadSender
 from gossip.driver.queries import QueryCall, QueryCalls
 from gossip.driver.sockets import AddressFamily, listen
-from gossip.driver.streams import StreamFailedError, Streams, spawn
+from gossip.driver.streams import NoResponseError, StreamFailedError, Streams, spawn
 from gossip.errors import StateError
 from gossip.serf import LocalMember, Serf
 from gossip.serf.events import (
@@ -55,6 +55,7 @@ from gossip.swim.effects import (
     StallNoticed,
 )
 from gossip.swim.history import StateChange
+from gossip.swim.tcp_ping import NO_RESPONSE
 from gossip.types import Address, Incarnation, LamportTime, MemberName, Peer
 from gossip.wire import (
     ENCRYPTION_OVERHEAD_BYTES,
@@ -663,6 +664,9 @@ class Gossip:
             )
             if not isinstance(reply, Ack):
                 raise StreamFailedError("unexpected reply", "the reply is not an ack")
+        except NoResponseError:
+            now = self._now()
+            self._act(self._machine.handle_stream_failed(request.stream_id, NO_RESPONSE, now=now))
         except StreamFailedError as error:
             self._fail(request.stream_id, error)
         else:

@@ -46,6 +46,10 @@ class StreamFailedError(GossipError):
         self.reason = reason
 
 
+class NoResponseError(StreamFailedError):
+    """The peer's host neither accepted nor refused the connection."""
+
+
 class Streams:
     """Serves incoming TCP connections and makes outgoing ones, from creation until `close`."""
 
@@ -125,7 +129,10 @@ class Streams:
                     return None
                 return await self._read(sock, dialled=True, source=to)
         except TimeoutError as error:
-            raise StreamFailedError("timeout", f"{operation} tcp {to}: i/o timeout") from error
+            # The kernel may have completed the handshake while this process was not running.
+            is_silent = operation == "dial" and not _is_connected(sock)
+            failure = NoResponseError if is_silent else StreamFailedError
+            raise failure("timeout", f"{operation} tcp {to}: i/o timeout") from error
         except ConnectionRefusedError as error:
             text = f"dial tcp {to}: connect: connection refused"
             raise StreamFailedError("refused", text) from error
@@ -135,7 +142,9 @@ class Streams:
             # asyncio's message repeats the address and omits the cause.
             cause = os.strerror(error.errno).lower() if error.errno else str(error)
             text = f"{operation} tcp {to}: {cause}"
-            raise StreamFailedError(text, text) from error
+            is_silent = error.errno in (errno.EHOSTUNREACH, errno.EHOSTDOWN, errno.ENETUNREACH)
+            failure = NoResponseError if is_silent else StreamFailedError
+            raise failure(text, text) from error
         except DecodeError as error:
             is_truncated = error.reason == reasons.STREAM_CUT
             reason, text = (
@@ -246,6 +255,14 @@ class Streams:
 
     def _drop(self, reason: str, source: Address, detail: str = "") -> None:
         self._drops.record(reason, now=self._loop.time(), source=source, detail=detail)
+
+
+def _is_connected(sock: socket.socket) -> bool:
+    try:
+        sock.getpeername()
+    except OSError:
+        return False
+    return True
 
 
 def _close(sock: socket.socket, _: asyncio.Task[None]) -> None:

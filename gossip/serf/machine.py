@@ -500,7 +500,10 @@ class Serf:
         return self._drain_effects(now=now)
 
     def handle_stream_failed(self, stream_id: int, reason: str, *, now: float) -> list[Effect]:
-        """Handle a failed outgoing stream. `reason` is "refused", "timeout", "closed" or other."""
+        """Handle a failed outgoing stream. `reason` is "refused", "timeout", "closed" or other.
+
+        For a TCP ping whose handshake got no response, it is "no response".
+        """
         self._swim.handle_stream_failed(stream_id, reason, now=now)
         return self._drain_effects(now=now)
 

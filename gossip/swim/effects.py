@@ -76,8 +76,8 @@ class StallNoticed(Struct, frozen=True):
 class SuspicionConfirmed:
     """A second member suspects `name`, which has probably failed but can still refute.
 
-    `SuspicionEnded` always follows. Pools of fewer than four members report no confirmations, and
-    neither does the suspicion of a member that announced a restart.
+    `SuspicionEnded` always follows. Pools of fewer than four members (three with `ring_pings`)
+    report no confirmations, and neither does the suspicion of a member that announced a restart.
     """
 
     name: MemberName

@@ -18,6 +18,7 @@ from gossip.swim.piggyback import PacketBuilder, packet_room_bytes
 from gossip.swim.prober import Prober
 from gossip.swim.push_pull import Expects, PushPullSync
 from gossip.swim.ratelimit import TokenBucket
+from gossip.swim.ring_monitor import RingMonitor
 from gossip.swim.state_merge import StateMerger
 from gossip.swim.table import MemberEntry
 from gossip.swim.tcp_ping import TcpPinger
@@ -89,6 +90,9 @@ class Swim:
         self._prober = Prober(
             context, delegate, merger=merger, packets=packets, tcp_pinger=tcp_pinger, emit=emit
         )
+        self._monitor = RingMonitor(
+            context, merger=merger, packets=packets, tcp_pinger=tcp_pinger, emit=emit
+        )
         self._push_pull = PushPullSync(context, delegate, merger=merger, emit=emit)
 
     @property
@@ -150,7 +154,10 @@ class Swim:
         """Announce the local member and start probing, gossiping and periodic push/pull."""
         self._merger.announce(self._context.local.meta, now=now)
         self._gossip_at = now + self._rng.random() * self._config.gossip_interval_s
-        self._prober.start(now + self._rng.random() * self._config.probe_interval_s)
+        # The prober and the monitor tick together, so that an idle process wakes only once.
+        tick_at = now + self._rng.random() * self._config.probe_interval_s
+        self._prober.start(tick_at)
+        self._monitor.start(tick_at)
         self._push_pull.start(now=now)
 
     def adopt(self, nodes: Iterable[PushPullNode], *, now: float) -> None:
@@ -182,7 +189,8 @@ class Swim:
         if isinstance(message, Ping):
             self._handle_ping(message, source=source, now=now)
         elif isinstance(message, Ack):
-            self._prober.handle_ack(message, now=now)
+            if not self._monitor.handle_ack(message.seq_no, now=now):
+                self._prober.handle_ack(message, now=now)
         elif isinstance(message, UserMessage):
             self._emit(UserMessageReceived(message.payload, source))
         else:
@@ -196,6 +204,7 @@ class Swim:
         """Process the ack received for an `OpenTcpPing` request."""
         self._record_contact(now)
         self._prober.handle_tcp_ack(stream_id, ack)
+        self._monitor.handle_tcp_result(stream_id, None, now=now)
         self._tcp_pinger.handle_ack(stream_id, ack, now=now)
         self._merger.rejoin_check.handle_tcp_ack(stream_id, ack, now=now)
 
@@ -218,6 +227,7 @@ class Swim:
     def handle_stream_failed(self, stream_id: int, reason: str, *, now: float) -> None:
         """Handle an outgoing stream that was refused, timed out or broke."""
         self._prober.handle_tcp_failure(stream_id, reason)
+        self._monitor.handle_tcp_result(stream_id, reason, now=now)
         self._tcp_pinger.handle_failure(stream_id, reason, now=now)
         self._push_pull.handle_failure(stream_id, reason)
 
@@ -252,6 +262,7 @@ class Swim:
         interval_s = self._config.probe_interval_s
         self._context.awareness.apply(stall_delta(stalled_s, probe_interval_s=interval_s))
         self._prober.handle_stall(now=now)
+        self._monitor.handle_stall()
         self._merger.handle_stall(now=now)
         self._emit(StallNoticed(stalled_s))
 
@@ -285,6 +296,7 @@ class Swim:
         match message:
             case Nack():
                 self._prober.handle_nack(message)
+                self._monitor.handle_nack(message.seq_no, source, now=now)
             case IndirectPing():
                 self._handle_indirect_ping(message, source=source, now=now)
             case Alive():

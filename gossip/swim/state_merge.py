@@ -294,6 +294,10 @@ class StateMerger:
         self._table.set_state(entry, MemberState.SUSPECT, now=now)
         self._suspicions.begin(entry, suspect, now=now)
 
+    def is_confirmed(self, name: MemberName) -> bool:
+        """Return True if at least two members suspect the member `name`."""
+        return self._suspicions.is_confirmed(name)
+
     def handle_silence(self, lasted_s: float, *, now: float) -> None:
         """Extend all suspicions by the `lasted_s` seconds in which no message arrived."""
         self._suspicions.extend(lasted_s, now=now)

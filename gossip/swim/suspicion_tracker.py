@@ -31,17 +31,22 @@ from gossip.wire.messages import Dead, Suspect
 
 REPORTING_MEMBERS_MIN: Final = 4
 """Pools with fewer alive or suspect members never emit `SuspicionConfirmed`."""
+RING_REPORTING_MEMBERS_MIN: Final = 3
+"""The same limit with `ring_pings`, which needs only a monitor and a relay besides the suspect."""
 
 
 class _ActiveSuspicion(Struct, eq=False):
     entry: MemberEntry
     suspicion: Suspicion
     evidence: CrashEvidence
+    accuser: MemberName
     timeout: Deadline | None = None
     final_ping: Deadline | None = None
     """Armed once the crash evidence is sufficient."""
     postponed_until: float = 0.0
     """The suspicion must not time out before this time, because the local process stalled."""
+    is_confirmed: bool = False
+    """Whether a member other than `accuser` shares the suspicion."""
     is_reported: bool = False
     """Whether `SuspicionConfirmed` has been emitted."""
 
@@ -84,11 +89,16 @@ class SuspicionTracker:
     def __contains__(self, name: MemberName) -> bool:
         return name in self._active
 
+    def is_confirmed(self, name: MemberName) -> bool:
+        """Return True if at least two members suspect the member `name`."""
+        return name in self._active and self._active[name].is_confirmed
+
     def begin(self, entry: MemberEntry, suspect: Suspect, *, now: float) -> None:
         """Start the suspicion timer for a member."""
         suspicion = self._new_suspicion(entry, suspect.from_node, now=now)
         refusals = CrashEvidence(self._own_name, floor_s=self._config.crash_floor_s)
-        self._active[entry.name] = case = _ActiveSuspicion(entry, suspicion, refusals)
+        case = _ActiveSuspicion(entry, suspicion, refusals, suspect.from_node)
+        self._active[entry.name] = case
         self._arm_timeout(case, suspicion.deadline_at)
         self._record_refusal(case, suspect, now=now)
 
@@ -104,9 +114,15 @@ class SuspicionTracker:
                 # of the suspicion.
                 at = max(at, now + self._config.probe_interval_s)
             self._arm_timeout(case, at)
-            if not case.is_reported and self._table.present >= REPORTING_MEMBERS_MIN:
-                case.is_reported = True
-                self._emit(SuspicionConfirmed(suspect.node))
+        has_ring = self._config.ring_pings
+        if not case.is_confirmed and suspect.from_node != case.accuser:
+            case.is_confirmed = True
+            # In a pool of three, a confirmation does not shorten the timeout, but it is still news.
+            confirms = confirms or (has_ring and not self._restart_grace_s(case.entry.meta))
+        members_min = RING_REPORTING_MEMBERS_MIN if has_ring else REPORTING_MEMBERS_MIN
+        if confirms and not case.is_reported and self._table.present >= members_min:
+            case.is_reported = True
+            self._emit(SuspicionConfirmed(suspect.node))
         return self._record_refusal(case, suspect, now=now) or confirms
 
     def extend(self, lost_s: float, *, now: float) -> None:

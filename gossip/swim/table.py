@@ -6,13 +6,19 @@
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import lru_cache
+from heapq import nsmallest
 from random import Random
+from typing import Final
+from zlib import crc32
 
 from gossip.types import Address, Incarnation, MemberName, MemberState, address_of
 from gossip.wire.messages import Alive, PushPullNode
 
 GONE = (MemberState.DEAD, MemberState.LEFT)
 _ALIVE = MemberState.ALIVE
+
+SUCCESSORS_MAX: Final = 8
+"""The longest run of silent hosts on the hash ring that one member detects."""
 
 _node = lru_cache(maxsize=8192)(PushPullNode)
 """Interns equal nodes. A simulated pool of thousands would otherwise hold millions of copies."""
@@ -109,6 +115,9 @@ class MemberTable:
         self._by_address: dict[Address, MemberEntry] = {}
         self._duplicates: dict[Address, list[MemberEntry]] = {}
         """Further members with an address in `_by_address`, as after a restart under a new name."""
+        self._own_position = _hash_position(own_name)
+        self._successors: list[MemberEntry] | None = None
+        """Cached result of `successors`, or None if it may have changed."""
         self.present = 0
         self._nodes: tuple[PushPullNode, ...] | None = None
         """Cached result of `nodes`, or None if an entry has changed since."""
@@ -154,6 +163,7 @@ class MemberTable:
         index = self._rng.randrange(len(ring))
         ring[index], ring[-1] = ring[-1], ring[index]
         self._index_address(entry)
+        self._invalidate_successors(entry)
         self.present += not entry.is_gone
 
     def adopt(self, nodes: Iterable[PushPullNode], *, now: float) -> None:
@@ -163,7 +173,7 @@ class MemberTable:
         for entry in adopted:
             by_name[entry.name] = entry
             self._index_address(entry)
-        self._nodes = None
+        self._nodes = self._successors = None
         self._ring += adopted
         assert len(by_name) == len(self._ring), "duplicate member name"
         self._shuffle()
@@ -172,6 +182,8 @@ class MemberTable:
     def set_state(self, entry: MemberEntry, state: MemberState, *, now: float) -> None:
         """Set a member's state and record the time of the change."""
         self._nodes = None
+        if entry.is_gone != (state in GONE):
+            self._invalidate_successors(entry)
         self.present -= not entry.is_gone
         entry.state, entry.changed_at = state, now
         self.present += not entry.is_gone
@@ -215,6 +227,16 @@ class MemberTable:
                 return entry
         return None
 
+    def successors(self) -> list[MemberEntry]:
+        """Return the next alive or suspect members on the hash ring, nearest first.
+
+        Unlike the probe order, the hash ring is the same on every member.
+        """
+        if self._successors is None:
+            others = (e for e in self._ring if e.state not in GONE and e.name != self._own_name)
+            self._successors = nsmallest(SUCCESSORS_MAX, others, key=self._hash_order)
+        return self._successors
+
     def sample(self, count: int, eligible: Callable[[MemberEntry], bool]) -> list[MemberEntry]:
         """Choose up to `count` different eligible members at random."""
         ring, rng = self._ring, self._rng
@@ -230,6 +252,16 @@ class MemberTable:
             if eligible(entry) and entry not in chosen:
                 chosen.append(entry)
         return chosen
+
+    def _hash_order(self, entry: MemberEntry) -> tuple[bool, tuple[int, str]]:
+        """Return a sort key for the hash ring that starts at the local member and wraps around."""
+        position = _hash_position(entry.name)
+        return position < self._own_position, position
+
+    def _invalidate_successors(self, changed: MemberEntry) -> None:
+        known, order = self._successors or [], self._hash_order
+        if len(known) < SUCCESSORS_MAX or order(changed) <= order(known[-1]):
+            self._successors = None
 
     def _shuffle(self) -> None:
         # Sort by random keys, because `Random.shuffle` takes four times as long.
@@ -265,3 +297,7 @@ class MemberTable:
             del self._by_address[address]
         if duplicates:
             self._duplicates[address] = duplicates
+
+
+def _hash_position(name: MemberName) -> tuple[int, str]:
+    return crc32(name.encode(errors="surrogateescape")), name

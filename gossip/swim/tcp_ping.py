@@ -23,6 +23,10 @@ DIALS_MAX: Final = 128
 
 REFUSED: Final = "refused"
 """The failure reason that the driver reports for a refused connection."""
+NO_RESPONSE: Final = "no response"
+"""The failure reason of a TCP ping if the host neither accepted nor refused the connection."""
+TIMEOUT: Final = "timeout"
+"""The failure reason of a TCP ping if the host accepted the connection, but no ack arrived."""
 
 REACHABILITY_CHECKS_PER_S: Final = 20
 """Average rate of the initial TCP pings that a new member receives, and of those it sends."""

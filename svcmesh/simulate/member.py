@@ -14,6 +14,7 @@ from gossip.config import GossipConfig
 from gossip.serf import LocalMember, Serf
 from gossip.serf.events import Effect, Event, Member, MemberStatus
 from gossip.swim.effects import IoRequest, OpenPushPull, OpenTcpPing, SendPacket
+from gossip.swim.tcp_ping import NO_RESPONSE, TIMEOUT
 from gossip.swim.versions import own_vsn
 from gossip.types import Address, Incarnation, MemberName, MemberState, Peer
 from gossip.wire.codec import decode_message_untrusted
@@ -365,6 +366,8 @@ class SimulatedMember:
                     self._act(machine.handle_stream_failed(stream_id, why, now=now))
                 case None:
                     assert why is not None
+                    if why == NO_RESPONSE and isinstance(request, PushPull):
+                        why = TIMEOUT  # as in the real driver
                     self._act(machine.handle_stream_failed(stream_id, why, now=now))
 
         timeout_s = deadline_at - self._clock.now

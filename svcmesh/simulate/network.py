@@ -12,6 +12,7 @@ from operator import itemgetter
 from random import Random
 from typing import Any
 
+from gossip.swim.tcp_ping import NO_RESPONSE, TIMEOUT
 from svcmesh.simulate.clock import VirtualClock
 from svcmesh.simulate.process import Process
 
@@ -227,8 +228,9 @@ class SimulatedNetwork:
     ) -> None:
         """Send a request over a stream, then call `done(reply, None)` or `done(None, reason)`.
 
-        The reason is "refused", "timeout", or "closed" if the server returned None. Streams are not
-        subject to packet loss, but a blocked path causes a timeout.
+        The reason is "refused", "no response" if the host is down or the path is blocked,
+        "timeout" if the server is too slow, or "closed" if it returned None. Streams are not
+        subject to packet loss.
         """
         if self._held_back is not None:
             again = partial(self.exchange, source, target, request, timeout_s=timeout_s, done=done)
@@ -264,7 +266,9 @@ class SimulatedNetwork:
 
         if self.reaches(source, target):
             clock.post(self._latency_s(source, target), reach)
-        clock.post_at(end, finish, None, "timeout")
+        is_open = self.reaches(source, target) and self.reaches(target, source)
+        connects = is_open and target not in self._silent
+        clock.post_at(end, finish, None, TIMEOUT if connects else NO_RESPONSE)
 
     def _deliver(self, source: Endpoint, target: Endpoint, datagram: Payload) -> None:
         process = self._processes.get(target)

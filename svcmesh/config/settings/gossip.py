@@ -3,7 +3,7 @@
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
-from svcmesh.config.setting import DUR, INT, POSITIVE, matching_fields, setting
+from svcmesh.config.setting import BOOL, DUR, INT, POSITIVE, matching_fields, setting
 from svcmesh.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -29,6 +29,9 @@ class GossipLanConfig:
         doc="Multiplier for the time that a suspected member has to refute the suspicion.")
     retransmit_mult: int = setting("gossip_lan.retransmit_mult", INT, 4, within=POSITIVE,
         doc="Multiplier for the number of times that a gossip message is sent.")
+    ring_pings: bool = setting("gossip_lan.ring_pings", BOOL, True,
+        doc="Also ping one fixed member in every probe interval, and tell all agents at once if "
+            "its host is silent. Without this, a dead host receives traffic for several seconds.")
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -92,7 +92,7 @@ def test_stream_is_refused_if_detached_and_times_out_if_blocked() -> None:
     silent = send_request(network)
     network.clock.run_for(2)
     assert [why for _, _, why in refused] == ["refused"]
-    assert silent == [(start + 1.0, None, "timeout")]
+    assert silent == [(start + 1.0, None, "no response")]
 
 
 def test_held_endpoint_receives_messages_after_release() -> None:
@@ -116,4 +116,4 @@ def test_request_to_a_held_endpoint_times_out_once() -> None:
     network.clock.run_for(3)
     network.release("b")
     network.clock.run_for(3)
-    assert heard == [(1.0, None, "timeout")]
+    assert heard == [(1.0, None, "no response")]

@@ -1,0 +1,78 @@
+"""Sends the suspicion of a silent host, and later its refutation, directly to every member.
+
+Gossip is too slow for this. It queues one rumor per member, so a confirmation replaces the
+suspicion that it confirms, and it needs many seconds for the rumors about a whole zone. Gossip
+still runs as usual, and reaches the members whose datagram was lost.
+"""
+
+from collections.abc import Iterator
+from functools import partial
+from itertools import islice
+from typing import Final
+
+from gossip.swim.context import SwimContext
+from gossip.swim.deadlines import Deadline
+from gossip.swim.effects import SendPacket
+from gossip.swim.events import Emit
+from gossip.swim.table import MemberEntry
+from gossip.swim.versions import PMAX_CRC, pmax
+from gossip.types import MemberName, MemberState
+from gossip.wire.codec import encode_message
+from gossip.wire.messages import Alive, Suspect
+
+BATCH_DATAGRAMS: Final = 64
+BATCH_INTERVAL_S: Final = 0.001
+"""Datagrams are sent in batches, so that a large pool does not block the driver's event loop."""
+
+
+class Announcer:
+    """Sends announcements in order. Invariant: at most one about each member is queued."""
+
+    def __init__(self, context: SwimContext, emit: Emit) -> None:
+        self._context, self._emit = context, emit
+        self._unsent: dict[MemberName, Iterator[SendPacket]] = {}
+        self._timer = Deadline()
+        self.suspicion_count = 0
+        self.refutation_count = 0
+
+    def announce(self, target: MemberEntry, *suspects: Suspect, now: float) -> None:
+        """Send `suspects` to every alive member. `target` must already be in the suspect state."""
+        self.suspicion_count += 1
+        self._queue(target.name, *suspects, now=now)
+        self._await_refutation(target, suspects[0], now)
+
+    def _await_refutation(self, target: MemberEntry, suspect: Suspect, now: float) -> None:
+        """Repeat a suspicion to its target, so that it refutes as soon as it is reachable."""
+        if target.state is MemberState.ALIVE:
+            self.refutation_count += 1
+            self._queue(target.name, target.as_alive(), now=now)
+        elif not target.is_gone and target.incarnation == suspect.incarnation:
+            self._emit(_packet(target, (encode_message(suspect),)))
+            self._context.deadlines.call_at(
+                now + self._context.config.swim.gossip_interval_s,
+                partial(self._await_refutation, target, suspect),
+            )
+
+    def _queue(self, about: MemberName, *messages: Alive | Suspect, now: float) -> None:
+        parts, skipped = tuple(map(encode_message, messages)), (about, self._context.name)
+        self._unsent[about] = (
+            _packet(entry, parts)
+            for entry in list(self._context.table)
+            if entry.state is MemberState.ALIVE and entry.name not in skipped
+        )
+        if not self._timer.is_armed:
+            self._context.deadlines.arm(self._timer, now, self._send_batch)
+
+    def _send_batch(self, now: float) -> None:
+        about, packets = next(iter(self._unsent.items()))
+        batch = list(islice(packets, BATCH_DATAGRAMS))
+        for packet in batch:
+            self._emit(packet)
+        if len(batch) < BATCH_DATAGRAMS:
+            del self._unsent[about]
+        if self._unsent:
+            self._context.deadlines.arm(self._timer, now + BATCH_INTERVAL_S, self._send_batch)
+
+
+def _packet(to: MemberEntry, parts: tuple[bytes, ...]) -> SendPacket:
+    return SendPacket(to.address, parts, crc=pmax(to.vsn) >= PMAX_CRC)

@@ -1,0 +1,225 @@
+"""Detects a silent host within a bounded time, alongside SWIM's random probes.
+
+Members form a ring by the hash of their names, and each pings its successor in every probe
+interval. While the ack is missing, the probe advances in steps of a tenth of the probe timeout:
+
+    steps 1 to 8   ping again, directly and through one more relay
+    step 1         open a TCP connection, and probe the next successor, whose monitor may be dead
+    step 3         if the TCP handshake got no response, open a second connection
+    step 9         if that got none either, and a relay has sent a nack, ping one last time
+
+If the last ping fails too, the monitor suspects the host in its own name and the relay's, and
+`announcer.py` tells every member. Any response ends the probe. That includes a TCP handshake, which
+the kernel completes for a slow or paused process, so such a member is left to Lifeguard.
+"""
+
+from collections.abc import Iterator
+from functools import partial
+from typing import Final
+
+from msgspec import Struct, field
+
+from gossip.swim.announcer import Announcer
+from gossip.swim.context import SwimContext
+from gossip.swim.deadlines import Deadline
+from gossip.swim.effects import OpenTcpPing
+from gossip.swim.events import Emit
+from gossip.swim.piggyback import PacketBuilder
+from gossip.swim.relays import ping_indirectly
+from gossip.swim.state_merge import StateMerger
+from gossip.swim.table import MemberEntry
+from gossip.swim.tcp_ping import NO_RESPONSE, TIMEOUT, TcpPinger
+from gossip.types import Address, Incarnation, MemberName, SeqNo
+from gossip.wire.messages import Ping, Suspect, make
+
+STEPS_PER_TIMEOUT: Final = 10
+RETRIES: Final = 8
+DIAL_STEPS: Final = (2, 6)
+"""The timeout of each TCP connection, in steps.
+
+The first is short, so that retries to a slow member stop early. The second covers a lost SYN.
+"""
+RTT_DECAY: Final = 0.9
+LAST_PING_S_MIN: Final = 0.01
+SLOW_INTERVALS: Final = 10
+"""A member that is slow twice within this many probe intervals is not probed for as many."""
+HEALTH_SCORE_MAX: Final = 2
+"""The monitor pauses while the local Lifeguard health score is worse than this."""
+
+
+class _RingProbe(Struct, eq=False):
+    target: MemberEntry
+    incarnation: Incarnation
+    first_seq_no: SeqNo
+    retry_seq_no: SeqNo
+    """Differs from `first_seq_no`, so that retries give no round-trip samples (Karn's rule)."""
+    begun_at: float
+    timer: Deadline
+    retry_count: int = 0
+    stream_id: int | None = None
+    unanswered_dial_count: int = 0
+    relays: dict[Address, MemberName] = field(default_factory=dict)
+    witness: MemberName | None = None
+    """The first relay that sent a nack."""
+
+
+class RingMonitor:
+    """Probes this member's successors. Invariant: every running probe has an armed timer."""
+
+    def __init__(
+        self,
+        context: SwimContext,
+        *,
+        merger: StateMerger,
+        packets: PacketBuilder,
+        tcp_pinger: TcpPinger,
+        emit: Emit,
+    ) -> None:
+        self._context, self._config = context, context.config.swim
+        self._table, self._deadlines = context.table, context.deadlines
+        self._merger, self._packets, self._tcp_pinger = merger, packets, tcp_pinger
+        self._emit = emit
+        self.announcer: Final = Announcer(context, emit)
+        self._step_s = self._config.probe_timeout_s / STEPS_PER_TIMEOUT
+        self._timer = Deadline()
+        self._probes: dict[MemberName, _RingProbe] = {}
+        self._unprobed: Iterator[MemberEntry] = iter(())
+        """The successors that have not been probed in this interval, nearest first."""
+        self._rtt_s = 0.0
+        """A decaying maximum of the successors' round-trip times."""
+        self._slow_until: dict[MemberName, float] = {}
+        """Members that recently completed a TCP handshake, but sent no ack in time."""
+        self._spared: set[MemberName] = set()
+        """Members of `_slow_until` that were slow repeatedly. Probes would add to their load."""
+
+    def start(self, first_tick_at: float) -> None:
+        """Probe the successor in every interval, beginning at `first_tick_at`."""
+        if self._config.ring_pings:
+            self._deadlines.arm(self._timer, first_tick_at, self._tick)
+
+    def handle_stall(self) -> None:
+        """Abandon all probes after a stall of the local process, since acks may be unread."""
+        for probe in list(self._probes.values()):
+            self._end(probe)
+
+    def handle_ack(self, seq_no: SeqNo, *, now: float) -> bool:
+        """End the probe that an ack belongs to. Return False if there is none."""
+        for probe in self._probes.values():
+            if seq_no == probe.first_seq_no:
+                sample_s = min(now - probe.begun_at, self._config.probe_timeout_s / 2)
+                self._rtt_s = max(sample_s, RTT_DECAY * self._rtt_s)
+            elif seq_no != probe.retry_seq_no:
+                continue
+            self._end(probe)
+            return True
+        return False
+
+    def handle_nack(self, seq_no: SeqNo, source: Address, *, now: float) -> None:
+        """Record that the relay at `source` could not reach the target either."""
+        for probe in self._probes.values():
+            if seq_no == probe.retry_seq_no and probe.witness is None:
+                probe.witness = probe.relays.get(source)
+                self._conclude_if_silent(probe, now=now)
+
+    def handle_tcp_result(self, stream_id: int, failure: str | None, *, now: float) -> None:
+        """Record how a TCP ping ended. `failure` is None after an ack. Ignore other streams."""
+        probe = next((one for one in self._probes.values() if one.stream_id == stream_id), None)
+        if probe is None:
+            return
+        if failure == NO_RESPONSE:
+            probe.unanswered_dial_count += 1
+            if probe.unanswered_dial_count < len(DIAL_STEPS):
+                self._dial(probe, now=now)
+            self._conclude_if_silent(probe, now=now)
+            return
+        self._end(probe)
+        if failure == TIMEOUT:
+            name = probe.target.name
+            if name in self._slow_until:
+                self._spared.add(name)
+            self._slow_until[name] = now + SLOW_INTERVALS * self._config.probe_interval_s
+
+    def _tick(self, now: float) -> None:
+        due_at, interval_s = self._timer.at, self._config.probe_interval_s
+        self.start(due_at + ((now - due_at) // interval_s + 1) * interval_s)
+        if self._slow_until:
+            self._slow_until = {name: at for name, at in self._slow_until.items() if at > now}
+            self._spared.intersection_update(self._slow_until)
+        context = self._context
+        if not context.uses_crash_evidence or context.awareness.score > HEALTH_SCORE_MAX:
+            return
+        if successors := self._table.successors():
+            self._tcp_pinger.check_reachability(successors[0], now=now)
+            self._unprobed = iter(successors)
+            self._probe_next(now)
+
+    def _probe_next(self, now: float) -> None:
+        target = next(filter(self._should_probe, self._unprobed), None)
+        if target is None:
+            return
+        seq_nos = self._context.seq_nos
+        self._probes[target.name] = probe = _RingProbe(
+            target, target.incarnation, next(seq_nos), next(seq_nos), now, Deadline()
+        )
+        self._packets.send(target.address, self._ping(target, probe.first_seq_no))
+        retry_at = now + max(self._step_s, 2 * self._rtt_s)
+        self._deadlines.arm(probe.timer, retry_at, partial(self._retry, probe))
+
+    def _should_probe(self, entry: MemberEntry) -> bool:
+        # Unless TCP has reached the member before, a firewall may be what drops the handshake.
+        return entry.tcp_reached and not (
+            entry.name in self._probes
+            or entry.name in self._spared
+            or self._merger.is_confirmed(entry.name)
+        )
+
+    def _retry(self, probe: _RingProbe, now: float) -> None:
+        target, seq_no = probe.target, probe.retry_seq_no
+        probe.retry_count += 1
+        is_first = probe.retry_count == 1
+        # If several successors are silent, a zone may have failed, and many relays with it.
+        count = self._config.indirect_count if is_first and len(self._probes) > 1 else 1
+        self._packets.send(target.address, self._ping(target, seq_no))
+        for relay in ping_indirectly(self._context, self._packets, target, seq_no, count=count):
+            probe.relays[relay.address] = relay.name
+        if is_first:
+            self._dial(probe, now=now)
+            self._probe_next(now)
+        if probe.retry_count < RETRIES:
+            self._deadlines.arm(probe.timer, now + self._step_s, partial(self._retry, probe))
+        else:
+            give_up_at = now + self._config.probe_timeout_s
+            self._deadlines.arm(probe.timer, give_up_at, lambda _now: self._end(probe))
+
+    def _dial(self, probe: _RingProbe, *, now: float) -> None:
+        probe.stream_id = next(self._context.stream_ids)
+        deadline_at = now + DIAL_STEPS[probe.unanswered_dial_count] * self._step_s
+        ping = self._ping(probe.target, probe.retry_seq_no)
+        self._emit(OpenTcpPing(probe.stream_id, probe.target.address, ping, deadline_at))
+
+    def _conclude_if_silent(self, probe: _RingProbe, *, now: float) -> None:
+        if probe.witness is None or probe.unanswered_dial_count < len(DIAL_STEPS):
+            return
+        # If a partition has just healed, this ping keeps the other side from being suspected.
+        self._packets.send(probe.target.address, self._ping(probe.target, probe.retry_seq_no))
+        wait_s = min(max(2 * self._rtt_s, LAST_PING_S_MIN), self._step_s)
+        self._deadlines.arm(probe.timer, now + wait_s, partial(self._suspect, probe, probe.witness))
+
+    def _suspect(self, probe: _RingProbe, witness: MemberName, now: float) -> None:
+        self._end(probe)
+        target = probe.target
+        if target.is_gone or target.incarnation != probe.incarnation:
+            return
+        accusers = self._context.name, witness
+        suspects = [Suspect(probe.incarnation, target.name, accuser) for accuser in accusers]
+        for suspect in suspects:
+            self._merger.handle_suspect(suspect, now=now)
+        self.announcer.announce(target, *suspects, now=now)
+
+    def _end(self, probe: _RingProbe) -> None:
+        del self._probes[probe.target.name]
+        self._deadlines.cancel(probe.timer)
+
+    def _ping(self, target: MemberEntry, seq_no: SeqNo) -> Ping:
+        local = self._context.local
+        return make(Ping, (seq_no, target.name, local.addr, local.port, local.node))
