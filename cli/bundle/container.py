@@ -1,6 +1,5 @@
 """The entry point of the container image, which follows the conventions of the Consul image."""
 
-import ctypes
 import os
 import pwd
 import shutil
@@ -15,27 +14,19 @@ import click
 from msgspec import Struct
 
 from svcmesh.config.interfaces import host_addresses
-from svcmesh.config.sources import forced_format, read_files, read_fragments
-from svcmesh.errors import ConfigError
-from svcmesh.lib.disk.durable import write_all
 from svcmesh.lib.golang.formats import os_reason
 
-from ..commands.agent import agent
 from ..errors import CommandError
 from ..output import echo
 from ..root import COMMANDS, UNSUPPORTED_COMMANDS
+from .data_dirs import find_data_dir
 from .environment import restore_environment
-from .ownership import change_owner
+from .local_config import LOCAL_CONFIG_LINK, open_local_config
+from .ownership import User, change_owner
 
 USER: Final = "consul"
 PROGRAMS: Final = Path("/usr/local/bin")
 PROGRAM_NAMES: Final = ("consul", "svcmesh")
-LOCAL_CONFIG_FD: Final = 63
-LOCAL_CONFIG_LINK: Final = Path(sys.prefix, "share/svcmesh/CONSUL_LOCAL_CONFIG.json")
-"""A link to the descriptor `LOCAL_CONFIG_FD`, which holds the value of `CONSUL_LOCAL_CONFIG`.
-
-A real file would need a writable directory, and `-hcl` would show secrets in the process list.
-"""
 
 
 class Plan(Struct, frozen=True):
@@ -60,7 +51,7 @@ def plan_command(args: Sequence[str], environ: Mapping[str, str]) -> Plan:
         if rest[:1] != ["agent"]:
             return Plan([first, *rest])
         flags = [*_local_config_flags(environ), *rest[1:]]
-        return Plan([first, "agent", *flags], data_dir=_data_dir(flags, default=None))
+        return Plan([first, "agent", *flags], data_dir=find_data_dir(flags, default=None))
     # Commands such as `find` and `watch` are also the names of programs.
     is_command = first in COMMANDS or first in UNSUPPORTED_COMMANDS
     if not is_command and ("/" in first or shutil.which(first)):
@@ -75,8 +66,8 @@ def _plan_agent(given: Sequence[str], environ: Mapping[str, str]) -> Plan:
         *_interface_flags(environ),
         *given,
     ]
-    default = Path(environ.get("CONSUL_DATA_DIR") or "/consul/data")
-    data_dir = _data_dir(flags, default=default)
+    default = _default_data_dir(environ)
+    data_dir = find_data_dir(flags, default=default)
     if data_dir is default:
         flags.insert(0, f"-data-dir={default}")
     return Plan([str(PROGRAMS / "consul"), "agent", *flags], data_dir=data_dir)
@@ -101,65 +92,55 @@ def _interface_flags(environ: Mapping[str, str]) -> Iterator[str]:
             yield f"-{flag}={found[0]}"
 
 
-def _data_dir(flags: Sequence[str], *, default: Path | None) -> Path | None:
-    """Return the data directory that the agent's `flags` or their files set, or else `default`.
+def _default_data_dir(environ: Mapping[str, str]) -> Path:
+    return Path(environ.get("CONSUL_DATA_DIR") or "/consul/data")
 
-    Return None with `-dev`, and if the configuration is invalid, which the agent will report.
+
+def directory_to_give(plan: Plan, environ: Mapping[str, str], user: User) -> Path | None:
+    """Return the data directory that root may give to `user`, if there is one.
+
+    The user can write configuration files, and must not be able to choose what it gets.
     """
-    try:
-        values = agent.make_context("svcmesh agent", list(flags)).params
-        paths = [Path(path) for path in values["config_file"]]
-        if not all(path.is_dir() or path.is_file() for path in paths):
-            return None  # Reading a pipe would leave nothing for the agent.
-        files = read_files(paths, forced_format({"config-format": values["config_format"]}))
-        settings = [source.values.get("data_dir") for source in files]
-        settings += [values["data_dir"]]
-        settings += [source.values.get("data_dir") for source in read_fragments(values)]
-    except (CommandError, ConfigError):
+    if plan.data_dir is None:
         return None
-    if values["dev"]:
-        return None
-    return next((Path(str(path)) for path in reversed(settings) if path), default)
+    trusted = find_data_dir(plan.command[2:], default=_default_data_dir(environ), distrusted=user)
+    return trusted if trusted and plan.data_dir.is_relative_to(trusted) else None
 
 
-def _drop_privileges(data_dir: Path | None) -> None:
-    user = pwd.getpwnam(USER)
-    if data_dir is not None:
+def _drop_privileges(plan: Plan) -> None:
+    account = pwd.getpwnam(USER)
+    user = User(account.pw_uid, account.pw_gid)
+    if data_dir := directory_to_give(plan, os.environ, user):
         try:
-            data_dir.mkdir(parents=True, exist_ok=True)
-            change_owner(data_dir, user.pw_uid, user.pw_gid)
+            change_owner(data_dir, user)
         except OSError as error:
             # The directory may be writable anyway, as on NFS. If not, the agent reports it.
-            echo(f"Cannot make {USER} the owner of {data_dir}: {os_reason(error)}", err=True)
+            echo(f"Cannot make {USER} the owner of {data_dir}: {error.strerror}", err=True)
+    elif plan.data_dir is not None:
+        echo(
+            f"{plan.data_dir} keeps its owner, because the user {USER} could have written the file "
+            "that sets data_dir. If the agent cannot write there, set CONSUL_DATA_DIR to it.",
+            err=True,
+        )
     try:
         # Keep the groups that `--group-add` gave, for example for Docker's socket.
         os.setgroups([group for group in os.getgroups() if group != 0])
-        os.setgid(user.pw_gid)
-        os.setuid(user.pw_uid)
+        os.setgid(user.gid)
+        os.setuid(user.uid)
     except OSError as error:
         raise CommandError(
             f"Cannot become the user {USER}: {os_reason(error)}. Start the container as that "
             "user, or set CONSUL_DISABLE_PERM_MGMT to run as root."
         ) from None
-    os.environ["HOME"] = user.pw_dir
-
-
-def _open_local_config(content: bytes) -> None:
-    # The bundle's Python lacks `os.memfd_create`, because it was built for an older glibc.
-    fd = ctypes.CDLL(None, use_errno=True).memfd_create(b"CONSUL_LOCAL_CONFIG", 0)
-    if fd < 0:
-        raise CommandError(f"CONSUL_LOCAL_CONFIG: memfd_create: {os.strerror(ctypes.get_errno())}")
-    write_all(fd, content)
-    os.dup2(fd, LOCAL_CONFIG_FD)
-    os.close(fd)
+    os.environ["HOME"] = account.pw_dir
 
 
 def _run(args: Sequence[str]) -> NoReturn:
     if local_config := os.environb.get(b"CONSUL_LOCAL_CONFIG"):
-        _open_local_config(local_config)
+        open_local_config(local_config)
     plan = plan_command(args, os.environ)
     if plan.is_svcmesh and os.geteuid() == 0 and "CONSUL_DISABLE_PERM_MGMT" not in os.environ:
-        _drop_privileges(plan.data_dir)
+        _drop_privileges(plan)
     # Python ignores these signals, and `exec` would pass that on.
     for number in (signal.SIGPIPE, signal.SIGXFSZ):
         signal.signal(number, signal.SIG_DFL)

@@ -53,7 +53,7 @@ python -m compileall -q --invalidation-mode unchecked-hash -s "$bundle" "$site"/
 install -m 755 packaging/bundle/launcher.sh "$bundle/bin/svcmesh"
 install -m 644 packaging/bundle/start.sh "$bundle/libexec/"
 install -D -m 644 -t "$bundle/share/svcmesh" packaging/debian/{*.service,script-checks.conf}
-# See LOCAL_CONFIG_LINK in cli/bundle/container.py.
+# See LOCAL_CONFIG_LINK in cli/bundle/local_config.py.
 ln -s /proc/self/fd/63 "$bundle/share/svcmesh/CONSUL_LOCAL_CONFIG.json"
 
 mkdir "$work/output"

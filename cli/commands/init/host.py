@@ -4,7 +4,7 @@ import fcntl
 import os
 import pwd
 from collections.abc import Collection, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 from uuid import uuid4
@@ -19,8 +19,9 @@ from svcmesh.cluster.lan.peers import LAN_FILES, WAN_FILES
 from svcmesh.config.sources import read_files
 from svcmesh.lib.disk.config_dir import list_config_files
 from svcmesh.lib.disk.durable import fsync_directory, write_all
-from svcmesh.lib.files import CREDENTIAL_FILE, read_limited
+from svcmesh.lib.files import CREDENTIAL_FILE, read_limited, read_stream
 
+from ...bundle.ownership import User, open_trusted
 from ...errors import CommandError
 from .progress import NotYetError, keep_trying
 
@@ -146,9 +147,27 @@ class Host:
     @property
     def node_id(self) -> str:
         """The ID of the agent that has used the data directory, or ""."""
-        return (
-            (self.read(self.data_dir / "node-id") or b"").decode(errors="replace").strip().lower()
-        )
+        return self._read_agent_file("node-id").decode(errors="replace").strip().lower()
+
+    @contextmanager
+    def _open_agent_file(self, name: str | Path) -> Iterator[int]:
+        """Open a path in the data directory. Root follows no link that the agent could create."""
+        path, user = self.data_dir / name, self.agent_user
+        with ExitStack() as opened:
+            if user is None:
+                opened.callback(os.close, fd := os.open(path, os.O_RDONLY))
+            else:
+                fd = opened.enter_context(open_trusted(path, User(*user)))
+            yield fd
+
+    def _read_agent_file(self, name: str) -> bytes:
+        with (
+            suppress(FileNotFoundError, NotADirectoryError),
+            self._open_agent_file(name) as fd,
+            open(fd, "rb", closefd=False) as file,
+        ):
+            return read_stream(file, CREDENTIAL_FILE)
+        return b""
 
     @property
     def has_raft_state(self) -> bool:
@@ -160,7 +179,8 @@ class Host:
         self.state_file.parent.chmod(0o700)
         _create_directory(self.data_dir, 0o700)
         if (user := self.agent_user) is not None:
-            os.chown(self.data_dir, *user)
+            with self._open_agent_file(".") as fd:
+                os.fchown(fd, *user)
         for directory in (self.config_dir, self.ca_file.parent, self.data_dir):
             if not os.access(directory, os.W_OK):
                 raise CommandError(f"{directory} is not writable. Run the command as root.")
@@ -168,15 +188,16 @@ class Host:
     def delete_keyrings(self) -> None:
         """Delete the stored gossip keys, which would take precedence over the configured ones."""
         for files in (LAN_FILES, WAN_FILES):
-            (self.data_dir / files.keyring).unlink(missing_ok=True)
-        if (self.data_dir / LAN_FILES.keyring).parent.exists():
-            fsync_directory((self.data_dir / LAN_FILES.keyring).parent)
+            path = Path(files.keyring)
+            with suppress(FileNotFoundError), self._open_agent_file(path.parent) as directory:
+                os.unlink(path.name, dir_fd=directory)
+                os.fsync(directory)
 
     def delete_saved_tokens(self, kinds: Collection[TokenKind]) -> None:
         """Delete tokens from `acl set-agent-token`, which would override the configured ones."""
         path = self.data_dir / agent_tokens.FILE
-        if rest := agent_tokens.without_tokens(self.read(path) or b"", kinds):
-            _write(path, rest, 0o600, owner=path.stat().st_uid)
+        if rest := agent_tokens.without_tokens(self._read_agent_file(agent_tokens.FILE), kinds):
+            _write(path, rest, 0o600, owner=path.lstat().st_uid)
 
     def overriding_settings(self) -> Iterator[tuple[Path, str]]:
         """Yield the file and name of each setting that overrides a secret in `svcmesh.hcl`."""

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from ...bundle.copies import is_copy
-from ...bundle.ownership import change_owner
+from ...bundle.ownership import User, change_owner
 from ...errors import CommandError
 from ...output import echo
 from . import systemd
@@ -92,7 +92,7 @@ def install_unit(host: Host, program: Path) -> None:
     if host.settings_file.stat().st_uid == 0:
         # `init -no-start` set the host up for root. Change this file last, in case of a crash.
         user = create_user(host)
-        change_owner(host.data_dir, user.pw_uid, user.pw_gid)
+        change_owner(host.data_dir, User(user.pw_uid, user.pw_gid))
         for path in filter(Path.exists, (host.ca_key_file, host.settings_file)):
             os.chown(path, user.pw_uid, -1)
     if not _belongs_to_agent(host.settings_file):

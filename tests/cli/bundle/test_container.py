@@ -1,12 +1,13 @@
 """The command lines that the container image's entry point runs."""
 
 import os
+import subprocess
 from pathlib import Path
 
 import pytest
 
-from cli.bundle.container import LOCAL_CONFIG_LINK, Plan, plan_command
-from cli.bundle.ownership import change_owner
+from cli.bundle.container import LOCAL_CONFIG_LINK, Plan, directory_to_give, plan_command
+from cli.bundle.ownership import User
 from cli.errors import CommandError
 
 CONSUL, SVCMESH = "/usr/local/bin/consul", "/usr/local/bin/svcmesh"
@@ -100,10 +101,26 @@ def test_other_commands_run_as_given(args: list[str], plan: Plan) -> None:
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can change a file's owner")
-def test_changing_the_owner_does_not_follow_links(tmp_path: Path) -> None:
-    (tmp_path / "data/raft").mkdir(parents=True)
-    (tmp_path / "data/raft/log").touch()
-    (tmp_path / "data/link").symlink_to(tmp_path)
-    change_owner(tmp_path / "data", 100, 1000)
-    paths = ("data", "data/raft", "data/raft/log", ".")
-    assert [(tmp_path / path).stat().st_uid for path in paths] == [100, 100, 100, 0]
+@pytest.mark.parametrize(
+    ("command", "named", "given"),
+    [
+        ("true", "/state", "/state"),
+        ("chown 1000:1000 a.hcl", "/state", "/state"),
+        ("chmod g+w a.hcl", "/state", "/state"),
+        ("chown 100 a.hcl", "/state", None),
+        ("chmod o+w a.hcl", "/state", None),
+        ("chgrp 1000 a.hcl; chmod g+w a.hcl", "/state", None),
+        ("mv a.hcl sample; ln -s sample a.hcl", "/state", None),
+        ("ln a.hcl sample", "/state", None),
+        ("chown 100 a.hcl", "/consul/data/../../etc", "/consul/data"),
+    ],
+)
+def test_user_cannot_choose_the_directory_that_root_gives_it(
+    tmp_path, environ, command, named, given
+):
+    (tmp_path / "a.hcl").write_text(f'data_dir = "{named}"')
+    subprocess.run(
+        ["sh", "-ec", f"chown 100 .; chmod 644 a.hcl; {command}"], cwd=tmp_path, check=True
+    )
+    plan = plan_command(["agent"], environ)
+    assert directory_to_give(plan, environ, User(100, 1000)) == (given and Path(given))
