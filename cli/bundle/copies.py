@@ -32,7 +32,8 @@ def lock_if_copy(prefix: Path) -> None:
             fd = os.open(prefix, os.O_RDONLY | os.O_DIRECTORY)
             # The agent restarts itself with `exec`, which must not release the lock.
             os.set_inheritable(fd, True)
-            fcntl.flock(fd, fcntl.LOCK_SH)
+            # Never wait: every user who can run the copy can also lock it.
+            fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
 
 
 def delete_old_copies(cache: Path, *, now_utc: float) -> None:

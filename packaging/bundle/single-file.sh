@@ -8,13 +8,13 @@ is_trusted() {
     [ ! -L "$1" ] && [ ! -k "$1" ] && cd -P -- "$1" || return
     directory=$PWD parent=$PWD
     cd "$OLDPWD"
-    set --
-    [ ! -e "$directory/$copy" ] || set -- "$directory/$copy"
+    # $1 stays in the list, in case another user has just replaced it with a link.
+    [ ! -e "$directory/$copy" ] || set -- "$directory/$copy" "$1"
     while [ -n "$parent" ]; do
         set -- "$@" "$parent"
         parent=${parent%/*}
     done
-    entries=$(stat -c %u:0%a "$@" /) || return
+    entries=$(stat -c %u:0%a -- "$@" /) || return
     sticky_bit=0
     for entry in $entries; do
         owner=${entry%:*} mode=${entry#*:}
@@ -71,6 +71,19 @@ try() {
     exit
 }
 
+# Like try, for a name that another user may have taken. In that case, a random suffix is added once.
+try_shared() {
+    try "$1"
+    [ -L "$1" ] || { [ -e "$1" ] && [ ! -O "$1" ]; } || return
+    for other in "$1".??????; do
+        if [ -d "$other" ] && [ -O "$other" ] && [ ! -L "$other" ]; then
+            try "$other"
+            return
+        fi
+    done
+    try "$(mktemp -d "$1.XXXXXX")"
+}
+
 # Prints the path of the copy to run, or else the reason why there is none. The arguments are those of svcmesh.
 find_copy() {
     PATH=/usr/bin:/bin:$PATH program=$0 checksum=@SHA256@
@@ -90,7 +103,7 @@ find_copy() {
     try "${SVCMESH_CACHE_DIR%/}"
     try /var/cache/svcmesh
     [ -O "$HOME" ] && try "$HOME/.cache/svcmesh"
-    try "/var/tmp/svcmesh-$user"
+    try_shared "/var/tmp/svcmesh-$user"
     data_dir= previous=
     for argument; do
         case $previous in -data-dir | --data-dir) data_dir=$argument ;; esac

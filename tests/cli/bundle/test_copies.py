@@ -63,3 +63,12 @@ def test_copy_is_kept_until_its_process_exits_even_after_exec(tmp_path: Path) ->
         assert (copy / "file").exists()
     delete_old_copies(tmp_path, now_utc=2 * DAY_S)
     assert not copy.exists()
+
+
+def test_exclusive_lock_on_the_copy_does_not_block_a_command(tmp_path):
+    program = (
+        "import fcntl, os, pathlib; from svcmesh_cli.bundle.copies import lock_if_copy;"
+        "fcntl.flock(os.open('.', os.O_RDONLY), fcntl.LOCK_EX); lock_if_copy(pathlib.Path.cwd())"
+    )
+    done = subprocess.run([sys.executable, "-c", program], cwd=unpack(tmp_path / NAME), timeout=60)
+    assert done.returncode == 0

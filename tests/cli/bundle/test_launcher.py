@@ -151,3 +151,18 @@ def test_children_get_exactly_the_callers_environment(tmp_path: Path) -> None:
     environ = {"app.mode": "a b=c", "PATH": "/app", "svcmesh_root": "x", "PYTHONEXECUTABLE": "/y"}
     printed = run(program, **environ).stdout.splitlines()
     assert printed == [f"{name}={value}" for name, value in environ.items()]
+
+
+@pytest.mark.parametrize("kind", ["link", *(["directory"] if IS_ROOT else [])])
+def test_name_that_another_user_took_in_var_tmp_is_replaced_once(tmp_path, kind):
+    program, taken = build(tmp_path), tmp_path / f"tmp/svcmesh-{os.geteuid()}"
+    (tmp_path / "cache").touch()
+    taken.parent.mkdir(0o755)
+    if kind == "link":
+        taken.symlink_to(tmp_path)
+    else:
+        taken.mkdir()
+        os.chown(taken, 1234, 1234)
+    copy = Path(run(program).stdout)
+    assert copy.parent.match(f"{taken}.??????")
+    assert run(program).stdout == str(copy)
