@@ -5,7 +5,7 @@ go to the Consul servers. After the cutover they use the svcmesh catalog.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Container, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 
 from dnsserver.directory import (
@@ -18,6 +18,7 @@ from dnsserver.directory import (
     ReverseAnswer,
     ServerAnswer,
 )
+from dnsserver.features import DirectoryFeatures
 from dnsserver.instances import CacheValidity, NodeAnswer, ServiceAnswer
 from dnsserver.pool import ServicePool
 from dnsserver.routes import Route
@@ -41,7 +42,7 @@ CACHE_ENTRIES_MAX: Final = 256
 FAILURES: Final = (NoPathError, UnreachableError, DecodeError)
 
 
-class CoexistenceDirectory:
+class CoexistenceDirectory(DirectoryFeatures):
     """A `dnsserver.directory.Directory` backed by Consul until the cutover, then by svcmesh."""
 
     def __init__(
@@ -59,6 +60,7 @@ class CoexistenceDirectory:
         self._own, self._reads, self._members = own, reads, members
         self._token = token
         self.datacenter = own.datacenter
+        self.routed_services, self.suspects = own.routed_services, own.suspects
         self._loop = asyncio.get_running_loop()
         self._selected: BoundedDict[
             tuple[str, str, str], tuple[float, Awaitable[QueryAnswer | None]]
@@ -127,19 +129,11 @@ class CoexistenceDirectory:
         """Return the instances in the svcmesh catalog that no critical check excludes."""
         return self._own.service(name, tag)
 
-    @property
-    def routed_services(self) -> Container[str]:
-        return self._own.routed_services
-
     def route(
         self, service: str, tag: str | None, client: str
     ) -> Route | PendingLookup[Route] | None:
         """Evaluate the name's routing policy. None applies while Consul is authoritative."""
         return None if self.asks_others else self._own.route(service, tag, client)
-
-    @property
-    def suspects(self) -> Collection[str]:
-        return self._own.suspects
 
     def without_suspects(self, pool: ServicePool) -> ServicePool:
         """Omit the instances on suspected nodes, except while Consul is authoritative."""
