@@ -60,6 +60,7 @@ class CoexistenceDirectory(DirectoryFeatures):
         self._own, self._reads, self._members = own, reads, members
         self._token = token
         self.datacenter = own.datacenter
+        self.before_sync = own.before_sync
         self.routed_services, self.suspects = own.routed_services, own.suspects
         self._loop = asyncio.get_running_loop()
         self._selected: BoundedDict[

@@ -5,7 +5,7 @@ import json
 from random import Random
 from typing import Any
 
-from dnsserver import DnsConfig, DnsCounters, Responder
+from dnsserver import DirectoryFeatures, DnsConfig, DnsCounters, Responder
 from dnsserver.responder import LookUp
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.dns.directory import CatalogDirectory
@@ -136,5 +136,17 @@ def test_change_in_consul_updates_the_cached_result() -> None:
             await names.others.close()
             names.reads.close()
             servers.close()
+
+    asyncio.run(main())
+
+
+def test_directory_overrides_every_optional_member() -> None:
+    async def main() -> None:
+        early = object()
+        own = CatalogDirectory(view_with_web(), is_ready=bool, rng=Random(), before_sync=early)
+        directory = CoexistenceDirectory(own, None, list)
+        optional = {name for name in vars(DirectoryFeatures) if not name.startswith("_")}
+        assert optional <= {*vars(CoexistenceDirectory), *vars(directory)}
+        assert directory.before_sync is early
 
     asyncio.run(main())
