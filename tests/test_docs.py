@@ -61,12 +61,12 @@ def test_modules_mentioned_in_docstrings_exist() -> None:
             assert is_found, f"{module} names {name}"
 
 
-def test_changelog_has_no_duplicates_and_its_latest_release_is_this_version() -> None:
+def test_changelog_has_no_duplicates_and_starts_with_this_version() -> None:
     lines = [line for line in (ROOT / "CHANGELOG.md").read_text().splitlines() if line[:1] == "-"]
     assert len(lines) == len(set(lines))
     headings = re.findall(r"^## (\S+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
-    assert __version__ in headings
-    assert headings[: headings.index(__version__)] in ([], ["Unreleased"])
+    assert headings[0] in ("Unreleased", __version__)
+    assert __version__ not in headings[1:]
 
 
 def test_files_of_the_tour_of_the_core_exist() -> None:
