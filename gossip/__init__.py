@@ -3,7 +3,7 @@
 Create a `Gossip`, join other members by address, and receive each `Event` in a callback. The
 library implements the memberlist and Serf protocols, so it can share a pool with their agents. It
 runs on any event loop. On a `WatchedEventLoop` it measures stalls of its own process exactly,
-without polling.
+without polling. docs/libraries.md has an example.
 
 Numbers in parentheses in this package's comments, such as (8.4), are sections of
 docs/gossip-protocol.md.
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
         Event,
         IncomingQuery,
         KeyOperation,
+        KeyQueryReceived,
         LeaveFinished,
         Member,
         MemberEvent,
@@ -41,6 +42,9 @@ if TYPE_CHECKING:
         MemberUpdated,
         NameVoteFinished,
         PeerFound,
+        QueryAcked,
+        QueryAnswered,
+        QueryFinished,
         QueryReceived,
         UserEventReceived,
         UserPayloadReceived,
@@ -51,6 +55,7 @@ if TYPE_CHECKING:
         MessageDropped,
         NameConflict,
         PushPullFinished,
+        StallNoticed,
         SuspicionConfirmed,
         SuspicionEnded,
     )
@@ -70,6 +75,7 @@ __all__ = [
     "IncomingQuery",
     "JoinResult",
     "KeyOperation",
+    "KeyQueryReceived",
     "KeyReport",
     "Keyring",
     "LamportTime",
@@ -92,11 +98,15 @@ __all__ = [
     "PeerFound",
     "PoolConfig",
     "PushPullFinished",
+    "QueryAcked",
     "QueryAnswer",
+    "QueryAnswered",
     "QueryCall",
+    "QueryFinished",
     "QueryOptions",
     "QueryReceived",
     "SerfConfig",
+    "StallNoticed",
     "StateError",
     "SuspicionConfirmed",
     "SuspicionEnded",
@@ -125,6 +135,12 @@ _EXPORTING_MODULES = (
     "gossip.wire",
     "gossip.wire.messages",
 )
+
+
+def __dir__() -> list[str]:
+    """List the public names too, for `help` and completion, although they are imported lazily."""
+    return sorted({*globals(), *__all__})
+
 
 if not TYPE_CHECKING:
 

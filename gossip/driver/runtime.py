@@ -11,8 +11,9 @@ import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from inspect import iscoroutinefunction
 from random import Random
-from typing import Final
+from typing import Final, Self
 
 from msgspec.structs import replace
 
@@ -27,7 +28,7 @@ from gossip.driver.payloads import DATAGRAM_BYTES_MAX, PayloadSender
 from gossip.driver.queries import QueryCall, QueryCalls
 from gossip.driver.sockets import AddressFamily, listen
 from gossip.driver.streams import NoResponseError, StreamFailedError, Streams, spawn
-from gossip.errors import StateError
+from gossip.errors import ConfigError, StateError
 from gossip.serf import LocalMember, Serf
 from gossip.serf.events import (
     Effect,
@@ -87,6 +88,8 @@ _PRESENT: Final = (MemberStatus.ALIVE, MemberStatus.LEAVING)
 
 class Gossip:
     """A member of a gossip pool, running from `create` until `close`.
+
+    At the end of an `async with` block, the member leaves the pool and is closed.
 
     Not thread-safe: all calls and callbacks happen on the event loop that created it.
     """
@@ -173,11 +176,11 @@ class Gossip:
         cls,
         config: GossipConfig,
         *,
-        name: MemberName,
+        name: str,
         bind: Address,
-        tags: Mapping[str, str],
-        incarnation: Incarnation,
-        on_event: EventHandler,
+        tags: Mapping[str, str] | None = None,
+        incarnation: Incarnation | None = None,
+        on_event: EventHandler = lambda _: None,
         advertise: Address | None = None,
         keyring: Keyring | None = None,
         rng: Random | None = None,
@@ -196,6 +199,7 @@ class Gossip:
             bind: The UDP and TCP listen address. Port 0 selects a free port.
             tags: The member's tags, at most 512 bytes encoded.
             incarnation: The initial incarnation, higher than any used before with this name.
+                The default is 1. A restarted member then raises it when it joins.
             on_event: Called with every event in order, from the loop or from within other methods.
                 It may call this object and must not block. Its exceptions are logged.
             advertise: The address that peers use, if not `bind`. Port 0 means the bound port.
@@ -212,9 +216,17 @@ class Gossip:
                 compressed, and incoming compressed packets are always accepted.
 
         Raises:
-            ConfigError: An address, the name, the incarnation or the tags are invalid.
+            ConfigError: An argument is invalid. The message names it.
             OSError: The address cannot be bound. The message gives the address and reason.
         """
+        _require_type("config", config, GossipConfig, "GossipConfig(swim=lan())")
+        _require_type("name", name, str, '"node-1"')
+        _require_type("bind", bind, Address, 'Address("127.0.0.1", 7946)')
+        _require_type("advertise", advertise or bind, Address, 'Address("127.0.0.1", 7946)')
+        if keyring is not None:
+            _require_type("keyring", keyring, Keyring, "Keyring([key])")
+        if not callable(on_event) or iscoroutinefunction(on_event):
+            raise ConfigError("on_event: expected a function that is not async")
         family = AddressFamily(bind.host)
         encrypts = keyring is not None and config.pool.verify_outgoing
         listener, datagrams, port = listen(bind, family)
@@ -223,11 +235,11 @@ class Gossip:
             machine = Serf(
                 config,
                 LocalMember(
-                    name=name,
+                    name=MemberName(name),
                     address=Address(public.host, public.port or port),
-                    tags=tags,
+                    tags=tags or {},
                     identity_tag=identity_tag,
-                    incarnation=incarnation,
+                    incarnation=Incarnation(1) if incarnation is None else incarnation,
                     known_peers=known_peers,
                     clocks=clocks,
                 ),
@@ -253,6 +265,15 @@ class Gossip:
         )
         gossip._act(machine.start(now=gossip._now()))
         return gossip
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        try:
+            await self.leave()
+        finally:
+            await self.close()
 
     @property
     def local(self) -> Member:
@@ -393,9 +414,15 @@ class Gossip:
         `clocks` passed to `create`.
 
         Raises:
+            ConfigError: `targets` is not a sequence of strings.
             StateError: This member is leaving, has left or is closed.
         """
         self._require_open()
+        if isinstance(targets, str | Address):
+            raise ConfigError(f"targets: expected a list, such as [{str(targets)!r}]")
+        targets = list(targets)
+        for target in targets:
+            _require_type("targets", target, str, '"127.0.0.1:7946"')
         return await self._joins.join(targets, replay=replay)
 
     def send_payload(
@@ -697,3 +724,11 @@ class Gossip:
     def _require_open(self) -> None:
         if not self._is_open:
             raise StateError("this member is closed")
+
+
+def _require_type(argument: str, value: object, expected: type, example: str) -> None:
+    if not isinstance(value, expected):
+        raise ConfigError(
+            f"{argument}: expected {expected.__name__}, such as {example}, "
+            f"got {type(value).__name__}"
+        )
