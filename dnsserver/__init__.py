@@ -1,4 +1,8 @@
-"""A DNS server for a service directory: a sans-I/O responder and an asyncio server around it."""
+"""A DNS server for a service directory: a sans-I/O responder and an asyncio server around it.
+
+Add nodes and services to a `MemoryDirectory`, and pass it to a `DnsServer`. To serve data from
+elsewhere, implement `Directory`. docs/libraries.md has an example.
+"""
 
 from contextlib import suppress
 from importlib import import_module
@@ -25,7 +29,9 @@ if TYPE_CHECKING:
         Unanswerable,
     )
     from dnsserver.errors import DnsBindError, DnsConfigError, DnsServerError
+    from dnsserver.features import DirectoryFeatures
     from dnsserver.instances import CacheValidity, NodeAnswer, ServiceAnswer, Stamp
+    from dnsserver.memory import MemoryDirectory
     from dnsserver.pool import ServicePool
     from dnsserver.responder import Responder
     from dnsserver.server import DnsServer
@@ -34,6 +40,7 @@ __all__ = [
     "AskOthers",
     "CacheValidity",
     "Directory",
+    "DirectoryFeatures",
     "DnsBindError",
     "DnsConfig",
     "DnsConfigError",
@@ -42,6 +49,7 @@ __all__ = [
     "DnsServerError",
     "InvalidQueryName",
     "Lost",
+    "MemoryDirectory",
     "NoOthers",
     "NoRemoteDirectory",
     "NodeAnswer",
@@ -68,11 +76,19 @@ _MODULES = (
     "dnsserver.counters",
     "dnsserver.directory",
     "dnsserver.errors",
+    "dnsserver.features",
     "dnsserver.instances",
+    "dnsserver.memory",
     "dnsserver.pool",
     "dnsserver.responder",
     "dnsserver.server",
 )
+
+
+def __dir__() -> list[str]:
+    """List the public names too, for `help` and completion, although they are imported lazily."""
+    return sorted({*globals(), *__all__})
+
 
 if not TYPE_CHECKING:
 

@@ -6,6 +6,7 @@ No input stops the server. Dropped packets and connections are counted.
 import asyncio
 from collections.abc import Callable, Sequence
 from random import Random, SystemRandom
+from typing import Self
 
 from dnsserver.addresses import pack_address
 from dnsserver.binding import Address, bind_pair
@@ -13,6 +14,7 @@ from dnsserver.config import DnsConfig, ServerLimits
 from dnsserver.counters import DnsCounters
 from dnsserver.deferred import DeferredResolver
 from dnsserver.directory import Directory
+from dnsserver.errors import DnsConfigError, DnsServerError
 from dnsserver.ratelimit import RateLimiter
 from dnsserver.recursion import Failure, Recursors
 from dnsserver.responder import QueryObserver, Responder
@@ -24,7 +26,7 @@ class DnsServer:
     """A DNS server that answers UDP and TCP queries from a `Directory`.
 
     It can be constructed outside an event loop, but `start` and `close` must run on the same loop.
-    It can be restarted after `close`.
+    It can be restarted after `close`. The end of an `async with` block closes it.
     """
 
     def __init__(
@@ -32,7 +34,7 @@ class DnsServer:
         directory: Directory,
         config: DnsConfig,
         *,
-        rng: Random,
+        rng: Random | None = None,
         limits: ServerLimits | None = None,
         observer: QueryObserver | None = None,
         on_unresolved: Callable[[bytes], None] = lambda _: None,
@@ -41,15 +43,26 @@ class DnsServer:
 
         See `Responder` for `on_unresolved` and `observer`.
         """
+        if not hasattr(directory, "service"):
+            raise DnsConfigError(
+                "directory: expected a MemoryDirectory or another Directory, "
+                f"got {type(directory).__name__}"
+            )
         self._on_unresolved = on_unresolved
         self.counters = DnsCounters()
-        self._directory, self._rng, self._observer = directory, rng, observer
+        self._directory, self._rng, self._observer = directory, rng or Random(), observer
         self._deferred = DeferredResolver()
         self._udp: list[UdpListener] = []
         self._tcp: list[TcpListener] = []
         self._connections: set[TcpConnection] = set()
         self._recursors: Recursors | None = None
         self.reconfigure(config, limits or ServerLimits())
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
 
     @property
     def addresses(self) -> tuple[Address, ...]:
@@ -101,8 +114,15 @@ class DnsServer:
 
         Raises:
             DnsBindError: An address cannot be bound. No socket is left open.
+            DnsConfigError: `addresses` is not a sequence of (IP, port) pairs.
+            DnsServerError: The server is already running.
         """
-        assert not self._udp, "already started"
+        if self._udp:
+            raise DnsServerError("the server is already running; call close first")
+        if not all(map(_is_address, addresses)):
+            raise DnsConfigError(
+                f"addresses: expected a list such as [('127.0.0.1', 8600)], got {addresses!r}"
+            )
         if self._recursors is None:  # `close` discarded them.
             self.reconfigure(self._config, self._limits)
         try:
@@ -137,3 +157,11 @@ class DnsServer:
         tcp = TcpListener(responder, deferred, counters, self._limits, self._connections)
         self._tcp.append(tcp)
         await tcp.listen(tcp_socket)
+
+
+def _is_address(value: object) -> bool:
+    match value:
+        case (str(), int()):
+            return True
+        case _:
+            return False
