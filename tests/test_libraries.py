@@ -1,0 +1,115 @@
+"""The packages `gossip` and `dnsserver`, used as docs/libraries.md describes."""
+
+import asyncio
+import pydoc
+import re
+import signal
+import sys
+from pathlib import Path
+from typing import get_args
+
+import pytest
+from dnslib import DNSRecord
+
+import dnsserver
+import gossip
+from dnsserver import DnsConfig, DnsConfigError, DnsServer, DnsServerError, MemoryDirectory
+from gossip import Address, ConfigError, Gossip
+from tests.gossip.driver.pool import FAST
+from tests.interop.processes import Child, killed_on_exit, wait_until
+
+ROOT = Path(__file__).parents[1]
+EXAMPLES = ROOT / "examples/libraries"
+ANY_PORT = Address("127.0.0.1", 0)
+
+
+def example(name, log, *arguments):
+    return Child([sys.executable, str(EXAMPLES / name), *arguments], log)
+
+
+def wait_for_line(child, pattern):
+    wait_until(lambda: re.search(f"{pattern}\n", child.output()), what=child.output)
+    return re.search(f"{pattern}\n", child.output())[1]
+
+
+@pytest.mark.parametrize("name", ["member.py", "nameserver.py"])
+def test_manual_shows_the_whole_example(name):
+    source = (EXAMPLES / name).read_text()
+    assert source in (ROOT / "docs/libraries.md").read_text()
+    assert len(source.splitlines()) <= 25
+
+
+def test_members_find_each_other_and_report_a_leave(tmp_path, request):
+    # A shell makes background jobs ignore SIGINT, which their children would inherit.
+    handler = signal.signal(signal.SIGINT, signal.default_int_handler)
+    request.addfinalizer(lambda: signal.signal(signal.SIGINT, handler))
+    with killed_on_exit(first := example("member.py", tmp_path / "a", "a", "0")):
+        address = wait_for_line(first, "MemberJoined a (.+)")
+        with killed_on_exit(second := example("member.py", tmp_path / "b", "b", "0", address)):
+            assert wait_for_line(second, "MemberJoined a (.+)") == address
+            joined = wait_for_line(first, "MemberJoined b (.+)")
+            second.process.send_signal(signal.SIGINT)
+            assert wait_for_line(first, "MemberLeft b (.+)") == joined
+
+
+def test_nameserver_answers_an_srv_query(tmp_path):
+    with killed_on_exit(server := example("nameserver.py", tmp_path / "log", "0")):
+        port = int(wait_for_line(server, "listening on port (.+)"))
+        question = DNSRecord.question("v2.web.service.example", "SRV")
+        response = DNSRecord.parse(question.send("127.0.0.1", port, timeout=60))
+    assert [str(one.rdata) for one in response.rr] == ["1 1 8080 app-1.node.dc1.example."]
+    assert [str(one.rdata) for one in response.ar] == ["192.0.2.1"]
+
+
+@pytest.mark.parametrize(("package", "name"), [(gossip, "Gossip"), (dnsserver, "DnsServer")])
+def test_help_describes_the_public_names(package, name):
+    assert set(package.__all__) <= set(dir(package))
+    assert f"class {name}(" in pydoc.plaintext.docmodule(package)
+
+
+def test_every_event_type_is_public():
+    assert {kind.__name__ for kind in get_args(gossip.Event)} <= set(gossip.__all__)
+
+
+@pytest.mark.parametrize(
+    ("argument", "value"),
+    [
+        ("config", gossip.lan()),
+        ("name", 1),
+        ("bind", "127.0.0.1:0"),
+        ("advertise", ("127.0.0.1", 0)),
+        ("keyring", bytes(32)),
+        ("incarnation", 0),
+        ("on_event", asyncio.sleep),
+    ],
+)
+def test_create_names_an_invalid_argument(argument, value):
+    arguments = {"config": FAST, "name": "a", "bind": ANY_PORT, argument: value}
+    with pytest.raises(ConfigError, match=f"^{argument}: "):
+        asyncio.run(Gossip.create(**arguments))
+
+
+@pytest.mark.parametrize("targets", ["0", ANY_PORT, [ANY_PORT]])
+def test_join_needs_a_list_of_strings(targets):
+    async def join():
+        async with await Gossip.create(FAST, name="a", bind=ANY_PORT) as pool:
+            await pool.join(targets)
+
+    with pytest.raises(ConfigError, match=r"^targets: expected"):
+        asyncio.run(join())
+
+
+def test_dns_server_reports_misuse_and_closes_after_its_block():
+    async def misuse():
+        with pytest.raises(DnsConfigError, match=r"^directory: .* got dict"):
+            DnsServer({}, DnsConfig())
+        async with DnsServer(MemoryDirectory(), DnsConfig()) as server:
+            for addresses in (("127.0.0.1", 0), ["127.0.0.1:0"], [("127.0.0.1", "0")]):
+                with pytest.raises(DnsConfigError, match=r"^addresses: expected"):
+                    await server.start(addresses)
+            await server.start([("127.0.0.1", 0)])
+            with pytest.raises(DnsServerError, match="already running"):
+                await server.start([("127.0.0.1", 0)])
+        assert server.addresses == ()
+
+    asyncio.run(misuse())
