@@ -56,6 +56,7 @@ def tls_settings(config: AgentConfig) -> TlsSettings:
         calls_consul=config.consul.uses_tls,
         verify_outgoing=tls.verifies_outgoing,
         verify_server_hostname=tls.verify_server_hostname,
+        non_mesh_cas=tls.non_mesh_cas,
         is_used_by_checks=tls.is_used_by_checks,
         server_name=tls.server_name or config.node_name,
         is_server=config.server,

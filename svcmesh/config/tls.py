@@ -1,5 +1,6 @@
 """Resolves the certificates, TLS versions and cipher suites for RPC, HTTPS and xDS."""
 
+import re
 from pathlib import Path
 from typing import Final
 
@@ -43,8 +44,8 @@ def resolve_tls(values: TypedValues) -> dict[str, object]:
     """Return the TLS settings for RPC, HTTPS and xDS by path, with the general ones as fallback.
 
     Raises:
-        ConfigError: A required CA, certificate or key is not set, a cipher is unknown, or
-            `auto_encrypt.tls` or `ca_key_file` is set on the wrong type of agent.
+        ConfigError: A required CA, certificate or key is not set, a cipher or fingerprint is
+            invalid, or `auto_encrypt.tls` or `ca_key_file` is set on the wrong type of agent.
     """
     if values.boolean("auto_encrypt.tls") and values.boolean("server"):
         raise ConfigError("auto_encrypt.tls can only be used on a client")
@@ -53,7 +54,18 @@ def resolve_tls(values: TypedValues) -> dict[str, object]:
     known = _tls_files(values, "tls.internal_rpc", "verify_incoming_rpc", verifies_servers=True)
     known |= _tls_files(values, "tls.https", "verify_incoming_https", verifies_servers=False)
     known |= _tls_files(values, "tls.grpc", "", verifies_servers=False)
+    known["tls_non_mesh_cas"] = tuple(map(_fingerprint, values.texts("tls_non_mesh_cas")))
     return known | _tls_formats(values, "")
+
+
+def _fingerprint(text: str) -> str:
+    """Normalize a fingerprint, which OpenSSL prints in uppercase and with colons."""
+    digits = text.replace(":", "").lower()
+    if not re.fullmatch("[0-9a-f]{64}", digits):
+        raise ConfigError(
+            f"tls_non_mesh_cas: expected a SHA-256 fingerprint in hexadecimal, got {text!r}"
+        )
+    return digits
 
 
 def own_certificate_file(config: AgentConfig) -> Path | None:

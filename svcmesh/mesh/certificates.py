@@ -24,6 +24,7 @@ from msgspec.structs import replace
 from svcmesh.errors import SvcmeshError
 from svcmesh.mesh.ca_config import RootSpec, root_spec
 from svcmesh.mesh.records import CertificateAuthority, Leaf, Root
+from svcmesh.net.tls.mesh_ca import NAME_PREFIX
 from svcmesh.net.tls.signing import (
     CA_KEY_USAGES,
     PrivateKey,
@@ -230,7 +231,7 @@ def certify_authority(
         _load_public(key),
         _load_key(authority.key),
         issuer,
-        name=_name(f"svcmesh mesh {datacenter}"),
+        name=_name(f"{NAME_PREFIX} {datacenter}"),
         serial=_new_serial(),
         not_before=datetime.fromtimestamp(int(now_utc), UTC) - SKEW,
         not_after=issuer.not_valid_after_utc,
@@ -381,7 +382,7 @@ def _make_root(
     return sign(
         key.public_key(),
         key,
-        name=_name(f"svcmesh mesh {cluster_id[:8]}"),
+        name=_name(f"{NAME_PREFIX} {cluster_id[:8]}"),
         serial=_new_serial(),
         not_before=begins,
         not_after=begins + timedelta(seconds=life_s),

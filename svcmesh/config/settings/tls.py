@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from svcmesh.config.setting import BOOL, S, group, setting
+from svcmesh.config.setting import BOOL, STRINGS, S, group, setting
 
 # Formatted by hand to keep each setting compact.
 # fmt: off
@@ -67,6 +67,10 @@ class TlsConfig:
         doc="Enable verify_outgoing, and require server certificates to be valid for "
             "`server.DATACENTER.DOMAIN` (domain or alt_domain). With verify_incoming_rpc, only "
             "agents with such a certificate can act as servers.")
+    non_mesh_cas: tuple[str, ...] = setting("tls_non_mesh_cas", STRINGS, (), reloadable=True,
+        doc="SHA-256 fingerprints of CA certificates that may certify servers although they have "
+            "a Consul SPIFFE URI. Never list a CA whose key the service mesh has had. Not "
+            "available in Consul.")
     is_used_by_checks: bool = setting("enable_agent_tls_for_checks", BOOL, False, reloadable=True,
         doc="Make health checks trust ca_file or ca_path in addition to the system's CAs, and "
             "present cert_file if the target asks for a client certificate.")

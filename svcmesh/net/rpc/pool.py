@@ -23,12 +23,12 @@ from svcmesh.net.rpc.security import (
     ConnectionRejection,
     OutgoingTlsPolicy,
     dns_names,
-    is_from_mesh_ca,
     verified_chain,
 )
 from svcmesh.net.rpc.sockets import keep_alive
 from svcmesh.net.rpc.throttled_log import ThrottledLog
 from svcmesh.net.rpc.watchdog import Watchdog
+from svcmesh.net.tls.mesh_ca import is_from_mesh_ca
 
 DIAL_TIMEOUT_S: Final = 1.0
 """The time limit for connecting, in addition to the round trips below."""
@@ -379,7 +379,8 @@ class RpcPool:
             if names and set(names).isdisjoint(found):
                 text = f"its certificate is for {', '.join(found)}, not for {' or '.join(names)}"
                 raise rejected(ConnectionRejection("wrong-name", text))
-            if tls and is_from_mesh_ca(verified_chain(transport.get_extra_info("ssl_object"))):
+            chain = verified_chain(transport.get_extra_info("ssl_object")) if tls else ()
+            if is_from_mesh_ca(chain, policy.non_mesh_cas):
                 text = "its certificate is from the mesh CA, which cannot certify a server"
                 raise rejected(ConnectionRejection("wrong-purpose", text))
             try:

@@ -3,7 +3,6 @@
 `tls/contexts.py` supplies the SSL contexts and names. This module reads no files.
 """
 
-import re
 import ssl
 import sys
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -14,6 +13,7 @@ from msgspec import Struct
 
 from svcmesh.net.rpc.errors import RpcRefusedError
 from svcmesh.net.tls.host_names import matches
+from svcmesh.net.tls.mesh_ca import is_from_mesh_ca
 
 TLS_RECORD: Final = 0x16
 """First byte of a TLS handshake."""
@@ -29,8 +29,6 @@ exist, or there is another cause.
 """
 HUNG_UP: Final = "the peer closed the connection before accepting it"
 
-_MESH_URI: Final = re.compile(rb"spiffe://[0-9a-fA-F-]{36}\.consul")
-
 
 class IncomingTlsPolicy(Struct, frozen=True, kw_only=True):
     """TLS, authentication and limit settings for incoming RPC connections."""
@@ -41,6 +39,8 @@ class IncomingTlsPolicy(Struct, frozen=True, kw_only=True):
     """The context for `auto_encrypt` enrollment connections. None rejects them."""
     client_ca: bytes = b""
     """The DER certificate of the `auto_encrypt` CA, if `tls` trusts that CA too."""
+    non_mesh_cas: tuple[str, ...] = ()
+    """Fingerprints of CAs that may certify servers despite a SPIFFE URI (`tls/mesh_ca.py`)."""
     requires_tls: bool = False
     server_names: tuple[str, ...] = ()
     """A peer's certificate must have one of these names for it to call server-only methods.
@@ -67,7 +67,7 @@ class IncomingTlsPolicy(Struct, frozen=True, kw_only=True):
         if connection is None or not connection.getpeercert():
             return False
         chain = verified_chain(connection)
-        return not chain or self.client_ca in chain or is_from_mesh_ca(chain)
+        return not chain or self.client_ca in chain or is_from_mesh_ca(chain, self.non_mesh_cas)
 
     def has_same_tls(self, other: "IncomingTlsPolicy") -> bool:
         """Return whether `other` has the same `tls`, `requires_tls` and `server_names`.
@@ -97,6 +97,8 @@ class OutgoingTlsPolicy(Struct, frozen=True, kw_only=True):
 
     If empty, any name is accepted.
     """
+    non_mesh_cas: tuple[str, ...] = ()
+    """Fingerprints of CAs that may certify servers despite a SPIFFE URI (`tls/mesh_ca.py`)."""
     prove: Callable[[str], str] | None = None
     """Computes this server's response to a challenge. None on client agents."""
     expires_utc: float = inf
@@ -159,15 +161,6 @@ def verified_chain(connection: ssl.SSLObject) -> list[bytes]:
     # Python 3.10 to 3.12 have the same method only on the underlying object.
     chain = connection._sslobj.get_verified_chain() or ()  # type: ignore[attr-defined]
     return [ssl.PEM_cert_to_DER_cert(certificate.public_bytes()) for certificate in chain]
-
-
-def is_from_mesh_ca(chain: Iterable[bytes]) -> bool:
-    """Return whether a chain of DER certificates includes one that the mesh CA has issued.
-
-    Such a chain is valid if `ca_file` has the mesh's root or that root's issuer. The mesh CA puts
-    its trust domain into every certificate, and their holders cannot remove it.
-    """
-    return any(map(_MESH_URI.search, chain))
 
 
 class ConnectionRejection(Struct, frozen=True):

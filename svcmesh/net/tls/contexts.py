@@ -9,7 +9,7 @@ import hashlib
 import logging
 import ssl
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from math import inf
 from pathlib import Path
@@ -25,6 +25,7 @@ from svcmesh.net.rpc import Callers, IncomingTlsPolicy, OutgoingTlsPolicy
 from svcmesh.net.rpc.security import server_names
 from svcmesh.net.tls.certificate import Certificate
 from svcmesh.net.tls.client import ClientContext
+from svcmesh.net.tls.mesh_ca import explain_rejected
 from svcmesh.net.tls.settings import CheckTls, TlsProfile, TlsSettings
 
 logger = logging.getLogger("agent.tls")
@@ -58,6 +59,8 @@ class Contexts(Struct, frozen=True):
     """The earliest expiry among this agent's certificates. None if it has none."""
     certificates: tuple[Certificate, ...]
     """This agent's certificates and their CAs."""
+    rejected_cas: tuple[str, ...]
+    """A message for each configured CA that cannot certify a server."""
 
 
 class TlsMaterial:
@@ -103,6 +106,7 @@ class TlsMaterial:
         is_checked = settings.internal_rpc.verify_incoming and settings.verify_server_hostname
         return IncomingTlsPolicy(
             tls=self._contexts.incoming,
+            non_mesh_cas=settings.non_mesh_cas,
             requires_tls=settings.internal_rpc.verify_incoming,
             server_names=server_names(settings.datacenter, settings.domains) if is_checked else (),
             handshake_timeout_s=settings.rpc_handshake_timeout_s,
@@ -116,6 +120,7 @@ class TlsMaterial:
             tls=self._contexts.outgoing,
             datacenter=settings.datacenter,
             domains=settings.domains if settings.verify_server_hostname else (),
+            non_mesh_cas=settings.non_mesh_cas,
             expires_utc=next(
                 (
                     certificate.expires_utc.timestamp()
@@ -200,6 +205,8 @@ class TlsMaterial:
     def _warn(self) -> None:
         if message := self._server_name_error:
             logger.error("%s", message)
+        for message in self._contexts.rejected_cas:
+            logger.error("%s", message)
         expires = self._contexts.expires_utc
         if expires is None:
             return
@@ -281,6 +288,7 @@ def _load(settings: TlsSettings) -> Contexts:
             default=None,
         ),
         certificates=tuple(certificates.values()),
+        rejected_cas=tuple(files.rejected_cas(settings)),
     )
 
 
@@ -289,13 +297,27 @@ class _Files:
 
     def __init__(self, tls: TlsProfile) -> None:
         self._tls = tls
-        certificate = _read(tls.cert_file, "cert_file")
+        self._certificate = certificate = _read(tls.cert_file, "cert_file")
         key = _read(tls.key_file, "key_file")
         self._authorities = _authorities(tls)
         self.digest = b"".join(
             hashlib.sha256(part).digest() for part in (certificate, key, *self._authorities)
         )
         self.certificates = _certificates(tls, certificate, self._authorities)
+
+    def rejected_cas(self, settings: TlsSettings) -> Iterator[str]:
+        """Explain each trusted CA, and each in a server's own chain, that counts as the mesh's."""
+        files = {self._ca_source: b"".join(self._authorities)}
+        if settings.is_server:
+            files[f"cert_file: {self._tls.cert_file}"] = self._certificate
+        for source, pem in files.items():
+            for reason in explain_rejected(pem, settings.non_mesh_cas):
+                yield f"{source}: {reason}"
+
+    @property
+    def _ca_source(self) -> str:
+        tls = self._tls
+        return f"ca_file: {tls.ca_file}" if tls.ca_file else f"ca_path: {tls.ca_path}"
 
     def consul_context(self) -> ssl.SSLContext:
         """Build a client context for Consul's HTTPS API. Without CAs, trust the system's."""
@@ -337,9 +359,8 @@ class _Files:
                 # CA bundles can have non-ASCII comments between the certificates.
                 context.load_verify_locations(cadata=authority.decode("ascii", "ignore"))
             except (ValueError, ssl.SSLError) as error:
-                where = f"ca_file: {tls.ca_file}" if tls.ca_file else f"ca_path: {tls.ca_path}"
                 raise ConfigError(
-                    f"{where}: no PEM certificates found: {_error_text(error)}"
+                    f"{self._ca_source}: no PEM certificates found: {_error_text(error)}"
                 ) from error
         return context
 

@@ -43,6 +43,8 @@ class TlsSettings(Struct, frozen=True, kw_only=True):
     """Whether outgoing RPC connections use TLS."""
     verify_server_hostname: bool
     """Whether server certificates must be valid for `server.DATACENTER.DOMAIN`."""
+    non_mesh_cas: tuple[str, ...]
+    """Fingerprints of CAs that may certify servers despite a SPIFFE URI (`mesh_ca.py`)."""
     is_used_by_checks: bool
     """Whether health checks use the certificate and CAs of `internal_rpc`."""
     server_name: str
