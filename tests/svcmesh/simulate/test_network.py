@@ -116,4 +116,4 @@ def test_request_to_a_held_endpoint_times_out_once() -> None:
     network.clock.run_for(3)
     network.release("b")
     network.clock.run_for(3)
-    assert heard == [(1.0, None, "no response")]
+    assert heard == [(1.0, None, "timeout")]
