@@ -1,0 +1,1 @@
+"""Runs whole, unmodified agents on a simulated clock and network. See docs/development.md."""

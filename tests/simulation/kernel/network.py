@@ -1,0 +1,105 @@
+"""Hosts, and the network that carries packets between them."""
+
+from random import Random
+
+from tests.simulation.kernel.scheduler import scheduler
+
+LOOPBACK_DELAY_S = 0.00002
+LAN_DELAY_S = 0.0002
+WAN_DELAY_S = 0.02
+JITTER_S = 0.0004
+SYNC_S = 0.0005
+"""The average time that a healthy disk needs to make a write durable."""
+
+EVERYTHING, UDP = "everything", "udp"
+"""What a link can drop, apart from the traffic to one port."""
+
+
+class Host:
+    """A machine with its own addresses, clocks and disk."""
+
+    def __init__(self, name, datacenter, ip):
+        self.name, self.datacenter, self.ip = name, datacenter, ip
+        self.vpn_ip = None
+        """The address of a second interface, which has the default route but reaches no host."""
+        self.clock_offset_s = 0.0
+        """The error of the time of day."""
+        self.disk_error = 0
+        """`ENOSPC` while the disk is full, and `EROFS` while it is read-only."""
+        self.sync_s = SYNC_S
+        self.rng = Random(scheduler.rng.random())
+        self.boot_count = 0
+        network.hosts[ip] = self
+        self.boot()
+
+    def __repr__(self):
+        return self.name
+
+    def __hash__(self):
+        return hash(self.name)
+
+    def boot(self):
+        self.is_up = True
+        self.boot_count += 1
+        self.bound = {}
+        """The bound sockets, by type, IP address and port."""
+        # CLOCK_BOOTTIME keeps running while the host is suspended. CLOCK_MONOTONIC does not.
+        self.boottime_offset_s = self.rng.uniform(20, 30) - scheduler.now
+        self.monotonic_offset_s = self.boottime_offset_s
+
+    def change_address(self, ip):
+        assert ip not in network.hosts, f"{ip} is in use"
+        del network.hosts[self.ip]
+        self.ip, network.hosts[ip] = ip, self
+
+    def has_address(self, ip):
+        return ip == self.ip or ip == self.vpn_ip or ip.startswith("127.")
+
+    def find_socket(self, kind, ip, port):
+        return self.bound.get((kind, ip, port)) or self.bound.get((kind, "0.0.0.0", port))
+
+
+class Network:
+    def __init__(self):
+        self.hosts = {}
+        """By IP address."""
+        self.dropped = {}
+        """For a source and a destination name, a set of ports, `UDP` and `EVERYTHING`."""
+        self.udp_loss = 0.0
+        """The share of datagrams between hosts that are lost."""
+        self.in_flight_count = 0
+        self.digest = 0
+        """A hash of the time and destination of all packets so far, to compare two runs."""
+
+    def route(self, source, source_ip, ip, port, protocol=None):
+        """Return the host that a packet from the host `source` reaches, or None if it is lost."""
+        if source.has_address(ip):
+            return source
+        target = self.hosts.get(ip)
+        if target is None or not (target.is_up and source.is_up) or source_ip != source.ip:
+            return None
+        dropped = self.dropped.get((source.name, target.name))
+        if dropped and not dropped.isdisjoint((EVERYTHING, port, protocol)):
+            return None
+        if protocol == UDP and self.udp_loss and source.rng.random() < self.udp_loss:
+            return None
+        return target
+
+    def delay_s(self, source, target):
+        if source is target:
+            return LOOPBACK_DELAY_S
+        base_s = LAN_DELAY_S if source.datacenter == target.datacenter else WAN_DELAY_S
+        return base_s + source.rng.random() * JITTER_S
+
+    def send(self, arrives_at, address, deliver, *args):
+        """Call `deliver` when a packet to `address` arrives."""
+        self.in_flight_count += 1
+        self.digest = hash((self.digest, arrives_at, address))
+        scheduler.at(arrives_at, self._arrive, deliver, args)
+
+    def _arrive(self, deliver, args):
+        self.in_flight_count -= 1
+        deliver(*args)
+
+
+network = Network()
