@@ -11,6 +11,7 @@ datacenters, and all instances in its own datacenter are passing.
 import argparse
 import contextlib
 import json
+import shlex
 import signal
 import subprocess
 import sys
@@ -23,9 +24,12 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
+import psutil
+
 HERE = Path(__file__).parent
 PROGRAM = [sys.executable, "-m", "svcmesh_cli"]
 START_S = 60.0
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 Config = dict[str, Any]
 
@@ -88,16 +92,47 @@ def wait_until_up(
         time.sleep(0.05)
 
 
+def require_free_ports(configs: Mapping[str, Config]) -> None:
+    """Exit if a port is in use. Otherwise, an old process could be mistaken for a new one."""
+    needed = {(config["client_addr"], 8500) for config in configs.values()} | {
+        (config["bind_addr"], service["port"])
+        for config in configs.values()
+        for service in config["services"]
+        if "check" in service
+    }
+    needed |= {("0.0.0.0", port) for _, port in needed}
+    try:
+        sockets = psutil.net_connections("tcp4")
+    except psutil.AccessDenied:  # On macOS, only root can list them.
+        return
+    taken = {s.laddr: s.pid for s in sockets if s.status == "LISTEN" and s.laddr in needed}
+    lines = [
+        f"{host}:{port} is in use by " + (f"process {pid}" if pid else "another user's process")
+        for (host, port), pid in sorted(taken.items())
+    ]
+    if pids := " ".join(map(str, sorted(filter(None, taken.values())))):
+        lines.append(f"If they are left over from an earlier run, stop them with: kill {pids}")
+    if lines:
+        sys.exit("\n".join(lines))
+
+
+def ignore_stop_signals() -> None:
+    """Keep further signals from interrupting the cleanup."""
+    for number in STOP_SIGNALS:
+        signal.signal(number, lambda *_: None)
+
+
+def stop(*_: object) -> None:
+    ignore_stop_signals()
+    raise KeyboardInterrupt
+
+
 def run(directory: Path, data: Path) -> None:
     """Start the agents and services, print the commands to try, and wait for Ctrl-C."""
     executable = Path(sys.executable).with_name("svcmesh")
     files = {path.stem: path for path in sorted(directory.glob("*.json"))}
     configs = {name: json.loads(path.read_text()) for name, path in files.items()}
-    for config in configs.values():
-        # Otherwise the new agent would fail to bind, and the running one would be mistaken for it.
-        with contextlib.suppress(OSError):
-            get(config, "/v1/status/leader")
-            sys.exit(f"an agent is already running at {config['client_addr']}")
+    require_free_ports(configs)
     processes: dict[str, subprocess.Popen[bytes]] = {}
     try:
         for name, command_line in command_lines(files, configs, data):
@@ -111,15 +146,17 @@ def run(directory: Path, data: Path) -> None:
                 )
         wait_until_up(configs, processes, data)
         text = (directory / "try.txt").read_text()
-        command = str(executable) if executable.exists() else " ".join(PROGRAM)
+        command = shlex.join([str(executable)] if executable.exists() else PROGRAM)
         pids = {name: process.pid for name, process in processes.items()}
         print("\n" + text.format(svcmesh=command, pid=pids))
         print(f"Logs and data: {data}\nPress Ctrl-C to stop everything.", flush=True)
         while True:
             signal.pause()
     except KeyboardInterrupt:
-        print("stopping")
+        with contextlib.suppress(OSError):  # The terminal may have been closed.
+            print("stopping", flush=True)
     finally:
+        ignore_stop_signals()
         for process in processes.values():
             if process.poll() is None:
                 process.send_signal(signal.SIGTERM)
@@ -140,5 +177,7 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    for number in STOP_SIGNALS:
+        if signal.getsignal(number) != signal.SIG_IGN:  # as under nohup
+            signal.signal(number, stop)
     main()

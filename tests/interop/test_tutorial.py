@@ -66,3 +66,21 @@ def test_broken_service_of_the_local_cluster_leaves_dns_until_it_is_repaired() -
         ):
             terminal.follow(step)
         assert terminal.run("curl -s 127.0.0.3:18080")[0] != 0, "the service was left running"
+
+
+@sandboxed
+def test_local_cluster_names_a_leftover_run_and_ends_with_its_terminal() -> None:
+    require_program("curl")
+    command = [sys.executable, str(ROOT / "examples/start.py"), "local-cluster"]
+    start = shlex.join(["env", "--default-signal=HUP", *command])
+    with closing(Terminal(FOLDER)) as terminal:
+        terminal.run(f"{start} &> start.log &")
+        wait_until(lambda: "Ctrl-C" in (FOLDER / "start.log").read_text(), what="the cluster is up")
+        status, output = terminal.run(start)
+        assert status == 1
+        assert re.search(r"stop them with: kill( \d+){6}", output), output
+
+        terminal.run("kill -HUP $!; kill $!; wait")
+        assert "Traceback" not in (FOLDER / "start.log").read_text()
+        for address in ("127.0.0.3:18080", "127.0.0.3:8500"):
+            assert terminal.run(f"curl -s {address}")[0] != 0, f"{address} was left running"
