@@ -18,10 +18,10 @@ from svcmesh.net.rpc import RpcPool
 from svcmesh.raft.cluster_meta import ClusterMeta
 from svcmesh.raft.machine import Raft
 from svcmesh.raft.types import Membership, ServerId
-from svcmesh.store.forwarding.operator_messages import TransferLeadership
 from svcmesh.store.results import NoLeaderError
 from svcmesh.store.server.autopilot import unpack_settings
 from svcmesh.store.server.consensus import Consensus
+from svcmesh.store.server.leader_transfer import LeaderTransfer
 from svcmesh.store.server.membership_rules import AutopilotSettings
 from svcmesh.store.server.mismatch_monitor import MismatchMonitor, bootstrap_problem
 from svcmesh.store.server.no_leader import NoLeaderDiagnosis
@@ -29,7 +29,7 @@ from svcmesh.store.server.peer_discovery import PeerDiscovery
 from svcmesh.store.server.peers_file import PeersFile
 from svcmesh.store.server.reconciler import Bootstrap, MembershipReconciler
 from svcmesh.store.server.recovery import Recovery, new_cluster_id
-from svcmesh.store.server.status import RPC_FAILURES, ServerStatus, fetch_status
+from svcmesh.store.server.status import ServerStatus, fetch_status
 from svcmesh.store.state.autopilot_component import AutopilotComponent
 from svcmesh.store.state.cluster_version import LATEST
 from svcmesh.store.state.machine import StoreState
@@ -109,9 +109,9 @@ class RaftCluster:
         self._reconciler = MembershipReconciler(
             consensus.id, expects=expects, new_cluster_id=new_cluster_id
         )
-        self._mismatch_monitor, self._newest = (
+        self._mismatch_monitor, self._leader_transfer = (
             MismatchMonitor(),
-            UpgradeLeaderTransfer(consensus, pool),
+            LeaderTransfer(consensus, pool),
         )
         self._led_at = self._loop.time()
         """When this server last knew of a leader."""
@@ -256,7 +256,7 @@ class RaftCluster:
         self._measure_contact()
         await self._discovery.save_addresses(servers)
         await self._check_for_problems(self._announce_cluster_id(), servers)
-        await self._newest.maybe_request_transfer(servers, now=self._loop.time())
+        await self._leader_transfer.maybe_request_transfer(servers, now=self._loop.time())
         if self.recovery.has_peers_file:
             await self.recovery.recover_from_file(servers)
             return True
@@ -349,57 +349,3 @@ class RaftCluster:
             self._announced = tag
             self._announce(tag)
         return tag
-
-
-# During a rolling upgrade, leadership moves to a server that runs the newest version. Leader-only
-# work, such as session invalidation, then follows the newest rules from the first upgraded server
-# on, instead of alternating between old and new rules.
-
-STEADY_S: Final = 10.0
-"""How long a leader must be stable before a transfer request, and the delay between requests."""
-TRANSFER_TIMEOUT_S: Final = 2.0
-
-
-class UpgradeLeaderTransfer:
-    """Requests a leadership transfer to this server if the leader runs an older version."""
-
-    def __init__(self, consensus: Consensus, pool: RpcPool, *, version_max: int = LATEST) -> None:
-        """`version_max` is the highest cluster version that this server supports."""
-        self._consensus, self._pool, self._version_max = consensus, pool, version_max
-        self._leader, self._since = "", 0.0
-
-    async def maybe_request_transfer(self, servers: Sequence[KnownServer], *, now: float) -> None:
-        """Ask a leader that runs an older release to transfer leadership to this server.
-
-        Only the upgraded live voter with the lowest ID asks, and only after the leader has been
-        unchanged for `STEADY_S`. `servers` are all servers known through gossip.
-        """
-        leader = self._consensus.leader or ""
-        if leader != self._leader:
-            self._leader, self._since = leader, now
-        if now - self._since < STEADY_S or not leader or leader == self._consensus.id:
-            return
-        voters = self._consensus.raft.members.voters
-        alive = {
-            server.id: server
-            for server in servers
-            if server.id in voters and server.presence is ServerLiveness.ALIVE
-        }
-        older = alive.get(leader)
-        newest = [
-            id_ for id_, server in alive.items() if server.store.version_max >= self._version_max
-        ]
-        if older is None or older.store.version_max >= self._version_max:
-            return
-        if min(newest, default="") != self._consensus.id:
-            return
-        self._since = now
-        request = TransferLeadership((self._consensus.id,), hops=1)
-        try:
-            await self._pool.call(older.address, request, timeout_s=TRANSFER_TIMEOUT_S)
-            logger.info(
-                "leader %s runs an older version and is transferring leadership to this server",
-                older.name,
-            )
-        except RPC_FAILURES as error:
-            logger.debug("leadership transfer request to %s failed: %s", older.name, error)

@@ -10,8 +10,8 @@ from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.net.rpc import RpcPool
 from svcmesh.raft.types import Membership, ServerId
-from svcmesh.store.server.cluster import STEADY_S, UpgradeLeaderTransfer
 from svcmesh.store.server.consensus import Consensus
+from svcmesh.store.server.leader_transfer import STEADY_S, LeaderTransfer
 from tests.svcmesh.net.rpc.wire import on_the_wire
 
 OLD, NEW = 3, 4
@@ -50,7 +50,7 @@ def test_one_upgraded_server_requests_transfer_from_older_leader(
     calls = Calls()
 
     async def scenario() -> None:
-        newest = UpgradeLeaderTransfer(
+        newest = LeaderTransfer(
             cast("Consensus", consensus), cast("RpcPool", calls), version_max=NEW
         )
         for now in (100.0, 100.0 + STEADY_S / 2, 100.0 + STEADY_S, 101.0 + STEADY_S):
