@@ -84,6 +84,7 @@ class ConsistentStore:
             Random(),
             rate=rate,
             isolation_reason=self._isolation_cause,
+            all_servers=servers.known,
         )
         self.forwarder = forwarder
         """Routes requests to the leader, for components built on the store."""

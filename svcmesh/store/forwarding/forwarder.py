@@ -86,6 +86,7 @@ class Forwarder:
         *,
         rate: CallRate | None = None,
         isolation_reason: Callable[[], str] = str,
+        all_servers: Callable[[], Sequence[KnownServer]] = tuple,
     ) -> None:
         """Create the forwarder.
 
@@ -97,7 +98,9 @@ class Forwarder:
             rate: Limits the rate of RPCs to servers.
             isolation_reason: Returns why this agent cannot reach servers that may be running,
                 or "".
+            all_servers: Like `servers`, but includes those that gossip reports as failed.
         """
+        self._all_servers = all_servers
         self._isolation_reason = isolation_reason
         self._rate = rate
         self.counters = {"rpc": 0, "rpc_exceeded": 0, "rpc_failed": 0}
@@ -282,6 +285,10 @@ class Forwarder:
         consensus = self._consensus
         if consensus is not None and consensus.is_active:
             found = [server for server in self._others if server.id == consensus.leader]
+            is_follower = consensus.leader not in (None, consensus.id)
+            if not found and is_follower and consensus.last_contact_ms < HOLD_FROM_MS:
+                # A leader that sends heartbeats is alive, even if gossip does not reach it.
+                found = [one for one in self._all_servers() if one.id == consensus.leader][-1:]
         else:
             found = self._shuffled_servers()
         if not found or hops >= HOPS_MAX:

@@ -1,4 +1,4 @@
-"""Leadership transfer to an upgraded server during a rolling upgrade."""
+"""When a follower asks the leader to transfer leadership."""
 
 import asyncio
 from types import SimpleNamespace
@@ -57,4 +57,27 @@ def test_one_upgraded_server_requests_transfer_from_older_leader(
             await newest.maybe_request_transfer(servers, now=now)
 
     asyncio.run(scenario())
+    assert calls.asked == ([("a", ["transfer", [own], 1])] if asks else [])
+
+
+@pytest.mark.parametrize(
+    ("own", "failed", "last_contact_ms", "asks"),
+    [
+        pytest.param("b", "a", 50, True, id="leader without gossip"),
+        pytest.param("c", "a", 50, False, id="another follower has a lower ID"),
+        pytest.param("b", "ac", 50, False, id="follower without gossip"),
+        pytest.param("b", "a", 900, False, id="dead leader"),
+        pytest.param("b", "c", 50, False, id="dead follower"),
+    ],
+)
+def test_follower_replaces_a_leader_that_only_gossip_has_lost(own, failed, last_contact_ms, asks):
+    presence = {id_: ServerLiveness("failed" if id_ in failed else "alive") for id_ in "abc"}
+    tag = StoreTag(NEW, "g")
+    servers = [KnownServer(id_, id_, (id_, 8300), 0, presence[id_], store=tag) for id_ in "abc"]
+    raft = SimpleNamespace(members=Membership.of(set("abc")))
+    consensus = SimpleNamespace(id=own, leader="a", raft=raft, last_contact_ms=last_contact_ms)
+    calls = Calls()
+    transfer = LeaderTransfer(consensus, calls, version_max=NEW)
+    for now in (100.0, 101.0):
+        asyncio.run(transfer.maybe_request_transfer(servers, now=now))
     assert calls.asked == ([("a", ["transfer", [own], 1])] if asks else [])
