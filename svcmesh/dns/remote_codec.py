@@ -70,10 +70,6 @@ class _Lookup(Rpc[Result], frozen=True):
     wait_s: float
     prefers_wan: bool = False
 
-    @property
-    def reads_catalog(self) -> bool:
-        return True
-
 
 class LookupService(_Lookup[FoundInstances], frozen=True):
     METHOD = "names.service"

@@ -46,10 +46,6 @@ class ExecuteQuery(Rpc[PackedRows], frozen=True):
     limit: int
     """The maximum number of instances, or 0 for the server's limit."""
 
-    @property
-    def reads_catalog(self) -> bool:
-        return True
-
 
 class NamedQueryResult(Struct, frozen=True, array_like=True):
     query: PackedQuery
@@ -69,10 +65,6 @@ class ExecuteNamedQuery(Rpc[NamedQueryResult], frozen=True):
     client: str
     """The IP address of the client."""
     limit: int
-
-    @property
-    def reads_catalog(self) -> bool:
-        return True
 
 
 def pack_query(record: QueryRecord) -> PackedQuery:

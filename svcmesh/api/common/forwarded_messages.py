@@ -3,22 +3,9 @@
 They are open to any agent, because the receiver authorizes the request as it does a client's.
 """
 
-from typing import Final
-
 from msgspec import Struct
 
 from svcmesh.net.rpc import AllowedCallers, Rpc
-
-CATALOG_PATHS: Final = (
-    "/v1/catalog/",
-    "/v1/coordinate/node",
-    "/v1/health/",
-    "/v1/internal/ui/",
-    "/v1/operator/usage",
-    "/v1/query",
-    "/v1/routing",
-)
-"""The prefixes of the endpoints that are declared with `DcForwarding.CATALOG`."""
 
 
 class PackedResponse(Struct, frozen=True, array_like=True):
@@ -45,10 +32,6 @@ class PackedRequest(Rpc[PackedResponse], frozen=True):
     """The node name of the agent that received the client's request."""
     run: str
     """Identifies the server process that issued the request's index. Empty if unknown."""
-
-    @property
-    def reads_catalog(self) -> bool:
-        return self.method == "GET" and self.target.startswith(CATALOG_PATHS)
 
 
 class PrimaryRequest(PackedRequest, frozen=True):

@@ -70,8 +70,8 @@ class Execute(Request, frozen=True):
     METHOD = "dc.call"
 
     prefers_majority: bool = False
-    """Whether a server that does not see a majority of its datacenter's servers must decline a
-    catalog read with `MINORITY`. Servers of 1.1.0 ignore it."""
+    """Whether a server that does not see a majority of its datacenter's servers must decline the
+    read with `MINORITY`."""
 
 
 class Cancel(Notification, frozen=True):
@@ -142,6 +142,9 @@ class Write(_OpenRpc[object], frozen=True):
     ticket: Ticket
     forward_to: Address | None = None
     """The issuer, if the receiver is to forward the write. It is never forwarded twice."""
+    prefers_majority: bool = False
+    """Whether a server that does not see a majority of its datacenter's servers must decline the
+    write with `MINORITY`. Servers of 1.2.0 ignore it."""
 
 
 class Outcome(Struct, frozen=True, array_like=True):

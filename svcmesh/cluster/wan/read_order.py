@@ -1,9 +1,9 @@
 """The order in which one cross-datacenter read is sent to servers. No I/O.
 
-A server that does not see a majority of its datacenter's servers may be cut off from most services.
-It therefore declines a catalog read that prefers a majority, and the next server is asked. If no
-other server responds, those that declined are asked again without the preference, so that discovery
-does not need a quorum.
+A server that does not see a majority of its datacenter's servers may be cut off from most services
+and from its Raft leader. It therefore declines a read that prefers a majority, and the next server
+is asked. If no other server responds, those that declined are asked again without the preference,
+so that discovery does not need a quorum.
 """
 
 from collections import deque

@@ -114,6 +114,8 @@ class RemoteServing:
 
     async def _handle_write(self, write: Write, timeout_s: float) -> object:
         if write.forward_to is None:
+            if write.prefers_majority:
+                self._require_majority()
             return await self._execute(write.request, write.ticket, timeout_s)
         self._counters["forwarded"] += 1
         return await _for_rpc(self._calls.writer.forward(write, self._ends_at(timeout_s)))
@@ -132,9 +134,7 @@ class RemoteServing:
 
         async def handle() -> object:
             message = method.request_untrusted(request.payload)
-            if not (
-                isinstance(request, Execute) and request.prefers_majority and message.reads_catalog
-            ):
+            if not (isinstance(request, Execute) and request.prefers_majority):
                 return await method.handler(message, timeout_s)
             self._require_majority()
             result = await method.handler(message, timeout_s)

@@ -15,6 +15,7 @@ from collections import Counter
 from collections.abc import Sequence
 from functools import partial
 from itertools import cycle
+from math import inf
 from typing import Final
 
 from msgspec.structs import replace
@@ -34,7 +35,9 @@ from svcmesh.cluster.wan.messages import (
 )
 from svcmesh.cluster.wan.routing import Router
 from svcmesh.cluster.wan.server_failures import ServerAddress
+from svcmesh.cluster.wan.topology import SERVERS_MAX
 from svcmesh.errors import DecodeError, SvcmeshError
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.net.rpc import (
     Address,
     ErrorCode,
@@ -50,6 +53,13 @@ ATTEMPTS_MAX: Final = 8
 STEP_S_MIN: Final = 1.0
 """The minimum timeout for each step, even after the write's own deadline."""
 
+DECLINED_S: Final = 10.0
+"""How long writes avoid a remote server that has declined one.
+
+A server declines if it does not see a majority of its datacenter's servers, because it is then
+probably cut off from its Raft leader.
+"""
+
 _FAILED_AFTER_START: Final = frozenset({ErrorCode.INTERNAL, ErrorCode.TOO_LARGE})
 """The RPC layer's error codes for a method that crashed, or whose response cannot be sent."""
 
@@ -60,6 +70,7 @@ class Writer:
     def __init__(self, router: Router, keepalive: KeepaliveMonitor, counters: Counter[str]) -> None:
         self._router, self._keepalive, self._counters = router, keepalive, counters
         self._loop = asyncio.get_running_loop()
+        self._declined_at: BoundedDict[ServerAddress, float] = BoundedDict(SERVERS_MAX)
 
     async def write(self, request: Request, ends_at: float) -> object:
         """Send a write that originates on this agent; see `DatacenterRpc.call`."""
@@ -93,7 +104,8 @@ class Writer:
     ) -> tuple[ServerAddress, Route]:
         failure: SvcmeshError = UnreachableError()
         too_old: list[ServerAddress] = []
-        for to in targets:
+        preferred = self._preferred(datacenter, targets)
+        for to in sorted(targets, key=lambda to: to not in preferred):
             try:
                 if route := await self._route_through(to, datacenter, ends_at):
                     return to, route
@@ -113,6 +125,12 @@ class Writer:
                 f"through {', '.join(map(str, too_old))}: upgrade all servers to 1.1.0 or later",
             )
         raise failure
+
+    def _preferred(self, datacenter: str, targets: Sequence[ServerAddress]) -> set[ServerAddress]:
+        """Return those of `targets` that seem to be up, and have not declined a write recently."""
+        since = self._loop.time() - DECLINED_S
+        willing = {to for to in targets if self._declined_at.get(to, -inf) < since}
+        return willing.difference(self._keepalive.down(targets), self._router.failed(datacenter))
 
     async def _route_through(
         self, to: ServerAddress, datacenter: str, ends_at: float
@@ -159,6 +177,10 @@ class Writer:
     async def _send(self, to: ServerAddress, write: Write, ends_at: float) -> object:
         """Make one attempt. Raise NotDoneError if it is certain to have no effect."""
         request = write.request
+        if to.datacenter:
+            # The last server gets the write in any case, because catalog writes need no quorum.
+            others = self._preferred(to.datacenter, self._router.next_hops(to.datacenter)) - {to}
+            write = replace(write, prefers_majority=bool(others))
         try:
             return await self._keepalive.use(to, write, timeout_s=self._left_s(ends_at))
         except RpcRefusedError as error:
@@ -171,6 +193,9 @@ class Writer:
             outcome = await self._settle(query, to, error, ends_at)
         if not outcome.error_code:
             return outcome.result
+        if outcome.error_code == ErrorCode.MINORITY:
+            self._declined_at[to] = self._loop.time()
+            raise NotDoneError
         self._keepalive.discard_ticket(to)
         if outcome.error_code in NOT_DONE and to.datacenter:
             self._keepalive.note_down(to)

@@ -50,11 +50,6 @@ class RpcMessage(Struct, frozen=True, array_like=True):
     This is the format of some released RPCs. Their receivers accept an array too.
     """
 
-    @property
-    def reads_catalog(self) -> bool:
-        """Whether the response comes from the receiver's own copy of the catalog."""
-        return False
-
     def body(self) -> object:
         """Return the value that represents this message on the wire."""
         return next(iter(astuple(self)), None) if self.IS_BARE else self

@@ -1,4 +1,4 @@
-"""Catalog reads prefer a remote server that sees a majority of its datacenter's servers."""
+"""Requests prefer a remote server that sees a majority of its datacenter's servers."""
 
 import asyncio
 from types import SimpleNamespace
@@ -6,8 +6,6 @@ from types import SimpleNamespace
 import pytest
 
 from gossip.serf.events import MemberStatus
-from svcmesh.api.common.forwarded_messages import PackedRequest
-from svcmesh.api.common.forwarding import DcForwarding
 from svcmesh.catalog.readiness import Doubt
 from svcmesh.cluster.lan.lan import LanPool
 from svcmesh.cluster.wan.errors import doubt_error
@@ -15,7 +13,6 @@ from svcmesh.cluster.wan.read_order import ReadOrder
 from svcmesh.cluster.wan.rpc import SLOW_S
 from svcmesh.dns.remote_codec import FoundInstances, LookupService
 from svcmesh.net.rpc import RpcError
-from tests.svcmesh.api.client import all_endpoints
 from tests.svcmesh.cluster.wan.virtual_datacenters import Datacenters, now, run
 
 
@@ -93,20 +90,31 @@ def test_server_that_is_alone_is_skipped_and_its_error_is_not_an_outage() -> Non
     run(scenario)
 
 
-def test_other_reads_and_writes_go_to_the_nearest_server() -> None:
+@pytest.mark.parametrize("agent", ["a", "client"])
+@pytest.mark.parametrize(
+    ("minority", "failed", "served"),
+    [("", "", [1, 0]), ("x", "", [0, 1]), ("xy", "", [0, 1]), ("x", "y", [1, 0])],
+)
+def test_write_is_applied_once_by_a_server_with_a_majority_or_else_any(
+    agent, minority, failed, served
+):
     async def scenario(world: Datacenters) -> None:
-        world.in_minority.add("x")
-        assert (await world.read("a"), await world.write("a", 1)) == (1, "done")
-        assert [world.agents[name].counters["served"] for name in "xy"] == [2, 0]
+        world.in_minority.update(minority)
+        world.failed.update(failed)
+        assert await world.write(agent, 1) == "done"
+        assert world.applied == [1]
+        assert [world.agents[name].counters["served"] for name in "xy"] == served
 
     run(scenario)
 
 
-def test_forwarded_request_is_a_catalog_read_exactly_if_its_endpoint_is_declared_so() -> None:
-    for (method, path), endpoint in all_endpoints().items():
-        if endpoint.dc is not DcForwarding.LOCAL:
-            is_declared = method == "GET" and endpoint.dc is DcForwarding.CATALOG
-            assert PackedRequest(method, path, {}, b"", "", "").reads_catalog is is_declared, path
+def test_read_of_any_kind_skips_a_server_without_a_majority() -> None:
+    async def scenario(world: Datacenters) -> None:
+        world.in_minority.add("x")
+        assert await world.read("a") == 1
+        assert world.agents["y"].counters["served"] == 1
+
+    run(scenario)
 
 
 @pytest.mark.parametrize(

@@ -38,7 +38,7 @@ class Servers:
         self._responses = {"route": [Route(("x", 1), TICKET)], **responses}
         self.calls: list[tuple[str, float]] = []
         self.timeouts_s: list[float] = []
-        self.down: list[str] = []
+        self.noted_down: list[str] = []
         self.counters: Counter[str] = Counter()
 
     def next_hops(self, datacenter: str) -> list[ServerAddress]:
@@ -56,8 +56,13 @@ class Servers:
             {Write: "write", OutcomeQuery: "outcome"}.get(type(request), "route")
         )
 
+    def down(self, _: object) -> list[ServerAddress]:
+        return []
+
+    failed = down
+
     def note_down(self, to: ServerAddress) -> None:
-        self.down.append(to.address[0])
+        self.noted_down.append(to.address[0])
 
     def discard_ticket(self, _: ServerAddress) -> None:
         pass
@@ -99,7 +104,7 @@ def test_search_for_a_route_skips_dead_servers_until_the_deadline(ends_at, asked
     servers = Servers(route=[TIMEOUT], delay_s=2)
     with pytest.raises(UnreachableError):
         servers.write(ends_at=ends_at)
-    assert servers.down == asked
+    assert servers.noted_down == asked
 
 
 @pytest.mark.parametrize(
@@ -115,13 +120,13 @@ def test_search_for_a_route_skips_dead_servers_until_the_deadline(ends_at, asked
 def test_write_without_effect_is_sent_again_and_a_failing_server_is_avoided(is_client, error, down):
     servers = Servers(is_client=is_client, write=[error, "done"])
     assert servers.write() == "done"
-    assert (servers.down, servers.times("outcome")) == (down, [])
+    assert (servers.noted_down, servers.times("outcome")) == (down, [])
 
 
 @pytest.mark.parametrize(("error", "down"), [(CLOSED, ["a"]), (TIMEOUT, [])])
 def test_server_is_avoided_after_a_lost_connection_but_not_after_a_slow_write(error, down):
     servers = Servers(write=[error], outcome=[Outcome("done")])
-    assert (servers.write(), servers.down) == ("done", down)
+    assert (servers.write(), servers.noted_down) == ("done", down)
 
 
 def test_outcome_is_requested_for_a_minimum_time_even_after_the_deadline():
