@@ -7,6 +7,8 @@ PYTHON ?= $(firstword $(wildcard /usr/bin/python3.11) python3)
 VENV := .venv
 BIN := $(VENV)/bin
 INSTALLED := $(VENV)/installed
+# The exact versions of the test tools and dependencies. `PINS=` installs the newest ones.
+PINS := tests/constraints.txt
 # An installation that can run agents, without the test dependencies.
 PROGRAM := $(or $(wildcard $(INSTALLED)),$(VENV)/program)
 
@@ -40,8 +42,8 @@ test-extended: $(INSTALLED)  ## Install third-party programs, then run the slow 
 NEWEST_PYTHON := 3.14
 NEWEST := $(CURDIR)/.venv-$(NEWEST_PYTHON)
 
-test-newest-python: $(NEWEST)/conda/bin/python  ## Run the quick tests on the newest supported Python. Needs micromamba.
-	@$(MAKE) --no-print-directory quick VENV=$(NEWEST) PYTHON=$<
+test-newest-python: $(NEWEST)/conda/bin/python  ## Run the quick tests with the newest Python and packages. Needs micromamba.
+	@$(MAKE) --no-print-directory quick VENV=$(NEWEST) PYTHON=$< PINS=
 
 $(NEWEST)/conda/bin/python:
 	@$(CONDA_CREATE) --root-prefix $(NEWEST)/conda-cache --prefix $(NEWEST)/conda python=$(NEWEST_PYTHON)
@@ -110,7 +112,8 @@ dist:  ## Build the single file and the archive of the last commit in dist/. Nee
 deb: dist  ## Also build the Debian package.
 	packaging/debian/build.sh dist
 
-pins: $(PROGRAM)  ## Pin the newest interpreter, OpenSSL and dependencies for `make dist`. Needs micromamba.
+pins: $(PROGRAM)  ## Pin the newest interpreter, OpenSSL and dependencies for `make dist`, and the test tools. Needs micromamba.
+	$(BIN)/python packaging/pin_tools.py
 	$(BIN)/python packaging/bundle/pin.py
 
 define INSTALL
@@ -131,8 +134,8 @@ endef
 $(VENV)/program: pyproject.toml
 	$(call INSTALL,.)
 
-$(INSTALLED): pyproject.toml
-	$(call INSTALL,'.[dev]')
+$(INSTALLED): pyproject.toml $(PINS)
+	$(call INSTALL,'.[dev]' $(PINS:%=--constraint %))
 
 .PHONY: dig
 dig:
