@@ -22,19 +22,24 @@ def changes(
     since: str = flag("Start of the period: 30m, 24h, 7d or a timestamp.", "time", default="24h"),
     until: str | None = flag("End of the period. Default: now.", "time"),
     about: str | None = flag(
-        "Comma-separated subjects to list: health, versions, registrations, routing, nodes, keys, "
-        "intentions, agent.",
+        "Comma-separated subjects to list: health, versions, registrations, routing, queries, "
+        "nodes, keys, intentions, agent.",
         "subjects",
+    ),
+    writer: str | None = flag(
+        "List only the routing policies, prepared queries and external nodes that this agent "
+        "wrote.",
+        "node",
     ),
     limit: str = flag("Maximum number of changes to list, up to 2000.", "number", default="200"),
     as_json: bool = FORMAT,
 ) -> int:
-    """Show recent changes to versions, services, routing, nodes, keys, intentions and health.
+    """Show recent changes to services, routing, queries, nodes, keys, intentions and health.
 
     A summary is followed by the individual changes that the queried agent observed, latest first.
     The agent retains 7 days of history and reports its own downtime.
     """
-    parameters = {"since": since, "until": until, "about": about, "limit": limit}
+    parameters = {"since": since, "until": until, "about": about, "writer": writer, "limit": limit}
     with failing("Error retrieving changes"):
         response: Json = client.get(
             "/v1/agent/history", [(name, text) for name, text in parameters.items() if text]
@@ -69,6 +74,8 @@ def report_lines(
             day = f"{at:%Y-%m-%d}"
             yield from ("", day)
         author = by_author(change.get("ChangedBy", ""), authors or {})
+        if writer := change.get("Writer"):
+            author += f", written by agent {writer}"
         yield f"  {at:%H:%M:%S}  {describe_change(change)}{author}"
     more = response["ChangeCount"] - len(response["Changes"])
     if more:
@@ -177,6 +184,8 @@ def describe_change(change: dict[str, Json]) -> str:
             return (
                 f"{services} {describe_edits(edits) or 'routing policy changed and changed back'}"
             )
+        case "queries", _:
+            return describe_edits(edits) or f"prepared query {change['Text']} changed"
         case "nodes", noun:
             text = f" ({describe_edits(edits)})" if edits else ""
             return f"{nodes} {noun.removeprefix('node ')}{text}{away}"

@@ -9,6 +9,8 @@ from ..client import Client, Json
 from ..errors import ApiError
 
 _ANONYMOUS: Final = "00000000-0000-0000-0000-000000000002"
+_SETTING_LISTS: Final = ("routing policy", "prepared query")
+"""The starts of the labels whose values are comma-separated settings."""
 
 
 def describe_edit(label: str, old: str, new: str) -> str:
@@ -19,7 +21,7 @@ def describe_edit(label: str, old: str, new: str) -> str:
 def describe_edits(edits: Iterable[dict[str, Json]]) -> str:
     """Format several values, such as `port 8111 → 8011 and version 2.3.0 → 2.3.1`."""
     texts = [
-        (_describe_policy_edit if edit["What"].startswith("routing policy") else describe_edit)(
+        (_describe_policy_edit if edit["What"].startswith(_SETTING_LISTS) else describe_edit)(
             edit["What"], edit["From"], edit["To"]
         )
         for edit in edits
@@ -28,7 +30,7 @@ def describe_edits(edits: Iterable[dict[str, Json]]) -> str:
 
 
 def _describe_policy_edit(label: str, old: str, new: str) -> str:
-    """Format a change to a routing policy without the settings that stayed."""
+    """Format a change to a routing policy or prepared query without the settings that stayed."""
     if not (old and new):
         return describe_edit(label, old, new)
     before, after = old.split(", "), new.split(", ")

@@ -8,6 +8,7 @@ from itertools import islice
 from typing import Any, Final, TypeVar
 
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
+from svcmesh.acl.denials import strict
 from svcmesh.catalog.records import RoutingRecord
 from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.catalog.view.queries import QueryRow
@@ -70,7 +71,12 @@ class ResultFilter:
         return lambda item: self.may_read(resource, name_of(item))
 
     def change(self, change: Change) -> bool:
-        """Return whether the token can read both the node and the service of a catalog change."""
+        """Return whether the token can read the node and service, or the query, of a change."""
+        if change.what is ChangeKind.QUERY:
+            if not change.text:
+                # No rule can match an unnamed query.
+                return strict(self._authorizer).allows(Resource.ACL, AccessLevel.READ)
+            return self.may_read(Resource.QUERY, change.text)
         if change.what is ChangeKind.TALLY and change.service:
             # A tally includes the service's instances on all nodes.
             return self._all_nodes() and self.service(change.service)

@@ -55,7 +55,7 @@ _Line = ChangeGroup | KeyGroup | IntentionEdit
 
 def add_routes(endpoints: Endpoints) -> None:
     permission = checked_by_handler(
-        Resource.NODE, Resource.SERVICE, Resource.KEY, Resource.INTENTION
+        Resource.NODE, Resource.SERVICE, Resource.QUERY, Resource.KEY, Resource.INTENTION
     )
     endpoints.add(
         "GET", "/v1/agent/history", partial(history, endpoints.reads), permission, DcForwarding.ANY
@@ -112,6 +112,13 @@ async def history(reads: ReadService, call: Call) -> Response:
         lines += await run_sliced(group_key_changes(key_changes, window_ms=GROUP_WINDOW_S * 1000))
     if INTENTIONS in subjects:
         lines += reversed(intentions)
+    for group in groups:
+        if group.writer and not acl_filter.node(group.writer):
+            group.writer = ""
+    if writer := (call.param("writer") or "").lower():
+        lines = [
+            one for one in lines if isinstance(one, ChangeGroup) and one.writer.lower() == writer
+        ]
     lines.sort(key=_at_utc, reverse=True)
     values = await _key_values(call, lines[:max_lines])
     keys = await run_sliced(group_key_changes(key_changes, window_ms=float("inf")))
@@ -142,11 +149,13 @@ def _last_readable_change(call: Call, until_utc: float) -> Generator[None, None,
     acl_filter = result_filter_of(call)
     for number, change in reversed(call.components.changes.after(0)):
         yield
-        if (
-            change.at_utc <= until_utc
-            and acl_filter.service(change.service)
-            and (not change.node or acl_filter.node(change.node))
-        ):
+        if change.at_utc > until_utc:
+            continue
+        if change.node or change.what is ChangeKind.QUERY:
+            is_readable = acl_filter.change(change)
+        else:
+            is_readable = acl_filter.service(change.service)
+        if is_readable:
             return number
     return 0
 
@@ -354,6 +363,7 @@ def _group_json(group: ChangeGroup) -> dict[str, object]:
         "Maintenance": group.is_maintenance,
         "WhileAway": group.was_created,
         "Edits": edits_json(group.edits),
+        "Writer": group.writer,
     }
 
 

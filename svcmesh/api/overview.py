@@ -14,7 +14,7 @@ from svcmesh.api.common.authorization import result_filter_of
 from svcmesh.api.common.edits import edits_json, store_edits
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.hash_blocking import with_hash_blocking
-from svcmesh.api.common.permissions import CATALOG, OPEN, checked_by_handler
+from svcmesh.api.common.permissions import OPEN, checked_by_handler
 from svcmesh.api.components import Call
 from svcmesh.api.problems import list_problems, optional_timestamp
 from svcmesh.catalog.view.change_log import Change, ChangeKind
@@ -47,12 +47,12 @@ BUILT_IN_SERVICES: Final = ("consul", BACKUPS)
 def add_routes(endpoints: Endpoints) -> None:
     permission = checked_by_handler(
         Resource.NODE, Resource.SERVICE, Resource.OPERATOR, Resource.AGENT, Resource.ACL,
-        Resource.KEY, Resource.INTENTION,
+        Resource.KEY, Resource.INTENTION, Resource.QUERY,
     )  # fmt: skip
     handler = with_hash_blocking(endpoints.reads, partial(overview, SingleFlight()))
     endpoints.add("GET", "/v1/agent/overview", handler, permission, DcForwarding.ANY)
     handler = with_hash_blocking(endpoints.reads, changes)
-    endpoints.add("GET", "/v1/agent/changes", handler, CATALOG, DcForwarding.ANY)
+    endpoints.add("GET", "/v1/agent/changes", handler, permission, DcForwarding.ANY)
     endpoints.add("GET", "/v1/agent/datacenters", datacenters, OPEN, DcForwarding.LOCAL)
 
 

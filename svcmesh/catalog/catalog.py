@@ -168,7 +168,7 @@ class Catalog:
             rng=Random(),
         )
         self.readiness = Readiness(is_ready=self.replica.is_ready)
-        self.change_log = ChangeLog(started_utc=time.time())
+        self.change_log = ChangeLog(started_utc=time.time(), stamp_of=self.replica.external.stamp)
         self.has_published = False
         """Whether the initial local records are published. Republishing them is not a change."""
         self._file: ExternalFile | None = None

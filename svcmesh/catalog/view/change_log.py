@@ -6,7 +6,7 @@ Frequent changes to one subject are merged. `svcmesh/diagnostics/history/` persi
 """
 
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from enum import StrEnum
 from itertools import islice, takewhile
 from typing import Final
@@ -20,6 +20,7 @@ from svcmesh.catalog.records import (
     MeshServiceRecord,
     NodeId,
     NodeRecord,
+    QueryRecord,
     RoutingRecord,
     ServiceRecord,
     is_maintenance,
@@ -34,12 +35,16 @@ from svcmesh.catalog.replica.changes import (
     RecordChanged,
     ViewChange,
 )
+from svcmesh.catalog.replica.entries import RecordKey
+from svcmesh.catalog.replica.external_space import Stamp
+from svcmesh.catalog.replica.policies import agent_of
 from svcmesh.catalog.view.edits import (
     Edit,
     check_edits,
     merge_edits,
     node_edits,
     policy_edit,
+    query_edit,
     service_edits,
 )
 from svcmesh.catalog.view.flapping import FlapDetector
@@ -85,6 +90,8 @@ class ChangeKind(StrEnum):
     """A check's status changed."""
     ROUTING = "routing policy"
     """A routing policy was written or deleted. `service_id` has its name, and `node` is empty."""
+    QUERY = "prepared query"
+    """A prepared query was written or deleted. `text` has its name, and `node` is empty."""
     AWAY = "agent away"
     """This agent was not running, and observed nothing."""
     TALLY = "tally"
@@ -128,6 +135,12 @@ class Change(Struct, frozen=True, array_like=True, gc=False):
     """How long the check was critical between the merged changes."""
     edits: tuple[Edit, ...] = ()
     """The old and new values of a service or node. Empty in entries of earlier releases."""
+    writer: str = ""
+    """The agent that wrote a routing policy, a prepared query or an external node's record.
+
+    This is its node name, or its node ID if it is not a member. Records are not signed, so a
+    modified agent can write under another's ID.
+    """
 
     @property
     def first_utc(self) -> float:
@@ -142,7 +155,11 @@ Subject = tuple[str, str, str]
 class ChangeLog:
     """Recent catalog changes, oldest first, limited to `CHANGES_MAX + SPARE` entries."""
 
-    def __init__(self, *, started_utc: float) -> None:
+    def __init__(
+        self, *, started_utc: float, stamp_of: Callable[[RecordKey], Stamp | None] = lambda _: None
+    ) -> None:
+        """`stamp_of` returns the writer of an external record or of its deletion, if known."""
+        self._stamp_of = stamp_of
         self.started_utc = started_utc
         """When this run of the agent started."""
         self._changes: dict[int, Change] = {}
@@ -301,12 +318,7 @@ class ChangeLog:
         for number in numbers[:-DETAILED]:
             change = self._changes[number]
             before = self._changes[retained[-1]] if retained else None
-            if (
-                before is not None
-                and number <= through
-                and before.service == change.service
-                and before.at_utc // HOUR_S == change.at_utc // HOUR_S
-            ):
+            if before is not None and number <= through and _can_merge(before, change):
                 del self._changes[retained.pop()]
                 self._changes[number] = _merged(before, change)
             retained.append(number)
@@ -389,14 +401,30 @@ class ChangeLog:
                     self._note_edits(change, node_edits(change.old, record), at_utc)
             case NodeRecord() if is_synced and isinstance(change.owner, ExternalNode):
                 what = ChangeKind.NODE_LEFT if change.new is None else ChangeKind.NODE_JOINED
-                self.add(Change(at_utc, what, change.owner.name))
+                self.add(Change(at_utc, what, change.owner.name, writer=self._writer(change)))
             case RoutingRecord() as policy if is_synced:
                 old, new = (
                     one if isinstance(one, RoutingRecord) else None
                     for one in (change.old, change.new)
                 )
                 entry = Change(at_utc, ChangeKind.ROUTING, "", "", policy.service, policy.id)
-                self.add(replace(entry, edits=(policy_edit(policy.id, old, new),)))
+                edit = policy_edit(policy.id, old, new)
+                self.add(replace(entry, edits=(edit,), writer=self._writer(change)))
+            case QueryRecord() if is_synced:
+                self._note_query(change, at_utc)
+
+    def _note_query(self, change: RecordChanged, at_utc: float) -> None:
+        """Record a change to a prepared query. Renaming one is a deletion and a creation."""
+        old, new = (
+            {one.name: one} if isinstance(one, QueryRecord) else {}
+            for one in (change.old, change.new)
+        )
+        # The whole ID would let a reader execute the query, or change an unnamed one.
+        short_id = change.id.partition("-")[0]
+        for name, query in (old | new).items():
+            entry = Change(at_utc, ChangeKind.QUERY, "", "", query.service, short_id, text=name)
+            edit = query_edit(name or short_id, old.get(name), new.get(name))
+            self.add(replace(entry, edits=(edit,), writer=self._writer(change)))
 
     def _note_edits(self, change: RecordChanged, edits: tuple[Edit, ...], at_utc: float) -> None:
         """Record the redefinition of a node or check in the history, if any value changed."""
@@ -410,7 +438,7 @@ class ChangeLog:
                 service=check.service_name,
                 service_id=check.service_id,
             )
-        self.add(entry)
+        self.add(replace(entry, writer=self._writer(change)))
 
     def _note_service(
         self, change: RecordChanged, service: ServiceRecord, node: str, at_utc: float
@@ -436,6 +464,7 @@ class ChangeLog:
                 new=version_of(new) if isinstance(new, ServiceRecord) else "",
                 text=text,
                 edits=() if previous is None else service_edits(previous, service),
+                writer=self._writer(change),
             )
         )
 
@@ -492,6 +521,7 @@ class ChangeLog:
                 text="" if is_gone else (check.output or check.notes)[:OUTPUT_LETTERS_MAX],
                 is_new=is_new and bool(node),
                 was_present=was_present,
+                writer=self._writer(change),
             )
         )
 
@@ -504,6 +534,16 @@ class ChangeLog:
     def is_continued(self) -> bool:
         """Whether the change history includes an earlier run of the agent."""
         return self.began_utc < self.started_utc
+
+    def _writer(self, change: RecordChanged) -> str:
+        """Return the value for `Change.writer`: "" if it is unknown, or the node's own agent."""
+        if not isinstance(change.owner, ExternalNode):
+            return ""
+        stamp = self._stamp_of(RecordKey(change.owner.name, change.kind, change.id))
+        if stamp is None:
+            return ""
+        node_id = agent_of(stamp.writer)
+        return self._names.get(node_id, node_id)
 
     def _name(self, owner: Owner) -> str:
         return self._names.get(owner.node_id, "") if isinstance(owner, OwnNode) else owner.name
@@ -525,9 +565,23 @@ def _subject_of(change: Change) -> Subject:
         return owner, "a", str(change.at_utc)
     if change.what is ChangeKind.ROUTING:
         return "", "r", change.service_id
+    if change.what is ChangeKind.QUERY:
+        return "", "q", change.service_id
     if change.check_id:
         return owner, "c", change.check_id
     return owner, "s" if change.service_id else "n", change.service_id
+
+
+def _can_merge(earlier: Change, later: Change) -> bool:
+    """Return whether two changes of one subject in one hour lose nothing essential if merged."""
+    return (
+        earlier.service == later.service
+        and earlier.at_utc // HOUR_S == later.at_utc // HOUR_S
+        # Any number of agents may update a flapping external check.
+        and (earlier.writer == later.writer or bool(later.check_id))
+        # A query's name decides which tokens may read the entry.
+        and (later.what is not ChangeKind.QUERY or earlier.text == later.text)
+    )
 
 
 def _merged(earlier: Change, later: Change) -> Change:

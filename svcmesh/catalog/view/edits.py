@@ -3,7 +3,13 @@
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
-from svcmesh.catalog.records import CheckRecord, NodeRecord, RoutingRecord, ServiceRecord
+from svcmesh.catalog.records import (
+    CheckRecord,
+    NodeRecord,
+    QueryRecord,
+    RoutingRecord,
+    ServiceRecord,
+)
 from svcmesh.catalog.view.versions import version_of
 
 EDITS_MAX: Final = 6
@@ -91,13 +97,22 @@ def check_edits(old: CheckRecord, new: CheckRecord) -> tuple[Edit, ...]:
 def policy_edit(name: str, old: RoutingRecord | None, new: RoutingRecord | None) -> Edit:
     """Return the change to the routing policy `name`. A missing policy has an empty value."""
     before, after = ([] if policy is None else _policy_parts(policy) for policy in (old, new))
+    return _parts_edit(f"routing policy {name}" if "." in name else "routing policy", before, after)
+
+
+def query_edit(name: str, old: QueryRecord | None, new: QueryRecord | None) -> Edit:
+    """Return the change to the prepared query `name`. A missing query has an empty value."""
+    before, after = ([] if query is None else _query_parts(query) for query in (old, new))
+    return _parts_edit(f"prepared query {name}", before, after)
+
+
+def _parts_edit(label: str, before: list[str], after: list[str]) -> Edit:
     if before and after and max(len(", ".join(parts)) for parts in (before, after)) > LETTERS_MAX:
         # Truncating the full lists could cut off the parts that changed.
         same = set(before) & set(after)
         before, after = (
             [*(one for one in each if one not in same), "…"] for each in (before, after)
         )
-    label = f"routing policy {name}" if "." in name else "routing policy"
     return Edit(*map(shorten, (label, ", ".join(before), ", ".join(after))))
 
 
@@ -116,6 +131,27 @@ def _policy_parts(policy: RoutingRecord) -> list[str]:
         "weighted": policy.is_weighted,
     }
     return [*parts, *(text for text, is_set in optional.items() if is_set)] or ["defaults"]
+
+
+def _query_parts(query: QueryRecord) -> list[str]:
+    """Return the settings that decide a prepared query's result. The token's value is omitted."""
+    optional = {
+        "token": query.token,
+        f"template {query.template_regexp or query.template_type}": query.template_type,
+        f"nearest {query.nearest_n}": query.nearest_n,
+        f"near {query.near}": query.near,
+        f"ttl {query.dns_ttl}": query.dns_ttl,
+        "only passing": query.only_passing,
+    }
+    return [
+        f"service {query.service}",
+        *(text for text, is_set in optional.items() if is_set),
+        *(f"tag {tag}" for tag in query.tags or ()),
+        *(f"failover {name}" for name in query.datacenters or ()),
+        *(f"ignore {check}" for check in query.ignored_checks or ()),
+        *(f"node meta {key}={value}" for key, value in (query.node_meta or {}).items()),
+        *(f"meta {key}={value}" for key, value in (query.service_meta or {}).items()),
+    ]
 
 
 def merge_edits(earlier: Iterable[Edit], later: Iterable[Edit]) -> tuple[Edit, ...]:

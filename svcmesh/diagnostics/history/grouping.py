@@ -32,6 +32,7 @@ class Subject(StrEnum):
     VERSIONS = "versions"
     REGISTRATIONS = "registrations"
     ROUTING = "routing"
+    QUERIES = "queries"
     NODES = "nodes"
     AGENT = "agent"
 
@@ -64,6 +65,8 @@ class ChangeGroup(Struct):
     kubernetes_ids: dict[str, None] = field(default_factory=dict)
     """The IDs of instances from Kubernetes. Their node is the publishing agent, not their host."""
     service_ids: dict[str, None] = field(default_factory=dict)
+    writer: str = ""
+    """The `Change.writer` of all changes in the group."""
 
 
 _SUBJECTS: Final = {
@@ -76,6 +79,7 @@ _SUBJECTS: Final = {
     ChangeKind.DEREGISTERED: Subject.REGISTRATIONS,
     ChangeKind.REDEFINED: Subject.REGISTRATIONS,
     ChangeKind.ROUTING: Subject.ROUTING,
+    ChangeKind.QUERY: Subject.QUERIES,
     ChangeKind.HEALTH: Subject.HEALTH,
     ChangeKind.AWAY: Subject.AGENT,
 }
@@ -126,12 +130,12 @@ class _Entries:
     def __init__(self) -> None:
         self.found: list[ChangeGroup] = []
         self._positions: dict[tuple[object, ...], int] = {}
-        """The position of the oldest entry for each `_group_key`."""
+        """The position of the oldest entry for each writer and `_group_key`."""
         self._runs: dict[tuple[bool, str], _Run] = {}
         """The oldest run of each service and node."""
 
     def add(self, line: ChangeGroup) -> None:
-        key = _group_key(line)
+        key = line.writer, *_group_key(line)
         owner = bool(line.services), next(iter(line.services or line.nodes), "").lower()
         # Instances that fail together may report different errors, whose order does not matter.
         effect = (line.new, line.out_s is None) if line.subject is Subject.HEALTH else key
@@ -190,6 +194,7 @@ def _entry_for(change: Change, ended_utc: float | None) -> ChangeGroup:
         change.edits,
         {change.service_id: None} if change.service_id.startswith(KUBERNETES_ID_PREFIX) else {},
         {change.service_id: None} if change.service_id and change.node else {},
+        writer=change.writer,
     )
 
 

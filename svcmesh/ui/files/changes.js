@@ -62,7 +62,7 @@ export const edit = (label, from, value) => [
 export const edits = (all) =>
   all.map((one, place) => [
     place ? (place < all.length - 1 ? ", " : " and ") : "",
-    one.What.startsWith("routing policy") ? policyEdit(one) : edit(one.What, one.From, one.To),
+    /^(routing policy|prepared query)/.test(one.What) ? policyEdit(one) : edit(one.What, one.From, one.To),
   ]);
 
 /** Render a change to a routing policy without the settings that stayed, as `svcmesh changes` does. */

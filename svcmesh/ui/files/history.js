@@ -16,6 +16,7 @@ const ABOUT = {
   versions: "Versions",
   registrations: "Registrations",
   routing: "Routing",
+  queries: "Queries",
   nodes: "Nodes",
   keys: "Keys",
   intentions: "Intentions",
@@ -228,6 +229,7 @@ function line(context, one) {
     " ",
     one.Edits?.length ? [one.What === "registered" && "registered with ", edits(one.Edits)] : happened(one),
     one.WhileAway ? " while this agent was down" : "",
+    one.Writer ? `, written by agent ${one.Writer}` : "",
     one.Text &&
       !one.Edits?.length &&
       one.About !== "versions" && [" ", h("span.output", { title: one.Text }, summarizeOutput(one.Text))],

@@ -96,7 +96,8 @@ async def test_history_can_be_filtered_by_subject_and_limited(
         ("since=1h&until=2h", "Invalid since: must be earlier than until"),
         ("limit=0", "Invalid limit: expected a number from 1 to 2000"),
         ("about=x", 'Invalid about: "x" is not one of '
-                    "health, versions, registrations, routing, nodes, agent, keys, intentions"),
+                    "health, versions, registrations, routing, queries, nodes, agent, keys, "
+                    "intentions"),
     ],
 )  # fmt: skip
 async def test_invalid_parameters_are_rejected(client: Client, query: str, problem: str) -> None:
