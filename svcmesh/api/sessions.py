@@ -235,7 +235,7 @@ def _check_ttl(ttl: str, *, least_s: float) -> None:
 def _check_health(found: NodeRow | None, session: Session) -> None:
     if found is None:
         raise ApiError(500, "Missing node registration")
-    statuses = {check.record.id: check.record.status for check in found.all_checks()}
+    statuses = found.statuses_of(session.check_ids)
     for check in session.check_ids:
         if check not in statuses:
             raise ApiError(500, f"Missing check '{check}' registration")
