@@ -122,6 +122,8 @@ spec:
             - -bind=$(POD_IP)
             - -hcl=addresses { dns = "$(POD_IP)" }
             - -hcl=kubernetes { cluster = "$(CLUSTER)" }
+            # Any namespace can publish Services unless you list those that may:
+            # - -hcl=kubernetes { allow_namespaces = ["shop"] }
             - -hcl=locality { region = "$(REGION)" }
           envFrom: *settings
           env:

@@ -19,22 +19,28 @@ def resolve_kubernetes(values: TypedValues, environment: Mapping[str, str]) -> d
         ConfigError: A value is invalid. The message names the setting.
     """
     cluster, server = values.text("kubernetes.cluster"), values.text("kubernetes.server")
-    namespaces = values.texts("kubernetes.namespaces")
     if not cluster:
-        if server or namespaces:
-            path = "kubernetes.server" if server else "kubernetes.namespaces"
-            raise ConfigError(f"{path} has no effect without kubernetes.cluster")
+        for path in ("kubernetes.server", "kubernetes.namespaces", "kubernetes.allow_namespaces"):
+            if values.all.get(path):
+                raise ConfigError(f"{path} has no effect without kubernetes.cluster")
         return {"kubernetes.server": ""}
     if values.texts("consul.servers"):
         raise ConfigError(
             "kubernetes.cluster: cannot be used in coexistence mode (consul.servers). Finish the "
             "migration first"
         )
+    namespaces, allowed = (
+        tuple(_label(one, at=path) for one in values.texts(path))
+        for path in ("kubernetes.namespaces", "kubernetes.allow_namespaces")
+    )
+    if allowed and (outside := [one for one in namespaces if one not in allowed]):
+        raise ConfigError(
+            f'kubernetes.namespaces: "{outside[0]}" is not in kubernetes.allow_namespaces'
+        )
     return {
         "kubernetes.cluster": _label(cluster, at="kubernetes.cluster"),
-        "kubernetes.namespaces": tuple(
-            _label(one, at="kubernetes.namespaces") for one in namespaces
-        ),
+        "kubernetes.namespaces": namespaces,
+        "kubernetes.allow_namespaces": allowed,
         "kubernetes.server": _url(server or _server_of_pod(environment)),
     }
 

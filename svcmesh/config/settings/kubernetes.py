@@ -29,6 +29,9 @@ class KubernetesConfig:
             "connection.")
     namespaces: tuple[str, ...] = setting("kubernetes.namespaces", STRINGS, (),
         doc="Namespaces whose Services are published without an annotation.")
+    allow_namespaces: tuple[str, ...] = setting("kubernetes.allow_namespaces", STRINGS, (),
+        doc="If not empty, Services in other namespaces are never published, whatever their "
+            "annotations. It must include all of `kubernetes.namespaces`.")
     pod_addresses: bool = setting("kubernetes.pod_addresses", BOOL, False,
         doc="Publish the pods of NodePort and LoadBalancer Services, instead of their nodes and "
             "load balancers.")

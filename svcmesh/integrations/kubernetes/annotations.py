@@ -4,12 +4,12 @@ Anyone who can edit a Service controls these values. This module does no I/O.
 """
 
 import re
-from collections.abc import Collection
 from typing import Final
 
 from msgspec import Struct
 
 from svcmesh.config.kubernetes import DNS_LABEL
+from svcmesh.config.settings.kubernetes import KubernetesConfig
 from svcmesh.integrations.kubernetes.objects import (
     ANNOTATION_PREFIX,
     InvalidObjectError,
@@ -44,18 +44,20 @@ class Options(Struct, frozen=True, kw_only=True):
     """The name of the default port, or a number that is used as it is. 0 if there are no ports."""
 
 
-def read_options(key: ObjectKey, service: Service, namespaces: Collection[str]) -> Options | None:
+def read_options(key: ObjectKey, service: Service, settings: KubernetesConfig) -> Options | None:
     """Return a Service's options, or None if it is not meant to be published.
 
-    Services in `namespaces` are published unless they opt out.
+    Services in `settings.namespaces` are published unless they opt out.
 
     Raises:
-        InvalidObjectError: An annotation is invalid. The message names it.
+        InvalidObjectError: The namespace is not allowed, or the named annotation is invalid.
     """
     given = service.annotations
     sync = given.get("sync")
-    if sync in _FALSE or (sync is None and key.namespace not in namespaces):
+    if sync in _FALSE or (sync is None and key.namespace not in settings.namespaces):
         return None
+    if settings.allow_namespaces and key.namespace not in settings.allow_namespaces:
+        raise InvalidObjectError("its namespace is not in kubernetes.allow_namespaces")
     if sync is not None and sync not in _TRUE:
         raise _invalid("sync", "true or false", sync)
     if service.type == "ExternalName":

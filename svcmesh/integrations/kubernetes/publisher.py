@@ -7,7 +7,7 @@ Long operations are generators for `run_sliced`. Only one of them may be in prog
 """
 
 import logging
-from collections.abc import Callable, Generator, Iterable, Mapping
+from collections.abc import Callable, Generator, Mapping
 from typing import Final
 
 from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
@@ -16,6 +16,7 @@ from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.records import Kind
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.errors import CatalogFullError
+from svcmesh.config.settings.kubernetes import KubernetesConfig
 from svcmesh.integrations.kubernetes.annotations import read_options
 from svcmesh.integrations.kubernetes.cluster import Cluster
 from svcmesh.integrations.kubernetes.instances import Context, Instance, instances
@@ -75,7 +76,7 @@ class Publisher:
         cluster: Cluster,
         resolver: AclResolver | None,
         *,
-        namespaces: Iterable[str],
+        settings: KubernetesConfig,
         local_records: Callable[[], int],
     ) -> None:
         self.is_publishing = False
@@ -83,7 +84,7 @@ class Publisher:
         """The error of each Service that should be published, but cannot be."""
         self.instance_count = 0
         self._catalog, self._cluster, self._resolver = catalog, cluster, resolver
-        self._namespaces, self._local_records = frozenset(namespaces), local_records
+        self._settings, self._local_records = settings, local_records
         self._instances: dict[ObjectKey, Mapping[str, Instance]] = {}
         self._allowed_names: dict[ObjectKey, str] = {}
         self._too_large: dict[ObjectKey, int] = {}
@@ -132,7 +133,7 @@ class Publisher:
         """Return a Service's instances by ID, or raise `InvalidObjectError`."""
         cluster, allowed_name = self._cluster, self._allowed_names.pop(key, None)
         service = cluster.service(key)
-        if service is None or (options := read_options(key, service, self._namespaces)) is None:
+        if service is None or (options := read_options(key, service, self._settings)) is None:
             return {}
         if reason := denial(self._resolver, options.name, was_allowed=options.name == allowed_name):
             raise InvalidObjectError(reason)

@@ -78,7 +78,7 @@ class KubernetesSync:
         self._cluster = cluster = Cluster()
         self._watchers = [Watcher(api, one, cluster, self._wake.set) for one in RESOURCES]
         self._publisher = Publisher(
-            catalog, cluster, resolver, namespaces=settings.namespaces, local_records=local_records
+            catalog, cluster, resolver, settings=settings, local_records=local_records
         )
         self._election = Election(config.node_name)
         self._context = Context(

@@ -38,6 +38,9 @@ def test_server_defaults_to_the_environment_of_a_pod(monkeypatch, host: str, url
         (VALID + ' max_stale = "-1s"', "kubernetes.max_stale"),
         ('server = "https://api.test"', "kubernetes.server has no effect without"),
         ('namespaces = ["shop"]', "kubernetes.namespaces has no effect without"),
+        ('allow_namespaces = ["shop"]', "kubernetes.allow_namespaces has no effect without"),
+        (VALID + ' allow_namespaces = ["*"]', "kubernetes.allow_namespaces: expected a DNS label"),
+        (VALID + ' allow_namespaces = ["A"] namespaces = ["a", "b"]', '"b" is not in kubernetes'),
         *(
             (f'cluster = "east" server = "{url}"', "kubernetes.server: expected https://")
             for url in ("http://a", "a:443", "https://", "https://a:x", "https://u:secret@a")

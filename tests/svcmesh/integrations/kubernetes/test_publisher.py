@@ -230,3 +230,13 @@ async def test_unresolved_token_updates_and_takes_over_but_adds_no_name(world: W
     standby.tokens.is_unavailable = False
     await standby.allow("kubernetes-sync", "web", "db")
     assert len(standby.records("db")) == 2
+
+
+@in_world
+async def test_only_allowed_namespaces_publish_and_others_that_ask_are_named(world: World) -> None:
+    copy = service(name="web", namespace="preview"), service("db", namespace="preview", sync=None)
+    await world.apply(*WEB, *copy, endpoint_slice("web", pod("10.1.9.9"), namespace="preview"))
+    agent = await world.start(settings='allow_namespaces = ["shop"]')
+    assert agent.health() == {"10.1.0.1": "passing"}
+    assert list(agent.sync.failures) == ["Kubernetes Service preview/web"]
+    assert "allow_namespaces" in agent.sync.failures["Kubernetes Service preview/web"]
