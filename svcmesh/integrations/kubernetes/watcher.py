@@ -15,7 +15,7 @@ logger = logging.getLogger("agent.kubernetes")
 
 RETRY_S_MIN: Final = 0.5
 RETRY_S_MAX: Final = 2.0
-RETRY_AFTER_S_MAX: Final = 5.0
+RETRY_AFTER_S_MAX: Final = 60.0
 """The longest delay that the API server can ask for with `Retry-After`."""
 OUTAGE_S_MIN: Final = 1.0
 """A shorter interruption, such as one dropped connection, is not reported."""

@@ -63,11 +63,9 @@ async def test_brief_error_is_not_reported_and_lists_again_unless_a_rejection(
     assert (("list", "services") in agent.api.requests, agent.view.index) == (lists, index)
 
 
-@pytest.mark.parametrize(("retry_after_s", "attempts"), [(0, 30), (4, 15), (3600, 12)])
+@pytest.mark.parametrize(("retry_after_s", "attempts"), [(0, 30), (4, 15), (30, 2), (3600, 1)])
 @in_world
-async def test_retry_after_is_honored_for_up_to_five_seconds(
-    world, retry_after_s, attempts
-) -> None:
+async def test_retry_after_is_honored_for_up_to_a_minute(world, retry_after_s, attempts) -> None:
     agent = await world.start()
     agent.api.fail(ApiError("slow down", status=429, retry_after_s=retry_after_s))
     await asyncio.sleep(20.1)
