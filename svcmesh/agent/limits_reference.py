@@ -156,8 +156,8 @@ A write that exceeds a limit is rejected with 400.
 | --- | --- | --- |
 | Instances of a cluster | {publisher.RECORDS_MAX // 2:,}, less the agent's own services \
 | a Service that does not fit is not published |
-| Tag and metadata annotations of a Service | {format_size(annotations.TAGS_AND_META_BYTES_MAX)} \
-| the Service is not published |
+| Tag and metadata annotations of a Service | {annotations.TAGS_MAX} tags, \
+{format_size(annotations.TAGS_AND_META_BYTES_MAX)} in total | the Service is not published |
 | Metadata of an instance, including that for its cluster and named ports \
 | {META_PAIRS_MAX} pairs | the Service is not published |
 | Page of a list | {api.PAGE_OBJECTS_MAX} objects, {format_size(api.MESSAGE_BYTES_MAX)} \

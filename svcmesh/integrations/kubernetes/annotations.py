@@ -25,6 +25,8 @@ RESERVED_NAMES: Final = ("consul", SYNC_SERVICE)
 
 TAGS_AND_META_BYTES_MAX: Final = 8192
 """Far below the limit for a record, because every instance of the Service repeats this text."""
+TAGS_MAX: Final = 128
+"""Each tag of each instance takes memory on every agent, however short it is."""
 
 # The spellings that Go's `strconv.ParseBool` accepts, as consul-k8s does.
 _TRUE: Final = ("true", "True", "TRUE", "t", "T", "1")
@@ -77,31 +79,39 @@ def read_options(key: ObjectKey, service: Service, settings: KubernetesConfig) -
             # The start of that message repeats the key and the value without escaping them.
             reason = problem.rpartition("): ")[2]
             raise InvalidObjectError(f"{quoted(f'{ANNOTATION_PREFIX}meta-{name}')}: {reason}")
-    weight = given.get("weight", "1")
     return Options(
         name=_name(given.get("name", f"{key.name}-{key.namespace}").strip()),
-        tags=tuple(
-            tag for part in _TAG_SEPARATOR.split(tags) if (tag := part.strip().replace("\\,", ","))
-        ),
+        tags=_tags(tags),
         meta=meta,
-        weight=_number("weight", weight.strip(), "a number"),
+        weight=_number("weight", given.get("weight", "").strip() or "1", "a number"),
         port=_default_port(service),
     )
 
 
+def _tags(text: str) -> tuple[str, ...]:
+    parts = (part.strip().replace("\\,", ",") for part in _TAG_SEPARATOR.split(text))
+    tags = tuple(filter(None, parts))
+    if len(tags) > TAGS_MAX:
+        raise InvalidObjectError(
+            f"{ANNOTATION_PREFIX}tags: expected at most {TAGS_MAX} tags, got {len(tags)}"
+        )
+    return tags
+
+
 def _name(name: str) -> str:
-    if not DNS_LABEL.fullmatch(name):
-        raise _invalid("name", "a DNS label of at most 63 letters, digits and hyphens", name)
+    if not DNS_LABEL.fullmatch(name.replace("_", "-")):
+        expected = "a DNS label of at most 63 letters, digits, hyphens and underscores"
+        raise _invalid("name", expected, name)
     if name.lower() in RESERVED_NAMES:
         raise _invalid("name", f"a name other than {' and '.join(RESERVED_NAMES)}", name)
     return name
 
 
 def _default_port(service: Service) -> str | int:
-    given = service.annotations.get("port")
-    if given is None:
+    given = service.annotations.get("port", "").strip()
+    if not given:
         return service.ports[0].name if service.ports else 0
-    if (given := given.strip()) and any(port.name == given for port in service.ports):
+    if any(port.name == given for port in service.ports):
         return given
     return _number("port", given, "the name of one of the Service's ports, or a number")
 

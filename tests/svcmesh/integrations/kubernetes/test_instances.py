@@ -223,3 +223,12 @@ async def test_pod_addresses_applies_to_every_type(world: World, type: str) -> N
     agent = await world.start("k1", "pod_addresses = true")
     await world.apply(service(name="web", type=type), endpoint_slice("web", pod("10.1.0.1")))
     assert [(one.address, one.port) for one in agent.records()] == [("10.1.0.1", 8080)]
+
+
+@in_world
+async def test_underscores_empty_annotations_and_the_most_tags_are_accepted(world: World) -> None:
+    tags = ",".join(map(str, range(128)))
+    annotated = service(name="my_web", weight="", port=" ", tags=tags)
+    await world.apply(annotated, endpoint_slice("web", pod("10.1.0.1")))
+    (record,) = (await world.start()).records("my_web")
+    assert (record.weight_passing, record.port, len(record.tags)) == (1, 8080, 2 + 128)

@@ -73,7 +73,7 @@ async def test_instances_follow_renames_moved_slices_and_deletions(world: World)
         (service(name="Consul"), "service-name: expected a name other than"),
         (service(name="kubernetes-sync"), "service-name: expected a name other than"),
         (service(port="grpc"), "service-port: expected the name of one of"),
-        (service(port="", ports=[{"port": 80}]), "service-port: expected the name of one of"),
+        (service(tags="a," * 129), "service-tags: expected at most 128 tags, got 129"),
         (service(port="65536"), "service-port: expected the name of one of"),
         (service(weight="0"), "service-weight: expected a number from 1 to 65535"),
         (service(weight="\u0663"), "service-weight: expected a number from 1 to 65535"),
