@@ -1,6 +1,7 @@
 """The agent's copy of a cluster's objects, and the Services that each change affects. No I/O."""
 
 from collections.abc import Mapping
+from typing import Final
 
 from svcmesh.integrations.kubernetes.objects import (
     ENDPOINT_SLICES,
@@ -17,11 +18,15 @@ from svcmesh.integrations.kubernetes.objects import (
     Unreadable,
 )
 
+_API_SERVICE: Final = ObjectKey("default", "kubernetes")
+
 
 class Cluster:
     """The Services, EndpointSlices and Nodes that the API server last reported."""
 
     def __init__(self) -> None:
+        self.uid = ""
+        """Identifies the cluster: the UID of the Service that the API server creates for itself."""
         self.unreadable_nodes: dict[str, str] = {}
         """The error of each Node that could not be decoded, by name."""
         self._objects: dict[Resource, dict[ObjectKey, Decoded]] = {one: {} for one in RESOURCES}
@@ -62,6 +67,8 @@ class Cluster:
                 self.unreadable_nodes.pop(key.name, None)
         elif resource is SERVICES:
             self._changed_services[key] = None
+            if key == _API_SERVICE and new is not None and isinstance(new.value, Service):
+                self.uid = new.value.uid
         else:
             self._index_slice(key, old, new)
 

@@ -11,6 +11,9 @@ no publisher is an outage. Every doubt is therefore resolved by publishing.
 
 The best candidate is the fittest one. Among equals, it is the publisher with the highest term, so
 an agent that returns from a pause or a partition yields to the one that replaced it.
+
+Agents that have the same cluster name, but watch clusters with different UIDs, cannot replace each
+other. They hold separate elections.
 """
 
 from collections.abc import Iterator, Sequence
@@ -56,6 +59,12 @@ class Candidate(Struct, frozen=True):
     """The number of the takeover with which it began to publish. None for a standby."""
     is_active: bool = False
     """Whether it has published every Service."""
+    cluster_uid: str = ""
+    """Empty if unknown, as for an agent of an earlier release."""
+
+    def may_watch(self, cluster_uid: str) -> bool:
+        """Return False if the agent is known to watch a different cluster."""
+        return not cluster_uid or self.cluster_uid in ("", cluster_uid)
 
 
 def overlap_s(instance_count: int) -> float:
@@ -117,11 +126,15 @@ class Election:
         return True
 
 
-def candidate_record(cluster: str, term: int | None, *, is_active: bool) -> ServiceRecord:
+def candidate_record(
+    cluster: str, term: int | None, *, is_active: bool, cluster_uid: str
+) -> ServiceRecord:
     """Return the instance of `kubernetes-sync` that `other_candidates` reads on other agents."""
     meta = {"cluster": cluster, "role": "active" if is_active else "standby"}
     if term is not None:
         meta["term"] = str(term)
+    if cluster_uid:
+        meta["cluster-uid"] = cluster_uid
     return ServiceRecord(
         id=KUBERNETES_ID_PREFIX + cluster, name=SYNC_SERVICE, tags=(cluster,), meta=meta
     )
@@ -139,7 +152,7 @@ def other_candidates(view: CatalogView, cluster: str) -> Iterator[Candidate]:
             fitness = fitness_of(node, is_watching=is_watching)
         is_active, text = meta.get("role") == "active", meta.get("term", "")
         term = int(text) if text.isdecimal() else 0 if is_active else None
-        yield Candidate(node.name, fitness, term, is_active)
+        yield Candidate(node.name, fitness, term, is_active, meta.get("cluster-uid", ""))
 
 
 def fitness_of(node: NodeRow | None, *, is_watching: bool) -> Fitness:

@@ -70,6 +70,7 @@ class Service(Struct, frozen=True):
     ports: tuple[Port, ...]
     load_balancers: tuple[str, ...]
     """IP addresses and host names."""
+    uid: str
 
 
 class Endpoint(Struct, frozen=True, gc=False):
@@ -149,6 +150,7 @@ class _Identified(Struct):
 
 
 class _Annotated(Struct):
+    uid: _Name = ""
     annotations: dict[str, str] | None = None
 
 
@@ -184,7 +186,13 @@ def _decode_service(raw: Raw) -> Service:
         if key.startswith(ANNOTATION_PREFIX)
     }
     ingress = (one.ip or one.hostname for one in found.status.load_balancer.ingress or ())
-    return Service(found.spec.type, annotations, found.spec.ports or (), (*filter(None, ingress),))
+    return Service(
+        found.spec.type,
+        annotations,
+        found.spec.ports or (),
+        (*filter(None, ingress),),
+        found.metadata.uid,
+    )
 
 
 class _Conditions(Struct, frozen=True):

@@ -22,6 +22,7 @@ from svcmesh.integrations.kubernetes.annotations import SYNC_SERVICE
 from svcmesh.integrations.kubernetes.api import ApiClient
 from svcmesh.integrations.kubernetes.cluster import Cluster
 from svcmesh.integrations.kubernetes.election import (
+    Candidate,
     Election,
     Fitness,
     candidate_record,
@@ -91,6 +92,8 @@ class KubernetesSync:
         """Whether the agent token was last found to have write access to `kubernetes-sync`."""
         self._obstacle = ""
         """The error that prevents registering as an instance of `kubernetes-sync`, or ""."""
+        self._name_conflict = ""
+        """A message about agents that use this cluster's name for a different cluster, or ""."""
         self._withdraw_at = inf
         """When a stopping agent cuts the overlap short. Infinity until `hand_over` is called."""
         self._may_stop = asyncio.Event()
@@ -109,6 +112,8 @@ class KubernetesSync:
             found["kubernetes.server"] = outage
         if self._obstacle:
             found["kubernetes.cluster"] = f"no Service is published: {self._obstacle}"
+        elif self._name_conflict:
+            found["kubernetes.cluster"] = self._name_conflict
         return found
 
     async def start(self) -> None:
@@ -156,6 +161,7 @@ class KubernetesSync:
                 if self._cluster.is_complete:
                     await self._update_instances()
                     await self._update_role()
+                    self._check_name()
                 if self._is_stopping and not self._awaits_successor():
                     self._may_stop.set()
                 stale_at = inf if self._context.is_stale else self._stale_at()
@@ -207,7 +213,7 @@ class KubernetesSync:
         now = self._loop.time()
         self._election.decide(
             None if self._is_stopping else fitness,
-            list(other_candidates(view, self._settings.cluster)),
+            self._peers(),
             is_alone=not readiness.is_whole,
             overlap_s=min(overlap_s(self._publisher.instance_count), self._withdraw_at - now),
             now=now,
@@ -217,7 +223,10 @@ class KubernetesSync:
         """Update or delete this agent's instance of `kubernetes-sync`. Return any error."""
         cluster, outage = self._settings.cluster, self._outage()
         record = candidate_record(
-            cluster, self._election.term, is_active=self._publisher.is_publishing
+            cluster,
+            self._election.term,
+            is_active=self._publisher.is_publishing,
+            cluster_uid=self._cluster.uid,
         )
         if self._is_stopping or not self._is_allowed:
             delete_instance(self._catalog, record.id)
@@ -230,10 +239,30 @@ class KubernetesSync:
             return str(error)
         return ""
 
-    def _awaits_successor(self) -> bool:
+    def _peers(self) -> list[Candidate]:
+        """Return the other agents that can publish the same cluster."""
         others = other_candidates(self._catalog.view, self._settings.cluster)
+        return [one for one in others if one.may_watch(self._cluster.uid)]
+
+    def _check_name(self) -> None:
+        """Report the live agents that use this cluster's name for a different cluster."""
+        name = self._settings.cluster
+        nodes = ", ".join(
+            one.node
+            for one in other_candidates(self._catalog.view, name)
+            if one.fitness is not Fitness.FAILED and not one.may_watch(self._cluster.uid)
+        )
+        conflict = nodes and (
+            f'a different Kubernetes cluster is also published as "{name}", by {nodes}. '
+            "Give each cluster a name of its own"
+        )
+        if conflict and conflict != self._name_conflict:
+            logger.warning("kubernetes.cluster: %s", conflict)
+        self._name_conflict = conflict
+
+    def _awaits_successor(self) -> bool:
         return self._publisher.is_publishing and any(
-            one.fitness is not Fitness.FAILED for one in others
+            one.fitness is not Fitness.FAILED for one in self._peers()
         )
 
     def _outage(self) -> str:

@@ -9,7 +9,7 @@ from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.integrations.kubernetes import election
 from svcmesh.integrations.kubernetes.election import Candidate, Election, Fitness
 from tests.svcmesh.integrations.kubernetes.objects import endpoint_slice, pod, service
-from tests.svcmesh.integrations.kubernetes.world import Agent, World, in_world
+from tests.svcmesh.integrations.kubernetes.world import Agent, FakeApi, World, in_world
 
 WEB = service(name="web"), endpoint_slice("web", pod("10.1.0.1"))
 
@@ -258,3 +258,27 @@ def test_agent_that_is_left_alone_outranks_the_publisher_that_it_knew() -> None:
     own, lost = Election("k2"), Candidate("k1", Fitness.FAILED, term=4, is_active=True)
     own.decide(Fitness.WATCHING, [lost], is_alone=True, overlap_s=2, now=0)
     assert own.term == 5
+
+
+@pytest.mark.parametrize(
+    ("uids", "is_different"), [("ab", True), ("aa", False), (("a", ""), False), (("", "b"), False)]
+)
+@in_world
+async def test_different_clusters_with_one_name_are_both_published_and_reported(
+    world: World, uids, is_different, caplog
+) -> None:
+    for name, uid in zip(("k1", "k2"), uids, strict=True):
+        cluster, own = World(), service("kubernetes", namespace="default", sync=None)
+        own["metadata"]["uid"] = uid
+        await cluster.apply(own, *WEB)
+        agent = world.join(name)
+        agent.api = FakeApi(cluster)
+        await agent.watch("", "", None)
+        await asyncio.sleep(10)
+    assert agent.publishers() == ({"k1", "k2"} if is_different else {"k1"})
+    assert ("by k1" in agent.sync.failures.get("kubernetes.cluster", "")) is is_different
+    assert caplog.text.count('is also published as "east"') == 2 * is_different
+    await world.kill("k1")
+    world.isolate("k1")
+    await asyncio.sleep(1)
+    assert agent.sync.failures == {}
