@@ -155,7 +155,7 @@ A write that exceeds a limit is rejected with 400.
 | Item | Limit | If exceeded |
 | --- | --- | --- |
 | Instances of a cluster | {publisher.RECORDS_MAX // 2:,}, less the agent's own services \
-| a Service that does not fit is not published |
+| a Service gets only the instances that fit, healthy ones first |
 | Tag and metadata annotations of a Service | {annotations.TAGS_MAX} tags, \
 {format_size(annotations.TAGS_AND_META_BYTES_MAX)} in total | the Service is not published |
 | Metadata of an instance, including that for its cluster and named ports \

@@ -21,7 +21,7 @@ class Severity(StrEnum):
     WARNING = "warning"
     """Nothing is unavailable yet."""
     MAINTENANCE = "maintenance"
-    """Unavailable because an operator enabled maintenance mode."""
+    """Unavailable because an operator enabled maintenance mode, or scaled a service to zero."""
 
 
 class Subject(StrEnum):

@@ -25,8 +25,11 @@ from svcmesh.integrations.kubernetes.objects import (
     ObjectKey,
     Service,
     checked_address,
+    quoted,
 )
 from svcmesh.services.definitions.services import META_PAIRS_MAX
+
+NO_ENDPOINTS: Final = "it has no endpoints: it is scaled to zero, or its selector matches no pod"
 
 _STATE_OF_ENDPOINT: Final = {
     Condition.READY: "is ready",
@@ -46,6 +49,13 @@ _STATE_OF_FRONTEND: Final = {
 class Instance(NamedTuple):
     service: ServiceRecord
     check: CheckRecord
+
+
+class Outcome(NamedTuple):
+    """A Service's instances by ID, and why it has fewer or other ones than its owner may expect."""
+
+    instances: Mapping[str, Instance]
+    reason: str = ""
 
 
 class Context(Struct, frozen=True, kw_only=True):
@@ -88,28 +98,47 @@ def instances(
     slices: Iterable[EndpointSlice],
     node_named: Callable[[str], Node],
     context: Context,
-) -> Generator[None, None, dict[str, Instance]]:
-    """Return a Service's instances by ID. Yields regularly, for `run_sliced`.
+) -> Generator[None, None, Outcome]:
+    """Return a Service's instances. Yields regularly, for `run_sliced`.
 
     Raises:
         InvalidObjectError: The instances would exceed a limit or have an invalid address.
     """
-    backends = yield from _backends(slices)
+    backends = listed = yield from _backends(slices)
     if isinstance(options.port, str):
         backends = [one for one in backends if options.port in one.ports]
-    if context.pod_addresses or service.type not in ("NodePort", "LoadBalancer"):
-        targets = _pods(backends, node_named)
-    elif service.type == "NodePort":
+    kind = "ClusterIP" if context.pod_addresses else service.type
+    if kind == "NodePort":
         targets = _nodes(service, backends, node_named)
-    else:
+    elif kind == "LoadBalancer":
         targets = _load_balancers(service, backends)
+    else:
+        targets = _pods(backends, node_named)
     has_ready = any(one.endpoint.condition is Condition.READY for one in backends)
     builder, found = _RecordBuilder(key, service, options, context), {}
     for target in targets:
         instance = builder.build(target, has_ready=has_ready)
         found[instance.service.id] = instance
         yield
-    return found
+
+    reason = ""
+    if kind == "LoadBalancer" and not found:
+        reason = "its load balancer has no address yet"
+    elif not listed and not found:
+        reason = NO_ENDPOINTS
+    elif len(backends) < len(listed):
+        reason = (
+            f"endpoints without its default port {quoted(str(options.port))} are skipped. Check "
+            "the targetPort, or choose another port with the annotation service-port"
+        )
+    elif kind == "NodePort" and len(found) < len({one.endpoint.node for one in backends}):
+        reason = (
+            "endpoints are skipped whose node is unknown, or has no InternalIP in the Service's "
+            "ipFamilies"
+        )
+    elif service.has_external_ips and service.type == "ClusterIP" and not context.pod_addresses:
+        reason = "externalIPs are not supported, so its instances have the addresses of the pods"
+    return Outcome(found, reason)
 
 
 def _backends(slices: Iterable[EndpointSlice]) -> Generator[None, None, list[_Backend]]:
@@ -163,17 +192,21 @@ def _nodes(
     by_condition = sorted((one.endpoint for one in backends), key=lambda one: one.condition)
     for name, best in {endpoint.node: endpoint for endpoint in by_condition}.items():
         node = node_named(name)
-        if node.addresses:
+        if addresses := [one for one in node.addresses if _family(one) in service.ip_families]:
             yield _Target(
                 name,
                 f"Node {name}",
                 _STATE_OF_FRONTEND[best.condition],
                 best.condition,
-                sorted(node.addresses, key=lambda address: ":" in address),
+                sorted(addresses, key=_family),
                 ports,
                 node.region,
                 best.zone or node.zone,
             )
+
+
+def _family(address: str) -> str:
+    return "IPv6" if ":" in address else "IPv4"
 
 
 def _load_balancers(service: Service, backends: Iterable[_Backend]) -> Iterator[_Target]:

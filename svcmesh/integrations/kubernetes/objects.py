@@ -71,6 +71,9 @@ class Service(Struct, frozen=True):
     load_balancers: tuple[str, ...]
     """IP addresses and host names."""
     uid: str
+    ip_families: tuple[str, ...]
+    """`IPv4`, `IPv6` or both."""
+    has_external_ips: bool
 
 
 class Endpoint(Struct, frozen=True, gc=False):
@@ -157,6 +160,8 @@ class _Annotated(Struct):
 class _ServiceSpec(Struct, frozen=True):
     type: str = "ClusterIP"
     ports: tuple[Port, ...] | None = None
+    ip_families: tuple[_Name, ...] | None = msgspec.field(name="ipFamilies", default=None)
+    external_ips: tuple[str, ...] | None = msgspec.field(name="externalIPs", default=None)
 
 
 class _Ingress(Struct):
@@ -192,6 +197,8 @@ def _decode_service(raw: Raw) -> Service:
         found.spec.ports or (),
         (*filter(None, ingress),),
         found.metadata.uid,
+        found.spec.ip_families or ("IPv4", "IPv6"),
+        bool(found.spec.external_ips),
     )
 
 

@@ -13,14 +13,23 @@ from typing import Final
 from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
 from svcmesh.acl.resolver import UNKNOWN, AclResolver
 from svcmesh.catalog.catalog import Catalog
-from svcmesh.catalog.records import Kind
+from svcmesh.catalog.records import HealthStatus, Kind
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.errors import CatalogFullError
 from svcmesh.config.settings.kubernetes import KubernetesConfig
+from svcmesh.diagnostics.detectors.failures import Failure
+from svcmesh.diagnostics.problems import Severity
 from svcmesh.integrations.kubernetes.annotations import read_options
 from svcmesh.integrations.kubernetes.cluster import Cluster
-from svcmesh.integrations.kubernetes.instances import Context, Instance, instances
+from svcmesh.integrations.kubernetes.instances import (
+    NO_ENDPOINTS,
+    Context,
+    Instance,
+    Outcome,
+    instances,
+)
 from svcmesh.integrations.kubernetes.objects import InvalidObjectError, ObjectKey
+from svcmesh.integrations.kubernetes.port_renames import PortRenames
 
 logger = logging.getLogger("agent.kubernetes")
 
@@ -28,6 +37,7 @@ RECORDS_MAX: Final = ReplicaConfig().records_per_origin_max - 1024
 """The node's record limit, less a reserve for maintenance mode and other local registrations."""
 STEP_INSTANCES_MAX: Final = 32
 """How many instances are written under one catalog index, without yielding."""
+_TOO_LARGE: Final = f"the node's record limit of about {RECORDS_MAX // 2:,} instances is reached"
 
 Steps = Generator[None, None, None]
 
@@ -80,23 +90,29 @@ class Publisher:
         local_records: Callable[[], int],
     ) -> None:
         self.is_publishing = False
-        self.problems: dict[ObjectKey, str] = {}
-        """The error of each Service that should be published, but cannot be."""
+        self.problems: dict[ObjectKey, Failure] = {}
+        """The error of each Service that should be published, but is not, or only in part."""
         self.instance_count = 0
         self._catalog, self._cluster, self._resolver = catalog, cluster, resolver
         self._settings, self._local_records = settings, local_records
         self._instances: dict[ObjectKey, Mapping[str, Instance]] = {}
         self._allowed_names: dict[ObjectKey, str] = {}
         self._too_large: dict[ObjectKey, int] = {}
-        """The instance counts of the Services that exceed the node's record limit."""
+        """For each Service that exceeds the record limit, the room that another attempt needs."""
+        self._renames = PortRenames()
 
-    def update(self, context: Context) -> Steps:
+    @property
+    def deadline_at(self) -> float:
+        """When to call `update` again, even if nothing has changed."""
+        return self._renames.deadline_at
+
+    def update(self, context: Context, *, now: float) -> Steps:
         """Bring the instances of all changed Services up to date."""
-        for key in self._cluster.take_changed():
-            yield from self._update(key, context)
+        for key in [*self._cluster.take_changed(), *self._renames.take_expired(now)]:
+            yield from self._update(key, context, now)
         for key, count in list(self._too_large.items()):
             if count <= self._room():
-                yield from self._update(key, context)
+                yield from self._update(key, context, now)
 
     def set_publishing(self, is_publishing: bool) -> Steps:
         """Write all instances to the catalog, or delete them from it."""
@@ -108,38 +124,47 @@ class Publisher:
         """Return how many more instances fit. Each has two records."""
         return (RECORDS_MAX - self._local_records()) // 2 - self.instance_count
 
-    def _update(self, key: ObjectKey, context: Context) -> Steps:
+    def _update(self, key: ObjectKey, context: Context, now: float) -> Steps:
         old = self._instances.get(key, {})
         self._too_large.pop(key, None)
         try:
-            new = yield from self._compute(key, context)
+            outcome = yield from self._compute(key, context, now)
         except InvalidObjectError as error:
-            new = {}
-            self._report(key, str(error))
-        else:
-            if len(new) - len(old) > max(0, self._room()):
-                self._report_too_large(key, len(new))
-                new = {}
-            elif self.problems.pop(key, None) is not None:
-                logger.info("Service %s is no longer rejected", key)
+            outcome = Outcome({}, str(error))
+        if outcome is None:
+            return
+        new, reason = outcome
+        if len(new) > (count_max := len(old) + max(0, self._room())):
+            new, reason = _most_useful(new, old, count_max), _TOO_LARGE
+            self._too_large[key] = 1
         self._store(key, new)
+        self._report(key, reason)
         if self.is_publishing:
             yield from self._write(key, old, new)
         yield
 
     def _compute(
-        self, key: ObjectKey, context: Context
-    ) -> Generator[None, None, dict[str, Instance]]:
-        """Return a Service's instances by ID, or raise `InvalidObjectError`."""
+        self, key: ObjectKey, context: Context, now: float
+    ) -> Generator[None, None, Outcome | None]:
+        """Return a Service's instances, or None if it keeps the current ones for now.
+
+        Raises:
+            InvalidObjectError: The Service must not be published.
+        """
         cluster, allowed_name = self._cluster, self._allowed_names.pop(key, None)
         service = cluster.service(key)
         if service is None or (options := read_options(key, service, self._settings)) is None:
-            return {}
+            self._renames.forget(key)
+            return Outcome({})
         if reason := denial(self._resolver, options.name, was_allowed=options.name == allowed_name):
             raise InvalidObjectError(reason)
         self._allowed_names[key] = options.name
         slices = cluster.slices(key)
-        return (yield from instances(key, service, options, slices, cluster.node, context))
+        if self._renames.is_pending(key, service, slices, now=now) and key in self._instances:
+            return None
+        outcome = yield from instances(key, service, options, slices, cluster.node, context)
+        has_asked = "sync" in service.annotations
+        return outcome if has_asked or outcome.reason != NO_ENDPOINTS else Outcome({})
 
     def _store(self, key: ObjectKey, new: Mapping[str, Instance]) -> None:
         self.instance_count += len(new) - len(self._instances.pop(key, ()))
@@ -162,8 +187,9 @@ class Publisher:
             yield from self._apply([*deletions[:early], *puts, *deletions[early:]])
         except CatalogFullError:
             # Local registrations have taken the room since it was checked.
-            self._report_too_large(key, len(new))
+            self._too_large[key] = len(new)
             self._store(key, {})
+            self._report(key, _TOO_LARGE)
             yield from self._apply([*old, *new])
 
     def _apply(self, changes: list[Instance | str]) -> Steps:
@@ -177,12 +203,31 @@ class Publisher:
                         put_instance(self._catalog, change)
             yield
 
-    def _report_too_large(self, key: ObjectKey, count: int) -> None:
-        self._too_large[key] = count
-        reason = f"the node's record limit of about {RECORDS_MAX // 2:,} instances"
-        self._report(key, f"its instances do not fit within {reason}")
-
     def _report(self, key: ObjectKey, reason: str) -> None:
-        if self.problems.get(key) != reason:
-            logger.warning("Service %s is not published: %s", key, reason)
-            self.problems[key] = reason
+        """Record and log why a Service lacks instances. An empty `reason` ends its problem."""
+        if not reason:
+            if self.problems.pop(key, None) is not None:
+                logger.info("the problem of Service %s has ended", key)
+            return
+        # Scaling to zero is routine, and must raise no alert.
+        is_routine = reason == NO_ENDPOINTS
+        if key in self._instances:
+            problem = Failure(f"is published, but {reason}", Severity.WARNING)
+        else:
+            severity = Severity.MAINTENANCE if is_routine else Severity.DEGRADED
+            problem = Failure(f"is not published: {reason}", severity)
+        if self.problems.get(key) != problem:
+            logger.log(
+                logging.INFO if is_routine else logging.WARNING, "Service %s %s", key, problem
+            )
+            self.problems[key] = problem
+
+
+def _most_useful(
+    new: Mapping[str, Instance], old: Mapping[str, Instance], count: int
+) -> dict[str, Instance]:
+    """Return `count` of the instances `new`, preferring healthy ones and then those in `old`."""
+    ranked = sorted(
+        new, key=lambda id_: (new[id_].check.status == HealthStatus.CRITICAL, id_ not in old)
+    )
+    return {id_: new[id_] for id_ in ranked[:count]}

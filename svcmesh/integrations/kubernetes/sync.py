@@ -100,9 +100,9 @@ class KubernetesSync:
 
     @property
     def failures(self) -> dict[str, str]:
-        found = {
-            f"Kubernetes Service {key}": f"is not published: {reason}"
-            for key, reason in self._publisher.problems.items()
+        found: dict[str, str] = {
+            f"Kubernetes Service {key}": problem
+            for key, problem in self._publisher.problems.items()
         }
         for name, reason in self._cluster.unreadable_nodes.items():
             found[f"Kubernetes Node {name}"] = (
@@ -165,7 +165,7 @@ class KubernetesSync:
                 if self._is_stopping and not self._awaits_successor():
                     self._may_stop.set()
                 stale_at = inf if self._context.is_stale else self._stale_at()
-                wake_at = min(self._election.deadline_at, stale_at)
+                wake_at = min(self._election.deadline_at, self._publisher.deadline_at, stale_at)
                 has_deadline = wake_at < inf and self._cluster.is_complete
                 await is_set_within(
                     self._wake, wake_at - self._loop.time() if has_deadline else None
@@ -180,7 +180,7 @@ class KubernetesSync:
                 logger.warning("kubernetes.max_stale is exceeded: all instances are critical")
             self._context = replace(self._context, is_stale=is_stale)
             self._cluster.mark_all_changed()
-        await run_sliced(self._publisher.update(self._context))
+        await run_sliced(self._publisher.update(self._context, now=self._loop.time()))
 
     async def _update_role(self) -> None:
         """Take part in the election, and publish or withdraw the instances accordingly."""

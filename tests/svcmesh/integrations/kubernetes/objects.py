@@ -15,6 +15,7 @@ def service(
     type: str = "ClusterIP",
     ports: list[Json] | None = None,
     ingress: list[Json] | None = None,
+    spec: Json | None = None,
     **annotations: str | None,
 ) -> Json:
     """Return a Service. `name="db"` sets `service-name`, and `sync=None` omits `service-sync`."""
@@ -24,7 +25,11 @@ def service(
         "apiVersion": "v1",
         "kind": "Service",
         "metadata": {"name": own_name, "namespace": namespace, "annotations": named},
-        "spec": {"type": type, "ports": [{"name": "http", "port": 80}] if ports is None else ports},
+        "spec": {
+            "type": type,
+            "ports": [{"name": "http", "port": 80}] if ports is None else ports,
+            **(spec or {}),
+        },
         "status": {"loadBalancer": {"ingress": ingress or []}},
     }
 

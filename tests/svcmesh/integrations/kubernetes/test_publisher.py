@@ -134,13 +134,13 @@ async def test_problem_ends_when_the_service_is_deleted(world: World) -> None:
 
 
 @in_world
-async def test_service_that_does_not_fit_waits_for_room(world: World, monkeypatch) -> None:
+async def test_instances_that_do_not_fit_wait_for_room(world: World, monkeypatch) -> None:
     monkeypatch.setattr(publisher, "RECORDS_MAX", 24)
     agent = await world.start()
     agent.local_records = 4
     await world.apply(service(name="web"), pods("web", 6))
     await world.apply(DB[0], pods("db", 5))
-    assert (len(agent.records()), agent.records("db")) == (6, [])
+    assert (len(agent.records()), len(agent.records("db"))) == (6, 4)
     assert "record limit" in problem(agent, "db")
     await world.apply(pods("web", 5))
     assert (len(agent.records()), len(agent.records("db")), agent.sync.failures) == (5, 5, {})
