@@ -19,9 +19,25 @@ AUTOCOMPLETE_FLAGS: Final = (
     "--autocomplete-uninstall",
 )
 
+RELOADING_COMMANDS: Final = ("agent", "template")
+"""The commands that reload on SIGHUP."""
+
+
+def _handle_early_signals(args: Sequence[str]) -> None:
+    reloads = bool(args) and args[0] in RELOADING_COMMANDS and os.name == "posix"
+    if reloads or os.getpid() == 1:
+        # Lazy import: short commands do not need it.
+        from svcmesh.lib.startup_signals import defer_sighup, exit_on_stop_signals
+
+        exit_on_stop_signals()
+        if reloads:
+            defer_sighup()
+
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run one command line and return its exit status."""
+    if argv is None:
+        _handle_early_signals(sys.argv[1:])
     # Collecting garbage during these imports and again at exit would add 7% to a short command.
     with freezing_new_objects():
         import click

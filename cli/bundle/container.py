@@ -15,8 +15,10 @@ from msgspec import Struct
 
 from svcmesh.config.interfaces import host_addresses
 from svcmesh.lib.golang.formats import os_reason
+from svcmesh.lib.startup_signals import STOP_SIGNALS, exit_on_stop_signals
 
 from ..errors import CommandError
+from ..main import RELOADING_COMMANDS
 from ..output import echo
 from ..root import COMMANDS, UNSUPPORTED_COMMANDS
 from .data_dirs import find_data_dir
@@ -135,15 +137,24 @@ def _drop_privileges(plan: Plan) -> None:
     os.environ["HOME"] = account.pw_dir
 
 
+def _prepare_signals(plan: Plan) -> None:
+    """Set which signals the command starts with as ignored or blocked, which survives `exec`."""
+    # Python ignores the first two, and docker-entrypoint.sh the third.
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+    signal.signal(signal.SIGXFSZ, signal.SIG_DFL)
+    if not (plan.is_svcmesh and any(name in RELOADING_COMMANDS for name in plan.command[1:2])):
+        signal.signal(signal.SIGHUP, signal.SIG_DFL)
+    if plan.is_svcmesh and os.getpid() == 1:
+        signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
+
+
 def _run(args: Sequence[str]) -> NoReturn:
     if local_config := os.environb.get(b"CONSUL_LOCAL_CONFIG"):
         open_local_config(local_config)
     plan = plan_command(args, os.environ)
     if plan.is_svcmesh and os.geteuid() == 0 and "CONSUL_DISABLE_PERM_MGMT" not in os.environ:
         _drop_privileges(plan)
-    # Python ignores these signals, and `exec` would pass that on.
-    for number in (signal.SIGPIPE, signal.SIGXFSZ):
-        signal.signal(number, signal.SIG_DFL)
+    _prepare_signals(plan)
     try:
         os.execvp(plan.command[0], plan.command)  # noqa: S606 -- the container's command
     except OSError as error:
@@ -152,6 +163,7 @@ def _run(args: Sequence[str]) -> NoReturn:
 
 
 if __name__ == "__main__":
+    exit_on_stop_signals()
     restore_environment()
     try:
         # `agent -help` prints its text and exits while its flags are parsed.

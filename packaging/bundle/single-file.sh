@@ -2,6 +2,10 @@
 # svcmesh as a single file: this script, followed by a tar.gz archive of svcmesh and its Python interpreter.
 # The first run unpacks the archive into a cache directory. The script needs only the tools that BusyBox has.
 
+# See svcmesh/lib/startup_signals.py.
+case $1 in agent | template) trap '' HUP ;; esac
+[ $$ != 1 ] || { trap 'exit 130' INT; trap 'exit 143' TERM; }
+
 # Succeeds if only root and the user $user can change the cache directory $1 and the copy in it, if there is one.
 # Sets $directory to the real path of $1. Every command runs this, so it starts only one process.
 is_trusted() {

@@ -13,4 +13,9 @@ export SVCMESH_CALLER_ENVIRONMENT=
 
 # -I makes Python ignore the working directory, the user's packages and all of its variables except this one.
 unset PYTHONEXECUTABLE
-exec "$svcmesh_root/libexec/$svcmesh_name" -I -B -m svcmesh_cli.bundle "$0" "$@"
+set -- "$svcmesh_root/libexec/$svcmesh_name" -I -B -m svcmesh_cli.bundle "$0" "$@"
+# Keep the stop signals pending until Python can handle them. BusyBox and older coreutils lack this option.
+if [ $$ = 1 ] && env --block-signal=TERM true 2>/dev/null; then
+    exec env --block-signal=INT,TERM "$@"
+fi
+exec "$@"

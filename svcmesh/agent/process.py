@@ -23,6 +23,7 @@ from svcmesh.errors import ConfigError, SvcmeshError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.loop.children import raise_descriptor_limit
 from svcmesh.lib.loop.gc_tuning import GcTuner
+from svcmesh.lib.startup_signals import STOP_SIGNALS, is_deferred
 from svcmesh.net.tls.buffers import use_small_buffers
 from svcmesh.revision import revision
 from svcmesh.services.persistence import REGISTRATIONS
@@ -37,6 +38,11 @@ other. Python's default of 5 ms is longer than a write to a fast disk.
 """
 
 SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+START_GRACE_S: Final = 5.0
+"""How long a starting agent may continue after a stop signal, so that it can stop gracefully.
+
+Joining unreachable addresses takes much longer, and Docker sends SIGKILL after 10 seconds.
+"""
 
 
 def run(config: AgentConfig) -> int:
@@ -80,6 +86,7 @@ class _Process:
     def __init__(self, config: AgentConfig, console: AsyncLogSink) -> None:
         self._config, self._console = config, console
         self._signals: asyncio.Queue[signal.Signals] = asyncio.Queue()
+        self._start_timeout: asyncio.Timeout | None = None
 
     async def run(self) -> int:
         config = self._config
@@ -99,13 +106,15 @@ class _Process:
         loop = self._catch_signals()
         collector = GcTuner(loop.call_soon_threadsafe)
         try:
-            await agent.start()
+            if not await self._start(agent):
+                logger.info("Caught a stop signal before startup was complete. Exiting")
+                return 0 if is_managed() or config.dev else 1
             collector.start()
             self._console.write_text("==> svcmesh agent running!")
             status = await self._run_until_stopped(agent)
         finally:
-            # Restore default signal handling for the rest of the shutdown.
-            for number in SIGNALS:
+            # Restore the stop signals' default handling for the rest of the shutdown.
+            for number in STOP_SIGNALS:
                 loop.remove_signal_handler(number)
             collector.stop()
             await agent.close()
@@ -115,15 +124,39 @@ class _Process:
             self._restart()
         return status
 
+    async def _start(self, agent: Agent) -> bool:
+        """Start the agent. Return False if a stop signal has cut that short."""
+        self._start_timeout = timeout = asyncio.timeout(None)
+        try:
+            async with timeout:
+                await agent.start()
+        except TimeoutError:
+            if not timeout.expired():
+                raise
+        finally:
+            self._start_timeout = None
+        return not timeout.expired()
+
     def _restart(self) -> NoReturn:
         self._console.flush()
+        # A handler does not survive `exec`, and the new program reads the configuration anyway.
+        signal.signal(signal.SIGHUP, signal.SIG_IGN)
         os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606 -- re-executes this program
 
     def _catch_signals(self) -> asyncio.AbstractEventLoop:
         loop = asyncio.get_running_loop()
         for number in SIGNALS:
-            loop.add_signal_handler(number, self._signals.put_nowait, number)
+            early_handler = signal.getsignal(number)
+            loop.add_signal_handler(number, self._on_signal, number)
+            if is_deferred(early_handler):
+                self._on_signal(number)
         return loop
+
+    def _on_signal(self, number: signal.Signals) -> None:
+        self._signals.put_nowait(number)
+        timeout = self._start_timeout
+        if number in STOP_SIGNALS and timeout is not None and timeout.when() is None:
+            timeout.reschedule(asyncio.get_running_loop().time() + START_GRACE_S)
 
     async def _replace_consul_agent(self, data_dir: DataDir) -> bool:
         """Wait in standby for this host's Consul agent to stop, then import its state.

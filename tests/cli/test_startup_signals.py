@@ -1,0 +1,64 @@
+"""Signals that reach `svcmesh agent` before it is running."""
+
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+from contextlib import contextmanager
+
+import pytest
+
+from tests.interop.processes import wait_until
+from tests.svcmesh.lib.test_init_process import AS_INIT
+
+SIGNAL_AT_IMPORT = """
+import os, sys
+def on_event(event, args):
+    if event == "import" and args[0] == "click":
+        os.kill(os.getpid(), {number})
+sys.addaudithook(on_event)
+"""
+FLAGS = ("-dev", "-http-port=-1", "-dns-port=-1", "-grpc-port=-1", "-serf-wan-port=-1")
+
+
+@contextmanager
+def agent(log, preamble, *flags, prefix=()):
+    program = f"{preamble}\nfrom svcmesh_cli.main import main; raise SystemExit(main())"
+    command = [*prefix, sys.executable, "-c", program, "agent", *FLAGS, *flags]
+    command += ["-serf-lan-port=0", "-server-port=0"]
+    with log.open("w") as file, subprocess.Popen(command, stdout=file, stderr=file) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def test_sighup_during_imports_causes_a_reload_after_startup(tmp_path):
+    log = tmp_path / "log"
+    with agent(log, SIGNAL_AT_IMPORT.format(number=signal.SIGHUP)) as process:
+        wait_until(lambda: "reload" in log.read_text() or process.poll(), what=log.read_text)
+        assert process.poll() is None
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.parametrize("prefix", [(), AS_INIT])
+def test_stop_signal_during_imports_ends_the_process_quietly(tmp_path, number, prefix):
+    if prefix and (not shutil.which("unshare") or subprocess.run([*prefix, "true"]).returncode):
+        pytest.skip("needs a PID namespace")
+    with agent(tmp_path / "log", SIGNAL_AT_IMPORT.format(number=number), prefix=prefix) as process:
+        assert process.wait(60) == (128 + number if prefix else -number)
+    assert (tmp_path / "log").read_text() == ""
+
+
+def test_stop_signal_does_not_wait_for_a_join_that_hangs(tmp_path):
+    preamble = "from svcmesh.agent import process; process.START_GRACE_S = 0"
+    with (
+        socket.create_server(("127.0.0.1", 0)) as peer,
+        agent(tmp_path / "log", preamble, f"-join=127.0.0.1:{peer.getsockname()[1]}") as process,
+    ):
+        peer.settimeout(60)
+        with peer.accept()[0]:
+            process.terminate()
+            assert process.wait(60) == 0
+    assert "before startup was complete" in (tmp_path / "log").read_text()
