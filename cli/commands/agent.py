@@ -1,7 +1,9 @@
 """`svcmesh agent`: runs an agent. Most flags are generated from the settings table."""
 
 import signal
+import sys
 from contextlib import ExitStack
+from pathlib import Path
 from typing import Final
 
 from gossip.types import Address
@@ -14,6 +16,7 @@ from svcmesh.errors import ConfigError
 from svcmesh.lib.init_process import fork_if_init
 from svcmesh.lib.loop.gc_tuning import freezing_new_objects
 from svcmesh.net.http.listeners import listen_early
+from svcmesh.services.probes.preloading import preload_probes
 
 from ..errors import CommandError
 from ..flags import HIDDEN, Flag, FlagKind, GoCommand
@@ -141,6 +144,12 @@ def _run(args: tuple[str, ...], **values: object) -> int:
     with freezing_new_objects():
         from svcmesh.agent.process import run
 
+        from ..bundle.copies import is_copy
+
+        if is_copy(Path(sys.prefix)):
+            preload_probes(
+                runs_commands=config.enable_script_checks or config.enable_local_script_checks
+            )
     return run(config)
 
 

@@ -141,6 +141,9 @@ class _Process:
         self._console.flush()
         # A handler does not survive `exec`, and the new program reads the configuration anyway.
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
+        if not os.path.exists(sys.executable):
+            # The single file's cache was cleared. Running that file unpacks the interpreter again.
+            os.execv(sys.argv[0], sys.argv)  # noqa: S606 -- re-executes this program
         os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606 -- re-executes this program
 
     def _catch_signals(self) -> asyncio.AbstractEventLoop:

@@ -11,6 +11,7 @@ from time import perf_counter
 from typing import Final, Generic, Protocol
 
 from svcmesh.errors import SvcmeshError
+from svcmesh.lib.installation import RESTART_NEEDED, is_caused_by_missing_files
 from svcmesh.net.http.encoding import TEXT_HEADERS, error_response
 from svcmesh.net.http.guard import RequestGuard
 from svcmesh.net.http.messages import (
@@ -158,7 +159,8 @@ class Dispatcher(Generic[Parts, Identity]):
             # Last line of defense: one bad request must not take the API down.
             target = redact_target(request.target)
             logger.error("request failed: %s %s", request.method, target, exc_info=error)
-            response = Response(b"Internal error", TEXT_HEADERS, 500)
+            text = RESTART_NEEDED if is_caused_by_missing_files(error) else "Internal error"
+            response = Response(text.encode(), TEXT_HEADERS, 500)
         if response.status >= ERROR_STATUS_MIN:
             self._meter.count("http.errors", (("status", str(response.status)),))
         return response

@@ -8,6 +8,7 @@ from typing import Final
 
 from gossip import LoopMonitor
 from svcmesh.catalog.records import HealthStatus
+from svcmesh.lib.installation import RESTART_NEEDED, is_caused_by_missing_files
 from svcmesh.lib.loop.tasks import cancel_and_wait
 from svcmesh.lib.loop.timer import DeadlineTimer
 from svcmesh.services.checks.table import (
@@ -101,10 +102,14 @@ class CheckRunner:
     async def _run(self, start: StartProbe) -> None:
         try:
             result = await self._probe(start)
-        except Exception:
+        except Exception as error:
             # A bug in a probe must not stop the check from being scheduled again.
             logger.exception("check %s: internal error in the probe", start.check_id)
             result = ProbeResult(HealthStatus.CRITICAL, "Internal error")
+            if is_caused_by_missing_files(error) and start.check_id in self.table:
+                # The error says nothing about the service, so the check keeps its status.
+                status = self.table[start.check_id].status
+                result = ProbeResult(status, f"The check cannot run, because {RESTART_NEEDED}")
         self._tasks.pop(start.run, None)
         self.apply_effects(
             self.table.handle_result(start.check_id, start.run, result, now=self._loop.time())

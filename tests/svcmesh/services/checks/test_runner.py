@@ -81,3 +81,20 @@ def test_probe_that_times_out_during_a_pause_is_repeated(monkeypatch: pytest.Mon
         await agent.runner.close()
 
     virtual.run(scenario())
+
+
+@pytest.mark.parametrize("status", [PASSING, CRITICAL])
+def test_check_whose_module_was_deleted_keeps_its_status(monkeypatch, status):
+    async def probe(*_):
+        raise ModuleNotFoundError
+
+    async def scenario():
+        agent = Agent()
+        agent.runner.apply_effects(agent.table.put(check(status=status), now=agent.loop.time()))
+        await asyncio.sleep(600)
+        assert agent.table["c"].status is status
+        assert agent.table["c"].output.endswith("restart the agent")
+        await agent.runner.close()
+
+    monkeypatch.setattr(TcpProbe, "probe", probe)
+    virtual.run(scenario())
