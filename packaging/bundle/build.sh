@@ -64,7 +64,9 @@ tar -c -C "$work" --format=gnu --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner
 
 mkdir "$work/single"
 header=packaging/bundle/single-file.sh
+libraries=$(cd "$bundle" && { find lib -name '*.so' -o -name '*.so.*'; ls lib/*/site-packages/*/__init__.py; } | sort | xargs)
 sed "s/@SHA256@/$(sha256sum <"$archive" | cut -c -64)/; s/@ARCHIVE_LINE@/$(($(wc -l <$header) + 1))/" $header |
+    sed "s/@ARCHITECTURE@/$architecture/; s|@LIBRARIES@|$libraries|" |
     cat - "$archive" >"$work/single/svcmesh"
 chmod 755 "$work/single/svcmesh"
 touch -d "@$SOURCE_DATE_EPOCH" "$work/single/svcmesh"

@@ -3,7 +3,8 @@
 # The first run unpacks the archive into a cache directory. The script needs only the tools that BusyBox has.
 
 # See svcmesh/lib/startup_signals.py.
-case $1 in agent | template) trap '' HUP ;; esac
+stop_signals='HUP INT TERM'
+case $1 in agent | template) trap '' HUP; stop_signals='INT TERM' ;; esac
 [ $$ != 1 ] || { trap 'exit 130' INT; trap 'exit 143' TERM; }
 
 # Succeeds if only root and the user $user can change the cache directory $1 and the copy in it, if there is one.
@@ -30,9 +31,12 @@ is_trusted() {
 }
 
 # Succeeds if $1 is an intact copy. Programs that clean /var/tmp delete files that have not been read for a while,
-# so the test uses a file that svcmesh never reads.
+# so the test includes a file that svcmesh never reads. Testing every file would slow down each command.
 is_intact() {
-    [ ! -L "$1" ] && [ -f "$1/THIRD-PARTY-LICENSES" ] && [ -x "$1/libexec/python3" ]
+    [ ! -L "$1" ] && [ -x "$1/libexec/python3" ] || return
+    for file in THIRD-PARTY-LICENSES libexec/start.sh libexec/svcmesh @LIBRARIES@; do
+        [ -f "$1/$file" ] || return
+    done
 }
 
 # Succeeds if $directory has clearly too little space for the archive and a copy. Some file systems report no size.
@@ -40,37 +44,92 @@ is_full() {
     space=$(stat -f -c '%b %f %S' "$directory") && set -- $space && [ "$1" != 0 ] && [ $(($2 * $3)) -lt 120000000 ]
 }
 
-# Unpacks the archive in the temporary directory $1, then moves the copy into $directory.
+# Records the reason $1 why the directory $candidate is not usable, and fails.
+reject() {
+    reasons="$reasons${reasons:+; }$candidate: $1"
+    return 1
+}
+
+# Runs a command. If it fails, rejects the directory with the first line of the command's output.
+step() {
+    output=$("$@" 2>&1) || reject "${output%%"$newline"*}"
+}
+
+# Waits up to two minutes for other runs that unpack into $directory, so that together they need room for one copy.
+# Fails if it has not got the lock, as on a host without flock. Unpacking is safe without it.
+lock() {
+    waited=0
+    # Other users must not be able to open the file, because they could lock it.
+    while [ $waited -lt 120 ] && (umask 077 && : >>"$directory/.lock"); do
+        command exec 9<"$directory/.lock" || break
+        flock -n 9
+        case $? in 0) return 0 ;; 1) sleep 1 ;; *) return 1 ;; esac
+        waited=$((waited + 1))
+    done
+    return 1
+}
+
+# Deletes the temporary directories of runs that were killed. Each is renamed first, so that a run without the lock
+# cannot install half a copy.
+delete_leftovers() {
+    for leftover in "$directory"/svcmesh-????????????????????????????????.??????; do
+        [ "$leftover" = "$temporary" ] || { mv "$leftover" "$temporary/leftover" && rm -rf "$temporary/leftover"; }
+    done
+}
+
+copy_archive() {
+    tail -n +@ARCHIVE_LINE@ <"$program" >"$temporary/archive"
+}
+
+# Unpacks the archive in the directory $temporary, then moves the copy into $directory.
 unpack() {
-    # Running an empty file fails on a file system that is mounted with noexec.
-    touch "$1/probe" && chmod 700 "$1/probe" && "$1/probe" || return
-    tail -n +@ARCHIVE_LINE@ <"$program" >"$1/archive" || return
-    if [ "$(sha256sum <"$1/archive")" != "$checksum  -" ]; then
+    # Otherwise every command would spend seconds on filling this disk, before it uses the next directory.
+    ! is_full || reject "not enough space" || return
+    step touch "$temporary/probe" && step chmod 700 "$temporary/probe" || return
+    "$temporary/probe" || reject "mounted with noexec" || return
+    step copy_archive || return
+    if [ "$(sha256sum <"$temporary/archive")" != "$checksum  -" ]; then
         failure="this file is damaged or was replaced while it started"
         return 1
     fi
-    tar -xzof "$1/archive" -C "$1" && rm "$1/archive" && mv "$1/svcmesh" "$1/$copy" && touch "$1/$copy" || return
+    step tar -xzof "$temporary/archive" -C "$temporary" && step rm "$temporary/archive" || return
+    if ! output=$("$temporary/svcmesh/libexec/python3" -I -B -c '' 2>&1); then
+        failure="this file needs Linux on @ARCHITECTURE@ with glibc 2.28 or later, and its Python does not start: $output"
+        return 1
+    fi
+    step mv "$temporary/svcmesh" "$temporary/$copy" && step touch "$temporary/$copy" || return
     # A crash must not leave empty files under the final name.
-    sync -f "$1" || sync
+    sync -f "$temporary" || sync
     if [ -e "$directory/$copy" ] && ! is_intact "$directory/$copy"; then
-        mv "$directory/$copy" "$1/damaged"
+        mv "$directory/$copy" "$temporary/damaged"
     fi
     # This fails without harm if a concurrent run has finished first.
-    mv "$1/$copy" "$directory/"
+    step mv "$temporary/$copy" "$directory/"
+}
+
+# Creates the copy in $directory unless another run does, and leaves nothing else there, even after a signal.
+create_copy() {
+    lock && is_locked=true || is_locked=false
+    temporary=
+    trap 'rm -rf "$directory/.lock" "$temporary"; printf interrupted; exit 1' $stop_signals
+    if ! is_intact "$directory/$copy" && step mktemp -d "$directory/$copy.XXXXXX"; then
+        temporary=$output
+        ! $is_locked || delete_leftovers
+        unpack && "$directory/$copy/libexec/python3" -I -B -m svcmesh_cli.bundle.copies
+    fi
+    rm -rf "$temporary" "$directory/.lock"
+    exec 9<&-
+    is_intact "$directory/$copy"
 }
 
 # If the cache directory $1 is usable, prints the path of the copy in it and exits.
 try() {
-    [ -n "$1" ] && { [ -d "$1" ] || mkdir -p -- "$1"; } && [ -O "$1" ] && is_trusted "$1" || return
-    if ! is_intact "$directory/$copy"; then
-        # Otherwise every command would spend seconds on filling this disk, before it uses the next directory.
-        ! is_full || return
-        temporary=$(mktemp -d "$directory/$copy.XXXXXX") || return
-        unpack "$temporary"
-        rm -rf "$temporary"
-        is_intact "$directory/$copy" || return
-        "$directory/$copy/libexec/python3" -I -B -m svcmesh_cli.bundle.copies
-    fi
+    candidate=$1
+    [ -n "$1" ] || return
+    [ -d "$1" ] || mkdir -p -- "$1" || reject "cannot be created" || return
+    [ -O "$1" ] || reject "owned by another user" || return
+    is_trusted "$1" || reject "a link, or other users can write it or a parent" || return
+    is_intact "$directory/$copy" || create_copy || return
     printf %s "$directory/$copy"
     exit
 }
@@ -88,11 +147,27 @@ try_shared() {
     try "$(mktemp -d "$1.XXXXXX")"
 }
 
+# Prints why no directory was usable.
+explain() {
+    missing=
+    for tool in chmod gzip id mkdir mktemp mv rm sha256sum stat tail tar touch; do
+        command -v $tool >/dev/null || missing="$missing $tool"
+    done
+    if [ -n "$missing" ]; then
+        printf %s "unpacking this file needs programs that are not installed:$missing"
+    elif [ -n "$failure" ]; then
+        printf %s "$failure"
+    else
+        printf %s "no directory to unpack into ($reasons); set SVCMESH_CACHE_DIR to one that only you can write, with 200 MB free"
+    fi
+}
+
 # Prints the path of the copy to run, or else the reason why there is none. The arguments are those of svcmesh.
 find_copy() {
     PATH=/usr/bin:/bin:$PATH program=$0 checksum=@SHA256@
     copy=svcmesh-${checksum%????????????????????????????????}
-    failure="no directory to unpack into; set SVCMESH_CACHE_DIR to one that only you can write, with 200 MB free and without noexec"
+    failure= reasons= newline='
+'
     unset CDPATH GZIP TAR_OPTIONS
 
     user=0
@@ -116,7 +191,7 @@ find_copy() {
     done
     # The agent's user can write the data directory, so root must not run anything from it.
     [ "$user" != 0 ] && [ -n "$data_dir" ] && try "$data_dir/.svcmesh-cache"
-    printf %s "$failure"
+    explain
     exit 1
 }
 

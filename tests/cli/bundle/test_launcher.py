@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from cli.bundle.copies import is_copy
+from tests.interop.processes import wait_until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the bundle is for Linux")
 
@@ -31,7 +32,11 @@ def build(folder: Path, interpreter: str = 'printf %s "${0%/libexec/*}"') -> Pat
     bundle.chmod(0o755)
     (bundle / "THIRD-PARTY-LICENSES").touch()
     shutil.copy(SCRIPTS / "start.sh", bundle / "libexec")
-    for name, script in {"python3": "", "svcmesh": interpreter}.items():
+    for name, script in {
+        "python3": 'eval "$ON_UNPACK"',
+        "libssl.so": "",
+        "svcmesh": interpreter,
+    }.items():
         (bundle / "libexec" / name).write_text(f"#!/bin/sh\n{script}\n")
         (bundle / "libexec" / name).chmod(0o755)
     with tarfile.open(folder / "archive", "w:gz") as tar:
@@ -39,6 +44,7 @@ def build(folder: Path, interpreter: str = 'printf %s "${0%/libexec/*}"') -> Pat
     archive = (folder / "archive").read_bytes()
     header = (SCRIPTS / "single-file.sh").read_text().replace("/var/", f"{folder}/")
     header = header.replace("@SHA256@", hashlib.sha256(archive).hexdigest())
+    header = header.replace("@LIBRARIES@", "libexec/libssl.so")
     header = header.replace("@ARCHIVE_LINE@", str(header.count("\n") + 1))
     (folder / "svcmesh").write_bytes(header.encode() + archive)
     return folder / "svcmesh"
@@ -47,7 +53,9 @@ def build(folder: Path, interpreter: str = 'printf %s "${0%/libexec/*}"') -> Pat
 def run(program: Path, *args: str, **environ: object) -> subprocess.CompletedProcess[str]:
     variables = {name: str(value) for name, value in environ.items()}
     command = ["/bin/sh", program, *args]
-    return subprocess.run(command, env=variables, capture_output=True, text=True, umask=0o077)
+    return subprocess.run(
+        command, env=variables, capture_output=True, text=True, umask=0o077, process_group=0
+    )
 
 
 def test_concurrent_first_runs_leave_one_copy(tmp_path: Path) -> None:
@@ -110,6 +118,7 @@ def test_data_directory_is_the_last_resort_except_for_root(tmp_path: Path) -> No
     if IS_ROOT:
         assert (done.returncode, done.stderr.count("\n")) == (1, 1)
         assert "set SVCMESH_CACHE_DIR" in done.stderr
+        assert f"{tmp_path}/cache/svcmesh: cannot be created" in done.stderr
     else:
         assert Path(done.stdout).parent == tmp_path / "data/.svcmesh-cache"
 
@@ -129,12 +138,55 @@ def test_cache_directory_without_room_for_a_copy_is_skipped(
     assert copy.parent == (cache if is_used else tmp_path / "cache/svcmesh")
 
 
-def test_partly_deleted_copy_is_replaced(tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", ["THIRD-PARTY-LICENSES", "libexec/libssl.so"])
+def test_partly_deleted_copy_is_replaced(tmp_path: Path, name: str) -> None:
     program = build(tmp_path)
     copy = Path(run(program).stdout)
-    (copy / "THIRD-PARTY-LICENSES").unlink()
+    (copy / name).unlink()
     assert run(program).stdout == str(copy)
-    assert (copy / "THIRD-PARTY-LICENSES").exists()
+    assert (copy / name).exists()
+
+
+@pytest.mark.parametrize("missing", ["tar", "gzip", "sha256sum", "stat", "mktemp", "flock"])
+def test_missing_program_is_named_unless_it_is_optional(tmp_path, missing):
+    program, tools = build(tmp_path), tmp_path / "tools"
+    program.write_bytes(program.read_bytes().replace(b"PATH=/usr/bin:/bin:", b"PATH="))
+    tools.mkdir()
+    names = "chmod flock gzip id mkdir mktemp mv rm sha256sum stat tail tar touch"
+    for name in set(names.split()) - {missing}:
+        (tools / name).symlink_to(shutil.which(name))
+    done = run(program, PATH=tools)
+    expected = (0, "") if missing == "flock" else (1, f"{missing}\n")
+    assert (done.returncode, done.stderr.rpartition("not installed: ")[2]) == expected
+
+
+def test_interpreter_that_cannot_start_is_explained(tmp_path):
+    done = run(build(tmp_path), ON_UNPACK="echo no libc >&2; exit 127")
+    assert done.stderr.endswith("glibc 2.28 or later, and its Python does not start: no libc\n")
+
+
+def test_terminated_run_leaves_nothing(tmp_path):
+    assert run(build(tmp_path), ON_UNPACK="kill -TERM 0").returncode == -15
+    wait_until(lambda: not os.listdir(tmp_path / "cache/svcmesh"), what="an empty cache")
+
+
+def test_next_run_deletes_what_a_killed_run_left(tmp_path):
+    program = build(tmp_path)
+    assert run(program, ON_UNPACK="kill -KILL 0").returncode == -9
+    assert (tmp_path / "cache/svcmesh/.lock").stat().st_mode & 0o777 == 0o600
+    copy = Path(run(program).stdout)
+    assert list(copy.parent.iterdir()) == [copy]
+
+
+def test_concurrent_first_runs_unpack_once(tmp_path):
+    program, hook = build(tmp_path), f"echo $3 >>{tmp_path}/calls; sleep 0.1"
+    with ThreadPoolExecutor(4) as pool:
+        assert {*pool.map(lambda _: run(program, ON_UNPACK=hook).returncode, range(4))} == {0}
+    assert (tmp_path / "calls").read_text().count("-c") == 1
+
+
+def test_agent_survives_sighup_while_it_is_unpacked(tmp_path):
+    assert is_copy(Path(run(build(tmp_path), "agent", ON_UNPACK="kill -HUP 0").stdout))
 
 
 def test_truncated_file_is_reported_and_leaves_no_copy(tmp_path: Path) -> None:
