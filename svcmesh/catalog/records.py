@@ -175,6 +175,8 @@ class CheckRecord(Struct, frozen=True, gc=False, array_like=True):
     """The check's interval or TTL as a duration string; empty if it has neither."""
     timeout: str = ""
     """Timeout of one run of the check, as a duration string."""
+    deregister_after_s: Number = 0
+    """The service is deregistered once the check has been critical for this long; 0 for never."""
 
 
 class QueryRecord(Struct, frozen=True, kw_only=True, array_like=True):

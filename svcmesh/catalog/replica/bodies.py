@@ -85,6 +85,9 @@ def encode_body(body: Body) -> bytes:
     """Encode a record body as a msgpack array."""
     fields: object = body
     match body:
+        case CheckRecord(deregister_after_s=0):
+            # The unset field is omitted, so that stored checks keep their encoding.
+            fields = astuple(body)[:-1]
         case CheckRecord() | RoutingRecord():
             pass
         case ServiceRecord() | NodeRecord():

@@ -6,7 +6,7 @@ Frequent changes to one subject are merged. `svcmesh/diagnostics/history/` persi
 """
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from enum import StrEnum
 from itertools import islice, takewhile
 from typing import Final
@@ -50,6 +50,7 @@ from svcmesh.catalog.view.edits import (
 from svcmesh.catalog.view.flapping import FlapDetector
 from svcmesh.catalog.view.rows import SERF_CHECK_ID
 from svcmesh.catalog.view.versions import version_of
+from svcmesh.lib.golang.formats import format_duration
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 
 CHANGES_MAX: Final = 20_000
@@ -71,6 +72,8 @@ DEREGISTERED_MAX: Final = 256
 """Number of deregistered instances retained, to compare with their next registration."""
 POLICY_CHANGES_MAX: Final = 500
 """Number of recent routing policy changes that are searched for those that preceded a problem."""
+REPLICATION_S: Final = 5.0
+"""How much the delays with which two changes reach this agent are expected to differ at most."""
 
 
 class ChangeKind(StrEnum):
@@ -122,7 +125,7 @@ class Change(Struct, frozen=True, array_like=True, gc=False):
     """The previous check status or service version; empty if there was none."""
     new: str = ""
     text: str = ""
-    """The check's output, or the names of the service fields that changed."""
+    """The check's output, the service fields that changed, or the reason for a deregistration."""
     is_new: bool = True
     """Whether the entry is listed in recent changes, rather than only in a check's history."""
     was_present: bool = False
@@ -219,6 +222,25 @@ class ChangeLog:
         for subject in [*self._by_service.get(name, ())]:
             found = (self._changes[number] for number in self._by_subject.get(subject, ()))
             yield [change for change in found if change.service.lower() == name]
+
+    def departures(self, name: str) -> Generator[None, None, list[Change]]:
+        """Return the deregistration of each former instance of a service, newest first."""
+        found: list[Change] = []
+        for changes in self.of_service(name):
+            found += [last for last in changes[-1:] if last.what is ChangeKind.DEREGISTERED]
+            yield
+        return sorted(found, key=lambda change: change.at_utc, reverse=True)
+
+    def last_tally(self, name: str) -> Change | None:
+        """Return a service's latest inventory entry, which also covers this agent's downtime."""
+        numbers = self._by_subject.get(("", "t", name.lower()))
+        return self._changes[numbers[-1]] if numbers else None
+
+    def spelling_of(self, name: str) -> str:
+        """Return a service's name as it was registered, or "" if the history does not have it."""
+        known = next(self.of_service(name), None)
+        change = known[-1] if known else self.last_tally(name)
+        return "" if change is None else change.service
 
     def of_node(self, owner: Owner) -> list[Change]:
         """Return a node's own changes, without those of its health, oldest first."""
@@ -396,6 +418,8 @@ class ChangeLog:
             case ServiceRecord() as service:
                 if is_synced and (node := self._name(change.owner)):
                     self._note_service(change, service, node, at_utc)
+                elif is_synced and change.new is None:
+                    self._note_left_with_node(change.owner, service, at_utc)
             case NodeRecord() as record if isinstance(change.old, NodeRecord) and change.new:
                 if is_synced:
                     self._note_edits(change, node_edits(change.old, record), at_utc)
@@ -468,6 +492,33 @@ class ChangeLog:
             )
         )
 
+    def _note_left_with_node(self, owner: Owner, service: ServiceRecord, at_utc: float) -> None:
+        """Record why an instance is gone. Lists of changes show only that its node left."""
+        for left in self.of_node(owner)[-1:]:
+            entry = Change(
+                at_utc, ChangeKind.DEREGISTERED, left.node, left.node_id, service.name, service.id
+            )
+            self.add(replace(entry, text="when its node left", is_new=False))
+
+    def _explain_deregistration(self, owner: Owner, check: CheckRecord, at_utc: float) -> None:
+        """Add a removed critical check as the reason why its instance was just deregistered.
+
+        A tombstone carries no reason. But an agent deregisters an instance as soon as the check's
+        limit is reached, so a deregistration at that time was automatic.
+        """
+        numbers = self._by_subject.get(_subject(owner, "s", check.service_id))
+        if not numbers or is_maintenance(check.id):
+            return
+        entry, failure = self._changes[numbers[-1]], next(self.of(owner, check.id), None)
+        is_recent = entry.is_new and at_utc - entry.at_utc <= REPLICATION_S
+        if entry.what is not ChangeKind.DEREGISTERED or not is_recent:
+            return
+        text = entry.text or f"while check {check.id} was critical"
+        if failure and 0 < check.deregister_after_s <= at_utc - failure.at_utc + REPLICATION_S:
+            limit = format_duration(check.deregister_after_s)
+            text = f"automatically, because check {check.id} was critical for {limit}"
+        self._changes[numbers[-1]] = replace(entry, text=text)
+
     def _note_check(
         self, change: RecordChanged, check: CheckRecord, *, is_synced: bool, at_utc: float
     ) -> None:
@@ -481,6 +532,8 @@ class ChangeLog:
             self._unrun.pop(subject, None)
             if before == HealthStatus.PASSING:
                 return
+            if before == HealthStatus.CRITICAL:
+                self._explain_deregistration(owner, check, at_utc)
             # The service's deregistration is logged instead. Ending maintenance is a recovery.
             is_new = is_synced and is_maintenance(check.id)
             after = HealthStatus.PASSING if is_maintenance(check.id) else ""
@@ -560,7 +613,7 @@ def _subject(owner: Owner, letter: str, id_: str) -> Subject:
 def _subject_of(change: Change) -> Subject:
     owner = change.node_id or change.node.lower()
     if change.what is ChangeKind.TALLY:
-        return change.node, "t", change.service
+        return change.node, "t", change.service.lower()
     if change.what is ChangeKind.AWAY:
         return owner, "a", str(change.at_utc)
     if change.what is ChangeKind.ROUTING:

@@ -36,6 +36,7 @@ def check_record(
         type=check.type,
         interval=check.interval,
         timeout=check.timeout,
+        deregister_after_s=int(check.deregister_after_s),
     )
 
 
