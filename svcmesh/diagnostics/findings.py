@@ -7,7 +7,6 @@ detector.
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from math import inf
 from typing import Final
 
 from msgspec import Struct
@@ -34,8 +33,9 @@ from svcmesh.diagnostics.detectors.dns import DnsFacts, dns_problems
 from svcmesh.diagnostics.detectors.failures import failure_problems
 from svcmesh.diagnostics.detectors.hardening import HardeningFacts, hardening_problems
 from svcmesh.diagnostics.detectors.host import HostFacts, host_problems, reported_disk_problems
-from svcmesh.diagnostics.detectors.lookups import LookupFacts, deregistered_problems, with_clients
+from svcmesh.diagnostics.detectors.lookups import LookupFacts, with_clients
 from svcmesh.diagnostics.detectors.mesh import MeshFacts, mesh_problems
+from svcmesh.diagnostics.detectors.outages import with_outages
 from svcmesh.diagnostics.detectors.pool import PoolFacts, duplicate_id_problems, pool_problems
 from svcmesh.diagnostics.detectors.routing import (
     RoutingFacts,
@@ -48,9 +48,10 @@ from svcmesh.diagnostics.failure_cause import FailureCause
 from svcmesh.diagnostics.instances import Explainer
 from svcmesh.diagnostics.lookups.messages import FailingClient
 from svcmesh.diagnostics.member_summary import MemberSummary
+from svcmesh.diagnostics.outages import Outages, Unanswered
 from svcmesh.diagnostics.problems import Cause, Problem, Ref, Severity, Subject
+from svcmesh.diagnostics.recent import Recent
 from svcmesh.diagnostics.root_cause import arrange_problems
-from svcmesh.lib.loop.tasks import SharedTasks, cancel_and_wait
 from svcmesh.lib.loop.time_slicing import run_sliced
 
 FRESH_S: Final = 2.0
@@ -212,6 +213,7 @@ class Findings:
         verdict: Callable[[str, ResultFilter], FailureCause],
         gather: Callable[[], Awaitable[Facts]],
         failing_clients: Callable[[], Awaitable[Sequence[FailingClient]]] | None = None,
+        outages: Outages | None = None,
     ) -> None:
         """Create the list without gathering facts yet.
 
@@ -220,14 +222,13 @@ class Findings:
             verdict: Returns why the named member was declared failed.
             gather: Collects all other facts. It can take seconds if servers do not respond.
             failing_clients: Fetches the clients of failing services from a server.
+            outages: Finds the names that are in use and have no answer.
         """
         self._explainer, self._verdict, self._gather = explainer, verdict, gather
-        self._facts: Facts | None = None
+        self._facts = Recent(self._renew, fresh_s=FRESH_S)
         self._port_mismatches: Sequence[PortMismatch] = ()
-        self._gathered_at = 0.0
-        self._failing_clients = failing_clients
-        self._lookups, self._lookups_at = LookupFacts(), -inf
-        self._renewing = SharedTasks[str, None]()
+        self._failing_clients, self._outages = failing_clients, outages
+        self._lookups = Recent(self._renew_lookups, fresh_s=FRESH_S)
 
     async def problems(
         self,
@@ -240,22 +241,17 @@ class Findings:
         """Return the problems that the caller is allowed to see, the most severe first.
 
         Cached facts are used if they are at most `age_s_max` old. `is_token_unresolved` means
-        that no server is available to resolve the caller's token. Without `has_clients`, the lookup
-        statistics are left out.
+        that no server is available to resolve the caller's token. Without `has_clients`, problems
+        do not name their clients.
         """
-        lookups = LookupFacts()
-        if has_clients:
-            facts, lookups = await asyncio.gather(
-                self._latest(age_s_max), self._latest_lookups(age_s_max)
-            )
-        else:
-            facts = await self._latest(age_s_max)
+        facts, unanswered, lookups = await asyncio.gather(
+            self._facts.get(age_s_max),
+            self.unanswered(age_s_max),
+            self._lookups.get(age_s_max) if has_clients else _no_lookups(),
+        )
         catalog = self._explainer.problems(self._verdict, result_filter, now_utc=facts.at_utc)
-        found = [
-            with_clients(as_backups(problem), lookups, result_filter)
-            for problem in await catalog.find()
-        ]
-        found += deregistered_problems(lookups, result_filter)
+        found = await run_sliced(with_outages(await catalog.find(), unanswered, result_filter))
+        found = [with_clients(as_backups(problem), lookups, result_filter) for problem in found]
         found += port_problems(self._port_mismatches, result_filter)
         found += policy_problems(facts.routing, result_filter)
         found += [
@@ -285,42 +281,34 @@ class Findings:
         """
         return await self.problems(ResultFilter(EVERYTHING), age_s_max=age_s_max, has_clients=False)
 
+    async def unanswered(self, age_s_max: float = STALE_S) -> list[Unanswered]:
+        """Return the names that are in use and have no answer, without ACL filtering."""
+        return [] if self._outages is None else await self._outages.find(age_s_max)
+
     @property
     def facts(self) -> Facts | None:
         """The most recently gathered facts, or None if none have been gathered yet."""
-        return self._facts
+        return self._facts.value
 
     async def recent_facts(self) -> Facts:
         """Return the facts, first refreshing them if they are older than `STALE_S`."""
-        return await self._latest(STALE_S)
+        return await self._facts.get(STALE_S)
 
     async def close(self) -> None:
         """Cancel the refresh in progress, if any."""
-        await cancel_and_wait(self._renewing.values())
+        await self._facts.close()
+        await self._lookups.close()
+        if self._outages is not None:
+            await self._outages.close()
 
-    async def _latest(self, age_s_max: float) -> Facts:
-        age_s = asyncio.get_running_loop().time() - self._gathered_at
-        if self._facts is None or age_s > min(FRESH_S, age_s_max):
-            renewing = self._renewing.get_or_start("facts", self._renew)
-            if self._facts is None or age_s > age_s_max:
-                await asyncio.shield(renewing)
-        assert self._facts is not None
-        return self._facts
+    async def _renew_lookups(self) -> LookupFacts:
+        clients = () if self._failing_clients is None else await self._failing_clients()
+        return LookupFacts.of(clients, at_utc=time.time())
 
-    async def _latest_lookups(self, age_s_max: float) -> LookupFacts:
-        age_s = asyncio.get_running_loop().time() - self._lookups_at
-        if age_s > min(FRESH_S, age_s_max):
-            renewing = self._renewing.get_or_start("lookups", self._renew_lookups)
-            if age_s > age_s_max:
-                await asyncio.shield(renewing)
-        return self._lookups
-
-    async def _renew_lookups(self) -> None:
-        if self._failing_clients is not None:
-            self._lookups = LookupFacts.of(await self._failing_clients(), at_utc=time.time())
-        self._lookups_at = asyncio.get_running_loop().time()
-
-    async def _renew(self) -> None:
+    async def _renew(self) -> Facts:
         self._port_mismatches = await self._explainer.port_mismatches()
-        self._facts = await self._gather()
-        self._gathered_at = asyncio.get_running_loop().time()
+        return await self._gather()
+
+
+async def _no_lookups() -> LookupFacts:
+    return LookupFacts()

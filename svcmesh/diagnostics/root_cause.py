@@ -266,7 +266,7 @@ def _describe(problem: Problem) -> str:
     """Describe a problem in one clause, without its causes."""
     name, text = problem.name, problem.text
     if problem.subject is Subject.SERVICE:
-        if problem.severity is Severity.OUTAGE:
+        if problem.severity is Severity.OUTAGE and text.split(" ")[0] not in _VERBS:
             return f"{name} is down"
         if text.startswith(_ONLY):
             return f"{name} {text.removeprefix(_ONLY)}"

@@ -1,7 +1,7 @@
-"""Names the clients of services that are down, and reports deregistered services still in use."""
+"""Names the clients of services that are down."""
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from msgspec import Struct
@@ -11,6 +11,7 @@ from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.lookups.messages import FailingClient
 from svcmesh.diagnostics.lookups.names import printable
 from svcmesh.diagnostics.problems import Problem, Severity, Subject
+from svcmesh.routing.names import split_name
 
 CLIENTS_SHOWN: Final = 3
 ACCURACY_S: Final = 3.0
@@ -35,30 +36,14 @@ class LookupFacts(Struct, frozen=True):
 def with_clients(problem: Problem, facts: LookupFacts, result_filter: ResultFilter) -> Problem:
     """Add the clients that have looked up a service since it went down to the service's problem."""
     is_down = problem.severity in (Severity.OUTAGE, Severity.MAINTENANCE)
-    if not (is_down and problem.subject is Subject.SERVICE):
+    if not (is_down and problem.subject in (Subject.SERVICE, Subject.ROUTING)):
         return problem
     age_s_max = facts.at_utc - (problem.since_utc or 0.0) + ACCURACY_S
-    clients = facts.by_service.get(printable(problem.name.lower()), ())
-    recent = (one for one in clients if one.age_s <= age_s_max and not one.is_deregistered)
+    is_policy = problem.subject is Subject.ROUTING
+    service = split_name(problem.name).service if is_policy else problem.name.lower()
+    clients = facts.by_service.get(printable(service), ())
+    recent = (one for one in clients if one.age_s <= age_s_max)
     return _naming(problem, recent, result_filter)
-
-
-def deregistered_problems(facts: LookupFacts, result_filter: ResultFilter) -> Iterator[Problem]:
-    """Yield a problem for each deregistered service that its former clients still look up."""
-    for service, clients in facts.by_service.items():
-        former = [one for one in clients if one.is_deregistered]
-        if not (former and service and result_filter.service(service)):
-            continue
-        problem = Problem(
-            Severity.WARNING,
-            Subject.SERVICE,
-            service,
-            "is no longer registered, but is still looked up",
-            advice="Register it again, or reconfigure its clients. `svcmesh lookups -failed` "
-            "lists them.",
-        )
-        if (problem := _naming(problem, former, result_filter)).client_count:
-            yield problem
 
 
 def _naming(

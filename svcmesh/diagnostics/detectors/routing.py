@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import RoutingRecord
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Ref, Subject
+from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Ref, Severity, Subject
 from svcmesh.diagnostics.redaction import redact_nodes
 from svcmesh.lib.loop.time_slicing import TimeSlicer
 from svcmesh.lib.phrases import format_count
@@ -101,13 +101,35 @@ def _problem(routed: Routed) -> Problem:
         f"Its clients still get an answer. See `svcmesh routing read {policy.id}`.",
         causes=tuple(_cause(one, policy.min_healthy) for one in lacking),
     )
+    return replace(problem, blames=_blamed(lacking))
+
+
+def unanswered_problem(routed: Routed, result_filter: ResultFilter) -> Problem:
+    """Describe a policy that selects no instance for a name that is in use."""
+    policy = routed.policy
+    lacking = [
+        one
+        for _, found in routed.decision.reached
+        for one in found
+        if result_filter.service(one.of.target.service)
+    ]
+    problem = ProblemSource(Subject.ROUTING, policy.id).problem(
+        Severity.OUTAGE,
+        "has no answer, but is still looked up",
+        f"Restore a target, or change the policy. See `svcmesh routing read {policy.id}`.",
+        causes=tuple(_cause(one, policy.min_healthy) for one in lacking),
+    )
+    return replace(problem, blames=_blamed(lacking))
+
+
+def _blamed(lacking: Sequence[Found[Rows]]) -> tuple[Ref, ...]:
     blames = [
         Ref(Subject.DATACENTER, one.of.target.datacenter)
         if one.of.target.datacenter
         else Ref(Subject.SERVICE, one.of.target.service)
         for one in lacking
     ]
-    return replace(problem, blames=tuple(dict.fromkeys(blames)))
+    return tuple(dict.fromkeys(blames))
 
 
 def _cause(found: Found[Rows], min_healthy: int) -> Cause:

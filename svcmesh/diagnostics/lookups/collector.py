@@ -11,6 +11,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
+from svcmesh.diagnostics.lookups.demand import asking_until_utc
 from svcmesh.diagnostics.lookups.messages import LookupReport
 from svcmesh.diagnostics.lookups.table import RETENTION_S, LookupTable, Result, Row, Snapshot
 from svcmesh.errors import SvcmeshError
@@ -42,23 +43,42 @@ class AgentRows(Struct, frozen=True, gc=False):
     packed: bytes
     packed_failing: bytes
     """The rows whose latest lookup failed, or was for a service that was down."""
+    packed_asking: bytes
+    """The failing rows whose clients were still asking at the time of the report."""
+    asking_until_utc: int
+    """When the last of those clients stops counting as asking."""
 
     @staticmethod
-    def of(snapshot: Snapshot, *, number: int, now: float) -> "AgentRows":
+    def of(snapshot: Snapshot, *, number: int, now: float, now_utc: int) -> "AgentRows":
         """Encode a snapshot that has all of an agent's rows."""
         packed = msgspec.msgpack.encode(snapshot.rows)
         failing = msgspec.msgpack.encode([*filter(_is_failing, snapshot.rows)])
-        return AgentRows(snapshot.table_id, number, now, snapshot.known_since_utc, packed, failing)
+        asking = [row for row in snapshot.rows if asking_until_utc(row) > now_utc]
+        return AgentRows(
+            snapshot.table_id,
+            number,
+            now,
+            snapshot.known_since_utc,
+            packed,
+            failing,
+            msgspec.msgpack.encode(asking),
+            max(map(asking_until_utc, asking), default=0),
+        )
 
     @property
     def size_bytes(self) -> int:
-        return OVERHEAD_BYTES + len(self.packed) + len(self.packed_failing)
+        return OVERHEAD_BYTES + sum(
+            map(len, (self.packed, self.packed_failing, self.packed_asking))
+        )
 
     def rows(self) -> list[Row]:
         return _ROWS.decode(self.packed)
 
     def failing_rows(self) -> list[Row]:
         return _ROWS.decode(self.packed_failing)
+
+    def asking_rows(self, now_utc: int) -> list[Row]:
+        return _ROWS.decode(self.packed_asking) if now_utc < self.asking_until_utc else []
 
     def is_reporting(self, now: float) -> bool:
         return now - self.received_at < SILENT_S
@@ -111,7 +131,7 @@ class LookupCollector:
             # Even a complete report is merged, because an agent that crashes loses its newest rows.
             table = LookupTable(snapshot.rows if old is None else old.rows() + snapshot.rows)
             snapshot.rows = [row for row in table if row.last_utc >= now_utc - RETENTION_S]
-            new = AgentRows.of(snapshot, number=report.number, now=now)
+            new = AgentRows.of(snapshot, number=report.number, now=now, now_utc=now_utc)
         self._store(report.node, new, now_utc)
         return True
 
@@ -133,4 +153,4 @@ class LookupCollector:
 
 def _is_failing(row: Row) -> bool:
     is_typo = row.result is Result.UNKNOWN and not row.has_existed
-    return not (row.is_remote or is_typo) and (row.is_down or row.result is not Result.OK)
+    return not (row.is_remote or is_typo) and row.is_failing

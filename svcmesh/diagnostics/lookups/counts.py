@@ -24,7 +24,7 @@ TARGET_CHARS_MAX: Final = 1024
 SERVICE_PATHS: Final = ("/v1/health/service/", "/v1/catalog/service/")
 CONNECT_PATHS: Final = ("/v1/health/connect/", "/v1/catalog/connect/")
 QUERY_PATH: Final = "/v1/query/"
-_TARGET_PREFIXES: Final = (*SERVICE_PATHS, *CONNECT_PATHS, QUERY_PATH, "http")
+LOOKUP_PREFIXES: Final = (*SERVICE_PATHS, *CONNECT_PATHS, QUERY_PATH, "http")
 """The last one matches the absolute form of a request target, which is parsed later."""
 
 UNCOUNTED: Final = "uncounted"
@@ -105,7 +105,7 @@ class LookupCounts:
 
     def count_http(self, target: str, client: str) -> None:
         """Count an HTTP GET request if its target may be a lookup."""
-        if not target.startswith(_TARGET_PREFIXES):
+        if not target.startswith(LOOKUP_PREFIXES):
             return
         counts, key = self._counts, (_HTTP, target, client, NOERROR)
         if count := counts.get(key):

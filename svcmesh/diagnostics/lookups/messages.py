@@ -8,6 +8,7 @@ from svcmesh.acl.rpc_methods import LenientNodeRpc
 from svcmesh.diagnostics.lookups.table import Text, Time
 
 FAILING_CLIENTS_MAX: Final = 10_000
+ASKED_NAMES_MAX: Final = 10_000
 
 
 class LookupReport(LenientNodeRpc[bool], frozen=True):
@@ -48,3 +49,21 @@ class ListFailingClients(LenientNodeRpc[list[FailingClient]], frozen=True):
     """
 
     METHOD = "lookups.failing"
+
+
+class AskedName(Struct, frozen=True, array_like=True, gc=False):
+    """A name that clients keep looking up, although their latest lookups may have failed."""
+
+    name: Text
+    service: Text
+    left_s: Time
+    """How much longer the name counts as in use without another lookup."""
+
+
+class ListAskedNames(LenientNodeRpc[list[AskedName]], frozen=True):
+    """Asks a server for up to `ASKED_NAMES_MAX` names that may be outages.
+
+    The calling agent checks them against its own catalog, and filters them by each request's token.
+    """
+
+    METHOD = "lookups.asked"

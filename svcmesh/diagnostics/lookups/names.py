@@ -11,6 +11,7 @@ from dnsserver.names import CONNECT, Name, QueryName, ServiceName, parse_name
 from dnsserver.records import NOERROR, NXDOMAIN, A
 from dnsserver.zones import Zones
 from svcmesh.catalog.readiness import Readiness
+from svcmesh.catalog.records import RoutingRecord
 from svcmesh.catalog.view.health import is_passing
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.lookups.counts import (
@@ -27,7 +28,8 @@ from svcmesh.net.http.messages import ApiError
 from svcmesh.net.http.routing import split_target
 from svcmesh.queries.definition import QueryError
 from svcmesh.queries.execution import QueryEngine, QueryNotFoundError
-from svcmesh.routing.evaluation import local_services
+from svcmesh.routing.evaluation import local_services, stages_of
+from svcmesh.routing.selectors import Selector
 
 INSTANCES_EXAMINED: Final = 256
 """A service counts as down if this many of its instances include no passing one."""
@@ -131,7 +133,9 @@ class LookupNames:
             services = service, *local_services(policy, self._datacenter)
             hides_outage = any(is_down(self._view, one) for one in services)
         else:
-            hides_outage = protocol is _HTTP and is_registered and is_down(self._view, service)
+            hides_outage = False
+        if protocol is _HTTP and is_registered and not hides_outage:
+            hides_outage = not self._has_passing_instance(Selector(group, tag), policy)
         return Row(
             name=printable(text),
             client=_client_text(client),
@@ -145,6 +149,21 @@ class LookupNames:
             failed=0 if result is _OK else count,
             first_utc=now_utc,
             last_utc=now_utc,
+            pause_s=0,
+        )
+
+    def _has_passing_instance(self, name: Selector, policy: RoutingRecord | None) -> bool:
+        """Return whether a name, or else a local target of its policy, has a passing instance."""
+        selectors = [name]
+        if policy is not None:
+            targets = stages_of(policy, self._datacenter)[0].targets
+            selectors = [
+                one.selector for one in targets if one.weight and not one.target.datacenter
+            ]
+        return any(
+            selector.has_tags(row.record.tags) and is_passing(row)
+            for selector in selectors
+            for row in islice(self._view.service_rows(selector.service), INSTANCES_EXAMINED)
         )
 
     def _failure(self, rcode: int, *, is_registered: bool) -> Result:

@@ -1,10 +1,12 @@
 """Maintains this agent's lookup statistics, and tracks which rows the servers lack. No I/O."""
 
-from collections.abc import Generator
+from collections.abc import Generator, Iterable
 from enum import IntEnum
 from typing import Final
 
-from svcmesh.diagnostics.lookups.counts import FloodFilter, Key, LookupCounts
+from dnsserver.records import NOERROR
+from svcmesh.diagnostics.lookups.counts import FloodFilter, Key, LookupCounts, Protocol
+from svcmesh.diagnostics.lookups.demand import longest_pause_s
 from svcmesh.diagnostics.lookups.names import LookupNames
 from svcmesh.diagnostics.lookups.table import (
     EXISTING_ROWS_MAX,
@@ -25,7 +27,7 @@ class Change(IntEnum):
 
     COUNTS = 0
     RESUMED = 1
-    """The row was used after `IDLE_S`, so its service may wrongly appear to be unused."""
+    """The row was used after `IDLE_S`, or failed again. Its name would appear to be unused."""
     RESULT = 2
     """The row is new, or has a different result or service."""
 
@@ -99,12 +101,25 @@ class LookupRecorder:
             self.urgency = Change.RESULT
             self.version += 1
 
+    def record_waiting(
+        self, requests: Iterable[tuple[str, str]], *, now_utc: int
+    ) -> Generator[None, None, None]:
+        """Renew the rows of open HTTP requests that wait for a failing name, without counting them.
+
+        Each request is given as its target and its client's address.
+        """
+        for target, client in requests:
+            row = self._names.row((Protocol.HTTP, target, client, NOERROR), 0, now_utc)
+            if row is not None and row.is_failing:
+                self._add(row)
+            yield
+
     def _add(self, row: Row) -> None:
         key, change = row.key, Change.RESULT
         if (old := self.table.get(key)) is not None:
             row.count += old.count
             row.failed += old.failed
-            row.first_utc = old.first_utc
+            row.first_utc, row.pause_s = old.first_utc, longest_pause_s(old, row)
             row.has_existed |= old.has_existed
             # If a prepared query was deleted, keep the service that its clients were using.
             row.service = row.service or old.service
@@ -113,7 +128,7 @@ class LookupRecorder:
                 # remote service has existed, so assume the latter.
                 row.result = Result.EMPTY
             if (row.result, row.is_down, row.service) == (old.result, old.is_down, old.service):
-                is_resumed = row.last_utc - old.last_utc >= IDLE_S
+                is_resumed = row.is_failing or row.last_utc - old.last_utc >= IDLE_S
                 change = Change.RESUMED if is_resumed else Change.COUNTS
         if change >= self.changes.get(key, change):
             self.changes[key] = change

@@ -6,7 +6,7 @@ A report has only the rows that changed, and goes out:
 | --- | --- |
 | `INTERVAL_S` after the last one, if a row is new or its result changed | all changed rows |
 | the same, during a flood of names that never existed | the newest `FLOOD_ROWS_MAX` of them |
-| every `HEARTBEAT_S` | the rows that were used after a long pause |
+| every `HEARTBEAT_S` | the rows that were used after a long pause, or that failed again |
 | every `REFRESH_S` | all changed rows |
 
 A server that has missed a report, for example because it restarted, asks for all rows.
@@ -122,7 +122,8 @@ class LookupReporter:
             self._budget_rows -= len(rows)
         else:
             resumed = [row for row in changed if changes[row.key] is Change.RESUMED]
-            rows = [*resumed, *news[-FLOOD_ROWS_MAX:]]
+            unknown = [row for row in resumed if not row.has_existed] + news
+            rows = [row for row in resumed if row.has_existed] + unknown[-FLOOD_ROWS_MAX:]
         if rows is changed:
             changes.clear()
         else:

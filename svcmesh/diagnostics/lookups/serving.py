@@ -2,23 +2,30 @@
 
 import asyncio
 from collections.abc import Callable, Mapping
-from math import inf
 from typing import Final
 
 from msgspec import Struct
 
+from svcmesh.catalog.view.change_log import ChangeLog
 from svcmesh.diagnostics.lookups.collector import AgentRows, LookupCollector, ReportsFullError
-from svcmesh.diagnostics.lookups.messages import FailingClient, ListFailingClients, LookupReport
+from svcmesh.diagnostics.lookups.demand import find_asked_names
+from svcmesh.diagnostics.lookups.messages import (
+    AskedName,
+    FailingClient,
+    ListAskedNames,
+    ListFailingClients,
+    LookupReport,
+)
 from svcmesh.diagnostics.lookups.recorder import LookupRecorder
 from svcmesh.diagnostics.lookups.usage import Usage, find_failing_clients, find_usage
+from svcmesh.diagnostics.recent import Recent
 from svcmesh.errors import DecodeError
-from svcmesh.lib.loop.tasks import SharedTasks, cancel_and_wait
 from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.net.rpc import ErrorCode, RpcError, RpcMethods
 from svcmesh.queries.execution import QueryEngine
 
 FAILING_CACHE_S: Final = 1.0
-"""How long the failing clients are reused, because every open web UI asks for them."""
+"""How long failing clients and names are reused, because every web UI and scrape needs them."""
 
 
 class Statistics(Struct, frozen=True):
@@ -37,26 +44,28 @@ class LookupServer:
         self,
         own: LookupRecorder,
         engine: QueryEngine,
+        log: ChangeLog,
         *,
         node_name: str,
         wall_clock: Callable[[], float],
     ) -> None:
-        self._own, self._engine = own, engine
+        self._own, self._engine, self._log = own, engine, log
         self._node_name, self._wall_clock = node_name, wall_clock
         self._collector = LookupCollector()
-        self._failing: list[FailingClient] = []
-        self._failing_at = -inf
-        self._finding = SharedTasks[None, None]()
+        self._failing = Recent(self._find_failing, fresh_s=FAILING_CACHE_S)
+        self._asked = Recent(self._find_asked, fresh_s=FAILING_CACHE_S)
 
     @property
     def methods(self) -> RpcMethods:
         return {
             **LookupReport.handled_by(self._accept),
             **ListFailingClients.handled_by(lambda _request, _timeout_s: self.failing_clients()),
+            **ListAskedNames.handled_by(lambda _request, _timeout_s: self.asked_names()),
         }
 
     async def close(self) -> None:
-        await cancel_and_wait(self._finding.values())
+        await self._failing.close()
+        await self._asked.close()
 
     async def statistics(
         self, *, since_s: float, service: str | None, only_failed: bool
@@ -80,14 +89,20 @@ class LookupServer:
 
     async def failing_clients(self) -> list[FailingClient]:
         """Return the clients of services that are down or deregistered, the most recent first."""
-        if _now() - self._failing_at >= FAILING_CACHE_S:
-            await asyncio.shield(self._finding.get_or_start(None, self._find_failing))
-        return self._failing
+        return await self._failing.get(FAILING_CACHE_S)
 
-    async def _find_failing(self) -> None:
+    async def asked_names(self) -> list[AskedName]:
+        """Return the failing names that the clients of any agent still ask for."""
+        return await self._asked.get(FAILING_CACHE_S)
+
+    async def _find_failing(self) -> list[FailingClient]:
         now_utc = round(self._wall_clock())
-        steps = find_failing_clients(self._engine, self._agents(), now_utc=now_utc)
-        self._failing, self._failing_at = await run_sliced(steps), _now()
+        return await run_sliced(find_failing_clients(self._engine, self._agents(), now_utc=now_utc))
+
+    async def _find_asked(self) -> list[AskedName]:
+        now_utc = round(self._wall_clock())
+        rows = (row for one in self._agents().values() for row in one.asking_rows(now_utc))
+        return await run_sliced(find_asked_names(self._engine, self._log, rows, now_utc=now_utc))
 
     def _agents(self) -> Mapping[str, AgentRows]:
         """Return the rows of all agents. This server's own are always current."""
@@ -95,7 +110,9 @@ class LookupServer:
         agents = dict(self._collector.agents(now=now))
         agents.pop(self._node_name, None)
         if own.counts.is_enabled:
-            agents[self._node_name] = AgentRows.of(own.snapshot(), number=0, now=now)
+            agents[self._node_name] = AgentRows.of(
+                own.snapshot(), number=0, now=now, now_utc=round(self._wall_clock())
+            )
         return agents
 
     async def _accept(self, report: LookupReport, _timeout_s: float) -> bool:

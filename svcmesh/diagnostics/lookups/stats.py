@@ -3,16 +3,24 @@
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import islice
 from math import inf
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from svcmesh.catalog.readiness import Readiness
+from svcmesh.catalog.view.change_log import ChangeLog
 from svcmesh.config import AgentConfig
-from svcmesh.diagnostics.lookups.messages import FailingClient, ListFailingClients
+from svcmesh.diagnostics.lookups.demand import find_asked_names
+from svcmesh.diagnostics.lookups.messages import (
+    ASKED_NAMES_MAX,
+    FailingClient,
+    ListAskedNames,
+    ListFailingClients,
+)
 from svcmesh.diagnostics.lookups.names import LookupNames
 from svcmesh.diagnostics.lookups.recorder import LookupRecorder
 from svcmesh.diagnostics.lookups.reporter import LookupReporter
@@ -22,7 +30,7 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.loop.tasks import SharedTasks, cancel_and_wait
 from svcmesh.lib.loop.ticks import next_tick
 from svcmesh.lib.loop.time_slicing import run_sliced
-from svcmesh.net.rpc import Address, RpcMethods, RpcPool
+from svcmesh.net.rpc import Address, Rpc, RpcMethods, RpcPool
 from svcmesh.queries.execution import QueryEngine
 
 if TYPE_CHECKING:
@@ -32,13 +40,18 @@ logger = logging.getLogger("agent.lookups")
 
 FILE: Final = "lookups"
 RECORD_S: Final = 1.0
+WAITING_S: Final = 10.0
+"""The interval at which open blocking queries are examined."""
 SAVE_S: Final = 60.0
 CLOCK_STEP_S: Final = 60.0
 """If the wall clock jumps by this much, the rows' times are moved with it."""
 LAST_REPORT_S: Final = 0.5
 """How long shutdown waits for the servers to accept new rows."""
 FAILING_TIMEOUT_S: Final = 1.0
+SERVERS_TRIED: Final = 2
 ID_BITS: Final = 31
+
+T = TypeVar("T")
 
 
 class LookupStats:
@@ -48,6 +61,7 @@ class LookupStats:
         self,
         config: Callable[[], AgentConfig],
         engine: QueryEngine,
+        log: ChangeLog,
         readiness: Readiness,
         disk: GroupCommitter,
         calls: RpcPool,
@@ -63,6 +77,7 @@ class LookupStats:
         Args:
             config: Returns the current configuration.
             engine: Provides the catalog and resolves prepared queries.
+            log: Knows which services have existed.
             readiness: Lookups are not interpreted until the catalog is in sync.
             disk: Stores the rows.
             calls: The RPC client.
@@ -80,6 +95,10 @@ class LookupStats:
             LookupNames(engine, readiness, config().dns_server_config())
         )
         self.counts = self._recorder.counts
+        self.open_requests: Callable[[], Iterable[tuple[str, str]]] = tuple
+        """Returns the target and client of each open blocking query. The HTTP API provides it."""
+        self._engine, self._log = engine, log
+        self._asked_until_at: dict[tuple[str, str], float] = {}
         self._reporter = LookupReporter(
             self._recorder,
             calls,
@@ -95,10 +114,10 @@ class LookupStats:
             from svcmesh.diagnostics.lookups import serving
 
             self.server = serving.LookupServer(
-                self._recorder, engine, node_name=name, wall_clock=wall_clock
+                self._recorder, engine, log, node_name=name, wall_clock=wall_clock
             )
         self._tasks = SharedTasks[str, None]()
-        self._saved_at = -inf
+        self._saved_at = self._examined_at = -inf
         self._clock_offset_s: float | None = None
         self._saved_version = self._load()
         self._apply_setting()
@@ -117,7 +136,7 @@ class LookupStats:
             self._follow_clock_step(now)
             self._apply_setting()
             if self._readiness.is_ready:
-                await run_sliced(self._recorder.record(now_utc=round(self._wall_clock())))
+                await self._record(now)
             # Separate tasks, so that a slow server or disk does not delay the recording.
             if "report" not in self._tasks and self._reporter.is_due(now):
                 self._tasks.get_or_start("report", partial(self._report, now))
@@ -146,16 +165,47 @@ class LookupStats:
         """
         if self.server is not None:
             return await self.server.failing_clients()
-        if not (servers := self._servers()) or self._is_paused():
-            return ()
+        return await self._ask_server(ListFailingClients(self._node_name))
+
+    async def asked_names(self) -> list[tuple[str, str]]:
+        """Return the failing names that clients still ask for, each with its service.
+
+        A server that has just started lacks reports. Servers therefore ask each other too, and
+        a name is remembered until it expires. This sets the current task's ACL token.
+        """
+        if self.server is not None:
+            own = await self.server.asked_names()
+        else:
+            rows, now_utc = [*self._recorder.table], round(self._wall_clock())
+            own = await run_sliced(find_asked_names(self._engine, self._log, rows, now_utc=now_utc))
+        now = asyncio.get_running_loop().time()
+        reported = await self._ask_server(ListAskedNames(self._node_name))
+        known = {key: at for key, at in self._asked_until_at.items() if at > now}
+        for one in (*own, *reported):
+            key = one.name, one.service
+            known[key] = max(known.get(key, now), now + one.left_s)
+        self._asked_until_at = dict(islice(known.items(), ASKED_NAMES_MAX))
+        return sorted(self._asked_until_at)
+
+    async def _ask_server(self, request: Rpc[list[T]]) -> list[T]:
+        """Return the response of another server, or an empty list if there is none."""
+        if self._is_paused():
+            return []
         self._act_as_agent()
-        request = ListFailingClients(self._node_name)
-        try:
-            server = self._rng.choice(servers)
-            return await self._calls.call(server, request, timeout_s=FAILING_TIMEOUT_S)
-        except SvcmeshError as error:
-            logger.debug("failed to fetch the clients of failing services: %s", error)
-            return ()
+        servers = self._servers()
+        for server in self._rng.sample(servers, min(len(servers), SERVERS_TRIED)):
+            try:
+                return await self._calls.call(server, request, timeout_s=FAILING_TIMEOUT_S)
+            except SvcmeshError as error:
+                logger.debug("failed to fetch failing lookups from a server: %s", error)
+        return []
+
+    async def _record(self, now: float) -> None:
+        now_utc = round(self._wall_clock())
+        await run_sliced(self._recorder.record(now_utc=now_utc))
+        if self.counts.is_enabled and now - self._examined_at >= WAITING_S:
+            self._examined_at = now
+            await run_sliced(self._recorder.record_waiting(self.open_requests(), now_utc=now_utc))
 
     def _load(self) -> int:
         """Load the saved rows. Return the version of the recorder that matches the file."""

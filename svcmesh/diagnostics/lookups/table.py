@@ -67,6 +67,13 @@ class Row(Struct, array_like=True, gc=False):
     failed: Count
     first_utc: Time
     last_utc: Time
+    pause_s: Time | None = None
+    """The longest pause in the current series of failing lookups. None if it was not recorded."""
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether the latest lookup found no usable instance, or may not have."""
+        return self.is_down or self.result is not Result.OK
 
     @property
     def key(self) -> RowKey:

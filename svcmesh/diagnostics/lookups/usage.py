@@ -16,6 +16,7 @@ from dnsserver.names import CONNECT
 from svcmesh.catalog.records import PROXY_KIND, MeshServiceRecord
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.lookups.collector import AgentRows
+from svcmesh.diagnostics.lookups.demand import asking_until_utc
 from svcmesh.diagnostics.lookups.messages import FAILING_CLIENTS_MAX, FailingClient
 from svcmesh.diagnostics.lookups.names import QUERY_SUFFIX, is_down, printable
 from svcmesh.diagnostics.lookups.table import Result, Row
@@ -25,7 +26,7 @@ from svcmesh.routing.evaluation import local_services, stages_of
 from svcmesh.routing.names import Target
 
 DEREGISTERED_S: Final = 600
-"""A deregistered service is reported for this long after a former client looked it up."""
+"""A former client of a deregistered service is listed for this long after its lookup."""
 
 
 class AgentRow(NamedTuple):
@@ -153,7 +154,10 @@ def find_failing_clients(
                 and not view.service_rows(row.service)
                 and view.routing.get(row.name) is None
             )
-            for service in [row.service] if is_deregistered else services:
+            is_asking = row.has_existed and asking_until_utc(row) > now_utc
+            if is_deregistered or (is_asking and row.service and not services):
+                services = [row.service]
+            for service in services:
                 node = client_node(view, agent, row)
                 latest[service, row.client] = FailingClient(
                     service, is_deregistered, row.client, node, agent, age_s

@@ -46,6 +46,8 @@ FOLLOWED_MAX: Final = 16_384
 """The maximum number of subscriptions across all clients."""
 RECOUNT_S: Final = 60.0
 """The interval at which a lasting subscription counts as another lookup."""
+FAILING_RECOUNTS: Final = 6
+"""One without endpoints counts this many times as often, to show that the outage goes on."""
 
 LookupObserver = Callable[[ServiceName | QueryName, int, str], None]
 """Receives a lookup's name, the response code that DNS would have for it, and the client."""
@@ -172,8 +174,10 @@ class ServiceEndpoints:
     async def _recount(self) -> None:
         """Count every subscriber as a lookup once a minute, until there are none."""
         while self._followed:
-            await asyncio.sleep(RECOUNT_S)
-            await run_sliced(self._count([*self._followed.values()]))
+            for left in reversed(range(FAILING_RECOUNTS)):
+                await asyncio.sleep(RECOUNT_S / FAILING_RECOUNTS)
+                due = [one for one in self._followed.values() if one.rcode or not left]
+                await run_sliced(self._count(due))
 
     def _count(self, subscriptions: Iterable[Subscription]) -> Generator[None, None, None]:
         for followed in subscriptions:

@@ -26,7 +26,7 @@ from svcmesh.cluster.wan.learning import ListWanPeers
 from svcmesh.cluster.wan.summaries.listing import ListGlobalServices
 from svcmesh.cluster.wan.topology import ListPlaces
 from svcmesh.cluster.wan.wan_keys import KeyChange
-from svcmesh.diagnostics.lookups.messages import ListFailingClients, LookupReport
+from svcmesh.diagnostics.lookups.messages import ListAskedNames, ListFailingClients, LookupReport
 from svcmesh.dns.remote_codec import LookupLocalRoute, LookupLocalService, LookupNode, LookupService
 from svcmesh.mesh.certificates import make_key, public_key
 from svcmesh.mesh.connection_reports import ConnectionReport
@@ -60,6 +60,7 @@ ADDED_AFTER_1_0 = {
     "enrollment.hello",
     "enrollment.join",
     "enrollment.unseen",
+    "lookups.asked",
     "lookups.failing",
     "lookups.report",
     "names.local",
@@ -106,6 +107,7 @@ AUTHORIZED = [
     (KeyChange(KeyOperation.USE, b"key", 0, False), just("keyring", "", "write")),
     (ConnectionReport("n1", b""), NODE_WRITE),
     (LookupReport("n1", 1, True, 0, b""), NODE_WRITE),
+    (ListAskedNames("n1"), NODE_WRITE),
     (ListFailingClients("n1"), NODE_WRITE),
     (PollMesh("n1", 1, 2), NODE_WRITE),
     (SignLeaf("web", b"key", False), just("service", "web", "write")),

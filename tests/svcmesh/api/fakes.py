@@ -50,6 +50,7 @@ from svcmesh.diagnostics.failure_cause import FailureCause
 from svcmesh.diagnostics.findings import Facts, Findings
 from svcmesh.diagnostics.instances import Explainer
 from svcmesh.diagnostics.lookups.stats import LookupStats
+from svcmesh.diagnostics.outages import Outages
 from svcmesh.diagnostics.preceding.finder import PrecedingChanges
 from svcmesh.errors import JoinError, JoinUnreachableError, UnknownMemberError
 from svcmesh.lib.disk.data_dir import DataDir
@@ -292,12 +293,6 @@ class FakeAgent:
         self.facts = Facts(node="n1")
         """Diagnostic facts set by the test. Store and consistency facts are added when gathered."""
         self.preceding = PrecedingChanges(self.view, self.changes)
-        self.findings = Findings(
-            self.explainer,
-            self.doctor.verdict,
-            self._gather,
-            lambda: self.lookups.failing_clients(),
-        )
         self.coordinates = NodeCoordinates(self.view, moves=lambda: self.agent_coordinates.items())
         self.pool = FakePool()
         self.lan = FakeLan(self)
@@ -331,6 +326,7 @@ class FakeAgent:
         self.lookups = LookupStats(
             lambda: self.config,
             self.queries.engine,
+            self.changes,
             self.readiness,
             GroupCommitter(DataDir(None)),
             Any,
@@ -341,6 +337,19 @@ class FakeAgent:
         )
         self.remote = FakeRemote()
         self.router = local_router(self.view, lambda: self.config.dns.only_passing)
+        self.findings = Findings(
+            self.explainer,
+            self.doctor.verdict,
+            self._gather,
+            lambda: self.lookups.failing_clients(),
+            Outages(
+                self.view,
+                self.changes,
+                self.router,
+                self.readiness,
+                lambda: self.lookups.asked_names(),
+            ),
+        )
         self.metrics = Metrics(self.counters, now_utc=0.0)
         self.change(
             OwnNode(NodeId(self.node_id)),

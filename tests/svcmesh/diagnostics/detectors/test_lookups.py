@@ -1,6 +1,6 @@
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.acl.result_filter import ResultFilter
-from svcmesh.diagnostics.detectors.lookups import LookupFacts, deregistered_problems, with_clients
+from svcmesh.diagnostics.detectors.lookups import LookupFacts, with_clients
 from svcmesh.diagnostics.lookups.messages import FailingClient
 from svcmesh.diagnostics.problems import Problem, Severity, Subject, format_problem
 from tests.svcmesh.api.test_permissions import rules
@@ -9,10 +9,10 @@ ALL = ResultFilter(EVERYTHING)
 DOWN = Problem(Severity.OUTAGE, Subject.SERVICE, "DB", "is down", since_utc=900.0)
 
 
-def facts(*clients: tuple[str, int], is_deregistered: bool = False) -> LookupFacts:
+def facts(*clients: tuple[str, int]) -> LookupFacts:
     """Return facts in which each node, or each address at `n1`, looked up `db` that long ago."""
     found = [
-        FailingClient("db", is_deregistered, name, "" if "." in name else name, "n1", age_s)
+        FailingClient("db", False, name, "" if "." in name else name, "n1", age_s)
         for name, age_s in clients
     ]
     return LookupFacts.of(found, at_utc=1000.0)
@@ -32,11 +32,3 @@ def test_clients_that_the_token_cannot_read_are_neither_named_nor_counted() -> N
     assert (found.clients, found.client_count) == (("a",), 1)
     without_agent = ResultFilter(Authorizer(rules("node:r:a")))
     assert with_clients(DOWN, known, without_agent) == DOWN
-
-
-def test_deregistered_service_is_reported_only_to_a_token_that_can_read_it() -> None:
-    known = facts(("a", 1), is_deregistered=True)
-    (found,) = deregistered_problems(known, ALL)
-    assert (found.severity, found.name, found.clients) == (Severity.WARNING, "db", ("a",))
-    only_nodes = ResultFilter(Authorizer(rules("node:r:*")))
-    assert not [*deregistered_problems(known, only_nodes)]

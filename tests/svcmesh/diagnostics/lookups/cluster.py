@@ -50,6 +50,7 @@ class Node:
         self.stats = LookupStats(
             lambda: self.config,
             cluster.catalog.queries.engine,
+            cluster.catalog.changes,
             cluster.catalog.readiness,
             self.disk,
             cluster,

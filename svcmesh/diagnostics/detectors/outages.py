@@ -1,0 +1,64 @@
+"""Reports each name that is in use and has no answer (`diagnostics/outages.py`) as an outage."""
+
+from collections.abc import Generator, Iterable, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.catalog.view.change_log import Change
+from svcmesh.diagnostics.detectors.routing import unanswered_problem
+from svcmesh.diagnostics.detectors.services import CAUSES_MAX
+from svcmesh.diagnostics.outages import Unanswered
+from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Ref, Severity, Subject
+
+_CLIENTS: Final = "`svcmesh lookups -failed` lists its clients."
+
+
+def with_outages(
+    problems: Iterable[Problem], names: Iterable[Unanswered], result_filter: ResultFilter
+) -> Generator[None, None, list[Problem]]:
+    """Return the `problems` that checks reveal, and an outage for each name that they miss.
+
+    A service has at most one outage, however many of its names fail.
+    """
+    found = list(problems)
+    down = {problem.ref for problem in found if problem.severity is Severity.OUTAGE}
+    positions = {problem.ref: at for at, problem in reversed([*enumerate(found)])}
+    # A service's own name is shorter than its other names, and explains them.
+    for one in sorted(names, key=lambda one: len(one.name)):
+        yield
+        ref = Ref(Subject.SERVICE, one.service.lower())
+        if ref in down or not result_filter.service(one.service):
+            continue
+        down.add(ref)
+        if one.routed is not None:
+            found.append(unanswered_problem(one.routed, result_filter))
+        elif one.departures is not None:
+            readable = [*filter(result_filter.change, one.departures)]
+            found.append(_vanished(one.service, readable))
+        elif one.name == ref.name and ref in positions:
+            # The instances are in maintenance or flapping.
+            found[positions[ref]] = replace(found[positions[ref]], severity=Severity.OUTAGE)
+        else:
+            text = f"has no healthy instance for the name {one.name}, which is still looked up"
+            source = ProblemSource(Subject.SERVICE, one.service)
+            found.append(source.problem(Severity.OUTAGE, text, _CLIENTS))
+    return found
+
+
+def _vanished(service: str, departures: Sequence[Change]) -> Problem:
+    return ProblemSource(Subject.SERVICE, service).problem(
+        Severity.OUTAGE,
+        "is no longer registered, but is still looked up",
+        "Register it again, or reconfigure its clients. `svcmesh lookups -failed` lists them.",
+        since_utc=departures[0].at_utc if departures else None,
+        causes=tuple(
+            Cause(
+                f"{one.service_id} was deregistered {one.text}".rstrip(),
+                one.node,
+                since_utc=one.at_utc,
+            )
+            for one in departures[:CAUSES_MAX]
+        ),
+    )

@@ -1,0 +1,68 @@
+"""Decides from the lookup statistics which failing names clients still ask for. No I/O.
+
+A client counts as asking until it has missed two of its own lookups. One that asks every five
+minutes thus keeps an outage open, while a single `dig` is forgotten before an alert fires.
+`diagnostics/outages.py` checks whether such a name has an answer now.
+"""
+
+from collections.abc import Generator, Iterable
+from typing import Final
+
+from svcmesh.catalog.view.change_log import ChangeLog
+from svcmesh.diagnostics.lookups.counts import Protocol
+from svcmesh.diagnostics.lookups.messages import ASKED_NAMES_MAX, AskedName
+from svcmesh.diagnostics.lookups.names import QUERY_SUFFIX
+from svcmesh.diagnostics.lookups.table import Result, Row
+from svcmesh.queries.definition import QueryError
+from svcmesh.queries.execution import QueryEngine, QueryNotFoundError
+
+REPORT_DELAY_S: Final = 30
+"""How long a repeated failing lookup can take to reach the servers (`reporter.HEARTBEAT_S`)."""
+ASKING_S_MIN: Final = 45
+ASKING_S_MAX: Final = 660
+"""Longer than the longest blocking query."""
+
+
+def longest_pause_s(old: Row, new: Row) -> int:
+    """Return the `pause_s` of the row `new`, which replaces `old`."""
+    pause_s = new.last_utc - old.last_utc
+    is_same_series = old.is_failing and new.is_failing and pause_s <= ASKING_S_MAX
+    return max(old.pause_s or 0, pause_s) if is_same_series else 0
+
+
+def asking_until_utc(row: Row) -> int:
+    """Return until when a row's client counts as asking in vain, or 0 if it got an answer."""
+    if not row.is_failing:
+        return 0
+    asking_s = ASKING_S_MAX if row.pause_s is None else REPORT_DELAY_S + 2 * row.pause_s
+    return row.last_utc + max(ASKING_S_MIN, min(asking_s, ASKING_S_MAX))
+
+
+def find_asked_names(
+    engine: QueryEngine, log: ChangeLog, rows: Iterable[Row], *, now_utc: int
+) -> Generator[None, None, list[AskedName]]:
+    """Return the failing names that clients still ask for, except those that never existed."""
+    found: dict[tuple[str, str], int] = {}
+    for row in rows:
+        yield
+        left_s = asking_until_utc(row) - now_utc
+        if left_s <= 0 or not (name := _service_name(engine, row)):
+            continue
+        # A client that started after the service vanished has never found it.
+        if row.has_existed or (name == row.service and log.spelling_of(name)):
+            found[name, row.service] = max(left_s, found.get((name, row.service), 0))
+    return [AskedName(*key, left_s) for key, left_s in found.items()][:ASKED_NAMES_MAX]
+
+
+def _service_name(engine: QueryEngine, row: Row) -> str:
+    """Return a row's name or, for a prepared query, its service. Return "" if there is none."""
+    if not row.name.endswith(QUERY_SUFFIX) or row.service == QUERY_SUFFIX[1:]:
+        return row.name if row.service else ""
+    if row.protocol is not Protocol.HTTP:
+        return "" if row.result is Result.OK else row.service
+    # The response to an HTTP request is not recorded, and may have come from another datacenter.
+    try:
+        query, _ = engine.resolve(row.name.removesuffix(QUERY_SUFFIX))
+    except (QueryNotFoundError, QueryError):
+        return ""
+    return "" if query.nearest_n or query.datacenters else row.service
