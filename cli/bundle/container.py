@@ -1,9 +1,11 @@
 """The entry point of the container image, which follows the conventions of the Consul image."""
 
+import grp
 import os
 import pwd
 import shutil
 import signal
+import stat
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -23,8 +25,9 @@ from ..output import echo
 from ..root import COMMANDS, UNSUPPORTED_COMMANDS
 from .data_dirs import find_data_dir
 from .environment import restore_environment
-from .local_config import LOCAL_CONFIG_LINK, open_local_config
-from .ownership import User, change_owner
+from .local_config import LOCAL_CONFIG_LINK, is_written, open_local_config, write_local_config
+from .ownership import User, change_owner, open_trusted
+from .privileges import become
 
 USER: Final = "consul"
 PROGRAMS: Final = Path("/usr/local/bin")
@@ -62,9 +65,11 @@ def plan_command(args: Sequence[str], environ: Mapping[str, str]) -> Plan:
 
 
 def _plan_agent(given: Sequence[str], environ: Mapping[str, str]) -> Plan:
+    config_dir = _config_dir(environ)
+    has_file = is_written(os.fsencode(environ.get("CONSUL_LOCAL_CONFIG", "")), config_dir)
     flags = [
-        f"-config-dir={environ.get('CONSUL_CONFIG_DIR') or '/consul/config'}",
-        *_local_config_flags(environ),
+        f"-config-dir={config_dir}",
+        *([] if has_file else _local_config_flags(environ)),
         *_interface_flags(environ),
         *given,
     ]
@@ -82,7 +87,10 @@ def _local_config_flags(environ: Mapping[str, str]) -> list[str]:
 def _interface_flags(environ: Mapping[str, str]) -> Iterator[str]:
     for flag in ("bind", "client"):
         variable = f"CONSUL_{flag.upper()}_INTERFACE"
-        if name := environ.get(variable):
+        if given := environ.get(f"CONSUL_{flag.upper()}", "").strip():
+            # Consul's image expects whole flags here. Accept an address too.
+            yield from given.split() if given.startswith("-") else [f"-{flag}={given}"]
+        elif name := environ.get(variable):
             ipv4 = [address for address in host_addresses() if address.ip.version == 4]
             found = [address.ip for address in ipv4 if address.name == name]
             if not found:
@@ -92,6 +100,25 @@ def _interface_flags(environ: Mapping[str, str]) -> Iterator[str]:
                     f"These are: {names}"
                 )
             yield f"-{flag}={found[0]}"
+
+
+def agent_user(environ: Mapping[str, str]) -> User:
+    """Return the user to run svcmesh as. `CONSUL_UID` and `CONSUL_GID` are numbers or names."""
+    uid, gid = environ.get("CONSUL_UID") or USER, environ.get("CONSUL_GID") or USER
+    with suppress(KeyError):
+        user = User(
+            int(uid) if uid.isdecimal() else pwd.getpwnam(uid).pw_uid,
+            int(gid) if gid.isdecimal() else grp.getgrnam(gid).gr_gid,
+        )
+        if max(user) < 2**31:
+            return user
+    raise CommandError(
+        f"CONSUL_UID and CONSUL_GID: expected IDs, or an existing user and group, got {uid}:{gid}"
+    )
+
+
+def _config_dir(environ: Mapping[str, str]) -> Path:
+    return Path(environ.get("CONSUL_CONFIG_DIR") or "/consul/config")
 
 
 def _default_data_dir(environ: Mapping[str, str]) -> Path:
@@ -109,9 +136,12 @@ def directory_to_give(plan: Plan, environ: Mapping[str, str], user: User) -> Pat
     return trusted if trusted and plan.data_dir.is_relative_to(trusted) else None
 
 
-def _drop_privileges(plan: Plan) -> None:
-    account = pwd.getpwnam(USER)
-    user = User(account.pw_uid, account.pw_gid)
+def _give_directories(plan: Plan, user: User) -> None:
+    # A mounted directory that the user can read keeps its owner. The agent reports any failure.
+    with suppress(OSError), open_trusted(_config_dir(os.environ), user) as fd:
+        readable = stat.S_IROTH | stat.S_IXOTH
+        if os.fstat(fd).st_mode & readable != readable:
+            os.fchown(fd, user.uid, -1)
     if data_dir := directory_to_give(plan, os.environ, user):
         try:
             change_owner(data_dir, user)
@@ -124,17 +154,19 @@ def _drop_privileges(plan: Plan) -> None:
             "that sets data_dir. If the agent cannot write there, set CONSUL_DATA_DIR to it.",
             err=True,
         )
+
+
+def _drop_privileges(plan: Plan) -> None:
+    user = agent_user(os.environ)
+    _give_directories(plan, user)
     try:
-        # Keep the groups that `--group-add` gave, for example for Docker's socket.
-        os.setgroups([group for group in os.getgroups() if group != 0])
-        os.setgid(user.gid)
-        os.setuid(user.uid)
+        become(user, binds_privileged_ports="CONSUL_ALLOW_PRIVILEGED_PORTS" in os.environ)
     except OSError as error:
         raise CommandError(
             f"Cannot become the user {USER}: {os_reason(error)}. Start the container as that "
             "user, or set CONSUL_DISABLE_PERM_MGMT to run as root."
         ) from None
-    os.environ["HOME"] = account.pw_dir
+    os.environ["HOME"] = pwd.getpwnam(USER).pw_dir
 
 
 def _prepare_signals(plan: Plan) -> None:
@@ -152,6 +184,15 @@ def _run(args: Sequence[str]) -> NoReturn:
     if local_config := os.environb.get(b"CONSUL_LOCAL_CONFIG"):
         open_local_config(local_config)
     plan = plan_command(args, os.environ)
+    if local_config and not plan.is_svcmesh:
+        try:
+            write_local_config(local_config, _config_dir(os.environ), agent_user(os.environ))
+        except OSError as error:
+            echo(
+                f"Cannot write CONSUL_LOCAL_CONFIG to {_config_dir(os.environ)}: {error.strerror}. "
+                "It applies only to an agent that is started with docker-entrypoint.sh.",
+                err=True,
+            )
     if plan.is_svcmesh and os.geteuid() == 0 and "CONSUL_DISABLE_PERM_MGMT" not in os.environ:
         _drop_privileges(plan)
     _prepare_signals(plan)

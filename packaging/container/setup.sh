@@ -10,3 +10,4 @@ install -d -o consul -g consul /consul/config
 install -d -o consul -g consul -m 1777 /consul/data /data
 ln -s /opt/svcmesh/bin/svcmesh /usr/local/bin/svcmesh
 ln -s /opt/svcmesh/bin/svcmesh /usr/local/bin/consul
+ln -sf /opt/svcmesh/bin/svcmesh /bin/consul

@@ -6,7 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from cli.bundle.container import LOCAL_CONFIG_LINK, Plan, directory_to_give, plan_command
+from cli.bundle.container import (
+    LOCAL_CONFIG_LINK,
+    Plan,
+    agent_user,
+    directory_to_give,
+    plan_command,
+)
+from cli.bundle.local_config import write_local_config
 from cli.bundle.ownership import User
 from cli.errors import CommandError
 
@@ -124,3 +131,32 @@ def test_user_cannot_choose_the_directory_that_root_gives_it(
     )
     plan = plan_command(["agent"], environ)
     assert directory_to_give(plan, environ, User(100, 1000)) == (given and Path(given))
+
+
+def test_bind_and_client_variables_override_the_interfaces(environ):
+    environ |= {
+        "CONSUL_BIND": "-bind 10.0.0.1",
+        "CONSUL_CLIENT": "::",
+        "CONSUL_BIND_INTERFACE": "x",
+    }
+    assert plan_command(["agent"], environ).command[-3:] == ["-bind", "10.0.0.1", "-client=::"]
+
+
+def test_user_is_given_by_number_or_name():
+    assert agent_user({"CONSUL_UID": "root", "CONSUL_GID": "77"}) == (0, 77)
+
+
+@pytest.mark.parametrize("uid", ["-1", "4294967295", "no-such-user"])
+def test_invalid_user_is_an_error(uid):
+    with pytest.raises(CommandError) as caught:
+        agent_user({"CONSUL_UID": uid, "CONSUL_GID": "77"})
+    assert caught.value.text.startswith("CONSUL_UID and CONSUL_GID: expected")
+
+
+def test_written_local_configuration_replaces_a_link_and_is_loaded_once(tmp_path, environ):
+    (tmp_path / "local.json").symlink_to("target")
+    write_local_config(b"{}", tmp_path, User(100, 1000))
+    assert os.listdir(tmp_path) == ["local.json"]
+    for content, count in ("{}", 0), ('{"ui": true}', 1):
+        command = plan_command(["agent"], environ | {"CONSUL_LOCAL_CONFIG": content}).command
+        assert command.count(f"-config-file={LOCAL_CONFIG_LINK}") == count
