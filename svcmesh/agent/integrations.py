@@ -86,14 +86,15 @@ def integrations(
             config, agent.view, agent.local, resolver, agent.metrics, readiness, bounds()
         )
     if config.docker.socket:
-        from svcmesh.integrations.docker.containers import Placement
         from svcmesh.integrations.docker.follower import ContainerFollower
+        from svcmesh.integrations.docker.ports import Placement
 
         place = Placement(
             socket.gethostname(),
             config.docker.address,
             uses_internal=config.docker.internal,
             is_explicit=config.docker.explicit,
+            network=config.docker.network,
         )
         yield ContainerFollower(config.docker.socket, agent.local, place, resolver)
     if config.kubernetes.cluster:

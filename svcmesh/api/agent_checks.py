@@ -130,8 +130,21 @@ def _reporter(status: HealthStatus) -> Handler:
     return report
 
 
+def _heartbeat_check_id(call: Call) -> str:
+    """Return the ID of the check to update.
+
+    A container's check `service:ID` also accepts `service:ID:1`, which deployed applications use.
+    """
+    running, plain_id = call.components.local.running, call.rest.removesuffix(":1")
+    if call.rest not in running.table and plain_id in running.table:
+        service = running.services.get(plain_id.removeprefix("service:"))
+        if service is not None and "container" in service.record.meta:
+            return plain_id
+    return call.rest
+
+
 async def _report(call: Call, status: HealthStatus, output: str) -> Response:
-    check_id, local = call.rest, call.components.local
+    check_id, local = _heartbeat_check_id(call), call.components.local
     require_check_write(call, check_id)
     if check_id not in local.running.table:
         # Current clients register again if they find the first sentence, older ones the second.

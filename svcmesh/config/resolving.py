@@ -180,6 +180,7 @@ class Resolver:
             "addresses.grpc": grpc_addrs,
             "addresses.grpc_tls": grpc_tls_addrs,
             "docker.socket": self._docker_socket(),
+            "docker.network": self._docker_network(),
             "docker.address": self._ip_address("docker.address") or advertise_addr,
             "http_config.allow_write_http_from": self._allow_write_http_from(),
             "unix_sockets.mode": self._unix_mode(),
@@ -493,6 +494,12 @@ class Resolver:
                 f"recursors: {join_host_port(*own)} is this agent itself, and is ignored"
             )
         return tuple(found)
+
+    def _docker_network(self) -> str:
+        network = self._values.text("docker.network")
+        if network and not self._values.boolean("docker.internal"):
+            raise ConfigError("docker.network requires docker.internal = true")
+        return network
 
     def _docker_socket(self) -> str:
         path = self._values.text("docker.socket").removeprefix(UNIX)

@@ -20,5 +20,8 @@ class DockerConfig:
     internal: bool = setting("docker.internal", BOOL, False,
         doc="Register each container's own address and exposed ports instead of the ports "
             "published on the host.")
+    network: str = setting("docker.network", S, "",
+        doc="With `docker.internal`, the network whose addresses are registered. Containers "
+            "outside it are skipped. Default: each container's first network by name.")
     explicit: bool = setting("docker.explicit", BOOL, False,
         doc="Register only containers that set `SERVICE_NAME`.")

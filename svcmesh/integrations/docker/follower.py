@@ -1,56 +1,51 @@
 """Keeps this agent's services in sync with the running containers.
 
-An event only triggers an inspection of its container, so events may be late, duplicated or
-reordered. The event stream is opened before containers are listed, so none is missed. Services
-record their container in their metadata and are persisted like all others. An agent restart
-therefore deregisters nothing, and containers that stopped in the meantime are removed by the first
-scan.
+One task reads Docker's events and queues their containers. Another inspects the queued containers,
+so events may be late, duplicated or reordered. It also scans all containers after each reconnection
+and periodically, which repairs the effect of a missed event.
+
+While Docker shuts down, it still sends events, but accepts no requests. So the first task withdraws
+the services of a container that has stopped, without an inspection.
 """
 
 import asyncio
 import logging
-import re
-from collections.abc import Iterable
-from contextlib import suppress
 from http import HTTPStatus
+from ipaddress import ip_address
 from typing import Final, TypeVar
 
 import msgspec
 from msgspec.structs import replace
 
-from svcmesh.acl.catalog_permissions import service_permissions
-from svcmesh.acl.resolver import UNKNOWN, AclResolver, AclUnavailableError
+from svcmesh.acl.resolver import AclResolver
 from svcmesh.config import AgentConfig
 from svcmesh.errors import (
-    ConfigError,
-    ScriptsDisabledError,
-    StorageError,
     SvcmeshError,
-    UnknownServiceError,
 )
-from svcmesh.integrations.docker.containers import (
-    OF_CONTAINER,
-    SHORT_ID_CHARS,
-    STATE_HOLDS_S,
-    Container,
-    Placement,
-    registrations,
-    state_check_id,
-)
+from svcmesh.integrations.docker.inspection import SHORT_ID_CHARS, Container, NetworkSettings
+from svcmesh.integrations.docker.ports import Placement
+from svcmesh.integrations.docker.registrar import Registrar
 from svcmesh.lib.loop.backoff import retry_delays_s
+from svcmesh.lib.loop.events import is_set_within
 from svcmesh.lib.loop.tasks import BackgroundTasks
-from svcmesh.services.definitions.checks import CheckDefinition, Maintenance, Ttl
-from svcmesh.services.definitions.services import (
-    ServiceDefinition,
-    parse_service_definition,
-    with_id,
-)
 from svcmesh.services.local import LocalState
-from svcmesh.services.probes.docker_api import Docker, DockerError, container_path
+from svcmesh.services.probes.docker_api import Docker, DockerError, container_path, is_in_container
 
 logger = logging.getLogger("agent.docker")
 
-EVENTS: Final = ("start", "die", "health_status", "rename", "pause", "unpause")
+EVENTS: Final = (
+    "start",
+    "die",
+    "health_status",
+    "rename",
+    "pause",
+    "unpause",
+    "kill",
+    "destroy",
+    "remove",
+    "connect",
+    "disconnect",
+)
 """Prefixes of the relevant event names.
 
 Filtered locally, because Podman names some differently and rejects filters that it does not know.
@@ -58,21 +53,14 @@ Filtered locally, because Podman names some differently and rejects filters that
 RETRY_S: Final = 1.0
 RETRY_S_MAX: Final = 15.0
 """The retry delay doubles up to this while Docker is unavailable."""
+SCAN_INTERVAL_S: Final = 30.0
 
 T = TypeVar("T")
 
-_SHORT_ID: Final = re.compile(r"[0-9a-f]{12}")
 
-
-class NotAllowedError(SvcmeshError):
-    """ACLs do not allow the agent to register a container's service."""
-
-    def __init__(self, service: str) -> None:
-        super().__init__(f"the agent's token lacks service:write for {service}")
-
-
-class _Listed(msgspec.Struct):
-    id: str = msgspec.field(name="Id")
+class _Listed(msgspec.Struct, rename="pascal"):
+    id: str
+    network_settings: NetworkSettings | None = None
 
 
 class ContainerFollower:
@@ -82,22 +70,41 @@ class ContainerFollower:
         self, docker_socket: str, local: LocalState, place: Placement, resolver: AclResolver | None
     ) -> None:
         """Create the follower. `resolver` authorizes registrations, or is None without ACLs."""
-        self._docker, self._local, self._place = Docker(docker_socket), local, place
-        self._resolver = resolver
+        self._docker, self._place = Docker(docker_socket), place
+        self._registrar = Registrar(local, resolver)
         self._lock = asyncio.Lock()
-        """Serializes updates, because events can arrive while a container is being inspected."""
-        if resolver is not None:
-            resolver.agent.listen(self._on_acl_change)
-            resolver.listen(self._on_acl_change)
+        """Serializes the calls of the registrar. It is never held during a request to Docker."""
         self._tasks = BackgroundTasks()
-        self._needs_rescan = asyncio.Event()
-        """Set when a container could not be inspected or registered."""
-        self.failures: dict[str, str] = {}
+        self._has_work = asyncio.Event()
+        self._needs_scan = False
+        # The following collections hold short IDs.
+        self._queued: dict[str, None] = {}
+        self._applied: dict[str, Container] = {}
+        """The inspections that are in effect.
+
+        A scan skips a container that has not changed. Otherwise, it would undo changes that were
+        made through the API, or by `SERVICE_CHECK_DEREGISTER_AFTER`.
+        """
+        self._died: set[str] = set()
+        """Containers that have stopped since the current round of inspections began."""
+        self._signaled: set[str] = set()
+        """Containers that Docker has sent a signal, and has not been able to describe since."""
+        self._stream_error = self._sync_error = ""
+        if resolver is not None:
+            resolver.agent.listen(self._update_all)
+            resolver.listen(self._update_all)
+
+    @property
+    def failures(self) -> dict[str, str]:
+        failures = self._registrar.failures
+        if reason := self._stream_error or self._sync_error:
+            failures["docker.socket"] = f"container services are not updated: {reason}"
+        return failures
 
     async def start(self) -> None:
         """Start watching containers in the background, even if Docker is unavailable."""
-        self._tasks.spawn(self._run())
-        self._tasks.spawn(self._retry_failed())
+        self._tasks.spawn(self._read_events())
+        self._tasks.spawn(self._keep_syncing())
 
     async def close(self) -> None:
         """Stop watching containers. Their services stay registered."""
@@ -107,125 +114,129 @@ class ContainerFollower:
     def reconfigure(self, config: AgentConfig) -> None:
         """Do nothing, because the Docker settings are not reloadable."""
 
-    async def _run(self) -> None:
+    async def _read_events(self) -> None:
         pause_s = RETRY_S
         while True:
             try:
-                async with self._docker.events(type=["container"]) as events:
-                    async with self._lock:
-                        await self._sync_all()
+                async with self._docker.events(type=["container", "network"]) as events:
                     logger.info("watching the containers of %s", self._docker.socket)
-                    pause_s = RETRY_S
-                    self.failures.clear()
+                    pause_s, self._stream_error = RETRY_S, ""
+                    self._update_all()
                     async for event in events:
-                        if container := _container_of(event):
-                            async with self._lock:
-                                await self._sync_container(container)
+                        await self._handle_event(*_parse_event(event))
                 reason = "the connection was closed"
             except SvcmeshError as error:
-                # This includes local errors such as a full disk. Reconnecting rescans everything.
                 reason = str(error)
-            self.failures["docker.socket"] = f"container services are not updated: {reason}"
-            if pause_s == RETRY_S:
+            if not self._stream_error:
                 logger.warning(
                     "container services are not updated until Docker is back: %s", reason
                 )
+            self._stream_error = reason
+            # Docker can exit before it has sent `die` for the last containers that it stopped.
+            while self._signaled:
+                await self._stop(self._signaled.pop())
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, RETRY_S_MAX)
 
-    def _on_acl_change(self) -> None:
-        self._tasks.spawn(self._rescan())
+    async def _handle_event(self, action: str, short_id: str) -> None:
+        if not action.startswith(EVENTS):
+            return
+        if action.startswith("die"):
+            await self._stop(short_id)
+        elif action == "kill":
+            self._signaled.add(short_id)
+        self._queued[short_id] = None
+        for other in self._applied.values():
+            if other.network_owner is not None and other.network_owner.short_id == short_id:
+                self._queued[other.short_id] = None
+        self._has_work.set()
 
-    async def _rescan(self) -> None:
-        """Rescan all containers, and schedule a retry if that fails."""
-        try:
-            async with self._lock:
-                await self._sync_all()
-        except SvcmeshError:
-            self._needs_rescan.set()
+    async def _stop(self, short_id: str, *, is_removed: bool = False) -> None:
+        async with self._lock:
+            self._died.add(short_id)
+            self._applied.pop(short_id, None)
+            await self._registrar.stop(short_id, is_removed=is_removed)
 
-    async def _retry_failed(self) -> None:
-        """Rescan all containers after a failure, with backoff, until a scan succeeds."""
+    def _update_all(self) -> None:
+        """Apply every container again, even if it has not changed."""
+        self._needs_scan = True
+        self._has_work.set()
+
+    async def _keep_syncing(self) -> None:
+        clock, delays_s = asyncio.get_running_loop().time, retry_delays_s()
+        scan_at = clock() + SCAN_INTERVAL_S
         while True:
-            await self._needs_rescan.wait()
-            delays_s = retry_delays_s()
-            while self._needs_rescan.is_set():
-                await asyncio.sleep(next(delays_s))
-                self._needs_rescan.clear()
-                await self._rescan()
+            await is_set_within(self._has_work, max(0, scan_at - clock()))
+            self._has_work.clear()
+            if self._needs_scan:
+                self._applied.clear()
+            is_scan, self._needs_scan = self._needs_scan or clock() >= scan_at, False
+            if is_scan:
+                scan_at = clock() + SCAN_INTERVAL_S
+            try:
+                await self._sync(is_scan=is_scan)
+            except SvcmeshError as error:
+                if not self._stream_error and str(error) != self._sync_error:
+                    logger.warning("cannot update container services, will retry: %s", error)
+                self._sync_error = str(error)
+                scan_at = min(scan_at, clock() + next(delays_s))
+            else:
+                if is_scan:
+                    self._sync_error, delays_s = "", retry_delays_s()
 
-    async def _sync_all(self) -> None:
+    async def _sync(self, *, is_scan: bool) -> None:
+        """Inspect and apply the queued containers, or with `is_scan` all containers.
+
+        Raises:
+            SvcmeshError: Docker is unavailable, or one container failed and the others are done.
+        """
+        ids, self._queued = self._queued, {}
+        if is_scan:
+            ids |= dict.fromkeys(await self._scan())
+        self._died.clear()
+        failure = ""
+        for short_id in ids:
+            try:
+                await self._sync_container(short_id)
+            except SvcmeshError as error:
+                failure = f"container {short_id}: {error}"
+        if failure:
+            raise DockerError(failure)
+
+    async def _scan(self) -> list[str]:
+        """Withdraw the containers that are not running. Return the IDs of those to inspect."""
         answer = await self._docker.get(
             "/containers/json", filters={"status": ["running", "paused"]}
         )
-        running = _decoded(answer, list[_Listed])
-        await self._deregister_stopped(running)
-        for container in running:
-            await self._sync_container(container.id)
+        running = {one.id[:SHORT_ID_CHARS]: one for one in _decoded(answer, list[_Listed])}
+        for short_id in (self._registrar.containers() | self._applied.keys()) - running.keys():
+            await self._stop(short_id)
+        for listed in running.values():
+            networks = listed.network_settings or NetworkSettings()
+            if self._place.address in networks.addresses.values():
+                self._note_own_container()
+        return [*running, *self._registrar.containers()]
 
-    async def _deregister_stopped(self, running: Iterable[_Listed]) -> None:
-        """Deregister the services of containers that are not in `running`."""
-        ids = {one.id[:SHORT_ID_CHARS] for one in running}
-        for service_id, service in [*self._local.running.services.items()]:
-            container = service.record.meta.get(OF_CONTAINER, "")
-            if _SHORT_ID.fullmatch(container) and container not in ids:
-                await self._deregister(service_id)
+    def _note_own_container(self) -> None:
+        if not self._place.is_agents_container:
+            self._place = replace(self._place, is_agents_container=True)
+            self._update_all()
 
-    async def _sync_container(self, container_id: str) -> None:
-        """Register a container's current services and deregister its obsolete ones."""
-        wanted: dict[str, ServiceDefinition] = {}
-        try:
-            container = await self._inspect(container_id)
-            if container is not None and container.state.running and not container.state.restarting:
-                wanted = self._definitions(container)
-        except (DockerError, AclUnavailableError) as error:
-            if isinstance(error, DockerError) and not error.status:
-                raise
-            # The error affects only this container, so continue with the others.
-            logger.warning("cannot update container %s: %s", container_id[:SHORT_ID_CHARS], error)
-            if isinstance(error, DockerError):
-                self._needs_rescan.set()
+    async def _sync_container(self, short_id: str) -> None:
+        was_signaled = short_id in self._signaled
+        container = await self._inspect(short_id)
+        if was_signaled:
+            self._signaled.discard(short_id)
+        if container is None or not container.is_running:
+            await self._stop(short_id, is_removed=container is None)
             return
-        for service_id, service in [*self._local.running.services.items()]:
-            is_of_it = service.record.meta.get(OF_CONTAINER) == container_id[:SHORT_ID_CHARS]
-            if is_of_it and service_id not in wanted:
-                await self._deregister(service_id)
-        for definition in wanted.values():
-            assert container is not None
-            try:
-                await self._register(definition, container)
-            except ConfigError as error:
-                logger.warning("cannot register service %s: %s", definition.id, error)
-
-    def _definitions(self, container: Container) -> dict[str, ServiceDefinition]:
-        """Return a container's services by ID. Invalid or denied ones are logged and skipped."""
-        found: dict[str, ServiceDefinition] = {}
-        bodies, name = registrations(container, self._place), container.name.lstrip("/")
-        while True:
-            try:
-                if (body := next(bodies, None)) is None:
-                    return found
-                definition = parse_service_definition(body, where="", strict=True)
-                definition = self._with_free_id(definition, container)
-                self._authorize(definition)
-                if (other := found.get(definition.id)) is not None:
-                    # One label for several ports.
-                    other = with_id(other, f"{other.id}:{other.record.port}")
-                    self._authorize(other)
-                    found[other.id] = other
-            except (ValueError, NotAllowedError) as error:
-                # ValueError also covers an invalid address or port.
-                logger.warning("container %s is not registered: %s", name, error)
-                continue
-            found[definition.id] = definition
-
-    def _with_free_id(self, service: ServiceDefinition, container: Container) -> ServiceDefinition:
-        """Return `service`, with a suffix on its ID if another container's service has that ID."""
-        there = self._local.running.services.get(service.id)
-        if there is None or there.record.meta.get(OF_CONTAINER) in (None, container.short_id):
-            return service
-        # Its labels were copied, or the service is scaled.
-        return with_id(service, f"{service.id}:{container.short_id}")
+        if _has_own_loopback(container, self._place):
+            self._note_own_container()
+        async with self._lock:
+            if short_id not in self._died and container != self._applied.get(short_id):
+                self._applied.pop(short_id, None)
+                await self._registrar.update(container, self._place)
+                self._applied[short_id] = container
 
     async def _inspect(self, container_id: str) -> Container | None:
         """Inspect a container. Return None if it no longer exists."""
@@ -236,93 +247,33 @@ class ContainerFollower:
                 return None
             raise
         container = _decoded(answer, Container)
-        mode, _, other = container.host_config.network_mode.partition(":")
-        if mode == "container" and (owner := await self._inspect(other)) is not None:
-            # The container is reached through the ports of the one whose network it shares.
-            container.network_settings = owner.network_settings
+        if container.network_owner_id:
+            owner = await self._inspect(container.network_owner_id)
+            container.network_owner = owner and (owner.network_owner or owner)
         return container
 
-    async def _register(self, definition: ServiceDefinition, container: Container) -> None:
-        """Register a service and update the check that mirrors Docker's health status."""
-        try:
-            await self._put(definition)
-        except ScriptsDisabledError as error:
-            # Register a critical placeholder, or the service would appear healthy.
-            placeholder = CheckDefinition(
-                id=f"{definition.id}:check",
-                name="Check that is refused",
-                notes=str(error),
-                source=Ttl(STATE_HOLDS_S),
-                service_id=definition.id,
-            )
-            await self._put(replace(definition, checks=(placeholder,)))
-            return
-        check_id, health = state_check_id(definition.id), container.health
-        if health is not None:
-            known = self._local.running.check_record(check_id)
-            if (known.status, known.output) != (health, container.condition):
-                with suppress(StorageError):  # The update is in effect, and is saved later.
-                    await self._local.report(check_id, health, container.condition)
 
-    async def _put(self, definition: ServiceDefinition) -> None:
-        """Register a service unless it is already registered with the same definition."""
-        if not self._is_registered(definition):
-            await self._local.register_service(definition, replaces_checks=True)
-
-    def _is_registered(self, definition: ServiceDefinition) -> bool:
-        running = self._local.running
-        there = running.services.get(definition.id)
-        if there is None or there.record != definition.record:
-            return False
-        checks = {one: running.table[one] for one in running.check_ids(definition.id)}
-        return {check.id: check for check in definition.checks} == {
-            check_id: state.definition
-            for check_id, state in checks.items()
-            if not isinstance(state.definition.source, Maintenance)
-        }
-
-    async def _deregister(self, service_id: str) -> None:
-        # With a failing disk, the removal is in effect, and is saved later.
-        with suppress(UnknownServiceError, StorageError):
-            await self._local.deregister_service(service_id)
-
-    def _authorize(self, service: ServiceDefinition) -> None:
-        """Check that the agent token or the default token is allowed to register `service`.
-
-        If `service` replaces one with the same ID, the token must be allowed to write that too.
-
-        A service that is already registered also passes while the agent token is unresolved or
-        unknown.
-
-        Raises:
-            NotAllowedError: The agent token is valid, but neither token has the permission.
-            AclUnavailableError: The service is new, the agent token is unresolved or unknown, and
-                the default token lacks the permission.
-        """
-        if self._resolver is None:
-            return
-        agent, default = self._resolver.agent.token, self._resolver.default.token
-        replaced = self._local.running.services.get(service.id)
-        needs = service_permissions(service.record)
-        needs += [] if replaced is None else service_permissions(replaced.record)
-        # The default token is also accepted, because earlier versions supported only that.
-        if any(one and one.authorizer.first_missing(needs) is None for one in (agent, default)):
-            return
-        if agent and agent is not UNKNOWN and (need := agent.authorizer.first_missing(needs)):
-            self._resolver.denials.record(agent.accessor, need)
-            raise NotAllowedError(need.name)
-        if replaced is None or replaced.name != service.name:
-            # A registered service was authorized before, and is still updated if the token expires.
-            raise AclUnavailableError
+def _has_own_loopback(container: Container, place: Placement) -> bool:
+    """Return whether the agent runs in `container`, and uses its loopback address."""
+    return (
+        container.config.hostname == place.host
+        and bool(container.network_settings.addresses)
+        and ip_address(place.address).is_loopback
+        and is_in_container()
+    )
 
 
-def _container_of(event: object) -> str:
-    """Return the container ID of a relevant Docker event, or "" for any other event."""
+def _parse_event(event: object) -> tuple[str, str]:
+    """Return an event's action and its container's short ID, or empty strings."""
     match event:
-        case {"Action": str(action), "Actor": {"ID": str(container)}} if action.startswith(EVENTS):
-            return container
+        case {
+            "Type": "network",
+            "Action": str(action),
+            "Actor": {"Attributes": {"container": str(container)}},
+        } | {"Action": str(action), "Actor": {"ID": str(container)}} if container:
+            return action, container[:SHORT_ID_CHARS]
         case _:
-            return ""
+            return "", ""
 
 
 def _decoded(answer: bytes, type_: type[T]) -> T:

@@ -52,14 +52,14 @@ class DockerProbe(Struct, frozen=True):
         try:
             created = await docker.post(api.container_path(self.container, "exec"), command)
             exec_id = str(json.loads(created)["Id"])
-            # With a TTY, Docker sends raw output without stream multiplexing headers.
-            start = {"Detach": False, "Tty": True}
-            output = await docker.post(f"/exec/{exec_id}/start", start, within_s=None)
+            start = {"Detach": False, "Tty": False}
+            stream = await docker.post(f"/exec/{exec_id}/start", start, within_s=None)
             code = await docker.exit_code(exec_id)
         except (api.DockerError, LookupError, TypeError, ValueError) as error:
             raise ProbeError(f"container {self.container}: {error}") from error
         finally:
             await docker.close()
+        output = api.demultiplex(stream)
         return command_result(code, output[-context.output_bytes_max :], total_bytes=len(output))
 
     def problem(self) -> str:

@@ -7,8 +7,9 @@ that Docker returned or that a check specifies.
 import asyncio
 import errno
 import json
+import os
 from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any, Final
 from urllib.parse import quote
 
@@ -16,12 +17,8 @@ import aiohttp
 
 from svcmesh.errors import SvcmeshError
 
-NEWEST_VERSION: Final = (1, 44)
-"""The API version that this client targets.
-
-Docker 29 rejects older versions, and other daemons reject versions newer than the one they
-advertise.
-"""
+PREFERRED_VERSION: Final = (1, 44)
+"""The API version that this client targets. It uses the nearest one that the daemon accepts."""
 
 DEFAULT_SOCKET: Final = "/var/run/docker.sock"
 EXIT_POLL_S: Final = 0.25
@@ -148,7 +145,11 @@ class Docker:
             self._prefix = ""
             reason = str(error) or type(error).__name__
             if isinstance(error, OSError) and error.errno == errno.EACCES:
-                reason += ". Under systemd, set SupplementaryGroups=docker in a drop-in"
+                reason += (
+                    ". Pass the socket's group ID to the container with --group-add"
+                    if is_in_container()
+                    else ". Under systemd, set SupplementaryGroups=docker in a drop-in"
+                )
             raise DockerError(f"{self.socket}: {reason}") from error
 
     async def _find_version(self, session: aiohttp.ClientSession) -> str:
@@ -157,11 +158,44 @@ class Docker:
             session.get(f"{self._url}/_ping") as response,
         ):
             text = response.headers.get("Api-Version", "")
-        numbers = text.split(".")
-        if len(numbers) != 2 or not all(number.isdecimal() for number in numbers):
+        if (newest := _parse_version(text)) is None:
             raise DockerError(f"{self.socket}: the socket does not serve the Docker API")
-        major, minor = min((int(numbers[0]), int(numbers[1])), NEWEST_VERSION)
-        return f"/v{major}.{minor}"
+        version = min(newest, PREFERRED_VERSION)
+        if version < newest:
+            async with (
+                asyncio.timeout(RESPONSE_TIMEOUT_S),
+                session.get(f"{self._url}/version") as response,
+            ):
+                body = await _read_body(response)
+            # A proxy in front of the socket may deny this request.
+            with suppress(ValueError, LookupError, TypeError):
+                oldest = _parse_version(str(json.loads(body)["MinAPIVersion"]))
+                version = max(version, oldest or version)
+        return f"/v{version[0]}.{version[1]}"
+
+
+def _parse_version(text: str) -> tuple[int, int] | None:
+    major, _, minor = text.partition(".")
+    return (int(major), int(minor)) if major.isdecimal() and minor.isdecimal() else None
+
+
+def is_in_container() -> bool:
+    """Return whether this process runs in a Docker or Podman container."""
+    return any(map(os.path.exists, ("/.dockerenv", "/run/.containerenv")))
+
+
+def demultiplex(stream: bytes) -> bytes:
+    """Return a command's stdout and stderr, in order, from Docker's multiplexed stream.
+
+    Each frame starts with the stream's number, three zeros and a 32-bit length. Text that is not
+    in a frame, such as an error message from the daemon, is kept.
+    """
+    output, at = bytearray(), 0
+    while stream[at + 1 : at + 4] == bytes(3):
+        start = at + 8
+        at = start + int.from_bytes(stream[at + 4 : start])
+        output += stream[start:at]
+    return bytes(output) + stream[at:]
 
 
 def container_path(container: str, what: str) -> str:

@@ -1,4 +1,4 @@
-"""A fake Docker daemon that follows the API specification, on a Unix socket of the test."""
+"""A fake Docker daemon on a Unix socket. `tests/containers` has tests with the real one."""
 
 import asyncio
 import json
@@ -33,6 +33,7 @@ def container(
             "Status": "running",
             "Running": True,
             "Paused": False,
+            "StartedAt": "2026-01-01T00:00:00.123456789Z",
             **({"Health": {"Status": health, "Log": []}} if health else {}),
         },
         "Config": {
@@ -43,8 +44,8 @@ def container(
         },
         "HostConfig": {"NetworkMode": mode},
         "NetworkSettings": {
-            "Ports": {} if mode == "host" else bound,
-            "Networks": {"bridge": {"IPAddress": "" if mode == "host" else "172.17.0.2"}},
+            "Ports": bound if mode == "bridge" else {},
+            "Networks": {"bridge": {"IPAddress": "172.17.0.2" if mode == "bridge" else ""}},
         },
     }
 
@@ -56,6 +57,8 @@ class Docker:
         self.socket = socket
         self.containers: dict[str, dict[str, Any]] = {}
         self.exit_code = 0
+        self.oldest_version = "1.44"
+        self.scan_count = 0
         self.may_exit = asyncio.Event()
         """Commands run until this is set."""
         self.may_exit.set()
@@ -65,21 +68,30 @@ class Docker:
         self._runner: web.AppRunner | None = None
 
     async def start(self) -> None:
-        app = web.Application()
+        app, prefix = web.Application(), f"/v{self.oldest_version}"
         app.add_routes(
             [
                 web.get("/_ping", self._ping),
-                web.get("/v1.44/events", self._events),
-                web.get("/v1.44/containers/json", self._list),
-                web.get("/v1.44/containers/{id}/json", self._inspect),
-                web.post("/v1.44/containers/{id}/exec", self._exec),
-                web.post("/v1.44/exec/run1/start", self._start),
-                web.get("/v1.44/exec/run1/json", self._exit),
+                web.get("/version", self._version),
+                web.get(prefix + "/events", self._events),
+                web.get(prefix + "/containers/json", self._list),
+                web.get(prefix + "/containers/{id}/json", self._inspect),
+                web.post(prefix + "/containers/{id}/exec", self._exec),
+                web.post(prefix + "/exec/run1/start", self._start),
+                web.get(prefix + "/exec/run1/json", self._exit),
             ]
         )
         self._runner = web.AppRunner(app, handler_cancellation=True, shutdown_timeout=0.1)
         await self._runner.setup()
         await web.UnixSite(self._runner, str(self.socket)).start()
+
+    async def begin_shutdown(self) -> None:
+        """Refuse requests but keep the event streams open, as Docker does to stop containers."""
+        await next(iter(self._runner.sites)).stop()
+        streams = [listener._req.protocol for listener in self._listeners]
+        for connection in self._runner.server.connections:
+            if connection not in streams:
+                connection.force_close()
 
     async def stop(self) -> None:
         """Stop the daemon and close all connections."""
@@ -101,6 +113,9 @@ class Docker:
 
     async def tell(self, one: dict[str, Any], action: str) -> None:
         event = {"Type": "container", "Action": action, "Actor": {"ID": one["Id"]}, "time": 1}
+        if action in ("connect", "disconnect"):
+            actor = {"ID": "e" * 64, "Attributes": {"container": one["Id"]}}
+            event |= {"Type": "network", "Actor": actor}
         text = json.dumps(event).encode() + b"\n"
         for listener in self._listeners:
             # Split the event, as the real socket sometimes does.
@@ -111,8 +126,11 @@ class Docker:
     async def _ping(self, _: web.Request) -> web.Response:
         return web.Response(text="OK", headers={"Api-Version": API_VERSION})
 
+    async def _version(self, _: web.Request) -> web.Response:
+        return web.json_response({"MinAPIVersion": self.oldest_version})
+
     async def _events(self, request: web.Request) -> web.StreamResponse:
-        assert json.loads(request.query["filters"]) == {"type": ["container"]}
+        assert json.loads(request.query["filters"]) == {"type": ["container", "network"]}
         answer = web.StreamResponse()
         await answer.prepare(request)
         self._listeners.append(answer)
@@ -121,8 +139,16 @@ class Docker:
 
     async def _list(self, request: web.Request) -> web.Response:
         assert json.loads(request.query["filters"]) == {"status": ["running", "paused"]}
+        self.scan_count += 1
         return web.json_response(
-            [{"Id": one["Id"], "Names": [one["Name"]]} for one in self.containers.values()]
+            [
+                {
+                    "Id": one["Id"],
+                    "NetworkSettings": {"Networks": one["NetworkSettings"]["Networks"]},
+                }
+                for one in self.containers.values()
+                if one["State"]["Running"]
+            ]
         )
 
     async def _inspect(self, request: web.Request) -> web.Response:
@@ -140,9 +166,12 @@ class Docker:
         self.commands.append((await request.json())["Cmd"])
         return web.json_response({"Id": "run1"}, status=201)
 
-    async def _start(self, _: web.Request) -> web.Response:
+    async def _start(self, request: web.Request) -> web.Response:
         await self.may_exit.wait()
-        return web.Response(body=b"all is well\n")
+        if (await request.json())["Tty"]:
+            # The command was created without a terminal, so Docker drops its stderr.
+            return web.Response(body=b"all is ")
+        return web.Response(body=b"\1\0\0\0\0\0\0\7all is \2\0\0\0\0\0\0\5well\n")
 
     async def _exit(self, _: web.Request) -> web.Response:
         return web.json_response({"ExitCode": self.exit_code})

@@ -6,7 +6,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from svcmesh.integrations.docker.containers import Container, Placement, registrations
+from svcmesh.integrations.docker.containers import registrations
+from svcmesh.integrations.docker.inspection import Container
+from svcmesh.integrations.docker.ports import Placement
 from tests.interop.manual import snippets
 from tests.svcmesh.integrations.docker.fake_docker import container
 
@@ -15,7 +17,13 @@ HOST = Placement("host1", "10.0.0.5")
 
 def services(described: dict[str, Any], place: Placement = HOST) -> list[dict[str, Any]]:
     read = msgspec.convert(described, Container)
-    return [*registrations(read, place)]
+    return [*registrations(read, place, lambda _: None)]
+
+
+def problems(described, place=HOST):
+    found = []
+    list(registrations(msgspec.convert(described, Container), place, found.append))
+    return "; ".join(found)
 
 
 def test_service_name_defaults_to_the_image_name() -> None:
@@ -89,6 +97,14 @@ def test_explicit_mode_requires_a_service_name() -> None:
     [
         ({"HTTP": "/up", "TIMEOUT": "1s"}, {"HTTP": "http://10.0.0.5:32768/up", "Timeout": "1s"}),
         ({"HTTPS": "/up"}, {"HTTP": "https://10.0.0.5:32768/up"}),
+        (
+            {"HTTPS": "/", "HTTPS_METHOD": "HEAD", "TLS_SKIP_VERIFY": "False"},
+            {"HTTP": "https://10.0.0.5:32768/", "Method": "HEAD", "TLSSkipVerify": False},
+        ),
+        (
+            {"GRPC": "1", "GRPC_USE_TLS": "1", "TLS_SKIP_VERIFY": "true"},
+            {"GRPC": "10.0.0.5:32768", "GRPCUseTLS": True, "TLSSkipVerify": True},
+        ),
         ({"TCP": "true", "INTERVAL": "5s"}, {"TCP": "10.0.0.5:32768", "Interval": "5s"}),
         (
             {"SCRIPT": "nc $SERVICE_IP $SERVICE_PORT"},
@@ -101,7 +117,8 @@ def test_check_targets_the_registered_address(
 ) -> None:
     check_labels = {f"SERVICE_CHECK_{key}": value for key, value in labels.items()}
     (found,) = services(container("db", labels=check_labels))
-    assert found["Checks"] == [{"Interval": "10s", **check}]
+    assert found["Checks"] == [{"CheckID": "service:host1:db:6379", "Interval": "10s", **check}]
+    assert problems(container("db", labels=check_labels)) == ""
 
 
 def test_script_check_brackets_an_ipv6_address_before_a_port() -> None:
@@ -119,4 +136,62 @@ def test_the_manuals_compose_file_registers_a_service_with_its_check(host: str, 
     described = container("web", labels=labels, ports={f"{exposed}/tcp": ("", int(published))})
     (found,) = services(described, Placement("host1", host))
     assert (found["Name"], found["Address"], found["Port"]) == ("web", host, int(published))
-    assert found["Checks"] == [{"Interval": "10s", "HTTP": f"http://{at}:{published}/"}]
+    assert [check["HTTP"] for check in found["Checks"]] == [f"http://{at}:{published}/"]
+
+
+def test_ttl_check_has_its_options_and_the_same_id_next_to_a_healthcheck():
+    labels = {
+        "ID": "db",
+        "CHECK_TTL": "9s",
+        "CHECK_INITIAL_STATUS": "passing",
+        "CHECK_DEREGISTER_AFTER": "1m",
+    }
+    labels = {f"SERVICE_{key}": value for key, value in labels.items()}
+    (found,) = services(container("db", labels=labels, health="healthy"))
+    assert found["Checks"][0] == {
+        "CheckID": "service:db",
+        "TTL": "9s",
+        "Status": "passing",
+        "DeregisterCriticalServiceAfter": "1m",
+    }
+
+
+@pytest.mark.parametrize(
+    ("keys", "unused"),
+    [
+        ("CHECK_HTPP", ["CHECK_HTPP"]),
+        ("CHECK_TTL CHECK_INTERVAL", ["CHECK_INTERVAL"]),
+        ("CHECK_HTTP CHECK_TCP", ["CHECK_TCP"]),
+        ("8080_CHECK_HTTP", ["8080_CHECK_HTTP"]),
+        ("80_CHECK_HTTP CHECK_INTERVAL REGION", []),
+        ("IGNORE CHECK_HTPP", []),
+    ],
+)
+def test_check_label_without_effect_is_reported(keys, unused):
+    labels = {f"SERVICE_{key}": "x" for key in keys.split()}
+    described = container("web", labels=labels, ports={"80/tcp": ("", 8080), "81/tcp": ("", 81)})
+    assert re.findall(r"SERVICE_(\w+) has no effect", problems(described)) == unused
+
+
+def test_container_without_a_reachable_port_is_reported_only_if_a_label_names_it():
+    ports, labels = {"80/tcp": ("127.0.0.1", 80)}, {"SERVICE_NAME": "web"}
+    assert "no port that is published" in problems(container("web", ports=ports, labels=labels))
+    assert not problems(container("web", ports=ports, labels=labels | {"SERVICE_IGNORE": "1"}))
+    assert not problems(container("web", ports=ports, env=("SERVICE_NAME=web",)))
+
+
+def test_binding_of_the_hosts_ip_version_is_preferred_and_its_absence_reported():
+    described = container("web", ports={"80/tcp": ("::", 6)})
+    assert "published only for IPv6" in problems(described)
+    described["NetworkSettings"]["Ports"]["80/tcp"].append({"HostIp": "0.0.0.0", "HostPort": "4"})
+    assert (services(described)[0]["Port"], problems(described)) == (4, "")
+
+
+@pytest.mark.parametrize(
+    ("network", "expected"), [("", ["172.17.0.2"]), ("shop", ["172.18.0.2"]), ("other", [])]
+)
+def test_setting_selects_the_internal_network(network, expected):
+    described = container("web")
+    described["NetworkSettings"]["Networks"]["shop"] = {"IPAddress": "172.18.0.2"}
+    place = Placement("h", "10.0.0.5", uses_internal=True, network=network)
+    assert [one["Address"] for one in services(described, place)] == expected

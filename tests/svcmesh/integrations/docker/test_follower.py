@@ -13,8 +13,8 @@ from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.acl.resolver import AclResolver
 from svcmesh.errors import StorageError
 from svcmesh.integrations.docker import follower
-from svcmesh.integrations.docker.containers import Placement
 from svcmesh.integrations.docker.follower import ContainerFollower
+from svcmesh.integrations.docker.ports import Placement
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.loop import backoff

@@ -9,6 +9,7 @@ import pytest
 
 from svcmesh.services.checks.runner import run_probe
 from svcmesh.services.definitions.checks import CheckDefinition
+from svcmesh.services.probes import docker_api
 from svcmesh.services.probes.dialing import Dialer
 from svcmesh.services.probes.docker import DockerProbe
 from svcmesh.services.probes.docker_api import DEFAULT_SOCKET, default_address
@@ -16,14 +17,20 @@ from tests.patience import until
 from tests.svcmesh.integrations.docker.fake_docker import Docker, container
 
 
+@pytest.mark.parametrize("is_in_container", [False, True])
 @pytest.mark.parametrize(("code", "has_hint"), [(errno.EACCES, True), (errno.ENOENT, False)])
 async def test_denied_socket_access_suggests_the_docker_group(
-    code: int, has_hint: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    code: int,
+    is_in_container: bool,
+    has_hint: bool,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     # File modes cannot cause the error, because they do not apply when the tests run as root.
     async def connect(*_: object, **__: object) -> None:
         raise OSError(code, os.strerror(code))
 
+    monkeypatch.setattr(docker_api, "is_in_container", lambda: is_in_container)
     monkeypatch.setattr(asyncio.get_running_loop(), "create_unix_connection", connect)
     dialer = Dialer(docker_socket=str(tmp_path / "docker.sock"))
     definition = CheckDefinition("c", "c", DockerProbe("db", ("ping",)), timeout_s=10)
@@ -31,7 +38,8 @@ async def test_denied_socket_access_suggests_the_docker_group(
     dialer.close()
     assert result.status == "critical"
     assert os.strerror(code) in result.output
-    assert ("SupplementaryGroups=docker" in result.output) is has_hint
+    hint = "--group-add" if is_in_container else "SupplementaryGroups=docker"
+    assert (hint in result.output) is has_hint
 
 
 @pytest.mark.parametrize(
@@ -65,4 +73,14 @@ async def test_no_command_starts_while_one_that_timed_out_is_running(tmp_path: P
     docker.may_exit.set()
     assert await status(60) == "passing"
     assert (len(docker.commands), dialer.commands) == (2, {})
+    await docker.stop()
+
+
+async def test_daemon_that_has_dropped_the_preferred_api_version_is_usable(tmp_path):
+    docker = Docker(tmp_path / "docker.sock")
+    docker.oldest_version = "1.50"
+    await docker.start()
+    client = docker_api.Docker(str(docker.socket))
+    assert await client.get("/exec/run1/json") == b'{"ExitCode": 0}'
+    await client.close()
     await docker.stop()

@@ -1,0 +1,236 @@
+"""Registers and deregisters the services of containers. `follower.py` decides when.
+
+Services record their container in their metadata and are persisted like all others, so an agent
+restart deregisters nothing.
+"""
+
+import logging
+import re
+from contextlib import suppress
+from typing import Final
+
+from msgspec.structs import replace
+
+from svcmesh.acl.catalog_permissions import service_permissions
+from svcmesh.acl.resolver import UNKNOWN, AclResolver, AclUnavailableError
+from svcmesh.catalog.records import HealthStatus
+from svcmesh.errors import (
+    ConfigError,
+    ScriptsDisabledError,
+    StorageError,
+    SvcmeshError,
+    UnknownServiceError,
+)
+from svcmesh.integrations.docker.checks import STATE_HOLDS_S, state_check_id
+from svcmesh.integrations.docker.containers import OF_CONTAINER, registrations
+from svcmesh.integrations.docker.inspection import Container
+from svcmesh.integrations.docker.ports import Placement, Report
+from svcmesh.services.checks.maintenance import maintenance_id
+from svcmesh.services.definitions.checks import CheckDefinition, Maintenance, Ttl
+from svcmesh.services.definitions.services import (
+    ServiceDefinition,
+    parse_service_definition,
+)
+from svcmesh.services.local import LocalState
+
+logger = logging.getLogger("agent.docker")
+
+_SHORT_ID: Final = re.compile(r"[0-9a-f]{12}")
+
+
+class NotAllowedError(SvcmeshError):
+    """ACLs do not allow the agent to register a container's service."""
+
+    def __init__(self, service: str) -> None:
+        super().__init__(f"the agent's token lacks service:write for {service}")
+
+
+class Registrar:
+    """Makes the local services match their containers. Calls must not overlap."""
+
+    def __init__(self, local: LocalState, resolver: AclResolver | None) -> None:
+        self._local, self._resolver = local, resolver
+        self._problems: dict[str, tuple[str, str]] = {}
+        """The name and the problems of containers, by short ID."""
+
+    @property
+    def failures(self) -> dict[str, str]:
+        return {f"container {name}": text for name, text in self._problems.values()}
+
+    def containers(self) -> set[str]:
+        """Return the short IDs of the containers that have services or problems."""
+        services = self._local.running.services.values()
+        ids = (service.record.meta.get(OF_CONTAINER, "") for service in services)
+        return {*filter(_SHORT_ID.fullmatch, ids), *self._problems}
+
+    async def update(self, container: Container, place: Placement) -> None:
+        """Register a running container's services, and deregister its obsolete ones.
+
+        Raises:
+            SvcmeshError: The agent token cannot be resolved, or a registration cannot be saved.
+        """
+        problems: list[str] = []
+        wanted = self._definitions(container, place, problems.append)
+        for service_id in self._service_ids(container.short_id):
+            if service_id not in wanted:
+                await self._withdraw(service_id, "unreachable", may_return=not wanted)
+        for definition in wanted.values():
+            try:
+                await self._register(definition, container, problems.append)
+            except ConfigError as error:
+                problems.append(f"cannot register service {definition.id}: {error}")
+        before = self._problems.pop(container.short_id, None)
+        if problems:
+            entry = container.name.lstrip("/"), "; ".join(dict.fromkeys(problems))
+            self._problems[container.short_id] = entry
+            if entry != before:
+                logger.warning("container %s: %s", *entry)
+
+    async def stop(self, short_id: str, *, is_removed: bool = False) -> None:
+        """Withdraw the services of a container that is not running."""
+        self._problems.pop(short_id, None)
+        for service_id in self._service_ids(short_id):
+            await self._withdraw(service_id, "stopped", may_return=not is_removed)
+
+    async def _withdraw(self, service_id: str, condition: str, *, may_return: bool) -> None:
+        """Deregister a service, or make it critical if it must keep its maintenance mode."""
+        if may_return and maintenance_id(service_id) in self._local.running.table:
+            check = CheckDefinition(
+                state_check_id(service_id), "Container", Ttl(STATE_HOLDS_S), service_id=service_id
+            )
+            with suppress(SvcmeshError):
+                if check.id not in self._local.running.table:
+                    await self._local.register_check(check)
+                await self._set_status(check.id, HealthStatus.CRITICAL, condition)
+                return
+        # With a failing disk, the removal is in effect, and is saved later.
+        with suppress(UnknownServiceError, StorageError):
+            await self._local.deregister_service(service_id)
+
+    def _service_ids(self, short_id: str) -> list[str]:
+        services = self._local.running.services.values()
+        return [one.id for one in services if one.record.meta.get(OF_CONTAINER) == short_id]
+
+    def _definitions(
+        self, container: Container, place: Placement, report: Report
+    ) -> dict[str, ServiceDefinition]:
+        """Return a container's services by ID. Invalid or denied ones are only reported."""
+        found: dict[str, ServiceDefinition] = {}
+        bodies = registrations(container, place, report)
+        while True:
+            try:
+                if (body := next(bodies, None)) is None:
+                    return found
+                definition = parse_service_definition(body, where="", strict=True)
+                definition = self._with_free_id(definition, container)
+                self._authorize(definition)
+                if (other := found.get(definition.id)) is not None:
+                    # One label for several ports.
+                    other = _with_suffix(other, other.record.port)
+                    self._authorize(other)
+                    found[other.id] = other
+            except (ValueError, NotAllowedError) as error:
+                # ValueError also covers an invalid address or port.
+                report(f"is not registered: {error}")
+                continue
+            found[definition.id] = definition
+
+    def _with_free_id(self, service: ServiceDefinition, container: Container) -> ServiceDefinition:
+        """Return `service`, with a suffix on its ID if another container's service has that ID."""
+        there = self._local.running.services.get(service.id)
+        if there is None or there.record.meta.get(OF_CONTAINER) in (None, container.short_id):
+            return service
+        # Its labels were copied, or the service is scaled.
+        return _with_suffix(service, container.short_id)
+
+    async def _register(
+        self, definition: ServiceDefinition, container: Container, report: Report
+    ) -> None:
+        """Register a service and update the check that mirrors Docker's health status."""
+        try:
+            await self._put(definition)
+        except ScriptsDisabledError as error:
+            report(f"service {definition.id} is critical: {error}")
+            # Register a critical placeholder, or the service would appear healthy.
+            placeholder = CheckDefinition(
+                id=f"{definition.id}:check",
+                name="Check that is refused",
+                notes=str(error),
+                source=Ttl(STATE_HOLDS_S),
+                service_id=definition.id,
+            )
+            await self._put(replace(definition, checks=(placeholder,)))
+            return
+        if container.health is not None:
+            await self._set_status(
+                state_check_id(definition.id), container.health, container.condition
+            )
+
+    async def _set_status(self, check_id: str, status: HealthStatus, output: str) -> None:
+        known = self._local.running.check_record(check_id)
+        if (known.status, known.output) != (status, output):
+            with suppress(StorageError):  # The update is in effect, and is saved later.
+                await self._local.report(check_id, status, output)
+
+    async def _put(self, definition: ServiceDefinition) -> None:
+        """Register a service unless it is already registered with the same definition."""
+        if not self._is_registered(definition):
+            checks = tuple(map(self._with_former_status, definition.checks))
+            await self._local.register_service(
+                replace(definition, checks=checks), replaces_checks=True
+            )
+
+    def _with_former_status(self, check: CheckDefinition) -> CheckDefinition:
+        """Give the labels' check the status that it has under the ID in older data directories."""
+        table, former_id = self._local.running.table, f"{check.id}:1"
+        if former_id in table and table[former_id].definition.service_id == check.service_id:
+            return replace(check, status=table[former_id].status)
+        return check
+
+    def _is_registered(self, definition: ServiceDefinition) -> bool:
+        running = self._local.running
+        there = running.services.get(definition.id)
+        if there is None or there.record != definition.record:
+            return False
+        checks = {one: running.table[one] for one in running.check_ids(definition.id)}
+        return {check.id: check for check in definition.checks} == {
+            check_id: state.definition
+            for check_id, state in checks.items()
+            if not isinstance(state.definition.source, Maintenance)
+        }
+
+    def _authorize(self, service: ServiceDefinition) -> None:
+        """Check that the agent token or the default token is allowed to register `service`.
+
+        If `service` replaces one with the same ID, the token must be allowed to write that too.
+
+        A service that is already registered also passes while the agent token is unresolved or
+        unknown.
+
+        Raises:
+            NotAllowedError: The agent token is valid, but neither token has the permission.
+            AclUnavailableError: The service is new, the agent token is unresolved or unknown, and
+                the default token lacks the permission.
+        """
+        if self._resolver is None:
+            return
+        agent, default = self._resolver.agent.token, self._resolver.default.token
+        replaced = self._local.running.services.get(service.id)
+        needs = service_permissions(service.record)
+        needs += [] if replaced is None else service_permissions(replaced.record)
+        # The default token is also accepted, because earlier versions supported only that.
+        if any(one and one.authorizer.first_missing(needs) is None for one in (agent, default)):
+            return
+        if agent and agent is not UNKNOWN and (need := agent.authorizer.first_missing(needs)):
+            self._resolver.denials.record(agent.accessor, need)
+            raise NotAllowedError(need.name)
+        if replaced is None or replaced.name != service.name:
+            # A registered service was authorized before, and is still updated if the token expires.
+            raise AclUnavailableError
+
+
+def _with_suffix(service: ServiceDefinition, suffix: object) -> ServiceDefinition:
+    """Return `service` with a suffix on its ID and on its checks' IDs, which end with that ID."""
+    new_id = f"{service.id}:{suffix}"
+    checks = (replace(one, id=f"{one.id}:{suffix}", service_id=new_id) for one in service.checks)
+    return replace(service, record=replace(service.record, id=new_id), checks=tuple(checks))
