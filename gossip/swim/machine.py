@@ -91,7 +91,12 @@ class Swim:
             context, delegate, merger=merger, packets=packets, tcp_pinger=tcp_pinger, emit=emit
         )
         self._monitor = RingMonitor(
-            context, merger=merger, packets=packets, tcp_pinger=tcp_pinger, emit=emit
+            context,
+            merger=merger,
+            packets=packets,
+            prober=self._prober,
+            tcp_pinger=tcp_pinger,
+            emit=emit,
         )
         self._push_pull = PushPullSync(context, delegate, merger=merger, emit=emit)
 

@@ -83,6 +83,12 @@ class Prober:
         self._next_tick_at = first_tick_at
         self._deadlines.arm(self._timer, first_tick_at, self._tick)
 
+    def postpone(self, tick_at: float) -> None:
+        """Begin no further round before `tick_at`."""
+        self._next_tick_at = tick_at
+        if self._round is None:
+            self._deadlines.arm(self._timer, tick_at, self._tick)
+
     def handle_stall(self, *, now: float) -> None:
         """Extend the running probe round after a stall of the local process."""
         if self._round is not None:

@@ -1,12 +1,12 @@
 """Detects a silent host within a bounded time, alongside SWIM's random probes.
 
 Members form a ring by the hash of their names, and each pings its successor in every probe
-interval. While the ack is missing, the probe advances in steps of a tenth of the probe timeout:
+interval. With the default `probe_timeout_s`, a probe that gets no ack continues like this:
 
-    steps 1 to 8   ping again, directly and through one more relay
-    step 1         open a TCP connection, and probe the next successor, whose monitor may be dead
-    step 3         if the TCP handshake got no response, open a second connection
-    step 9         if that got none either, and a relay has sent a nack, ping one last time
+     50 ms   open a TCP connection; also probe the next successor, whose own monitor may be dead
+     70 ms   if the TCP handshake got no response, open a second connection, and start to retry:
+             ping eight times, 50 ms apart, both directly and through relays
+    470 ms   if that handshake got none either, and a relay has sent a nack, ping a last time
 
 If the last ping fails too, the monitor suspects the host in its own name and the relay's, and
 `announcer.py` tells every member. Any response ends the probe. That includes a TCP handshake, which
@@ -25,7 +25,9 @@ from gossip.swim.deadlines import Deadline
 from gossip.swim.effects import OpenTcpPing
 from gossip.swim.events import Emit
 from gossip.swim.piggyback import PacketBuilder
+from gossip.swim.prober import Prober
 from gossip.swim.relays import ping_indirectly
+from gossip.swim.slow_members import SlowMembers
 from gossip.swim.state_merge import StateMerger
 from gossip.swim.table import MemberEntry
 from gossip.swim.tcp_ping import NO_RESPONSE, TIMEOUT, TcpPinger
@@ -33,16 +35,21 @@ from gossip.types import Address, Incarnation, MemberName, SeqNo
 from gossip.wire.messages import Ping, Suspect, make
 
 STEPS_PER_TIMEOUT: Final = 10
+"""The monitor measures time in steps, which are this fraction of the probe timeout."""
 RETRIES: Final = 8
-DIAL_STEPS: Final = (2, 6)
+DIAL_STEPS: Final = (0.4, 7)
 """The timeout of each TCP connection, in steps.
 
-The first is short, so that retries to a slow member stop early. The second covers a lost SYN.
+The first is short, because the retries wait for it. The second covers a lost or delayed SYN.
 """
 RTT_DECAY: Final = 0.9
 LAST_PING_S_MIN: Final = 0.01
-SLOW_INTERVALS: Final = 10
-"""A member that is slow twice within this many probe intervals is not probed for as many."""
+REST_INTERVALS: Final = 4
+"""Intervals without ring or random probes, after the local process was late to read an ack.
+
+This makes up for the pings of its own monitor, so a starved process has no more work than without
+the ring. Lifeguard likewise lengthens the probe interval of an unhealthy member.
+"""
 HEALTH_SCORE_MAX: Final = 2
 """The monitor pauses while the local Lifeguard health score is worse than this."""
 
@@ -55,7 +62,6 @@ class _RingProbe(Struct, eq=False):
     """Differs from `first_seq_no`, so that retries give no round-trip samples (Karn's rule)."""
     begun_at: float
     timer: Deadline
-    retry_count: int = 0
     stream_id: int | None = None
     unanswered_dial_count: int = 0
     relays: dict[Address, MemberName] = field(default_factory=dict)
@@ -72,13 +78,14 @@ class RingMonitor:
         *,
         merger: StateMerger,
         packets: PacketBuilder,
+        prober: Prober,
         tcp_pinger: TcpPinger,
         emit: Emit,
     ) -> None:
         self._context, self._config = context, context.config.swim
         self._table, self._deadlines = context.table, context.deadlines
         self._merger, self._packets, self._tcp_pinger = merger, packets, tcp_pinger
-        self._emit = emit
+        self._prober, self._emit = prober, emit
         self.announcer: Final = Announcer(context, emit)
         self._step_s = self._config.probe_timeout_s / STEPS_PER_TIMEOUT
         self._timer = Deadline()
@@ -87,10 +94,7 @@ class RingMonitor:
         """The successors that have not been probed in this interval, nearest first."""
         self._rtt_s = 0.0
         """A decaying maximum of the successors' round-trip times."""
-        self._slow_until: dict[MemberName, float] = {}
-        """Members that recently completed a TCP handshake, but sent no ack in time."""
-        self._spared: set[MemberName] = set()
-        """Members of `_slow_until` that were slow repeatedly. Probes would add to their load."""
+        self._slow = SlowMembers(self._config.probe_interval_s)
 
     def start(self, first_tick_at: float) -> None:
         """Probe the successor in every interval, beginning at `first_tick_at`."""
@@ -106,8 +110,7 @@ class RingMonitor:
         """End the probe that an ack belongs to. Return False if there is none."""
         for probe in self._probes.values():
             if seq_no == probe.first_seq_no:
-                sample_s = min(now - probe.begun_at, self._config.probe_timeout_s / 2)
-                self._rtt_s = max(sample_s, RTT_DECAY * self._rtt_s)
+                self._record_round_trip(probe, now=now)
             elif seq_no != probe.retry_seq_no:
                 continue
             self._end(probe)
@@ -126,26 +129,30 @@ class RingMonitor:
         probe = next((one for one in self._probes.values() if one.stream_id == stream_id), None)
         if probe is None:
             return
-        if failure == NO_RESPONSE:
-            probe.unanswered_dial_count += 1
-            if probe.unanswered_dial_count < len(DIAL_STEPS):
-                self._dial(probe, now=now)
-            self._conclude_if_silent(probe, now=now)
+        if failure != NO_RESPONSE:
+            self._end(probe)
+            if failure == TIMEOUT:
+                self._slow.record(probe.target.name, now=now)
             return
-        self._end(probe)
-        if failure == TIMEOUT:
-            name = probe.target.name
-            if name in self._slow_until:
-                self._spared.add(name)
-            self._slow_until[name] = now + SLOW_INTERVALS * self._config.probe_interval_s
+        probe.unanswered_dial_count += 1
+        if probe.unanswered_dial_count < len(DIAL_STEPS):
+            self._dial(probe, now=now)
+            self._retry(probe, 1, now)
+        self._conclude_if_silent(probe, now=now)
+
+    def _record_round_trip(self, probe: _RingProbe, *, now: float) -> None:
+        """Update the round-trip time from a first ping's ack, or rest if this process is late."""
+        if now - probe.timer.at <= self._step_s:
+            sample_s = min(now - probe.begun_at, self._config.probe_timeout_s / 2)
+            self._rtt_s = max(sample_s, RTT_DECAY * self._rtt_s)
+        else:
+            tick_at = self._timer.at + REST_INTERVALS * self._config.probe_interval_s
+            self.start(tick_at)
+            self._prober.postpone(tick_at)
 
     def _tick(self, now: float) -> None:
-        due_at, interval_s = self._timer.at, self._config.probe_interval_s
+        context, due_at, interval_s = self._context, self._timer.at, self._config.probe_interval_s
         self.start(due_at + ((now - due_at) // interval_s + 1) * interval_s)
-        if self._slow_until:
-            self._slow_until = {name: at for name, at in self._slow_until.items() if at > now}
-            self._spared.intersection_update(self._slow_until)
-        context = self._context
         if not context.uses_crash_evidence or context.awareness.score > HEALTH_SCORE_MAX:
             return
         if successors := self._table.successors():
@@ -154,7 +161,7 @@ class RingMonitor:
             self._probe_next(now)
 
     def _probe_next(self, now: float) -> None:
-        target = next(filter(self._should_probe, self._unprobed), None)
+        target = next((one for one in self._unprobed if self._should_probe(one, now)), None)
         if target is None:
             return
         seq_nos = self._context.seq_nos
@@ -163,33 +170,38 @@ class RingMonitor:
         )
         self._packets.send(target.address, self._ping(target, probe.first_seq_no))
         retry_at = now + max(self._step_s, 2 * self._rtt_s)
-        self._deadlines.arm(probe.timer, retry_at, partial(self._retry, probe))
+        self._deadlines.arm(probe.timer, retry_at, partial(self._handle_missing_ack, probe))
 
-    def _should_probe(self, entry: MemberEntry) -> bool:
+    def _should_probe(self, entry: MemberEntry, now: float) -> bool:
         # Unless TCP has reached the member before, a firewall may be what drops the handshake.
         return entry.tcp_reached and not (
             entry.name in self._probes
-            or entry.name in self._spared
+            or self._slow.is_spared(entry.name, now=now)
             or self._merger.is_confirmed(entry.name)
         )
 
-    def _retry(self, probe: _RingProbe, now: float) -> None:
+    def _handle_missing_ack(self, probe: _RingProbe, now: float) -> None:
+        self._dial(probe, now=now)
+        self._arm_expiry(probe, now=now)
+        self._probe_next(now)
+
+    def _retry(self, probe: _RingProbe, number: int, now: float) -> None:
         target, seq_no = probe.target, probe.retry_seq_no
-        probe.retry_count += 1
-        is_first = probe.retry_count == 1
-        # If several successors are silent, a zone may have failed, and many relays with it.
-        count = self._config.indirect_count if is_first and len(self._probes) > 1 else 1
         self._packets.send(target.address, self._ping(target, seq_no))
+        # The first retry uses several relays, because some may have failed along with the target.
+        count = self._config.indirect_count if number == 1 else 1
         for relay in ping_indirectly(self._context, self._packets, target, seq_no, count=count):
             probe.relays[relay.address] = relay.name
-        if is_first:
-            self._dial(probe, now=now)
-            self._probe_next(now)
-        if probe.retry_count < RETRIES:
-            self._deadlines.arm(probe.timer, now + self._step_s, partial(self._retry, probe))
+        if number < RETRIES:
+            again = partial(self._retry, probe, number + 1)
+            self._deadlines.arm(probe.timer, now + self._step_s, again)
         else:
-            give_up_at = now + self._config.probe_timeout_s
-            self._deadlines.arm(probe.timer, give_up_at, lambda _now: self._end(probe))
+            self._arm_expiry(probe, now=now)
+
+    def _arm_expiry(self, probe: _RingProbe, *, now: float) -> None:
+        """End the probe without a result if the awaited nack or TCP result does not arrive."""
+        at = now + self._config.probe_timeout_s
+        self._deadlines.arm(probe.timer, at, lambda _now: self._end(probe))
 
     def _dial(self, probe: _RingProbe, *, now: float) -> None:
         probe.stream_id = next(self._context.stream_ids)
