@@ -176,6 +176,9 @@ class Prober:
             forget_before=now - self._config.gossip_to_the_dead_s, forget=self._tombstones.add
         )
         if target is None:
+            if len(self._table) == 1:
+                # Otherwise only a successful probe improves the score, and there will be none.
+                self._awareness.apply(-1)
             self._deadlines.arm(self._timer, self._next_tick_at, self._tick)
         else:
             self._begin_round(target, now=now)

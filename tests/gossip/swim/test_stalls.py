@@ -94,3 +94,12 @@ def test_stalls_are_ignored_when_disabled() -> None:
     bench, _ = probing(3, replace(NO_TCP, own_stalls=False))
     assert of_type(StallNoticed, stalled(bench, 10.0)) == []
     assert health(bench) == 0
+
+
+def test_only_member_of_a_pool_recovers_its_health_after_a_stall() -> None:
+    bench = Bench()
+    bench.now += 5
+    bench.machine.handle_timer(now=bench.now)
+    assert bench.machine.stats()["health_score"] > 0
+    bench.run_for(8)
+    assert bench.machine.stats()["health_score"] == 0
