@@ -139,6 +139,8 @@ class Serf:
         self._effects: list[Effect] = []
         self._swim_effects: list[SwimEffect] = []
         """Effects emitted by SWIM and not yet processed."""
+        self._reaped: list[MemberName] = []
+        """Members that Serf has reaped during the current input."""
         self._own_joins: dict[int, bool] = {}
         """The `replay` flag of each pending join, by stream ID."""
         self._replays = local.clocks is not None
@@ -577,6 +579,16 @@ class Serf:
         self._members.reap(now=now)
         self._deadlines.call_at(now + self._config.serf.reap_interval_s, self._reap)
 
+    def _discard_reaped(self, *, now: float) -> None:
+        """Keep the invariant that Serf lists every member that SWIM holds as alive or suspect.
+
+        Pruning can reap such a member. SWIM would then never report its return as a join.
+        """
+        while self._reaped:
+            if self._members.get(name := self._reaped.pop()) is None:
+                self._swim.discard(name, now=now)
+        self._process_swim_effects(now=now)
+
     def _dial_lost(self, to: Address, expects: Expects, now: float) -> int | None:
         """Start a push/pull with a failed peer. Return its stream ID, or None if leaving."""
         if self._leave is not None:
@@ -633,6 +645,7 @@ class Serf:
     def _emit(self, effect: Effect) -> None:
         if isinstance(effect, MemberReaped):
             self._coordinates.forget(effect.member.name)
+            self._reaped.append(effect.member.name)
         self._effects.append(effect)
 
     def _drain_effects(self, *, now: float) -> list[Effect]:
@@ -650,6 +663,8 @@ class Serf:
             swim_effects.clear()
             return effects
         self._process_swim_effects(now=now)
+        if self._reaped:
+            self._discard_reaped(now=now)
         if self._leave is not None:
             self._advance_leave(self._leave, now=now)
         effects = self._effects.copy()

@@ -250,6 +250,10 @@ class Swim:
         """Broadcast new local metadata with the next incarnation (8.8)."""
         self._merger.announce(meta, now=now)
 
+    def discard(self, name: MemberName, *, now: float) -> None:
+        """Treat a member that the layer above has removed as dead, so that its return is a join."""
+        self._merger.discard(name, now=now)
+
     def leave(self, *, now: float) -> None:
         """Broadcast that this member is leaving. `is_leave_spread` reports completion (8.8)."""
         self._leave_rumor = self._merger.leave(now=now)

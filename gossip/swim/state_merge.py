@@ -350,6 +350,13 @@ class StateMerger:
             )
         return rumor
 
+    def discard(self, name: MemberName, *, now: float) -> None:
+        """Mark another member as dead locally, without an event or a broadcast."""
+        entry = self._table.get(name)
+        if entry is not None and not entry.is_gone and name != self._context.name:
+            self._suspicions.end(name)
+            self._table.set_state(entry, MemberState.DEAD, now=now)
+
     def _apply_pending_move(self, name: MemberName, *, now: float) -> None:
         """Retry a recent alive message from a conflicting address, as the name may now be free."""
         moved, at = self._moved.pop(name, (None, now))
