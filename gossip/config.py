@@ -64,7 +64,8 @@ class SwimConfig:
     """Extend suspicions while this member receives no messages and so could miss a refutation.
 
     The silent time is not counted, the maximum timeout applies while the silence lasts, and after a
-    confirmation the suspect always has one probe interval to refute.
+    confirmation the suspect always has one probe interval to refute. A suspicion that stays
+    unconfirmed is repeated to the suspect.
     """
     crash_evidence: bool = True
     """Shorten a suspicion if the suspect's host refuses TCP connections from two members.

@@ -3,6 +3,7 @@
 One round runs at a time. A failed round produces a suspect message for `state_merge.py`.
 """
 
+from functools import partial
 from typing import Final
 
 from msgspec import Struct
@@ -217,7 +218,27 @@ class Prober:
                 self._failed = probe
                 self.unanswered_count += not probe.has_nack
                 self._end_round(probe.failure_delta, now=now)
-                self._merger.handle_suspect(self._suspect_message(probe), now=now)
+                suspect = self._suspect_message(probe)
+                self._merger.handle_suspect(suspect, now=now)
+                if self._config.fair_hearing:
+                    delay_s = self._config.suspicion_mult * self._config.probe_interval_s
+                    self._deadlines.call_at(now + delay_s, partial(self._remind, suspect))
+
+    def _remind(self, suspect: Suspect, now: float) -> None:
+        """Repeat a suspicion to its target in every interval, while no other member shares it.
+
+        If most of this member's packets are lost, the broadcast may have reached no other member.
+        A healthy target would then be declared dead without ever having had a chance to refute.
+        """
+        target = self._table.get(suspect.node)
+        if (
+            target is not None
+            and (target.state, target.incarnation) == (_SUSPECT, suspect.incarnation)
+            and not self._merger.is_confirmed(target.name)
+        ):
+            self._packets.send_exactly(target, suspect)
+            again_at = now + self._config.probe_interval_s
+            self._deadlines.call_at(again_at, partial(self._remind, suspect))
 
     def _probe_indirectly(self, probe: ProbeRound, *, now: float) -> None:
         target = self._table.get(probe.target)

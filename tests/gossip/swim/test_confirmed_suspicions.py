@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from gossip import MemberFailed, SuspicionConfirmed, SuspicionEnded, lan
+from gossip import GossipConfig, MemberFailed, SuspicionConfirmed, SuspicionEnded, lan
 from gossip.wire.messages import PacketMessage
 from svcmesh.simulate.pool import SimulatedPool
 from tests.gossip.machines import Bench, alive, dead, name, of_type, suspect
@@ -85,3 +85,18 @@ def test_members_that_are_gone_do_not_count_toward_the_four(reporter: str) -> No
     bench.receive(dead(name(3), 1, reporter))
     accuse(bench, "m2", "me")
     assert reported(bench) == []
+
+
+def test_member_whose_suspicion_was_never_heard_does_not_declare_a_healthy_member_dead() -> None:
+    config = GossipConfig(swim=replace(lan(), push_pull_interval_s=0))
+    pool = SimulatedPool(seed=1, config=config)
+    lossy, *_ = members = pool.add_stopped(60)
+    pool.start_known(members)
+    pool.run_for(3)
+    pool.network.set_mute(lossy.address, True)
+    pool.run_for(3.5)
+    pool.network.heal()
+    assert any(lossy.machine.is_suspect(one.name) for one in members)
+    pool.run_for(8)
+    assert not any(lossy.machine.is_suspect(one.name) for one in members)
+    assert not events_of(lossy, MemberFailed)
