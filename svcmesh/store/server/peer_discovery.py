@@ -72,21 +72,23 @@ class PeerDiscovery:
         self._saved_peers: dict[ServerId, _SavedPeer] = (
             {} if self._path is None else _load(self._path)
         )
+        self._is_on_disk = True
 
     async def save_addresses(self, servers: Iterable[KnownServer]) -> None:
-        """Persist the Raft members' addresses from `servers` if they have changed."""
+        """Persist the Raft members' addresses from `servers` if the file lacks them."""
         members = self._consensus.raft.members.servers
         found = {peer.id: _SavedPeer(peer.id, peer.name, peer.address) for peer in servers}
         peers = {
             id_: peer for id_ in members if (peer := found.get(id_, self._saved_peers.get(id_)))
         }
-        if peers == self._saved_peers:
+        if peers == self._saved_peers and self._is_on_disk:
             return
-        self._saved_peers = peers
+        self._saved_peers, self._is_on_disk = peers, True
         if (path := self._path) is not None:
             try:
                 await in_thread(lambda: replace_file(path, msgspec.json.encode([*peers.values()])))
             except OSError as error:
+                self._is_on_disk = False
                 logger.debug("cannot write %s: %s", path, error)  # `doctor` reports disk problems
 
     def member_names(self) -> set[str]:
