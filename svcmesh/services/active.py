@@ -20,6 +20,7 @@ from svcmesh.services.checks.alias import AliasFollower, CatalogNodes, OtherNode
 from svcmesh.services.checks.publishing import check_record, log_status_change
 from svcmesh.services.checks.runner import CheckEvent, CheckRunner
 from svcmesh.services.checks.table import CheckChanged, CheckConfig, CheckTable, ServiceExpired
+from svcmesh.services.damage import damage_failures
 from svcmesh.services.definitions.checks import CheckDefinition
 from svcmesh.services.definitions.services import ServiceDefinition, with_default_locality
 from svcmesh.services.probes.dialing import Dialer
@@ -91,7 +92,7 @@ class ActiveServices:
 
     @property
     def failures(self) -> dict[str, str]:
-        """Why records are missing from the catalog, keyed by labels such as "service web"."""
+        """Why records are missing or kept critical, keyed by labels such as "service web"."""
         found = {f"{kind.name.lower()} {name}": why for (kind, name), why in self.failed.items()}
         for check_id, service_id in self.orphaned.items():
             if check_id in self.table:
@@ -102,7 +103,7 @@ class ActiveServices:
                 if service_id in self.services
                 else f"has no service {service_id}"
             )
-        return found
+        return found | damage_failures(self.table)
 
     def service_records(self) -> list[ServiceRecord]:
         """Return the catalog records of all local services."""

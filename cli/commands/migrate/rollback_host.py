@@ -6,11 +6,14 @@ import time
 from pathlib import Path
 from typing import Final
 
+from msgspec.structs import replace
+
 from svcmesh.errors import StorageError
-from svcmesh.lib.disk.data_dir import JOURNAL, DataDir
+from svcmesh.lib.disk.data_dir import DAMAGED, JOURNAL, DataDir
 from svcmesh.migration.host.handover import as_owner_of
 from svcmesh.migration.host.raft_dir import SERVER_METADATA
 from svcmesh.migration.host.rollback import ReplayRequest, changes_since, rollback_blockers
+from svcmesh.services.damage import protective_checks
 from svcmesh.services.persistence import REGISTRATIONS, PersistedState, load_persisted
 
 from ...client import Client, ForbiddenError, HttpStatusError
@@ -138,7 +141,11 @@ def _load_registrations(directory: Path) -> PersistedState:
     """
     data_dir = DataDir(directory, journaled=REGISTRATIONS)
     try:
-        return load_persisted(data_dir)
+        found = load_persisted(data_dir)
+        if not data_dir.has_entry(DAMAGED):
+            return found
+        added = protective_checks(data_dir, [service.id for service in found.services])
+        return replace(found, checks=[*found.checks, *added])
     finally:
         data_dir.close()
 

@@ -76,6 +76,22 @@ def copy_permissions(source: Path, fd: int) -> None:
                 os.setxattr(fd, attribute, os.getxattr(source, attribute))
 
 
+def make_directory(directory: Path, *, mode: int = 0o700) -> None:
+    """Durably create a directory and its parents, unless it exists.
+
+    Raises:
+        OSError: A directory cannot be created or synced.
+    """
+    if directory.is_dir():
+        return
+    if not directory.parent.exists():
+        make_directory(directory.parent, mode=0o777)
+    directory.mkdir(mode=mode, exist_ok=True)
+    # Syncing needs permission to read the parent, which creating does not.
+    with suppress(PermissionError):
+        fsync_directory(directory.parent)
+
+
 def fsync_directory(directory: Path) -> None:
     """Make file creations, renames and deletions in a directory durable.
 

@@ -15,7 +15,7 @@ from memory. All calls block.
 
 import logging
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 from zlib import crc32
@@ -85,7 +85,7 @@ class Journal:
         self.has_lost_data = damaged > 0 or not content.startswith(HEADER)
         if damaged:
             corrupt_path = self._path.with_name(self._path.name + ".corrupt")
-            corrupt_path.write_bytes(content)
+            replace_file(corrupt_path, content)
             self.warnings.append(
                 f"{self._path.name}: {damaged} damaged lines skipped; copied to {corrupt_path.name}"
             )
@@ -136,6 +136,10 @@ class Journal:
         if self._lines > len(self.values) + 1:
             self._rewrite()
 
+    def checksum(self) -> int:
+        """Return a checksum of the current values, which does not depend on their order."""
+        return sum(crc32(value, crc32(name.encode())) for name, value in self.values.items())
+
     def _has_expected_size(self) -> bool:
         try:
             return self._path.stat().st_size == self._size_bytes
@@ -164,20 +168,24 @@ def _line(name: str, value: bytes | None) -> bytes:
     return b"%08x %s\n" % (crc32(text), text)
 
 
+def _is_valid(line: bytes) -> bool:
+    return line.startswith(b"%08x " % crc32(line[_CRC_DIGITS + 1 :]))
+
+
 def _parse(content: bytes) -> tuple[dict[str, bytes], int]:
     """Replay a journal. Return its values and the number of complete but damaged lines."""
-    lines: Iterable[bytes] = content.split(b"\n")[:-1]
+    *lines, tail = content.split(b"\n")
     values: dict[str, bytes] = {}
-    damaged = 0
+    # A torn write ends early or in zeros. Any other byte after a whole line is a damaged newline.
+    damaged = int(_is_valid(tail[:-1]) and not tail.endswith(b"\0"))
     if content and not content.startswith(HEADER):
         # The header is truncated, or the file is not a journal.
         damaged += b"\n" in content
     for line in lines:
         if line == HEADER[:-1]:
             continue
-        text = line[_CRC_DIGITS + 1 :]
-        name, space, value = text.partition(b" ")
-        if not space or line != b"%08x %s" % (crc32(text), text):
+        name, space, value = line[_CRC_DIGITS + 1 :].partition(b" ")
+        if not space or not _is_valid(line):
             damaged += 1
         elif value == _TOMBSTONE:
             values.pop(name.decode(errors="replace"), None)

@@ -71,7 +71,10 @@ class Cutover:
         self._responder = SurveyResponder(lambda: lan.pool.gossip, self._report)
         self._tasks = BackgroundTasks()
         self._member_scan = Coalesced(self._scan_members, delay_s=DEBOUNCE_S)
-        active_store.begin(data_dir.load(CUTOVER_FILE, _decode_state) or INITIAL_STATE)
+        # Without this file, the agent could write to the store that is no longer authoritative.
+        repair = "Copy the file from another agent, or delete it while the servers are reachable."
+        saved = data_dir.load_essential(CUTOVER_FILE, _decode_state, repair=repair)
+        active_store.begin(saved or INITIAL_STATE)
         self._coordinator = None
         if store.server is not None:
             self._coordinator = CutoverCoordinator(

@@ -9,7 +9,8 @@ entry at its index and all later entries. The file is preallocated with zeros, b
 extends a file also updates file system metadata and takes more than twice as long.
 
 A torn frame at the end was never acknowledged and is truncated. A damaged frame followed by valid
-frames cannot result from a crash, so the log is rejected: acknowledged writes may be missing.
+frames cannot result from a crash, so the log is rejected: acknowledged writes may be missing. So is
+a log that has lost its end since a clean stop (`clean_stop.py`).
 
 Files deleted while the server runs are rewritten from memory (see `RaftDisk.is_gone`).
 
@@ -23,6 +24,7 @@ import struct
 import threading
 import time
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from itertools import chain
 from pathlib import Path
 from typing import Final
@@ -33,7 +35,13 @@ import msgspec
 from msgspec import Struct
 
 from svcmesh.errors import DecodeError, StorageError
-from svcmesh.lib.disk.durable import fsync_directory, is_out_of_space, replace_file, write_all
+from svcmesh.lib.disk.durable import (
+    fsync_directory,
+    is_out_of_space,
+    make_directory,
+    replace_file,
+    write_all,
+)
 from svcmesh.lib.files import RAFT_LOG, STATE_FILE, read_limited
 from svcmesh.raft.log import entries_matching_snapshot
 from svcmesh.raft.types import (
@@ -45,6 +53,7 @@ from svcmesh.raft.types import (
     SnapshotMeta,
     Term,
 )
+from svcmesh.store.log.clean_stop import CleanStop, LogEnd
 from svcmesh.store.log.snapshot_format import SnapshotFile, encode_snapshot, open_snapshot_bytes
 
 LOG_HEADER: Final = b"svcmesh raft log 1\n"
@@ -95,6 +104,9 @@ class RaftDisk:
         self._log = directory / "log"
         self._snapshot = directory / "snapshot"
         self._leaving = directory / "leaving"
+        self._clean_stop = CleanStop(directory)
+        self._hard_state, self._last_entry = HardState(), (0, 0)
+        """The hard state in the log file, and the term and index of the file's last entry."""
         self._snapshot_lock = threading.Lock()
         self._snapshot_index = LogIndex(0)
         self._fd: int | None = None
@@ -125,11 +137,13 @@ class RaftDisk:
             StorageError: The files cannot be read or created.
         """
         try:
-            self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+            make_directory(self._directory)
             backup_path = self._move_aside()
             snapshot = self._load_meta()
             content = read_limited(self._log, RAFT_LOG) if self._log.exists() else b""
             hard_state, entries, valid_bytes = self._parse(content)
+            self._note_written(hard_state, entries)
+            self._verify_end(snapshot)
             warnings = []
             if backup_path is not None:
                 warnings.append(f"Raft state was reset; the previous data is in {backup_path}")
@@ -163,9 +177,37 @@ class RaftDisk:
             self._is_outdated, entries = True, []
         return LoadedState(hard_state, snapshot, tuple(entries), tuple(warnings))
 
+    def _verify_end(self, snapshot: SnapshotMeta | None) -> None:
+        """Raise `CorruptLogError` if the loaded state ends earlier than it did at a clean stop."""
+        recorded, found = self._clean_stop.read(), self._end(snapshot)
+        if recorded is not None and found < recorded:
+            raise CorruptLogError(
+                self._log,
+                f"the log was closed cleanly at index {recorded.entry_index} in term "
+                f"{recorded.term}, but is readable only up to index {found.entry_index} in term "
+                f"{found.term}",
+            )
+        self._clean_stop.remove()
+
+    def _end(self, snapshot: SnapshotMeta | None) -> LogEnd:
+        compacted = (0, 0) if snapshot is None else (snapshot.term, snapshot.index)
+        state = self._hard_state
+        return LogEnd(state.term, bool(state.voted_for), *max(self._last_entry, compacted))
+
+    def _note_written(self, hard_state: HardState, entries: Sequence[LogEntry]) -> None:
+        self._hard_state = hard_state
+        if entries:
+            self._last_entry = entries[-1].term, entries[-1].index
+
     def _has_files(self) -> bool:
         """Return whether the Raft directory directly contains a file other than a `.tmp` file."""
         return any(path.is_file() and path.suffix != ".tmp" for path in self._directory.iterdir())
+
+    def record_clean_stop(self) -> None:
+        """Record the end of the log for the next `load`. Call this after the last write."""
+        if self._fd is not None:
+            with suppress(StorageError):  # The next start reports an unreadable snapshot.
+                self._clean_stop.write(self._end(self._load_meta()))
 
     def close(self) -> None:
         fd, self._fd = self._fd, None
@@ -193,6 +235,7 @@ class RaftDisk:
         with self._snapshot_lock:
             fsync_directory(self._directory)
             backup_path = self._directory / read_limited(self._leaving, STATE_FILE).decode()
+            self._clean_stop.remove()
             for path in (self._snapshot, self._log):
                 if path.exists():
                     path.replace(backup_path / path.name)
@@ -222,6 +265,7 @@ class RaftDisk:
                 padding = bytes(-end % PREALLOCATE_BYTES) if end > self._file_bytes else b""
                 _write_at(self._fd, frame + padding, self.log_bytes)
                 self.log_bytes, self._file_bytes = end, max(end + len(padding), self._file_bytes)
+            self._note_written(hard_state, entries)
             if (now := time.monotonic()) >= self._check_files_at:
                 self._check_files_at = now + FILE_CHECK_INTERVAL_S
                 files = (self._log, self._snapshot) if self._has_snapshot else (self._log,)
@@ -259,6 +303,8 @@ class RaftDisk:
         fsync_directory(self._directory)
         self._open(size_bytes, is_cut=False)
         self.is_gone = self._is_outdated = False
+        self._last_entry = 0, 0
+        self._note_written(hard_state, entries)
 
     def _open(self, size_bytes: int, *, is_cut: bool) -> None:
         # O_DSYNC makes each write durable in one system call. A separate fsync would make the
@@ -316,7 +362,7 @@ class RaftDisk:
             with self._snapshot_lock:
                 if meta.index < self._snapshot_index:
                     return
-                self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+                make_directory(self._directory)
                 _write_file(temp_path, encode_snapshot(meta, state))
                 temp_path.replace(self._snapshot)
                 fsync_directory(self._directory)
@@ -364,6 +410,9 @@ class MemoryDisk:
     def load(self) -> LoadedState:
         """Return an empty state."""
         return LoadedState(HardState(), None, (), ())
+
+    def record_clean_stop(self) -> None:
+        """Do nothing, because no later run reads this log."""
 
     def close(self) -> None:
         """Discard the snapshot."""

@@ -1,0 +1,128 @@
+"""A damaged registrations journal never adds traffic, and registering again repairs it."""
+
+from contextlib import asynccontextmanager, closing
+from random import Random
+
+import pytest
+
+from svcmesh.agent.persistent_state import reserve_epoch
+from svcmesh.lib.disk.data_dir import JOURNAL, DataDir
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.services import damage
+from svcmesh.services.local import LocalSettings, LocalState
+from svcmesh.services.persistence import REGISTRATIONS, load_persisted
+from tests.patience import until
+from tests.svcmesh.services.world import Published, service, ttl
+
+CONFIGURED = [service("db", 5432)]
+HELD = {"_damaged_registration:web", "_damaged_registration:db"}
+
+
+@asynccontextmanager
+async def agent(root, *, crashes=False):
+    with closing(DataDir(root, journaled=REGISTRATIONS)) as data_dir:
+        reserve_epoch(data_dir, wall_ms=1)
+        disk = GroupCommitter(data_dir)
+        local = LocalState(disk, Published(), LocalSettings("n1"), rng=Random(1))
+        local.load(load_persisted(data_dir), CONFIGURED)
+        yield local
+        await local.close()
+        if not crashes:
+            await disk.close()
+
+
+def critical(local):
+    table = local.running.table
+    return {check_id for check_id in table if table[check_id].status == "critical"}
+
+
+def edit(root, change):
+    (root / JOURNAL).write_bytes(change((root / JOURNAL).read_bytes()))
+
+
+@pytest.mark.parametrize("crashes", [False, True])
+async def test_instances_stay_critical_until_they_are_registered_again(tmp_path, crashes):
+    async with agent(tmp_path, crashes=crashes) as local:
+        await local.register_service(service("web", 80, ttl("alive", "web")))
+    edit(tmp_path, lambda content: content.replace(b"alive", b"alivd", 1))
+    DataDir(tmp_path).close()  # A start that fails after it has repaired the file.
+    for _ in range(2):
+        async with agent(tmp_path) as local:
+            assert critical(local) == HELD
+            assert [*local.running.failures.values()] == [damage.ADVICE]
+    async with agent(tmp_path) as local:
+        await local.register_service(service("web", 80))
+        assert critical(local) == {"_damaged_registration:db"}
+        await local.reconfigure(CONFIGURED)
+    async with agent(tmp_path) as local:
+        assert (critical(local), local.running.failures) == (set(), {})
+
+
+@pytest.mark.parametrize(
+    ("service_id", "check_id"), [("", "_node_maintenance"), ("web", "_service_maintenance:web")]
+)
+async def test_maintenance_outlasts_the_damage_and_its_repair(tmp_path, service_id, check_id):
+    async with agent(tmp_path, crashes=True) as local:
+        await local.register_service(service("web", 80))
+        await local.set_maintenance(service_id, "new disk")
+    edit(tmp_path, lambda content: content[:-1] + b"\x0b")
+    async with agent(tmp_path) as local:
+        assert critical(local) == {*HELD, check_id}
+        await local.register_service(service("web", 80), replaces_checks=True)
+        await local.reconfigure(CONFIGURED)
+        assert critical(local) == {check_id}
+        assert local.running.check_record(check_id).notes == "new disk"
+
+
+async def test_copy_of_maintenance_mode_follows_each_change(tmp_path, monkeypatch):
+    monkeypatch.setattr(damage, "COPY_DELAY_S", 0)
+    copy = tmp_path / damage.MAINTENANCE_FILE
+    async with agent(tmp_path) as local:
+        for end in (lambda id_: local.set_maintenance(id_, None), local.deregister_service):
+            await local.set_maintenance("db", "new disk")
+            await until(copy.exists)
+            await end("db")
+            await until(lambda: not copy.exists())
+        assert not critical(local)
+
+
+@pytest.mark.parametrize("has_earlier_release_run", [False, True])
+async def test_older_journal_does_not_revive_an_instance(tmp_path, has_earlier_release_run):
+    async with agent(tmp_path) as local:
+        await local.register_service(service("web", 80))
+        older = (tmp_path / JOURNAL).read_bytes()
+        await local.deregister_service("web")
+    edit(tmp_path, lambda _: older)
+    if has_earlier_release_run:
+        (tmp_path / "epoch").write_text("99")
+    async with agent(tmp_path) as local:
+        assert critical(local) == (set() if has_earlier_release_run else HELD)
+
+
+async def test_torn_write_after_a_crash_needs_no_repair(tmp_path):
+    async with agent(tmp_path) as local:
+        await local.register_service(service("web", 80))
+    async with agent(tmp_path, crashes=True) as local:
+        await local.register_service(service("torn", 81))
+    edit(tmp_path, lambda content: content[:-1] + b"\0")
+    async with agent(tmp_path) as local:
+        assert ({*local.running.services}, critical(local)) == ({"web", "db"}, set())
+
+
+async def test_damage_to_a_superseded_line_needs_no_repair_after_a_clean_stop(tmp_path):
+    async with agent(tmp_path) as local:
+        await local.register_service(service("web", 80))
+        await local.register_service(service("web", 81))
+    edit(tmp_path, lambda content: content.replace(b"web", b"wec", 1))
+    async with agent(tmp_path) as local:
+        assert not critical(local)
+
+
+@pytest.mark.parametrize(("entry", "held"), [(b'{"Name": 5}', 1), (b'{"Name": "new"}', 0)])
+async def test_entry_written_after_a_clean_stop_is_damage_only_if_invalid(tmp_path, entry, held):
+    async with agent(tmp_path):
+        pass
+    with closing(DataDir(tmp_path, journaled=REGISTRATIONS)) as data_dir:
+        data_dir.commit({"services/new": entry})
+    async with agent(tmp_path) as local:
+        assert len(critical(local)) == held
