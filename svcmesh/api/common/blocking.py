@@ -105,6 +105,8 @@ class ReadService:
         if (
             not options.index
             or read.respond
+            # Any other index is outdated, or is another agent's and cannot be compared.
+            or options.index != self._view.topic_index(read.topics)
             or not self.waiting.should_block(read.topics, options.index)
         ):
             return self.build(call, options, read)

@@ -30,6 +30,8 @@ from tests.patience import until
 
 CONFIG = load_config({"dev": True}, [])
 
+NOW_MS = 1_800_000_000_000
+
 
 def times(number: int) -> LamportTimes:
     return LamportTimes(LamportTime(number), LamportTime(number), LamportTime(number))
@@ -58,12 +60,22 @@ def test_incarnation_increases_up_to_the_maximum() -> None:
 
 def test_index_starts_above_the_previously_reserved_block(tmp_path: Path) -> None:
     data_dir = DataDir(tmp_path)
-    assert reserve_indexes(data_dir, wall_ms=1) == 1
-    assert reserve_indexes(data_dir, wall_ms=1) == 1 + INDEX_BLOCK
+    first = reserve_indexes(data_dir, wall_ms=NOW_MS)
+    assert reserve_indexes(data_dir, wall_ms=1) > first + INDEX_BLOCK
 
 
-def test_index_starts_at_the_wall_clock_without_a_data_dir() -> None:
-    assert reserve_indexes(DataDir(None), wall_ms=1_700_000_000_000) == 1_700_000_000_000
+@pytest.mark.parametrize("content", [None, b"", b"7", b"-7", b"junk", b"9" * 16])
+def test_index_rises_although_its_file_is_lost_or_damaged(
+    tmp_path: Path, content: bytes | None
+) -> None:
+    data_dir = DataDir(tmp_path)
+    first = reserve_indexes(data_dir, wall_ms=NOW_MS)
+    data_dir.commit({"index": content})
+    assert first + 10_000 < reserve_indexes(data_dir, wall_ms=NOW_MS + 1000) < 10**14
+
+
+def test_agents_that_start_together_get_different_indexes() -> None:
+    assert len({reserve_indexes(DataDir(None), wall_ms=NOW_MS) for _ in range(10)}) > 1
 
 
 class Member:

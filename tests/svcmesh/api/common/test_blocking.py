@@ -30,6 +30,14 @@ async def test_query_wakes_on_a_relevant_change() -> None:
         assert (answer.json, answer.index) == ([], agent.view.index)
 
 
+async def test_query_with_another_agents_index_returns_at_once() -> None:
+    agent = with_services()
+    async with serving(agent) as client, asyncio.timeout(20):
+        foreign = agent.view.index
+        answer = await client.get(f"/v1/health/service/web?index={foreign}&wait=5m")
+    assert answer.index < foreign
+
+
 async def test_a_query_sleeps_through_changes_of_other_services() -> None:
     agent = with_services()
     async with serving(agent) as client:
