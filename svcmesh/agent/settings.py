@@ -29,7 +29,8 @@ def local_node(config: AgentConfig, own: OwnState) -> LocalNode:
         epoch=own.epoch,
         index_start=own.index_start,
         expects_peers=bool(config.start_join or config.retry_join or own.lan.known_peers),
-        known=[peer.name for peer in own.lan.known_peers],
+        known=own.lan.former_names,
+        servers=sorted(own.lan.servers),
         directory=config.data_dir,
         is_server=config.server,
     )

@@ -123,6 +123,8 @@ class LocalNode(Struct, frozen=True):
     """Whether the agent expects to sync the catalog from other agents."""
     known: Sequence[str] = ()
     """Names of the peers known before the last restart."""
+    servers: Sequence[str] = ()
+    """The names in `known` that are or may be servers."""
     directory: Path | None = None
     """Directory in which to persist external records. None keeps them in memory only."""
     is_server: bool = True
@@ -164,10 +166,14 @@ class Catalog:
             epoch=node.epoch,
             expects_peers=node.expects_peers,
             known=node.known,
+            servers=node.servers,
+            is_server=node.is_server,
             now=self._loop.time(),
             rng=Random(),
         )
-        self.readiness = Readiness(is_ready=self.replica.is_ready)
+        self.readiness = Readiness(
+            is_ready=self.replica.is_ready, is_partial=self.replica.is_partial
+        )
         self.change_log = ChangeLog(started_utc=time.time(), stamp_of=self.replica.external.stamp)
         self.has_published = False
         """Whether the initial local records are published. Republishing them is not a change."""
@@ -247,6 +253,14 @@ class Catalog:
         ready while another agent holds this node's name or ID.
         """
         self._apply_effects(self.replica.expect_no_peers(any_more=any_more, now=self._loop.time()))
+
+    def forget_server(self, name: str) -> None:
+        """Stop waiting for a former server, because it has left or is no longer a server."""
+        self._apply_effects(self.replica.forget_server(name, now=self._loop.time()))
+
+    def note_leadership(self) -> None:
+        """Declare a partial catalog complete, because this agent is the Raft leader."""
+        self._apply_effects(self.replica.note_leadership(now=self._loop.time()))
 
     def check_identity(self) -> None:
         """Check that no other node holds this agent's node name or ID.
@@ -488,8 +502,8 @@ class Catalog:
             )
         elif change.is_partial:
             logger.warning(
-                "the agents that had the full catalog failed during the sync: serving the records "
-                "received so far, and an error where a result would be empty"
+                "no server or agent with a complete catalog is reachable: serving the records "
+                "known so far, and an error where a result would be empty"
             )
         elif change.is_ready:
             count = len(self.view.nodes())

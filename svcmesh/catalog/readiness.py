@@ -1,13 +1,17 @@
 """Decides whether the agent may report that a name, an instance or a datacenter does not exist.
 
 DNS, the HTTP API, prepared queries, xDS, Eureka and the RPCs for other agents all ask `Readiness`
-before they return an empty result. If it has a `Doubt`, they return an error instead:
+before they return an empty result. If it has a `Doubt`, they return an error instead. Everything
+follows from one `State`, which combines the progress of the sync (`replica/syncing.py`) with the
+contact to other agents (`cluster/lan/lost_peers.py`):
 
-| doubt     | evidence from                | results that are not empty |
-|-----------|------------------------------|----------------------------|
-| `SYNCING` | `replica/syncing.py`         | wait for the sync          |
-| `PARTIAL` | `replica/syncing.py`         | are served                 |
-| `ALONE`   | `cluster/lan/lost_peers.py`  | are served                 |
+| sync       | contact     | doubt     | results that are not empty |
+|------------|-------------|-----------|----------------------------|
+| `SYNCING`  | any         | `SYNCING` | wait for the sync          |
+| `PARTIAL`  | any         | `PARTIAL` | are served                 |
+| `COMPLETE` | `ALONE`     | `ALONE`   | are served                 |
+| `COMPLETE` | `SILENT`    | none      | are served                 |
+| `COMPLETE` | `CONNECTED` | none      | are served and cached      |
 
 An unlisted datacenter is unknown, and not merely unreachable, only if `knows_datacenters` is true.
 """
@@ -15,8 +19,9 @@ An unlisted datacenter is unknown, and not merely unreachable, only if `knows_da
 import asyncio
 import time
 from collections.abc import Callable
-from enum import Enum
+from enum import Enum, auto
 from functools import partial
+from typing import Final, NamedTuple
 
 from svcmesh.lib.loop.events import is_set_within
 
@@ -29,7 +34,7 @@ class Doubt(Enum):
 
     SYNCING = "The catalog is not in sync yet"
     PARTIAL = (
-        "The catalog is not in sync yet: this agent has not synced with its former peers since it "
+        "The catalog is not in sync yet: this agent has not received a complete catalog since it "
         "started, so the result is unknown. Run 'svcmesh doctor'"
     )
     ALONE = (
@@ -38,25 +43,85 @@ class Doubt(Enum):
     )
 
 
+class Sync(Enum):
+    """How much of the cluster's catalog this agent has."""
+
+    SYNCING = auto()
+    PARTIAL = auto()
+    """The agent has stopped waiting, but may lack records."""
+    COMPLETE = auto()
+
+
+class Contact(Enum):
+    """Whether this agent reaches the peers that it expects."""
+
+    CONNECTED = auto()
+    SILENT = auto()
+    """No catalog message has arrived for some time."""
+    ALONE = auto()
+    """Gossip has declared peers failed, and no peer answers."""
+
+
+class State(NamedTuple):
+    sync: Sync
+    contact: Contact
+
+
+_WHOLE: Final = State(Sync.COMPLETE, Contact.CONNECTED)
+
+
+def _sync(is_ready: bool, is_partial: bool) -> Sync:
+    if not is_ready:
+        return Sync.SYNCING
+    return Sync.PARTIAL if is_partial else Sync.COMPLETE
+
+
 class Readiness:
     """The completeness of the local catalog, with callbacks that run once it is ready."""
 
-    def __init__(self, *, is_ready: bool) -> None:
-        self.is_ready = is_ready
-        self.doubt = None if is_ready else Doubt.SYNCING
-        """The reason why an empty result must not be returned, or None if it may be."""
-        self.is_isolated = False
-        """Whether the agent is alone, or has not heard from the peers that it expects."""
-        self.is_whole = is_ready
-        """Whether there is no doubt and the agent is not isolated, so responses may be cached."""
+    def __init__(self, *, is_ready: bool, is_partial: bool = False) -> None:
+        self._sync = _sync(is_ready, is_partial)
+        self._is_silent = self._are_peers_lost = self._is_leader = False
+        self.state = self._current_state()
+        self.has_synced = self._sync is Sync.COMPLETE
+        """Whether the agent has ever had the records of all peers that it reached, or needed none.
+
+        Unlike a complete catalog, this does not require a server.
+        """
         self.since_utc = time.time()
         """When the status last changed."""
         self.knows_datacenters: Callable[[], bool] = lambda: True
         """Returns whether the agent's list of datacenters is complete. The WAN pool provides it."""
-        self._is_silent = self._is_partial = self._is_alone = self._is_leader = False
         self._heard_at = 0.0
         self._waiting: dict[object, Callable[[], None]] = {}
         self._listeners: list[Callable[[], object]] = []
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether reads are served without waiting for the sync."""
+        return self.state.sync is not Sync.SYNCING
+
+    @property
+    def doubt(self) -> Doubt | None:
+        """The reason why an empty result must not be returned, or None if it may be."""
+        if self.state.sync is Sync.COMPLETE:
+            return Doubt.ALONE if self.is_alone else None
+        return Doubt.PARTIAL if self.is_ready else Doubt.SYNCING
+
+    @property
+    def is_alone(self) -> bool:
+        """Whether the agent has lost all its peers, even if there is also another doubt."""
+        return self.state.contact is Contact.ALONE
+
+    @property
+    def is_isolated(self) -> bool:
+        """Whether the agent is alone, or has not heard from the peers that it expects."""
+        return self.state.contact is not Contact.CONNECTED
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether there is no doubt and the agent is not isolated, so responses may be cached."""
+        return self.state == _WHOLE
 
     def listen(self, on_change: Callable[[], object]) -> None:
         """Call `on_change` after every change of the status."""
@@ -76,39 +141,29 @@ class Readiness:
         monotonic time of the last contact with another agent. `is_partial` means that the agent
         serves a catalog that it could not finish syncing.
         """
-        self.is_ready, self._is_silent, self._is_partial = is_ready, is_isolated, is_partial
+        self._sync, self._is_silent = _sync(is_ready, is_partial), is_isolated
         self._heard_at = heard_at
         self._decide()
 
     def note_peers(self, *, are_lost: bool, is_leader: bool, heard_at: float) -> None:
-        """Record whether the agent has lost all its peers, and whether it is the Raft leader.
-
-        A leader is never alone: it is the only server, or a quorum of servers responds to it.
-        """
-        is_alone = are_lost and not is_leader
-        is_changed = is_alone != self._is_alone or (
-            self._is_silent and is_leader != self._is_leader
-        )
-        self._is_alone, self._is_leader = is_alone, is_leader
-        if is_changed:
+        """Record whether the agent has lost all its peers, and whether it is the Raft leader."""
+        self._are_peers_lost, self._is_leader = are_lost, is_leader
+        if self._current_state() != self.state:
             self._heard_at = heard_at
             self._decide()
 
-    @property
-    def is_alone(self) -> bool:
-        """Whether the agent has lost all its peers, even if there is also another doubt."""
-        return self._is_alone
+    def _current_state(self) -> State:
+        if self._is_leader:
+            # It is the only server, or a quorum of servers responds to it.
+            return State(Sync.SYNCING, Contact.CONNECTED) if self._sync is Sync.SYNCING else _WHOLE
+        if self._are_peers_lost:
+            return State(self._sync, Contact.ALONE)
+        return State(self._sync, Contact.SILENT if self._is_silent else Contact.CONNECTED)
 
     def _decide(self) -> None:
-        if not self.is_ready:
-            self.doubt = Doubt.SYNCING
-        elif self._is_partial:
-            self.doubt = Doubt.PARTIAL
-        else:
-            self.doubt = Doubt.ALONE if self._is_alone else None
-        is_authority = self._is_leader and self.doubt is None
-        self.is_isolated = self._is_alone or (self._is_silent and not is_authority)
-        self.is_whole = self.doubt is None and not self.is_isolated
+        self.state = self._current_state()
+        is_connected = self.is_ready and not self.is_isolated
+        self.has_synced |= is_connected or self.state.sync is Sync.COMPLETE
         self.since_utc = time.time()
         if self.is_ready:
             waiting, self._waiting = self._waiting, {}

@@ -160,7 +160,7 @@ class ReadService:
 
         steps = encode(read.build(), pretty="pretty" in call.params, fragments=self._fragments)
         if (doubt := doubt_of(call, is_diagnostic=read.is_diagnostic)) is not None:
-            steps = _unless_empty(steps, doubt)
+            steps = _unless_empty(steps, doubt, call)
         body = try_run_inline(steps)
         if body is not None and len(body) <= COMPRESS_INLINE_BYTES_MAX:
             return respond(*maybe_compress(call, body))
@@ -189,11 +189,11 @@ class ReadService:
         )
 
 
-def _unless_empty(steps: Steps, doubt: Doubt) -> Steps:
+def _unless_empty(steps: Steps, doubt: Doubt, call: Call) -> Steps:
     """Run the encoding `steps`, and raise `UnknownResultError` if the result is empty."""
     body = yield from steps
     if len(body) <= EMPTY_BYTES_MAX and b"".join(body.split()) in EMPTY_RESULTS:
-        raise UnknownResultError(doubt)
+        raise UnknownResultError(doubt, call)
     return body
 
 

@@ -22,8 +22,9 @@ ALONE: Final = "X-Svcmesh-Alone"
 class UnknownResultError(ApiError):
     """The local catalog may be missing entries, so the result of the request is unknown."""
 
-    def __init__(self, doubt: Doubt) -> None:
-        super().__init__(500, doubt.value)
+    def __init__(self, doubt: Doubt, call: Call) -> None:
+        is_isolated = call.components.readiness.is_isolated
+        super().__init__(500, doubt.value, contact(call).headers if is_isolated else None)
         self.doubt = doubt
 
 
@@ -44,7 +45,7 @@ def require_no_doubt(call: Call, *, is_diagnostic: bool = False) -> None:
         UnknownResultError: It may not.
     """
     if (doubt := doubt_of(call, is_diagnostic=is_diagnostic)) is not None:
-        raise UnknownResultError(doubt)
+        raise UnknownResultError(doubt, call)
 
 
 async def wait_for_catalog_sync(call: Call) -> None:
@@ -58,7 +59,7 @@ async def wait_for_catalog_sync(call: Call) -> None:
         return
     # A remote datacenter can retry on another server, so fail without waiting.
     if call.origin is not None or not await readiness.wait(WAIT_S):
-        raise UnknownResultError(Doubt.SYNCING)
+        raise UnknownResultError(Doubt.SYNCING, call)
 
 
 class Contact(NamedTuple):

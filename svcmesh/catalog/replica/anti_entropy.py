@@ -138,13 +138,9 @@ class AntiEntropy:
         self._progress.note_asked(peer)
         self.to_confirm = None
         self.comparisons += 1
-        self._requests.send(
-            peer,
-            Compare(
-                fingerprint, self._ignored.ignored_for(fingerprint, now=now), self._progress.phase
-            ),
-            now=now,
-        )
+        ignored, progress = self._ignored.ignored_for(fingerprint, now=now), self._progress
+        compare = Compare(fingerprint, ignored, progress.phase, progress.awaited_servers)
+        self._requests.send(peer, compare, now=now)
 
     def forget_peer(self, peer: str) -> None:
         """Stop fetching records from `peer`, and discard the results of comparisons with it."""
@@ -176,7 +172,8 @@ class AntiEntropy:
         """
         digest, phase = self._state.digest, self._progress.phase
         self._progress.note_phase(peer, message.phase)
-        if self._progress.is_syncing and message.phase is SyncPhase.READY:
+        self._progress.note_awaited_servers(message.awaited_servers)
+        if phase is not SyncPhase.READY and message.phase is SyncPhase.READY:
             # This peer knows this agent and has the catalog, which a random one may not.
             self.to_confirm = self.to_confirm or peer
         is_same = message.fingerprint == digest.total or digest.total in message.settled

@@ -19,6 +19,9 @@ Hash = Annotated[int, Meta(ge=0)]
 Name = Annotated[str, Meta(max_length=NAME_LENGTH_MAX)]
 Depth = Annotated[int, Meta(ge=0, le=DEPTH_MAX)]
 
+AWAITED_MAX: Final = 8
+"""Maximum number of server names in a `Compare`."""
+
 FROM_THE_START: Final = NUMBER_MAX
 """A value for `Want.full_floor` that starts a full transfer, whatever the responder's floor."""
 
@@ -33,7 +36,7 @@ class SyncPhase(IntEnum):
     MEETING = 2
     """Was serving without peers, and is now syncing with the first one it found."""
     PARTIAL = 3
-    """Lacks the records of a peer that failed during the first sync. 1.0.0 reads it as `READY`."""
+    """Waits for a server, or for the records of a peer that failed during the first sync."""
 
     @classmethod
     def _missing_(cls, _: object) -> "SyncPhase":
@@ -48,6 +51,8 @@ class Compare(Struct, frozen=True, array_like=True, tag=1):
     settled: Annotated[tuple[Hash, ...], Meta(max_length=BUCKETS)] = ()
     """Fingerprints known to differ from the sender's without any records to exchange."""
     phase: SyncPhase = SyncPhase.READY
+    awaited_servers: Annotated[tuple[Name, ...], Meta(max_length=AWAITED_MAX)] = ()
+    """The servers of which the sender must reach one before its catalog is complete."""
 
 
 class Same(Struct, frozen=True, array_like=True, tag=2):

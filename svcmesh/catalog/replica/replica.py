@@ -99,6 +99,8 @@ class Replica:
         epoch: int,
         expects_peers: bool,
         known: Iterable[str] = (),
+        servers: Iterable[str] = (),
+        is_server: bool = False,
         now: float,
         rng: Random,
         own_store: Callable[..., NodeRecordStore] = NodeRecordStore,
@@ -112,6 +114,8 @@ class Replica:
             epoch: This run's number, higher than that of any earlier run with this node ID.
             expects_peers: Whether there is a cluster to sync with. If not, it starts ready.
             known: Names of the peers known before the last restart.
+            servers: The names in `known` that are or may be servers.
+            is_server: Whether this agent is a server.
             now: Monotonic seconds.
             rng: Chooses peers and timer jitter.
             own_store: Creates the node record store. The simulator passes one that saves memory.
@@ -141,13 +145,14 @@ class Replica:
             now=now,
             rng=rng,
         )
-        """Peers that do not support the broadcast tree."""
         self._sync = SyncState(
             config,
             peers=lambda: self._bindings.peers,
             epoch_of=self._epoch_of,
             expects_peers=expects_peers,
             known=(peer for peer in known if peer != name),
+            servers=(peer for peer in servers if peer != name),
+            is_server=is_server,
             now=now,
         )
         self._requests = Requests(self._send)
@@ -156,8 +161,8 @@ class Replica:
         self._anti_entropy = AntiEntropy(
             config, self._state, requests=self._requests, progress=self._sync, rng=rng
         )
-        self._announced = (False, False, False)
-        """The values of `is_ready`, `is_isolated` and `is_partial` last emitted as an effect."""
+        self._announced = (False, False, False, False)
+        """The sync status that was last emitted as an effect."""
         self._repair_at = now + rng.random() * config.repair_interval_s
         self._quiet_at = now + config.quiet_repair_interval_s
         """When anti-entropy switches to the longer interval, unless something changes first."""
@@ -185,6 +190,11 @@ class Replica:
     def is_partial(self) -> bool:
         """Whether the agent serves a catalog that it could not finish syncing."""
         return self._sync.is_partial
+
+    @property
+    def awaited_servers(self) -> tuple[str, ...]:
+        """The servers of which this agent must reach one before its catalog is complete."""
+        return self._sync.awaited_servers
 
     @property
     def broadcast_mode(self) -> BroadcastMode | None:
@@ -385,6 +395,18 @@ class Replica:
         If a peer is in contact, this has no effect unless `any_more` is set.
         """
         self._sync.expect_no_peers(any_more=any_more)
+        self._follow_up(now=now)
+        return self._take_effects()
+
+    def forget_server(self, name: str, *, now: float) -> list[CatalogEffect]:
+        """Stop waiting for a former server, because it has left or is no longer a server."""
+        self._sync.forget_server(name)
+        self._follow_up(now=now)
+        return self._take_effects()
+
+    def note_leadership(self, *, now: float) -> list[CatalogEffect]:
+        """Declare a partial catalog complete, because this agent is the Raft leader."""
+        self._sync.note_leadership()
         self._follow_up(now=now)
         return self._take_effects()
 
@@ -610,10 +632,11 @@ class Replica:
 
         The epoch (agent run number) is raised if a peer has records from another run of this node.
         """
-        status = (self.is_ready, self.is_isolated, self.is_partial)
+        awaits_server = self.is_partial and bool(self.awaited_servers)
+        status = (self.is_ready, self.is_isolated, self.is_partial, awaits_server)
         if self._announced != status:
             self._announced = status
-            self._emit(ReadinessChanged(*self._announced))
+            self._emit(ReadinessChanged(self.is_ready, self.is_isolated, self.is_partial))
         if self._sync.is_syncing and self._bindings.peers and not self._requests.is_busy:
             self._compare_soon(now=now)
         claimed = self._state.claimed_epoch

@@ -16,6 +16,9 @@ Agents that start together must not wait for each other, so each reports its syn
 with peers that are not ready is enough once all peers have been compared, including those known
 before the restart. That would take too long in a large pool, so it is also enough if no new data
 arrives for a while and no peer is outstanding (`_outstanding`).
+
+Client agents cannot tell from each other what was written while they were off. One that remembers
+servers therefore stays partial until it has synced with one of them, or with a complete peer.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -24,7 +27,7 @@ from random import Random
 
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.digest import BUCKETS
-from svcmesh.catalog.replica.messages import SyncPhase
+from svcmesh.catalog.replica.messages import AWAITED_MAX, SyncPhase
 
 RECHECK_S = 0.25
 """The interval between checks for outstanding peers, once the sync is overdue."""
@@ -41,6 +44,8 @@ class SyncState:
         epoch_of: Callable[[str], int | None],
         expects_peers: bool,
         known: Iterable[str],
+        servers: Iterable[str] = (),
+        is_server: bool = False,
         now: float,
     ) -> None:
         """Start in the ready state, unless peers are expected.
@@ -49,17 +54,21 @@ class SyncState:
             config: The timeouts.
             peers: Returns the names of the alive peers.
             epoch_of: Returns an alive peer's run number, or None until its own records arrive.
-            expects_peers: Whether there is a cluster to sync with.
+            expects_peers: Whether the agent is contacting a cluster, so that waiting is useful.
             known: Names of the peers known before the last restart.
+            servers: The names in `known` that are or may be servers.
+            is_server: Whether this agent is a server, which waits for no other server.
             now: Monotonic seconds.
         """
+        self._missing = set(known)
+        """Peers known before the restart that gossip has not found yet."""
         self.is_ready = not expects_peers
-        self.is_isolated = False
+        self.is_isolated = self.is_ready and bool(self._missing)
         """Whether peers are expected but none has been heard from recently."""
         self._config, self._peers, self._expects_peers = config, peers, expects_peers
         self._epoch_of = epoch_of
         self._has_served = self.is_ready
-        self._needs_sync = expects_peers
+        self._needs_sync = expects_peers or bool(self._missing)
         """Whether the catalog may lack records that the cluster had before this agent joined."""
         self._has_synced = False
         """Whether a sync with peers has ever been completed."""
@@ -68,9 +77,13 @@ class SyncState:
         self._is_shut_out = False
         self._silence_check_at = inf
         """When to check whether all peers have gone silent."""
-        self._missing = set(known)
-        """Peers known before the restart that gossip has not found yet."""
-        self._knows_of_peers = bool(self._missing)
+        self._servers = set() if is_server else set(servers)
+        """A sync with any one of these servers empties the set."""
+        self._follows_peers = not (self._missing if is_server else self._servers)
+        """Whether syncing with a partial peer makes this agent partial too.
+
+        An agent that knows the servers decides for itself, so that no two wait for each other.
+        """
         self._sources: set[str] = set()
         """Peers, alive or failed, that may have the complete catalog during the first sync.
 
@@ -98,18 +111,23 @@ class SyncState:
         """The sync phase that this agent reports to its peers."""
         if self.is_ready and not self.is_partial:
             return SyncPhase.READY
-        if self._has_served_partial and self._awaits_records:
+        if self._servers or (self._has_served_partial and self._awaits_records):
             return SyncPhase.PARTIAL
         return SyncPhase.MEETING if self._has_served else SyncPhase.STARTING
 
     @property
     def is_partial(self) -> bool:
         """Whether the agent serves a catalog that it could not finish syncing."""
-        return self.is_ready and self._needs_sync and self._knows_of_peers
+        return self.is_ready and self._needs_sync
+
+    @property
+    def awaited_servers(self) -> tuple[str, ...]:
+        """Up to `AWAITED_MAX` of the servers of which this agent must reach one."""
+        return tuple(sorted(self._servers)[:AWAITED_MAX])
 
     @property
     def _awaits_records(self) -> bool:
-        return bool(self._sources or self._partial_peers)
+        return bool(self._servers or self._sources or self._partial_peers)
 
     @property
     def is_syncing(self) -> bool:
@@ -153,9 +171,8 @@ class SyncState:
         ready while another agent holds the local node name or ID.
         """
         if any_more or not self._has_peers:
-            self._has_peers = self._expects_peers = self.is_isolated = self._needs_sync = False
-            self._sources.clear()
-            self._partial_peers.clear()
+            self._has_peers = self._expects_peers = self.is_isolated = False
+            self._stop_waiting()
             self._become_ready()
 
     def meet(self, peer: str, *, now: float) -> None:
@@ -169,8 +186,31 @@ class SyncState:
         if peer in self._sources or peer in self._partial_peers:
             self._sources.discard(peer)
             self._partial_peers.pop(peer, None)
-            if self.is_ready and not (self.is_isolated or self._awaits_records):
-                self._complete()
+            self._complete_unless_waiting()
+
+    def forget_server(self, name: str) -> None:
+        """Stop waiting for a former server, because it has left or is no longer a server."""
+        if name in self._servers:
+            self._servers.remove(name)
+            self._complete_unless_waiting()
+
+    def _complete_unless_waiting(self) -> None:
+        if self.is_ready and not (self.is_isolated or self._awaits_records):
+            self._complete()
+
+    def note_awaited_servers(self, names: Sequence[str]) -> None:
+        """Wait for the same servers as a peer, if this agent has not synced and knows none."""
+        if names and self._needs_sync and self._follows_peers:
+            self._servers, self._follows_peers = set(names), False
+            self._partial_peers.clear()
+
+    def note_leadership(self) -> None:
+        """Complete a partial catalog on the Raft leader, which has no better source to wait for.
+
+        An isolated leader's catalog stays partial, because only its gossip may be blocked.
+        """
+        if self.is_partial and not self.is_isolated:
+            self._complete()
 
     def note_contact(self, *, now: float) -> bool:
         """Record contact with a peer, and return whether that starts a new sync.
@@ -181,7 +221,7 @@ class SyncState:
         self.heard_at = now
         if self._has_peers:
             return False
-        self._has_peers = self._expects_peers = self._knows_of_peers = True
+        self._has_peers = self._expects_peers = True
         self.is_ready = self.is_isolated = False
         self._progress_at = now
         self._forget_comparisons()
@@ -206,7 +246,7 @@ class SyncState:
         """
         if self.is_ready:
             return
-        if phase is SyncPhase.PARTIAL and not self._has_synced:
+        if phase is SyncPhase.PARTIAL and self._follows_peers and not self._has_synced:
             self._needs_sync = True
         if phase is SyncPhase.READY and not self._has_synced:
             self._needs_sync = True
@@ -240,7 +280,11 @@ class SyncState:
         if phase is SyncPhase.READY:
             self._complete()
             return
-        if phase is SyncPhase.PARTIAL and self._depends_on(peer):
+        # A partial agent waits until a starting server has finished its own sync.
+        if peer in self._servers and (phase is SyncPhase.PARTIAL or not self.is_ready):
+            self._servers.clear()
+            self._complete_unless_waiting()
+        if phase is SyncPhase.PARTIAL and self._follows_peers and self._depends_on(peer):
             self._needs_sync = True
             self._sources.discard(peer)
             self._partial_peers[peer] = self._epoch_of(peer)
@@ -292,13 +336,13 @@ class SyncState:
         """Return the alive peers that may still have records that this agent lacks.
 
         Peers in `_compared` are excluded. Any other peer is included if a comparison with it has
-        started, if it is ready, or if the records of its own node have not arrived.
+        started, if it is ready or an awaited server, or if its own records have not arrived.
         """
+        awaited = self._asked | self._sources | self._servers
         return [
             peer
             for peer in self._peers()
-            if peer not in self._compared
-            and (peer in self._asked or peer in self._sources or self._epoch_of(peer) is None)
+            if peer not in self._compared and (peer in awaited or self._epoch_of(peer) is None)
         ]
 
     def _settle(self) -> None:
@@ -310,10 +354,15 @@ class SyncState:
 
     def _complete(self) -> None:
         if not self._is_shut_out:
-            self._needs_sync, self._has_synced = False, True
-            self._sources.clear()
-            self._partial_peers.clear()
+            self._has_synced = True
+            self._stop_waiting()
             self._become_ready()
+
+    def _stop_waiting(self) -> None:
+        self._needs_sync = False
+        self._servers.clear()
+        self._sources.clear()
+        self._partial_peers.clear()
 
     def _become_ready(self, *, is_silent: bool = False) -> None:
         if self._is_shut_out:

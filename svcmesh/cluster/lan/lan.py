@@ -33,10 +33,10 @@ from gossip.wire import decode_tags_untrusted
 from gossip.wire.messages import Coordinate
 from svcmesh import __version__
 from svcmesh.catalog.catalog import Catalog
-from svcmesh.catalog.readiness import Doubt
 from svcmesh.cluster.lan.conflicts import NameClaim, NameClaims
 from svcmesh.cluster.lan.duplicate_ids import PREFIX, DuplicateIds, Identity
 from svcmesh.cluster.lan.events import UserEvents
+from svcmesh.cluster.lan.former_peers import FormerPeers
 from svcmesh.cluster.lan.joining import Joiner
 from svcmesh.cluster.lan.keyring import PoolKeyring
 from svcmesh.cluster.lan.missing import MissingMembers
@@ -76,7 +76,7 @@ class LanPool:
         Raises:
             StorageError: The data directory cannot be read or written.
         """
-        self._config, self.node_id = config, node_id
+        self._config, self.node_id, self._state = config, node_id, state
         self.knew_others = bool(state.known_peers)
         """Whether the previous run left peers to reconnect to."""
         self.pool = GossipPool(
@@ -136,7 +136,8 @@ class LanPool:
             GossipError, OSError: The address cannot be bound.
         """
         config = self._config
-        if not self.knew_others:
+        self._former = FormerPeers(config.node_name, self.pool, self._state, members)
+        if not self._state.former_names:
             self.joiner.on_only_ourselves = members.expect_no_peers
         admission = LanAdmission(
             name=config.node_name,
@@ -159,9 +160,7 @@ class LanPool:
             on_event=partial(self._on_event, members, events),
         )
         self._recall_failed(members)
-        check = self.pool.on_force_leave = partial(self._check_former_peers, members)
-        # Deferred, because the catalog reports a change while it is applying effects.
-        members.readiness.listen(partial(asyncio.get_running_loop().call_soon, check))
+        self._former.start()
 
     async def _leave(self) -> None:
         # Stop join attempts first, because a pool that is leaving rejects them.
@@ -177,15 +176,6 @@ class LanPool:
                 if member.status is MemberStatus.ALIVE and member.address != self._address:
                     self._report_duplicate_id(member.address.host, member.tags)
         return reason or (None if self.duplicate_ids.is_withdrawing else refusal)
-
-    def _check_former_peers(self, catalog: Catalog) -> None:
-        """Tell a partial catalog to stop waiting for peers once no former peer is missing.
-
-        Former peers are the members known before the restart. Each has then been removed, or has
-        been reached without supplying a catalog.
-        """
-        if catalog.readiness.doubt is Doubt.PARTIAL and not self.pool.missing_peers():
-            catalog.expect_no_peers()
 
     def _recall_failed(self, members: Catalog) -> None:
         """Mark the members that had failed before this agent restarted as failed in the catalog."""
@@ -349,6 +339,7 @@ class LanPool:
                 members.member_failed(member.name)
             case MemberLeft() | MemberReaped():
                 members.member_gone(member.name)
+        self._former.note(event)
 
     def _note_server(self, member: Member, *, is_known: bool = True) -> None:
         by_name = {one.name: one for one in self.servers}

@@ -32,7 +32,7 @@ REJOIN_S: Final = 5.0
 The other lost peers must first refute their failure, and their services are missing until then.
 """
 CHECK_S: Final = 0.5
-"""How often probes and leadership are checked while a peer is failed or the agent is isolated."""
+"""How often probes and leadership are checked while peers or their records are missing."""
 
 
 class LostPeers:
@@ -81,6 +81,8 @@ class LostPeers:
             self._failed.intersection_update(self._pool.missing_peers())
             self._lost &= self._failed
         self._update()
+        if self._catalog.replica.is_partial and self._is_leader():
+            self._catalog.note_leadership()
 
     def _update(self) -> None:
         readiness, now = self._catalog.readiness, self._loop.time()
@@ -111,7 +113,8 @@ class LostPeers:
         self._marked = set(names)
 
     def _schedule_check(self) -> None:
-        if self._failed or self._catalog.replica.is_isolated:
+        replica = self._catalog.replica
+        if self._failed or replica.is_isolated or replica.is_partial:
             self._timer.set((self._loop.time() // CHECK_S + 1) * CHECK_S)
 
     def _has_answering_peer(self, *, unanswered_min: int) -> bool:

@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Callable
+from contextlib import suppress
 from ipaddress import ip_address
 from typing import Any, Final, NamedTuple
 
@@ -15,9 +16,13 @@ from svcmesh.cluster.lan.failed_members import (
     snapshot_failed_members,
     unpack_failed_members,
 )
+from svcmesh.errors import StorageError
 from svcmesh.lib.disk.data_dir import DataDir, FileChanges
 
 _CLOCKS: Final = ("member", "event", "query")
+
+UNKNOWN_PEERS: Final = "unknown-peers"
+"""Stands for the members in a damaged peers file, so that `force-leave` has a name to remove."""
 
 
 class PoolFiles(NamedTuple):
@@ -46,6 +51,15 @@ WAN_FILES: Final = PoolFiles(
 )
 
 
+class SavedPeers(NamedTuple):
+    """The content of a pool's peers file. `PoolState` describes the sets of names."""
+
+    peers: list[Peer]
+    has_left: bool = False
+    servers: frozenset[str] = frozenset()
+    undialed: frozenset[str] = frozenset()
+
+
 class PoolState:
     """Loads a gossip pool's persisted state and produces the files that update it."""
 
@@ -63,12 +77,24 @@ class PoolState:
         self.incarnation = incarnation
         """The incarnation number to start with."""
         self._gossip: Gossip | None = None
-        self._peers, left_before = data_dir.load(files.peers, unpack_peers) or ([], False)
+        self._saved = saved = _load_peers(data_dir, files.peers)
         self.clocks = data_dir.load(files.clocks, unpack_clocks)
         """The latest Lamport times that were seen; None when there was no earlier run."""
-        stays = not left_before or rejoin_after_leave
-        self.known_peers = list(self._peers) if stays else []
+        stays = not saved.has_left or rejoin_after_leave
+        self.known_peers = list(saved.peers) if stays else []
         """Peers from the previous run to reconnect to."""
+        self.servers: set[str] = set()
+        """The LAN members that are or may be servers, and have not left."""
+        self.undialed: set[str] = set()
+        """The LAN members from before this agent left, until it has a complete catalog again.
+
+        They are not contacted, because the host may have been moved to another cluster.
+        """
+        if files is LAN_FILES:
+            self.servers.update(saved.servers)
+            self.undialed.update(saved.undialed, () if stays else (p.name for p in saved.peers))
+        self.former_names = sorted({p.name for p in saved.peers} | self.servers | self.undialed)
+        """All members that earlier runs knew, however the agent was stopped."""
         self.replays = self.clocks is not None and stays
         """Whether to replay the events that this agent missed while it was down."""
         self._peers_plan: FileChanges = {}
@@ -122,10 +148,11 @@ class PoolState:
         if self._gossip is None:
             return {}
         gossip = self._gossip
-        peers = gossip.peers()
-        if has_left or peers != self._peers:
-            self._peers = peers
-            self._peers_plan = {self._files.peers: pack_peers(peers, has_left=has_left)}
+        saved = SavedPeers(
+            gossip.peers(), has_left, frozenset(self.servers), frozenset(self.undialed)
+        )
+        if saved != self._saved:
+            self._saved, self._peers_plan = saved, {self._files.peers: pack_peers(saved)}
         revision = gossip.accusation_count, [member.name for member, _ in gossip.failed()]
         if revision != self._fallen_revision:
             self._fallen_revision = revision
@@ -141,20 +168,46 @@ class PoolState:
         }
 
 
-def pack_peers(peers: list[Peer], *, has_left: bool) -> bytes:
-    """Encode the peers to reconnect to, and whether this agent has left the pool, as JSON."""
-    found = [
-        {"name": peer.name, "host": peer.address.host, "port": peer.address.port} for peer in peers
+def _load_peers(data_dir: DataDir, name: str) -> SavedPeers:
+    """Read a peers file. Replace a damaged one with a file that still shows there was a cluster."""
+    if data_dir.load(name, bytes) is None:
+        return SavedPeers([])
+    saved = data_dir.load(name, unpack_peers)
+    if saved is None:
+        saved = SavedPeers([], servers=frozenset([UNKNOWN_PEERS]))
+        # A full disk must not prevent the start.
+        with suppress(StorageError):
+            data_dir.commit({name: pack_peers(saved)})
+    return saved
+
+
+def pack_peers(saved: SavedPeers) -> bytes:
+    """Encode a peers file as JSON."""
+    peers = [
+        {"name": peer.name, "host": peer.address.host, "port": peer.address.port}
+        for peer in saved.peers
     ]
-    return json.dumps({"peers": found, "left": has_left}).encode()
+    names = {"servers": sorted(saved.servers), "undialed": sorted(saved.undialed)}
+    return json.dumps({"peers": peers, "left": saved.has_left, **names}).encode()
 
 
-def unpack_peers(raw: bytes) -> tuple[list[Peer], bool]:
+def unpack_peers(raw: bytes) -> SavedPeers:
     """Decode the output of `pack_peers`. Raise ValueError if it is malformed."""
     content = json.loads(raw)
     if not isinstance(content, dict) or not isinstance(content.get("peers"), list):
         raise ValueError("expected an object with a list of peers")
-    return [_peer(peer) for peer in content["peers"]], bool(content.get("left"))
+    peers = [_peer(peer) for peer in content["peers"]]
+    # Files of earlier releases do not list the servers, so any peer may be one.
+    servers = _names(content.get("servers", [peer.name for peer in peers]))
+    return SavedPeers(
+        peers, bool(content.get("left")), servers, _names(content.get("undialed", []))
+    )
+
+
+def _names(content: object) -> frozenset[str]:
+    if not isinstance(content, list) or not all(isinstance(name, str) for name in content):
+        raise ValueError("expected a list of node names")
+    return frozenset(content)
 
 
 def pack_clocks(times: LamportTimes) -> bytes:

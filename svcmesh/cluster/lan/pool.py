@@ -35,7 +35,7 @@ class GossipPool:
     def __init__(self, state: PoolState, keyring: PoolKeyring) -> None:
         self._state, self._keyring = state, keyring
         self._gossip: Gossip | None = None
-        self.on_force_leave: Callable[[], None] = lambda: None
+        self.on_force_leave: Callable[[str], None] = lambda _name: None
 
     async def start(
         self,
@@ -165,11 +165,12 @@ class GossipPool:
             raise UnknownMemberError(name)
         self.gossip.force_leave(MemberName(name), prune=prune)
         self._state.note_change()
-        self.on_force_leave()
+        self.on_force_leave(name)
 
     def missing_peers(self) -> list[str]:
-        """Return the names of the known peers that are not alive, which this agent is redialing."""
+        """Return the peers, also from earlier runs, that are not alive and have not left."""
         if self._gossip is None:
             return []
         alive = {one.name for one in self.members() if one.status is MemberStatus.ALIVE}
-        return sorted(peer.name for peer in self._gossip.peers() if peer.name not in alive)
+        remembered = self._state.servers | self._state.undialed
+        return sorted(remembered.union(peer.name for peer in self._gossip.peers()) - alive)

@@ -81,11 +81,12 @@ def pool_problems(facts: PoolFacts, name: str, result_filter: ResultFilter) -> I
         state = (
             "cannot reach any other agent since it restarted: it serves its own instances"
             if facts.is_isolated
-            else "lost its peers during the catalog sync: it serves the records that it received"
+            else "has reached no agent with a complete catalog: it serves the records that it has"
         )
         yield agent.degraded(
             f"{state}, and returns an error (500, SERVFAIL) where the result would be empty",
-            f"{_join_advice(facts.joins) or 'Check the network.'} If its former peers "
+            f"{_join_advice(facts.joins) or 'Start a server, or check the network.'} "
+            "If its former peers "
             f"({', '.join(names)}{more}) are gone for good, run `svcmesh force-leave NAME` on this "
             "host for each, or stop the agent and delete serf/peers.json and serf/fallen.json in "
             "its data_dir.",
@@ -94,7 +95,8 @@ def pool_problems(facts: PoolFacts, name: str, result_filter: ResultFilter) -> I
         )
     elif facts.is_isolated:
         yield agent.degraded(
-            "cannot reach any other agent, and serves only its local state",
+            "cannot reach any other agent, and serves only its local state"
+            + (": an empty result is an error (500, SERVFAIL)" if facts.is_partial else ""),
             _join_advice(facts.joins)
             or "Check the network, and that retry_join lists a running agent's gossip port.",
             since_utc=facts.since_utc,

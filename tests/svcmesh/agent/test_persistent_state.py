@@ -20,7 +20,7 @@ from svcmesh.agent.persistent_state import (
     reserve_incarnation,
     reserve_indexes,
 )
-from svcmesh.cluster.lan.peers import LAN_FILES, unpack_clocks, unpack_peers
+from svcmesh.cluster.lan.peers import LAN_FILES, SavedPeers, unpack_clocks, unpack_peers
 from svcmesh.config import load_config
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.data_dir import DataDir
@@ -150,7 +150,7 @@ async def test_changed_members_are_saved_on_notification() -> None:
         run.member.known = [Peer(MemberName("n2"), Address("10.0.0.2", 8301))]
         run.state.lan.note_change()
         await until(
-            lambda: run.disk.load(LAN_FILES.peers, unpack_peers) == (run.member.known, False)
+            lambda: run.disk.load(LAN_FILES.peers, unpack_peers) == SavedPeers(run.member.known)
         )
 
 

@@ -42,7 +42,8 @@ async def test_http_api_fails_only_if_the_result_is_empty(is_isolated: bool) -> 
     agent.readiness.change(is_ready=True, is_isolated=is_isolated, is_partial=True)
     async with serving(agent) as client:
         assert (await client.get("/v1/health/service/web")).status == 200
-        assert (await client.get("/v1/health/service/db")).status == 500
+        failed = await client.get("/v1/health/service/db")
+        assert (failed.status, "X-Svcmesh-Alone" in failed.headers) == (500, is_isolated)
 
 
 def test_dns_fails_only_if_the_name_is_unknown() -> None:

@@ -2,7 +2,9 @@
 
 import asyncio
 
-from svcmesh.catalog.readiness import Doubt, Readiness
+import pytest
+
+from svcmesh.catalog.readiness import Contact, Doubt, Readiness, State, Sync
 
 
 async def test_wait_returns_true_when_the_catalog_becomes_ready() -> None:
@@ -49,3 +51,49 @@ def test_responses_may_be_cached_unless_the_agent_is_isolated() -> None:
     for is_isolated in (False, True):
         readiness.change(is_ready=True, is_isolated=is_isolated)
         assert (readiness.doubt, readiness.is_whole) == (None, not is_isolated)
+
+
+def readiness_in(sync: Sync, contact: Contact, *, is_leader: bool = False) -> Readiness:
+    readiness = Readiness(is_ready=False)
+    readiness.note_peers(are_lost=contact is Contact.ALONE, is_leader=is_leader, heard_at=0.0)
+    readiness.change(
+        is_ready=sync is not Sync.SYNCING,
+        is_partial=sync is Sync.PARTIAL,
+        is_isolated=contact is Contact.SILENT,
+    )
+    return readiness
+
+
+STATES = [
+    (Sync.SYNCING, Contact.CONNECTED, Doubt.SYNCING, ""),
+    (Sync.SYNCING, Contact.SILENT, Doubt.SYNCING, "is_isolated"),
+    (Sync.SYNCING, Contact.ALONE, Doubt.SYNCING, "is_isolated is_alone"),
+    (Sync.PARTIAL, Contact.CONNECTED, Doubt.PARTIAL, "is_ready has_synced"),
+    (Sync.PARTIAL, Contact.SILENT, Doubt.PARTIAL, "is_ready is_isolated"),
+    (Sync.PARTIAL, Contact.ALONE, Doubt.PARTIAL, "is_ready is_isolated is_alone"),
+    (Sync.COMPLETE, Contact.CONNECTED, None, "is_ready has_synced is_whole"),
+    (Sync.COMPLETE, Contact.SILENT, None, "is_ready has_synced is_isolated"),
+    (Sync.COMPLETE, Contact.ALONE, Doubt.ALONE, "is_ready has_synced is_isolated is_alone"),
+]
+
+
+@pytest.mark.parametrize(("sync", "contact", "doubt", "flags"), STATES)
+def test_attributes_of_each_state(sync, contact, doubt, flags) -> None:
+    readiness = readiness_in(sync, contact)
+    assert (readiness.state, readiness.doubt) == (State(sync, contact), doubt)
+    names = ["is_ready", "has_synced", "is_whole", "is_isolated", "is_alone"]
+    assert [name for name in names if getattr(readiness, name)] == flags.split()
+
+
+@pytest.mark.parametrize("contact", Contact)
+@pytest.mark.parametrize("sync", Sync)
+def test_leader_waits_for_the_sync_but_has_no_other_doubt(sync, contact) -> None:
+    readiness = readiness_in(sync, contact, is_leader=True)
+    assert readiness.doubt is (Doubt.SYNCING if sync is Sync.SYNCING else None)
+    assert not readiness.is_isolated
+
+
+def test_has_synced_stays_true_during_a_later_sync() -> None:
+    readiness = Readiness(is_ready=True)
+    readiness.change(is_ready=False)
+    assert readiness.has_synced

@@ -162,11 +162,11 @@ def test_agent_that_served_alone_is_unready_while_its_first_sync_stalls(
 
 
 @pytest.mark.parametrize("known", [[], ["former"]])
-def test_agent_that_reaches_no_peer_is_partial_only_if_it_had_peers(known: list[str]) -> None:
+def test_agent_that_reaches_no_peer_is_partial(known: list[str]) -> None:
     cluster = Cluster(1)
     agent = cluster.start("new", expects_peers=True, known=known)
     cluster.run(10.5)
-    assert (agent.is_ready, agent.is_isolated, agent.is_partial) == (True, True, bool(known))
+    assert (agent.is_ready, agent.is_isolated, agent.is_partial) == (True, True, True)
 
 
 def test_sync_with_slow_replies_completes_without_repeating_work() -> None:

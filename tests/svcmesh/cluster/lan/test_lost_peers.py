@@ -30,7 +30,7 @@ class Agent:
         self.restart()
 
     def restart(self) -> None:
-        self.replica = SimpleNamespace(heard_at=0.0, is_isolated=False)
+        self.replica = SimpleNamespace(heard_at=0.0, is_isolated=False, is_partial=False)
         catalog = SimpleNamespace(readiness=self.readiness, view=self, replica=self.replica)
         self.monitor = LostPeers(self, catalog, lambda: self.is_leader)
         self.monitor.start()

@@ -10,7 +10,7 @@ from gossip.serf.events import Member, MemberStatus
 from gossip.serf.lamport import LamportTimes
 from gossip.swim.history import Reason, StateChange, Step
 from gossip.types import Address, Incarnation, LamportTime, MemberName, Peer
-from svcmesh.cluster.lan.peers import LAN_FILES, PoolState
+from svcmesh.cluster.lan.peers import LAN_FILES, UNKNOWN_PEERS, PoolState
 from svcmesh.lib.disk.data_dir import DataDir
 
 PEERS = [
@@ -82,6 +82,7 @@ def test_known_peers_are_restored_unless_the_agent_left(
     run_once(tmp_path, has_left=has_left)
     state = pool_state(DataDir(tmp_path), rejoins=rejoins)
     assert state.known_peers == looks_for
+    assert state.former_names == [peer.name for peer in PEERS]
     assert state.clocks == CLOCKS
     assert state.replays == bool(looks_for)
 
@@ -97,11 +98,21 @@ def test_failed_members_and_suspicion_history_survive_a_restart(tmp_path: Path) 
 @pytest.mark.parametrize(
     "peers", [b"[]", b'{"peers": ["127.0.0.1:8301"]}', b'{"peers": [{"name": "n", "host": "x"}]}']
 )
-def test_malformed_peers_file_is_ignored_with_a_warning(tmp_path: Path, peers: bytes) -> None:
+def test_malformed_peers_file_still_shows_that_there_was_a_cluster(
+    tmp_path: Path, peers: bytes
+) -> None:
     data_dir = DataDir(tmp_path)
     (tmp_path / "serf" / "peers.json").write_bytes(peers)
     assert pool_state(data_dir).known_peers == []
     assert "serf/peers.json" in data_dir.warnings[0]
+    # The next run must not take this agent for a new one either.
+    assert pool_state(data_dir).servers == {UNKNOWN_PEERS}
+
+
+def test_every_peer_may_be_a_server_if_the_file_lists_no_servers(tmp_path: Path) -> None:
+    data_dir = DataDir(tmp_path)
+    data_dir.commit({LAN_FILES.peers: b'{"peers": [{"name": "n", "host": "::1", "port": 1}]}'})
+    assert pool_state(data_dir).servers == {"n"}
 
 
 def test_peer_whose_address_this_agent_now_has_is_dialed_at_the_former_one(tmp_path: Path) -> None:

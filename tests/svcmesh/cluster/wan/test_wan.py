@@ -6,12 +6,13 @@ from unittest.mock import MagicMock
 import pytest
 
 from gossip.types import Address, Peer
-from svcmesh.catalog.readiness import Readiness
+from svcmesh.catalog.readiness import Contact, Readiness, Sync
 from svcmesh.cluster.lan.joining import JoinFailure
 from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.cluster.wan import wan
 from svcmesh.cluster.wan.learning import ListWanPeers
 from svcmesh.cluster.wan.topology import DcServer
+from tests.svcmesh.catalog.test_readiness import readiness_in
 from tests.svcmesh.cluster.lan.test_lan import member
 
 
@@ -112,3 +113,23 @@ async def test_peers_of_the_listed_datacenters_are_offered_to_a_new_server(
     pool.pool.gossip.peers.return_value = [Peer(one, at) for one in ("s2.dc1", "s1.dc2", "s1.dc9")]
     found = await pool.methods[ListWanPeers.METHOD].handler(ListWanPeers(), 1.0)
     assert (found.peers, found.is_complete) == ([("s1.dc2", *at)], False)
+
+
+@pytest.mark.parametrize(
+    ("sync", "contact", "publishes"),
+    [
+        (Sync.COMPLETE, Contact.CONNECTED, True),
+        (Sync.COMPLETE, Contact.ALONE, False),
+        (Sync.PARTIAL, Contact.CONNECTED, False),
+        (Sync.SYNCING, Contact.CONNECTED, False),
+    ],
+)
+async def test_server_publishes_service_counts_only_from_a_catalog_without_doubt(
+    monkeypatch: pytest.MonkeyPatch, sync: Sync, contact: Contact, publishes: bool
+) -> None:
+    for component in ("PoolKeyring", "GossipPool", "SummaryRuntime"):
+        monkeypatch.setattr(wan, component, MagicMock())
+    config, state = MagicMock(node_name="s1", datacenter="dc1"), MagicMock(known_peers=[])
+    catalog = MagicMock(readiness=readiness_in(sync, contact))
+    wan.WanPool(config, MagicMock(), MagicMock(), catalog, state, MagicMock())
+    assert wan.SummaryRuntime.call_args.kwargs["is_ready"]() is publishes

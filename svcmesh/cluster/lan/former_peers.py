@@ -1,0 +1,63 @@
+"""Tracks which members of its former cluster a restarted agent still has to reach.
+
+A catalog that lacks their records is partial (`catalog/replica/syncing.py`). The agent stops
+waiting for a member when that member leaves or is force-left, but never because of a timeout.
+`peers.py` saves the names, so that another restart does not end the wait either.
+"""
+
+import asyncio
+from functools import partial
+
+from gossip.serf.events import MemberEvent, MemberJoined, MemberLeft, MemberUpdated
+from gossip.types import MemberName
+from svcmesh.catalog.catalog import Catalog
+from svcmesh.cluster.lan.peers import PoolState
+from svcmesh.cluster.lan.pool import GossipPool
+from svcmesh.cluster.lan.tags import is_server
+
+
+class FormerPeers:
+    """Updates the members that `state` remembers, and tells the catalog which ones are gone."""
+
+    def __init__(self, name: str, pool: GossipPool, state: PoolState, catalog: Catalog) -> None:
+        self._name, self._pool, self._state, self._catalog = name, pool, state, catalog
+        self._has_had_peers = bool(state.former_names)
+
+    def start(self) -> None:
+        """Follow force-leaves and the progress of the sync. Gossip must be running."""
+        self._pool.on_force_leave = self._handle_force_leave
+        # Deferred, because the catalog reports a change while it is applying effects.
+        self._catalog.readiness.listen(partial(asyncio.get_running_loop().call_soon, self._check))
+
+    def note(self, event: MemberEvent) -> None:
+        """Handle a member event that the catalog has already seen."""
+        name, tags = event.member.name, event.member.tags
+        if name == self._name or not isinstance(event, MemberJoined | MemberUpdated | MemberLeft):
+            return
+        self._has_had_peers = True
+        if "svcmesh" in tags and is_server(tags) and not isinstance(event, MemberLeft):
+            self._state.servers.add(name)
+        else:
+            self._forget(name)
+
+    def _handle_force_leave(self, name: str) -> None:
+        if self._pool.gossip.member(MemberName(name)) is None:
+            # Gossip emits no event for a name that is not in its member list.
+            self._forget(name)
+        self._check()
+
+    def _forget(self, name: str) -> None:
+        self._state.undialed.discard(name)
+        self._state.servers.discard(name)
+        self._catalog.forget_server(name)
+
+    def _check(self) -> None:
+        state, replica = self._state, self._catalog.replica
+        state.servers.update(replica.awaited_servers)
+        if replica.is_partial and self._has_had_peers and not self._pool.missing_peers():
+            # Each former peer has been removed, or has been reached without supplying a catalog.
+            self._catalog.expect_no_peers()
+        if replica.is_ready and not replica.is_partial and self._pool.is_started:
+            state.undialed.clear()
+            state.servers.intersection_update(peer.name for peer in self._pool.gossip.peers())
+        state.note_change()
