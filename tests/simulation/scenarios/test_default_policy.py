@@ -1,0 +1,46 @@
+"""docs/acl.md: "The default policy on client agents"."""
+
+import pytest
+
+PRIVILEGED = [
+    ("PUT", "agent/service/register", {"Name": "db"}),
+    ("PUT", "catalog/register", {"Node": "ext", "Address": "192.0.2.1"}),
+    ("PUT", "routing/db", {"Prefer": "zone"}),
+    ("POST", "query", {"Name": "geo", "Service": {"Service": "db"}}),
+    ("PUT", "event/fire/deploy", None),
+    ("GET", "operator/keyring", None),
+]
+
+
+def statuses(client, token):
+    return {client.http(*request, token=token).status for request in PRIVILEGED}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("content", [None, b"damaged"])
+def test_servers_deny_holds_on_a_client_through_an_outage_and_a_lost_replica(cluster, content):
+    s1, c1 = cluster.start("s1 c1", secure=True)
+    web = s1.put("acl/token", {"ServiceIdentities": [{"ServiceName": "web"}]})["SecretID"]
+    del c1.settings["acl"]["default_policy"]
+    c1.restart()
+    cluster.advance(10)
+    assert statuses(c1, "") == statuses(c1, web) == {403}
+    assert any("although others deny: c1" in problem for problem in s1.doctor())
+
+    s1.kill()
+    c1.kill()
+    c1.start()
+    assert c1.http(*PRIVILEGED[0], token=web).status == 403
+    assert 200 not in statuses(c1, "")
+    assert c1.http("PUT", "agent/service/register", {"Name": "web"}, token=web).status == 200
+
+    c1.kill()
+    (c1.data_dir / "acl-book").unlink()
+    if content:
+        (c1.data_dir / "acl-book").write_bytes(content)
+    c1.start()
+    assert statuses(c1, "") == {500}
+
+    s1.start()
+    cluster.wait_until(lambda: c1.http(*PRIVILEGED[0], token="").status != 500)
+    assert c1.http(*PRIVILEGED[0], token="").status == 403
