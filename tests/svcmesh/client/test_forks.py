@@ -288,6 +288,54 @@ def test_loop_thread_pauses_at_exit_under_gevent_until_it_is_needed(agent: Agent
         client = Client(sys.argv[1], config=ClientConfig(watch=WatchConfig(wait_s=0.01)))
         web = client.picker("web")
         web.pick()
-        in_child(lambda: atexit.unregister(check))  # A child must not wait for its parent's thread.
     """
     run(agent, program, patch=PATCH)
+
+
+def test_child_does_not_wait_for_its_parents_loop_thread_at_exit(agent: AgentThread) -> None:
+    program = f"""
+        import signal
+        from svcmesh.client import loop_thread
+
+        loop_thread.PAUSE_WAIT_S = 3600
+        assert client.services()
+        in_child(lambda: signal.alarm({DEADLINE_S:.0f}))
+    """
+    run(agent, program, patch=PATCH)
+
+
+def test_fork_that_runs_no_python_hooks_is_noticed(agent: AgentThread) -> None:
+    program = """
+        import ctypes
+
+        async def main():
+            async with AsyncClient(sys.argv[1]) as other, other.lock("k") as lock:
+                if not (pid := ctypes.PyDLL(None).fork()):  # as in uWSGI
+                    os._exit(lock.is_held)
+                assert os.waitpid(pid, 0)[1] == 0 and lock.is_held
+
+        asyncio.run(main())
+    """
+    run(agent, program)
+
+
+@pytest.mark.parametrize("call", ['lock("k")', 'semaphore("k", 1)', 'register(Registration("a"))'])
+def test_child_leaves_its_parents_async_block_without_any_effect(
+    agent: AgentThread, call: str
+) -> None:
+    program = f"""
+        def child():
+            with raises(StopIteration):  # It returns without awaiting anything.
+                block.__aexit__(None, None, None).send(None)
+            os._exit(0)
+
+        async def main():
+            global block
+            async with AsyncClient(sys.argv[1]) as other, other.{call} as block:
+                before = await other.kv.list("k"), await other.services()
+                in_child(child)
+                assert (await other.kv.list("k"), await other.services()) == before
+
+        asyncio.run(main())
+    """
+    run(agent, program)
