@@ -12,6 +12,9 @@
 
 Processes that register the same service ID share the instance (`sharing.py`). Each of them sends
 heartbeats with the worst status of all, and the last one to leave deregisters the service.
+
+With `Registration.drain_s`, a process leaves as soon as it gets SIGTERM, and `sigterm.py` keeps
+that signal from the server until callers have had time to notice.
 """
 
 import asyncio
@@ -23,11 +26,11 @@ from dataclasses import KW_ONLY, dataclass, field
 from random import Random
 from typing import TYPE_CHECKING, Final
 
-from svcmesh.client import arguments, unentered
+from svcmesh.client import arguments, sigterm, unentered
 from svcmesh.client.errors import ClientClosedError, ClientError, RequestRefusedError
 from svcmesh.client.instances import HealthStatus, checked_status, severity
 from svcmesh.client.sharing import LEAVING, Holder, HolderState
-from svcmesh.client.transport import Transport
+from svcmesh.client.transport import FORBIDDEN, Transport
 from svcmesh.client.watches import retry_pause_s
 from svcmesh.lib.golang.urls import path_segment
 
@@ -43,6 +46,9 @@ RETRY_S_MIN: Final = 0.25
 RETRY_S_MAX: Final = 5.0
 
 LEAVER_POLL_S: Final = 0.02
+
+WITHDRAW_S_MAX: Final = 2.0
+"""How long an agent that does not respond can delay the stop of a service that has `drain_s`."""
 
 STATUS_UPDATES_MAX: Final = 4
 """Limits consecutive updates while other processes keep changing the status."""
@@ -78,6 +84,12 @@ class Registration:
     """
     checks: Sequence[Mapping[str, object]] = ()
     """Additional health check definitions, in the format of the agent's HTTP API."""
+    drain_s: float | None = None
+    """How long to keep serving after SIGTERM. If None, the client does not handle signals.
+
+    SIGTERM takes the instance out of traffic at once, and reaches the server's own handler only
+    after this time. Register in the main thread, after the server has installed that handler.
+    """
     if TYPE_CHECKING:
         keep_registered: bool = False
         """Leave the service registered on exit, so that it turns critical when its TTL expires."""
@@ -97,10 +109,15 @@ class Registration:
             ttl_s=arguments.optional_seconds,
             deregister_after_s=arguments.optional_seconds,
             checks=_checked_checks,
+            drain_s=arguments.optional_seconds,
             stays=lambda _, value: arguments.boolean("keep_registered", value),
         )
         if self.ttl_s is not None and self.ttl_s < 1:
             raise ValueError("ttl_s must be at least 1 second")
+        if self.drain_s is not None and self.keep_registered and self.ttl_s is None:
+            raise ValueError(
+                "drain_s with keep_registered needs ttl_s, to mark the instance critical"
+            )
         # A URL without `port` can serve an application that reads `Instance.address` itself.
         if _HOST_AND_PORT.fullmatch(self.address) or (self.port and "://" in self.address):
             raise ValueError(
@@ -236,6 +253,10 @@ class ServiceRegistration:
         self._state: RegistrationState | None = None
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
+        self._sigterm: sigterm.SigtermDelay | None = None
+        self._has_warned_of_sigterm = False
+        self._ending: asyncio.Task[None] | None = None
+        """Leaves the registration, after SIGTERM or at the end of the block. Only for `drain_s`."""
         self._cancel_warning = unentered.warn_unless_entered(self, "register", "async with")
 
     @property
@@ -270,6 +291,12 @@ class ServiceRegistration:
         if self._holder.is_inherited:
             self._holder = Holder(self._transport.access, self.registration.service_id)
         self._holder.publish(self._own)
+        if self._holder.has_lost_master():
+            logger.warning(
+                "service %s is left to the parent process, which registered it with drain_s and "
+                "is stopping or runs as another user",
+                self.registration.service_id,
+            )
         if self._waits:
             is_shared = bool(self._holder.others())
             try:
@@ -282,7 +309,11 @@ class ServiceRegistration:
             self._keep_registered(self._state),
             name=f"svcmesh: keep {self.registration.service_id} registered",
         )
-        self._task.add_done_callback(self._close_holder)
+        self._task.add_done_callback(self._release)
+        if self.registration.drain_s is not None and not self._holder.is_worker:
+            self._holder.become_master()
+            self._sigterm = sigterm.SigtermDelay(self._drain)
+            self._install_sigterm_handler()
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -294,13 +325,14 @@ class ServiceRegistration:
         assert self._task is not None
         if self._holder.is_inherited:
             return
-        self._task.remove_done_callback(self._close_holder)
-        self._task.cancel()
+        if self._sigterm is None:
+            await self._end()
+            return
         try:
-            with suppress(asyncio.CancelledError):
-                await self._task
+            # Leaving a second time could deregister a process that has replaced this one.
+            await self._start_ending()
         finally:
-            await self._leave(deregisters=True)
+            self._release()
 
     async def set_status(self, status: HealthStatus | str, output: str = "") -> None:
         """Set this process's status and output for the service's TTL check.
@@ -327,17 +359,63 @@ class ServiceRegistration:
         self._own = HolderState(status, arguments.optional_text("output", output))
         self._changed.set()
 
-    def _close_holder(self, _: object) -> None:
-        """Stop counting as a holder when heartbeats end early because the client was closed."""
+    def _install_sigterm_handler(self) -> None:
+        if self._sigterm is not None:
+            sigterm.install_handler()
+
+    def _check_sigterm_handler(self) -> None:
+        if self._sigterm is None or self._has_warned_of_sigterm or sigterm.has_handler():
+            return
+        self._has_warned_of_sigterm = True
+        logger.warning(
+            "drain_s of service %s has no effect, because another handler gets SIGTERM first: "
+            "register in the main thread, after the server has called signal.signal",
+            self.registration.service_id,
+        )
+
+    async def _drain(self) -> None:
+        """Leave the registration after SIGTERM, and give callers `drain_s` to notice."""
+        service_id, drain_s = self.registration.service_id, self.registration.drain_s
+        assert drain_s is not None
+        logger.info("received SIGTERM: service %s stops in %g s", service_id, drain_s)
+        await self._start_ending()
+        # Wait even if other processes remain, because they may be about to leave as well.
+        await asyncio.sleep(drain_s)
+
+    def _start_ending(self) -> asyncio.Task[None]:
+        self._ending = self._ending or asyncio.create_task(self._end())
+        return self._ending
+
+    async def _end(self) -> None:
+        """Stop sending heartbeats, and leave the registration."""
+        assert self._task is not None
+        if self.registration.drain_s is not None:
+            self._timeout_s = min(self._timeout_s, WITHDRAW_S_MAX)
+        self._task.remove_done_callback(self._release)
+        self._task.cancel()
+        try:
+            with suppress(asyncio.CancelledError):
+                await self._task
+        finally:
+            await self._leave(deregisters=True)
+
+    def _release(self, _: object = None) -> None:
+        """Stop counting as a holder and delaying SIGTERM, as when the client was closed."""
         self._holder.close()
+        self._holder.resign()
+        if self._sigterm is not None:
+            self._sigterm.close()
 
     async def _leave(self, *, deregisters: bool) -> None:
         was, self._own = self._own, LEAVING
         try:
             self._holder.publish(LEAVING)
             remaining = self._shared_status()
-            if remaining is None and deregisters and not self.registration.keep_registered:
-                await self._deregister()
+            if remaining is None and deregisters and not self._holder.is_worker:
+                if not self.registration.keep_registered:
+                    await self._deregister()
+                elif self.registration.drain_s is not None:
+                    await self._mark_stopped()
         finally:
             self._holder.close()
         if remaining is not None and was != HolderState(HealthStatus.PASSING):
@@ -354,9 +432,20 @@ class ServiceRegistration:
             )
         except RequestRefusedError as rejection:
             # Usually the agent lost the service, or another client deregistered it.
-            logger.info("agent rejected deregistration of service %s: %s", service_id, rejection)
+            level = logging.WARNING if rejection.status == FORBIDDEN else logging.INFO
+            logger.log(
+                level, "agent rejected deregistration of service %s: %s", service_id, rejection
+            )
         except ClientError as failure:
             logger.warning("cannot deregister service %s: %s", service_id, failure)
+
+    async def _mark_stopped(self) -> None:
+        try:
+            await self._send_status(HealthStatus.CRITICAL.value, "The service was stopped")
+        except ClientError as failure:
+            logger.warning(
+                "cannot take service %s out of traffic: %s", self.registration.service_id, failure
+            )
 
     async def _keep_registered(self, state: RegistrationState) -> None:
         clock = asyncio.get_running_loop().time
@@ -378,6 +467,7 @@ class ServiceRegistration:
     async def _renew(self, state: RegistrationState) -> None:
         """Send a heartbeat. If the agent rejects it or lacks the service, register the service."""
         if state.is_registered:
+            self._check_sigterm_handler()
             try:
                 await self._send_heartbeat()
             except RequestRefusedError as error:
@@ -406,11 +496,9 @@ class ServiceRegistration:
 
     async def _register(self) -> None:
         await self._wait_for_leavers()
-        shared = self._shared_status()
-        assert shared is not None
-        await self._transport.put(
-            "/v1/agent/service/register", self.registration.body(*shared), timeout_s=self._timeout_s
-        )
+        if (shared := self._shared_status()) is not None:
+            body = self.registration.body(*shared)
+            await self._transport.put("/v1/agent/service/register", body, timeout_s=self._timeout_s)
         # If the check already existed, the agent has kept its status, which may be out of date.
         with suppress(ClientError):
             await self._update_check()
@@ -447,18 +535,24 @@ class ServiceRegistration:
             shared = self._shared_status()
             if shared is None or shared == sent:
                 return
-            await self._transport.put(
-                f"/v1/agent/check/update/{path_segment(self.registration.check_id)}",
-                {"Status": shared[0], "Output": shared[1]},
-                timeout_s=self._timeout_s,
-            )
+            await self._send_status(*shared)
             sent = shared
+
+    async def _send_status(self, status: str, output: str) -> None:
+        await self._transport.put(
+            f"/v1/agent/check/update/{path_segment(self.registration.check_id)}",
+            {"Status": status, "Output": output},
+            timeout_s=self._timeout_s,
+        )
 
     def _shared_status(self) -> tuple[str, str] | None:
         """Return the worst status of all holders and its output, or None if all are leaving.
 
-        The output breaks ties, so that every process sends the same one.
+        The output breaks ties, so that every process sends the same one. A worker whose master has
+        left also gets None, because it must not put the instance back into traffic.
         """
+        if self._holder.has_lost_master():
+            return None
         reports = [
             (severity(state.status), state.output, state.status.value)
             for state in (self._own, *self._holder.others())

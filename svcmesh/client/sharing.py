@@ -9,6 +9,10 @@ closing any descriptor of the file, so holders in the same process are read from
 There is no mutex that a stopped process could keep. Every holder writes its own state before it
 reads the others, so of two holders that join or leave at once, at least one sees the other.
 `registrations.py` decides what to send to the agent.
+
+A holder can be a *master*, like gunicorn's master process. Holders in the processes that it forks
+are then its *workers*, whose files are named `MASTER.WORKER`. They count only until their master
+leaves, so that the master can take the instance out of traffic while they still serve.
 """
 
 import hashlib
@@ -45,6 +49,9 @@ _CODES: Final = {status: code for code, status in _STATUSES.items()}
 _LOCAL: Final[dict[str, "Holder"]] = {}
 """The open holders of this process by file name. After a fork, it also has those of the parent."""
 
+_MASTERS: Final[dict[str, "Holder"]] = {}
+"""The masters in this process and its ancestors, by the prefix of their file names."""
+
 
 @dataclass(frozen=True, slots=True)
 class HolderState:
@@ -69,6 +76,9 @@ class Holder:
         identity = repr((_agent_identity(agent), service_id)).encode()
         self._prefix = f"{hashlib.sha256(identity).hexdigest()[:32]}-"
         self._name = f"{self._prefix}{secrets.token_hex(8)}"
+        master = _MASTERS.get(self._prefix)
+        if master is not None and master.is_inherited:
+            self._name = f"{master._name}.{secrets.token_hex(8)}"
         self._service_id, self._process = service_id, this_process()
         self._state = LEAVING
         self._directory: Path | None = None
@@ -79,6 +89,23 @@ class Holder:
     def is_inherited(self) -> bool:
         """Whether this is a forked child's copy of its parent's holder."""
         return self._process != this_process()
+
+    @property
+    def is_worker(self) -> bool:
+        """Whether this process was forked by a master of the same registration."""
+        return "." in self._name
+
+    def become_master(self) -> None:
+        """Make workers of the holders in all processes that are forked until `resign`."""
+        _MASTERS[self._prefix] = self
+
+    def resign(self) -> None:
+        if _MASTERS.get(self._prefix) is self:
+            del _MASTERS[self._prefix]
+
+    def has_lost_master(self) -> bool:
+        """Return whether this is a worker whose master has left, or cannot be seen."""
+        return self.is_worker and _has_lost_master(self._name, self._states())
 
     def publish(self, state: HolderState) -> None:
         """Write `state` to this holder's file, for the other processes that register the service.
@@ -101,20 +128,13 @@ class Holder:
             self._warn(error)
 
     def others(self) -> list[HolderState]:
-        """Return the states of the other live holders."""
-        names = set(_LOCAL)
-        try:
-            if self._directory is not None:
-                names.update(os.listdir(self._directory))
-            found = [
-                self._read(name)
-                for name in names
-                if name.startswith(self._prefix) and name != self._name
-            ]
-        except OSError as error:
-            self._warn(error)
-            return []
-        return [state for state in found if state is not None]
+        """Return the states of the other live holders, except workers whose master has left."""
+        states = self._states()
+        return [
+            state
+            for name, state in states.items()
+            if name != self._name and not _has_lost_master(name, states)
+        ]
 
     def close(self) -> None:
         if self._directory is not None:
@@ -122,6 +142,18 @@ class Holder:
                 (self._directory / self._name).unlink()
         self._close_file()
         _LOCAL.pop(self._name, None)
+
+    def _states(self) -> dict[str, HolderState]:
+        """Return the states of all live holders by file name."""
+        names = set(_LOCAL)
+        try:
+            if self._directory is not None:
+                names.update(os.listdir(self._directory))
+            found = {name: self._read(name) for name in names if name.startswith(self._prefix)}
+        except OSError as error:
+            self._warn(error)
+            return {}
+        return {name: state for name, state in found.items() if state is not None}
 
     def _create_file(self, content: bytes) -> None:
         self._close_file()
@@ -176,6 +208,11 @@ class Holder:
                 self._service_id,
                 error,
             )
+
+
+def _has_lost_master(name: str, states: dict[str, HolderState]) -> bool:
+    master, _, worker = name.partition(".")
+    return bool(worker) and states.get(master, LEAVING).status is None
 
 
 def _lock(descriptor: int, *, is_exclusive: bool) -> None:

@@ -153,6 +153,8 @@ class RegisteredService:
 
     def __init__(self, loop_thread: LoopThread, kept: ServiceRegistration) -> None:
         self._loop_thread, self._registration = loop_thread, kept
+        # The loop thread, which has entered the registration, cannot install signal handlers.
+        kept._install_sigterm_handler()
 
     @property
     def is_registered(self) -> bool:
