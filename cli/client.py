@@ -14,6 +14,7 @@ from urllib.parse import urlencode
 
 from svcmesh.lib.golang.formats import join_host_port, os_reason, parse_uint
 from svcmesh.lib.golang.urls import escaped_query
+from svcmesh.net.acl_filtering import AclFiltering
 from svcmesh.net.api_connection import (
     DEFAULT_ADDRESS,
     AccessError,
@@ -119,6 +120,8 @@ class Client:
         """Create the client. `namespace` is sent only to the endpoints in `NAMESPACED`."""
         self._access, self._query, self._namespace = access, query, namespace
         self._shared_connection: Connection | None = None
+        self.filtering = AclFiltering.NONE
+        """Whether ACLs have hidden results from the last response."""
 
     @contextmanager
     def one_connection(self) -> Iterator[None]:
@@ -149,6 +152,12 @@ class Client:
             ApiError: The request failed, or the status is not 200.
         """
         return self.read(path, query, shape).value
+
+    def warn_of_acls(self, permission: str, *, is_empty: bool) -> None:
+        """Warn if ACLs have hidden results from the last response, or may be why it is empty."""
+        reason = self.filtering.explain(permission)
+        if reason and (is_empty or self.filtering is AclFiltering.REPORTED):
+            echo(f"Warning: {reason}", err=True)
 
     def is_missing(self, path: str, query: Parameters = ()) -> bool:
         """Return True if a GET request gets a 404 or an empty list. Other errors give False.
@@ -270,6 +279,7 @@ class Client:
                 connection.close()
                 self._open(connection, method, target)
                 response = connection.request(method, url, newer, body)
+            self.filtering = AclFiltering.of(headers, response.header)
             if response.status != 200:
                 _raise_for_status(response)
             yield response

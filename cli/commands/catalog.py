@@ -150,7 +150,10 @@ def _print_global(found: list[dict[str, Json]], unreachable: list[str]) -> None:
 
 def _query_catalog(client: Client, path: str, query: Parameters = (), *, description: str) -> Json:
     with failing(f"Error listing {description}"):
-        return client.get(path, query)
+        found = client.get(path, query)
+    permission = "node:read" if path == "/v1/catalog/nodes" else "service:read and node:read"
+    client.warn_of_acls(permission, is_empty=not found)
+    return found
 
 
 def _node_meta_query(items: tuple[str, ...]) -> list[tuple[str, str]]:

@@ -9,6 +9,7 @@ from typing import Final, TypeVar
 from svcmesh.lib.files import KV_EXPORT, KV_VALUE
 from svcmesh.lib.golang.urls import key_path
 from svcmesh.lib.json_text import parse_json
+from svcmesh.net.acl_filtering import AclFiltering, keys_permission
 
 from ..client import READER, Client, Json, NotFoundError, failing
 from ..errors import ApiError, CommandError, FlagError
@@ -47,17 +48,21 @@ def get(
     try:
         if keys:
             query = [("keys", ""), ("separator", "/" if separator is None else separator), EXACT]
-            for name in client.get(key_path(key), query, NAMES):
+            names = client.get(key_path(key), query, NAMES)
+            client.warn_of_acls(keys_permission(key), is_empty=not names)
+            for name in names:
                 print_raw(name.encode(errors="surrogateescape"))
             return
         query = [("recurse", "")] if recurse else []
         found = client.get(key_path(key), [*query, EXACT] if recurse or detailed else query)
     except NotFoundError:
         if keys or recurse:
+            client.warn_of_acls(keys_permission(key), is_empty=True)
             return
         raise CommandError(f"Error! No key exists at: {key}") from None
     except ApiError as error:
         raise CommandError(f"Error querying Consul agent: {error}") from None
+    client.warn_of_acls(keys_permission(key), is_empty=not found)
     for number, entry in enumerate(found):
         value = (entry["Value"] or "").encode() if base64 else _value(entry)
         if detailed:
@@ -165,6 +170,9 @@ def export(args: tuple[str, ...], client: Client = READER) -> None:
     found: Json = []
     with failing("Error querying Consul agent"), suppress(NotFoundError):
         found = client.get(key_path(key), [EXACT, ("recurse", "")])
+    if not found and client.filtering is AclFiltering.REPORTED:
+        raise CommandError(f"Error! {client.filtering.explain(keys_permission(key))}")
+    client.warn_of_acls(keys_permission(key), is_empty=not found)
     rows = [{"key": e["Key"], "flags": e["Flags"], "value": e["Value"] or ""} for e in found]
     print_json(rows, indent="\t")
 

@@ -57,6 +57,7 @@ class Feed:
             rng=Random(rng.getrandbits(64)),
             service=self._service,
             interruption=lambda: self._interruption() or self._overdue_error(),
+            acl_warning=lambda: watch.acl_warning,
         )
         self.is_ready = False
         """Whether picking no longer needs to wait for `enter` or `prepare`."""

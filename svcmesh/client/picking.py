@@ -120,16 +120,18 @@ class Picker:
         rng: Random | None = None,
         service: str = "",
         interruption: Callable[[], ClientError | None] = lambda: None,
+        acl_warning: Callable[[], str] = lambda: "",
     ) -> None:
         """Create a picker without instances. `service` is the name to show in errors.
 
         `interruption` returns the reason why updates have stopped, if they have. The picker is then
-        stale. If the reason is a `ClientClosedError`, picking raises it.
+        stale. If the reason is a `ClientClosedError`, picking raises it. `acl_warning` returns
+        the text that `NoInstanceError` gets if ACLs may have hidden the instances.
         """
         self._config = arguments.instance_of("config", config, PickerConfig)
         self._clock, self._rng = clock, checked_rng(rng)
         self._policy, self._service = ByTarget(checked_policy(policy), self._rng), service
-        self._interruption = interruption
+        self._interruption, self._acl_warning = interruption, acl_warning
         self._lock = PerProcess(threads.new_lock)
         self._records: dict[tuple[str, str], _Record] = {}
         self._rtts_s: Mapping[str, float] = {}
@@ -281,6 +283,8 @@ class Picker:
         subject = f'instance of service "{self._service}"' if self._service else "service instance"
         failure = self._freshness.failure
         cause = "" if failure is None else f"; the last request to the agent failed: {failure}"
+        if acl_warning := self._acl_warning():
+            cause += f"; {acl_warning}"
         return f"no {subject} is available{cause}"
 
     def _start_call(self, record: _Record) -> int:

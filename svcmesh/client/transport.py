@@ -22,6 +22,7 @@ from svcmesh.client.errors import (
 from svcmesh.client.forks import ProcessKey, this_process
 from svcmesh.client.instances import Json
 from svcmesh.lib.golang.formats import parse_uint
+from svcmesh.net.acl_filtering import AclFiltering
 from svcmesh.net.api_connection import AccessError, ApiConnection
 
 RESPONSE_BYTES_MAX: Final = 256 * 1024 * 1024
@@ -50,6 +51,7 @@ class JsonResponse:
     index: int
     is_complete: bool = True
     """False if the agent has not finished syncing the catalog."""
+    filtering: AclFiltering = AclFiltering.NONE
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +72,7 @@ class _Response:
     status: int
     content: bytes
     headers: Mapping[str, str]
+    filtering: AclFiltering
 
 
 class Transport:
@@ -146,7 +149,7 @@ class Transport:
         # A 0.1.0 agent that has just started reports an incomplete catalog with this header. Later
         # versions respond only once they have synced, or if they are alone.
         is_whole = headers.get("X-Consul-KnownLeader") != "false" or ALONE_HEADER in headers
-        return JsonResponse(value, index, is_complete=is_whole)
+        return JsonResponse(value, index, is_complete=is_whole, filtering=response.filtering)
 
     async def put(self, path: str, body: object = None, *, timeout_s: float) -> None:
         """Send a PUT request with `body` encoded as JSON, or with no body if it is None.
@@ -286,7 +289,8 @@ class Transport:
         if response.status not in (OK, request.accept):
             text = content.decode(errors="replace").strip()[:ERROR_TEXT_MAX]
             raise RequestRefusedError(response.status, text)
-        return _Response(response.status, content, response.headers)
+        filtering = AclFiltering.of(headers, response.headers.get)
+        return _Response(response.status, content, response.headers, filtering)
 
     def _current_tls(self) -> ssl.SSLContext | None:
         """Return the TLS context (None without HTTPS), reloading it if its files have changed.

@@ -28,6 +28,7 @@ from svcmesh.client.errors import (
 from svcmesh.client.instances import Instance, ServiceQuery
 from svcmesh.client.transport import JsonResponse, Transport
 from svcmesh.lib.golang.urls import path_segment
+from svcmesh.net.acl_filtering import instances_permission
 
 logger = logging.getLogger("svcmesh.client")
 
@@ -241,12 +242,14 @@ class ServiceWatch(AsyncWatch[tuple[Instance, ...]]):
     ) -> None:
         """With `is_routed`, yield the instances that the name's routing policy chooses, if any."""
         self.query = query
+        self.acl_warning = ""
+        """Names the missing permission if ACLs may have hidden instances from the last result."""
         blocking_query = BlockingQuery(
             transport,
             f"/v1/health/service/{path_segment(query.service)}",
             # Consul and agents without routing policies ignore the parameter.
             [*query.parameters(), *([("routed", "1")] if is_routed else [])],
-            lambda answer: query.read(answer.value),
+            self._read,
             config,
             call_timeout_s=call_timeout_s,
             rng=rng,
@@ -265,3 +268,7 @@ class ServiceWatch(AsyncWatch[tuple[Instance, ...]]):
         """
         found = await self._query_once()
         return None if found is None else found[0]
+
+    def _read(self, response: JsonResponse) -> tuple[Instance, ...]:
+        self.acl_warning = response.filtering.explain(instances_permission(self.query.service))
+        return self.query.read(response.value)
