@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import signal
 from pathlib import Path
 
 from svcmesh.errors import SvcmeshError
@@ -37,12 +38,21 @@ def template(
         "they are updated through the socket and the template's command is not run.",
         "socket",
     ),
+    haproxy_drain: float = flag(
+        "With -haproxy, how long a removed server may keep its connections before they are "
+        "closed. It always gets 5s.",
+        default="5m",
+    ),
 ) -> int | None:
     """Render files from templates, and update them whenever services or keys change.
 
     Templates use Jinja2, with functions such as service("web") and key("config/web"). For a load
     balancer, use routed("web"), which follows the service's routing policy and gives each instance
-    a weight. Files are left unchanged while the agent is unreachable.
+    a weight. Files are left unchanged while the agent is unreachable, or if ACLs hide a whole
+    result.
+
+    SIGHUP reads the templates and the token file again. If an edited template fails, the previous
+    one stays in use.
     """
     if not template:
         raise FlagError("At least one -template must be specified")
@@ -58,12 +68,10 @@ def template(
         wait_s=wait,
         check=check or "",
         haproxy=haproxy,
+        drain_s=haproxy_drain,
     )
     try:
         return asyncio.run(work)
-    except asyncio.CancelledError:
-        # A signal cancels the task, which is the normal way to stop.
-        return None
     except SvcmeshError as error:
         raise CommandError(str(error)) from None
 
@@ -76,14 +84,14 @@ async def _run(
     wait_s: float,
     check: str,
     haproxy: str | None,
+    drain_s: float,
 ) -> int | None:
     from svcmesh.client.transport import Transport
     from svcmesh.integrations.templates.runner import Job, TemplateRunner
+    from svcmesh.lib.loop.children import raise_descriptor_limit
 
-    main = asyncio.current_task()
-    assert main is not None
-    for number in TERMINATING_SIGNALS:
-        asyncio.get_running_loop().add_signal_handler(number, main.cancel)
+    # Each service and key that the templates use has a connection of its own.
+    raise_descriptor_limit()
     jobs = []
     for text in texts:
         source, _, rest = text.partition(":")
@@ -93,11 +101,30 @@ async def _run(
         jobs.append(Job(Path(source), Path(target), command))
     transport = Transport(access)
     socket = None if haproxy is None else Path(haproxy)
+    runner = TemplateRunner(
+        transport, jobs, wait_s=wait_s, check=check, haproxy_socket=socket, drain_s=drain_s
+    )
+    loop, main = asyncio.get_running_loop(), asyncio.current_task()
+    received: list[signal.Signals] = []
+
+    def stop(number: signal.Signals) -> None:
+        assert main is not None
+        received.append(number)
+        main.cancel()
+
+    for number in TERMINATING_SIGNALS:
+        if number == signal.SIGHUP and not is_once:
+            loop.add_signal_handler(number, runner.request_reload)
+        else:
+            loop.add_signal_handler(number, stop, number)
     try:
-        runner = TemplateRunner(transport, jobs, wait_s=wait_s, check=check, haproxy_socket=socket)
         if is_once:
             return 0 if await runner.run_once() else 1
         await runner.run()
+    except asyncio.CancelledError:
+        number = received[0] if received else signal.SIGINT  # asyncio's own handler was first
+        if is_once or number not in (signal.SIGINT, signal.SIGTERM):
+            raise CommandError(f"Interrupted by {number.name}: files may be out of date") from None
     finally:
         await transport.close()
     return 0

@@ -116,8 +116,12 @@ class TokenFile:
     def read(self) -> str:
         """Reread the token. If the file is empty or unreadable, return the previous token."""
         with suppress(AccessError):
-            self._token = _read_token(self._path) or self._token
+            self.reload()
         return self._token
+
+    def reload(self) -> None:
+        """Reread the token unless the file is empty. Raise `AccessError` if it is unreadable."""
+        self._token = _read_token(self._path) or self._token
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

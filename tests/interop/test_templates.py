@@ -1,7 +1,9 @@
 """`svcmesh template` with the example templates and real HAProxy and nginx processes."""
 
+import socket
 import subprocess
 import sys
+import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -9,8 +11,10 @@ from pathlib import Path
 
 import pytest
 
+from svcmesh.integrations.templates.haproxy import DRAIN_S_MIN
 from tests.interop.following import assert_tracks_instances, call_web, web_servers
 from tests.interop.processes import (
+    PATIENCE_S,
     Child,
     Svcmesh,
     fetch,
@@ -68,8 +72,8 @@ def test_haproxy_tracks_instances_without_a_reload(
     flag = f"-template={source}:{file}:echo >>'{reloads}'"
     subprocess.run(template(flag, "-once", f"-check={program} -c -f %s"), check=True)
     haproxy = Child([program, "-db", "-f", str(file)], tmp_path / "haproxy.log")
-    socket = tmp_path / "haproxy.sock"
-    renderer = Child(template(flag, f"-haproxy={socket}"), tmp_path / "template.log")
+    admin = tmp_path / "haproxy.sock"
+    renderer = Child(template(flag, f"-haproxy={admin}"), tmp_path / "template.log")
     ports = [backend.port for backend in backends]
 
     def wait_for_instances(wanted: set[int]) -> None:
@@ -80,7 +84,7 @@ def test_haproxy_tracks_instances_without_a_reload(
 
     with killed_on_exit(haproxy, renderer):
         # Without the admin socket, a change would trigger a reload.
-        wait_until(socket.exists, what=lambda: f"HAProxy has started\n{haproxy.output()}")
+        wait_until(admin.exists, what=lambda: f"HAProxy has started\n{haproxy.output()}")
         agent.register(Name="web", ID="web-0", Address=ADDRESS, Port=ports[0])
         wait_for_instances({ports[0]})
         agent.register(Name="web", ID="a b; c", Address=ADDRESS, Port=ports[1])
@@ -102,14 +106,14 @@ def test_haproxy_tracks_many_instances_without_a_reload(agent: Svcmesh, tmp_path
     flag = f"-template={source}:{file}:echo >>'{tmp_path}/reloads'"
     subprocess.run(template(flag, "-once"), check=True)
     haproxy = Child([program, "-db", "-f", str(file)], tmp_path / "haproxy.log")
-    socket = tmp_path / "haproxy.sock"
-    renderer = Child(template(flag, f"-haproxy={socket}"), tmp_path / "template.log")
+    admin = tmp_path / "haproxy.sock"
+    renderer = Child(template(flag, f"-haproxy={admin}"), tmp_path / "template.log")
 
     def call(count: int) -> set[int]:
         return call_web(ADDRESS, count)
 
     with killed_on_exit(haproxy, renderer), web_servers(ADDRESS) as instances:
-        wait_until(socket.exists, what=haproxy.output)
+        wait_until(admin.exists, what=haproxy.output)
         assert_tracks_instances(
             agent, instances, call, lambda: haproxy.output() + renderer.output()
         )
@@ -187,3 +191,45 @@ def test_canary_gets_the_share_that_routing_set_gives_it(
             )
             assert canary_percent(1000) == expected
     assert not reloads.exists()
+
+
+@pytest.mark.parametrize("balance", ["roundrobin", "source"])
+def test_omitted_instance_keeps_its_connection_and_returns_without_a_reload(
+    agent: Svcmesh, tmp_path: Path, balance: str
+) -> None:
+    program, file = require_program("haproxy"), tmp_path / "haproxy.cfg"
+    source, admin = example("haproxy.cfg.j2", tmp_path), tmp_path / "haproxy.sock"
+    text = source.read_text().replace("mode http", "mode tcp").replace("30s", "1h")
+    source.write_text(text.replace("roundrobin", balance).replace(" check inter 1s", ""))
+
+    def is_ready() -> bool:
+        with socket.socket(socket.AF_UNIX) as sock:
+            sock.connect(str(admin))
+            sock.sendall(b"show stat -1 4 -1\n")
+            return b",no check," in sock.recv(65536, socket.MSG_WAITALL)
+
+    with ExitStack() as stack:
+        listener = stack.enter_context(socket.create_server((ADDRESS, 0)))
+        agent.register(Name="web", Address=ADDRESS, Port=listener.getsockname()[1])
+        subprocess.run(template(f"-template={source}:{file}", "-once"), check=True)
+        haproxy = Child([program, "-db", "-f", str(file)], tmp_path / "haproxy.log")
+        flag = f"-template={source}:{file}:touch '{tmp_path}/reloaded'"
+        renderer = Child(template(flag, f"-haproxy={admin}"), tmp_path / "template.log")
+        stack.enter_context(killed_on_exit(haproxy, renderer))
+
+        def omit_and_return() -> None:
+            agent.http("/v1/agent/service/maintenance/web?enable=true", method="PUT")
+            wait_until(lambda: not is_ready(), what=renderer.output)
+            time.sleep(DRAIN_S_MIN + 2)  # long enough for an idle server to be deleted
+            agent.http("/v1/agent/service/maintenance/web?enable=false", method="PUT")
+            wait_until(is_ready, what=renderer.output)
+
+        wait_until(is_ready, what=haproxy.output)
+        omit_and_return()
+        client = stack.enter_context(socket.create_connection((ADDRESS, 8080), PATIENCE_S))
+        client.sendall(b"?")
+        server = stack.enter_context(listener.accept()[0])
+        omit_and_return()
+        server.sendall(b"!")
+        assert client.recv(1) == b"!"
+    assert not (tmp_path / "reloaded").exists()

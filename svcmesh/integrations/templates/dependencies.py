@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Callable, Set
+from functools import partial
 from random import Random
 from typing import Any, Final, NamedTuple
 
@@ -12,8 +13,10 @@ from svcmesh.client.errors import (
     InvalidResponseError,
     RequestRefusedError,
 )
+from svcmesh.client.instances import Json
 from svcmesh.client.transport import JsonResponse, Transport
 from svcmesh.client.watches import BlockingQuery, WatchConfig
+from svcmesh.net.acl_filtering import AclFiltering
 
 logger = logging.getLogger("svcmesh.template")
 
@@ -24,6 +27,12 @@ The agent is local, so frequent retries are cheap and pick up changes soon after
 """
 CALL_S: Final = 15.0
 """An agent that has just started may take 10 s to respond while it discovers its peers."""
+LOGGED_FAILURES_MAX: Final = 10
+"""Limits the log when the requests for thousands of single keys fail together."""
+
+
+class HiddenResultError(ClientError):
+    """A result is empty only because ACLs have hidden all of it."""
 
 
 class Dependency(NamedTuple):
@@ -31,8 +40,15 @@ class Dependency(NamedTuple):
 
     path: str
     query: tuple[tuple[str, str], ...] = ()
+    permission: str = ""
+    """The ACL permission without which the agent returns an empty list instead of an error."""
     is_optional: bool = False
     """Whether the file does not depend on the result, which is then None if the request fails."""
+
+
+def in_datacenter(name: str) -> tuple[tuple[str, str], ...]:
+    """Return the query parameters for a datacenter, where "" means the agent's own."""
+    return (("dc", name),) if name else ()
 
 
 class DependencyCache:
@@ -44,6 +60,7 @@ class DependencyCache:
         self._rng = Random()
         self._known: dict[Dependency, Any] = {}
         self._tasks: dict[Dependency, asyncio.Task[None]] = {}
+        self._has_warned_of_token = False
         self.failures: dict[Dependency, ClientError] = {}
         """The error of each dependency that is currently failing."""
 
@@ -63,12 +80,19 @@ class DependencyCache:
             self._known.pop(dependency, None)
             self.failures.pop(dependency, None)
 
+    def refresh(self) -> None:
+        """Send all requests again now, so that they use the current token."""
+        self.failures.clear()
+        for dependency, task in self._tasks.items():
+            task.cancel()
+            self._tasks[dependency] = asyncio.create_task(self._follow(dependency))
+
     async def _follow(self, dependency: Dependency) -> None:
         query = BlockingQuery(
             self._transport,
             dependency.path,
             dependency.query,
-            _whole,
+            partial(self._complete_value, dependency),
             CONFIG,
             call_timeout_s=CALL_S,
             rng=self._rng,
@@ -79,26 +103,65 @@ class DependencyCache:
             except ClientClosedError:
                 return
             except ClientError as error:
-                if dependency.is_optional:
-                    if dependency not in self._known:
-                        self._known[dependency] = None
-                        self._on_change()
-                    if isinstance(error, RequestRefusedError) and error.is_final:
-                        return
-                    continue
-                # An error is not an empty result, so keep the cached value.
-                if dependency not in self.failures:
-                    logger.warning("%s: %s", dependency.path, error)
-                    self.failures[dependency] = error
-                    self._on_change()
+                self._handle_failure(dependency, error)
+                is_final = isinstance(error, RequestRefusedError) and error.is_final
+                if dependency.is_optional and is_final:
+                    self._set(dependency, None)
+                    return
                 continue
             self.failures.pop(dependency, None)
-            if dependency not in self._known or value != self._known[dependency]:
-                self._known[dependency] = value
-                self._on_change()
+            self._set(dependency, value)
+
+    def _set(self, dependency: Dependency, value: Json) -> None:
+        if dependency not in self._known or value != self._known[dependency]:
+            self._known[dependency] = value
+            self._on_change()
+
+    def _handle_failure(self, dependency: Dependency, error: ClientError) -> None:
+        # An error is not an empty result, so the cached value stays.
+        if dependency.is_optional:
+            self._set(dependency, self._known.get(dependency))
+            return
+        if isinstance(error, HiddenResultError):
+            # This does not end by itself, so the value must not reach further files.
+            self._known.pop(dependency, None)
+        previous, self.failures[dependency] = self.failures.get(dependency), error
+        if type(previous) is type(error):
+            return
+        if dependency.permission or len(self.failures) <= LOGGED_FAILURES_MAX:
+            logger.warning("%s: %s", dependency.path, error)
+        self._on_change()
+
+    def _complete_value(self, dependency: Dependency, response: JsonResponse) -> Json:
+        """Return the value of a response, or raise `ClientError` if it must not be rendered."""
+        if not response.is_complete:
+            raise InvalidResponseError("the agent does not know the whole catalog yet")
+        if dependency.permission and not response.value:
+            reason = response.filtering.explain(dependency.permission)
+            if response.filtering is AclFiltering.REPORTED:
+                raise HiddenResultError(f"{reason}; keeping the previous file")
+            if reason and not self._has_warned_of_token:
+                self._has_warned_of_token = True
+                logger.warning("%s is empty: %s", dependency.path, reason)
+        return response.value
 
 
-def _whole(answer: JsonResponse) -> Any:  # noqa: ANN401 -- as the agent's API has it
-    if not answer.is_complete:
-        raise InvalidResponseError("the agent does not know the whole catalog yet")
-    return answer.value
+class DependencyReader:
+    """Reads from the cache for one template, and records what its latest rendering has used."""
+
+    def __init__(self, cache: DependencyCache) -> None:
+        self._cache = cache
+        self.used: set[Dependency] = set()
+        self.missing: set[Dependency] = set()
+        """The used dependencies that have no value yet. The output is valid only without any."""
+
+    def start_rendering(self) -> None:
+        self.used, self.missing = set(), set()
+
+    def read(self, dependency: Dependency) -> Json:
+        """Return the value of a dependency, or None if it is missing."""
+        self.used.add(dependency)
+        value, is_known = self._cache.get(dependency)
+        if not is_known:
+            self.missing.add(dependency)
+        return value

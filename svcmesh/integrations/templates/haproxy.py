@@ -2,29 +2,36 @@
 
 This works if only `server` lines differ. A reload starts new processes that lose their server
 state, and every open connection keeps an old process alive.
+
+A removed server is put into maintenance, in which it keeps its connections and gets no new ones. It
+is deleted when they have ended. If it returns before that, it is only enabled again.
 """
 
 import asyncio
 import logging
 import re
-from collections.abc import Mapping
-from itertools import pairwise
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.errors import SvcmeshError
+from svcmesh.integrations.templates.haproxy_config import HaproxyConfig, HaproxyError, Server
 
 logger = logging.getLogger("svcmesh.template")
 
 ANSWER_S: Final = 5.0
-DRAIN_S: Final = 5.0
-"""How long a removed server may finish its requests before its connections are closed.
+DRAIN_S: Final = 300.0
+"""How long a removed server may keep its connections by default."""
+DRAIN_S_MIN: Final = 5.0
+"""Even an idle server is not deleted sooner.
 
-Even an idle server is not deleted sooner. A request that failed to connect retries after a second,
-and HAProxy 2.6.12 crashes if the server was deleted in the meantime.
+A request that failed to connect retries after a second, and HAProxy 2.6.12 crashes if the server
+was deleted in the meantime.
 """
+RELOAD_S_MAX: Final = 10.0
+"""How long after the reload command a new HAProxy process may take over the socket."""
 DRAIN_PAUSE_S: Final = 0.5
 DRAINED_S_MAX: Final = 10.0
 """The maximum time to wait for draining servers before exiting."""
@@ -32,38 +39,19 @@ ANSWER_BYTES_MAX: Final = 64 * 1024
 NOT_LEAVING: Final = ("Server deleted.", "No such", "Only servers in maintenance mode")
 """Responses that stop deletion attempts: the server is gone, or a reload has restored it."""
 
-SECTIONS: Final = frozenset({"global", "defaults", "frontend", "backend", "listen"})
-_WORD: Final = re.compile(r"[A-Za-z0-9_.:,/@%+=()\[\]-]+")
-"""The characters allowed in a command argument. None can end a command or start another."""
-
-
-class HaproxyError(SvcmeshError):
-    """A change cannot be applied through the admin socket, so HAProxy must be reloaded."""
-
 
 class RefusedError(HaproxyError):
     """HAProxy rejected an admin socket command."""
-
-
-class Server(Struct, frozen=True):
-    """A `server` line, without its name."""
-
-    address: str
-    options: tuple[str, ...]
-    """All but `weight`, the only one that can change at run time."""
-    weight: int = 1
-
-
-Servers = Mapping[str, Server]
-"""By `BACKEND/NAME`."""
 
 
 class Leaving(Struct):
     """A draining server, which receives no new requests."""
 
     server: Server
-    ends_at: float
-    """When to delete the server, on the event loop's clock."""
+    delete_at: float
+    """When to start trying to delete the server, on the event loop's clock."""
+    shut_at: float
+    """When to close the connections that prevent the deletion."""
     is_shut: bool = False
     """Whether the server's connections have been closed."""
 
@@ -71,8 +59,10 @@ class Leaving(Struct):
 class RunningHaproxy:
     """A client for the admin socket of a running HAProxy."""
 
-    def __init__(self, socket: Path) -> None:
-        self._socket = socket
+    def __init__(self, socket: Path, drain_s: float = DRAIN_S) -> None:
+        self._socket, self._drain_s = socket, max(drain_s, DRAIN_S_MIN)
+        self._replaced: tuple[str, float] | None = None
+        """The ID of the process that the last reload replaces, and when to stop waiting."""
         self._leaving: dict[str, Leaving] = {}
         """The draining servers, by `BACKEND/NAME`."""
         self._draining: asyncio.Task[None] | None = None
@@ -83,6 +73,18 @@ class RunningHaproxy:
         """Wait up to `DRAINED_S_MAX` until all draining servers have been deleted."""
         if self._draining is not None:
             await asyncio.wait([self._draining], timeout=DRAINED_S_MAX)
+        if self._leaving:
+            names = ", ".join(self._leaving)
+            logger.info("left in maintenance until HAProxy is reloaded: %.500s", names)
+
+    @asynccontextmanager
+    async def reloading(self) -> AsyncIterator[None]:
+        """Wrap the command that reloads HAProxy, whose new process has no draining servers."""
+        pid = await self._pid()
+        yield
+        async with self._lock:
+            self._leaving.clear()
+        self._replaced = (pid, asyncio.get_running_loop().time() + RELOAD_S_MAX) if pid else None
 
     async def apply(self, old: str, new: str) -> None:
         """Apply the differences between the configurations `old` and `new` to HAProxy.
@@ -92,17 +94,13 @@ class RunningHaproxy:
                 command was rejected, or server options or other lines changed. Some changes may
                 already have been applied.
         """
-        before, rest_before = read_servers(old)
-        after, rest_after = read_servers(new)
-        if rest_before != rest_after:
-            raise HaproxyError("the HAProxy configuration changed outside its server lines")
-        if any(line.split()[0] == "default-server" for line in rest_after):
-            raise HaproxyError("new servers would not inherit the default-server options")
+        old_config, new_config = HaproxyConfig(old), HaproxyConfig(new)
+        before, after = old_config.servers, new_config.servers
         async with self._lock:
             # A draining server that returns is re-enabled immediately.
             current = {name: one.server for name, one in self._leaving.items()} | dict(before)
-            if any(after[name].options != current[name].options for name in after.keys() & current):
-                raise HaproxyError("the options on an HAProxy server line have changed")
+            _check_change(old_config, new_config, current)
+            await self._wait_for_reload()
             errors = []
             # Raise weights first, so that a new canary never has too large a share in between. Add
             # servers before removing any, so that a backend is never empty.
@@ -111,30 +109,47 @@ class RunningHaproxy:
             ]
             for name in dict.fromkeys((*raised, *after, *before)):
                 try:
-                    await self._update_server(name, current.get(name), after.get(name))
+                    if name not in after:
+                        await self._remove(name, old_config)
+                    elif name in current:
+                        await self._update(name, current[name], after[name])
+                    else:
+                        await self._add(name, after[name])
                 except RefusedError as error:
                     errors.append(error)
             if errors:
                 raise errors[0]
 
-    async def _update_server(self, name: str, old: Server | None, new: Server | None) -> None:
-        """Add, update or remove one server. None means that it is absent."""
-        if new is None:
-            assert old is not None
-            await self._remove(name, old)
-        elif old is None:
-            await self._add(name, new)
-        else:
-            if new.address != old.address:
-                address, _, port = new.address.rpartition(":")
-                await self._execute(f"set server {name} addr {address} port {port}", "change")
-            if new.weight != old.weight:
-                await self._execute(f"set server {name} weight {new.weight}")
-            if self._leaving.pop(name, None) is not None:
-                await self._enable(name, new)
+    async def _wait_for_reload(self) -> None:
+        """Wait until a new process has the socket, because changes to the old one would be lost.
+
+        A command such as `systemctl reload` may only send a signal.
+        """
+        if self._replaced is not None:
+            (pid, deadline_at), self._replaced = self._replaced, None
+            while asyncio.get_running_loop().time() < deadline_at:
+                if await self._pid() not in (pid, ""):
+                    return
+                await asyncio.sleep(DRAIN_PAUSE_S)
+
+    async def _pid(self) -> str:
+        """Return the ID of the process that has the socket, or "" if none responds."""
+        with suppress(HaproxyError):
+            if found := re.search(r"^Pid: (\d+)", await self._request("show info"), re.MULTILINE):
+                return found[1]
+        return ""
+
+    async def _update(self, name: str, old: Server, new: Server) -> None:
+        if new.address != old.address:
+            assert new.ip_and_port is not None
+            ip, port = new.ip_and_port
+            await self._execute(f"set server {name} addr {ip} port {port}", "change")
+        if new.weight != old.weight:
+            await self._execute(f"set server {name} weight {new.weight}")
+        if self._leaving.pop(name, None) is not None:
+            await self._enable(name, new)
 
     async def _add(self, name: str, server: Server) -> None:
-        # A `weight` that `_server` has left among the options comes later, and so takes precedence.
         words = " ".join((server.address, "weight", str(server.weight), *server.options))
         await self._execute(f"add server {name} {words}", "New server registered.")
         if "check" in server.options:
@@ -145,19 +160,22 @@ class RunningHaproxy:
         if "disabled" not in server.options:
             await self._execute(f"set server {name} state ready")
 
-    async def _remove(self, name: str, server: Server) -> None:
+    async def _remove(self, name: str, config: HaproxyConfig) -> None:
         await self._execute(f"set server {name} state maint")
-        self._leaving[name] = Leaving(server, asyncio.get_running_loop().time() + DRAIN_S)
+        now = asyncio.get_running_loop().time()
+        # Keep a server that only a reload could add again, in case its absence is brief.
+        keep_s = self._drain_s if config.obstacle_to_adding(name) else DRAIN_S_MIN
+        self._leaving[name] = Leaving(config.servers[name], now + keep_s, now + self._drain_s)
         if self._draining is None:
             self._draining = asyncio.create_task(self._drain())
 
     async def _drain(self) -> None:
-        """Delete each draining server once its drain time has elapsed."""
+        """Delete each draining server once it has no connections."""
         clock = asyncio.get_running_loop().time
         while self._leaving:
             await asyncio.sleep(DRAIN_PAUSE_S)
             for name, one in [*self._leaving.items()]:
-                if one.ends_at > clock():
+                if one.delete_at > clock():
                     continue
                 async with self._lock:
                     # It may have come back while we waited.
@@ -168,15 +186,21 @@ class RunningHaproxy:
     async def _is_gone(self, name: str, leaving: Leaving) -> bool:
         """Try to delete a draining server from HAProxy, and return whether that is finished.
 
-        If HAProxy does not delete it, close the server's remaining connections, so that a later
-        attempt can succeed.
+        HAProxy refuses while the server has connections. After the drain time, close them, so that
+        a later attempt can succeed.
         """
         try:
             if (await self._request(f"del server {name}")).startswith(NOT_LEAVING):
                 return True
-            if not leaving.is_shut:
-                leaving.is_shut = True
+            if not leaving.is_shut and asyncio.get_running_loop().time() >= leaving.shut_at:
                 await self._request(f"shutdown sessions server {name}")
+                leaving.is_shut = True
+                logger.warning(
+                    "closed the connections that HAProxy server %s still had after %g s "
+                    "(-haproxy-drain)",
+                    name,
+                    self._drain_s,
+                )
         except HaproxyError as error:
             logger.debug("%s: %s", name, error)
         return False
@@ -206,35 +230,24 @@ class RunningHaproxy:
             raise HaproxyError(f"{self._socket}: {error.strerror or 'timed out'}") from error
 
 
-def read_servers(text: str) -> tuple[Servers, list[str]]:
-    """Split an HAProxy configuration into its servers and its other lines.
+def _check_change(old: HaproxyConfig, new: HaproxyConfig, current: Mapping[str, Server]) -> None:
+    """Raise `HaproxyError` unless the socket can change `old` into `new` as a reload would.
 
-    Blank lines and comment lines are dropped.
-
-    Raises:
-        HaproxyError: A server line cannot be expressed safely as a command.
+    `current` has the servers of `old`, and those that are still draining.
     """
-    servers: dict[str, Server] = {}
-    rest: list[str] = []
-    section = ""
-    for line in text.splitlines():
-        words = line.partition("#")[0].split()
-        if not words:
-            continue
-        if words[0] in SECTIONS:
-            section = words[1] if len(words) > 1 else ""
-        if words[0] != "server":
-            # Keep the line unchanged, because `#` and spaces are significant inside quotes.
-            rest.append(line)
-            continue
-        if len(words) < 3 or not all(_WORD.fullmatch(word) for word in (section, *words)):
-            raise HaproxyError(f"cannot apply this line through the socket: {line.strip()}")
-        servers[f"{section}/{words[1]}"] = _server(words[2], words[3:])
-    return servers, rest
-
-
-def _server(address: str, options: list[str]) -> Server:
-    for position, (option, value) in enumerate(pairwise(options)):
-        if option == "weight" and value.isdigit() and options.count(option) == 1:
-            return Server(address, (*options[:position], *options[position + 2 :]), int(value))
-    return Server(address, tuple(options))
+    if old.other_lines != new.other_lines:
+        raise HaproxyError("the HAProxy configuration changed outside its server lines")
+    kept = [name for name in old.servers if name in new.servers]
+    is_reordered = kept != [name for name in new.servers if name in old.servers]
+    for name in old.servers | new.servers:
+        was, server = current.get(name), new.servers.get(name)
+        if server is None:
+            obstacle = old.obstacle_to_changing(name)
+        elif was is not None and was.options != server.options:
+            raise HaproxyError("the options on an HAProxy server line have changed")
+        elif was is None or was.address != server.address or is_reordered:
+            obstacle = new.obstacle_to_adding(name)
+        else:
+            obstacle = "" if was == server else new.obstacle_to_changing(name)
+        if obstacle:
+            raise HaproxyError(f'with "{obstacle}", server {name} cannot be updated at run time')

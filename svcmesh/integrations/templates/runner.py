@@ -3,6 +3,7 @@
 | situation | result |
 | --- | --- |
 | a template or its check fails | the old file is kept and the error is logged |
+| an edited template or its check fails | the previous template stays in use |
 | the output equals the file | nothing happens |
 | some data has not been fetched | that file waits; the others do not |
 | a write, check or command fails | it is retried with backoff until it succeeds |
@@ -12,11 +13,13 @@ its command has succeeded. A later run that finds the marker runs the command.
 """
 
 import asyncio
+import errno
 import logging
 import os
 import shlex
 from asyncio.subprocess import DEVNULL
 from collections.abc import Sequence
+from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Final
 
@@ -25,7 +28,8 @@ from msgspec import Struct
 from svcmesh.client.transport import Transport
 from svcmesh.errors import SvcmeshError
 from svcmesh.integrations.templates.dependencies import DependencyCache
-from svcmesh.integrations.templates.haproxy import HaproxyError, RunningHaproxy
+from svcmesh.integrations.templates.haproxy import DRAIN_S, RunningHaproxy
+from svcmesh.integrations.templates.haproxy_config import HaproxyError
 from svcmesh.integrations.templates.rendering import Template, TemplateError
 from svcmesh.lib.disk.durable import copy_permissions
 from svcmesh.lib.files import TEMPLATE_FILE, read_limited
@@ -62,6 +66,7 @@ class TemplateRunner:
         wait_s: float,
         check: str = "",
         haproxy_socket: Path | None = None,
+        drain_s: float = DRAIN_S,
     ) -> None:
         """Load the templates.
 
@@ -71,6 +76,7 @@ class TemplateRunner:
             wait_s: How long to wait after a change, to batch it with further changes.
             check: A command that must accept each new file, whose path replaces `%s`.
             haproxy_socket: The admin socket for updating HAProxy without a reload.
+            drain_s: How long a server that was removed from HAProxy may keep its connections.
 
         Raises:
             TemplateError: A template cannot be loaded.
@@ -78,10 +84,16 @@ class TemplateRunner:
         self._changed = asyncio.Event()
         self._answers = DependencyCache(transport, self._changed.set)
         self._jobs = {job: Template(job.source, self._answers) for job in jobs}
+        self._edited: dict[Job, Template] = {}
+        """Reloaded templates. Each replaces its predecessor once it has produced a valid file."""
+        self._is_reload_due = False
+        self._token_file = transport.access.token_file
         self._wait_s, self._check = wait_s, check
-        self._haproxy = None if haproxy_socket is None else RunningHaproxy(haproxy_socket)
-        self._failed: dict[Job, str] = {}
-        """Each job's last error, so that it is logged only once."""
+        self._haproxies = {
+            job: RunningHaproxy(haproxy_socket, drain_s) for job in jobs if haproxy_socket
+        }
+        self._failed: dict[Template, str] = {}
+        """Each template's last error, so that it is logged only once."""
         self._pending: dict[Job, Path] = {}
         """The marker of each job whose command has not succeeded since its file was written."""
 
@@ -90,17 +102,18 @@ class TemplateRunner:
         left = dict(self._jobs)
         while left:
             self._changed.clear()
-            for job in [job for job in left if await self._update_file(job)]:
-                del left[job]
+            for job, template in [*left.items()]:
+                if await self._update_file(job, template) or template in self._failed:
+                    del left[job]
             await self._run_pending()
             failures = self._answers.failures.keys()
-            if left and all(template.dependencies & failures for template in left.values()):
+            if left and all(template.reader.missing <= failures for template in left.values()):
                 return False
             if left:
                 await self._changed.wait()
         self._answers.retain_only()
-        if self._haproxy is not None:
-            await self._haproxy.drained()
+        for haproxy in self._haproxies.values():
+            await haproxy.drained()
         return not (self._failed or self._pending)
 
     async def run(self) -> None:
@@ -108,12 +121,17 @@ class TemplateRunner:
         delays_s = retry_delays_s()
         while True:
             self._changed.clear()
-            for job in self._jobs:
-                await self._update_file(job)
+            if self._is_reload_due:
+                self._reload()
+            for job, template in self._jobs.items():
+                if job in self._edited and await self._update_file(job, self._edited[job]):
+                    self._jobs[job] = self._edited.pop(job)
+                else:
+                    await self._update_file(job, template)
             await self._run_pending()
-            self._answers.retain_only(
-                {question for one in self._jobs.values() for question in one.dependencies}
-            )
+            in_use = {*self._jobs.values(), *self._edited.values()}
+            self._failed = {one: why for one, why in self._failed.items() if one in in_use}
+            self._answers.retain_only({used for one in in_use for used in one.reader.used})
             retry_s = None
             if self._failed or self._pending:
                 retry_s = next(delays_s)
@@ -123,20 +141,45 @@ class TemplateRunner:
                 # Batch a burst of changes.
                 await asyncio.sleep(self._wait_s)
 
-    async def _update_file(self, job: Job) -> bool:
-        """Update a job's file, logging any error. Return False if data is still missing."""
+    def request_reload(self) -> None:
+        """Make `run` read the templates and the token file again."""
+        self._is_reload_due = True
+        self._changed.set()
+
+    def _reload(self) -> None:
+        logger.info("reloading the templates")
+        self._is_reload_due = False
+        self._edited.clear()
+        for job in self._jobs:
+            try:
+                if job.source.exists() and not job.source.is_file():
+                    raise TemplateError(f"{job.source}: only a regular file can be read again")
+                self._edited[job] = Template(job.source, self._answers)
+            except (OSError, TemplateError) as error:
+                logger.error("keeping the previous template for %s: %s", job.target, error)
+        if self._token_file is not None:
+            try:
+                self._token_file.reload()
+            except SvcmeshError as error:
+                logger.error("keeping the previous token: %s", error)
+        self._answers.refresh()
+
+    async def _update_file(self, job: Job, template: Template) -> bool:
+        """Update a job's file. Return False if data is still missing, or after logging an error."""
         try:
-            text = self._jobs[job].render()
+            text = template.render()
             if text is None:
                 return False
             await self._put(job, text)
         except (OSError, SvcmeshError) as error:
             why = getattr(error, "strerror", None) or str(error)
-            if self._failed.get(job) != why:
-                logger.error("cannot update %s: %s", job.target, why)
-            self._failed[job] = why
-        else:
-            self._failed.pop(job, None)
+            if self._failed.get(template) != why:
+                is_edit = template is self._edited.get(job)
+                what = "keeping the previous template for" if is_edit else "cannot update"
+                logger.error("%s %s: %s", what, job.target, why)
+            self._failed[template] = why
+            return False
+        self._failed.pop(template, None)
         return True
 
     async def _put(self, job: Job, text: str) -> None:
@@ -154,6 +197,7 @@ class TemplateRunner:
         was_pending = job in self._pending
         if old == content:
             return
+        target.parent.mkdir(parents=True, exist_ok=True)
         temporary = target.with_name(f".{target.name}.new")
         try:
             _write(temporary, content, like=target)
@@ -161,7 +205,7 @@ class TemplateRunner:
                 await _run(self._check.replace("%s", shlex.quote(str(temporary))))
             if job.command:
                 marker.touch()
-            os.replace(temporary, target)
+            _install(temporary, target, content)
         except OSError:
             if not was_pending:
                 marker.unlink(missing_ok=True)
@@ -169,11 +213,16 @@ class TemplateRunner:
         finally:
             temporary.unlink(missing_ok=True)
         logger.info("wrote %s", target)
-        if self._haproxy is not None and old is not None and not was_pending:
+        if job in self._haproxies and old is not None and not was_pending:
             try:
-                await self._haproxy.apply(old.decode(errors="replace"), text)
+                await self._haproxies[job].apply(old.decode(errors="surrogateescape"), text)
             except HaproxyError as error:
-                logger.info("HAProxy has to be reloaded: %s", error)
+                if job.command:
+                    logger.info("HAProxy has to be reloaded: %s", error)
+                else:
+                    logger.warning(
+                        "HAProxy has to be reloaded, but %s has no command: %s", job.target, error
+                    )
             else:
                 marker.unlink(missing_ok=True)
                 return
@@ -184,11 +233,29 @@ class TemplateRunner:
         """Run each pending command once, even if several files share it."""
         for command in dict.fromkeys(job.command for job in self._pending):
             try:
-                await _run(command)
+                async with AsyncExitStack() as stack:
+                    for job, haproxy in self._haproxies.items():
+                        if job.command == command:
+                            await stack.enter_async_context(haproxy.reloading())
+                    await _run(command)
                 for job in [job for job in self._pending if job.command == command]:
                     self._pending.pop(job).unlink(missing_ok=True)
             except (OSError, TemplateError) as error:
                 logger.error("%s", error)
+
+
+def _install(temporary: Path, target: Path, content: bytes) -> None:
+    """Replace `target` with the file `temporary`, which holds `content`."""
+    try:
+        os.replace(temporary, target)
+    except OSError as error:
+        if error.errno != errno.EBUSY:
+            raise
+        # A mount point, such as a single file in a container, can only be overwritten.
+        with target.open("r+b") as file:
+            file.write(content)
+            file.truncate()
+            os.fsync(file.fileno())
 
 
 def _write(file_path: Path, content: bytes, *, like: Path) -> None:

@@ -6,7 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from svcmesh.integrations.templates.haproxy import HaproxyError, RunningHaproxy
+from svcmesh.integrations.templates.haproxy import RunningHaproxy
+from svcmesh.integrations.templates.haproxy_config import HaproxyError
+from tests.patience import until
 
 ONE = "backend web\n    server a 10.0.0.1:80 check\n"
 
@@ -17,6 +19,7 @@ class Haproxy:
     def __init__(self, socket: Path) -> None:
         self.socket = socket
         self.commands: list[str] = []
+        self.pids: list[int] = []
         self.refusal = b"Server still has connections attached to it, cannot remove it.\n"
 
     async def start(self) -> asyncio.Server:
@@ -27,6 +30,8 @@ class Haproxy:
         self.commands.append(command)
         writer.write(self.refusal * command.startswith("del"))
         writer.write(b"New server registered.\n" * command.startswith("add server web/0"))
+        if command == "show info":
+            writer.write(b"Name: HAProxy\nPid: %d\n" % self.pids.pop(0))
         writer.close()
 
 
@@ -63,10 +68,10 @@ def test_socket_timeout_requires_a_reload(tmp_path: Path, monkeypatch: pytest.Mo
 async def test_server_restored_by_a_reload_is_not_shut_down(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("svcmesh.integrations.templates.haproxy.DRAIN_S", 0.1)
+    monkeypatch.setattr("svcmesh.integrations.templates.haproxy.DRAIN_S_MIN", 0.1)
     haproxy = Haproxy(tmp_path / "socket")
     async with await haproxy.start():
-        subject = RunningHaproxy(haproxy.socket)
+        subject = RunningHaproxy(haproxy.socket, drain_s=0)
         await subject.apply(ONE, "backend web\n")
         haproxy.refusal = b"Only servers in maintenance mode can be deleted.\n"
         async with asyncio.timeout(4):
@@ -111,3 +116,87 @@ def test_rejected_command_does_not_block_other_changes(tmp_path: Path) -> None:
         assert haproxy.commands[-1] == "set server web/a state maint"
 
     asyncio.run(scene())
+
+
+@pytest.mark.parametrize(
+    ("settings", "server"),
+    [
+        ("cookie S insert dynamic", "10.0.0.2:80"),
+        ("balance uri\n hash-type consistent", "10.0.0.2:80"),
+        ("balance first", "10.0.0.2:80"),
+        ("stick on src", "10.0.0.2:80"),
+        ("default-server check", "10.0.0.2:80"),
+        ("option external-check", "10.0.0.2:80"),
+        ("setting-of-a-future-version", "10.0.0.2:80"),
+        ("", "db.example:80"),
+        *(("", f"10.0.0.2:80 {one}") for one in ("agent-check", "backup", "send-proxy", "ssl")),
+    ],
+)
+@pytest.mark.parametrize("layout", ["defaults\n{}\nbackend web\n", "listen web\n{}\n"])
+async def test_server_is_added_only_where_that_is_known_to_equal_a_reload(
+    tmp_path: Path, layout: str, settings: str, server: str
+) -> None:
+    old = layout.format(settings)
+    with pytest.raises(HaproxyError, match="web/0 cannot be updated at run time"):
+        await RunningHaproxy(tmp_path / "socket").apply(old, f"{old} server 0 {server}\n")
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ("server a ::1:80 on-marked-down shutdown-sessions", ""),
+        ("default-server agent-check\nserver a ::1:80", "default-server agent-check"),
+        ("server a ::1:80 agent-check", "server a ::1:80 agent-check weight 2"),
+        ("server a ::1:80", "server a db.example:80"),
+        ("server a ::1:1 backup\nserver b ::1:2", "server b ::1:2\nserver a ::1:1 backup"),
+    ],
+)
+async def test_other_change_that_differs_from_a_reload_is_not_sent(
+    tmp_path: Path, old: str, new: str
+) -> None:
+    with pytest.raises(HaproxyError, match="web/a cannot be updated at run time"):
+        await RunningHaproxy(tmp_path / "s").apply(f"backend web\n{old}", f"backend web\n{new}")
+
+
+async def test_settings_of_other_sections_do_not_require_a_reload(tmp_path: Path) -> None:
+    haproxy, others = Haproxy(tmp_path / "socket"), "cache c\n max-age 1\nbackend db\n stick on src"
+    async with await haproxy.start():
+        added = " server 0 [::1]:80 check inter 1s\n"
+        await RunningHaproxy(haproxy.socket).apply(ONE + others, ONE + added + others)
+    assert haproxy.commands[0] == "add server web/0 [::1]:80 weight 1 check inter 1s"
+
+
+@pytest.mark.parametrize(("drain_s", "shutdowns"), [(3600, 0), (0, 1)])
+async def test_connections_are_closed_only_after_the_drain_time(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    drain_s: float,
+    shutdowns: int,
+) -> None:
+    monkeypatch.setattr("svcmesh.integrations.templates.haproxy.DRAIN_S_MIN", 0)
+    monkeypatch.setattr("svcmesh.integrations.templates.haproxy.DRAIN_PAUSE_S", 0.001)
+    haproxy = Haproxy(tmp_path / "socket")
+    async with await haproxy.start():
+        subject = RunningHaproxy(haproxy.socket, drain_s)
+        await subject.apply(ONE, "backend web\n")
+        await until(lambda: haproxy.commands.count("del server web/a") >= 3)
+        haproxy.refusal = b"Server deleted.\n"
+        await subject.drained()
+    assert haproxy.commands.count("shutdown sessions server web/a") == shutdowns
+    assert caplog.text.count("-haproxy-drain") == shutdowns
+
+
+async def test_change_after_a_reload_goes_to_the_new_process(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("svcmesh.integrations.templates.haproxy.DRAIN_PAUSE_S", 0.001)
+    haproxy, config = Haproxy(tmp_path / "socket"), "backend web\n server 0 10.0.0.1:80\n"
+    haproxy.pids = [1, 1, 1, 2]
+    async with await haproxy.start():
+        subject = RunningHaproxy(haproxy.socket)
+        await subject.apply(config, "backend web\n")
+        async with subject.reloading():
+            pass
+        await subject.apply("backend web\n", config)
+    assert haproxy.commands[1:-1] == [*["show info"] * 4, "add server web/0 10.0.0.1:80 weight 1"]

@@ -100,3 +100,22 @@ def test_agent_without_routing_policies_causes_no_warning(
 ) -> None:
     assert render(tmp_path, ROUTED.replace("routed", "servers"), web=[entry("a")]) == "a=1"
     assert "WARNING" not in caplog.text
+
+
+def test_pod_keeps_its_label_place_and_share_whichever_agents_publish_it(tmp_path: Path) -> None:
+    def pod(node: str) -> dict[str, Any]:
+        found = entry("k8s:prod:default:web:a")
+        found["Service"]["Meta"] = {"external-k8s-ns": "default"}
+        return found | {"Node": {"Node": node}}
+
+    for publishers in ("a", "az", "z"):
+        entries = [entry("vm"), *map(pod, publishers)]
+        text = render(tmp_path, ROUTED.replace("one.id", "one.label"), web=entries)
+        assert text == "k8s:prod:default:web:a=1 n1_-vm=1"
+
+
+def test_unknown_service_is_logged_once(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    assert render(tmp_path, ROUTED, web=[], services={"WEB": []}) == ""
+    assert "WARNING" not in caplog.text
+    assert render(tmp_path, 2 * ROUTED, runs=2, web=[], services={"db": []}) == ""
+    assert caplog.text.count('unknown service "web"') == 1

@@ -2,10 +2,12 @@
 
 import asyncio
 import base64
+import errno
 import os
 from collections.abc import Callable, Coroutine, Sequence
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
@@ -13,8 +15,9 @@ from hypothesis import strategies as st
 
 from svcmesh.client.errors import AgentUnreachableError, RequestRefusedError
 from svcmesh.client.transport import JsonResponse, Transport
-from svcmesh.integrations.templates.rendering import TemplateError, safe_name
+from svcmesh.integrations.templates.rendering import TemplateError
 from svcmesh.integrations.templates.runner import Job, TemplateRunner
+from svcmesh.integrations.templates.services import safe_name
 from svcmesh.lib.loop import backoff
 from svcmesh.net.api_connection import ApiConnection
 from tests.interop.processes import wait_until
@@ -348,3 +351,14 @@ def test_next_run_repeats_a_failed_command_until_it_succeeds(
     assert results == [False, True, True]
     assert content(tmp_path / "runs") == "\n\n"
     assert "http://***@lb/: exit status 1" in caplog.text
+
+
+def test_missing_directory_is_created_and_a_mount_point_is_overwritten(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    job = Job(tmp_path / "in", tmp_path / "a" / "b" / "out")
+    for text in "a long text", "short":
+        job.source.write_text(text)
+        assert asyncio.run(TemplateRunner(Agent(), [job], wait_s=0.0).run_once())
+        assert content(job.target) == text
+        monkeypatch.setattr(os, "replace", Mock(side_effect=OSError(errno.EBUSY, "busy")))
