@@ -1,9 +1,10 @@
 """A small web service that registers with the local agent and deregisters on exit.
 
     python examples/client/service.py            # run several; each uses a free port
-    python examples/client/service.py --fail     # respond to every request with 503
+    python examples/client/service.py --fail     # respond to all but /health with 503
 
-Ctrl-C stops and deregisters the instance. After kill -9, its check turns critical within 10 s.
+Ctrl-C stops and deregisters the instance. SIGTERM deregisters it, and stops it a second later.
+After kill -9, its HTTP check fails within 2 s.
 """
 
 import argparse
@@ -22,7 +23,7 @@ def main() -> None:
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
-            self.send_response(503 if options.fail else 200)
+            self.send_response(503 if options.fail and self.path != "/health" else 200)
             self.end_headers()
             self.wfile.write(f"hello from port {server.server_port}\n".encode())
 
@@ -30,8 +31,14 @@ def main() -> None:
             """Suppress the access log."""
 
     server = ThreadingHTTPServer((options.host, 0), Handler)
+    check = {"HTTP": f"http://{options.host}:{server.server_port}/health", "Interval": "2s"}
     registration = Registration(
-        "hello", port=server.server_port, address=options.host, tags=("example",), ttl_s=10.0
+        "hello",
+        port=server.server_port,
+        address=options.host,
+        tags=("example",),
+        checks=[check],
+        drain_s=1,
     )
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with Client(options.agent) as client, client.register(registration):

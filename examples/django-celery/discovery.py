@@ -5,14 +5,25 @@ Importing this module does not contact the agent. Each worker process connects o
 
 from urllib.request import urlopen
 
-from svcmesh.client import Client
+from svcmesh.client import Client, Instance
+
+ATTEMPTS = 3
 
 client = Client()
 stock = client.picker("stock")
 
 
 def read_stock() -> str:
-    """Call an instance of the service `stock`, and avoid it for a while if that fails."""
-    with stock.use(failures=OSError) as instance, urlopen(instance.url("/"), timeout=5) as response:
-        body: bytes = response.read()
-    return body.decode()
+    """Call the service `stock`, and retry on other instances. Retry only idempotent requests."""
+    tried: list[Instance] = []
+    while True:
+        try:
+            with stock.use(avoid=tried, failures=OSError) as instance:
+                tried.append(instance)
+                with urlopen(instance.url("/"), timeout=5) as response:
+                    body: bytes = response.read()
+                return body.decode()
+        except OSError:
+            # If no instance was tried, the error is a timeout of the agent.
+            if not tried or len(tried) == ATTEMPTS:
+                raise

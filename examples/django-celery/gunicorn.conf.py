@@ -1,6 +1,8 @@
 """Settings for `gunicorn shop:application`.
 
 A reload (SIGHUP) replaces all workers at once, so the master process holds the registration.
+The site gets traffic once /health responds. After SIGTERM, it leaves traffic, serves for another
+five seconds, and finishes its requests.
 """
 
 import os
@@ -22,7 +24,9 @@ def when_ready(server: Any) -> None:  # noqa: ANN401 -- gunicorn has no type inf
     # A reload runs this file again, so keep the state on `server` and not in a global variable.
     server.svcmesh = ExitStack()
     client = server.svcmesh.enter_context(Client())
-    server.svcmesh.enter_context(client.register(Registration("shop", port=PORT)))
+    check = {"HTTP": f"http://{bind}/health", "Interval": "2s"}
+    shop = Registration("shop", port=PORT, checks=[check], drain_s=5)
+    server.svcmesh.enter_context(client.register(shop))
 
 
 def on_exit(server: Any) -> None:  # noqa: ANN401

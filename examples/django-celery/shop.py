@@ -18,7 +18,11 @@ def index(request: HttpRequest) -> HttpResponse:
         return JsonResponse({"error": str(error)}, status=503)
 
 
-urlpatterns = [path("", index)]
+def health(request: HttpRequest) -> HttpResponse:
+    return HttpResponse("ok")
+
+
+urlpatterns = [path("", index), path("health", health)]
 
 settings.configure(ROOT_URLCONF=__name__, ALLOWED_HOSTS=["127.0.0.1", "localhost"])
 application = get_wsgi_application()

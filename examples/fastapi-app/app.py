@@ -104,6 +104,11 @@ async def greet(shared: Shared) -> dict[str, str]:
     return {"greeting": shared.settings.greeting}
 
 
+@app.get("/health")
+async def health() -> str:
+    return "ok"
+
+
 @app.get("/hello")
 async def call_hello(shared: Shared) -> dict[str, str]:
     """Call the `hello` service, and retry on other instances. Retry only idempotent requests."""

@@ -10,7 +10,7 @@ import pytest
 from app import SETTINGS_KEY, app
 from fastapi.testclient import TestClient
 
-from svcmesh.client import Client, Registration
+from svcmesh.client import Client, Registration, ServiceQuery
 from svcmesh.testing import DevAgent
 
 
@@ -47,9 +47,11 @@ def wait_until(condition: Callable[[], bool]) -> None:
 
 
 def test_service_is_registered_while_it_runs(client: Client) -> None:
+    # TestClient opens no port, so the HTTP check fails.
+    shop = ServiceQuery("shop", health="any")
     with TestClient(app):
-        assert len(client.instances("shop")) == 1
-    assert client.instances("shop") == ()
+        assert len(client.instances(shop)) == 1
+    assert client.instances(shop) == ()
 
 
 def test_settings_are_reloaded_unless_invalid(

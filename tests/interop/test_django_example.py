@@ -17,8 +17,7 @@ import pytest
 
 from svcmesh.client import Client, Registration
 from svcmesh.testing import dev_agent
-from tests.interop.processes import PATIENCE_S, Child, wait_until
-from tests.networks import OWN_ADDRESS
+from tests.interop.processes import PATIENCE_S, Child, free_port, wait_until
 
 pytestmark = pytest.mark.interop
 
@@ -113,12 +112,14 @@ def two_backends(client: Client) -> Iterator[Callable[[], None]]:
 def test_preloaded_django_workers_follow_a_deregistration(
     worker_class: str, prelude: str, client: Client, tmp_path: Path
 ) -> None:
-    (tmp_path / "gunicorn.conf.py").write_text(prelude + (EXAMPLE / "gunicorn.conf.py").read_text())
-    flags = [f"--bind={OWN_ADDRESS}:8000", "--timeout=120", "--no-control-socket"]
+    port = free_port()
+    settings = (EXAMPLE / "gunicorn.conf.py").read_text().replace("8000", str(port))
+    (tmp_path / "gunicorn.conf.py").write_text(prelude + settings)
+    flags = ["--timeout=120", "--no-control-socket"]
     command = ["gunicorn", "--preload", f"--worker-class={worker_class}", *flags]
 
     def ask() -> list[dict]:
-        url = f"http://{OWN_ADDRESS}:8000/"
+        url = f"http://127.0.0.1:{port}/"
         with ThreadPoolExecutor(4) as pool:
             return list(pool.map(get_json, [url] * 4))
 
@@ -126,6 +127,7 @@ def test_preloaded_django_workers_follow_a_deregistration(
         wait_until_both_workers_call("old", ask, server)
         replace()
         wait_until_both_workers_call("new", ask, server)
+        wait_until(lambda: client.instances("shop"), what=server.output)
         # A worker that exits must not end the master's registration.
         server.process.send_signal(signal.SIGTTOU)
         master = psutil.Process(server.process.pid)
@@ -136,6 +138,13 @@ def test_preloaded_django_workers_follow_a_deregistration(
     assert "Traceback" not in server.output()
     if prelude.startswith(PATCH):
         assert "MonkeyPatchWarning" not in server.output()
+
+
+def test_call_to_a_dead_instance_is_retried_on_another(client: Client) -> None:
+    dead = Registration("stock", address="127.0.0.1", port=free_port())
+    calls = "import discovery; print({discovery.read_stock() for _ in range(4)})"
+    with backend("alive") as alive, client.register(alive), client.register(dead):
+        assert subprocess.check_output([sys.executable, "-c", calls]) == b"{'alive'}\n"
 
 
 def get_json(url: str) -> dict:

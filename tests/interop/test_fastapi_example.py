@@ -15,8 +15,7 @@ import pytest
 from dnslib import DNSRecord
 
 from svcmesh.testing import DevAgent, dev_agent
-from tests.interop.processes import PATIENCE_S, Child, fetch, wait_until
-from tests.networks import OWN_ADDRESS
+from tests.interop.processes import PATIENCE_S, Child, fetch, free_port, wait_until
 
 pytestmark = pytest.mark.interop
 
@@ -24,8 +23,8 @@ EXAMPLE = Path(__file__).parents[2] / "examples" / "fastapi-app"
 WORKERS = 4
 
 SERVERS = {
-    "uvicorn": ["--workers=4", f"--host={OWN_ADDRESS}", "--timeout-worker-healthcheck=120"],
-    "gunicorn": [f"--bind={OWN_ADDRESS}:8000", "--timeout=120", "--no-control-socket"],
+    "uvicorn": ["--workers=4", "--timeout-worker-healthcheck=120"],
+    "gunicorn": ["--timeout=120", "--no-control-socket"],
 }
 
 
@@ -87,7 +86,9 @@ def wait_for_workers(server: Child, replaced: set[psutil.Process]) -> set[psutil
 def test_service_stays_in_dns_until_the_server_stops(
     program: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.delenv("PORT", raising=False)
+    port = free_port()
+    monkeypatch.setenv("PORT", str(port))
+    monkeypatch.setenv("UVICORN_PORT", str(port))
     with dev_agent(timeout_s=PATIENCE_S) as agent:
         for name, value in agent.env.items():
             monkeypatch.setenv(name, value)
@@ -104,10 +105,13 @@ def test_service_stays_in_dns_until_the_server_stops(
                 if program == "gunicorn":
                     server.process.send_signal(signal.SIGHUP)
                     wait_for_workers(server, workers)
-                assert b"Welcome" in fetch(f"http://{OWN_ADDRESS}:8000/")
-            server.terminate()
-            # Deregistration is part of the shutdown, so there is nothing to wait for.
+                assert b"Welcome" in fetch(f"http://127.0.0.1:{port}/")
+            server.process.terminate()
+            wait_until(lambda: not is_in_dns(agent), what=server.output)
+            assert b"Welcome" in fetch(f"http://127.0.0.1:{port}/")
+            server.process.wait(PATIENCE_S)
             assert not is_in_dns(agent), server.output()
+            assert "drain_s" not in server.output()
         finally:
             if server.process.poll() is None:
                 children = psutil.Process(server.process.pid).children()
