@@ -1,4 +1,4 @@
-"""Read the examples in docs/integrations.md, so that tests run what the manual shows."""
+"""Read the examples in docs/, so that tests run what the manual shows."""
 
 import re
 from pathlib import Path
@@ -9,12 +9,12 @@ FENCED = re.compile(r"^ *```(\w+)\n(.*?)^ *```", re.DOTALL | re.MULTILINE)
 COMMAND = re.compile(r"^\$ ((?:.*\\\n)*.*\n)", re.MULTILINE)
 
 
-def snippets(heading: str, address: str) -> list[str]:
+def snippets(heading: str, address: str, page: Path = PAGE) -> list[str]:
     """Return a section's code blocks, with the agent at `address`.
 
     A console block is reduced to its commands, without prompts or output.
     """
-    section = PAGE.read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+    section = page.read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
     found = [
         "".join(COMMAND.findall(dedent(block))) if language == "console" else dedent(block)
         for language, block in FENCED.findall(section)
