@@ -9,6 +9,7 @@ from typing import Final
 from svcmesh.lib.loop.gc_tuning import freezing_new_objects
 
 from .errors import CommandError
+from .installation import require_one_release
 
 INTERRUPTED_STATUS: Final = 130
 
@@ -59,6 +60,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     if args and args[0] in {"-v", "-version", "--version"}:
         args = ["version"]
     try:
+        require_one_release(Path(__file__).parents[1])
         if args and args[0] in AUTOCOMPLETE_FLAGS:
             from .completion import install, uninstall
 

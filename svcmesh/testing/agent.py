@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import socket
 import subprocess
 import sys
@@ -11,6 +12,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from http.client import HTTPConnection, HTTPException
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
@@ -30,6 +32,17 @@ threading.Thread(target=lambda: (os.read(0, 1), os._exit(1)), daemon=True).start
 runpy.run_module("svcmesh", run_name="__main__")
 """
 """Runs the agent until its standard input is closed, so that it cannot outlive a killed test."""
+
+_EXTERNAL_PROGRAM: Final = """
+import os, signal, sys
+agent = os.getpid()
+if os.fork():
+    os.execv(sys.argv[1], sys.argv[1:])
+os.read(0, 1)
+if os.getppid() == agent:
+    os.kill(agent, signal.SIGKILL)
+"""
+"""Runs the command in its arguments, and kills it when its standard input is closed."""
 
 
 class AgentStartError(SvcmeshError):
@@ -116,10 +129,22 @@ def _reserved_port() -> Iterator[int]:
         yield port
 
 
+def _program() -> list[str]:
+    """Return the arguments for `python -c` that run the `svcmesh` command."""
+    if find_spec("svcmesh.agent") is not None:
+        return [_PROGRAM]
+    if (path := shutil.which("svcmesh")) is None:
+        raise AgentStartError(
+            "svcmesh-client does not include the agent, and there is no `svcmesh` on PATH. Install "
+            "the svcmesh executable or Debian package, or replace svcmesh-client with svcmesh."
+        )
+    return [_EXTERNAL_PROGRAM, path]
+
+
 @contextmanager
 def _running(ports: dict[str, int], config: str, log: Path) -> Iterator[subprocess.Popen[bytes]]:
     # `-P` keeps modules in the current directory from shadowing those of the agent.
-    command = [sys.executable, "-P", "-c", _PROGRAM, "agent", "-dev", "-node=test"]
+    command = [sys.executable, "-P", "-c", *_program(), "agent", "-dev", "-node=test"]
     command += [f"-bind={HOST}", f"-client={HOST}"]
     command += [f"-{flag}={port}" for flag, port in ports.items()]
     command += [f"-hcl={config}"] if config else []
@@ -128,7 +153,7 @@ def _running(ports: dict[str, int], config: str, log: Path) -> Iterator[subproce
     env = {name: value for name, value in os.environ.items() if not name.startswith(ignored)}
     with (
         log.open("wb") as output,
-        subprocess.Popen(  # noqa: S603 -- runs this package
+        subprocess.Popen(  # noqa: S603 -- runs svcmesh
             command, stdin=subprocess.PIPE, stdout=output, stderr=output, env=env
         ) as process,
     ):
