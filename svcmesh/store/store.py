@@ -133,7 +133,13 @@ class ConsistentStore:
                 servers = (await self.operator.health()).servers
         except (SvcmeshError, TimeoutError):
             return []  # Also when the caller lacks permission.
+        listed = {server.id for server in self._servers.known()}
         return [
+            f"{server.name or server.id} has failed, and is still a Raft member: start or replace "
+            f"it, or run `svcmesh operator raft remove-peer -id={server.id}`"
+            for server in servers
+            if server.id not in listed and server.presence != ServerLiveness.ALIVE.value
+        ] + [
             f"{server.name} has not answered the leader for "
             f"{format_span(server.last_contact_s)}, "
             "and is not participating in Raft: see that server's log"

@@ -43,6 +43,7 @@ from svcmesh.cluster.lan.missing import MissingMembers
 from svcmesh.cluster.lan.peers import LAN_FILES, PoolState
 from svcmesh.cluster.lan.pool import GossipPool
 from svcmesh.cluster.lan.pool_log import PoolLog
+from svcmesh.cluster.lan.servers import DepartedServers
 from svcmesh.cluster.lan.tags import (
     ENFORCED_TAG,
     LanAdmission,
@@ -118,6 +119,7 @@ class LanPool:
         self.on_member_event: Callable[[MemberEvent], None] = lambda _event: None
         """Called with each member event, before the catalog is changed."""
         self._is_coexisting = config.consul.is_coexisting
+        self.departed_servers = DepartedServers()
         self.servers: tuple[Member, ...] = ()
         """The server members, including Consul's, as of the latest member event. Starting or
         canceling a leave is not reflected. The tuple is replaced whenever a server changes.
@@ -343,6 +345,7 @@ class LanPool:
 
     def _note_server(self, member: Member, *, is_known: bool = True) -> None:
         by_name = {one.name: one for one in self.servers}
+        self.departed_servers.note(by_name.get(member.name), member)
         if is_known and is_server(member.tags):
             by_name[member.name] = member
         elif by_name.pop(member.name, None) is None:

@@ -1,6 +1,6 @@
 """The local datacenter's servers according to gossip: their liveness and RPC addresses."""
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from enum import Enum
 from typing import Final
 
@@ -19,11 +19,13 @@ from svcmesh.cluster.lan.tags import (
     server_port,
 )
 from svcmesh.lib.golang.formats import join_host_port
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.coalesced import Coalesced
 from svcmesh.net.rpc import Address, RpcPool
 
 CHECK_DELAY_S: Final = 0.25
 """The delay before checking for failed servers, which batches the changes of a forming pool."""
+DEPARTED_MAX: Final = 256
 
 
 class ServerLiveness(Enum):
@@ -32,7 +34,7 @@ class ServerLiveness(Enum):
     ALIVE = "alive"
     FAILED = "failed"
     LEFT = "left"
-    """Left gracefully, or was reaped."""
+    """Left gracefully, or was removed by an operator."""
 
 
 PRESENCE: Final = {
@@ -62,6 +64,27 @@ class KnownServer(Struct, frozen=True):
     """Whether the server accepts reports of lookup statistics."""
 
 
+class DepartedServers:
+    """The node IDs of servers that left, or whose name now belongs to a different agent.
+
+    The member table can drop such a server at once, as for `force-leave -prune`. It also drops a
+    failed server after `reconnect_timeout`, but that server has not departed.
+    """
+
+    def __init__(self) -> None:
+        self._ids: BoundedDict[str, None] = BoundedDict(DEPARTED_MAX)
+
+    def __contains__(self, node_id: object) -> bool:
+        return node_id in self._ids
+
+    def note(self, former: Member | None, member: Member) -> None:
+        """Record an event about `member`. `former` is the server that had its name until then."""
+        if former is not None:
+            self._ids[former.tags.get("id", "")] = None
+        if is_server(member.tags) and member.status in (MemberStatus.ALIVE, MemberStatus.FAILED):
+            self._ids.pop(member.tags.get("id", ""), None)
+
+
 class Servers:
     """The svcmesh servers in the member table, including this agent if it is a server."""
 
@@ -72,6 +95,7 @@ class Servers:
         *,
         is_server: bool = False,
         selection: SelectedCluster | None = None,
+        departed: Container[str] = (),
     ) -> None:
         """Create a view of the member table.
 
@@ -80,7 +104,9 @@ class Servers:
             everybody: Returns all members.
             is_server: Whether this agent is a server, which needs no Raft cluster selection.
             selection: A client agent's Raft cluster selection. The default is not persisted.
+            departed: See `DepartedServers`.
         """
+        self.departed = departed
         self._members, self._everybody = members, everybody
         self._followed = None if is_server else selection or SelectedCluster()
         self._seen: Sequence[Member] = ()

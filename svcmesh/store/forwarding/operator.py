@@ -86,7 +86,7 @@ class RaftOperator:
         cluster = self._cluster
         if cluster is None or not cluster.is_leader:
             return None
-        return _overall_health(cluster, _healthy_servers(cluster, self._known()))
+        return _overall_health(cluster, _healthy_servers(cluster, cluster.members()))
 
     async def remove(self, kind: str, value: str) -> None:
         """Remove the server whose ID or address is `value` from the Raft configuration.
@@ -169,7 +169,7 @@ class RaftOperator:
                 raise AssertionError(f"unhandled Raft operation: {request!r}")
 
     def _configuration(self, cluster: "RaftCluster") -> RaftConfiguration:
-        raft, known = cluster.raft, self._known()
+        raft, known = cluster.raft, cluster.members()
         servers = [
             RaftPeer(
                 id=server,
@@ -183,7 +183,7 @@ class RaftOperator:
         return RaftConfiguration(servers, raft.log.members_index)
 
     def _health(self, cluster: "RaftCluster") -> ClusterHealth:
-        known = self._known()
+        known = cluster.members()
         healthy = _healthy_servers(cluster, known)
         return replace(
             _overall_health(cluster, healthy),
@@ -216,7 +216,7 @@ class RaftOperator:
         )
 
     async def _remove(self, cluster: "RaftCluster", kind: str, value: str) -> Removed:
-        raft, known = cluster.raft, self._known()
+        raft, known = cluster.raft, cluster.members()
         members = raft.members
         wanted = next(
             (
@@ -261,9 +261,6 @@ class RaftOperator:
         # The target takes over within an election timeout, or this server remains the leader.
         wait_s = 2 * raft.config.election_timeout_s
         return Transferred(is_done=await _holds_within(lambda: not cluster.is_leader, wait_s))
-
-    def _known(self) -> dict[ServerId, KnownServer]:
-        return {ServerId(server.id): server for server in self._known_servers()}
 
 
 def _needs_no_leader(cluster: "RaftCluster", request: RaftOperation[Any]) -> bool:

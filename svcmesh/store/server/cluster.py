@@ -5,7 +5,7 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Sequence
 from contextlib import suppress
 from math import inf
 from pathlib import Path
@@ -64,6 +64,7 @@ class RaftCluster:
         expects: int,
         has_searched: Callable[[], bool] = lambda: True,
         announce: Callable[[StoreTag], None] = lambda _: None,
+        departed: Container[str] = (),
         most_clients_alive: Callable[[], bool] = lambda: False,
         directory: Path | None = None,
     ) -> None:
@@ -77,6 +78,7 @@ class RaftCluster:
             expects: The `bootstrap_expect` value. With 0, wait to be added by a leader.
             has_searched: Returns True once the initial join has succeeded or been abandoned.
             announce: Publishes this server's cluster ID as a gossip tag.
+            departed: The IDs of servers that have left, even if `servers` omits them.
             most_clients_alive: Returns True if enough agents are reachable to trust the failures
                 that gossip reports.
             directory: The Raft data directory, or None if the state is in memory.
@@ -107,7 +109,7 @@ class RaftCluster:
         self._announced: StoreTag | None = None
         self._loop = asyncio.get_running_loop()
         self._reconciler = MembershipReconciler(
-            consensus.id, expects=expects, new_cluster_id=new_cluster_id
+            consensus.id, expects=expects, new_cluster_id=new_cluster_id, departed=departed
         )
         self._mismatch_monitor, self._leader_transfer = (
             MismatchMonitor(),
@@ -133,6 +135,10 @@ class RaftCluster:
     def member_names(self) -> set[str]:
         """Return the Raft members' node names, including those that gossip no longer lists."""
         return self._discovery.member_names()
+
+    def members(self) -> dict[ServerId, KnownServer]:
+        """Return the Raft members whose address is known, even if gossip no longer lists them."""
+        return self._discovery.members()
 
     def change_members(self, members: Membership) -> str | None:
         """Propose a new Raft membership. Return the reason if it is rejected, otherwise None.

@@ -97,6 +97,14 @@ class PeerDiscovery:
         known = {peer.name for peer in self._servers() if peer.id in members}
         return known | {peer.name for id_, peer in self._saved_peers.items() if id_ in members}
 
+    def members(self) -> dict[ServerId, KnownServer]:
+        """Return the Raft members whose address is known. Those that gossip omits are failed."""
+        known = {
+            id_: KnownServer(id_, peer.name, peer.address, 0, ServerLiveness.FAILED)
+            for id_, peer in self._saved_peers.items()
+        } | {ServerId(peer.id): peer for peer in self._servers()}
+        return {id_: known[id_] for id_ in self._consensus.raft.members.servers if id_ in known}
+
     async def diagnose(self) -> NoLeaderDiagnosis:
         """Probe the other voters and return a diagnosis of why there is no leader."""
         raft = self._consensus.raft
@@ -128,13 +136,10 @@ class PeerDiscovery:
         return next((ServerId(peer.id) for peer in peers if peer and peer.name == own.name), None)
 
     async def _observe(self, id_: ServerId) -> PeerObservation:
-        known = next((peer for peer in self._servers() if peer.id == id_), None)
+        known = self.members().get(id_)
         if known is None:
-            saved = self._saved_peers.get(id_)
-            if saved is None:
-                unknown = KnownServer(id_, id_, ("", 0), 0, ServerLiveness.FAILED)
-                return PeerObservation(unknown, StatusUnavailable("its address is unknown"))
-            known = KnownServer(id_, saved.name, saved.address, 0, ServerLiveness.FAILED)
+            unknown = KnownServer(id_, id_, ("", 0), 0, ServerLiveness.FAILED)
+            return PeerObservation(unknown, StatusUnavailable("its address is unknown"))
         return PeerObservation(known, await fetch_status(self._pool, known.address))
 
 

@@ -5,7 +5,7 @@ The driver supplies gossip state (`update_servers`), fetches the requested statu
 `membership_rules.py`.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from math import inf
 from typing import Final
 
@@ -65,8 +65,14 @@ class MembershipReconciler:
         expects: int,
         new_cluster_id: Callable[[], ClusterId],
         version_max: int = LATEST,
+        departed: Container[str] = (),
     ) -> None:
-        """Create the reconciler. `expects` is `bootstrap_expect`; 0 waits to be added."""
+        """Create the reconciler. `expects` is `bootstrap_expect`; 0 waits to be added.
+
+        A Raft member that gossip does not list has left if its ID is in `departed`. Otherwise it
+        counts as failed, so that no timeout shrinks the cluster beyond what autopilot allows.
+        """
+        self._departed = departed
         self._id, self._expects, self._new_cluster_id, self._version_max = (
             own_id,
             expects,
@@ -266,7 +272,8 @@ class MembershipReconciler:
             return known.presence
         if last_contact_at is not None and now - last_contact_at < RECENT_CONTACT_S:
             return ServerLiveness.ALIVE
-        return ServerLiveness.LEFT if known is None else known.presence
+        has_left = known is None and server in self._departed
+        return ServerLiveness.LEFT if has_left else ServerLiveness.FAILED
 
     def _blank(self, raft: Raft) -> list[ServerId]:
         """Return the servers that reported no Raft state and have not replied to Raft since."""
