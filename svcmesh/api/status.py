@@ -35,9 +35,9 @@ async def leader(call: Call) -> Response:
 
 
 async def peers(call: Call) -> Response:
-    """List the RPC addresses of the servers that are alive."""
+    """List the RPC addresses of the Raft members, including those that have failed."""
     read_options(call)
-    return await json_response(call, list(_alive_servers(call.components.store).values()))
+    return await json_response(call, await call.components.store.find_peers())
 
 
 def leader_address(store: ConsistentStore) -> str:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness, Servers
 from svcmesh.errors import SvcmeshError
-from svcmesh.lib.golang.formats import duration_string
+from svcmesh.lib.golang.formats import duration_string, join_host_port
 from svcmesh.lib.phrases import format_span
 from svcmesh.net.rpc import Address, RpcMethods, RpcPool
 from svcmesh.raft.types import ServerId
@@ -24,6 +24,7 @@ from svcmesh.store.forwarding.operator import RaftOperator
 from svcmesh.store.forwarding.rate import CallRate
 from svcmesh.store.forwarding.search import StoreSearch
 from svcmesh.store.forwarding.snapshots import SnapshotService
+from svcmesh.store.results import NoLeaderError
 from svcmesh.store.server.mismatch_monitor import problems_of
 from svcmesh.store.server.no_leader import NoLeaderCause, NoLeaderDiagnosis, uncertain
 from svcmesh.store.server.status import ServerStatus, StatusUnavailable, fetch_status
@@ -299,12 +300,34 @@ class ConsistentStore:
         """
         if self.server is not None and self.server.consensus.is_active:
             return self.leader_id
-        watchdog = self._calls.watchdog
+        status = await self._server_status()
+        return ServerId(status.leader) if status and status.leader else None
+
+    async def find_peers(self) -> list[str]:
+        """Return the RPC addresses of the Raft members. A client agent asks the live servers.
+
+        Raises:
+            NoLeaderError: There are servers, but none responds.
+        """
+        if self.server is not None:
+            return self.server.cluster.peer_addresses()
+        status = await self._server_status()
+        if status is None and self._servers.known():
+            raise NoLeaderError(cause=self._isolation_cause())
+        if status is None or status.peers is None:
+            return [join_host_port(*address) for address in self._servers.addresses()]
+        return status.peers
+
+    async def _server_status(self) -> ServerStatus | None:
+        """Return the status of a server that knows the leader, or else of any that responds."""
+        watchdog, status = self._calls.watchdog, None
         for address in sorted(self._servers.addresses(), key=watchdog.is_unresponsive):
             answer = await watchdog.wait(address, fetch_status(self._calls, address))
-            if isinstance(answer, ServerStatus) and answer.leader:
-                return ServerId(answer.leader)
-        return None
+            if isinstance(answer, ServerStatus):
+                status = answer
+                if status.leader:
+                    break
+        return status
 
 
 # A server's Raft status under Consul's names, for `info` and metrics.

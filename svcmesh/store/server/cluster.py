@@ -14,6 +14,7 @@ from typing import Final
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.cluster.lan.tags import STATE_WITHOUT_GROUP, StoreTag
 from svcmesh.errors import StorageError
+from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.net.rpc import RpcPool
 from svcmesh.raft.cluster_meta import ClusterMeta
 from svcmesh.raft.machine import Raft
@@ -139,6 +140,9 @@ class RaftCluster:
     def members(self) -> dict[ServerId, KnownServer]:
         """Return the Raft members whose address is known, even if gossip no longer lists them."""
         return self._discovery.members()
+
+    def peer_addresses(self) -> list[str]:
+        return [join_host_port(*peer.address) for _, peer in sorted(self.members().items())]
 
     def change_members(self, members: Membership) -> str | None:
         """Propose a new Raft membership. Return the reason if it is rejected, otherwise None.

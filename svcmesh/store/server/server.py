@@ -26,7 +26,6 @@ from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.server.duplicate_ids import DuplicateIdDetector
 from svcmesh.store.server.membership_rules import AutopilotSettings
 from svcmesh.store.server.metrics import Sample
-from svcmesh.store.server.recovery import Recovery
 from svcmesh.store.server.session_expiry import SessionHealthChecker, SessionInvalidator
 from svcmesh.store.server.status import GetRaftStatus, RaftStatus
 from svcmesh.store.server.token_manager import TokenManager
@@ -127,7 +126,7 @@ class StoreServer:
             most_clients_alive=servers.most_clients_alive,
             directory=None if data_dir is None else data_dir / "raft",
         )
-        self.methods = RaftRpcHandlers(self.consensus, self.cluster.recovery).methods
+        self.methods = RaftRpcHandlers(self.consensus, self.cluster).methods
         self._autopilot = InitialAutopilot(
             self.consensus, self.state, self.commands.propose, settings.autopilot
         )
@@ -182,8 +181,8 @@ logger = logging.getLogger("raft")
 class RaftRpcHandlers:
     """Handlers for the `raft`, `raft.snapshot` and `raft.status` RPCs."""
 
-    def __init__(self, consensus: Consensus, recovery: Recovery) -> None:
-        self._consensus, self._recovery = consensus, recovery
+    def __init__(self, consensus: Consensus, cluster: RaftCluster) -> None:
+        self._consensus, self._cluster = consensus, cluster
 
     @property
     def methods(self) -> RpcMethods:
@@ -222,5 +221,6 @@ class RaftRpcHandlers:
             last_term=consensus.raft.log.last_term,
             applied=consensus.applied,
             cluster_meta=consensus.raft.cluster_meta.encode(),
-            has_peers_file=self._recovery.has_peers_file,
+            has_peers_file=self._cluster.recovery.has_peers_file,
+            peers=self._cluster.peer_addresses(),
         )

@@ -41,6 +41,7 @@ class RaftStatus(Struct, frozen=True, kw_only=True):
     applied: int = 0
     cluster_meta: bytes | None = field(name="charter", default=None)
     has_peers_file: bool = False
+    peers: list[str] | None = None
 
 
 class GetRaftStatus(Rpc[RaftStatus], frozen=True):
@@ -61,6 +62,8 @@ class ServerStatus(Struct, frozen=True):
     """The ID of the leader that the server knows, or empty if none."""
     has_peers_file: bool = False
     """Whether the server has an unprocessed `raft/peers.json` file."""
+    peers: list[str] | None = None
+    """The RPC addresses of the Raft members, or None if the server is too old to list them."""
 
     @property
     def state(self) -> ClusterMeta | None:
@@ -97,4 +100,5 @@ def _parse_status_untrusted(status: RaftStatus) -> ServerStatus:
         (status.last_term, status.last_index),
         status.leader or "",
         status.has_peers_file,
+        status.peers,
     )

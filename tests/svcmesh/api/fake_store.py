@@ -156,6 +156,9 @@ class FakeStoreParts:
         self.is_server, self.leader = True, ServerId("a")
         self.servers = [KnownServer("a", "n1", (host, 8300), 1, ServerLiveness.ALIVE)]
 
+    async def find_peers(self) -> list[str]:
+        return ["{}:{}".format(*server.address) for server in self.servers]
+
     async def find_leader(self) -> ServerId | None:
         return self.leader
 
