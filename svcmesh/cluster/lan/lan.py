@@ -49,6 +49,7 @@ from svcmesh.cluster.lan.tags import (
     LanAdmission,
     is_consul_server,
     is_server,
+    is_wan_member,
     local_tags,
     server_port,
 )
@@ -170,7 +171,8 @@ class LanPool:
         await self.pool.gossip.leave()
 
     def _admit(self, admission: LanAdmission, members: Sequence[Member]) -> str | None:
-        self.duplicate_ids.inspect(members)
+        # A server has the same node ID in both pools, which is not a duplicate.
+        self.duplicate_ids.inspect([one for one in members if not is_wan_member(one)])
         reason, refusal = admission(members), self.duplicate_ids.refusal
         if refusal is not None:
             # A copy with the original's name must stop Raft too, but never sees a name conflict.

@@ -56,6 +56,7 @@ CATALOG_VERSION: Final = 2
 ROUTING_TAG: Final = "routing"
 """Marks an agent that follows routing policies, if its release does not already imply that."""
 _RELEASES_WITHOUT_ROUTING: Final = ("0.", "1.0.")
+_POOL_PORTS: Final = "by default, `join` needs port 8301, and `join -wan` a server's port 8302"
 
 OLDEST_SUPPORTED_RELEASE: Final = "1.1.0"
 """The oldest release whose agents work together with this one."""
@@ -130,6 +131,12 @@ def wan_tags(lan_tags: Mapping[str, str]) -> dict[str, str]:
     left_out = ("wan_join_port", "wan_join_addr", COEXISTENCE_SERVER_TAG, ROUTING_TAG, LOOKUPS_TAG)
     tags = {key: value for key, value in lan_tags.items() if key not in left_out}
     return tags | {"role": SERVER_ROLE, "raft_vsn": RAFT_VERSION}
+
+
+def is_wan_member(member: Member) -> bool:
+    """Return whether `member` has the name and tags that a svcmesh server uses in the WAN pool."""
+    tags = member.tags
+    return "svcmesh" in tags and "raft_vsn" in tags and member.name.endswith(f".{tags.get('dc')}")
 
 
 def wan_name(node_name: str, datacenter: str) -> str:
@@ -282,8 +289,13 @@ class LanAdmission:
         tags = member.tags
         if member.status is MemberStatus.LEFT or tags.get("role") not in (SERVER_ROLE, CLIENT_ROLE):
             return None
+        if is_wan_member(member):
+            return f"Member '{member.name}' is in the WAN pool: {_POOL_PORTS}"
         if tags.get("dc", "") != self._datacenter:
-            return f"Member '{member.name}' part of wrong datacenter '{tags.get('dc', '')}'"
+            return (
+                f"Member '{member.name}' part of wrong datacenter '{tags.get('dc', '')}': "
+                "to connect datacenters, run `svcmesh join -wan` on a server"
+            )
         if tags.get("segment", ""):
             return f"Member '{member.name}' part of segment '{tags['segment']}', expected ''"
         is_other = tags.get("id") == self._node_id and member.name != self._name
@@ -316,6 +328,8 @@ class WanAdmission:
         if member.status is MemberStatus.LEFT:
             return None
         tags = member.tags
+        if "svcmesh" in tags and "raft_vsn" not in tags:
+            return f"Member '{member.name}' is in a LAN pool: {_POOL_PORTS}"
         if not is_server(tags) or port_of(tags, "port") is None:
             return f"Member '{member.name}' is not a server"
         if not member.name.endswith(f".{tags.get('dc', '')}"):

@@ -170,7 +170,10 @@ _GOSSIP_PORT: Final = (
     "retry_join_wan."
 )
 _NO_KEY_HERE: Final = "The other agents have a gossip key, but it does not. Set encrypt."
-_NO_KEY_THERE: Final = "It has a gossip key, but the other agents do not. Check encrypt."
+_NO_KEY_THERE: Final = (
+    "It has a gossip key, but the other agents do not. Check encrypt. To remove the key, also "
+    "delete serf/local.keyring and serf/remote.keyring in its data_dir, and restart it."
+)
 _JOIN_ADVICE: Final = {
     "expected gossip, got|unknown-type": f"That port does not serve gossip. {_GOSSIP_PORT}",
     "decrypt-failed|bad-encryption|could decrypt": "Its gossip key differs from the cluster's. "
@@ -181,6 +184,7 @@ _JOIN_ADVICE: Final = {
     "remote error: unexpectedly-encrypted": _NO_KEY_THERE,
     "not-encrypted": _NO_KEY_THERE,
     "unexpectedly-encrypted": _NO_KEY_HERE,
+    "is in (the WAN|a LAN) pool": _GOSSIP_PORT,
     "conflicting node ID": _COPIED,
     "wrong datacenter": "Set datacenter to match the other agents. To join servers in a different "
     "datacenter, use retry_join_wan.",

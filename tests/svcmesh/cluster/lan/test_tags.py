@@ -124,7 +124,9 @@ def test_wan_pool_admits_only_servers_named_after_their_datacenter() -> None:
     admit = WanAdmission(name="me.dc1", node_id=OUR_ID, address=Address("127.0.0.1", 8302))
     server = wan_tags(tags(is_server=True, dc="dc2"))
     assert admit([member("n1.dc2", server), member("n2.dc2", without_svcmesh(server))]) is None
-    assert admit([member("n1.dc2", tags(dc="dc2"))]) == "Member 'n1.dc2' is not a server"
+    assert "'n1.dc2' is in a LAN pool" in admit([member("n1.dc2", tags(dc="dc2"))])
+    consul_client = without_svcmesh(tags(dc="dc2"))
+    assert admit([member("n1.dc2", consul_client)]) == "Member 'n1.dc2' is not a server"
     assert admit([member("n1.dc2", {**server, "port": "x"})]) == "Member 'n1.dc2' is not a server"
     assert admit([member("n1.dc1", server)]) == (
         "Member 'n1.dc1' is not named after its datacenter"
