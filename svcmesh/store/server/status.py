@@ -3,7 +3,7 @@
 import logging
 from typing import Final
 
-from msgspec import Struct, field
+from msgspec import UNSET, Struct, UnsetType, field
 
 from svcmesh.errors import DecodeError
 from svcmesh.lib.golang.formats import join_host_port
@@ -41,7 +41,7 @@ class RaftStatus(Struct, frozen=True, kw_only=True):
     applied: int = 0
     cluster_meta: bytes | None = field(name="charter", default=None)
     has_peers_file: bool = False
-    peers: list[str] | None = None
+    peers: list[str] | UnsetType = UNSET
 
 
 class GetRaftStatus(Rpc[RaftStatus], frozen=True):
@@ -100,5 +100,5 @@ def _parse_status_untrusted(status: RaftStatus) -> ServerStatus:
         (status.last_term, status.last_index),
         status.leader or "",
         status.has_peers_file,
-        status.peers,
+        None if status.peers is UNSET else status.peers,
     )
