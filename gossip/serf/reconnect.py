@@ -5,7 +5,7 @@
 
 from collections.abc import Callable, Sequence
 
-from gossip.serf.events import Effect, PeerFound
+from gossip.serf.events import Effect, MemberStatus, PeerFound
 from gossip.serf.failed_peers import SWEEP_AFTER_S, FailedPeer
 from gossip.serf.members import Members
 from gossip.swim.context import SwimContext
@@ -49,10 +49,22 @@ class Reconnector:
     def handle_finished(self, finished: PushPullFinished, *, now: float) -> None:
         """Handle the result of a push/pull if it was a reconnect attempt."""
         peer = self._pending.pop(finished.stream_id, None)
-        if peer is not None and finished.error is None:
-            self._emit(PeerFound(Peer(peer.name, peer.address), now - peer.lost_at))
-        elif peer is not None and finished.error == ANOTHER_POOL:
+        if peer is None:
+            return
+        if finished.error == ANOTHER_POOL or (finished.error is None and self._is_replaced(peer)):
             self._members.lost.forget(peer.name)
+        elif finished.error is None:
+            self._emit(PeerFound(Peer(peer.name, peer.address), now - peer.lost_at))
+
+    def _is_replaced(self, peer: FailedPeer) -> bool:
+        """Return True if a live member with a different name has the peer's address."""
+        members = (record.member for record in self._members)
+        return any(
+            one.address == peer.address
+            and one.name != peer.name
+            and one.status is MemberStatus.ALIVE
+            for one in members
+        )
 
     def _dial_next(self, now: float) -> None:
         peer, pause_s = self._members.lost.plan(

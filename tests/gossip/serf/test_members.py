@@ -285,6 +285,17 @@ class TestReconnecting:
         )
         assert found.peer == Peer(name(1), address(1))
 
+    def test_peer_whose_address_has_a_new_member_is_not_found_or_retried(self) -> None:
+        bench = Bench(members=1)
+        answer = PushPull(True, (node(7)._replace(addr=address(1).packed),))
+        bench.machine.handle_push_pull(answer, source=address(1), now=bench.now)
+        bench.receive(dead(name(1), 1, "x"))
+        pull = next(e for e in of_type(OpenPushPull, bench.run_for(60)) if e.state.join)
+        for _ in ("pull", "push"):
+            effects = bench.machine.handle_push_pull_reply(pull.stream_id, answer, now=bench.now)
+        assert of_type(PeerFound, effects) == []
+        assert Peer(name(1), address(1)) not in bench.machine.peers()
+
     def test_unrelated_pool_at_an_old_address_is_not_joined_or_retried(self) -> None:
         bench = Bench(members=1)
         bench.receive(dead(name(1), 1, "x"))
