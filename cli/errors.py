@@ -24,5 +24,8 @@ def did_you_mean(given: str, known: Iterable[str], *, dash: str = "") -> str:
     # Lazy import: only needed after a typo.
     from difflib import get_close_matches
 
-    matches = get_close_matches(given, known, n=1)
+    names = list(known)
+    # By spelling, the closest match for `set` would be its opposite, `get`.
+    synonyms = [name for name in ("put", "write") if given == "set" and name in names]
+    matches = synonyms or get_close_matches(given, names, n=1)
     return f". Did you mean {dash}{matches[0]}?" if matches else ""

@@ -32,6 +32,8 @@ _KINDS: Final[dict[Kind, FlagKind]] = {
 
 _METAVARS: Final = {Kind.INTEGER: "int", Kind.DURATION: "duration", Kind.STRING_MAP: "key:value"}
 
+DATA_DIR_HINT: Final = ": pass -data-dir or -config-dir, or try svcmesh with `svcmesh agent -dev`"
+
 _PROCESS_FLAGS: Final = (
     Flag(
         "config-file",
@@ -135,8 +137,9 @@ def _run(args: tuple[str, ...], **values: object) -> int:
         # Lazy import: only needed if the configuration is invalid.
         from svcmesh.agent.startup_error import startup_error_text, startup_exit_code
 
+        hint = DATA_DIR_HINT if str(error) == "data_dir cannot be empty" else ""
         raise CommandError(
-            startup_error_text(str(error)), status=startup_exit_code(error)
+            startup_error_text(f"{error}{hint}"), status=startup_exit_code(error)
         ) from None
     if not _waits_for_consul(config):
         listen_early(http_listeners(config))

@@ -20,6 +20,10 @@ TIMEOUT_S: Final = 600.0
 LOOP_LAG_MS_USUAL: Final = 250
 CLOCK_DRIFT_MS_USUAL: Final = 500
 _HEADER: Final = ("Node", "Address", "UDP", "TCP", "Datagram", "Encryption", "Problem")
+NO_AGENT: Final = (
+    "Is the agent running? See `systemctl status svcmesh`, or start one with `svcmesh agent -dev`. "
+    "If it listens on another address, pass -http-addr."
+)
 NO_SERVERS: Final = (
     "This agent knows of no server. Service discovery works without servers, but keys, sessions "
     "and locks do not: start an agent with -server -bootstrap-expect=N, or join one."
@@ -41,7 +45,7 @@ def doctor(client: Client = CLIENT, as_json: bool = FORMAT) -> int:
         report: dict[str, Json] = client.read("/v1/agent/doctor", timeout_s=TIMEOUT_S).value
     except ApiError as error:
         # An HTTP error means that an agent is running, so a port conflict is not the cause.
-        port_users = _port_users() if isinstance(error.__cause__, OSError) else ()
+        port_users = [NO_AGENT, *_port_users()] if isinstance(error.__cause__, OSError) else ()
         raise CommandError(
             "\n".join([f"Error diagnosing the cluster: {error}", *port_users])
         ) from None
@@ -55,10 +59,9 @@ def _port_users() -> list[str]:
     from svcmesh.config import load_config
     from svcmesh.diagnostics.ports import port_uses, taken_ports
 
-    return [
-        f"On this host {use}"
-        for use in taken_ports(port_uses(load_config({"dev": True}, ()).ports))
-    ]
+    uses = port_uses(load_config({"dev": True}, ()))
+    on_any_address = {port: use._replace(hosts=["::"]) for port, use in uses.items()}
+    return [f"On this host {use}" for use in taken_ports(on_any_address).values()]
 
 
 def _print(client: Client, report: dict[str, Json]) -> None:

@@ -18,7 +18,7 @@ from svcmesh.agent.agent import Agent
 from svcmesh.agent.notify import is_host_shutting_down, is_managed, notify_service_manager
 from svcmesh.agent.startup_error import startup_error_text, startup_exit_code
 from svcmesh.config import AgentConfig
-from svcmesh.diagnostics.ports import port_uses, taken_ports
+from svcmesh.diagnostics.ports import port_conflicts
 from svcmesh.errors import ConfigError, SvcmeshError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.loop.children import raise_descriptor_limit
@@ -63,7 +63,7 @@ def run(config: AgentConfig) -> int:
         system = error if isinstance(error, OSError) else error.__cause__
         reason = error.strerror if isinstance(error, OSError) else None
         is_port_in_use = isinstance(system, OSError) and system.errno == EADDRINUSE
-        port_owners = taken_ports(port_uses(config.ports)) if is_port_in_use else []
+        port_owners = port_conflicts(config) if is_port_in_use else []
         _report_startup_error("; ".join([reason or str(error), *port_owners]))
         return startup_exit_code(error)
     except Exception:

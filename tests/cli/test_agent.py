@@ -91,7 +91,6 @@ def test_unsupported_flags_cause_a_warning_or_an_error(
     ("args", "text"),
     [
         # Messages copied from Consul.
-        ((), "==> data_dir cannot be empty"),
         (("-dev", "foo", "bar"), "==> Unexpected extra arguments: [foo bar]"),
         (
             ("-config-file", "nofile.json"),
@@ -99,6 +98,11 @@ def test_unsupported_flags_cause_a_warning_or_an_error(
         ),
         (("-dev", "-bootstrap-expect=2"), "==> 'bootstrap_expect > 0' not allowed in dev mode"),
         # Messages specific to svcmesh.
+        (
+            (),
+            "==> data_dir cannot be empty: pass -data-dir or -config-dir, "
+            "or try svcmesh with `svcmesh agent -dev`",
+        ),
         (
             ("-dev", "-http-port=x"),
             '==> invalid value "x" for flag -http-port: expected int',
@@ -203,3 +207,11 @@ def test_invalid_configuration_exits_with_78_under_systemd(
     assert run("agent", "-config-file=bad.json").status == 1
     monkeypatch.setenv("NOTIFY_SOCKET", str(folder / "socket"))
     assert run("agent", "-config-file=bad.json").status == 78
+
+
+def test_doctor_without_an_agent_says_how_to_start_one(run: Run) -> None:
+    assert "Is the agent running?" in run("doctor", "-http-addr=127.0.0.1:1").err
+
+
+def test_kv_set_suggests_put(run: Run) -> None:
+    assert "Did you mean put?" in run("kv", "set", "a", "1").err
