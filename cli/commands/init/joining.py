@@ -5,13 +5,10 @@ import socket
 import ssl
 import time
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from itertools import cycle
 from typing import Final, Protocol
 
 from svcmesh.acl.join_tokens import JoinToken
-from svcmesh.acl.resolver import NOT_FOUND
-from svcmesh.agent.auto_encrypt import Enroll
 from svcmesh.agent.enrollment.messages import Grant, HasAclToken, Hello, Join
 from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.lib.golang.formats import duration_string, format_rfc3339
@@ -25,7 +22,6 @@ from svcmesh.net.rpc import (
     RpcPool,
     RpcRefusedError,
 )
-from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.net.tls.client_ca import CLOCK_SKEW
 from svcmesh.net.tls.cluster_ca import certificates_by_pin
 
@@ -50,16 +46,8 @@ class RequestBuilder(Protocol):
         """
 
 
-class _RefusedError(CommandError):
-    """A server responded with an error that a retry would not change."""
-
-
 class _NameInUseError(NotYetError):
     """A member that may be about to fail has the node name."""
-
-
-class _UnknownMethodError(CommandError):
-    """A server's release does not have the RPC."""
 
 
 def join(servers: Sequence[Address], token: JoinToken, request: RequestBuilder) -> Grant:
@@ -106,19 +94,9 @@ def _join_at(server: Address, token: JoinToken, request: RequestBuilder) -> Gran
     # 3. The token is sent only after a new handshake, in which the server proves that the pinned CA
     # has certified it as a server of the token's datacenter.
     policy = _verified(pinned, token.datacenter)
-    return _call(server, request(lambda earlier: _has_token(server, earlier, policy)), policy)
-
-
-def _has_token(server: Address, earlier: Join, policy: OutgoingTlsPolicy) -> bool:
-    with suppress(_UnknownMethodError):
-        return _call(server, HasAclToken(earlier), policy)
-    # A 1.1.0 server lacks that RPC, but looks up the ACL token of a certificate request before it
-    # rejects the request as empty.
-    try:
-        _call(server, Enroll(earlier.name, b"", b""), policy, acl_token=earlier.acl_secret)
-    except _RefusedError as error:
-        return NOT_FOUND not in error.text
-    return True
+    return _call(
+        server, request(lambda earlier: _call(server, HasAclToken(earlier), policy)), policy
+    )
 
 
 def _unverified() -> OutgoingTlsPolicy:
@@ -145,9 +123,7 @@ def _context() -> ssl.SSLContext:
     return context
 
 
-def _call(
-    server: Address, request: Rpc[Result], policy: OutgoingTlsPolicy, acl_token: str | None = None
-) -> Result:
+def _call(server: Address, request: Rpc[Result], policy: OutgoingTlsPolicy) -> Result:
     """Make one call on a new connection.
 
     Raises:
@@ -156,7 +132,6 @@ def _call(
     """
 
     async def call() -> Result:
-        TOKEN.set(acl_token)
         pool = RpcPool(policy=policy)
         try:
             return await pool.call(server, request, timeout_s=CALL_S)
@@ -174,8 +149,8 @@ def _call(
             reason, _, advice = error.text.partition(". ")
             raise _NameInUseError(reason, what="the node name", advice=advice) from None
         if error.code == ErrorCode.UNKNOWN_METHOD:
-            raise _UnknownMethodError(_not_accepting(server).text) from None
-        raise _RefusedError(error.text) from None
+            raise _not_accepting(server) from None
+        raise CommandError(error.text) from None
     except RpcRefusedError as error:
         if error.reason in _FOREIGN:
             raise _foreign(server) from None

@@ -58,9 +58,9 @@ ROUTING_TAG: Final = "routing"
 _RELEASES_WITHOUT_ROUTING: Final = ("0.", "1.0.")
 _POOL_PORTS: Final = "by default, `join` needs port 8301, and `join -wan` a server's port 8302"
 
-OLDEST_SUPPORTED_RELEASE: Final = "1.1.0"
+OLDEST_SUPPORTED_RELEASE: Final = "1.2.0"
 """The oldest release whose agents work together with this one."""
-_UNSUPPORTED_RELEASES: Final = ("0.", "1.0.")
+_UNSUPPORTED_RELEASES: Final = ("0.", "1.0.", "1.1.")
 """The version prefixes of all releases before `OLDEST_SUPPORTED_RELEASE`."""
 
 

@@ -13,15 +13,13 @@ from msgspec import Meta, Struct
 
 from gossip.types import Address, MemberName, Peer
 from svcmesh.catalog.records import U16
-from svcmesh.cluster.wan.topology import SERVERS_MAX, ListPlaces
+from svcmesh.cluster.wan.topology import SERVERS_MAX
 from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.lib.loop.events import is_set_within
-from svcmesh.net.rpc import ErrorCode, Rpc, RpcError, RpcPool
+from svcmesh.net.rpc import Rpc, RpcPool
 
 TIMEOUT_S: Final = 2.0
 RETRY_S: Final = 1.0
-REFRESH_S: Final = 5.0
-"""How often a server of 1.1.0 is asked again while it lists a datacenter that has no member."""
 
 
 class WanPeers(Struct, frozen=True, array_like=True):
@@ -57,7 +55,6 @@ class DatacenterLearner:
         calls: RpcPool,
         *,
         others: Callable[[], Sequence[tuple[str, int]]],
-        listed: Callable[[], Sequence[str]],
         add_peers: Callable[[Sequence[Peer]], None],
     ) -> None:
         """Create the learner without asking.
@@ -65,52 +62,32 @@ class DatacenterLearner:
         Args:
             calls: This server's RPC connections.
             others: Returns the RPC addresses of the other live servers of this datacenter.
-            listed: Returns the datacenters that the WAN pool knows.
             add_peers: Makes the WAN pool remember and dial the servers of other datacenters.
         """
-        self._calls, self._others, self._listed, self._add_peers = calls, others, listed, add_peers
+        self._calls, self._others, self._add_peers = calls, others, add_peers
         self.has_learned = False
         self.has_seen_others = False
         """Whether a server that responded has been in contact with another datacenter."""
-        self._named: set[str] = set()
-        """The datacenters that servers of 1.1.0 list. They do not give the servers' addresses."""
         self._changed = asyncio.Event()
 
     def note_lan_change(self) -> None:
         self._changed.set()
 
-    def unlisted(self) -> list[str]:
-        """Return the datacenters of which only the name was learned."""
-        return sorted(self._named.difference(self._listed())) if self._named else []
-
     async def run(self) -> None:
         """Ask the other servers, and return once there is nothing more to learn."""
-        while not self.has_learned or self.unlisted():
+        while not self.has_learned:
             self._changed.clear()
             if others := self._others():
-                await self._ask_all(others)
-                await is_set_within(self._changed, REFRESH_S if self.has_learned else RETRY_S)
+                answers = await asyncio.gather(*map(self._ask, others))
+                self.has_learned = any(answers) or None not in answers
+                await is_set_within(self._changed, RETRY_S)
             else:
                 await self._changed.wait()
-        self._named.clear()
 
-    async def _ask_all(self, others: Sequence[tuple[str, int]]) -> None:
-        named: set[str] = set()
-        answers = await asyncio.gather(*(self._ask(address, named) for address in others))
-        if any(answers) or None not in answers:
-            self.has_learned, self._named = True, named
-
-    async def _ask(self, server: tuple[str, int], named: set[str]) -> bool | None:
+    async def _ask(self, server: tuple[str, int]) -> bool | None:
         """Return whether the server knows all datacenters, or None if it does not respond."""
         try:
-            try:
-                found = await self._calls.call(server, ListWanPeers(), timeout_s=TIMEOUT_S)
-            except RpcError as error:
-                if error.code != ErrorCode.UNKNOWN_METHOD:
-                    raise
-                places = await self._calls.call(server, ListPlaces(), timeout_s=TIMEOUT_S)
-                named.update(place.name for place in places)
-                return False
+            found = await self._calls.call(server, ListWanPeers(), timeout_s=TIMEOUT_S)
         except SvcmeshError:
             return None
         self._add_peers(

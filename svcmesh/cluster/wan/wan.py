@@ -137,7 +137,7 @@ class WanPool:
         self._log = PoolLog(logger, role="server", own_name=self.name)
         self._readiness = catalog.readiness
         self._learner = DatacenterLearner(
-            calls, others=self._other_local_servers, listed=self._listed, add_peers=self._add_peers
+            calls, others=self._other_local_servers, add_peers=self._add_peers
         )
         lan.listen(self._changed.set)
         lan.listen(self._learner.note_lan_change)
@@ -219,7 +219,7 @@ class WanPool:
 
     async def _list_peers(self, _: ListWanPeers, __: float) -> WanPeers:
         peers = self.pool.gossip.peers() if self.pool.is_started else []
-        others = set(self._listed()[1:])
+        others = set(self.datacenters()[1:])
         remote = [one for one in peers if _datacenter_of(one.name) in others]
         return WanPeers(
             [(one.name, one.address.host, one.address.port) for one in remote[:SERVERS_MAX]],
@@ -260,9 +260,6 @@ class WanPool:
 
     def datacenters(self) -> list[str]:
         """Return all datacenters: the local one, others by distance, then unreachable ones."""
-        return self._listed() + self._learner.unlisted()
-
-    def _listed(self) -> list[str]:
         listed = datacenters_by_distance(self._servers(), self._config.datacenter)
         return listed + self._remembered()
 

@@ -3,7 +3,6 @@
 import asyncio
 import json
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -11,8 +10,6 @@ from cli.commands.init import steps
 from cli.commands.init.options import Options
 from cli.errors import ApiError, CommandError
 from svcmesh.acl.join_tokens import JoinToken, agent_accessor, replication_accessor
-from svcmesh.agent.enrollment.endpoint import Enrollment
-from svcmesh.agent.enrollment.messages import HasAclToken
 from svcmesh.config import load_config
 from svcmesh.net.rpc import ErrorCode, RpcError
 from tests.networks import OWN_ADDRESS
@@ -51,18 +48,9 @@ async def init(folder: Path, token: JoinToken) -> str:
 
 
 @pytest.mark.parametrize("is_finished", [True, False])
-@pytest.mark.parametrize("is_old_server", [False, True])
 async def test_saved_secret_is_used_only_while_its_token_exists(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_old_server: bool, is_finished: bool
+    tmp_path: Path, is_finished: bool
 ) -> None:
-    if is_old_server:
-        methods: Any = Enrollment.methods
-
-        def old_methods(self: Enrollment) -> object:
-            return {name: one for name, one in methods.fget(self).items() if name != new}
-
-        new = HasAclToken.METHOD
-        monkeypatch.setattr(Enrollment, "methods", property(old_methods))
     state_file = tmp_path / "etc/private/init.state"
 
     async def join_again() -> str:

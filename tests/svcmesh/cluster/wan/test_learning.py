@@ -5,10 +5,9 @@ import asyncio
 import pytest
 
 from gossip.types import Address, MemberName, Peer
-from svcmesh.cluster.wan.learning import REFRESH_S, DatacenterLearner, ListWanPeers, WanPeers
-from svcmesh.cluster.wan.topology import DcPlace
+from svcmesh.cluster.wan.learning import DatacenterLearner, ListWanPeers, WanPeers
 from svcmesh.errors import DecodeError
-from svcmesh.net.rpc import ErrorCode, RpcError, RpcRefusedError
+from svcmesh.net.rpc import RpcRefusedError
 from tests.gossip.machines import Bench, address, dead, name
 from tests.svcmesh.dns.test_startup import virtual_time
 
@@ -17,15 +16,14 @@ IS_NEW = WanPeers([], is_complete=False)
 
 
 class NewServer:
-    """Each other server is a response, None if it is down, or for 1.1.0 a list of datacenters."""
+    """Each other server is a response, or None if it is down."""
 
-    def __init__(self, *others: WanPeers | list[str] | None) -> None:
+    def __init__(self, *others: WanPeers | None) -> None:
         self.others = [*others]
         self.peers: set[Peer] = set()
         self.learner = DatacenterLearner(
             self,
             others=lambda: [("host", port) for port in range(len(self.others))],
-            listed=lambda: ["dc1"],
             add_peers=self.peers.update,
         )
         self.task = asyncio.create_task(self.learner.run())
@@ -34,11 +32,7 @@ class NewServer:
         other = self.others[to[1]]
         if other is None:
             raise RpcRefusedError("refused")
-        if isinstance(other, WanPeers):
-            return other
-        if isinstance(request, ListWanPeers):
-            raise RpcError(ErrorCode.UNKNOWN_METHOD, "unknown")
-        return [DcPlace(one, ()) for one in other]
+        return other
 
 
 @virtual_time
@@ -58,19 +52,6 @@ async def test_one_complete_list_or_a_response_from_every_server_is_needed(
     assert server.learner.has_seen_others is bool(server.peers)
     peer = Peer(MemberName("b.dc2"), Address("10.2.0.1", 8302))
     assert server.peers == (set() if others == (IS_NEW, IS_NEW) else {peer})
-
-
-@virtual_time
-async def test_datacenter_that_an_older_server_names_is_listed_until_it_stops() -> None:
-    server = NewServer(["dc1", "dc2"])
-    await asyncio.sleep(1)
-    assert (server.learner.has_learned, server.learner.unlisted()) == (True, ["dc2"])
-    server.others = [None]
-    await asyncio.sleep(REFRESH_S)
-    assert server.learner.unlisted() == ["dc2"]
-    server.others = [["dc1"]]
-    await server.task
-    assert server.learner.unlisted() == []
 
 
 def test_peer_without_an_ip_address_is_rejected() -> None:
