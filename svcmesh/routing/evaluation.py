@@ -100,7 +100,7 @@ class Found(Struct, Generic[Local], frozen=True):
 
 
 class Choice(Struct, Generic[Local], frozen=True):
-    """A target that receives traffic, with its instances. There is at least one."""
+    """A target that receives traffic, with its instances, of which it has at least one."""
 
     of: StageTarget
     instances: Local | ServicePool

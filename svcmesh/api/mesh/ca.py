@@ -80,7 +80,10 @@ def _without_root(config: dict[str, Any]) -> dict[str, Any]:
 
 
 def _rotates(authority: CertificateAuthority, config: CaConfig, *, distrusts_old: bool) -> bool:
-    """Return whether the new CA configuration, or `distrusts_old`, requires a new root.
+    """Return whether applying `config` replaces the CA's root certificate.
+
+    `distrusts_old` means that the request withdraws trust from the current root, which then always
+    needs a replacement.
 
     Raises:
         ApiError: 500 if a root supplied by an operator is needed, but its private key is missing.

@@ -31,7 +31,11 @@ BULK_ENTRIES_MIN = 3
 
 
 class NodeLogs(Struct):
-    """One node's visible records, and the set still being received that may replace them."""
+    """This agent's copy of one node's records.
+
+    Queries use `current`. A full transfer, as after that node's restart, is collected in
+    `building`, which replaces `current` once it is complete.
+    """
 
     current: Log
     building: Log | None = None

@@ -84,9 +84,9 @@ class RaftDir:
         return None
 
     def rollback_warnings(self) -> list[str]:
-        """Return a warning if a store cutover could not be rolled back on this server.
+        """Return a warning if this Consul server could not take its data back from svcmesh.
 
-        The list is empty if it could, or if this user may not read the Raft directory.
+        The list is empty if a rollback would work, or if this user may not read the Raft directory.
         """
         try:
             reason = self.incompatibility
