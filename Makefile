@@ -105,6 +105,14 @@ docs: $(INSTALLED)  ## Regenerate the reference pages from the code.
 	$(BIN)/python -m tests.references.endpoints > docs/endpoints.md
 	$(BIN)/python -m tests.references.python_client > docs/python-client-reference.md
 
+.PHONY: site
+site: $(VENV)/site  ## Build the manual as a searchable site in build/site.
+	$(BIN)/mkdocs build --strict --config-file packaging/site/mkdocs.yml
+	@echo "To read it, run: python3 -m http.server --bind 127.0.0.1 --directory build/site"
+
+$(VENV)/site: pyproject.toml $(PINS)
+	$(call INSTALL,'.[site]' $(PINS:%=--constraint %))
+
 .PHONY: dist deb pins
 dist:  ## Build the single file and the archive of the last commit in dist/. Needs micromamba and binutils.
 	packaging/bundle/build.sh dist

@@ -75,3 +75,9 @@ def test_files_of_the_tour_of_the_core_exist() -> None:
     files = re.findall(r"^\| `(.+?\.py)` \|", tour, re.MULTILINE)
     assert f"These {len(files)} files" in tour
     assert [name for name in files if not (ROOT / name).is_file()] == []
+
+
+def test_index_lists_every_page() -> None:
+    index = (ROOT / "docs/README.md").read_text()
+    unlisted = [page.name for page in ROOT.glob("docs/*.md") if f"({page.name})" not in index]
+    assert unlisted == ["README.md"]

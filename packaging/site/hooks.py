@@ -1,0 +1,90 @@
+"""MkDocs hooks that turn pages written for a Git host into a self-contained site.
+
+Files outside docs/ that the manual links to, such as examples and the release notes, become pages
+below `repository/`.
+"""
+
+import os
+import re
+from pathlib import Path
+
+from mkdocs.config.defaults import MkDocsConfig
+from mkdocs.structure.files import File, Files, InclusionLevel
+from mkdocs.structure.pages import Page
+
+ROOT = Path(__file__).resolve().parents[2]
+DOCS = ROOT / "docs"
+LINK = re.compile(r"(?<=\]\()(?!https?:)[^)#\s]+")
+"""The path of a relative Markdown link, without its anchor."""
+
+
+def on_config(config: MkDocsConfig) -> None:
+    """Build the navigation from the sections and list items of the index page."""
+    config.nav = [{"Home": "README.md"}]
+    for section in (DOCS / "README.md").read_text().split("\n## ")[1:]:
+        links = re.findall(r"^- \[(.+?)\]\((.+?)\)", section, re.MULTILINE)
+        pages = [{title: site_path(DOCS / target)} for title, target in links]
+        config.nav.append({section.partition("\n")[0]: pages})
+
+
+def on_files(files: Files, config: MkDocsConfig) -> None:
+    """Add a page for each linked file or directory outside docs/."""
+    pending = sorted(DOCS.glob("*.md"))
+    while pending:
+        page = pending.pop()
+        for link in LINK.findall(page.read_text()):
+            target = (page.parent / link).resolve()
+            if not target.exists() or site_path(target) in files.src_uris:
+                continue
+            is_page = target.suffix == ".md"
+            pending += [target] if is_page else []
+            source = {"abs_src_path": str(target)} if is_page else {"content": listing(target)}
+            files.append(
+                File.generated(
+                    config, site_path(target), inclusion=InclusionLevel.NOT_IN_NAV, **source
+                )
+            )
+
+
+def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
+    """Point a page's links at the site's layout, and adapt its lists."""
+    if page.file.abs_src_path is None:
+        return markdown
+    directory = Path(page.file.abs_src_path).parent
+
+    def relink(link: re.Match[str]) -> str:
+        return os.path.relpath(site_path(directory / link[0]), Path(page.file.src_uri).parent)
+
+    # MkDocs adjusts only the paths of Markdown images.
+    picture = r'(?s)<picture>.*?<img src="(.+?)" alt="(.+?)">.*?</picture>'
+    return indent_lists(LINK.sub(relink, re.sub(picture, r"![\2](\1)", markdown)))
+
+
+def site_path(path: Path) -> str:
+    path = path.resolve()
+    if path.is_relative_to(DOCS):
+        return path.relative_to(DOCS).as_posix()
+    return f"repository/{path.relative_to(ROOT).as_posix().removesuffix('.md')}.md"
+
+
+def listing(path: Path) -> str:
+    """Return a page that shows a file, or each file of a directory."""
+    header = f"---\nsearch:\n  exclude: true\n---\n# {path.relative_to(ROOT)}\n"
+    files = sorted(filter(Path.is_file, path.iterdir())) if path.is_dir() else [path]
+    return header + "".join(
+        f"\n## {file.name}\n\n````{file.suffix[1:]}\n{file.read_text()}````\n" for file in files
+    )
+
+
+def indent_lists(markdown: str) -> str:
+    """Indent the contents of list items by four spaces, which Python-Markdown requires."""
+    lines, width, is_code = [], 0, False
+    for line in markdown.split("\n"):
+        if line and not line.startswith(" "):
+            marker = None if is_code else re.match(r"(\d+\.|-) ", line)
+            width = marker.end() if marker else 0
+            lines += ["", line] if marker else [line]
+        else:
+            lines.append(" " * (4 - width) + line if width else line)
+        is_code ^= line.startswith("```")
+    return "\n".join(lines)
