@@ -99,8 +99,10 @@ async def test_renaming_a_port_never_withdraws_the_instances(world, order):
 
 @in_world
 async def test_port_that_the_endpoints_never_get_withdraws_them(world):
-    await world.apply(*WEB)
+    # Another Service's wait, which has already expired, must not delay this one's.
+    await world.apply(*WEB, service("db"), endpoint_slice("db", ports={"other": 1}))
     agent = await world.start()
+    await asyncio.sleep(10)
     await world.apply(RENAMED[0])
     await asyncio.sleep(2)
     assert agent.records() == []
