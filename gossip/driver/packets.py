@@ -64,8 +64,9 @@ class PacketSocket:
         try:
             try:
                 self._sock.sendto(datagram, self._family.to_sockaddr(to))
-            except ConnectionRefusedError:
-                # The error belongs to an earlier datagram; this one has not been sent yet.
+            except OSError:
+                # An ICMP error for an earlier datagram is reported here, as for a closed port or a
+                # dead host. This datagram has not been sent yet.
                 self._sock.sendto(datagram, self._family.to_sockaddr(to))
         except BlockingIOError:
             self._counters["send_errors.full"] += 1

@@ -12,6 +12,8 @@ from gossip.types import Address
 
 RECEIVE_BUFFER_BYTES: Final = 2 * 1024 * 1024
 """Requested UDP receive buffer size, so that a short stall does not lose datagrams."""
+SEND_BUFFER_BYTES: Final = 2 * 1024 * 1024
+"""Requested UDP send buffer size. Datagrams for dead hosts stay in it until ARP gives up."""
 BACKLOG: Final = 256
 
 _IP_RECVERR: Final = 11
@@ -142,6 +144,7 @@ def _bound(address: Address, family: AddressFamily, kind: socket.SocketKind) -> 
             enable_icmp_errors(sock)
             with suppress(OSError):  # best effort: the system limit may be lower
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
         sock.bind((address.host, address.port))
     except OSError as error:
         sock.close()
