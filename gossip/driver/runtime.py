@@ -8,7 +8,6 @@ import asyncio
 import os
 import socket
 import time
-from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from inspect import iscoroutinefunction
@@ -117,7 +116,7 @@ class Gossip:
         self._timer: asyncio.TimerHandle | None = None
         self._left: asyncio.Future[None] = self._loop.create_future()
         self._is_open = True
-        self._counters: Counter[str] = Counter()
+        self._counters = machine.counters
         self._drops = DropLog(self._counters)
         new_nonce = partial(os.urandom, NONCE_BYTES)
         self._codec = PacketCodec(config.pool, keyring, new_nonce=new_nonce)

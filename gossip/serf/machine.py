@@ -149,6 +149,8 @@ class Serf:
         context = SwimContext(config, self._initial_alive(local), rng=rng, now=now)
         self._deadlines, self._backlog = context.deadlines, context.backlog
         self._history = context.history
+        self.counters = context.counters
+        """Totals for metrics, by name. The driver adds its own."""
         self._members = Members(
             config.serf,
             members_max=config.swim.members_max,

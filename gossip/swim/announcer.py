@@ -32,19 +32,17 @@ class Announcer:
         self._context, self._emit = context, emit
         self._unsent: dict[MemberName, Iterator[SendPacket]] = {}
         self._timer = Deadline()
-        self.suspicion_count = 0
-        self.refutation_count = 0
 
     def announce(self, target: MemberEntry, *suspects: Suspect, now: float) -> None:
         """Send `suspects` to every alive member. `target` must already be in the suspect state."""
-        self.suspicion_count += 1
+        self._context.counters["silent_hosts"] += 1
         self._queue(target.name, *suspects, now=now)
         self._await_refutation(target, suspects[0], now)
 
     def _await_refutation(self, target: MemberEntry, suspect: Suspect, now: float) -> None:
         """Repeat a suspicion to its target, so that it refutes as soon as it is reachable."""
         if target.state is MemberState.ALIVE:
-            self.refutation_count += 1
+            self._context.counters["silent_hosts_refuted"] += 1
             self._queue(target.name, target.as_alive(), now=now)
         elif not target.is_gone and target.incarnation == suspect.incarnation:
             self._emit(_packet(target, (encode_message(suspect),)))

@@ -3,7 +3,7 @@
 The context is created first and passed to each component.
 """
 
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Iterator
 from itertools import count
 from random import Random
@@ -43,6 +43,8 @@ class SwimContext:
         self.table: Final = MemberTable(local.node, rng=rng)
         self.tombstones: Final = Tombstones(size_max=swim.members_max)
         self.history: Final = History()
+        self.counters: Final = Counter[str]()
+        """Totals for metrics, by name."""
         self.uses_crash_evidence = swim.crash_evidence
         """Whether refused connections shorten a suspicion."""
         self.last_contact: Final = LastContact(swim.probe_interval_s, now=now)

@@ -86,7 +86,7 @@ class RingMonitor:
         self._table, self._deadlines = context.table, context.deadlines
         self._merger, self._packets, self._tcp_pinger = merger, packets, tcp_pinger
         self._prober, self._emit = prober, emit
-        self.announcer: Final = Announcer(context, emit)
+        self._announcer = Announcer(context, emit)
         self._step_s = self._config.probe_timeout_s / STEPS_PER_TIMEOUT
         self._timer = Deadline()
         self._probes: dict[MemberName, _RingProbe] = {}
@@ -226,7 +226,7 @@ class RingMonitor:
         suspects = [Suspect(probe.incarnation, target.name, accuser) for accuser in accusers]
         for suspect in suspects:
             self._merger.handle_suspect(suspect, now=now)
-        self.announcer.announce(target, *suspects, now=now)
+        self._announcer.announce(target, *suspects, now=now)
 
     def _end(self, probe: _RingProbe) -> None:
         del self._probes[probe.target.name]
