@@ -1,0 +1,212 @@
+"""The ring monitor finds silent hosts in bounded time, and leaves slow members alone."""
+
+from dataclasses import replace
+from zlib import crc32
+
+import pytest
+
+from gossip import GossipConfig, MemberFailed, SuspicionConfirmed, SuspicionEnded, lan, local, wan
+from gossip.swim.announcer import BATCH_DATAGRAMS
+from gossip.swim.slow_members import SlowMembers
+from gossip.wire.messages import Ping, Suspect
+from tests.gossip.machines import of_type, sent
+from tests.svcmesh.simulate.pools import Pool, events_of
+
+BOUND_S = 1.5
+seeds = pytest.mark.parametrize("seed", range(4))
+
+
+def ring(size, seed=1, **settings):
+    """Return a settled pool, and its members in the order of the hash ring."""
+    pool = Pool(seed=seed, config=GossipConfig(swim=replace(lan(), ring_pings=True, **settings)))
+    pool.start_known(pool.add_stopped(size))
+    pool.run_for(2 + pool.rng.random())
+    return pool, in_ring_order(pool.members)
+
+
+def in_ring_order(members):
+    return sorted(members, key=lambda member: crc32(member.name.encode()))
+
+
+def suspects_of(member):
+    return {event.name for _, event in events_of(member, SuspicionConfirmed)}
+
+
+def announced(pool, counter="silent_hosts"):
+    return sum(member.machine.counters[counter] for member in pool.running())
+
+
+def isolate(pool, *members):
+    others = [one.address for one in pool.members if one not in members]
+    pool.network.partition([one.address for one in members], others)
+
+
+def ping_times(member, target):
+    return [
+        at
+        for at, packet in member.packets
+        if packet.to == target.address and isinstance(packet.message, Ping)
+    ]
+
+
+def test_library_presets_do_not_enable_the_monitor():
+    assert not any(preset().ring_pings for preset in (lan, wan, local))
+
+
+@seeds
+@pytest.mark.parametrize(("size", "count"), [(3, 1), (20, 1), (30, 8)])
+def test_all_members_suspect_consecutive_silent_hosts_within_the_bound(seed, size, count):
+    pool, members = ring(size, seed)
+    for member in members[:count]:
+        member.crash(host_too=True)
+    pool.run_for(BOUND_S + 0.05 * (count - 1))
+    for member in members[count:]:
+        assert suspects_of(member) == {one.name for one in members[:count]}
+    pool.run_for(2)
+    assert announced(pool) <= count
+
+
+def test_ring_follows_joins_and_departures():
+    pool, members = ring(12)
+    for member in members[:9]:
+        member.leave()
+    pool.run_for(5)
+    for member in members[:9]:
+        member.crash()
+    added = [pool.add() for _ in range(12)]
+    for member in added:
+        member.join(members[-1])
+        pool.run_for(1)
+    for member in added[-4:]:
+        pool.run_for(8)
+        member.crash(host_too=True)
+        pool.run_for(BOUND_S)
+        assert all(member.name in suspects_of(other) for other in pool.running())
+
+
+def test_idle_member_sends_two_more_datagrams_a_second():
+    pool, _ = ring(10)
+    before = pool.network.sent
+    pool.run_for(20)
+    assert (pool.network.sent - before) / 10 / 20 == pytest.approx(4, abs=0.05)
+
+
+@seeds
+def test_refutation_reaches_all_members_without_gossip(seed):
+    pool, (returning, *others) = ring(20, seed, gossip_nodes=0)
+    isolate(pool, returning)
+    pool.run_for(BOUND_S)
+    pool.network.heal()
+    pool.run_for(0.45)
+    assert all(events_of(member, SuspicionEnded) for member in others)
+    assert announced(pool) == announced(pool, "silent_hosts_refuted") == 1
+
+
+@pytest.mark.parametrize("fault", ["paused", "one broken path", "no UDP", "short blackouts"])
+def test_reachable_host_is_not_announced(fault):
+    pool, (monitor, target, *others) = ring(8)
+    match fault:
+        case "paused":
+            target.pause()
+        case "one broken path":
+            pool.network.block(monitor.address, target.address)
+        case "no UDP":
+            for member in monitor, *others:
+                pool.network.block(member.address, target.address, streams_too=False)
+        case "short blackouts":
+            for _ in range(50):
+                isolate(pool, target)
+                pool.run_for(0.46)
+                pool.network.heal()
+                pool.run_for(0.56)
+    pool.run_for(3)
+    assert announced(pool) == 0
+
+
+@pytest.mark.parametrize("reason", ["no relays", "no nacks", "Consul servers", "unhealthy"])
+def test_monitor_needs_a_witness_and_good_health(reason):
+    settings = {"no relays": {"indirect_count": 0}, "no nacks": {"lifeguard": False}}
+    pool, (monitor, target, *_) = ring(20, **settings.get(reason, {}))
+    if reason == "Consul servers":
+        monitor.machine.heed_refusals(is_heeded=False)
+    elif reason == "unhealthy":
+        pool.run_for(6)
+        monitor.drive(lambda serf, now: serf.handle_stall(6, now=now))
+    target.crash(host_too=True)
+    pool.run_for(2)
+    assert announced(pool) == 0
+
+
+def test_member_that_tcp_has_never_reached_is_not_announced():
+    pool = Pool(seed=1, config=GossipConfig(swim=replace(lan(), ring_pings=True, tcp_pings=False)))
+    pool.add_joined(10)[0].crash(host_too=True)
+    pool.run_for(2)
+    assert announced(pool) == 0
+
+
+def test_local_stall_abandons_a_running_probe():
+    pool, (monitor, target, *_) = ring(20)
+    monitor.records_packets = True
+    target.crash(host_too=True)
+    assert pool.run_until(lambda: len(ping_times(monitor, target)) > 5, limit_s=2, step_s=0.01)
+    monitor.drive(lambda serf, now: serf.handle_stall(0.3, now=now))
+    pool.run_for(0.6)
+    assert announced(pool) == 0
+
+
+def test_slow_target_gets_no_retries_and_fewer_pings():
+    pool, (monitor, target, *_) = ring(40, indirect_count=0, suspicion_mult=20)
+    monitor.records_packets = True
+    target.pause()
+    pool.run_for(5)
+    assert len(ping_times(monitor, target)) <= 3
+
+
+def test_starved_member_sends_fewer_pings_than_without_the_ring():
+    pool, (starved, *others) = ring(10)
+    starved.records_packets = True
+    starved.set_service_s(0.12)
+    pool.run_for(30)
+    assert 0 < sum(len(ping_times(starved, other)) for other in others) < 30
+    assert not any(map(suspects_of, others))
+
+
+def test_slow_member_is_spared_for_longer_each_time_until_it_recovers():
+    slow, now, pauses = SlowMembers(1.0), 0, []
+    for prompt_s in 1, 1, 1, 1, 1, 1, 7:
+        began = now = now + prompt_s
+        slow.record("a", now=now)
+        while slow.is_spared("a", now=now):
+            now += 1
+        pauses.append(now - began)
+    assert pauses == [0, 4, 8, 16, 32, 32, 0]
+
+
+def test_announcement_is_sent_in_batches():
+    pool, (monitor, target, *others) = ring(2 * BATCH_DATAGRAMS + 10)
+    monitor.records_packets = True
+    target.crash(host_too=True)
+    pool.run_for(BOUND_S)
+    times = [
+        at for at, one in monitor.packets if len(of_type(Suspect, sent([one])[0].messages)) == 2
+    ]
+    assert len(times) == len(others)
+    assert max(map(times.count, times)) == BATCH_DATAGRAMS
+
+
+def test_member_that_announced_a_restart_is_not_reported():
+    pool, (target, *others) = ring(5)
+    target.set_tags({"away": "10"})
+    pool.run_for(1)
+    target.crash(host_too=True)
+    pool.run_for(9)
+    assert not any(suspects_of(one) or events_of(one, MemberFailed) for one in others)
+
+
+def test_partition_causes_no_suspicion_within_a_half():
+    pool, _ = ring(40)
+    halves = pool.members[:20], pool.members[20:]
+    isolate(pool, *halves[0])
+    pool.run_for(10)
+    for half, other in halves, reversed(halves):
+        assert all(suspects_of(member) == {one.name for one in other} for member in half)
