@@ -242,6 +242,11 @@ class TcpSocket(Socket):
         self._send_syn(0)
         raise BlockingIOError
 
+    def getpeername(self):
+        if self.is_connecting:
+            raise os_error(errno.ENOTCONN)
+        return super().getpeername()
+
     def send(self, data):
         if self._is_broken or self.is_closed:
             raise os_error(self._error or errno.EPIPE)
