@@ -6,7 +6,7 @@ on the number of instances.
 """
 
 import asyncio  # noqa: TID251 -- only `make_row` uses it
-from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Container, Hashable, Iterable, Iterator, Sequence
 from functools import lru_cache
 from random import Random
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
@@ -156,6 +156,7 @@ class ServicePool:
         "is_complete",
         "is_reused",
         "stamp",
+        "suspects",
     )
 
     def __init__(
@@ -171,6 +172,8 @@ class ServicePool:
         self.is_cacheable = True
         self.has_names_below = False
         """Set on an empty pool from another server if longer names end in its name (RFC 8020)."""
+        self.suspects: Collection[str] = ()
+        """Set on a pool from another server to the names of the nodes that it suspects."""
         self.is_reused = False
         """Whether the directory reuses this pool, in which case rows can be built incrementally."""
         self.stamp = CacheValidity()
@@ -245,7 +248,9 @@ class ServicePool:
 
     def like(self, instances: Iterable[ServiceAnswer]) -> "ServicePool":
         """Return a new pool of `instances` that is ordered or shuffled like this one."""
-        return ServicePool.of(instances, self._rng)
+        pool = ServicePool.of(instances, self._rng)
+        pool.suspects = self.suspects
+        return pool
 
     def keys_on(self, nodes: Container[str]) -> list[Hashable]:
         """Return the keys of the instances on the named nodes."""

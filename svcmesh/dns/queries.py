@@ -62,6 +62,7 @@ class QueryNames:
         *,
         prefers_wan: bool,
         requester: Callable[[], Requester],
+        without_suspects: Callable[[ServicePool], ServicePool],
     ) -> None:
         """Create the resolver for `NAME.query` lookups.
 
@@ -72,6 +73,7 @@ class QueryNames:
         self._queries, self._engine, self._failover = queries, queries.engine, queries.failover
         self._selected, self._rng, self._token = selected, rng, token
         self._prefers_wan, self._requester = prefers_wan, requester
+        self._without_suspects = without_suspects
         self._datacenter = self._engine.view.datacenter.lower()
         self._sorted: BoundedDict[tuple[Selection, str], tuple[CacheValidity, int, ServicePool]]
         self._sorted = BoundedDict(SORTED_MAX)
@@ -109,6 +111,7 @@ class QueryNames:
     ) -> QueryAnswer | RemoteQuery:
         if not len(pool) and has_failover(query):
             return self._execute_failover(query)
+        pool = self._without_suspects(pool)
 
         def answer(pool: ServicePool) -> QueryAnswer:
             is_kept = not query.near

@@ -345,7 +345,7 @@ class RemoteNames:
         pool = ServicePool.of(answers, self._rng)
         # Bypass the response cache, so that each query marks the name as still in use.
         pool.is_cacheable = False
-        pool.has_names_below = found.has_names_below
+        pool.has_names_below, pool.suspects = found.has_names_below, frozenset(found.suspects)
         return found.version, pool
 
     # -- watching  ------------------------------------------------------------------------------

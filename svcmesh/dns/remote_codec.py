@@ -31,6 +31,8 @@ class FoundInstances(Struct, frozen=True, array_like=True):
     instances: Annotated[list[PackedInstance], Meta(max_length=INSTANCES_MAX)]
     has_names_below: bool = False
     """Whether longer names end in this name, which has no instances (RFC 8020)."""
+    suspects: Annotated[list[str], Meta(max_length=INSTANCES_MAX)] = []
+    """The suspected nodes of `instances`. The caller omits them, after deciding on a failover."""
 
 
 class FoundNode(Struct, frozen=True, array_like=True):

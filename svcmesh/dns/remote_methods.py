@@ -16,7 +16,7 @@ from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.catalog.view.health import has_tags, instance_status, is_passing
-from svcmesh.catalog.view.topics import Topic, node_topic, service_checks_topic, service_topic
+from svcmesh.catalog.view.topics import Topic, node_topic, selection_topics
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.wan.errors import check_answerable
 from svcmesh.dns.non_terminals import has_policy_below, has_tag_below
@@ -34,6 +34,7 @@ from svcmesh.dns.remote_codec import (
     RemoteInstance,
     pack_instance,
     pack_node,
+    unpack_instance,
 )
 from svcmesh.lib.loop.events import is_true_within
 from svcmesh.lib.loop.time_slicing import collect
@@ -82,13 +83,13 @@ class RemoteDnsEndpoint:
 
     async def _handle_service(self, lookup: LookupService, timeout_s: float) -> FoundInstances:
         name = lookup.name
-        topics = (service_topic(name), service_checks_topic(name))
+        topics = selection_topics(name)
         await self._wait(topics, lookup.version, min(lookup.wait_s, timeout_s))
         version = self._version(topics)
         visible, tag = await self._visible(), lookup.tag and lookup.tag.lower()
         found = await self._instances(name, tag, visible, prefers_wan=lookup.prefers_wan)
         if found or tag is None:
-            return FoundInstances(version, found)
+            return FoundInstances(version, found, suspects=self._suspects(found))
         return FoundInstances(version, [], has_tag_below(self._view, name.lower(), tag, visible))
 
     async def _handle_local_service(
@@ -103,7 +104,7 @@ class RemoteDnsEndpoint:
         found = await self._instances(name, tag, visible)
         if not found and self._has_names_below(name, tag, visible):
             return None
-        return FoundInstances("", found)
+        return FoundInstances("", found, suspects=self._suspects(found))
 
     async def _handle_local_route(self, lookup: LookupLocalRoute, _: float) -> FoundRoute:
         self._check_ready(is_found=False)
@@ -141,7 +142,7 @@ class RemoteDnsEndpoint:
 
     def _chosen(self, choice: Choice[Rows], router: Router) -> list[PackedInstance]:
         """Pack the instances of a routing target. All count as passing, even with `FailOpen`."""
-        chosen = choice.instances
+        chosen = router.without_suspects(choice)
         if isinstance(chosen, ServicePool):
             answers = [*chosen.instances()[:INSTANCES_MAX]]
         else:
@@ -152,6 +153,11 @@ class RemoteDnsEndpoint:
                 if row.is_shown
             ]
         return [pack_instance(RemoteInstance(answer, is_passing=True)) for answer in answers]
+
+    def _suspects(self, instances: list[PackedInstance]) -> list[str]:
+        avoided = self._view.suspects.avoided
+        nodes = (unpack_instance(one).answer.node.name for one in instances)
+        return sorted(avoided.intersection(nodes)) if avoided else []
 
     def _has_names_below(self, name: str, tag: str | None, visible: ResultFilter) -> bool:
         return has_policy_below(self._view, name, tag, visible) or (

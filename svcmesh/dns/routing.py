@@ -13,6 +13,7 @@ from dnsserver.directory import PendingLookup
 from dnsserver.instances import CacheValidity
 from dnsserver.pool import ServicePool
 from dnsserver.routes import ClientGroup, Route, RouteTarget
+from dnsserver.suspects import without_reported
 from svcmesh.catalog.records import RoutingRecord
 from svcmesh.catalog.view.rows import ServiceRow
 from svcmesh.catalog.view.view import CatalogView
@@ -104,7 +105,7 @@ class RoutedNames:
         self, policy: RoutingRecord, decision: Decision[ServicePool], stamp: CacheValidity | None
     ) -> Route:
         targets = [
-            RouteTarget(one.instances, datacenter, one.of.weight)
+            RouteTarget(without_reported(one.instances), datacenter, one.of.weight)
             if (datacenter := one.of.target.datacenter)
             else RouteTarget(self._without_suspects(one.instances), self._datacenter, one.of.weight)
             for one in decision.choices

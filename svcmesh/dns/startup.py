@@ -16,6 +16,7 @@ from typing import Any, Final, TypeVar
 from dnsserver.instances import NodeAnswer
 from dnsserver.pool import ServicePool
 from dnsserver.routes import Route, RouteTarget
+from dnsserver.suspects import without_nodes
 from svcmesh.acl.authorizer import Authorizer
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.view.view import CatalogView
@@ -109,7 +110,7 @@ class StartupLookups:
             # The name has a routing policy, which does not apply here, or longer names below it.
             found = await self._call(LookupService(name, tag, "", 0.0))
         pool = self._pool(found.instances, visible)
-        pool.has_names_below = found.has_names_below
+        pool.has_names_below, pool.suspects = found.has_names_below, frozenset(found.suspects)
         is_unsure = (is_declined and not found.has_names_below) or self._has_own([name])
         return None if is_unsure and not len(pool) else pool
 
@@ -125,8 +126,9 @@ class StartupLookups:
         else:
             target = FoundTarget(self._view.datacenter.lower(), 1, plain.instances)
             found = FoundRoute([target], [name])
+        suspects = frozenset(() if plain is None else plain.suspects)
         targets = [
-            RouteTarget(pool, one.datacenter, one.weight)
+            RouteTarget(without_nodes(pool, suspects), one.datacenter, one.weight)
             for one in found.targets
             if len(pool := self._pool(one.instances, visible))
         ]

@@ -16,24 +16,12 @@ class SuspectFilter:
         self,
         view: CatalogView,
         invalidate: Callable[[Collection[ServiceRow]], None],
-        *,
-        is_enabled: bool,
     ) -> None:
         """`invalidate` must discard the cached responses that may have the given instances."""
         self._view, self._invalidate = view, invalidate
-        self.names: set[str] = set()
-        """The suspected nodes. Always empty while the filter is disabled."""
+        self.names = view.suspects.avoided
         self._results: dict[ServicePool, tuple[CacheValidity, ServicePool]] = {}
-        self.reconfigure(is_enabled=is_enabled)
         view.suspects.listen(self._on_change)
-
-    def reconfigure(self, *, is_enabled: bool) -> None:
-        """Enable or disable the filter. The caller must discard cached responses."""
-        self._is_enabled = is_enabled
-        self._results.clear()
-        self.names.clear()
-        if is_enabled:
-            self.names.update(self._view.suspects.names)
 
     def apply(self, pool: ServicePool) -> ServicePool:
         """Return `pool`, which must be local, without the instances on suspected nodes.
@@ -50,9 +38,6 @@ class SuspectFilter:
         return result
 
     def _on_change(self, name: str) -> None:
-        if not self._is_enabled:
-            return
-        (self.names.add if name in self._view.suspects.names else self.names.discard)(name)
         self._results.clear()
         if (node := self._view.node(name)) is not None:
             self._invalidate(node.services.values())

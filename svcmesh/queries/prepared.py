@@ -25,6 +25,7 @@ from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.records import Kind, QueryRecord
 from svcmesh.catalog.view.queries import QueryRow
 from svcmesh.catalog.view.rows import ServiceRow
+from svcmesh.catalog.view.suspects import has_endpoint
 from svcmesh.cluster.wan.errors import NoPathError
 from svcmesh.lib.loop.time_slicing import collect
 from svcmesh.net.rpc.token_context import TOKEN
@@ -267,7 +268,7 @@ class PreparedQueries:
             missing = acl_filter.missing_for_all(engine.view.service_rows(selection.service))
             if missing is not None:
                 await self._record_filtered(query, missing)
-        rows = engine.sample(rows, len(rows))
+        rows = engine.sample(engine.view.suspects.omit_from(rows, has_endpoint), len(rows))
         if near := engine.near_node(query, source):
             rows = await self._nearest_first(rows, near)
         if limit > 0:

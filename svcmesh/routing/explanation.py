@@ -112,7 +112,7 @@ class DnsExplainer:
             yield from self._add_local(found, choice.instances, target.name, type_)
             return
         instances = choice.instances.instances()
-        reasons = yield from _omissions(found, instances, type_)
+        reasons = yield from _omissions(found, instances, type_, choice.instances.suspects)
         for one, reason in zip(instances, reasons, strict=True):
             verdict = Verdict(not reason, target.name, other=reason)
             found.remote.append((target.datacenter, one, verdict))
@@ -165,7 +165,7 @@ def _omissions(
     found: Explanation,
     instances: Sequence[ServiceAnswer],
     type_: int | None,
-    suspects: Container[str] = (),
+    suspects: Container[str],
 ) -> Generator[None, None, list[str]]:
     """Return, for each selected instance of one target, why responses still omit it, or ""."""
     has_ip, suspected_count = False, 0

@@ -7,23 +7,20 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from dnsserver.pool import ServicePool
+from dnsserver.suspects import without_reported
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.acl.cache_key import permissions_key
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import RoutingRecord
 from svcmesh.catalog.view.rows import ServiceRow
-from svcmesh.catalog.view.topics import (
-    NODES,
-    Topic,
-    policy_topic,
-    service_checks_topic,
-    service_topic,
-)
+from svcmesh.catalog.view.suspects import has_endpoint
+from svcmesh.catalog.view.topics import Topic, policy_topic, selection_topics
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.lib.loop.time_slicing import TimeSlicer, collect
-from svcmesh.routing.evaluation import Decision, Unreachable, evaluate, local_services
+from svcmesh.routing.evaluation import Choice, Decision, Unreachable, evaluate, local_services
 from svcmesh.routing.remote import RemoteLookup, RemoteTargets
-from svcmesh.routing.selectors import Client, Selector, locate_client, weight_of
+from svcmesh.routing.selectors import Client, Selector, client_topics, locate_client, weight_of
 
 DIRECT_ROWS_MAX: Final = 256
 """Larger services are scanned in time slices."""
@@ -81,15 +78,20 @@ class Router:
         found = self._view.routing.find(service, tag)
         return found if found is not None and ResultFilter(authorizer).policy(found) else None
 
-    def topics(self, policy: RoutingRecord) -> tuple[Topic, ...]:
-        """Return the catalog topics that the result of a policy depends on."""
-        services = local_services(policy, self.datacenter)
-        return (
-            policy_topic(policy.id),
-            *map(service_topic, services),
-            *map(service_checks_topic, services),
-            *((NODES,) if policy.prefer else ()),
-        )
+    def topics(self, policy: RoutingRecord, client_address: str = "") -> tuple[Topic, ...]:
+        """Return the catalog topics that the result of a policy depends on, for one client."""
+        topics = [policy_topic(policy.id)]
+        for service in local_services(policy, self.datacenter):
+            topics += selection_topics(service)
+        if policy.prefer:
+            topics += client_topics(self._view, client_address)
+        return tuple(topics)
+
+    def without_suspects(self, choice: Choice[Rows]) -> Rows | ServicePool:
+        """Return the instances of a chosen target that should receive new traffic."""
+        if isinstance(choice.instances, ServicePool):
+            return without_reported(choice.instances)
+        return self._view.suspects.omit_from(choice.instances, has_endpoint)
 
     def weight(self, row: ServiceRow) -> int:
         """Return the weight of a chosen instance within its target."""

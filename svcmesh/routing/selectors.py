@@ -9,6 +9,7 @@ from msgspec import Struct
 from svcmesh.catalog.records import HealthStatus, Locality, is_maintenance
 from svcmesh.catalog.view.health import instance_status, is_served
 from svcmesh.catalog.view.rows import SERF_CHECK_ID, NodeRow, ServiceRow
+from svcmesh.catalog.view.topics import NODES, Topic, address_topic
 from svcmesh.catalog.view.view import CatalogView
 
 
@@ -115,6 +116,12 @@ def locate_client(view: CatalogView, address: str, agent: Client | None = None) 
     # Every agent must choose the same node if several share the address.
     node = own if not nodes or own in nodes else min(nodes, key=_agents_first)
     return Client() if node is None else Client(node.key, node.body.locality)
+
+
+def client_topics(view: CatalogView, address: str) -> list[Topic]:
+    """Return the catalog topics that the result of `locate_client` depends on."""
+    own = view.node(view.node_name(view.local_node_id))
+    return [NODES] if own is None else [address_topic(own.body.address), address_topic(address)]
 
 
 def _agents_first(node: NodeRow) -> tuple[bool, str]:

@@ -86,8 +86,8 @@ class ReadService:
         self._readiness = readiness
         self.waiting = BlockingQueries(view, self._ready)
         """The pending blocking queries. Other endpoints also use it to wait for changes."""
-        self._fragments = RowJsonCache()
-        view.listen(lambda rows, _: self._fragments.invalidate(rows))
+        self.fragments = RowJsonCache()
+        view.listen(lambda rows, _: self.fragments.invalidate(rows))
         self._large_builds = SingleFlight[Response]()
 
     def close(self) -> None:
@@ -158,7 +158,7 @@ class ReadService:
                 self._cache.put(cache_key, CachedResponse(topics, built_at_index, response))
             return response
 
-        steps = encode(read.build(), pretty="pretty" in call.params, fragments=self._fragments)
+        steps = encode(read.build(), pretty="pretty" in call.params, fragments=self.fragments)
         if (doubt := doubt_of(call, is_diagnostic=read.is_diagnostic)) is not None:
             steps = _unless_empty(steps, doubt, call)
         body = try_run_inline(steps)

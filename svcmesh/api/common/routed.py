@@ -1,40 +1,48 @@
 """`/v1/health/service/NAME?routed`: the instances that the name's routing policy chooses.
 
-Without a policy, the response is the ordinary list. Consul and older agents ignore the parameter,
-so a client needs no fallback.
+Without a policy, the response is the ordinary list. Both omit the instances on suspected nodes.
+Consul and older agents ignore the parameter, so a client needs no fallback.
 """
 
 import asyncio
-from collections.abc import Awaitable, Hashable, Iterator
+from collections.abc import Awaitable, Callable, Generator, Hashable, Iterator
 from functools import partial
 from hashlib import blake2b
 from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
+from orjson import Fragment
 
 from dnsserver.instances import ServiceAnswer
 from dnsserver.pool import ServicePool
-from svcmesh.api.common.authorization import authorizer_of, reauthorize
+from svcmesh.api.common.authorization import (
+    authorizer_of,
+    filtered_header,
+    reauthorize,
+    result_filter_of,
+)
 from svcmesh.api.common.blocking import Endpoint, Read, ReadService, read_headers
 from svcmesh.api.common.parameters import flag, read_options
 from svcmesh.api.common.readiness import require_no_doubt, wait_for_catalog_sync
 from svcmesh.api.common.rows import health_json
 from svcmesh.api.components import Call
 from svcmesh.catalog.records import RoutingRecord
-from svcmesh.catalog.view.topics import policy_topic
+from svcmesh.catalog.view.health import is_passing
+from svcmesh.catalog.view.suspects import has_endpoint
+from svcmesh.catalog.view.topics import policy_topic, suspects_topic
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.time_slicing import collect, run_sliced
-from svcmesh.net.http.encoding import JSON_HEADERS
-from svcmesh.net.http.lists import Rows, encode
+from svcmesh.net.http.encoding import JSON_HEADERS, json_bytes
+from svcmesh.net.http.lists import IncrementalJson, Rows, ToJson, encode
 from svcmesh.net.http.messages import ApiError, HandlerResult, Response, await_result
 from svcmesh.net.http.responses import maybe_compress_async
 from svcmesh.net.http.singleflight import SingleFlight
 from svcmesh.net.rpc.token_context import ANONYMOUS
-from svcmesh.routing.evaluation import Step
+from svcmesh.routing.evaluation import Step, local_services
 from svcmesh.routing.router import Caller, Routed, Router
-from svcmesh.routing.selectors import locate_client
+from svcmesh.routing.selectors import is_healthy, locate_client
 
 PARAMETER: Final = "routed"
 _OTHER_SELECTIONS: Final = ("passing", "filter", "node-meta", "near", "merge-central-config")
@@ -80,11 +88,16 @@ class RoutedLists:
         if len(tags) > 1 or call.origin or any(name in call.params for name in _OTHER_SELECTIONS):
             others = ", ".join(f"?{name}" for name in ("dc", *_OTHER_SELECTIONS))
             raise ApiError(400, f"?routed accepts at most one ?tag, and none of {others}")
-        topics = (*read.topics, policy_topic(".".join((*tags, call.rest))))
+        topics = (
+            *read.topics,
+            suspects_topic(call.rest),
+            policy_topic(".".join((*tags, call.rest))),
+        )
         # Until the catalog is in sync, it is unknown whether there is a policy.
         is_plain = call.components.readiness.is_ready and _policy(call) is None
         respond = None if is_plain else partial(self._respond, call)
-        return replace(read, topics=topics, respond=respond)
+        build = partial(_without_suspects, call, read.build)
+        return replace(read, topics=topics, build=build, respond=respond)
 
     async def _respond(self, call: Call) -> HandlerResult:
         view, router, waiting = call.components.view, call.components.router, self._reads.waiting
@@ -92,7 +105,7 @@ class RoutedLists:
         deadline_at = clock() + options.wait_s
         await wait_for_catalog_sync(call)
         while (policy := _policy(call)) is not None:
-            topics = router.topics(policy)
+            topics = router.topics(policy, call.request.remote)
             seen = view.topic_index(topics)
             version = seen, call.components.readiness.doubt, clock() // REMOTE_POLL_S
             found = await self._list(call, policy, version)
@@ -126,35 +139,71 @@ class RoutedLists:
             raise ApiError(500, f"{policy.id} {problem}")
         if not routed.decision.choices:
             require_no_doubt(call)
-        entries = await collect(_entries(router, routed))
-        body = await run_sliced(encode(Rows(entries, dict), pretty="pretty" in call.params))
+        row_json = self._reads.fragments.encoder_for(health_json)
+        entries = await collect(_entries(router, routed, row_json))
+        body = await run_sliced(encode(Rows(entries, Fragment), pretty="pretty" in call.params))
         digest = blake2b(body, digest_size=16, salt=written_at.to_bytes(16, "big")).digest()
         known, index = self._indexes.get(key, (b"", 0))
         if digest != known:
             index = view.advance_index()
         self._indexes[key] = digest, index
         body, headers = await maybe_compress_async(call, body)
-        return _List(body, dict(headers), index, routed.uses_remote)
+        return _List(
+            body, {**headers, **await _acl_header(call, policy)}, index, routed.uses_remote
+        )
 
 
 def _policy(call: Call) -> RoutingRecord | None:
     return call.components.router.policy(call.rest, call.param("tag"), authorizer_of(call))
 
 
-def _entries(router: Router, routed: Routed) -> Iterator[dict[str, object]]:
-    """Yield each chosen instance as a health entry with the additional field `Routing`."""
+async def _acl_header(call: Call, policy: RoutingRecord) -> dict[str, str]:
+    """Return the filtered-by-ACLs header if the token hides instances of a target or failover."""
+    if (may_read := result_filter_of(call).instances) is not None:
+        for service in local_services(policy, call.components.router.datacenter):
+            await collect(call.components.view.service(service), may_read)
+    return filtered_header(call)
+
+
+def _without_suspects(call: Call, build: Callable[[], object]) -> object:
+    """Build the ordinary list of instances, and omit those that DNS omits on suspicion."""
+    listed, suspects = build(), call.components.view.suspects
+    if not suspects.avoided or not isinstance(listed, Rows):
+        return listed
+    only_passing = call.components.router.only_passing
+
+    def steps() -> Generator[None, None, Rows]:
+        healthy = []
+        for row in listed.rows:
+            is_listed = listed.keep is None or listed.keep(row)
+            if is_listed and is_healthy(row, only_passing=only_passing):
+                healthy.append(row)
+            yield
+        # Clients filter this list further: templates drop warnings and host names.
+        rest = suspects.omit_from(healthy, lambda row: is_passing(row) and has_endpoint(row))
+        omitted = set(healthy).difference(rest)
+        return replace(listed, rows=[row for row in listed.rows if row not in omitted])
+
+    return IncrementalJson(steps)
+
+
+def _entries(router: Router, routed: Routed, row_json: ToJson) -> Iterator[bytes]:
+    """Yield the JSON of each chosen instance: a health entry with the extra field `Routing`."""
     decision = routed.decision
     for choice in decision.choices:
-        target = choice.of.target
+        target, chosen = choice.of.target, router.without_suspects(choice)
         routing = {"Step": decision.step, "Target": target.name, "Share": decision.share(choice)}
-        if isinstance(choice.instances, ServicePool):
-            for one in sorted(choice.instances.instances(), key=_remote_order):
+        if isinstance(chosen, ServicePool):
+            for one in sorted(chosen.instances(), key=_remote_order):
                 entry = _remote_json(one, target.datacenter)
-                yield {**entry, "Routing": {**routing, "Weight": one.weight}}
+                yield json_bytes({**entry, "Routing": {**routing, "Weight": one.weight}})
             continue
-        for row in choice.instances:
+        # Append to each row's cached JSON object, because rendering it costs several times more.
+        unclosed = json_bytes(routing)[:-1]
+        for row in chosen:
             if row.is_shown:
-                yield {**health_json(row), "Routing": {**routing, "Weight": router.weight(row)}}
+                parts = row_json(row)[:-1], unclosed, router.weight(row)
+                yield b'%s,"Routing":%s,"Weight":%d}}' % parts
 
 
 def _remote_order(instance: ServiceAnswer) -> tuple[str, str, int]:

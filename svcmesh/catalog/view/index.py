@@ -33,6 +33,7 @@ from svcmesh.catalog.view.topics import (
     Topic,
     Watch,
     Watches,
+    address_topic,
 )
 
 ID_LETTERS_MIN: Final = 2
@@ -213,6 +214,11 @@ class ShownRows:
                 if group is None:
                     return self._services_gone_index
                 return group.rows_index if topic.part is Part.SERVICE else group.checks_index
+            case Part.SERVICE_SUSPECTS:
+                group = self._groups.get(topic.key)
+                return self._services_gone_index if group is None else group.suspects_index
+            case Part.ADDRESS:
+                return self._indexes[Part.NODES]
             case Part.POLICY:
                 return self._policy_indexes.get(topic.key) or self._indexes[Part.POLICY]
             case _:
@@ -294,7 +300,7 @@ class ShownRows:
             group = self._groups.get(key)
             if group is None:
                 group = self._groups[key] = ServiceGroup()
-                group.checks_index = self.index
+                group.checks_index = group.suspects_index = self.index
             group.add(row)
         self._services_by_address.replace(row, (), _service_addresses(row.record))
 
@@ -339,6 +345,7 @@ class ShownRows:
                 # Coordinates change every few seconds, so do not wake node and service watches.
                 return
         self._nodes_by_address.replace(node, _node_addresses(old), _node_addresses(record))
+        self._touch(*map(address_topic, _node_addresses(old)))
         self._touch_node(node)
         for service in node.services.values():
             self._touch_service(service)
@@ -395,6 +402,17 @@ class ShownRows:
         self._is_changed = True
         self._touch(POLICIES, (Part.POLICY, name))
 
+    def touch_suspicion(self, name: str) -> None:
+        """Wake the watches of a node's services because its suspicion has begun or ended."""
+        if (node := self.node(name)) is None:
+            return
+        with self.one_step():
+            for row in node.services.values():
+                for key in group_keys(row.record):
+                    self._groups[key].suspects_index = self.index
+                    self._is_changed = True
+                    self._touch((Part.SERVICE_SUSPECTS, key))
+
     def advance_index(self) -> int:
         """Return a new index, for a result that has changed although no topic has."""
         self.begin()
@@ -407,6 +425,7 @@ class ShownRows:
         self._is_changed = True
         if self._is_watched:
             self._touch(NODES, (Part.NODE, node.key))
+            self._touch(*map(address_topic, _node_addresses(node.body)))
         if self._listeners:
             self._touched_nodes[node.key] = None
 

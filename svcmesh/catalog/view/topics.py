@@ -8,6 +8,7 @@ watch of `web`.
 from enum import StrEnum
 from typing import NamedTuple
 
+from svcmesh.catalog.view.rows import canonical_address
 from svcmesh.lib.loop import watches
 
 
@@ -30,6 +31,10 @@ class Part(StrEnum):
     """The instances of one service, with the nodes they run on."""
     SERVICE_CHECKS = "service-checks"
     """The checks that determine the health of one service's instances."""
+    SERVICE_SUSPECTS = "service-suspects"
+    """Which of the nodes that run one service are suspected."""
+    ADDRESS = "address"
+    """The nodes that have one IP address. It shares the index of `NODES`."""
     COORDINATES = "coordinates"
     """The network coordinates of all nodes."""
     QUERIES = "queries"
@@ -41,7 +46,7 @@ class Part(StrEnum):
 
 
 class Topic(NamedTuple):
-    """A part of the catalog; `key` is a node, service or policy name in lower case, or empty."""
+    """A part of the catalog; `key` is a name in lower case, an IP address, or empty."""
 
     part: Part
     key: str = ""
@@ -82,6 +87,21 @@ def service_topic(name: str) -> Topic:
 def service_checks_topic(name: str) -> Topic:
     """Return the watch topic for the checks of one service's instances and of their nodes."""
     return Topic(Part.SERVICE_CHECKS, name.lower())
+
+
+def suspects_topic(service: str) -> Topic:
+    """Return the watch topic for the suspicions of the nodes that run a service."""
+    return Topic(Part.SERVICE_SUSPECTS, service.lower())
+
+
+def selection_topics(service: str) -> tuple[Topic, ...]:
+    """Return the topics that determine which instances of a service receive traffic."""
+    return service_topic(service), service_checks_topic(service), suspects_topic(service)
+
+
+def address_topic(address: str) -> Topic:
+    """Return the watch topic for the nodes with this IP address, of which there may be none."""
+    return Topic(Part.ADDRESS, canonical_address(address))
 
 
 def policy_topic(name: str) -> Topic:

@@ -83,6 +83,7 @@ class CatalogView:
         self.routing = RoutingTable()
         """The routing policies; their topics are `POLICIES` and `policy_topic`."""
         self.suspects = Suspects()
+        self.suspects.listen(rows.touch_suspicion)
 
     # -- lookups ----------------------------------------------------------------------------
 

@@ -282,7 +282,7 @@ def _pack(followed: Subscription, found: Found) -> Generator[None, None, bytes]:
 
 
 def _endpoint_weights(
-    instances: Iterable[Instance | None], taken: Container[tuple[str, int]], left_out: set[str]
+    instances: Iterable[Instance], taken: Container[tuple[str, int]], left_out: set[str]
 ) -> Generator[None, None, _Weights]:
     """Return the instances' weights by address and port, and add invalid ones to `left_out`.
 
@@ -292,8 +292,6 @@ def _endpoint_weights(
     weights: _Weights = {}
     for one in instances:
         yield
-        if one is None:
-            continue
         instance, address, port, weight = one
         spelled = normalize_address(address)
         if spelled is None or not 0 < port <= PORT_MAX:

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from dnsserver.directory import PendingLookup, RemoteLookupFailure
 from dnsserver.names import CONNECT, QueryName, ServiceName
 from dnsserver.pool import ServicePool
+from dnsserver.suspects import without_reported
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.acl.cache_key import permissions_key
 from svcmesh.acl.resolver import AclResolver, AclUnavailableError, UnknownTokenError
@@ -20,16 +21,12 @@ from svcmesh.catalog.readiness import Doubt, Readiness
 from svcmesh.catalog.records import HealthStatus, RoutingRecord
 from svcmesh.catalog.view.health import has_tags, instance_status, is_passing
 from svcmesh.catalog.view.rows import ServiceRow
-from svcmesh.catalog.view.topics import (
-    QUERIES,
-    Topic,
-    policy_topic,
-    service_checks_topic,
-    service_topic,
-)
+from svcmesh.catalog.view.suspects import has_endpoint
+from svcmesh.catalog.view.topics import QUERIES, Topic, policy_topic, selection_topics
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.config import AgentConfig
 from svcmesh.errors import SvcmeshError
+from svcmesh.lib.loop.time_slicing import collect
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 from svcmesh.queries.definition import QueryError, mesh_service
 from svcmesh.queries.execution import QueryNotFoundError, QuerySource
@@ -53,15 +50,15 @@ class Share(Struct, frozen=True):
     datacenter: str
     target: str
     weight: int
-    instances: Iterable[Instance | None]
+    instances: Iterable[Instance]
 
 
 class Found(Struct, frozen=True):
     """The current instances of a service or prepared query."""
 
     datacenter: str
-    instances: Iterable[Instance | None]
-    """In a stable order. None marks a filtered instance, so that the consumer can yield there."""
+    instances: Iterable[Instance]
+    """In a stable order."""
     authorizer: Authorizer = EVERYTHING
     """The permissions that the instances were filtered with."""
     again_s: float | None = None
@@ -172,8 +169,8 @@ class Instances:
     def topics(self, name: ServiceName | QueryName) -> tuple[Topic, ...]:
         """Return the catalog topics that the instances of `name` depend on."""
         if isinstance(name, QueryName):
-            return (QUERIES, *_topics(CONNECT + self._own_query(name.query)))
-        topics = _topics(name.service)
+            return (QUERIES, *selection_topics(CONNECT + self._own_query(name.query)))
+        topics = selection_topics(name.service)
         if self._router is None or name.datacenter or name.service.startswith(CONNECT):
             return topics
         if (policy := self._policy(name, EVERYTHING)) is not None:
@@ -240,10 +237,11 @@ class Instances:
             found = await self._route(policy, token, authorizer)
         else:
             await self._note_hidden(name, token, authorizer)
-            found = Found(self._view.datacenter, self._in_catalog(name, authorizer), authorizer)
+            instances = await self._in_catalog(name, authorizer)
+            found = Found(self._view.datacenter, instances, authorizer)
         if (doubt := self._readiness.doubt) is not None and not found.shares:
             found = replace(found, instances=[*found.instances])
-            if not any(found.instances):
+            if not found.instances:
                 raise SvcmeshError(doubt.value)
         return found
 
@@ -264,8 +262,8 @@ class Instances:
             raise SvcmeshError("no instance is healthy, and a datacenter is unreachable")
 
         def to_share(choice: Choice[Rows]) -> Share:
-            target, chosen = choice.of.target, choice.instances
-            instances: Iterable[Instance | None] = (
+            target, chosen = choice.of.target, router.without_suspects(choice)
+            instances: Iterable[Instance] = (
                 _remote_instances(chosen)
                 if isinstance(chosen, ServicePool)
                 else ((*_instance(row)[:3], router.weight(row)) for row in chosen)
@@ -289,19 +287,22 @@ class Instances:
         else:
             self._resolver.hide_by_default(need, what)
 
-    def _in_catalog(
-        self, service: ServiceName, authorizer: Authorizer
-    ) -> Iterator[Instance | None]:
+    async def _in_catalog(self, service: ServiceName, authorizer: Authorizer) -> Iterator[Instance]:
         tags = () if service.tag is None else (service.tag,)
         is_readable = ResultFilter(authorizer).instances
-        for row in self._view.service(service.service):
-            # The instance may have been removed since the iteration started.
-            is_visible = (
+
+        def is_selected(row: ServiceRow) -> bool:
+            # The instance may have been removed since the scan started.
+            return (
                 row.node.is_shown
                 and has_tags(row, tags)
                 and (is_readable is None or is_readable(row))
+                and self._is_healthy(row)
             )
-            yield _instance(row) if is_visible and self._is_healthy(row) else None
+
+        rows = await collect(self._view.service(service.service), is_selected)
+        rest = self._view.suspects.omit_from(rows, has_endpoint)
+        return (_instance(row) for row in rest if row.node.is_shown)
 
     async def _find_remote(self, service: ServiceName, datacenter: str, token: str) -> Found:
         """Look up a remote service through the DNS cache, which watches it for changes."""
@@ -318,7 +319,7 @@ class Instances:
             found = await found.fetch()
         if isinstance(found, RemoteLookupFailure):
             raise SvcmeshError(f"datacenter {datacenter}: {found.value}")
-        return Found(datacenter, _remote_instances(found), again_s=REMOTE_S)
+        return Found(datacenter, _remote_instances(without_reported(found)), again_s=REMOTE_S)
 
     async def _execute_remotely(self, name: str, datacenter: str, token: str) -> Found:
         """Execute a prepared query in a remote datacenter and return its mesh instances.
@@ -385,10 +386,6 @@ class Instances:
     def _is_healthy(self, row: ServiceRow) -> bool:
         is_critical = instance_status(row) is HealthStatus.CRITICAL
         return not is_critical and (not self.only_passing or is_passing(row))
-
-
-def _topics(service: str) -> tuple[Topic, ...]:
-    return service_topic(service), service_checks_topic(service)
 
 
 def _remote_instances(pool: ServicePool) -> list[Instance]:

@@ -204,9 +204,8 @@ async def test_policies_need_service_permissions_and_reveal_no_hidden_instances(
             assert [one["Name"] for one in listed] == ["vault.web"]
         found = (await call_as(api, "owner", "GET", "/v1/routing/vault.web?status&instances")).json
         assert (found["Step"], found["Instances"]) == ("none", [])
-        assert (
-            await call_as(api, "owner", "GET", "/v1/health/service/web?tag=vault&routed")
-        ).json == []
+        hidden = await call_as(api, "owner", "GET", "/v1/health/service/web?tag=vault&routed")
+        assert (hidden.json, hidden.headers["X-Consul-Results-Filtered-By-ACLs"]) == ([], "true")
 
 
 async def test_only_a_routed_health_list_follows_the_policy(agent: FakeAgent) -> None:

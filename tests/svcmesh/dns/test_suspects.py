@@ -74,23 +74,24 @@ async def test_address_stays_if_an_instance_on_another_node_has_it_too(world: Wo
 
 
 @in_world
-async def test_names_with_a_datacenter_and_node_names_are_not_affected(world: World) -> None:
+async def test_names_with_a_datacenter_are_affected_but_node_names_are_not(world: World) -> None:
     spread(world, 2, 3)
     suspect(world, 3)
     assert await world.answer() == addresses(2)
-    assert await world.answer("web.service.dc1.consul.") == addresses(2, 3)
+    assert await world.answer("web.service.dc1.consul.") == addresses(2)
     assert await world.answer("n3.node.consul.") == "10.9.0.3"
 
 
 @in_world
-async def test_connect_names_are_not_affected(world: World) -> None:
+async def test_cached_connect_name_follows_a_suspicion(world: World) -> None:
     for number in (2, 3):
         world.node(number)
         address = addresses(number)
         world.put(number, MeshServiceRecord("db", "db", (), 80, address, stands_for="db"))
+    assert await world.answer("db.connect.consul.") == addresses(2, 3)
     suspect(world, 3)
     assert await world.answer("db") == addresses(2)
-    assert await world.answer("db.connect.consul.") == addresses(2, 3)
+    assert await world.answer("db.connect.consul.") == addresses(2)
 
 
 @in_world

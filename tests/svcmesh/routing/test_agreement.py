@@ -195,6 +195,8 @@ async def assert_agreement(scene: Scene, name: str, directory: Path) -> None:
     answered = await scene.dns(name)
     suspected = {port for port in selected if scene.node_of[port] in scene.view.suspects.names}
     assert selected - suspected <= answered <= selected
+    if not selected & (scene.named | scene.warning):
+        assert answered == selected
     assert await scene.resolve(name) == answered
     own = {port for port in PORTS if scene.service_of[port].lower() == name}
     if own:

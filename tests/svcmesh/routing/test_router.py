@@ -7,7 +7,6 @@ import pytest
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.acl.rules import parse_policy
 from svcmesh.catalog.records import NodeId, NodeRecord
-from svcmesh.catalog.view.topics import NODES
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.lib.loop.time_slicing import TimeSlicer
 from svcmesh.routing import router
@@ -91,10 +90,28 @@ async def test_policy_is_found_only_by_a_token_that_can_read_its_service(world: 
 
 
 @pytest.mark.parametrize("prefer", ["", "zone"])
+@pytest.mark.parametrize(
+    ("client", "change", "matters"),
+    [
+        ("10.9.0.2", lambda world: world.node(3), False),
+        ("10.9.0.3", lambda world: world.node(3), True),
+        ("10.9.0.2", lambda world: world.node(2, "eu", "b"), True),
+        ("10.9.0.2", lambda world: world.put(2, NodeRecord("n2", "10.9.0.7", "dc1")), True),
+        ("127.0.0.1", lambda world: world.node(1, "eu", "b"), True),
+    ],
+    ids=["other node", "new client", "client's zone", "client's address", "agent's zone"],
+)
 @in_world
-async def test_changes_of_nodes_matter_only_with_prefer(world: World, prefer: str):
+async def test_node_wakes_a_watch_only_if_it_locates_the_client(
+    world: World, prefer, client, change, matters
+):
+    world.node(2)
     world.policy("web", Prefer=prefer)
-    assert (NODES in world.router.topics(world.view.routing.get("web"))) == bool(prefer)
+    woken = []
+    topics = world.router.topics(world.view.routing.get("web"), client)
+    world.view.watch(topics, lambda: woken.append(True))
+    change(world)
+    assert bool(woken) == bool(prefer and matters)
 
 
 @in_world

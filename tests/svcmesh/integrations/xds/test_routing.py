@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 from svcmesh.catalog.records import HealthStatus, ServiceRecord
 from svcmesh.integrations.xds.messages import assignment_of, endpoint, locality
 from tests.svcmesh.integrations.xds.assignments import assignment
@@ -57,4 +59,20 @@ async def test_alias_follows_the_health_of_its_target_and_fails_over(world: Worl
         change()
         await asyncio.sleep(1.5)
         assert followed.packed == expected
+    await subject.close()
+
+
+@pytest.mark.parametrize("name", ["web", "web.service.dc1", "alias"])
+@in_world
+async def test_endpoints_follow_a_suspicion_and_its_end(world: World, name: str) -> None:
+    world.node(2)
+    world.add(A)
+    world.add(B, node=2)
+    world.policy("alias", "web=1")
+    subject = following(world.view, router=world.router)
+    followed = subject.follow(name, lambda _: None)
+    for is_suspected, expected in (False, (A, B)), (True, (A,)), (False, (A, B)):
+        world.view.suspects.update("n2", is_suspected=is_suspected)
+        await asyncio.sleep(0.5)
+        assert followed.packed == plain(name, *expected)
     await subject.close()
