@@ -7,13 +7,14 @@ from dnsserver.records import AAAA, A
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.api.common.authorization import result_filter_of
 from svcmesh.api.common.explanations import dns_explainer, uses_consul_catalog
+from svcmesh.api.common.parameters import flag
 from svcmesh.api.common.readiness import require_no_doubt, wait_for_catalog_sync
 from svcmesh.api.components import Call
 from svcmesh.lib.loop.time_slicing import collect
 from svcmesh.net.http.lists import Rows
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
-from svcmesh.routing.explanation import Explanation, Verdict
+from svcmesh.routing.explanation import SUSPECTED, Explanation, Verdict
 
 _TYPES: Final = {"": None, "SRV": None, "A": A, "AAAA": AAAA}
 
@@ -21,7 +22,8 @@ _TYPES: Final = {"": None, "SRV": None, "A": A, "AAAA": AAAA}
 async def why_dns(call: Call) -> Response:
     """Say for each instance whether DNS returns it for `[TAG.]SERVICE.service.DOMAIN`, or why not.
 
-    `?tag=` gives the tag, and `?type=` the record type.
+    `?tag=` gives the tag, and `?type=` the record type. `?suspected` lists only the instances that
+    are omitted because their node is suspected.
     """
     type_name = (call.param("type") or "").upper()
     if type_name not in _TYPES:
@@ -29,6 +31,8 @@ async def why_dns(call: Call) -> Response:
     if uses_consul_catalog(call):
         raise ApiError(404, "In coexistence mode, DNS returns the instances in Consul's catalog")
     await wait_for_catalog_sync(call)
+    if flag(call, "suspected"):
+        return await _omitted_suspects(call, _TYPES[type_name])
     acl_filter = result_filter_of(call)
     found = await dns_explainer(call).explain(
         call.rest, call.param("tag") or None, _TYPES[type_name]
@@ -45,6 +49,16 @@ async def why_dns(call: Call) -> Response:
     if not entries:
         require_no_doubt(call, is_diagnostic=True)
     return await json_response(call, Rows(entries, dict, head=head, name="Instances"))
+
+
+async def _omitted_suspects(call: Call, type_: int | None) -> Response:
+    omitted = {}
+    if call.components.view.suspects.avoided:  # The web UI polls this, and there rarely are any.
+        found = await dns_explainer(call).explain(call.rest, call.param("tag") or None, type_)
+        if found.routed is None or result_filter_of(call).policy(found.routed.policy):
+            omitted = {row: one for row, one in found.local.items() if one.other == SUSPECTED}
+    entries = await collect(_entries(Explanation(None, omitted, []), result_filter_of(call)))
+    return await json_response(call, Rows(entries, dict, name="Instances"))
 
 
 def _entries(found: Explanation, acl_filter: ResultFilter) -> Iterator[dict[str, object]]:

@@ -43,6 +43,11 @@ export function sources(context) {
     changes: { at: "/v1/agent/changes", params: { ...params, service: name(context) }, or: [] },
     policies: policiesOf(context, name(context)),
     details: { at: "/v1/catalog/details", params: { ...params, service: name(context) }, or: [] },
+    suspected: context.isHere && {
+      at: path`/v1/agent/why/dns/${name(context)}`,
+      params: { suspected: true },
+      or: null,
+    },
     everywhere: { at: "/v1/catalog/services", params: { global: true }, or: [] },
   };
 }
@@ -54,12 +59,14 @@ const ORDERS = {
   node: ["node", (one, other) => byText(one.node, other.node) || byId(one, other)],
 };
 
-const rows = memoize((instances, overview, policies, details) => {
+const rows = memoize((instances, overview, policies, details, suspected) => {
   // A datacenter that runs an earlier release lists services instead, which match no instance.
   const known = new Map(details.map((one) => [`${one.Node}/${one.ServiceID}`, one]));
+  const omitted = new Map(suspected?.Instances.map((one) => [`${one.Node}/${one.ServiceID}`, one.Reasons]));
   return instances.map(({ Node: node, Service: service, Checks: checks }) => {
     const [status, text] = instanceHealth(overview, node.Node, service.ID, checks);
     const { Region: region, Zone: zone, Version: version } = known.get(`${node.Node}/${service.ID}`) ?? {};
+    const omission = omitted.get(`${node.Node}/${service.ID}`)?.join("; ");
     return {
       id: service.ID,
       node: node.Node,
@@ -67,8 +74,10 @@ const rows = memoize((instances, overview, policies, details) => {
       traits: [zone ? `zone ${zone}` : region && `region ${region}`, version && `version ${version}`].filter(
         Boolean,
       ),
-      exclusion: exclusionsOf(policies, node.Node, service.ID, service.Tags ?? []),
-      isExcluded: Boolean(verdictOf(policies, node.Node, service.ID)?.Reason),
+      exclusion: omission
+        ? `Gets no new traffic: ${omission}`
+        : exclusionsOf(policies, node.Node, service.ID, service.Tags ?? []),
+      isExcluded: Boolean(omission || verdictOf(policies, node.Node, service.ID)?.Reason),
       status,
       text,
       rank: RANKS.indexOf(status),
@@ -145,10 +154,10 @@ function instanceList(context, service, all, found) {
   );
 }
 
-export function view(context, { instances, overview, changes, policies, details, everywhere }) {
+export function view(context, { instances, overview, changes, policies, details, suspected, everywhere }) {
   const { about, dc, query } = context;
   const service = name(context);
-  const all = rows(instances, overview, policies, details);
+  const all = rows(instances, overview, policies, details, suspected);
   const found = choose(all, query);
   const [severity, text] = serviceProblems(overview).get(service) ?? summarize(all);
   const names = namesOf(service, tagsOf(all).slice(0, TAGS_SHOWN), dc, about);

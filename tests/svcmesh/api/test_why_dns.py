@@ -79,6 +79,7 @@ async def test_suspected_instances_are_omitted_if_they_are_at_most_half(
     async with serving(agent) as api:
         assert await reasons(api) == {name: [SUSPECTED] * (name in omitted) for name in "abc"}
         assert (f"  because {SUSPECTED}" in await why(api, "a")) is bool(omitted)
+        assert await reasons(api, "web?suspected") == {name: [SUSPECTED] for name in omitted}
 
 
 async def test_record_type_leaves_out_instances_without_such_an_address(
