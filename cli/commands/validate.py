@@ -1,5 +1,7 @@
 """`svcmesh validate`: validates agent configuration files."""
 
+import os
+import sys
 from datetime import UTC, datetime
 from typing import Final
 
@@ -28,10 +30,14 @@ def validate(
 
     The exit code is 1 if the agent would not start. It is 2 if the agent would start with an
     expired certificate, which other agents reject.
+
+    Under the name `consul`, a missing TLS file is only a warning, because deployment tools validate
+    before they copy the certificates.
     """
     # Lazy import: not needed for the help or for flag errors.
     from svcmesh.agent.server_certificate import check_tls_files
     from svcmesh.config import load_config
+    from svcmesh.config.missing_tls_files import without_missing_tls_files
     from svcmesh.errors import ConfigError
 
     reject_empty_arguments(args, "FILE_OR_DIRECTORY")
@@ -39,6 +45,11 @@ def validate(
         raise CommandError("Must specify at least one config file or directory")
     try:
         config = load_config({"config-format": config_format}, args)
+        # systemd sets MAINPID for a unit's reload command, which must fail if the reload would.
+        if os.path.basename(sys.argv[0]) == "consul" and "MAINPID" not in os.environ:
+            config, missing = without_missing_tls_files(config)
+            for file in missing:
+                echo(f"Warning: {file} is missing. The agent will not start without it.", err=True)
         certificates = check_tls_files(config)
     except ConfigError as error:
         hint = f"\n{FRAGMENT_HINT}" if str(error) == "data_dir cannot be empty" else ""

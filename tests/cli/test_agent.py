@@ -190,6 +190,28 @@ def test_validate_warns_if_a_server_has_a_client_certificate(
     assert "is for client.dc1.consul, not for server.dc1.svcmesh" in caplog.text
 
 
+@pytest.mark.parametrize(
+    ("settings", "status"),
+    [
+        ('cert_file = "no.pem" key_file = "no.key"', 0),
+        ('server = true ca_key_file = "old.key" verify_server_hostname = true', 0),
+        ('tls { https { cert_file = "a.hcl" key_file = "no.key" } }', 1),
+        ('cert_file = "old.pem" key_file = "old.key"', 2),
+    ],
+)
+def test_consul_validate_warns_of_missing_tls_files_and_checks_the_others(
+    run, folder, monkeypatch, settings, status
+):
+    make_certificate(folder, "old", days=(-2, -1))
+    (folder / "a.hcl").write_text(f'data_dir = "/x" ca_file = "no-ca.pem" {settings}')
+    assert run("validate", "a.hcl").status == 1
+    monkeypatch.setattr("sys.argv", ["/usr/local/bin/consul"])
+    result = run("validate", "a.hcl")
+    assert (result.status, result.err.count("ca_file: no-ca.pem is missing")) == (status, 1)
+    monkeypatch.setenv("MAINPID", "7")
+    assert run("validate", "a.hcl").status == 1
+
+
 def test_validate_exits_with_2_for_an_expired_certificate(run: Run, folder: Path) -> None:
     make_certificate(folder, "old", days=(-2, -1))
     (folder / "tls.json").write_text(
