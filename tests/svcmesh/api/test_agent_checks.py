@@ -516,3 +516,10 @@ async def test_last_of_two_embedded_checks_with_the_same_id_wins(client: Client)
     assert (await client.put("/v1/agent/service/register", json=body)).status == 200
     (check,) = (await client.get("/v1/agent/checks")).json.values()
     assert (check["Notes"], check["Status"]) == ("later", "passing")
+
+
+@pytest.mark.parametrize(("meta", "status"), [({"container": "0123456789ab"}, 200), ({}, 404)])
+async def test_only_a_containers_check_accepts_heartbeats_to_a_numbered_id(client, meta, status):
+    body = {"Name": "web", "Meta": meta, "Check": {"TTL": "1m"}}
+    await client.put("/v1/agent/service/register", body)
+    assert (await client.put("/v1/agent/check/pass/service:web:1")).status == status
