@@ -135,8 +135,18 @@ spec:
             - {name: gossip-udp, containerPort: 8301, protocol: UDP}
             - {name: dns-tcp, containerPort: 8600, protocol: TCP}
             - {name: dns-udp, containerPort: 8600, protocol: UDP}
+          # Ready means that the agent has synced its catalog. A server outage does not change that.
           readinessProbe:
-            tcpSocket: {port: dns-tcp}
+            exec:
+              command: [curl, -fsS, --noproxy, "*", "http://127.0.0.1:8500/v1/status/ready"]
+            periodSeconds: 2
+            timeoutSeconds: 5
+            # Give the agent time to become the standby before the other one may be evicted.
+            successThreshold: 3
+          lifecycle:
+            # Keep answering until every node has removed this pod from the Service.
+            preStop:
+              exec: {command: [sleep, "5"]}
           resources:
             requests: {cpu: 100m, memory: 192Mi}
           volumeMounts: *mounts
@@ -148,6 +158,16 @@ spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests: {storage: 1Gi}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: svcmesh
+  namespace: svcmesh
+spec:
+  minAvailable: 1
+  selector:
+    matchLabels: {app: svcmesh}
 ---
 apiVersion: v1
 kind: Service

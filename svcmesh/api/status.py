@@ -1,4 +1,4 @@
-"""`/v1/status/...`: the Raft leader and peers."""
+"""`/v1/status/...`: the Raft leader and peers, and this agent's readiness."""
 
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import read_options
@@ -6,7 +6,7 @@ from svcmesh.api.common.permissions import OPEN
 from svcmesh.api.components import Call
 from svcmesh.cluster.lan.servers import ServerLiveness, server_address
 from svcmesh.lib.golang.formats import join_host_port
-from svcmesh.net.http.messages import Response
+from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
 from svcmesh.store.store import ConsistentStore
 
@@ -14,6 +14,7 @@ from svcmesh.store.store import ConsistentStore
 def add_routes(endpoints: Endpoints) -> None:
     endpoints.add("GET", "/v1/status/leader", leader, OPEN, DcForwarding.ANY)
     endpoints.add("GET", "/v1/status/peers", peers, OPEN, DcForwarding.ANY)
+    endpoints.add("GET", "/v1/status/ready", ready, OPEN, DcForwarding.LOCAL)
 
 
 async def leader(call: Call) -> Response:
@@ -38,6 +39,17 @@ async def peers(call: Call) -> Response:
     """List the RPC addresses of the Raft members, including those that have failed."""
     read_options(call)
     return await json_response(call, await call.components.store.find_peers())
+
+
+async def ready(call: Call) -> Response:
+    """Respond with 503 until this agent has synced its catalog, and with 200 from then on.
+
+    An outage does not change the result, because it would take all agents out of a load balancer
+    at once, although they can still answer.
+    """
+    if not call.components.readiness.has_synced:
+        raise ApiError(503, "This agent has not synced its catalog since it started")
+    return await json_response(call, True)
 
 
 def leader_address(store: ConsistentStore) -> str:
