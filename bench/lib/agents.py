@@ -21,6 +21,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from dnslib import DNSRecord
+
 Times = dict[str, float | None]
 
 SUSPICION_WORDS = ("suspect", "member failed")
@@ -112,6 +114,13 @@ class Agent:
                 return int.from_bytes(client.recv(4096)[6:8], "big")
             except OSError:
                 return -1
+
+    def addresses(self, name: str) -> set[str]:
+        """Query DNS over TCP and return all IPv4 addresses of `name`; none without a response."""
+        with contextlib.suppress(OSError):
+            reply = DNSRecord.question(name).send(self.address, 8600, tcp=True, timeout=2)
+            return {str(record.rdata) for record in DNSRecord.parse(reply).rr}
+        return set()
 
     def rss_mb(self) -> float:
         status = Path(f"/proc/{self.process.pid}/status").read_text()
