@@ -37,6 +37,7 @@ ACL_ADVICE: Final = (
     "and nodes: `svcmesh acl set-agent-token dns SECRET`."
 )
 FILTERED_HEADER: Final = "X-Consul-Results-Filtered-By-ACLs"
+CACHED_ANSWER: Final = "While a datacenter is unreachable, DNS returns its last known instances."
 UNEXPLAINED_POLICY: Final = (
     "The name has a routing policy, which this agent cannot explain. The list of instances "
     "ignores the policy."
@@ -78,6 +79,7 @@ def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORM
     reply = _query_dns(host, port, name, type_)
     parsed_name = _parse_query_name(name, reply.q.qtype, settings)
     instances: list[Instance] = []
+    is_listed = True
     routing: Json = None
     notes: list[str] = []
     if isinstance(parsed_name, ServiceName):
@@ -94,7 +96,14 @@ def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORM
                 if routing and settings.get("ACLsEnabled"):
                     notes += _token_notes(routing, explained, is_filtered=is_filtered)
             else:
-                instances = _listed_instances(client, parsed_name, address_type, settings)
+                try:
+                    instances = _listed_instances(client, parsed_name, address_type, settings)
+                except ApiError as error:
+                    if not parsed_name.datacenter:
+                        raise
+                    is_listed = False
+                    notes.append(f"Cannot list the instances in {parsed_name.datacenter}: {error}")
+                    notes += [CACHED_ANSWER] if reply.rr else []
                 if policy:
                     notes.append(UNEXPLAINED_POLICY)
         instances.sort(key=lambda one: (not one.is_answered, one.node, one.service_id))
@@ -104,11 +113,11 @@ def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORM
         notes.append(
             "The agent cannot tell whether the service has healthy instances: run `svcmesh doctor`."
         )
-    if routing is None:
+    if routing is not None:
+        notes += _routing_notes(routing, reply.q.qtype)
+    elif is_listed:
         notes += _existence_notes(client, parsed_name, instances, status, settings)
         notes += _notes(parsed_name, instances, status, settings)
-    else:
-        notes += _routing_notes(routing, reply.q.qtype)
     found = {
         "Name": name,
         "Type": type_,
