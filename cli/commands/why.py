@@ -8,7 +8,7 @@ from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.golang.urls import path_segment
 from svcmesh.lib.phrases import join_truncated
 
-from ..client import CLIENT, Client, Json, NotFoundError, failing
+from ..client import CLIENT, Client, ForbiddenError, Json, NotFoundError, failing
 from ..errors import CommandError
 from ..flags import command, flag
 from ..output import echo
@@ -46,7 +46,8 @@ def why(
     members suspected it, confirmed or refuted the suspicion and declared it failed, when and why.
     For a service, it shows each relevant check, when its status changed, which agent observed it,
     and whether DNS returns the instance for SERVICE.service.consul to this host. That takes routing
-    policies, suspected nodes and the agent's ACL token for DNS into account.
+    policies, suspected nodes and the agent's ACL token for DNS into account. For a service that was
+    deregistered, it shows when and why.
     """
     if len(args) != 1:
         raise CommandError("Expected one argument: the name of a node, or of a service")
@@ -56,16 +57,14 @@ def why(
         raise CommandError("-node may not be provided with -from: intentions apply to services")
     if from_:
         return _explain_connection(client, from_, args[0], as_json=as_json)
-    found = (
-        None
-        if node
-        else _fetch_explanation(client, f"service/{path_segment(args[0])}", is_required=service)
-    )
-    if found is not None:
+    with failing("Error retrieving the explanation"):
+        found = _fetch_explanation(client, args[0], is_node=node, is_service=service)
+    if "Instances" not in found:
+        lines = node_report(found)
+    elif found["Instances"]:
         lines = list(service_report(found))
     else:
-        found = _fetch_explanation(client, path_segment(args[0]), is_required=True)
-        lines = node_report(found)
+        lines = list(_former_report(args[0], found))
     show(found, lambda _: echo("\n".join(lines)), as_json=as_json)
     if not as_json and (problems := found.get("Problems")):
         print_lines([Line(), *problem_lines(problems, authors_of(client, problems))])
@@ -102,15 +101,36 @@ def _explain_connection(client: Client, source: str, destination: str, *, as_jso
     return status
 
 
-def _fetch_explanation(client: Client, path: str, *, is_required: bool) -> Json:
-    """Return `/v1/agent/why/PATH`. On a 404, return None unless `is_required` is set."""
-    with failing("Error retrieving the explanation"):
+def _fetch_explanation(client: Client, name: str, *, is_node: bool, is_service: bool) -> Json:
+    """Explain `name` as a registered service, else as a node, else as a former service."""
+    path, service = path_segment(name), None
+    if not is_node:
         try:
-            return client.get(f"/v1/agent/why/{path}")
+            service = client.get(f"/v1/agent/why/service/{path}", [("former", "")])
         except NotFoundError:
-            if is_required:
+            if is_service:
                 raise
-    return None
+    if service and (is_service or service["Instances"]):
+        return service
+    try:
+        return client.get(f"/v1/agent/why/{path}")
+    except (NotFoundError, ForbiddenError) as error:
+        if service:
+            return service
+        if is_node or isinstance(error, ForbiddenError):
+            raise
+    raise CommandError(f'No current or former service, instance or member named "{name}" is known')
+
+
+def _former_report(name: str, found: dict[str, Json]) -> Iterator[str]:
+    if found["Complete"]:
+        yield f"{name} has no registered instance"
+    else:
+        yield f"{name} is not in this agent's catalog, which may be incomplete"
+    for one in found["Former"]:
+        instance = f"{one['ServiceID']} on {one['Node']}" if one["Node"] else one["Service"]
+        at = parse_timestamp(one["At"])
+        yield f"  {at:%Y-%m-%d %H:%M:%S}  {instance} was deregistered {one['Reason']}"
 
 
 def node_report(found: dict[str, Json]) -> list[str]:

@@ -22,6 +22,7 @@ from svcmesh.api.common.permissions import AGENT_READ, NODE_READ, ONE_SERVICE
 from svcmesh.api.components import Call
 from svcmesh.api.problems import PROBLEMS_SHOWN, list_problems, problems_json
 from svcmesh.api.why_dns import why_dns
+from svcmesh.api.why_former import former_instances, former_json
 from svcmesh.catalog.view.change_log import Change
 from svcmesh.catalog.view.queries import QueryRow
 from svcmesh.catalog.view.rows import ServiceRow
@@ -32,12 +33,13 @@ from svcmesh.diagnostics.problems import Problem, Ref, Severity, Subject, format
 from svcmesh.diagnostics.redaction import redact_node
 from svcmesh.diagnostics.root_cause import causal_chain, headline
 from svcmesh.lib.golang.formats import format_rfc3339
-from svcmesh.lib.loop.time_slicing import collect
+from svcmesh.lib.loop.time_slicing import collect, run_sliced
 from svcmesh.net.http.lists import Rows
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
 from svcmesh.queries.selection import Selection
 from svcmesh.routing.explanation import Explanation, Verdict
+from svcmesh.routing.names import split_name
 from svcmesh.routing.router import Routed
 
 _FORGOTTEN: Final = "forgotten"
@@ -170,13 +172,14 @@ def _step_json(at_utc: float, step: StateChange, acl_filter: ResultFilter) -> di
 async def why_service(call: Call) -> Response:
     """Explain the health and DNS status of the instances whose ID or service is in the path.
 
-    With `?by-name`, the path is not compared with IDs.
+    With `?by-name`, the path is not compared with IDs. With `?former`, a name without instances is
+    explained from the change history.
     """
     components, acl_filter = call.components, result_filter_of(call)
     matches_id = call.param("by-name") is None
     found = await components.explainer.instances(call.rest, acl_filter, matches_id=matches_id)
     if not found:
-        raise ApiError(404, f'No service has the instance ID or name "{call.rest}"')
+        return await _why_no_instances(call)
     problems = await components.findings.problems(acl_filter)
     is_readable = acl_filter.queries
     queries = await collect(
@@ -184,7 +187,7 @@ async def why_service(call: Call) -> Response:
         None if is_readable is None else lambda entry: is_readable(entry[1]),
     )
     nodes = {instance.node.lower() for instance in found}
-    related = causal_chain(problems, Ref(Subject.SERVICE, found[0].service.lower()))
+    related = _about_service(problems, found[0].service)
     related += [problem for problem in about_nodes(problems, nodes) if problem not in related]
     head = {
         "AskedOf": redact_node(components.config.node_name, acl_filter),
@@ -197,6 +200,40 @@ async def why_service(call: Call) -> Response:
     return await json_response(
         call, Rows(explained, partial(_instance_json, call, queries), head=head, name="Instances")
     )
+
+
+async def _why_no_instances(call: Call) -> Response:
+    components, acl_filter = call.components, result_filter_of(call)
+    if call.rest and call.param("former") is not None:
+        former = await run_sliced(former_instances(components.changes, call.rest, acl_filter))
+        problems = await components.findings.problems(acl_filter)
+        related = _about_service(problems, former[0].service if former else call.rest)
+        if former or related or not components.readiness.is_whole:
+            body = {
+                "Instances": [],
+                "Former": [former_json(change) for change in former],
+                "Complete": components.readiness.is_whole,
+                "Problems": await problems_json(call, related),
+            }
+            return await json_response(call, body)
+    raise ApiError(404, f'No service has the instance ID or name "{call.rest}"')
+
+
+def _about_service(problems: Sequence[Problem], service: str) -> list[Problem]:
+    """Return the problems of a service and of its routing policies, after their root cause."""
+    ref = Ref(Subject.SERVICE, service.lower())
+    chain = causal_chain(problems, ref)
+
+    def is_own(problem: Problem) -> bool:
+        if problem.subject is Subject.ROUTING:
+            return split_name(problem.name).service == ref.name
+        return problem.ref == ref
+
+    return chain + [
+        replace(one, under=None, repeats=False)
+        for one in problems
+        if is_own(one) and one not in chain
+    ]
 
 
 class _Instance(NamedTuple):

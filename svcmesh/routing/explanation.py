@@ -22,7 +22,7 @@ from svcmesh.catalog.view.view import CatalogView
 from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.routing.answers import node_answer, weighted_answer
 from svcmesh.routing.evaluation import Choice, local_services
-from svcmesh.routing.reasons import address_reason, check_reason, has_ip_address
+from svcmesh.routing.reasons import address_reason, check_reason, has_ip_address, name_reason
 from svcmesh.routing.router import Caller, Routed, Router, Rows
 from svcmesh.routing.selectors import Selector
 from svcmesh.routing.status import policy_reason
@@ -51,7 +51,7 @@ class Verdict(Struct, frozen=True):
     policy: str = ""
     acls: str = ""
     other: str = ""
-    """A missing tag, a suspected node, or an address that the response cannot have."""
+    """A missing tag, a suspected node, or a name or address that the response cannot have."""
 
     @property
     def reasons(self) -> list[str]:
@@ -92,7 +92,10 @@ class DnsExplainer:
         if policy is None:
             found = Explanation(None, {}, [])
             rows = await self._router.select(selector, self._caller.authorizer)
-            await run_sliced(self._add_local(found, rows, "", type_))
+            if reason := name_reason(service):
+                found.local.update(dict.fromkeys(rows, Verdict(False, other=reason)))
+            else:
+                await run_sliced(self._add_local(found, rows, "", type_))
             services = [selector.service]
         else:
             routed = await self._router.route(policy, self._caller)
@@ -149,7 +152,7 @@ class DnsExplainer:
                 checks=checks,
                 policy=policy_reason(routed, self._router.datacenter, row) if routed else "",
                 acls=self._acl_reason(row),
-                other=f"it has no tag {name.tag}" if lacks_tag else "",
+                other=f"it has no tag {name.tag}" if lacks_tag else name_reason(name.service),
             )
 
     def _acl_reason(self, row: ServiceRow) -> str:

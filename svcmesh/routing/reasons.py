@@ -1,6 +1,7 @@
 """The wording of why DNS leaves out an instance, for reasons that need no routing policy."""
 
 from dnsserver.instances import ServiceAnswer
+from dnsserver.labels import encode_name
 from dnsserver.pool import address_of, locate_all
 from dnsserver.records import A
 from svcmesh.catalog.records import (
@@ -23,6 +24,15 @@ def check_reason(check_id: str, status: str, output: str = "") -> str:
         # The output is one sentence that names the pod and its state.
         return output.partition("\n")[0]
     return f"check {check_id} is {status}"
+
+
+def name_reason(service: str) -> str:
+    """Return why no DNS query can name a service, or "" if one can."""
+    if "." in service:
+        return "its name contains a dot, which DNS reads as the end of a tag"
+    if encode_name(service) is None:
+        return "its name does not fit in a DNS label of 63 bytes"
+    return ""
 
 
 def has_ip_address(instance: ServiceAnswer) -> bool:

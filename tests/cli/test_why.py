@@ -47,7 +47,20 @@ def test_an_unknown_node_is_an_error(run: Run, api: StubApi) -> None:
     api.answer("/v1/agent/why/n8", "No member", status=404)
     result = run("why", "n8")
     assert (result.status, result.out) == (1, "")
-    assert "No member" in result.err
+    assert 'service, instance or member named "n8"' in result.err
+
+
+@pytest.mark.parametrize("node_status", [403, 404])
+def test_former_service_is_explained_unless_a_node_has_its_name(run, api, node_status):
+    gone = {"ServiceID": "web-1", "Node": "n1", "At": "2023-11-14T22:13:20Z", "Reason": "somehow"}
+    api.answer("/v1/agent/why/service/web", {"Instances": [], "Former": [gone], "Complete": True})
+    api.answer("/v1/agent/why/web", "No member", status=node_status)
+    assert run("why", "web").out.splitlines() == [
+        "web has no registered instance",
+        "  2023-11-14 22:13:20  web-1 on n1 was deregistered somehow",
+    ]
+    api.answer("/v1/agent/why/web", FOUND)
+    assert "has failed" in run("why", "web").out
 
 
 def test_missing_name_is_an_error(run: Run) -> None:
