@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from svcmesh.lib.phrases import format_count
+from svcmesh.lib.phrases import format_count, join_truncated
 
 from ..client import CLIENT, Client, Json, failing
 from ..flags import command
@@ -10,6 +10,7 @@ from ..output import echo
 from ..tables import FORMAT, print_table, show
 from ..times import age, age_s, since
 
+NAMES_SHOWN: Final = 10
 DISAGREES_STATUS: Final = 2
 PROPAGATION_S: Final = 10.0
 """A difference younger than this counts as a write that is still propagating."""
@@ -23,8 +24,8 @@ def consistency(client: Client = CLIENT, as_json: bool = FORMAT) -> int:
     """Show whether the agent's catalog matches the catalogs of its peers.
 
     Each agent compares its catalog with one peer about once a second, or every three seconds while
-    nothing changes. The exit code is 2 if a difference is older than ten seconds, or if no
-    comparison has been made yet.
+    nothing changes. The exit code is 2 if a difference is older than ten seconds, or if the
+    result is unknown, because the agent is cut off or has made no comparison yet.
     """
     with failing("Error retrieving catalog consistency"):
         found: dict[str, Json] = client.get("/v1/agent/consistency")
@@ -43,6 +44,8 @@ def _is_propagating(found: dict[str, Json]) -> bool:
 
 def _print(found: dict[str, Json]) -> None:
     echo(_summary(found))
+    if names := found.get("Unreachable"):
+        echo(f"Not compared, because unreachable: {join_truncated(names, NAMES_SHOWN)}")
     if found["Peers"]:
         echo()
         print_table(_HEADER, [_row(peer) for peer in found["Peers"]])
@@ -51,6 +54,8 @@ def _print(found: dict[str, Json]) -> None:
 def _summary(found: dict[str, Json]) -> str:
     node, peers = found["Node"], found["Peers"]
     compared = [peer for peer in peers if peer["Agrees"] is not None]
+    if found["Agrees"] is None and (compared or not peers):
+        return f"{node} cannot tell whether its catalog is complete: run `svcmesh doctor`"
     if not peers:
         return f"{node} has no peers to compare with"
     if not compared:

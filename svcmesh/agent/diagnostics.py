@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
@@ -23,6 +23,7 @@ from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.readiness import Doubt
 from svcmesh.catalog.records import ServiceRecord
 from svcmesh.catalog.view.view import CatalogView
+from svcmesh.cluster.lan.conflicts import ended_conflicts
 from svcmesh.cluster.lan.lan import LanPool
 from svcmesh.cluster.wan.health import DcHealth
 from svcmesh.config import AgentConfig
@@ -61,6 +62,7 @@ from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.net.rpc import RpcPool
 from svcmesh.net.tls.contexts import TlsMaterial
 from svcmesh.routing.router import Router
+from svcmesh.services.active import ActiveServices
 from svcmesh.services.checks.table import CheckTable
 from svcmesh.services.definitions.watches import ScriptHandler
 from svcmesh.services.probes.script import ScriptProbe
@@ -69,6 +71,7 @@ from svcmesh.store.store import ConsistentStore
 
 if TYPE_CHECKING:
     from svcmesh.cluster.wan.wan import WanPool
+    from svcmesh.diagnostics.detectors.definitions import DefinitionScanner
     from svcmesh.diagnostics.findings import Facts
 
 logger = logging.getLogger("agent")
@@ -221,6 +224,7 @@ class DiagnosticsCollector:
     """Returns the health of each datacenter, the local one first."""
     view: CatalogView
     router: Router
+    running: ActiveServices
     services: Callable[[], Sequence[ServiceRecord]]
     """The services that are registered with this agent."""
     invalidated_join_tokens: Callable[[], Sequence[str]]
@@ -253,7 +257,7 @@ class DiagnosticsCollector:
             store=store,
             access=access,
             agent=_try_collect_sync(self.agent_facts, "the agent"),
-            pool=_try_collect_sync(self.pool, "the gossip pool"),
+            pool=await _try_collect(self._pool_facts(), "the gossip pool"),
             host=host,
             datacenters=datacenters or (),
             dns=_try_collect_sync(self.dns, "DNS"),
@@ -266,8 +270,26 @@ class DiagnosticsCollector:
             failures=_try_collect_sync(self.failures, "agent components") or {},
             agreement=_try_collect_sync(self.consistency.report, "catalog consistency"),
             mesh=_try_collect_sync(self.mesh, "the service mesh"),
+            definition_warnings=await _try_collect(
+                run_sliced(self._definitions.scan()), "definitions"
+            )
+            or (),
             routing=routing or RoutingFacts(),
             is_snapshot_agent_unregistered=is_unregistered(self.services()),
+        )
+
+    @cached_property
+    def _definitions(self) -> "DefinitionScanner":
+        from svcmesh.diagnostics.detectors.definitions import DefinitionScanner
+
+        return DefinitionScanner(self.view, self.running, self.node)
+
+    async def _pool_facts(self) -> PoolFacts:
+        """Return the gossip status, without the name conflicts that have already ended."""
+        ended = await ended_conflicts(self.lan.name_claims(), self.lan.members)
+        facts = self.pool()
+        return replace(
+            facts, duplicate_names=[one for one in facts.duplicate_names if one.name not in ended]
         )
 
     def local_acl_facts(self, member_summary: MemberSummary = ALONE) -> AclFacts | None:

@@ -33,13 +33,19 @@ async def consistency(call: Call) -> Response:
         for peer in report.peers
         if acl_filter.node(peer.name)
     ]
-    report = replace(report, peers=tuple(peers))
+    report = replace(
+        report, peers=tuple(peers), unreachable=tuple(filter(acl_filter.node, report.unreachable))
+    )
     node = call.components.config.node_name
     # Leave comparison times out of the index, so that they do not wake blocking queries.
     summary = [
         (peer.name, peer.agrees, [diff.node for diff in peer.differences]) for peer in report.peers
     ]
-    headers = {INDEX: index_of(repr((report.agrees, report.is_ready, summary)).encode())}
+    headers = {
+        INDEX: index_of(
+            repr((report.agrees, report.is_ready, report.unreachable, summary)).encode()
+        )
+    }
     body = report_json(report, node=node, now_utc=time.time())
     return await json_response(call, body, headers)
 
@@ -57,6 +63,7 @@ def report_json(report: Report, *, node: str, now_utc: float) -> dict[str, objec
         "LagSeconds": round(report.lag_s, 3),
         "Fingerprint": f"{report.fingerprint:016x}",
         "Ready": report.is_ready,
+        "Unreachable": report.unreachable,
         "Peers": [_peer_json(peer, timestamp) for peer in report.peers],
     }
 

@@ -136,6 +136,7 @@ async def history(reads: ReadService, call: Call) -> Response:
         },
         "Changes": await collect(_line_json(line, values) for line in lines[:max_lines]),
         "ChangeCount": len(lines),
+        "Complete": call.components.readiness.is_whole,
         "Missing": _missing_text(missing, unlisted),
     }
     return await json_response(call, body, {INDEX: str(index)})

@@ -105,6 +105,8 @@ async def _overview(call: Call) -> Response:
         "Ready": components.readiness.is_ready,
         "RemembersSince": format_rfc3339(components.explainer.remembers_since_utc),
         "Agrees": components.consistency.agrees,
+        "ComparedAll": components.consistency.has_compared_all,
+        "Complete": components.readiness.is_whole,
         "SeesAll": acl_filter.checks is None,
         "Nodes": sum(1 for _ in filter(acl_filter.nodes, view.nodes())),
         "Services": len(acl_filter.by_service(view.service_tags())),

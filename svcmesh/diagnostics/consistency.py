@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
+from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.replica.peer_consistency import Difference, PeerAgreement, Version
 from svcmesh.catalog.replica.policies import agent_of
 from svcmesh.catalog.replica.replica import Replica
@@ -43,26 +44,51 @@ class Report(Struct, frozen=True):
     """Catalog consistency with all peers. Times are in seconds before now."""
 
     agrees: bool | None
-    """Whether every peer matched at its last comparison; None if there has been no comparison."""
+    """Whether every peer matched at its last comparison; None if that is unknown."""
     since_s: float
     lag_s: float
     """How long this agent has been missing records that a peer has; 0 if none are missing."""
     fingerprint: int
     is_ready: bool
     peers: tuple[PeerReport, ...]
+    unreachable: tuple[str, ...] = ()
+    """The agents in the catalog that have failed, so that their catalogs are unknown."""
 
 
 class CatalogConsistency:
     """Builds catalog consistency reports. `clock` must be the replica's monotonic clock."""
 
-    def __init__(self, replica: Replica, view: CatalogView, *, clock: Callable[[], float]) -> None:
+    def __init__(
+        self,
+        replica: Replica,
+        view: CatalogView,
+        readiness: Readiness,
+        *,
+        clock: Callable[[], float],
+    ) -> None:
         self._replica, self._view, self._clock = replica, view, clock
+        self._readiness = readiness
         self._started_at = clock()
 
     @property
     def agrees(self) -> bool | None:
-        """Whether every peer matched at its last comparison; None if there has been none."""
-        return self._replica.agrees
+        """Whether every peer matched at its last comparison.
+
+        None if there has been none, if all peers are lost, or if the catalog may be incomplete.
+        """
+        agrees = self._replica.agrees
+        has_lost_all = not self._replica.peers and self._unreachable()
+        return None if agrees and (has_lost_all or not self._readiness.is_whole) else agrees
+
+    @property
+    def has_compared_all(self) -> bool:
+        """Whether `agrees` covers every agent in the catalog."""
+        return None not in self._replica.peers.values() and not self._unreachable()
+
+    def _unreachable(self) -> tuple[str, ...]:
+        peers, not_others = self._replica.peers, (None, self._view.local_node_id)
+        others = (node for node in self._view.nodes() if node.node_id not in not_others)
+        return tuple(node.name for node in others if node.name not in peers)
 
     @property
     def lag_s(self) -> float:
@@ -73,7 +99,7 @@ class CatalogConsistency:
         """Return the latest catalog comparison results for all peers."""
         now = self._clock()
         compared = self._replica.peers
-        agrees = self._replica.agrees
+        agrees = self.agrees
         changes = [
             peer.since_at
             for peer in compared.values()
@@ -88,6 +114,7 @@ class CatalogConsistency:
             fingerprint=self._replica.fingerprint,
             is_ready=self._replica.is_ready,
             peers=tuple(self._peer(name, peer, now) for name, peer in sorted(compared.items())),
+            unreachable=self._unreachable(),
         )
 
     def _peer(self, name: str, peer: PeerAgreement | None, now: float) -> PeerReport:

@@ -29,6 +29,7 @@ from svcmesh.diagnostics.detectors.checked_ports import PortMismatch, port_probl
 from svcmesh.diagnostics.detectors.config import ConfigFacts, config_problems
 from svcmesh.diagnostics.detectors.consistency import disagreements
 from svcmesh.diagnostics.detectors.datacenters import datacenter_problems
+from svcmesh.diagnostics.detectors.definitions import definition_problems
 from svcmesh.diagnostics.detectors.dns import DnsFacts, dns_problems
 from svcmesh.diagnostics.detectors.failures import failure_problems
 from svcmesh.diagnostics.detectors.hardening import HardeningFacts, hardening_problems
@@ -87,6 +88,7 @@ class Facts(Struct, frozen=True, kw_only=True):
     """The error of each failing agent component, by component name."""
     agreement: Report | None = None
     mesh: MeshFacts | None = None
+    definition_warnings: Sequence[Cause] = ()
     routing: RoutingFacts = RoutingFacts()
     is_snapshot_agent_unregistered: bool = False
 
@@ -253,6 +255,7 @@ class Findings:
         found = await run_sliced(with_outages(await catalog.find(), unanswered, result_filter))
         found = [with_clients(as_backups(problem), lookups, result_filter) for problem in found]
         found += port_problems(self._port_mismatches, result_filter)
+        found += definition_problems(facts.definition_warnings, result_filter)
         found += policy_problems(facts.routing, result_filter)
         found += [
             problem if is_token_unresolved else _redact(problem, result_filter, facts.node)

@@ -138,6 +138,9 @@ class DnsRuntime:
         )
         self._unresolved: tuple[bytes, float] | None = None
         """The latest CNAME target that was not resolved for lack of recursors, and when."""
+        self._was_unresolved_local = False
+        """Whether that target was an address in the local catalog, whose removal can be seen."""
+        self._view = catalog.view
         self._addresses = [Address(host, config.ports.dns) for host in config.dns_addrs]
         self._served_directory = directory
         self._warm_up_began_at: float | None = None
@@ -150,7 +153,14 @@ class DnsRuntime:
         self.reconfigure(self._config)
 
     def _note_unresolved(self, host: bytes) -> None:
+        if self._unresolved is None or self._unresolved[0] != host:
+            self._was_unresolved_local = self._is_registered_address(host)
         self._unresolved = host, asyncio.get_running_loop().time()
+
+    def _is_registered_address(self, host: bytes) -> bool:
+        text = ".".join(map(label_text, split_labels(host)))
+        indexes = self._view.services_by_address, self._view.nodes_by_address
+        return any(find(text) or find(f"{text}.") for find in indexes)
 
     def _report_denial(self, missing: RequiredAccess) -> None:
         if self._resolver is not None:
@@ -218,7 +228,8 @@ class DnsRuntime:
         unresolved = ""
         if self._unresolved is not None:
             host, at = self._unresolved
-            if asyncio.get_running_loop().time() - at < UNRESOLVED_REPORT_S:
+            is_removed = self._was_unresolved_local and not self._is_registered_address(host)
+            if not is_removed and asyncio.get_running_loop().time() - at < UNRESOLVED_REPORT_S:
                 unresolved = ".".join(map(label_text, split_labels(host)))
         return DnsFacts(len(self._config.recursors), dead, looping, unresolved)
 

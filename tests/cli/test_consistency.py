@@ -109,3 +109,12 @@ def test_json_format_prints_the_api_response(run: Run, api: StubApi) -> None:
     found = report(True, peer("n2", True))
     api.answer(PATH, found)
     assert json.loads(run("consistency", "-format=json").out) == found
+
+
+def test_agent_that_is_cut_off_reports_an_unknown_result(run, api):
+    found = {"Node": "n3", "Agrees": None, "Peers": [], "Unreachable": ["n2"]}
+    api.answer("/v1/agent/consistency", found)
+    result = run("consistency")
+    assert result.status == 2
+    assert "n3 cannot tell" in result.out
+    assert "unreachable: n2" in result.out

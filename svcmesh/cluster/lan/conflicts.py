@@ -1,17 +1,20 @@
 """Tracks node name conflicts. Gossip repeats a conflict for as long as both members exist."""
 
-from collections.abc import Callable, Sequence
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from gossip.serf.events import Member, MemberStatus
 from gossip.swim.effects import NameConflict
 from gossip.types import Address
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 
 SILENT_S: Final = 120.0
 """A conflict that is not repeated for this long is considered resolved."""
+CONNECT_S: Final = 0.5
 NAMES_MAX: Final = 64
 
 
@@ -54,3 +57,34 @@ class NameClaims:
             for one in self._claims.values()
             if now - one.heard_at < SILENT_S and place_of(one.name) == one.holder
         ]
+
+
+async def ended_conflicts(
+    claims: Sequence[NameClaim], members: Callable[[], Iterable[Member]]
+) -> set[str]:
+    """Return the names whose second agent has stopped, or has joined under another name.
+
+    Gossip does not announce either, so the conflict would otherwise be reported for `SILENT_S`.
+    """
+    if not claims:
+        return set()
+    taken = {one.address for one in members() if one.status is MemberStatus.ALIVE}
+    refusals = await asyncio.gather(*(_refuses_connections(one.claimant) for one in claims))
+    return {
+        claim.name
+        for claim, is_refused in zip(claims, refusals, strict=True)
+        if is_refused or claim.claimant in taken
+    }
+
+
+async def _refuses_connections(address: Address) -> bool:
+    loop = asyncio.get_running_loop()
+    try:
+        async with asyncio.timeout(CONNECT_S):
+            transport, _ = await loop.create_connection(
+                asyncio.Protocol, address.host, address.port
+            )
+    except OSError as error:
+        return isinstance(error, ConnectionRefusedError)
+    transport.close()
+    return False

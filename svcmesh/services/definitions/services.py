@@ -301,14 +301,24 @@ def definition_to_json(definition: ServiceDefinition) -> dict[str, object]:
 
 
 def definition_warnings(definition: ServiceDefinition) -> tuple[str, ...]:
-    """Return warnings about a service name that DNS cannot serve or an unusable address."""
-    found, address = dns_warnings("Service", definition.name), definition.record.address
+    """Return warnings about a name that DNS cannot serve, and about unusable fields."""
+    return *dns_warnings("Service", definition.name), *field_warnings(definition.record)
+
+
+def field_warnings(record: ServiceRecord) -> list[str]:
+    """Return warnings about an unusable address, and about a field that has no effect."""
+    found, address = [], record.address
     if address and not (normalize_address(address) or _HOST_NAME.fullmatch(address)):
         found.append(
-            f'Service "{definition.id}" cannot be reached: its address "{address}" is neither an '
+            f'Service "{record.id}" cannot be reached: its address "{address}" is neither an '
             "IP address nor a host name"
         )
-    return tuple(found)
+    if record.enable_tag_override:
+        found.append(
+            f'Service "{record.id}": enable_tag_override has no effect, because only the '
+            "service's own agent can change its tags"
+        )
+    return found
 
 
 def dns_warnings(what: str, name: str) -> list[str]:

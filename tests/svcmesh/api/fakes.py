@@ -112,6 +112,7 @@ class FakeConsistency:
     """Returns the catalog consistency report that a test has set."""
 
     agrees: bool | None = True
+    has_compared_all: bool = True
     lag_s: float = 0.0
     peers: tuple[PeerReport, ...] = ()
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import NodeId
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.consistency import CatalogConsistency
@@ -13,7 +14,9 @@ from tests.svcmesh.catalog.replica.rows import service
 
 def consistency(cluster: Cluster, agent: Agent) -> CatalogConsistency:
     view = CatalogView(local_node_id=NodeId(agent.node_id), datacenter="dc1", index_start=0)
-    return CatalogConsistency(agent.replica, view, clock=lambda: cluster.clock.now)
+    return CatalogConsistency(
+        agent.replica, view, Readiness(is_ready=True), clock=lambda: cluster.clock.now
+    )
 
 
 def test_agent_without_peers_is_consistent() -> None:
