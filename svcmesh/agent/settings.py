@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from svcmesh.store.server.server import ServerSettings
 
 
-def local_node(config: AgentConfig, own: OwnState) -> LocalNode:
+def local_node(config: AgentConfig, own: OwnState, *, has_run_before: bool) -> LocalNode:
     """Return the identity and startup state that the catalog needs for this node."""
     return LocalNode(
         name=config.node_name,
@@ -33,6 +33,7 @@ def local_node(config: AgentConfig, own: OwnState) -> LocalNode:
         servers=sorted(own.lan.servers),
         directory=config.data_dir,
         is_server=config.server,
+        has_run_before=has_run_before,
     )
 
 

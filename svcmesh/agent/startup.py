@@ -66,16 +66,16 @@ def log_acl_problems(facts: DiagnosticsCollector, node_name: str) -> None:
 def query_maintenance(
     catalog: Catalog, store: ConsistentStore, resolver: AclResolver | None
 ) -> Iterator[Coroutine[Any, Any, None]]:
-    """Yield the work with which a server keeps the stored prepared queries up to date."""
-    if (server := store.server) is None:
-        return
-    # Imported lazily: only servers need them.
-    from svcmesh.queries.session_bound import BoundQueries
-    from svcmesh.queries.token_accessors import TokenAccessorRewriter
+    """Yield the work with which an agent keeps the stored prepared queries up to date."""
+    # Imported lazily: many agents need neither.
+    if (server := store.server) is not None:
+        from svcmesh.queries.session_bound import BoundQueries
 
-    yield BoundQueries(catalog.view, catalog, store.service, server).run()
+        yield BoundQueries(catalog.view, catalog, store.service, server).run()
     if resolver is not None:
-        yield TokenAccessorRewriter(catalog, resolver, lambda: server.consensus.is_leader).run()
+        from svcmesh.queries.token_accessors import TokenAccessorRewriter
+
+        yield TokenAccessorRewriter(catalog, resolver, lambda: store.access.is_leader).run()
 
 
 async def refresh_coordinates(coordinates: NodeCoordinates) -> None:

@@ -18,11 +18,9 @@ from svcmesh.api.common.permissions import checked_by_handler
 from svcmesh.api.common.readiness import require_no_doubt, wait_for_catalog_sync
 from svcmesh.api.common.routed import caller_of
 from svcmesh.api.components import Call
-from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.records import Kind
 from svcmesh.catalog.view.routing import RoutingRow
 from svcmesh.catalog.view.topics import POLICIES, policy_topic
-from svcmesh.errors import StorageError
 from svcmesh.lib.loop.time_slicing import collect
 from svcmesh.net.http.bodies import read_json
 from svcmesh.net.http.lists import Rows
@@ -117,7 +115,7 @@ async def write(call: Call) -> Response:
     catalog.put_external("", record)
     # Another agent's write can replace or delete the policy while this one is being saved.
     written = _row_json(_row(call))
-    is_confirmed = await _saved(catalog)
+    is_confirmed = await catalog.saved()
     return _marked(await json_response(call, written), is_confirmed=is_confirmed)
 
 
@@ -129,18 +127,7 @@ async def delete(call: Call) -> Response:
     catalog.check_identity()
     # Written even for an unknown policy, so that it wins over a write that has not arrived yet.
     catalog.delete_external("", Kind.ROUTING, call.rest.lower())
-    return _marked(empty_response(), is_confirmed=await _saved(catalog))
-
-
-async def _saved(catalog: Catalog) -> bool:
-    """Wait until a change is on disk. Return whether a server has it."""
-    try:
-        return await catalog.saved()
-    except StorageError as error:
-        raise StorageError(
-            "the change is in effect and replicates to other agents, but this agent has not saved "
-            f"it and keeps trying: {error}"
-        ) from error
+    return _marked(empty_response(), is_confirmed=await catalog.saved())
 
 
 def _marked(response: Response, *, is_confirmed: bool) -> Response:

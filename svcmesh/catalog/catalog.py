@@ -7,17 +7,17 @@ import asyncio
 import logging
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from random import Random
-from typing import Final, get_args
+from typing import Final, Protocol, get_args
 
 from msgspec import Struct
 
 from gossip.types import Address, MemberName
-from svcmesh.catalog.external_file import FILE_NAME, ExternalFile
+from svcmesh.catalog.external_file import FILE_NAME
 from svcmesh.catalog.external_repair import ExternalRepair
-from svcmesh.catalog.policy_file import PolicyFile
+from svcmesh.catalog.external_storage import ExternalStorage
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import Body, CheckRecord, HealthStatus, Kind, NodeId, NodeRecord
 from svcmesh.catalog.replica.bodies import body_key
@@ -45,8 +45,8 @@ from svcmesh.catalog.replica.errors import CatalogFullError
 from svcmesh.catalog.replica.replica import Replica
 from svcmesh.catalog.view.change_log import ChangeLog
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.errors import NameReservedError
-from svcmesh.lib.loop.gc_tuning import GcDisabled, freezing_new_objects
+from svcmesh.errors import NameReservedError, StorageError
+from svcmesh.lib.loop.gc_tuning import GcDisabled
 from svcmesh.lib.loop.timer import DeadlineTimer
 
 logger = logging.getLogger("agent.catalog")
@@ -128,7 +128,16 @@ class LocalNode(Struct, frozen=True):
     directory: Path | None = None
     """Directory in which to persist external records. None keeps them in memory only."""
     is_server: bool = True
-    """If False, only routing policies are persisted."""
+    has_run_before: bool = False
+    """Whether an earlier run has used `directory`."""
+
+
+class Servers(Protocol):
+    """The live servers other than this agent. `confirmation.py` implements this."""
+
+    async def wait(self) -> bool: ...
+
+    async def save_on_server(self, origin: Origin, through: int) -> bool: ...
 
 
 class Catalog:
@@ -177,23 +186,15 @@ class Catalog:
         self.change_log = ChangeLog(started_utc=time.time(), stamp_of=self.replica.external.stamp)
         self.has_published = False
         """Whether the initial local records are published. Republishing them is not a change."""
-        self._file: ExternalFile | None = None
-        self._policy_file: PolicyFile | None = None
-        if node.directory is not None and node.is_server:
-            self._file = ExternalFile(node.directory / FILE_NAME, self.replica)
-        elif node.directory is not None:
-            self._policy_file = PolicyFile(node.directory, node.datacenter, self.replica)
-            self._file = self._policy_file.journal
-        self._saved_policies = self.replica.written_policies
-        """The version of this agent's writes of routing policies that is known to be on disk."""
+        self._storage: ExternalStorage | None = None
         self._send = send
         self._outbox = Outbox(lambda to, payload: send(to, payload, False))
         self._received = asyncio.Event()
-        self.wait_for_servers: Callable[[], Awaitable[bool]] | None = None
-        """Waits for the live servers to get the writes so far. Returns whether one has them."""
+        self.servers: Servers | None = None
         self.lost_identity: IdentityContested | None = None
         """The current conflict, if another agent holds this node's name or ID."""
         self._timer = DeadlineTimer(self._on_timer)
+        self.readiness.listen(self._recover)
         self._former = FormerNode(node.name, NodeId(node.id), self.view)
         self._repair = ExternalRepair(
             NodeId(node.id),
@@ -209,35 +210,37 @@ class Catalog:
         Raises:
             StorageError: The journal cannot be read.
         """
-        if self._file is not None:
-            with freezing_new_objects():
-                self._restore(self._file)
-            self._file.start()
-        self._timer.set(self.replica.next_deadline_at)
+        if self._node.directory is not None:
+            self._storage = ExternalStorage(
+                self._node,
+                self.replica,
+                apply=self._apply_effects,
+                wall_ms=_wall_ms,
+                tombstone_s=self._config.tombstone_s,
+            )
+            self._recover()
+        self._apply_effects(())
 
-    def _restore(self, file: ExternalFile) -> None:
-        now = self._loop.time()
-        if self._policy_file is None:
-            records, versions = file.load()
-        else:
-            # An agent that has never had peers cannot have missed a deletion.
-            expired_ms = _wall_ms() - int(1000 * self._config.tombstone_s)
-            records, versions = self._policy_file.load(
-                expired_ms=expired_ms if self._node.expects_peers else 0, now=now
-            )
-        self._apply_effects(
-            self.replica.restore_external(
-                records, versions, only_policies=not self._node.is_server, now=now
-            )
-        )
+    def _recover(self) -> None:
+        if self._storage is not None and self.readiness.doubt is None:
+            self._storage.recover()
+
+    @property
+    def _is_restoring(self) -> bool:
+        return self._storage is not None and self._storage.is_restoring
+
+    def failures(self) -> dict[str, str]:
+        """Return the losses of saved external records, for `svcmesh doctor`."""
+        losses = () if self._storage is None else self._storage.losses
+        return {FILE_NAME: "; ".join(losses)} if losses else {}
 
     async def close(self) -> None:
         """Stop sending to other agents and persist any unsaved external records."""
         self._timer.close()
         self._repair.close()
         self._outbox.close()
-        if self._file is not None:
-            await self._file.close()
+        if self._storage is not None:
+            await self._storage.close()
 
     @property
     def is_ready(self) -> bool:
@@ -252,6 +255,8 @@ class Catalog:
         `any_more` is set, which means that earlier peers will not return. The catalog stays not
         ready while another agent holds this node's name or ID.
         """
+        if self._storage is not None:
+            self._storage.finish_restoring()
         self._apply_effects(self.replica.expect_no_peers(any_more=any_more, now=self._loop.time()))
 
     def forget_server(self, name: str) -> None:
@@ -274,41 +279,42 @@ class Catalog:
     async def saved(self) -> bool:
         """Wait until the external records written so far are on disk and on the live servers.
 
-        A client agent writes only routing policies to disk. The wait for other servers is limited,
-        and ends without an error if one does not confirm (see `confirmation.py`). Return whether
-        any server, which may be this agent, has the records.
+        The disk is this agent's, or a server's if that one fails. The wait for the servers is
+        limited, and ends without an error if one does not confirm (see `confirmation.py`). Return
+        whether any server, which may be this agent, has the records.
 
         Raises:
-            StorageError: The disk write failed. The records are still in effect.
+            StorageError: No disk is known to have the records. They are still in effect.
         """
-        version, policy_file, clock = self.replica.written_policies, self._policy_file, 0
-        if policy_file is not None and version[1] and version != self._saved_policies:
-            clock = self.read_clock()
-            policy_file.note_write(clock, now=self._loop.time())
-        if self._node.is_server or clock:
+        storage, servers, written = self._storage, self.servers, self.replica.written_external
+        if storage is not None:
+            storage.note_write()
+        try:
             await self.flush()
-            self._saved_policies = version
-        is_confirmed = self.wait_for_servers is not None and await self.wait_for_servers()
-        if is_confirmed and policy_file is not None:
-            policy_file.note_shared(clock)
+        except StorageError as error:
+            if not (servers and await servers.wait() and await servers.save_on_server(*written)):
+                raise StorageError(
+                    "the change is in effect and replicates to other agents, but this agent has "
+                    f"not saved it and keeps trying: {error}"
+                ) from error
+        is_confirmed = servers is not None and await servers.wait()
+        if is_confirmed and storage is not None:
+            storage.note_confirmed(is_latest=written == self.replica.written_external)
         return is_confirmed or self._node.is_server
 
     async def flush(self) -> None:
-        """Wait until the external records that this agent persists are on its disk.
+        """Wait until all external records are on this agent's disk.
 
         Raises:
             StorageError: The disk write failed.
         """
-        if self._file is not None:
-            await self._file.saved()
+        if self._storage is not None:
+            await self._storage.file.saved()
 
     def forget_past(self) -> None:
-        """Schedule the removal of old record versions, which may hold secrets, from the disk.
-
-        This applies to the journal of the records that no agent owns, such as prepared queries.
-        """
-        if self._file is not None:
-            self._file.forget_past()
+        """Schedule the removal of old prepared queries, which may hold secrets, from the disk."""
+        if self._storage is not None:
+            self._storage.file.forget_past()
 
     # -- local writes -----------------------------------------------------------------------
 
@@ -386,6 +392,8 @@ class Catalog:
 
     def receive(self, payload: bytes, source: Address, reply: Reply | None = None) -> None:
         """Process a catalog message from another agent. `reply` is set if it can reply by TCP."""
+        if self._is_restoring:
+            return
         with GcDisabled():
             effects = self.replica.handle_message_untrusted(
                 payload, now=self._loop.time(), wall_ms=_wall_ms(), by_stream=reply is not None
@@ -476,8 +484,8 @@ class Catalog:
                     # Counted by the replica.
                     pass
         self._outbox.send_some()
-        if self._file is not None and self.replica.external.has_unsaved:
-            self._file.note_change()
+        if self._storage is not None and self.replica.external.has_unsaved:
+            self._storage.file.note_change()
         self._timer.set(self.replica.next_deadline_at)
 
     def _delete_former_records(self) -> None:
@@ -517,9 +525,11 @@ class Catalog:
         )
 
     def _on_timer(self) -> None:
+        if self._is_restoring:
+            return
         self._apply_effects(self.replica.handle_timer(now=self._loop.time(), wall_ms=_wall_ms()))
-        if self._policy_file is not None:
-            self._policy_file.check_peers()
+        if self._storage is not None:
+            self._storage.check_peers()
 
 
 def _is_new_and_healthy(change: ViewChange) -> bool:

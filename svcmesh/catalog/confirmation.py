@@ -4,8 +4,10 @@ A client behind a load balancer reads its write back from a different server. Th
 in effect, so this needs no quorum and never fails it: a server that does not confirm in time gets
 the records through anti-entropy, and later writes do not wait for it until it has caught up.
 
-The RPC only reports a sequence number. The records travel as gossip messages, which the gossip key
-authenticates, so the RPC needs no ACL permission.
+An agent whose own disk fails also asks those servers to save the write.
+
+The RPCs only report a sequence number. The records travel as gossip messages, which the gossip key
+authenticates, so the RPCs need no ACL permission.
 """
 
 import asyncio
@@ -19,7 +21,7 @@ from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.records import NodeId
 from svcmesh.catalog.replica.broadcast import BroadcastMode
 from svcmesh.catalog.replica.entries import Origin
-from svcmesh.errors import SvcmeshError
+from svcmesh.errors import StorageError, SvcmeshError
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.net.rpc import Address, AllowedCallers, Rpc, RpcMethods, RpcPool
 from svcmesh.net.rpc.token_context import TOKEN
@@ -44,6 +46,19 @@ class ConfirmRecords(Rpc[int], frozen=True):
     wanted: int
 
 
+class SaveRecords(Rpc[int], frozen=True):
+    """Asks a server for the sequence number up to which an origin's records are on its disk.
+
+    The server first writes its pending changes. It responds with 0 if that fails.
+    """
+
+    METHOD = "catalog.save"
+    CALLERS = AllowedCallers.ALL
+
+    origin_id: NodeId
+    epoch: int
+
+
 class _Server(Struct):
     """How many of this agent's writes of external records one server has confirmed."""
 
@@ -65,13 +80,12 @@ class WriteConfirmation:
     ) -> None:
         """`servers` returns the name and RPC address of each live server except this agent."""
         self._catalog, self._calls, self._alive = catalog, calls, servers
-        self._servers: dict[tuple[str, Origin], _Server] = {}
-        """The progress of each server for each origin. Routing policies have a separate origin."""
+        self._servers: dict[str, _Server] = {}
         self._tasks = BackgroundTasks()
 
     @property
     def methods(self) -> RpcMethods:
-        return ConfirmRecords.handled_by(self._handle)
+        return {**ConfirmRecords.handled_by(self._handle), **SaveRecords.handled_by(self._save)}
 
     async def close(self) -> None:
         await self._tasks.cancel_all()
@@ -82,23 +96,32 @@ class WriteConfirmation:
         Servers that failed to confirm earlier are not waited for. A timeout is not an error. Return
         whether any server has confirmed all records.
         """
-        replica, alive = self._catalog.replica, dict(self._alive())
-        versions = [one for one in (replica.written_external, replica.written_policies) if one[1]]
-        wanted = {(name, version[0]): version for name in alive for version in versions}
-        servers = self._servers = {key: self._servers.get(key) or _Server() for key in wanted}
-        for (name, origin), server in servers.items():
-            if not (server.is_polled or server.has(wanted[name, origin])):
+        wanted, alive = self._catalog.replica.written_external, dict(self._alive())
+        if not wanted[1]:
+            return bool(alive)
+        servers = self._servers = {name: self._servers.get(name) or _Server() for name in alive}
+        for name, server in servers.items():
+            if not (server.is_polled or server.has(wanted)):
                 server.is_polled = True
-                self._tasks.spawn(self._poll(name, alive[name], origin, server))
+                self._tasks.spawn(self._poll(name, alive[name], wanted[0], server))
         try:
             async with asyncio.timeout(CONFIRM_S):
-                for key, server in servers.items():
-                    while not (server.is_lagging or server.has(wanted[key])):
+                for server in servers.values():
+                    while not (server.is_lagging or server.has(wanted)):
                         await server.progress.wait()
         except TimeoutError:
-            for key, server in servers.items():
-                server.is_lagging |= not server.has(wanted[key])
-        return any(all(servers[name, one[0]].has(one) for one in versions) for name in alive)
+            for server in servers.values():
+                server.is_lagging |= not server.has(wanted)
+        return any(server.has(wanted) for server in servers.values())
+
+    async def save_on_server(self, origin: Origin, through: int) -> bool:
+        """Return whether a server has saved the writes of `origin` up to sequence `through`."""
+        for _, address in [*self._alive()]:
+            with suppress(SvcmeshError):
+                saved = await self._calls.call(address, SaveRecords(*origin), timeout_s=CONFIRM_S)
+                if saved >= through:
+                    return True
+        return False
 
     async def _poll(self, name: str, address: Address, origin: Origin, server: _Server) -> None:
         """Query a server until it has every write of `origin`, fails, or stops making progress."""
@@ -107,7 +130,6 @@ class WriteConfirmation:
         ends_at = clock() + CONFIRM_S
         resent_after = None
         try:
-            # Servers of earlier releases respond with an error, and are not waited for.
             with suppress(SvcmeshError):
                 while clock() < ends_at:
                     wanted = self._through(origin)
@@ -151,6 +173,14 @@ class WriteConfirmation:
                 while self._through(origin) < request.wanted:
                     await self._catalog.next_message()
         return self._through(origin)
+
+    async def _save(self, request: SaveRecords, _: float) -> int:
+        through = self._through(Origin(request.origin_id, request.epoch))
+        try:
+            await self._catalog.flush()
+        except StorageError:
+            return 0
+        return through
 
     def _through(self, origin: Origin) -> int:
         log = self._catalog.replica.external.log(origin)

@@ -1,19 +1,20 @@
-"""Persistence of external records: all of them on a server, and routing policies on a client.
+"""Writes the journal in which every agent saves external nodes, prepared queries and policies.
 
-A restarted agent can recover these records from its peers, but if the whole datacenter stops, only
-the copies on disk remain. The journal is written in the background; await `saved` to know that a
-write is durable.
+No agent would register these records again, so if the whole datacenter stops, only the copies on
+disk remain. The journal is written in the background. The agent that accepts a write awaits
+`saved`. `external_recovery.py` reads the journal at startup.
 """
 
 import asyncio
 import logging
+from collections import Counter
 from functools import partial
-from pathlib import Path
 from typing import Final
 
-from svcmesh.catalog.replica.entries import Entry, Origin
-from svcmesh.catalog.replica.persistence import SavedVersion, unpack_untrusted
-from svcmesh.catalog.replica.replica import Replica
+from svcmesh.catalog.records import Kind
+from svcmesh.catalog.replica.broadcast import SendBudget
+from svcmesh.catalog.replica.external import ExternalStore
+from svcmesh.catalog.replica.persistence import Replay, Transaction, replay_untrusted
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.group_commit import resolve_write_waiters
 from svcmesh.lib.disk.journal import Journal
@@ -24,96 +25,122 @@ from svcmesh.lib.loop.threads import in_thread
 logger = logging.getLogger("agent.catalog")
 
 FILE_NAME: Final = "external.journal"
-"""The journal of a server."""
-VALUES_MAX: Final = 500
-"""Values per journal commit; encoding this many takes a few milliseconds."""
 REST_S: Final = 0.05
 """Pause between commits if no caller is waiting, so that changes share an fsync."""
+CLIENT_COMMITS_PER_S: Final = 0.5
+CLIENT_COMMITS_BURST: Final = 10
+"""Limit the commits for which no caller waits, so that a busy writer costs a client little."""
 RETRY_S: Final = 1.0
-"""Pause after a failed write."""
+RETRY_S_MAX: Final = 30.0
+RETRY_FACTOR: Final = 20
+"""The pause after a failed write is this multiple of its duration, within the two limits."""
 REPEAT_LOG_S: Final = 60.0
+SPARE_ROWS: Final = 4000
+SPARE_BYTES: Final = 16 * 1024 * 1024
+"""The journal is compacted when it exceeds twice its necessary size by one of these."""
+
+_STOPPED: Final = (
+    f"{FILE_NAME} is no longer being written, so this agent does not save changes to external "
+    "records until it is restarted"
+)
+
+
+class TransactionJournal:
+    """Appends transactions to a journal, and compacts it. All calls block."""
+
+    def __init__(self, journal: Journal, replay: Replay) -> None:
+        """`replay` is the result of reading `journal`."""
+        self._journal, self._is_appendable = journal, replay.is_appendable
+        self._row_count, self._queries = replay.row_count, Counter(replay.query_ids)
+        self._size_bytes = sum(map(len, journal.values.values()))
+        live_bytes = sum(row.size_bytes for row in replay.content.rows.values() if row)
+        self._compacted_bytes = min(self._size_bytes, live_bytes)
+
+    def commit(self, changes: Transaction, *, key_count: int) -> None:
+        """Save `changes`, after which `key_count` records and tombstones exist.
+
+        Raises:
+            OSError: The write failed.
+        """
+        batch_count = len(self._journal.values)
+        if (
+            not self._is_appendable
+            or self._row_count + batch_count > 2 * key_count + SPARE_ROWS
+            or self._size_bytes > 2 * self._compacted_bytes + SPARE_BYTES
+        ):
+            self._rewrite(changes)
+        else:
+            values = changes.pack(after=batch_count)
+            self._journal.commit(values)
+            self._count(changes, values)
+
+    def drop_old_queries(self) -> None:
+        """Compact the journal if it may hold superseded prepared queries. May raise OSError."""
+        is_unknown = self._journal.values and not self._is_appendable
+        if is_unknown or self._queries.total() > len(self._queries):
+            self._rewrite(None)
+
+    def _rewrite(self, changes: Transaction | None) -> None:
+        content = replay_untrusted(self._journal.values).content
+        if changes is not None:
+            content.update(changes)
+            content.drop_removals()
+        values = content.pack(after=0)
+        self._journal.replace(values)
+        self._row_count = self._size_bytes = 0
+        self._queries.clear()
+        self._count(content, values)
+        self._is_appendable, self._compacted_bytes = True, self._size_bytes
+
+    def _count(self, changes: Transaction, values: dict[str, bytes]) -> None:
+        self._row_count += len(changes.rows)
+        self._size_bytes += sum(map(len, values.values()))
+        self._queries.update(id_ for _, kind, id_ in changes.rows if kind == Kind.QUERY)
 
 
 class ExternalFile:
-    """Persists external records in a journal file.
+    """A background task that saves the changes of `store`, from its creation until `close`."""
 
-    These catalog records belong to no agent that could register them again. A background task,
-    which runs from `start` to `close`, writes each change that `replica` reports as unsaved.
-    """
-
-    def __init__(self, path: Path, replica: Replica, *, contents: str = "external records") -> None:
-        """`contents` names the records in messages."""
-        self._journal = Journal(path, contents=f"copies of {contents}")
-        self._name, self._contents = path.name, contents
-        self._stopped = (
-            f"{path.name} is no longer being written, so this agent does not save changes to "
-            f"{contents} until it is restarted"
+    def __init__(
+        self,
+        journal: Journal,
+        replay: Replay,
+        store: ExternalStore,
+        *,
+        datacenter: str,
+        is_server: bool,
+    ) -> None:
+        """`replay` is the result of reading `journal`."""
+        self._loop = asyncio.get_running_loop()
+        self._journal, self._store = TransactionJournal(journal, replay), store
+        self._datacenter, self._is_server = datacenter, is_server
+        self.unshared_ms = self._saved_unshared_ms = replay.content.unshared_ms
+        """The value of `Transaction.unshared_ms` for the next commit."""
+        self._unwritten = Transaction()
+        self._budget = SendBudget.full(
+            CLIENT_COMMITS_PER_S, CLIENT_COMMITS_BURST, now=self._loop.time()
         )
-        self._replica = replica
-        self._unwritten: dict[str, bytes | None] = {}
-        """Values from `put`, and those whose write failed. They precede the next changes."""
         self._is_changed = asyncio.Event()
         self._is_awaited = asyncio.Event()
         """Set when a caller waits in `saved` or `close`, to skip the pause between commits."""
-        self._is_past_unwanted = False
-        self._is_closing = False
-        self._task: asyncio.Task[None] | None = None
+        self._is_past_unwanted = self._is_closing = False
         self._waiting: list[asyncio.Future[None]] = []
         self._error_suppressor = RepeatSuppressor(REPEAT_LOG_S)
-
-    def load(self) -> tuple[list[tuple[Origin, Entry]], list[SavedVersion]]:
-        """Read the journal of external records, and return (records, versions).
-
-        Each record comes with the agent run that wrote it. The versions give, for each writer, the
-        sequence number up to which no record is missing. They are omitted if the journal is
-        damaged, so that all records are fetched from peers again.
-
-        Raises:
-            StorageError: The file cannot be read.
-        """
-        try:
-            values = self._journal.load()
-        except OSError as error:
-            raise StorageError(
-                f"cannot read {error.filename or self._name}: {error.strerror}"
-            ) from error
-        for warning in self._journal.warnings:
-            logger.error("data_dir: %s", warning)
-        records, versions, broken = unpack_untrusted(values.items())
-        if broken:
-            logger.error(
-                "data_dir: %s: %d values are not readable: fetching %s from other agents instead",
-                self._name,
-                broken,
-                self._contents,
-            )
-        if broken or self._journal.has_lost_data:
-            # It is unknown which records are missing, so fetch all of them from peers.
-            versions = []
-        if records:
-            logger.info("%s on disk: %d", self._contents, len(records))
-        return records, versions
-
-    def value(self, name: str) -> bytes | None:
-        """Return a value that is in the journal, or None."""
-        return self._journal.values.get(name)
-
-    def put(self, name: str, value: bytes | None) -> None:
-        """Schedule the write of a journal value, or its removal if `value` is None."""
-        self._unwritten[name] = value
-        self._is_changed.set()
-
-    def start(self) -> None:
-        """Start the background task that writes changes to the journal."""
-        self._task = asyncio.get_running_loop().create_task(self._run())
+        store.track_changes()
+        self._task = self._loop.create_task(self._run())
         self._task.add_done_callback(self._on_task_done)
+
+    @property
+    def has_unsaved(self) -> bool:
+        is_outdated = self.unshared_ms != self._saved_unshared_ms
+        return is_outdated or self._store.has_unsaved or bool(self._unwritten)
 
     def note_change(self) -> None:
         """Wake the background writer to persist new changes."""
         self._is_changed.set()
 
     def forget_past(self) -> None:
-        """Schedule the removal of superseded records, which may hold secrets, from the file."""
+        """Schedule the removal of superseded prepared queries, which may hold secrets."""
         self._is_past_unwanted = True
         self._is_changed.set()
 
@@ -122,11 +149,11 @@ class ExternalFile:
 
         Raises:
             StorageError: The write failed or the writer has stopped. The records are still in
-                effect, and other servers may have persisted them.
+                effect, and other agents may have persisted them.
         """
-        if self._task is None or self._task.done():
-            raise StorageError(self._stopped)
-        done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        if self._task.done():
+            raise StorageError(_STOPPED)
+        done: asyncio.Future[None] = self._loop.create_future()
         self._waiting.append(done)
         self._is_changed.set()
         self._is_awaited.set()
@@ -137,68 +164,64 @@ class ExternalFile:
         self._is_closing = True
         self._is_changed.set()
         self._is_awaited.set()
-        if self._task is not None:
-            await self._task
+        await self._task
 
     async def _run(self) -> None:
         while not self._is_closing:
             await self._is_changed.wait()
             self._is_changed.clear()
-            self._is_awaited.clear()
-            rest_s = REST_S if await self._write_all() else RETRY_S
-            # Batch changes, unless a caller is waiting.
+            is_awaited, started_at = self._is_awaited.is_set(), self._loop.time()
+            if not self._is_closing:
+                self._is_awaited.clear()
+            is_written = await self._write_all()
+            now, rest_s = self._loop.time(), REST_S
+            if not is_written:
+                self._is_changed.set()
+                rest_s = min(max(RETRY_S, RETRY_FACTOR * (now - started_at)), RETRY_S_MAX)
+            elif not (self._is_server or is_awaited):
+                self._budget.spend(1, now=now)
+                rest_s = max(REST_S, self._budget.free_at(now=now) - now)
             await is_set_within(self._is_awaited, rest_s)
         await self._write_all()
 
     async def _write_all(self) -> bool:
         """Write all pending changes. Return False if the disk write fails."""
-        waiting, self._waiting = self._waiting, []
-        problem: StorageError | None = None
-        has_more = True
-        while problem is None and has_more and (changes := self._next_batch()):
-            # Leave changes made during this write for the next batch, to limit fsyncs.
-            has_more = self._replica.external.has_unsaved
-            problem = await self._write(changes)
+        waiting = self._waiting[:]
+        problem = await self._write() if self.has_unsaved else None
         is_done = problem is None and await self._drop_past()
         if is_done and self._error_suppressor.reset():
-            logger.info("%s can be written again: nothing is lost", self._name)
+            logger.info("%s can be written again: nothing is lost", FILE_NAME)
+        del self._waiting[: len(waiting)]
         resolve_write_waiters(waiting, problem)
         return is_done
 
-    def _next_batch(self) -> dict[str, bytes | None]:
-        batch, self._unwritten = self._unwritten, {}
-        # Reinsert each name, so that the batch is ordered by latest change.
-        for name, value in self._replica.external.take_unsaved(VALUES_MAX).items():
-            batch.pop(name, None)
-            batch[name] = value
-        return batch
-
-    async def _write(self, changes: dict[str, bytes | None]) -> StorageError | None:
+    async def _write(self) -> StorageError | None:
+        changes = self._unwritten
+        changes.update(self._store.take_unsaved())
+        changes.datacenter, changes.unshared_ms = self._datacenter, self.unshared_ms
         try:
-            await in_thread(partial(self._journal.commit, changes))
+            await in_thread(partial(self._journal.commit, changes, key_count=self._store.key_count))
         except OSError as error:
-            self._unwritten = changes | self._unwritten
-            self._is_changed.set()
-            problem = StorageError(f"cannot write {self._name}: {error.strerror}")
+            problem = StorageError(f"cannot write {FILE_NAME}: {error.strerror}")
             self._log_error(
-                f"{problem}; {self._contents} are in memory only until a write succeeds"
+                f"{problem}; external records are in memory only until a write succeeds"
             )
             return problem
+        self._unwritten, self._saved_unshared_ms = Transaction(), changes.unshared_ms
         return None
 
     async def _drop_past(self) -> bool:
-        """Remove superseded records if requested. Return False if the disk write fails."""
+        """Remove superseded queries if requested. Return False if the disk write fails."""
         if not self._is_past_unwanted:
             return True
         # Clear the flag first, so that a concurrent request is not lost.
         self._is_past_unwanted = False
         try:
-            await in_thread(self._journal.compact)
+            await in_thread(self._journal.drop_old_queries)
         except OSError as error:
             self._is_past_unwanted = True
-            self._is_changed.set()
             self._log_error(
-                f"cannot compact {self._name}, so it still has secrets of earlier records: "
+                f"cannot compact {FILE_NAME}, so it still has secrets of earlier records: "
                 f"{error.strerror}"
             )
             return False
@@ -206,9 +229,9 @@ class ExternalFile:
 
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()) is not None:
-            logger.error("%s", self._stopped, exc_info=error)
-        resolve_write_waiters(self._waiting, StorageError(self._stopped))
+            logger.error("%s", _STOPPED, exc_info=error)
+        resolve_write_waiters(self._waiting, StorageError(_STOPPED))
 
     def _log_error(self, text: str) -> None:
-        if self._error_suppressor.is_due(now=asyncio.get_running_loop().time()):
+        if self._error_suppressor.is_due(now=self._loop.time()):
             logger.error("%s", text)

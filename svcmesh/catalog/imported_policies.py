@@ -111,7 +111,7 @@ class ImportedPolicies:
         stamp = replica.external.stamp(_key(name))
         if stamp is None or stamp.clock != IMPORTED_CLOCK:
             return False
-        return self._is_server or stamp.writer == replica.written_policies[0].node_id
+        return self._is_server or stamp.writer == replica.written_external[0].node_id
 
     def _delete_imported(self) -> None:
         for name in sorted(self._imported):

@@ -20,7 +20,7 @@ PENDING_SCAN_INTERVAL_S: Final = 1.0
 class TokenAccessorRewriter:
     """Removes token secret IDs from stored prepared queries.
 
-    Runs on every server. The leader rewrites the queries, and each server purges the old versions
+    Runs on every agent. The leader rewrites the queries, and each agent purges the old versions
     from its disk.
     """
 

@@ -6,6 +6,7 @@ import shutil
 import time
 import urllib.error
 import urllib.request
+import zlib
 from base64 import b64decode
 from collections.abc import Iterator
 from pathlib import Path
@@ -79,7 +80,14 @@ def readable(path: Path) -> str:
     """Return a file's content, followed by the decoded form of any base64 strings in it."""
     content = path.read_text("latin-1")
     hidden = (one[: len(one) // 4 * 4] for one in re.findall(r"[A-Za-z0-9+/]{40,}=*", content))
-    return content + b"".join(map(b64decode, hidden)).decode("latin-1")
+    return content + b"".join(decompressed(b64decode(one)) for one in hidden).decode("latin-1")
+
+
+def decompressed(raw: bytes) -> bytes:
+    try:
+        return zlib.decompress(raw)
+    except zlib.error:
+        return raw
 
 
 def test_dns_does_not_deny_names_while_the_agents_token_is_unknown(

@@ -10,7 +10,6 @@ version of the entry's log; otherwise that side has deleted it.
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache
-from itertools import chain
 
 from msgspec import Struct, field
 from msgspec.structs import replace
@@ -31,13 +30,7 @@ from svcmesh.catalog.replica.hlc import COUNTER_BITS, READING_MAX, HybridClock
 from svcmesh.catalog.replica.log import Log
 from svcmesh.catalog.replica.messages import ExternalPage, Page, Summary, Want, WantExternal
 from svcmesh.catalog.replica.paging import advance, loose_pages, next_page, size_bytes
-from svcmesh.catalog.replica.persistence import (
-    SavedVersion,
-    Unsaved,
-    pack_record,
-    record_name,
-    version_name,
-)
+from svcmesh.catalog.replica.persistence import SavedVersion, Transaction
 
 CONTENT = Origin(NodeId("*"), 0)
 """A pseudo-origin whose summary carries the content hash of all external records."""
@@ -80,7 +73,7 @@ class ExternalStore:
         self._space = ExternalSpace()
         self._clock = HybridClock()
         self._rebuild: _Rebuild | None = None
-        self._unsaved: Unsaved | None = None
+        self._unsaved: Transaction | None = None
         """Changes not yet persisted, or None if this agent does not persist external records."""
         self.on_stored: Callable[[Entry, Entry | None], None] = lambda _entry, _replaced: None
         """Called with each record or tombstone that wins its key, and the entry it replaced."""
@@ -206,69 +199,62 @@ class ExternalStore:
         )
         if self._unsaved is not None:
             for origin, key in forgotten:
-                self._unsaved.add_forgotten(origin, key)
+                self._unsaved.rows[key] = None
+                self._unsaved.versions[origin] = _saved_version(self._space.logs[origin])
 
     # -- saving -----------------------------------------------------------------------------
 
-    def restore(
-        self,
-        records: Iterable[tuple[Origin, Entry]],
-        versions: Iterable[SavedVersion],
-        *,
-        only_policies: bool = False,
-        now: float,
-    ) -> None:
-        """Load persisted external records and start tracking changes for persistence.
+    def restore(self, origin: Origin, entries: Sequence[Entry], *, now: float) -> None:
+        """Load some of one writer's saved records. Call `restore_versions` after the last."""
+        unsaved, self._unsaved = self._unsaved, None
+        # A page that covers no range leaves the writer's version unchanged.
+        self.apply(Page(True, origin, 0, 0, 0, 0, False, tuple(entries)), now=now)
+        self._unsaved = unsaved
 
-        Call this before any other method. Records above their writer's saved sequence number are
-        treated as received out of order. Records beyond the limits on records and writers are
-        dropped. With `only_policies`, only the changes of routing policies are tracked.
-        """
-        self._unsaved = Unsaved(only_policies=only_policies)
-        space = self._space
-        for origin, entry in records:
-            if not self._has_room(entry) or self._has_too_many_writers(origin):
-                self._emit(CatalogDropped("catalog-too-many-external-records", entry.key.node))
-                continue
-            stored = entry.received(now)
-            self._clock.witness(stored.clock)
-            old = space.put(space.log(origin), stored)
-            if old is not stored:
-                self._report(stored, old)
+    def restore_versions(self, versions: Iterable[SavedVersion]) -> None:
+        """Load the saved versions. Records above them count as received out of order."""
         for version in versions:
-            log = space.log(version.origin)
+            log = self._space.log(version.origin)
             log.floor = version.floor
             log.advance(0, version.through)
-        space.unsettled |= dict.fromkeys(space.logs)
+            self._space.unsettled[log.origin] = None
+
+    def merge_saved(self, saved: Transaction, *, ignored: Iterable[RecordKey], now: float) -> None:
+        """Merge a journal's content like a peer's, but leave the keys in `ignored` unchanged."""
+        for key in ignored:
+            del saved.rows[key]
+            if (won := self._space.winner(key)) is not None:
+                saved.add(won[1], [won[0]])
+        space = ExternalSpace()
+        for version in saved.versions.values():
+            space.log(version.origin, floor=version.floor).advance(0, version.through)
+        for origin, entries in saved.take_entries():
+            for entry in entries:
+                self._clock.witness(entry.clock)
+                space.put(space.log(origin), entry.received(now))
+        self._merge_rebuild(space)
+
+    def versions(self) -> Iterator[SavedVersion]:
+        return map(_saved_version, self._space.logs.values())
+
+    @property
+    def key_count(self) -> int:
+        """The number of records and tombstones."""
+        return len(self._space)
+
+    def track_changes(self) -> None:
+        """Start collecting the changes for `take_unsaved`."""
+        self._unsaved = Transaction()
 
     @property
     def has_unsaved(self) -> bool:
         """Whether there are changes to persist."""
         return bool(self._unsaved)
 
-    def take_unsaved(self, values_max: int) -> dict[str, bytes | None]:
-        """Remove and return up to `values_max` unsaved changes, in the order to write them."""
-        changes: dict[str, bytes | None] = {}
-        unsaved, space = self._unsaved, self._space
-        if unsaved is None:
-            return changes
-        while unsaved.keys and len(changes) < values_max:
-            key = next(iter(unsaved.keys))
-            del unsaved.keys[key]
-            won = space.winner(key)
-            changes[record_name(key)] = None if won is None else pack_record(*won)
-        if unsaved.keys:
-            return changes
-        while unsaved.origins and len(changes) < values_max:
-            origin = next(iter(unsaved.origins))
-            del unsaved.origins[origin]
-            log = space.logs[origin]
-            changes[version_name(origin)] = SavedVersion(origin, log.through, log.floor).pack()
-        while not unsaved.origins and unsaved.forgotten and len(changes) < values_max:
-            key = next(iter(unsaved.forgotten))
-            del unsaved.forgotten[key]
-            if key not in space:
-                changes[record_name(key)] = None
+    def take_unsaved(self) -> Transaction:
+        """Return the changes since the last call, or since `track_changes`."""
+        assert self._unsaved is not None
+        changes, self._unsaved = self._unsaved, Transaction()
         return changes
 
     # -- repair -----------------------------------------------------------------------------
@@ -464,17 +450,16 @@ class ExternalStore:
         """Mark everything that a full transfer of external records changed as unsaved."""
         if self._unsaved is None:
             return
-        for origin in after.logs:
-            self._unsaved.add_origin(origin)
-        self._unsaved.add_keys(
-            entry.key
-            for entry in chain(before.winners(), after.winners())
-            if _version_of(before, entry.key) != _version_of(after, entry.key)
-        )
+        for entry in before.winners():
+            if entry.key not in after:
+                self._unsaved.rows[entry.key] = None
+        for origin, log in after.logs.items():
+            changed = (e for e in log.entries() if _version_of(before, e.key) != (origin, e.seq))
+            self._unsaved.add(origin, changed)
 
     def _note_version(self, log: Log) -> None:
         if self._unsaved is not None:
-            self._unsaved.add_origin(log.origin)
+            self._unsaved.versions[log.origin] = _saved_version(log)
         self._space.unsettled[log.origin] = None
 
     def _extend(self, log: Log, entries: Sequence[Entry]) -> bool:
@@ -486,7 +471,7 @@ class ExternalStore:
         if not self._space.extend(log, entries):
             return False
         if self._unsaved is not None:
-            self._unsaved.add_keys([entry.key for entry in entries])
+            self._unsaved.add(log.origin, entries)
         for entry in entries:
             if entry.body is not None:
                 self._emit(_change_of(entry))
@@ -498,7 +483,7 @@ class ExternalStore:
         if old is entry:
             return False
         if self._unsaved is not None:
-            self._unsaved.add_keys((entry.key,))
+            self._unsaved.add(log.origin, (entry,))
         self._report(entry, old)
         return True
 
@@ -510,6 +495,10 @@ class ExternalStore:
         before = None if old is None else old.body
         if before != new.body:
             self._emit(_change_of(new, before))
+
+
+def _saved_version(log: Log) -> SavedVersion:
+    return SavedVersion(*log.origin, log.through, log.floor)
 
 
 def _change_of(entry: Entry, before: Body | None = None) -> RecordChanged:

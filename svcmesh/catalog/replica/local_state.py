@@ -17,7 +17,6 @@ from svcmesh.catalog.replica.log import Log
 from svcmesh.catalog.replica.messages import Page, Summary, Want
 from svcmesh.catalog.replica.node_records import NodeRecordStore
 from svcmesh.catalog.replica.peer_consistency import Version, version
-from svcmesh.catalog.replica.policies import agent_of
 
 
 class ReplicaState:
@@ -131,7 +130,7 @@ class ReplicaState:
 
         Records of earlier runs, which have a lower epoch, are not a conflict.
         """
-        if agent_of(summary.origin.node_id) != self._id:
+        if summary.origin.node_id != self._id:
             return
         own = self.own_log
         epoch = summary.origin.epoch
@@ -167,8 +166,7 @@ class ReplicaState:
 
     def _apply(self, page: Page, *, now: float) -> bool:
         if page.is_external:
-            is_own = (agent_of(page.origin.node_id), page.origin.epoch) == self.own_log.origin
-            return not is_own and self.external.apply(page, now=now)
+            return page.origin != self.own_log.origin and self.external.apply(page, now=now)
         if page.origin.node_id == self._id:
             if page.origin.epoch > self.own_log.origin.epoch:
                 self._claim(page.origin.epoch)

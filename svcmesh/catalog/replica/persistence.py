@@ -1,145 +1,227 @@
-"""The on-disk encoding of external records and their writers' versions as named values.
+"""The on-disk encoding of external records and of their writers' versions.
 
-A value of None deletes its name. The disk always holds a valid state if changes are written in the
-order returned: first records; then versions, which therefore never cover a missing record; and last
-the removal of purged tombstones, after the new floor is saved.
-
-`svcmesh/catalog/external_file.py` does the I/O.
+A journal holds a sequence of transactions. Each consists of compressed *batches* of rows, and takes
+effect with its last batch, so every prefix of the journal is a state that the replica once had.
+Batches are much cheaper to write and to keep in memory than a value for each record, which is what
+earlier releases stored. `svcmesh/catalog/external_file.py` does the I/O.
 """
 
+import zlib
 from base64 import b64decode, b64encode
-from binascii import Error as Base64Error
-from collections.abc import Iterable, Mapping
-from hashlib import blake2b
-from typing import Any
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import groupby
+from operator import attrgetter
+from typing import Any, Final
 
 import msgpack
-from msgspec import Struct
+from msgspec import Struct, field
+from msgspec.structs import astuple
 
-from svcmesh.catalog.records import NodeId, Number
-from svcmesh.catalog.replica.bodies import decode_body_untrusted
+from svcmesh.catalog.records import Kind, NodeId, Number
+from svcmesh.catalog.replica.bodies import decode_body_untrusted, shared_text
 from svcmesh.catalog.replica.entries import Entry, Origin, RecordKey
 from svcmesh.catalog.replica.fields import Epoch
-from svcmesh.catalog.replica.policies import is_policy, is_policy_origin
 from svcmesh.errors import DecodeError
 from svcmesh.net.rpc.bodies import read_untrusted
 
-Changes = Mapping[str, bytes | None]
-"""Values by name, in the order in which they are to be written."""
+BATCH_BYTES: Final = 128 * 1024
+"""A batch is full once its rows have this size, before compression."""
+RESTORED_MAX: Final = 250
+"""Records that are restored in one step, which takes a few milliseconds."""
+REASON: Final = "external-on-disk"
 
-_RECORD, _VERSION = "r", "v"
-REASON = "external-on-disk"
-_Record = tuple[str, str, str, NodeId, Epoch, Number, Number, bytes | None]
-_Version = tuple[NodeId, Epoch, Number, Number]
+_BATCH, _RECORD, _VERSION = "b", "r", "v"
+"""The first letter of a journal value's name. Only earlier releases write the last two."""
+
+_Key = tuple[str, str, str]
 
 
-class SavedVersion(Struct, frozen=True):
+class Row(Struct, frozen=True, array_like=True, gc=False):
+    """A saved record or tombstone, with the agent run that wrote it."""
+
+    node: str
+    kind: str
+    id: str
+    node_id: NodeId
+    epoch: Epoch
+    seq: Number
+    clock: Number
+    raw: bytes | None
+
+    @property
+    def key(self) -> RecordKey:
+        return RecordKey(shared_text(self.node), self.kind, self.id)
+
+    @property
+    def origin(self) -> Origin:
+        return Origin(self.node_id, self.epoch)
+
+    @property
+    def size_bytes(self) -> int:
+        return len(self.raw or b"") + len(self.node) + len(self.id) + 64
+
+    def entry(self) -> Entry:
+        body = None if self.raw is None else decode_body_untrusted(self.kind, self.id, self.raw)
+        return Entry(self.key, self.seq, self.raw, body, self.clock)
+
+
+class SavedVersion(Struct, frozen=True, array_like=True):
     """The persisted replication state of one writer's external records.
 
     No record is missing up to sequence number `through`. Tombstones up to `floor` may have been
     purged.
     """
 
-    origin: Origin
-    through: int
-    floor: int
+    node_id: NodeId
+    epoch: Epoch
+    through: Number
+    floor: Number
 
-    def pack(self) -> bytes:
-        """Encode the version as a journal value."""
-        return _pack([*self.origin, self.through, self.floor])
+    @property
+    def origin(self) -> Origin:
+        return Origin(self.node_id, self.epoch)
 
 
-class Unsaved:
-    """The external record keys and writers that changed since they were last persisted.
+class _Commit(Struct, array_like=True):
+    """The end of a transaction."""
 
-    With `only_policies`, it ignores all but routing policies and the origins that write only those.
-    """
+    removed: list[_Key]
+    versions: list[SavedVersion]
+    datacenter: str
+    unshared_ms: Number
 
-    def __init__(self, *, only_policies: bool) -> None:
-        self._only_policies = only_policies
-        self.keys: dict[RecordKey, None] = {}
-        self.origins: dict[Origin, None] = {}
-        self.forgotten: dict[RecordKey, None] = {}
-        """Keys whose tombstones were purged."""
+
+class _Batch(Struct, array_like=True):
+    rows: list[Row]
+    commit: _Commit | None
+
+
+class Transaction(Struct):
+    """Changes that are saved together. The content of a whole journal is also a transaction."""
+
+    rows: dict[_Key, Row | None] = field(default_factory=dict)
+    """None removes a key without leaving a tombstone."""
+    versions: dict[Origin, SavedVersion] = field(default_factory=dict)
+    datacenter: str = ""
+    unshared_ms: int = 0
+    """The Unix time of this agent's oldest write that may have reached no peer, or 0."""
 
     def __bool__(self) -> bool:
-        return bool(self.keys or self.origins or self.forgotten)
+        return bool(self.rows or self.versions)
 
-    def add_keys(self, keys: Iterable[RecordKey]) -> None:
-        self.keys |= dict.fromkeys(filter(is_policy, keys) if self._only_policies else keys)
+    def add(self, origin: Origin, entries: Iterable[Entry]) -> None:
+        for entry in entries:
+            self.rows[entry.key] = Row(*entry.key, *origin, entry.seq, entry.clock, entry.raw)
 
-    def add_origin(self, origin: Origin) -> None:
-        if not self._only_policies or is_policy_origin(origin):
-            self.origins[origin] = None
+    def update(self, later: "Transaction") -> None:
+        self.rows |= later.rows
+        self.versions |= later.versions
+        self.datacenter, self.unshared_ms = later.datacenter, later.unshared_ms
 
-    def add_forgotten(self, origin: Origin, key: RecordKey) -> None:
-        """Record that the tombstone at `key`, which `origin` wrote, has been purged."""
-        self.add_origin(origin)
-        # The tombstone was never persisted, so the disk may still hold the record.
-        if key not in self.keys and (not self._only_policies or is_policy(key)):
-            self.forgotten[key] = None
+    def drop_removals(self) -> None:
+        """Forget the removed keys, which matter only if the journal has an earlier transaction."""
+        for key in [key for key, row in self.rows.items() if row is None]:
+            del self.rows[key]
+
+    def take_entries(self) -> Iterator[tuple[Origin, list[Entry]]]:
+        """Remove and decode the rows, a few at a time, each writer's in sequence order."""
+        rows = [*filter(None, self.rows.values())]
+        self.rows = {}
+        for name in ("seq", "epoch", "node_id"):
+            rows.sort(key=attrgetter(name), reverse=True)
+        while rows:
+            step = rows[-RESTORED_MAX:]
+            del rows[-RESTORED_MAX:]
+            for origin, group in groupby(reversed(step), attrgetter("node_id", "epoch")):
+                yield Origin(*origin), [row.entry() for row in group]
+
+    def pack(self, *, after: int) -> dict[str, bytes]:
+        """Encode the transaction as the values to append to a journal that has `after` values."""
+        batches: list[bytes] = []
+        rows: list[object] = []
+        size_bytes = 0
+        for row in filter(None, self.rows.values()):
+            if size_bytes >= BATCH_BYTES:
+                batches.append(_pack_batch(rows, None))
+                rows, size_bytes = [], 0
+            rows.append(astuple(row))
+            size_bytes += row.size_bytes
+        removed = [key for key, row in self.rows.items() if row is None]
+        commit = _Commit(removed, [*self.versions.values()], self.datacenter, self.unshared_ms)
+        batches.append(_pack_batch(rows, commit))
+        return {f"{_BATCH}{number}": batch for number, batch in enumerate(batches, after)}
 
 
-def record_name(key: RecordKey) -> str:
-    """Return the journal key under which a record is stored."""
-    return _name(_RECORD, f"{key.node}\0{key.kind}\0{key.id}")
+class Replay(Struct):
+    """The result of reading a journal."""
+
+    content: Transaction = field(default_factory=Transaction)
+    is_damaged: bool = False
+    is_old_format: bool = False
+    """Whether it has a value for each record, as earlier releases wrote it."""
+    is_appendable: bool = False
+    """Whether it has the current format, and ends with a complete transaction."""
+    row_count: int = 0
+    """The number of rows, including superseded ones."""
+    query_ids: list[str] = field(default_factory=list)
+    """The ID of each of those rows that is a prepared query."""
 
 
-def version_name(origin: Origin) -> str:
-    """Return the journal key under which a writer's `SavedVersion` is stored."""
-    return _name(_VERSION, f"{origin.node_id}\0{origin.epoch}")
+def replay_untrusted(values: Mapping[str, bytes]) -> Replay:
+    """Apply a journal's complete transactions in order, and skip unreadable values."""
+    if any(name.startswith((_RECORD, _VERSION)) for name in values):
+        # An earlier release wrote last. Any batches are from before a downgrade, and outdated.
+        return _replay_single_values(values)
+    replay, pending, has_commit = Replay(), Transaction(), False
+    for value in (value for name, value in values.items() if name.startswith(_BATCH)):
+        try:
+            batch: _Batch = _unpack(value, _Batch)
+        except DecodeError:
+            replay.is_damaged = True
+            continue
+        pending.rows.update({(row.node, row.kind, row.id): row for row in batch.rows})
+        replay.row_count += len(batch.rows)
+        replay.query_ids += [row.id for row in batch.rows if row.kind == Kind.QUERY]
+        if (commit := batch.commit) is not None:
+            versions = {version.origin: version for version in commit.versions}
+            removed = dict.fromkeys(commit.removed)
+            pending.update(Transaction(removed, versions, commit.datacenter, commit.unshared_ms))
+            replay.content.update(pending)
+            pending, has_commit = Transaction(), True
+    if pending and not has_commit:
+        # The first transaction is written atomically, so the file was truncated.
+        replay.content, replay.is_damaged = pending, True
+    replay.is_appendable = has_commit and not pending
+    replay.content.drop_removals()
+    return replay
 
 
-def pack_record(entry: Entry, origin: Origin) -> bytes:
-    """Encode a record or tombstone as a journal value."""
-    return _pack([*entry.key, *origin, entry.seq, entry.clock, entry.raw])
-
-
-def unpack_untrusted(
-    values: Iterable[tuple[str, bytes]],
-) -> tuple[list[tuple[Origin, Entry]], list[SavedVersion], int]:
-    """Decode journal values. Return the records, the versions and the number of bad values.
-
-    Values with other names than those of records and versions are skipped.
-    """
-    records: list[tuple[Origin, Entry]] = []
-    versions: list[SavedVersion] = []
-    broken = 0
-    for name, value in values:
+def _replay_single_values(values: Mapping[str, bytes]) -> Replay:
+    replay = Replay(is_old_format=True)
+    for name, value in values.items():
         try:
             if name.startswith(_VERSION):
-                versions.append(_unpack_version(value))
+                version: SavedVersion = _unpack(value, SavedVersion)
+                replay.content.versions[version.origin] = version
             elif name.startswith(_RECORD):
-                records.append(_unpack_record(value))
+                row: Row = _unpack(value, Row)
+                replay.content.rows[row.node, row.kind, row.id] = row
         except DecodeError:
-            broken += 1
-    return records, versions, broken
+            replay.is_damaged = True
+    return replay
 
 
-def _name(kind: str, what: str) -> str:
-    return kind + blake2b(what.encode("utf-8", "surrogateescape"), digest_size=16).hexdigest()
+def _pack_batch(rows: list[object], commit: _Commit | None) -> bytes:
+    packed = msgpack.packb([rows, commit], default=astuple, unicode_errors="surrogateescape")
+    return b64encode(zlib.compress(packed, level=1))
 
 
-def _pack(fields: list[object]) -> bytes:
-    packed: bytes = msgpack.packb(fields, unicode_errors="surrogateescape")
-    return b64encode(packed)
-
-
-def _unpack(value: bytes, form: Any) -> Any:  # noqa: ANN401 -- as `form` says
+def _unpack(value: bytes, form: type) -> Any:  # noqa: ANN401 -- as `form` says
     try:
-        raw = msgpack.unpackb(b64decode(value, validate=True), unicode_errors="surrogateescape")
-    except (Base64Error, ValueError, TypeError, msgpack.UnpackException) as error:
+        packed = b64decode(value, validate=True)
+        if form is _Batch:
+            packed = zlib.decompress(packed)
+        raw = msgpack.unpackb(packed, unicode_errors="surrogateescape")
+    except (ValueError, TypeError, zlib.error, msgpack.UnpackException) as error:
         raise DecodeError(REASON, type(error).__name__) from error
     return read_untrusted(raw, form, REASON)
-
-
-def _unpack_record(value: bytes) -> tuple[Origin, Entry]:
-    node, kind, record_id, node_id, epoch, seq, clock, raw = _unpack(value, _Record)
-    body = None if raw is None else decode_body_untrusted(kind, record_id, raw)
-    entry = Entry(RecordKey(node, kind, record_id), seq, raw, body, clock)
-    return Origin(node_id, epoch), entry
-
-
-def _unpack_version(value: bytes) -> SavedVersion:
-    node_id, epoch, through, floor = _unpack(value, _Version)
-    return SavedVersion(Origin(node_id, epoch), through, floor)

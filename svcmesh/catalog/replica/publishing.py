@@ -4,7 +4,6 @@
 """
 
 from collections.abc import Iterable, Sequence
-from itertools import groupby
 
 from svcmesh.catalog.records import Body, Kind, NodeId
 from svcmesh.catalog.replica.bodies import body_key, decode_body_untrusted, encode_body
@@ -16,7 +15,6 @@ from svcmesh.catalog.replica.external import WrittenRecord
 from svcmesh.catalog.replica.local_state import ReplicaState
 from svcmesh.catalog.replica.log import Log
 from svcmesh.catalog.replica.messages import Pages, Summaries
-from svcmesh.catalog.replica.policies import is_policy, policy_origin
 
 
 class Publisher:
@@ -59,10 +57,7 @@ class Publisher:
         log.base = log.through
         self._log = log
         self._own_out = OutgoingLog(is_external=False)
-        self._external_out = {
-            origin: OutgoingLog(is_external=True)
-            for origin in (log.origin, policy_origin(log.origin))
-        }
+        self._external_out = OutgoingLog(is_external=True)
         self._state.own.adopt(log)
 
     def seal_republication(self) -> None:
@@ -106,8 +101,7 @@ class Publisher:
         not arrived yet.
 
         Raises:
-            RecordTooLargeError, CatalogFullError: Nothing has changed, unless `records` mixes
-                routing policies with other records.
+            RecordTooLargeError, CatalogFullError: Nothing has changed.
         """
         written = [self._encoded(body_key(body, node=name.lower()), body) for name, body in records]
         if written:
@@ -122,7 +116,7 @@ class Publisher:
             RecordTooLargeError, CatalogFullError: Nothing has changed.
         """
         record = (key, None, None) if body is None else self._encoded(key, body)
-        self._state.external.write_at(self._origin_for(key), record, clock, now=now)
+        self._state.external.write_at(self._log.origin, record, clock, now=now)
         self.schedule_flush(now)
 
     def _encoded(self, key: RecordKey, body: Body) -> WrittenRecord:
@@ -151,12 +145,8 @@ class Publisher:
     def _write_external(
         self, records: Sequence[WrittenRecord], *, now: float, wall_ms: int
     ) -> None:
-        for origin, group in groupby(records, lambda record: self._origin_for(record[0])):
-            self._state.external.write(origin, [*group], now=now, wall_ms=wall_ms)
-            self.schedule_flush(now)
-
-    def _origin_for(self, key: RecordKey) -> Origin:
-        return policy_origin(self._log.origin) if is_policy(key) else self._log.origin
+        self._state.external.write(self._log.origin, records, now=now, wall_ms=wall_ms)
+        self.schedule_flush(now)
 
     @property
     def _records_max(self) -> int:
@@ -189,8 +179,7 @@ class Publisher:
             now: Monotonic seconds.
         """
         self.flush_at, self._flushed_at = None, now
-        external = self._state.external
-        logs = [(out, external.log(origin)) for origin, out in self._external_out.items()]
+        logs = [(self._external_out, self._state.external.log(self._log.origin))]
         if not hides_own:
             logs.insert(0, (self._own_out, self._log))
         rumors: list[Pages | Summaries] = []

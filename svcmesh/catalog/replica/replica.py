@@ -60,8 +60,7 @@ from svcmesh.catalog.replica.messages import (
 from svcmesh.catalog.replica.name_conflict import NameConflictTracker
 from svcmesh.catalog.replica.node_records import NodeRecordStore
 from svcmesh.catalog.replica.peer_consistency import PeerAgreement
-from svcmesh.catalog.replica.persistence import SavedVersion
-from svcmesh.catalog.replica.policies import policy_origin
+from svcmesh.catalog.replica.persistence import Transaction
 from svcmesh.catalog.replica.publishing import Publisher
 from svcmesh.catalog.replica.relay import TreeRelay
 from svcmesh.catalog.replica.requests import Requests
@@ -206,18 +205,8 @@ class Replica:
 
     @property
     def written_external(self) -> tuple[Origin, int]:
-        """This agent run, and the sequence number of its last external record write, or 0.
-
-        Routing policies are numbered separately, in `written_policies`.
-        """
-        return self._written(self._state.own_log.origin)
-
-    @property
-    def written_policies(self) -> tuple[Origin, int]:
-        """The origin of this run's routing policies, and the sequence number of the last, or 0."""
-        return self._written(policy_origin(self._state.own_log.origin))
-
-    def _written(self, origin: Origin) -> tuple[Origin, int]:
+        """This agent run, and the sequence number of its last external record write, or 0."""
+        origin = self._state.own_log.origin
         log = self.external.log(origin)
         return origin, 0 if log is None else log.through
 
@@ -355,18 +344,18 @@ class Replica:
     # -- external records on disk ---------------------------------------------------------------
 
     def restore_external(
-        self,
-        records: Iterable[tuple[Origin, Entry]],
-        versions: Iterable[SavedVersion],
-        *,
-        only_policies: bool = False,
-        now: float,
+        self, origin: Origin, entries: Sequence[Entry], *, now: float
     ) -> list[CatalogEffect]:
-        """Load persisted external records and start tracking changes for persistence.
+        """Load saved external records, before any are received from a peer."""
+        self.external.restore(origin, entries, now=now)
+        return self._take_effects()
 
-        Call this before writing or receiving anything.
-        """
-        self._state.external.restore(records, versions, only_policies=only_policies, now=now)
+    def merge_external(
+        self, saved: Transaction, *, ignored: Iterable[RecordKey], now: float
+    ) -> list[CatalogEffect]:
+        """Merge saved external records into a synced replica, except the keys in `ignored`."""
+        self.external.merge_saved(saved, ignored=ignored, now=now)
+        self._compare_soon(now=now)
         return self._take_effects()
 
     # -- the member table -------------------------------------------------------------------

@@ -127,14 +127,18 @@ class Journal:
         self._lines += len(changes)
         apply_value_changes(self.values, changes)
 
-    def compact(self) -> None:
-        """Rewrite the file without its superseded and deleted values, if it has any.
+    def replace(self, values: Mapping[str, bytes]) -> None:
+        """Durably and atomically replace all values.
 
         Raises:
-            OSError: The write failed. The current values are still stored.
+            OSError: The write failed. `values` is unchanged, and the file has either state.
         """
-        if self._lines > len(self.values) + 1:
+        former, self.values, self._is_intact = self.values, dict(values), False
+        try:
             self._rewrite()
+        except OSError:
+            self.values = former
+            raise
 
     def checksum(self) -> int:
         """Return a checksum of the current values, which does not depend on their order."""

@@ -41,10 +41,12 @@ class Datacenter:
                 delay_s = self._rng.uniform(0.001, 0.05)
                 asyncio.get_running_loop().call_later(delay_s, self._deliver, name, peer, payload)
 
+        has_run_before = (self.root / name).exists()
         data_dir, is_server = DataDir(self.root / name), name.startswith("s")
         node = LocalNode(
             name, name, datacenter, next(self._epochs), index_start=1, expects_peers=has_peers,
-            directory=self.root / name, is_server=is_server,
+            directory=self.root / name, is_server=is_server, has_run_before=has_run_before,
+            servers=[one.name for one in self.root.glob("s*") if is_server and one.name != name],
         )  # fmt: skip
         catalog = Catalog(node, send=send, raise_epoch=lambda _: None)
         catalog.start()

@@ -29,7 +29,7 @@ class Pair:
         self.writer, self.server = self._catalog("writer"), self._catalog("server")
         calls = cast("RpcPool", self)
         self.waiting = WriteConfirmation(self.writer, calls, lambda: [("server", ("host", 1))])
-        self.writer.wait_for_servers = self.waiting.wait
+        self.writer.servers = self.waiting
         self._serving = WriteConfirmation(self.server, calls, list)
 
     def _catalog(self, name: str) -> Catalog:
@@ -122,7 +122,9 @@ async def test_server_that_has_caught_up_is_awaited_again(monkeypatch: pytest.Mo
     await pair.close()
 
 
-async def test_server_of_an_earlier_release_is_not_awaited(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_server_that_responds_with_an_error_is_not_awaited(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(confirmation, "CONFIRM_S", 3600.0)
     pair = Pair()
     pair.error = RpcError("unknown-method", confirmation.ConfirmRecords.METHOD)

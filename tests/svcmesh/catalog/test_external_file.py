@@ -8,8 +8,10 @@ import pytest
 
 from svcmesh.catalog import external_file
 from svcmesh.catalog.catalog import Catalog, LocalNode
-from svcmesh.catalog.external_file import FILE_NAME
+from svcmesh.catalog.external_file import FILE_NAME, TransactionJournal
+from svcmesh.catalog.replica.persistence import replay_untrusted
 from svcmesh.errors import StorageError
+from svcmesh.lib.disk.journal import Journal
 from tests.patience import until
 from tests.svcmesh.queries.records import query_record
 
@@ -40,6 +42,10 @@ def run(directory: Path, work: Work) -> set[str]:
     return asyncio.run(scenario())
 
 
+def saved_rows(directory: Path) -> int:
+    return replay_untrusted(Journal(directory / FILE_NAME).load()).row_count
+
+
 async def nothing(_: Catalog) -> None:
     return
 
@@ -48,7 +54,7 @@ def test_saved_waits_until_the_record_is_on_disk(tmp_path: Path) -> None:
     async def work(catalog: Catalog) -> None:
         catalog.put_external("", query_record("one"))
         await catalog.saved()
-        assert b" r" in (tmp_path / FILE_NAME).read_bytes()
+        assert saved_rows(tmp_path) == 1
 
     run(tmp_path, work)
     assert run(tmp_path, nothing) == {"one"}
@@ -59,10 +65,10 @@ def test_superseded_records_can_be_removed_from_disk(tmp_path: Path) -> None:
         for name in ("secret", "open"):
             catalog.put_external("", query_record(name, number=1))
             await catalog.saved()
-        assert (tmp_path / FILE_NAME).read_bytes().count(b" r") == 2
+        assert saved_rows(tmp_path) == 2
         catalog.forget_past()
         await catalog.saved()
-        assert (tmp_path / FILE_NAME).read_bytes().count(b" r") == 1
+        assert saved_rows(tmp_path) == 1
 
     run(tmp_path, work)
     assert run(tmp_path, nothing) == {"open"}
@@ -71,14 +77,14 @@ def test_superseded_records_can_be_removed_from_disk(tmp_path: Path) -> None:
 def test_removal_of_superseded_records_is_retried_after_a_disk_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    forget, errors = external_file.Journal.compact, [OSError(28, "No space left on device")]
+    forget, errors = TransactionJournal.drop_old_queries, [OSError(28, "No space left on device")]
 
-    def fail_once(self: external_file.Journal) -> None:
+    def fail_once(self: TransactionJournal) -> None:
         if errors:
             raise errors.pop()
         forget(self)
 
-    monkeypatch.setattr(external_file.Journal, "compact", fail_once)
+    monkeypatch.setattr(TransactionJournal, "drop_old_queries", fail_once)
     monkeypatch.setattr(external_file, "RETRY_S", 0.0)
 
     async def work(catalog: Catalog) -> None:
@@ -86,7 +92,7 @@ def test_removal_of_superseded_records_is_retried_after_a_disk_error(
             catalog.put_external("", query_record(name, number=1))
             await catalog.saved()
         catalog.forget_past()
-        await until(lambda: (tmp_path / FILE_NAME).read_bytes().count(b" r") <= 1)
+        await until(lambda: saved_rows(tmp_path) <= 1)
 
     run(tmp_path, work)
     assert "still has secrets of earlier records: No space left on device" in caplog.text
@@ -103,13 +109,13 @@ def test_pending_records_are_written_on_close(tmp_path: Path) -> None:
 
 def test_concurrent_waiters_share_a_commit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     writes: list[int] = []
-    commit = external_file.Journal.commit
+    commit = TransactionJournal.commit
 
-    def counted(self: external_file.Journal, changes: dict[str, bytes | None]) -> None:
-        writes.append(len(changes))
-        commit(self, changes)
+    def counted(self: TransactionJournal, changes, **options) -> None:
+        writes.append(len(changes.rows))
+        commit(self, changes, **options)
 
-    monkeypatch.setattr(external_file.Journal, "commit", counted)
+    monkeypatch.setattr(TransactionJournal, "commit", counted)
 
     async def work(catalog: Catalog) -> None:
         async def one(number: int) -> None:
@@ -126,18 +132,18 @@ def test_concurrent_waiters_share_a_commit(tmp_path: Path, monkeypatch: pytest.M
 def test_disk_error_is_reported_and_retried(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    commit = external_file.Journal.commit
+    commit = TransactionJournal.commit
 
-    def refuse(*_: object) -> None:
+    def refuse(*_: object, **__: object) -> None:
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr(external_file.Journal, "commit", refuse)
+    monkeypatch.setattr(TransactionJournal, "commit", refuse)
 
     async def work(catalog: Catalog) -> None:
         catalog.put_external("", query_record("one"))
         with pytest.raises(StorageError, match="No space left on device"):
             await catalog.saved()
-        monkeypatch.setattr(external_file.Journal, "commit", commit)
+        monkeypatch.setattr(TransactionJournal, "commit", commit)
         await catalog.saved()
 
     with caplog.at_level("INFO"):
@@ -156,7 +162,23 @@ def test_corruption_loses_only_the_damaged_records(tmp_path: Path) -> None:
     run(tmp_path, work)
     path = tmp_path / FILE_NAME
     lines = path.read_bytes().splitlines(keepends=True)
-    assert lines[1].split()[1].startswith(b"r")
+    assert lines[1].split()[1].startswith(b"b")
     path.write_bytes(b"".join([lines[0], b"x" + lines[1][1:], *lines[2:]]))
     assert run(tmp_path, nothing) == {"q2", "q3"}
     assert (tmp_path / f"{FILE_NAME}.corrupt").exists()
+
+
+@pytest.mark.parametrize(("limit", "value"), [("SPARE_ROWS", 20), ("SPARE_BYTES", 2000)])
+def test_journal_is_compacted_only_once_it_has_grown(tmp_path, monkeypatch, limit, value) -> None:
+    monkeypatch.setattr(external_file, limit, value)
+    counts = []
+
+    async def work(catalog: Catalog) -> None:
+        for number in range(40):
+            catalog.put_external("", query_record(f"q{number}", number=1))
+            await catalog.saved()
+            counts.append(saved_rows(tmp_path))
+
+    run(tmp_path, work)
+    assert 2 <= counts.count(1) <= 6
+    assert run(tmp_path, nothing) == {"q39"}

@@ -31,7 +31,7 @@ def test_sync_with_a_server_replaces_them_before_any_answer(tmp_path: Path, old_
         dc.start("c").readiness.when_ready(lambda: seen.append(dc.policies("c")))
         await asyncio.sleep(SYNC_S)
         assert seen == [{"web": 2}]
-        assert dc.running["c"].replica.written_policies[1] == 0
+        assert dc.running["c"].replica.written_external[1] == 0
 
     simulate(tmp_path, scenario)
     assert not old_file.exists()
@@ -90,6 +90,6 @@ def test_server_writes_no_deletion_for_other_policies(tmp_path: Path) -> None:
         await dc.boot("s", "c")
         await dc.set("c", "web")
         await asyncio.sleep(2 * LATE_SERVER_S)
-        assert [one.replica.written_policies[1] for one in dc.running.values()] == [0, 1]
+        assert [one.replica.written_external[1] for one in dc.running.values()] == [0, 1]
 
     simulate(tmp_path, scenario)

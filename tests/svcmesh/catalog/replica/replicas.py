@@ -33,7 +33,7 @@ from svcmesh.catalog.replica.changes import (
 from svcmesh.catalog.replica.codec import read_envelope_untrusted, unpack_envelope_untrusted
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.messages import Envelope
-from svcmesh.catalog.replica.persistence import unpack_untrusted
+from svcmesh.catalog.replica.persistence import replay_untrusted
 from svcmesh.catalog.replica.replica import Replica
 from svcmesh.simulate.clock import Posting, VirtualClock, cancel
 from svcmesh.simulate.network import Link, SimulatedNetwork
@@ -180,10 +180,11 @@ class Cluster:
             lambda source, payload: self._serve(agent, str(source), payload),
         )
         if saved is not None:
-            records_saved, versions, broken = unpack_untrusted(saved.items())
-            assert not broken
-            now = self.clock.now
-            self._act(agent, replica.restore_external(records_saved, versions, now=now))
+            content = replay_untrusted(saved).content
+            replica.external.track_changes()
+            for origin, entries in content.take_entries():
+                self._act(agent, replica.restore_external(origin, entries, now=self.clock.now))
+            replica.external.restore_versions(content.versions.values())
         # An agent is a member like any other to its own replica.
         effects = replica.member_alive(name, node_id, is_peer=is_peer, now=self.clock.now)
         self._act(agent, effects)

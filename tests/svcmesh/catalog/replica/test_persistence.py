@@ -3,6 +3,8 @@
 The disk is modeled as an ordered list of writes. A crash preserves a prefix of that list.
 """
 
+import zlib
+from base64 import b64encode
 from random import Random
 
 import pytest
@@ -11,7 +13,7 @@ from hypothesis import strategies as st
 
 from svcmesh.catalog.records import Kind, QueryRecord
 from svcmesh.catalog.replica.config import ReplicaConfig
-from svcmesh.catalog.replica.persistence import unpack_untrusted
+from svcmesh.catalog.replica.persistence import replay_untrusted
 from tests.svcmesh.catalog.replica.convergence_checker import converge
 from tests.svcmesh.catalog.replica.replicas import Agent, Cluster, scenario
 from tests.svcmesh.catalog.replica.rows import node_record, service
@@ -26,22 +28,16 @@ class Disk:
     """The ordered journal writes of one agent."""
 
     def __init__(self) -> None:
-        self.writes: list[tuple[str, bytes | None]] = []
+        self.writes: list[tuple[str, bytes]] = []
 
-    def pull(self, agent: Agent, *, values_max: int = 1000) -> None:
+    def pull(self, agent: Agent) -> None:
         """Write all of the agent's unsaved changes."""
-        while changes := agent.replica.external.take_unsaved(values_max):
-            self.writes += changes.items()
+        self.writes += agent.replica.external.take_unsaved().pack(after=len(self.writes)).items()
         assert not agent.replica.external.has_unsaved
 
     def content(self, count: int | None = None) -> dict[str, bytes]:
         """Return the disk's content after the first `count` writes."""
-        values: dict[str, bytes] = {}
-        for name, value in self.writes[:count]:
-            values.pop(name, None)
-            if value is not None:
-                values[name] = value
-        return values
+        return dict(self.writes[:count])
 
 
 def externals(agent: Agent) -> dict[str, int]:
@@ -72,7 +68,6 @@ def test_changes_are_not_tracked_without_persistence() -> None:
     agent = cluster.start("n0")
     cluster.put_external(agent, "db", service("sql", 5))
     assert not agent.replica.external.has_unsaved
-    assert agent.replica.external.take_unsaved(10) == {}
 
 
 def churn(cluster: Cluster, agents: list[Agent], rng: Random, steps: int) -> None:
@@ -97,7 +92,7 @@ def test_crash_at_any_write_is_repaired_without_resurrection(seed: int) -> None:
         for _ in range(4):
             for _ in range(4):
                 churn(cluster, [one, *others], rng, 8)
-                disk.pull(one, values_max=rng.choice([1, 3, 1000]))
+                disk.pull(one)
             cut = rng.randrange(len(disk.writes) + 1)
             # Converge first, so that no record exists only on the crashing agent.
             converge(cluster, limit_s=10.0)
@@ -164,8 +159,9 @@ def test_records_from_a_disk_without_versions_are_replicated() -> None:
     cluster.put_external(one, "db", *(service(each.id, 2) for each in services[::2]))
     disk.pull(one)
     # Without saved versions, the log's completeness is unknown.
-    left = {name: value for name, value in disk.content().items() if not name.startswith("v")}
-    one = cluster.restart(one, saved=left)
+    left = replay_untrusted(disk.content()).content
+    left.versions.clear()
+    one = cluster.restart(one, saved=left.pack(after=0))
     two = cluster.start("n1")
     converge(cluster, limit_s=10.0)
     assert len(externals(one)) == 2200
@@ -178,12 +174,24 @@ def test_records_from_a_disk_without_versions_are_replicated() -> None:
     assert len({agent.replica.fingerprint for agent in (one, two, three)}) == 1
 
 
-@given(st.lists(st.tuples(st.sampled_from(["r1", "v1"]), st.binary(max_size=60))))
-def test_arbitrary_journal_values_are_decoded_or_counted_as_broken(
-    values: list[tuple[str, bytes]],
-) -> None:
-    records, versions, broken = unpack_untrusted(values)
-    assert len(records) + len(versions) + broken == len(values)
+@given(st.sampled_from(["r1", "v1", "b1"]), st.binary(max_size=60))
+def test_arbitrary_journal_value_is_decoded_or_counts_as_damage(name: str, raw: bytes) -> None:
+    for value in raw, b64encode(raw), b64encode(zlib.compress(raw)):
+        replay = replay_untrusted({name: value})
+        assert replay.is_damaged or replay.content or not replay.is_appendable
+
+
+def test_transaction_takes_effect_only_with_its_last_batch() -> None:
+    cluster, disk = Cluster(1), Disk()
+    agent = cluster.start("n0", saved={})
+    for prefix in "ab":
+        large = [service(f"{prefix}{n}", padding_bytes=900) for n in range(200)]
+        cluster.put_external(agent, "db", *large)
+        disk.pull(agent)
+    replays = [replay_untrusted(disk.content(count)) for count in (1, 2, 3, 4)]
+    assert [one.is_damaged for one in replays] == [True, False, False, False]
+    assert [one.is_appendable for one in replays] == [False, True, False, True]
+    assert [len(one.content.rows) for one in replays[1:]] == [200, 200, 400]
 
 
 @pytest.mark.parametrize("forgets", [False, True])

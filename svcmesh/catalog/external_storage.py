@@ -1,0 +1,154 @@
+"""Connects an agent's external records to its data directory.
+
+This module restores the saved records, and tracks whether the agent's own writes have reached a
+peer. `external_recovery.py` reads the files, and `external_file.py` writes the journal.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Generator, Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from svcmesh.catalog.external_file import ExternalFile
+from svcmesh.catalog.external_recovery import Recovery, salvage
+from svcmesh.catalog.replica.changes import CatalogEffect
+from svcmesh.catalog.replica.errors import CatalogFullError
+from svcmesh.catalog.replica.persistence import Replay, Transaction
+from svcmesh.catalog.replica.replica import Replica
+from svcmesh.errors import StorageError
+from svcmesh.lib.loop.gc_tuning import GcDisabled, freezing_new_objects
+from svcmesh.lib.loop.tasks import BackgroundTasks
+from svcmesh.lib.loop.threads import in_thread
+from svcmesh.lib.loop.time_slicing import run_sliced
+
+if TYPE_CHECKING:
+    from svcmesh.catalog.catalog import LocalNode
+
+logger = logging.getLogger("agent.catalog")
+
+INLINE_ROWS_MAX: Final = 2000
+"""More saved records are restored in the background, while a server answers DNS queries."""
+SHARED_CHECK_S: Final = 1.0
+"""The minimum interval between checks whether a peer has this agent's writes."""
+
+
+class ExternalStorage:
+    """The saved external records of one agent, from its creation until `close`."""
+
+    def __init__(
+        self,
+        node: "LocalNode",
+        replica: Replica,
+        *,
+        apply: Callable[[Sequence[CatalogEffect]], None],
+        wall_ms: Callable[[], int],
+        tombstone_s: float,
+    ) -> None:
+        """Read the journal, and start to restore it. `apply` handles the replica's effects.
+
+        Raises:
+            StorageError: The journal cannot be read.
+        """
+        assert node.directory is not None
+        self._replica, self._apply, self._wall_ms = replica, apply, wall_ms
+        self._tombstone_ms, datacenter = int(1000 * tombstone_s), node.datacenter.lower()
+        self._now, self._tasks = asyncio.get_running_loop().time, BackgroundTasks()
+        self._written_at = self._checked_at = self._now()
+        self._recovery = Recovery(
+            node.directory, node_id=node.id, datacenter=datacenter, is_server=node.is_server
+        )
+        self.losses = self._recovery.losses
+        # An agent without a cluster, or its only server, has no better copy to wait for.
+        has_others = node.servers if node.is_server else node.known or node.expects_peers
+        expired_ms = wall_ms() - self._tombstone_ms if has_others else 0
+        with GcDisabled():
+            self._journal, replay = self._recovery.open(
+                epoch=node.epoch, expired_ms=expired_ms, is_expected=node.has_run_before
+            )
+        self.file = ExternalFile(
+            self._journal, replay, replica.external, datacenter=datacenter, is_server=node.is_server
+        )
+        self.is_restoring = True
+        """While this is true, the replica must not exchange records with peers."""
+        self._steps = self._restore(replay.content)
+        if replica.is_ready or len(replay.content.rows) <= INLINE_ROWS_MAX:
+            self.finish_restoring()
+        else:
+            self._tasks.spawn(run_sliced(self._steps))
+
+    async def close(self) -> None:
+        await self._tasks.cancel_all()
+        await self.file.close()
+        if not self.file.has_unsaved:
+            await in_thread(partial(self._recovery.record_clean_stop, self._journal))
+
+    def finish_restoring(self) -> None:
+        """Restore the remaining records without yielding to the event loop."""
+        if self.is_restoring:
+            with freezing_new_objects():
+                for _ in self._steps:
+                    pass
+
+    def _restore(self, saved: Transaction) -> Generator[None, None, None]:
+        if saved.rows:
+            logger.info("external records on disk: %d", len(saved.rows))
+        for origin, entries in saved.take_entries():
+            with GcDisabled():
+                self._apply(self._replica.restore_external(origin, entries, now=self._now()))
+            yield
+        self._replica.external.restore_versions(saved.versions.values())
+        self.is_restoring = False
+        self._apply(())
+
+    def recover(self) -> None:
+        """Publish what only a held journal has. Call this when the catalog is complete."""
+        held, self._recovery.held = self._recovery.held, {}
+        for path, replay in held.items():
+            self.note_write()
+            try:
+                self._add_held(replay)
+            except CatalogFullError as error:
+                self.losses.append(f"cannot recover all of {path.name}: {error}")
+            else:
+                logger.info("data_dir: recovered %s", path.name)
+                self._tasks.spawn(self._delete_when_saved(path))
+
+    def _add_held(self, held: Replay) -> None:
+        replica, expired_ms = self._replica, self._wall_ms() - self._tombstone_ms
+        unsafe = self._recovery.unsafe_keys(held, replica.external, expired_ms=expired_ms)
+        if held.is_damaged:
+            for write in salvage(held.content, replica.external, ignored=unsafe):
+                self._apply(replica.write_external_at(*write, now=self._now()))
+        else:
+            self._apply(replica.merge_external(held.content, ignored=unsafe, now=self._now()))
+
+    async def _delete_when_saved(self, path: Path) -> None:
+        # If the disk fails, the next run recovers the file again.
+        with suppress(StorageError, OSError):
+            await self.file.saved()
+            await in_thread(path.unlink)
+
+    def note_write(self) -> None:
+        """Record that this agent has made a write, which no peer may have yet."""
+        self._written_at = self._now()
+        self.file.unshared_ms = self.file.unshared_ms or self._wall_ms()
+
+    def note_confirmed(self, *, is_latest: bool) -> None:
+        """Record that a server has a write. Unless `is_latest`, others have just followed it."""
+        self.file.unshared_ms = 0 if is_latest else self._wall_ms()
+
+    def check_peers(self) -> None:
+        """Record this agent's writes as shared if a peer has had the same catalog since."""
+        if self._now() < max(self._written_at, self._checked_at) + SHARED_CHECK_S:
+            return
+        self._checked_at = self._now()
+        if self.file.unshared_ms and any(
+            peer is not None and peer.agrees and peer.compared_at > self._written_at
+            for peer in self._replica.peers.values()
+        ):
+            self.file.unshared_ms = 0
+        if self.file.has_unsaved:
+            self.file.note_change()

@@ -1,0 +1,393 @@
+"""External records survive restarts, and an outdated or damaged journal revives nothing."""
+
+import asyncio
+import errno
+import shutil
+from functools import partial
+from pathlib import Path
+from random import Random
+from types import SimpleNamespace
+from unittest.mock import patch
+
+import pytest
+from msgspec.structs import replace
+
+from svcmesh.catalog import external_storage
+from svcmesh.catalog.records import CheckRecord, Kind, NodeRecord, ServiceRecord
+from svcmesh.catalog.replica.entries import RecordKey
+from svcmesh.errors import StorageError
+from tests.svcmesh.catalog.datacenter import SYNC_S, TOMBSTONE_S, Datacenter, simulate
+from tests.svcmesh.queries.records import query_record
+
+WEB = RecordKey("", Kind.ROUTING, "web")
+NODE = NodeRecord("db1", "192.0.2.9", "dc1")
+EXPIRED_S = TOMBSTONE_S + 30
+JOURNAL_OF_1_2_0 = (
+    b"svcmesh journal 1\n"
+    b"8016ec4e r5887f8286866932aafc8dc1ea56a8750 mKChcqJkYqlzL3JvdXRpbmcBAc8Bi8/lopgAA"
+    b"MQTmaJkYqJkYpGSomRiAZAAAaDCwg==\n"
+    b"4a80ddbf vd4e4c34b17daf1f7b3f8556279dffe36 lKlzL3JvdXRpbmcBAQA=\n"
+    b"972ef8d8 r754a9f47902e1fdd3f7a1f89fdec7410 mKChcqN3ZWKpYy9yb3V0aW5nAgHPAYvP5aqaA"
+    b"ADEFpmjd2Vio3dlYpGSo3dlYgGQAAKgwsI=\n"
+    b"24845531 v4b8b060995b503041fe9ff00ca6ad593 lKljL3JvdXRpbmcCAQA=\n"
+)
+"""The client `c` has the policy `db` from a server, and its own `web`, which reached no peer."""
+
+
+def test_acknowledged_changes_are_on_disk_and_replicate_after_a_crash(tmp_path: Path) -> None:
+    async def scenario(dc: Datacenter) -> None:
+        await dc.boot("s", "c")
+        await dc.set("s", "old")
+        await asyncio.sleep(1)
+        await dc.stop("s")
+        await dc.delete("c", "old")
+        await dc.set("c", "web", 1)
+        await dc.set("c", "web", 2)
+        stamp = dc.running["c"].replica.external.stamp(WEB)
+        # The copy has only what was written before the acknowledgment.
+        shutil.copytree(tmp_path / "c", tmp_path / "crashed")
+        await dc.stop("c")
+        shutil.rmtree(tmp_path / "c")
+        (tmp_path / "crashed").rename(tmp_path / "c")
+        await dc.boot("c", "s")
+        dc.assert_everywhere(web=2)
+        assert dc.running["s"].replica.external.stamp(WEB) == stamp
+
+    simulate(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("inline_max", [0, 100], ids=["in the background", "at once"])
+def test_new_client_gets_the_records_of_a_restarted_one(tmp_path, monkeypatch, inline_max) -> None:
+    monkeypatch.setattr(external_storage, "INLINE_ROWS_MAX", inline_max)
+
+    async def scenario(dc: Datacenter) -> None:
+        await dc.boot("s", "c1")
+        dc.running["s"].put_external("db1", NODE)
+        await dc.set("s", "web")
+        await asyncio.sleep(1)
+        await dc.stop()
+        assert bool(dc.start("c1").view.node("db1")) is bool(inline_max)
+        await dc.boot("c2")
+        dc.assert_everywhere(web=1)
+        assert dc.running["c2"].view.node("db1") is not None
+
+    simulate(tmp_path, scenario)
+
+
+def test_agent_is_not_ready_before_it_has_restored_its_records(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(external_storage, "INLINE_ROWS_MAX", 0)
+    monkeypatch.setattr(external_storage, "run_sliced", lambda _: asyncio.sleep(1000))
+
+    async def scenario(dc: Datacenter) -> None:
+        dc.start("c")
+        await dc.set("c", "web")
+        await dc.stop()
+        await dc.boot("c")
+        assert not dc.running["c"].is_ready
+        dc.running["c"].expect_no_peers()
+        assert dc.running["c"].is_ready
+        dc.assert_everywhere(web=1)
+
+    simulate(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("other", ["s", "c2"])
+def test_deleted_policy_does_not_return_from_a_client_that_outlasted_the_tombstone(
+    tmp_path: Path, other: str, seed: int
+) -> None:
+    async def scenario(dc: Datacenter) -> None:
+        await dc.boot(other, "c1")
+        for name in "web", "web", "db":
+            await dc.set(other, name)
+        await asyncio.sleep(1)
+        await dc.stop("c1")
+        await dc.delete(other, "web")
+        await asyncio.sleep(EXPIRED_S)
+        assert dc.running[other].replica.external.stamp(WEB) is None
+        await dc.stop()
+        changed = []
+        catalog = dc.start(other)
+        # An agent that holds its journal has recovered it before a waiting request resumes.
+        watch = partial(catalog.view.routing.listen, changed.append)
+        catalog.readiness.when_ready(partial(asyncio.get_running_loop().call_soon, watch))
+        await dc.boot("c1")
+        dc.assert_everywhere(db=1)
+        assert not changed
+
+    simulate(tmp_path, scenario, seed)
+
+
+@pytest.mark.parametrize(("off_s", "expected"), [(TOMBSTONE_S / 2, {"web": 2}), (EXPIRED_S, {})])
+def test_write_that_reached_no_peer_is_dropped_if_a_deletion_was_missed(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, off_s: float, expected: dict[str, int]
+) -> None:
+    async def scenario(dc: Datacenter) -> None:
+        await dc.boot("s", "c")
+        await dc.set("c", "db")
+        await dc.set("c", "gone")
+        await asyncio.sleep(SYNC_S)
+        dc.cut_off.add("c")
+        await dc.delete("s", "web")
+        await asyncio.sleep(1)
+        await dc.set("c", "web", 2)
+        await dc.delete("c", "gone")
+        await dc.stop("c")
+        await asyncio.sleep(off_s)
+        dc.cut_off.clear()
+        for _ in range(2):
+            await dc.boot("c")
+            dc.assert_everywhere(db=1, **expected)
+            await dc.set("c", "db")
+            await asyncio.sleep(SYNC_S)
+            await dc.stop("c")
+
+    simulate(tmp_path, scenario)
+    assert caplog.text.count("dropped 1 external records") == (0 if expected else 1)
+
+
+def test_dropped_write_stays_in_effect_if_a_peer_has_it_after_all(tmp_path: Path) -> None:
+    async def scenario(dc: Datacenter) -> None:
+        await dc.boot("s", "c")
+        await dc.set("c", "web")
+        await asyncio.sleep(0.06)
+        await dc.stop("c")
+        await asyncio.sleep(EXPIRED_S)
+        dc.start("c")
+        assert dc.policies("c") == {}
+        await dc.stop("c")
+        await dc.boot("c")
+        dc.assert_everywhere(web=1)
+        # A full transfer would mean that the client had claimed the policy to be deleted.
+        assert not any(one.replica.metrics["external_rebuilds"] for one in dc.running.values())
+
+    simulate(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("reason", ["a server confirmed it", "there are no peers"])
+def test_old_write_is_kept(tmp_path: Path, reason: str) -> None:
+    async def scenario(dc: Datacenter) -> None:
+        has_peers = reason == "a server confirmed it"
+        dc.start("c").servers = SimpleNamespace(wait=lambda: asyncio.sleep(0, has_peers))
+        await dc.set("c", "web")
+        await dc.stop()
+        await asyncio.sleep(EXPIRED_S)
+        dc.start("c", has_peers=has_peers)
+        assert dc.policies("c") == {"web": 1}
+
+    simulate(tmp_path, scenario)
+
+
+def test_write_is_kept_if_it_reached_a_peer_only_after_a_restart(tmp_path: Path) -> None:
+    async def scenario(dc: Datacenter) -> None:
+        dc.start("c")
+        for name in "web", "db":
+            await dc.set("c", name)
+        await dc.stop()
+        dc.cut_off.add("c3")
+        await dc.boot("c", "c2", "c3")
+        await dc.stop()
+        await asyncio.sleep(EXPIRED_S)
+        for name in "c", "c2":
+            dc.start(name)
+            assert dc.policies(name) == {"web": 1, "db": 1}
+
+    simulate(tmp_path, scenario)
+
+
+def test_client_does_not_bring_policies_into_another_datacenter(tmp_path: Path) -> None:
+    async def scenario(dc: Datacenter) -> None:
+        dc.start("c")
+        await dc.set("c", "web")
+        await dc.stop()
+        dc.start("c", datacenter="dc2")
+        assert dc.policies("c") == {}
+
+    simulate(tmp_path, scenario)
+
+
+def test_change_on_a_full_disk_takes_effect_but_is_not_acknowledged(tmp_path: Path) -> None:
+    async def scenario(dc: Datacenter) -> None:
+        await dc.boot("s", "c")
+        full = OSError(errno.ENOSPC, "No space left on device")
+        with patch("svcmesh.lib.disk.journal.replace_file", side_effect=full):
+            with pytest.raises(StorageError, match=r"in effect.*external\.journal: No space"):
+                await dc.set("c", "web")
+            await asyncio.sleep(1)
+            dc.assert_everywhere(web=1)
+        await dc.stop()
+        dc.start("c")
+        assert dc.policies("c") == {"web": 1}
+
+    simulate(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_last_acknowledged_change_wins_after_random_restarts(tmp_path: Path, seed: int) -> None:
+    async def scenario(dc: Datacenter) -> None:
+        rng, expected, agents = Random(seed), {}, ["c1", "c2", "c3", "s"][: 3 + seed % 2]
+        for version in range(1, 41):
+            agent, name = rng.choice(agents), rng.choice("abc")
+            if agent not in dc.running:
+                dc.start(agent)
+            elif rng.random() < 0.4:
+                await dc.stop(agent)
+            elif rng.random() < 0.4:
+                await dc.delete(agent, name)
+                expected.pop(name, None)
+            else:
+                await dc.set(agent, name, version)
+                expected[name] = version
+            dc.cut_off = set(rng.sample(agents, rng.randrange(3)))
+            await asyncio.sleep(rng.uniform(0.01, 2))
+        dc.cut_off = set()
+        await dc.stop()
+        await dc.boot(*agents)
+        dc.assert_everywhere(**expected)
+        # No log has a gap, which would keep its tombstones forever.
+        await asyncio.sleep(EXPIRED_S)
+        assert not any(one.replica.external.has_tombstones for one in dc.running.values())
+
+    simulate(tmp_path, scenario, seed)
+
+
+@pytest.mark.parametrize("writer", ["c", "s2"])
+@pytest.mark.parametrize("has_deleted", [False, True])
+def test_old_unshared_update_is_kept_unless_a_deletion_was_missed(tmp_path, writer, has_deleted):
+    async def scenario(dc: Datacenter) -> None:
+        await dc.boot("s", writer)
+        await dc.set("s", "web", 1)
+        await dc.set("s", "gone")
+        await asyncio.sleep(SYNC_S)
+        dc.cut_off.add(writer)
+        await dc.set(writer, "web", 2)
+        await dc.delete(writer, "gone")
+        if has_deleted:
+            await dc.delete("s", "other")
+        # The writer purges its own tombstone too.
+        await asyncio.sleep(EXPIRED_S)
+        await dc.set(writer, "recent")
+        for _ in range(2):
+            await dc.stop(writer)
+            await dc.boot(writer)
+        dc.cut_off.clear()
+        await asyncio.sleep(SYNC_S)
+        dc.assert_everywhere(web=1 if has_deleted else 2, recent=1)
+        assert bool(dc.running[writer].failures()) is has_deleted
+
+    simulate(tmp_path, scenario)
+    assert not [*tmp_path.glob("*/*.held")]
+
+
+@pytest.mark.parametrize(("off_s", "at_start"), [(0, {"db": 1, "web": 2}), (EXPIRED_S, {})])
+def test_policies_that_a_client_of_1_2_0_saved_are_kept(tmp_path, off_s, at_start) -> None:
+    (tmp_path / "c").mkdir()
+    (tmp_path / "c" / "routing-dc1.journal").write_bytes(JOURNAL_OF_1_2_0)
+
+    async def scenario(dc: Datacenter) -> None:
+        await asyncio.sleep(off_s)
+        dc.start("c")
+        assert dc.policies("c") == at_start
+        await dc.boot("c2")
+        await dc.set("c", "new")
+        await dc.stop()
+        await dc.boot("c")
+        dc.assert_everywhere(db=1, web=2, new=1)
+
+    simulate(tmp_path, scenario)
+
+
+DAMAGE = {
+    "overwritten": lambda lines: [*lines[:2], b"x" + lines[2][1:], *lines[3:]],
+    "truncated": lambda lines: lines[:2],
+}
+
+
+async def lose_withdrawals(dc: Datacenter, damage: str) -> None:
+    """Stop `s`, and damage the line of its journal that fails a check and deletes a query."""
+    catalog, query = dc.running["s"], replace(query_record("q"), token="secret")
+    catalog.put_all_external([("db1", NODE), ("db1", ServiceRecord("db", "db")), ("", query)])
+    await dc.set("s", "web")
+    catalog.put_external("db1", CheckRecord("alive", "alive", "critical"))
+    catalog.delete_external("", Kind.QUERY, query.id)
+    await asyncio.sleep(SYNC_S)
+    await dc.stop("s")
+    path = dc.root / "s" / "external.journal"
+    path.write_bytes(b"".join(DAMAGE[damage](path.read_bytes().splitlines(keepends=True))))
+
+
+def check_statuses(catalog) -> dict[str, str]:
+    return {id_: row.record.status for id_, row in catalog.view.node("db1").checks.items()}
+
+
+@pytest.mark.parametrize("damage", DAMAGE)
+def test_damaged_journal_is_replaced_by_the_copy_of_a_peer(tmp_path: Path, damage: str) -> None:
+    async def scenario(dc: Datacenter) -> None:
+        await dc.boot("s", "c")
+        await lose_withdrawals(dc, damage)
+        await dc.stop()
+        await dc.boot("s")
+        server = dc.running["s"]
+        assert (server.view.node("db1"), server.readiness.doubt.name) == (None, "PARTIAL")
+        await dc.boot("c")
+        dc.assert_everywhere(web=1)
+        assert (check_statuses(server), [*server.view.queries]) == ({"alive": "critical"}, [])
+
+    simulate(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("damage", DAMAGE)
+def test_nodes_that_only_a_damaged_journal_has_are_critical(tmp_path: Path, damage: str) -> None:
+    async def scenario(dc: Datacenter) -> None:
+        dc.start("s", has_peers=False)
+        await lose_withdrawals(dc, damage)
+        assert "was damaged" in dc.start("s").failures()["external.journal"]
+        for _ in range(2):
+            await asyncio.sleep(1)
+            await dc.stop()
+            server = dc.start("s", has_peers=False)
+            assert check_statuses(server) == {"damaged-journal": "critical"}
+            assert (dc.policies("s"), [*server.view.queries]) == ({"web": 1}, [])
+        assert not server.failures()
+
+    simulate(tmp_path, scenario)
+
+
+def test_missing_journal_of_a_server_is_logged(tmp_path: Path, caplog) -> None:
+    async def scenario(dc: Datacenter) -> None:
+        for _ in range(2):
+            dc.start("s")
+            await dc.stop()
+        assert "is missing" not in caplog.text
+        (tmp_path / "s" / "external.journal").unlink()
+        dc.start("s")
+        assert "external.journal is missing" in caplog.text
+
+    simulate(tmp_path, scenario)
+
+
+def test_client_batches_the_writes_of_a_busy_peer(tmp_path: Path) -> None:
+    async def scenario(dc: Datacenter) -> None:
+        await dc.boot("s", "c")
+        for version in range(1, 61):
+            await dc.set("s", "web", version)
+            await asyncio.sleep(0.1)
+
+    simulate(tmp_path, scenario)
+    assert 10 < (tmp_path / "c" / "external.journal").read_bytes().count(b"\n") < 20
+
+
+def test_recovered_journal_still_shows_what_was_deleted(tmp_path: Path) -> None:
+    async def scenario(dc: Datacenter) -> None:
+        await dc.boot("c1", "c2")
+        await dc.set("c2", "web")
+        await asyncio.sleep(SYNC_S)
+        await dc.stop("c2")
+        await dc.delete("c1", "web")
+        await asyncio.sleep(EXPIRED_S)
+        await dc.stop()
+        await dc.boot("c1", "c3")
+        await dc.boot("c2")
+        dc.assert_everywhere()
+
+    simulate(tmp_path, scenario)
