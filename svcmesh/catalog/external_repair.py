@@ -5,10 +5,10 @@ The last write wins each record, but some writes also affect other records:
 - Deregistering a node or a service deletes its older services and checks.
 - Registering a service keeps its node, even if an older deregistration arrives afterwards.
 
-Each repair is an ordinary write, so agents of earlier releases converge too. It carries the
-timestamp of the write that it completes, so it loses to every later write, and any number of agents
-can make it. The agents that made the conflicting writes repair at once. Other agents wait for a
-random time, so that only a few of them write if those agents are gone or of an earlier release.
+Each repair is an ordinary write. It carries the timestamp of the write that it completes, so it
+loses to every later write, and any number of agents can make it. The agents that made the
+conflicting writes repair at once. Other agents wait for a random time, so that only a few of them
+write if those agents are gone.
 """
 
 import asyncio

@@ -27,12 +27,7 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 logger = logging.getLogger("agent.catalog")
 
 FILE: Final = "routing-policies"
-INTERVAL_S: Final = 0.5
-LATE_SERVER_S: Final = 30.0
-"""How long the importing agent waits for the policies of a server that has returned.
-
-Only servers of 1.1.0 need this. Later ones delete the imported policies themselves, at once.
-"""
+RETRY_S: Final = 0.5
 
 _DECODER: Final = msgspec.msgpack.Decoder(list[RoutingRecord])
 
@@ -78,12 +73,9 @@ class ImportedPolicies:
                 await self._catalog.flush()
                 await self._disk.commit({FILE: None})
         while await self._has_imported.wait():
-            current_s = 0.0
             while self._imported:
-                if self._is_server or current_s >= LATE_SERVER_S:
-                    self._delete_imported()
-                await asyncio.sleep(INTERVAL_S)
-                current_s = current_s + INTERVAL_S if self._is_current() else 0.0
+                self._delete_imported()
+                await asyncio.sleep(RETRY_S)
             self._has_imported.clear()
 
     def _is_current(self) -> bool:
@@ -106,12 +98,9 @@ class ImportedPolicies:
             self._has_imported.set()
 
     def _is_deletable(self, name: str) -> bool:
-        """Return whether the policy is an imported one, and this agent a server or its importer."""
-        replica = self._catalog.replica
-        stamp = replica.external.stamp(_key(name))
-        if stamp is None or stamp.clock != IMPORTED_CLOCK:
-            return False
-        return self._is_server or stamp.writer == replica.written_external[0].node_id
+        """Return whether this agent is a server, and the policy is an imported one."""
+        stamp = self._catalog.replica.external.stamp(_key(name))
+        return self._is_server and stamp is not None and stamp.clock == IMPORTED_CLOCK
 
     def _delete_imported(self) -> None:
         for name in sorted(self._imported):

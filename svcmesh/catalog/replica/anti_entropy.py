@@ -416,8 +416,7 @@ class AntiEntropy:
         """Send a peer the records that it requested, within the byte budget."""
         budget_bytes = self._config.page_bytes
         pages: list[Page] = []
-        # Agents of 1.1.0 list each record twice when they resend a request by TCP.
-        for want in dict.fromkeys(wants.wants[:WANTS_MAX]):
+        for want in wants.wants[:WANTS_MAX]:
             if budget_bytes <= 0:
                 break
             for page in self._state.serve(want, budget_bytes):

@@ -97,7 +97,7 @@ class _PackedPage(Struct, array_like=True):
 class _PackedPages(Struct, array_like=True, tag=6):
     pages: list[_PackedPage]
     is_answer: bool
-    pass_on: bool
+    pass_on: bool = False
 
 
 class _PackedExternalPage(Struct, array_like=True, tag=8):

@@ -132,7 +132,7 @@ class Pages(Struct, frozen=True, array_like=True, tag=6):
     pages: tuple[Page, ...]
     is_answer: bool
     pass_on: bool = False
-    """Unused. Agents of 1.1.0 require the field, and forward the message if it is set."""
+    """Unused, but agents of 1.2.0 require the field."""
 
 
 class WantExternal(Struct, frozen=True, array_like=True, tag=7):

@@ -30,11 +30,7 @@ class Datacenter:
         self.cut_off: set[str] = set()
         self._parts: dict[str, tuple[DataDir, asyncio.Task[None]]] = {}
 
-    def start(
-        self, name: str, *, datacenter: str = "dc1", is_older: bool = False, has_peers: bool = True
-    ) -> Catalog:
-        """Start an agent. With `is_older`, it ignores imported policies, as 1.1.0 does."""
-
+    def start(self, name: str, *, datacenter: str = "dc1", has_peers: bool = True) -> Catalog:
         def send(to: object, payload: bytes, _: bool) -> None:
             peer = to.host if isinstance(to, Address) else str(to)
             if not {name, peer} & self.cut_off:
@@ -53,7 +49,7 @@ class Datacenter:
         imported = ImportedPolicies(
             GroupCommitter(data_dir),
             catalog,
-            is_server=is_server and not is_older,
+            is_server=is_server,
             has_server=lambda: any(one.startswith("s") for one in self.running),
         )
         imported.start()

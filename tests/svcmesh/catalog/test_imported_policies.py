@@ -2,10 +2,10 @@
 
 import asyncio
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
-from svcmesh.catalog.imported_policies import LATE_SERVER_S
 from tests.svcmesh.catalog.datacenter import SYNC_S, TOMBSTONE_S, Datacenter, simulate
 
 FILE_OF_1_1_0 = b"\x92" + b"".join(
@@ -37,9 +37,8 @@ def test_sync_with_a_server_replaces_them_before_any_answer(tmp_path: Path, old_
     assert not old_file.exists()
 
 
-@pytest.mark.parametrize("is_server_older", [False, True])
 def test_they_replicate_without_servers_until_a_server_lacks_them(
-    tmp_path: Path, old_file: Path, is_server_older: bool
+    tmp_path: Path, old_file: Path
 ) -> None:
     async def scenario(dc: Datacenter) -> None:
         await dc.boot("s")
@@ -49,13 +48,9 @@ def test_they_replicate_without_servers_until_a_server_lacks_them(
         await dc.stop()
         await asyncio.sleep(2 * TOMBSTONE_S)
         await dc.boot("c", "c2")
-        await asyncio.sleep(2 * LATE_SERVER_S)
-        dc.assert_everywhere(api=7, web=7)
-        dc.start("s", is_older=is_server_older)
         await asyncio.sleep(SYNC_S)
-        if is_server_older:
-            dc.assert_everywhere(api=7, web=2)
-            await asyncio.sleep(LATE_SERVER_S)
+        dc.assert_everywhere(api=7, web=7)
+        await dc.boot("s")
         dc.assert_everywhere(web=2)
 
     simulate(tmp_path, scenario)
@@ -89,7 +84,21 @@ def test_server_writes_no_deletion_for_other_policies(tmp_path: Path) -> None:
     async def scenario(dc: Datacenter) -> None:
         await dc.boot("s", "c")
         await dc.set("c", "web")
-        await asyncio.sleep(2 * LATE_SERVER_S)
+        await asyncio.sleep(SYNC_S)
         assert [one.replica.written_external[1] for one in dc.running.values()] == [0, 1]
 
     simulate(tmp_path, scenario)
+
+
+def test_file_is_deleted_only_after_the_journal_has_its_policies(tmp_path, old_file) -> None:
+    async def scenario(dc: Datacenter) -> None:
+        full = OSError(28, "No space left on device")
+        with patch("svcmesh.catalog.external_file.TransactionJournal.commit", side_effect=full):
+            await dc.boot("c")
+            await dc.stop()
+        assert old_file.exists()
+        await dc.boot("c")
+        dc.assert_everywhere(api=7, web=7)
+
+    simulate(tmp_path, scenario)
+    assert not old_file.exists()
