@@ -45,6 +45,8 @@ class FoundTarget(Struct, frozen=True, array_like=True):
     datacenter: _Name
     weight: Annotated[int, Meta(gt=0)]
     instances: Annotated[list[PackedInstance], Meta(max_length=INSTANCES_MAX)]
+    suspects: Annotated[list[str], Meta(max_length=INSTANCES_MAX)] = []
+    """The suspected nodes of `instances`, which the caller omits."""
 
 
 class FoundRoute(Struct, frozen=True, array_like=True):
@@ -96,7 +98,7 @@ class LookupLocalService(Rpc[FoundInstances | None], frozen=True):
 
 
 class LookupLocalRoute(Rpc[FoundRoute], frozen=True):
-    """Evaluates the routing policy of a name that the server declined in `LookupLocalService`.
+    """Evaluates the routing policy of a name, for a client agent that has not synced.
 
     A name without a policy has one target. The response omits what the caller's token may not read.
     """

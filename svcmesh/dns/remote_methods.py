@@ -114,7 +114,8 @@ class RemoteDnsEndpoint:
         is_parent = self._has_names_below(name, tag, visible)
         policy = self._view.routing.find(name, tag)
         if policy is None or self._remote_targets is None or not visible.policy(policy):
-            plain = FoundTarget(datacenter, 1, await self._instances(name, tag, visible))
+            found = await self._instances(name, tag, visible)
+            plain = FoundTarget(datacenter, 1, found, self._suspects(found))
             return FoundRoute([plain], [name], has_names_below=is_parent)
         router = Router(self._view, self._remote_targets, lambda: lookup.only_passing)
         token = "" if self._resolver is None else TOKEN.get() or ANONYMOUS

@@ -2,7 +2,7 @@
 
 Syncing a large catalog takes many seconds. Unlike the cache for other datacenters (`remote.py`),
 this starts no watches and never serves a stale result: if no server answers, the query waits for
-the sync and then fails. So does a name with a routing policy if the server runs 1.1.0.
+the sync and then fails.
 """
 
 import asyncio
@@ -23,8 +23,6 @@ from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.wan.rpc import Calls
 from svcmesh.dns.readiness import WAIT_S, WAITING_MAX, DnsReadiness
 from svcmesh.dns.remote_codec import (
-    FoundRoute,
-    FoundTarget,
     LookupLocalRoute,
     LookupLocalService,
     LookupNode,
@@ -117,18 +115,12 @@ class StartupLookups:
     async def _fetch_route(
         self, name: str, tag: str | None, client: str, visible: ResultFilter
     ) -> Route | None:
-        plain = await self._call(LookupLocalService(name, tag))
-        if plain is None:
-            own = locate_client(self._view, "")
-            found = await self._call(
-                LookupLocalRoute(name, tag, client, own.node, own.locality, self._only_passing())
-            )
-        else:
-            target = FoundTarget(self._view.datacenter.lower(), 1, plain.instances)
-            found = FoundRoute([target], [name])
-        suspects = frozenset(() if plain is None else plain.suspects)
+        own = locate_client(self._view, "")
+        found = await self._call(
+            LookupLocalRoute(name, tag, client, own.node, own.locality, self._only_passing())
+        )
         targets = [
-            RouteTarget(without_nodes(pool, suspects), one.datacenter, one.weight)
+            RouteTarget(without_nodes(pool, frozenset(one.suspects)), one.datacenter, one.weight)
             for one in found.targets
             if len(pool := self._pool(one.instances, visible))
         ]

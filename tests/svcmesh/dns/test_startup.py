@@ -11,7 +11,7 @@ import pytest
 from dnsserver import DnsConfig, DnsCounters, Responder
 from dnsserver.responder import LookUp
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer
-from svcmesh.catalog.readiness import Doubt, Readiness
+from svcmesh.catalog.readiness import Contact, Readiness, State, Sync
 from svcmesh.catalog.records import HealthStatus, Kind, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode, RecordChanged
 from svcmesh.catalog.view.view import CatalogView
@@ -97,9 +97,9 @@ async def test_server_answers_until_the_agent_has_synced() -> None:
 @pytest.mark.parametrize(
     "state",
     [
-        {"doubt": Doubt.SYNCING},
-        {"doubt": Doubt.PARTIAL},
-        {"doubt": Doubt.ALONE},
+        {"state": State(Sync.SYNCING, Contact.CONNECTED)},
+        {"state": State(Sync.PARTIAL, Contact.CONNECTED)},
+        {"state": State(Sync.COMPLETE, Contact.ALONE)},
         {"silent": True},
         {"failure": UnreachableError()},
         {"failure": RpcError(ErrorCode.UNKNOWN_METHOD, "an earlier release")},
@@ -107,7 +107,7 @@ async def test_server_answers_until_the_agent_has_synced() -> None:
 )
 async def test_query_waits_and_fails_if_no_synced_server_answers(state: dict[str, object]) -> None:
     agent = StartingAgent()
-    vars(agent.server.readiness if "doubt" in state else agent.server).update(state)
+    vars(agent.server.readiness if "state" in state else agent.server).update(state)
     assert await agent.ask() == ("SERVFAIL", WAIT_S)
     agent.add_local("web")
     agent.after(0.5, agent.sync)

@@ -11,10 +11,9 @@ from svcmesh.catalog.records import CheckRecord, NodeId
 from svcmesh.catalog.replica.changes import NodeBound, NodeHealthChanged
 from svcmesh.dns.directory import CatalogDirectory
 from svcmesh.dns.readiness import DnsReadiness
-from svcmesh.dns.remote_codec import LookupLocalRoute
 from svcmesh.dns.remote_methods import RemoteDnsEndpoint
 from svcmesh.dns.startup import StartupLookups
-from svcmesh.net.rpc import ErrorCode, Rpc, RpcError
+from svcmesh.net.rpc import Rpc
 from tests.svcmesh.net.rpc.wire import handler_of, received
 from tests.svcmesh.routing.fakes import delete_policy
 from tests.svcmesh.routing.world import World, in_world
@@ -25,13 +24,13 @@ A, B, C = "10.0.0.1", "10.0.0.2", "10.0.0.3"
 class StartingAgent(World):
     """A client agent in the zone `eu/b` that has not synced, and asks `server`."""
 
-    def __init__(self, server: World, *, is_server_older: bool = False) -> None:
+    def __init__(self, server: World) -> None:
         super().__init__()
         self.node(1, "eu", "b")
         endpoint = RemoteDnsEndpoint(
             server.view, Readiness(is_ready=True), rng=Random(1), remote_targets=server.remote
         )
-        self._methods, self._is_server_older = endpoint.methods, is_server_older
+        self._methods = endpoint.methods
         readiness = DnsReadiness(Readiness(is_ready=False), None)
         lookups = StartupLookups(
             self.view, self, readiness, authorizer=lambda: EVERYTHING, token=None,
@@ -44,8 +43,6 @@ class StartingAgent(World):
         self.responder = Responder(directory, DnsConfig(), DnsCounters(), Random(1))
 
     async def call(self, _: str, request: Rpc, *, timeout_s: float) -> object:
-        if self._is_server_older and isinstance(request, LookupLocalRoute):
-            raise RpcError(ErrorCode.UNKNOWN_METHOD, "unknown")
         handle = handler_of(self._methods, request.METHOD)
         return request.response_untrusted(await handle(received(request.body()), timeout_s))
 
@@ -99,15 +96,6 @@ async def test_starting_agent_fails_over_and_fails_open(world: World) -> None:
     agent.add(C, name="own")
     answers = [await agent.answer(name) for name in ("web", "db", "none", "mine")]
     assert answers == ["10.0.0.1", A, "NXDOMAIN", "SERVFAIL"]
-
-
-@in_world
-async def test_name_with_a_policy_waits_for_the_sync_if_the_server_is_older(world: World) -> None:
-    world.add(A)
-    world.add(B, name="db")
-    world.policy("web")
-    agent = StartingAgent(world, is_server_older=True)
-    assert (await agent.answer(), await agent.answer("db")) == ("SERVFAIL", B)
 
 
 @in_world
