@@ -43,6 +43,7 @@ from svcmesh.diagnostics.detectors.host import (
     estimate_disk,
     measure,
 )
+from svcmesh.diagnostics.detectors.kubernetes import has_kubernetes_failure
 from svcmesh.diagnostics.detectors.mesh import MeshFacts
 from svcmesh.diagnostics.detectors.pool import DuplicateName, JoinFacts, PoolFacts
 from svcmesh.diagnostics.detectors.store import ConsulOutage, StoreFacts
@@ -50,6 +51,7 @@ from svcmesh.diagnostics.member_summary import (
     AUTHORITY_TAG,
     CERTIFICATE_TAG,
     DISK_TAG,
+    KUBERNETES_TAG,
     LOST_TOKEN_TAG,
     MemberSummary,
     summarize_members,
@@ -345,12 +347,14 @@ class DiagnosticsCollector:
             self._minutes.record(loop_lag_s=now.loop_lag_s, health_score=now.health_score)
 
     async def _announce_problems(self) -> None:
-        """Keep the gossip tags about this agent's disk, certificates and token current."""
+        """Keep the gossip tags that announce this agent's problems current."""
         while True:
             await next_tick(ANNOUNCE_S)
             disk = await _try_collect(self._disk_code(), "the disk")
             token = "1" if self.access.has_lost_agent_token else ""
             tags = {DISK_TAG: str(disk or ""), LOST_TOKEN_TAG: token, **self._expiry_tags()}
+            failures = _try_collect_sync(self.failures, "agent components") or {}
+            tags[KUBERNETES_TAG] = "1" if has_kubernetes_failure(failures) else ""
             for tag, value in tags.items():
                 with suppress(ConfigError):  # The tags are at their size limit.
                     self.lan.pool.set_tag(tag, value)

@@ -34,6 +34,7 @@ from svcmesh.diagnostics.detectors.dns import DnsFacts, dns_problems
 from svcmesh.diagnostics.detectors.failures import failure_problems
 from svcmesh.diagnostics.detectors.hardening import HardeningFacts, hardening_problems
 from svcmesh.diagnostics.detectors.host import HostFacts, host_problems, reported_disk_problems
+from svcmesh.diagnostics.detectors.kubernetes import kubernetes_problems
 from svcmesh.diagnostics.detectors.lookups import LookupFacts, with_clients
 from svcmesh.diagnostics.detectors.mesh import MeshFacts, mesh_problems
 from svcmesh.diagnostics.detectors.outages import with_outages
@@ -131,6 +132,7 @@ def problems_of(
         yield from config_problems(facts.config, facts.node)
     if facts.hardening is not None:
         yield from hardening_problems(facts.hardening, facts.node)
+    yield from kubernetes_problems(facts.members.kubernetes_failing, result_filter, facts.node)
     yield from failure_problems(facts.failures, facts.node)
     yield from certificate_problems(facts.certificates, now_utc=facts.at_utc)
     if facts.mesh is not None:

@@ -21,6 +21,8 @@ DISK_TAG: Final = "disk"
 """The gossip tag that holds a `DiskCode` while the data directory is low on space or failing."""
 LOST_TOKEN_TAG: Final = "lost_token"  # noqa: S105 -- the name of a tag
 """The gossip tag that is set while a client agent's token does not exist."""
+KUBERNETES_TAG: Final = "k8s_failing"
+"""The gossip tag that is set while the agent fails to publish Kubernetes Services."""
 CERTIFICATE_TAG: Final = "cert"
 AUTHORITY_TAG: Final = "cert_ca"
 """Gossip tags with the Unix time at which the agent's certificate or its CA expires, if soon."""
@@ -52,6 +54,8 @@ class MemberSummary(Struct, frozen=True, kw_only=True):
     """Agents that cannot reach any server, each with a reason code."""
     lost_token: Sequence[str] = ()
     """Client agents whose agent token does not exist."""
+    kubernetes_failing: Sequence[str] = ()
+    """Agents that fail to publish Kubernetes Services."""
     backups_denied: Sequence[str] = ()
     """Agents whose ACLs have denied requests of `svcmesh snapshot agent`."""
     duplicates: Mapping[str, str] = {}
@@ -69,6 +73,7 @@ def summarize_members(members: Iterable[Member]) -> Generator[None, None, Member
     allowing, denying = list[str](), list[str]()
     cut_off: dict[str, str] = {}
     lost_token: list[str] = []
+    kubernetes_failing: list[str] = []
     backups_denied: list[str] = []
     without_routing: list[str] = []
     duplicates: dict[str, str] = {}
@@ -97,6 +102,8 @@ def summarize_members(members: Iterable[Member]) -> Generator[None, None, Member
                 expiries[name, tag] = expires_utc
         if LOST_TOKEN_TAG in tags:
             lost_token.append(name)
+        if KUBERNETES_TAG in tags:
+            kubernetes_failing.append(name)
         if BACKUPS_DENIED_TAG in tags:
             backups_denied.append(name)
         if (acls := tags.get("acls")) == "0":
@@ -117,6 +124,7 @@ def summarize_members(members: Iterable[Member]) -> Generator[None, None, Member
         denying=denying,
         cut_off=cut_off,
         lost_token=lost_token,
+        kubernetes_failing=kubernetes_failing,
         backups_denied=backups_denied,
         duplicates=duplicates,
         disks=disks,

@@ -34,6 +34,7 @@ def test_summary_includes_only_alive_agents() -> None:
         acls_disabled=["c"],
         acls_enabled=frozenset("ab"),
         not_enforcing=["b"],
+        kubernetes_failing=[],
         allowing=[],
         denying=["a", "b"],
         lost_token=["a"],

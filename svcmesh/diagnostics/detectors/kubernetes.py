@@ -1,0 +1,31 @@
+"""Points `doctor` on every agent to the agents that fail to publish Kubernetes Services.
+
+They announce this in a gossip tag, because an agent whose token may not write `kubernetes-sync`
+cannot appear in the catalog.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.diagnostics.detectors.failures import severity_of
+from svcmesh.diagnostics.problems import Problem, ProblemSource, Severity, Subject
+
+
+def has_kubernetes_failure(failures: Mapping[str, str]) -> bool:
+    """Return whether an agent's failing components include its Kubernetes integration."""
+    return any(
+        component.lower().startswith("kubernetes") and severity_of(error) is Severity.DEGRADED
+        for component, error in failures.items()
+    )
+
+
+def kubernetes_problems(
+    failing: Sequence[str], result_filter: ResultFilter, name: str
+) -> Iterator[Problem]:
+    """Yield a problem for each `failing` agent other than the local one, `name`."""
+    for node in failing:
+        if node != name and result_filter.node(node):
+            yield ProblemSource(Subject.AGENT, node).warning(
+                "has a problem publishing Kubernetes Services",
+                "Run `svcmesh doctor` against that agent, or see its log, for the reason.",
+            )
