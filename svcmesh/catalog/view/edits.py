@@ -149,8 +149,8 @@ def _query_parts(query: QueryRecord) -> list[str]:
         *(f"tag {tag}" for tag in query.tags or ()),
         *(f"failover {name}" for name in query.datacenters or ()),
         *(f"ignore {check}" for check in query.ignored_checks or ()),
-        *(f"node meta {key}={value}" for key, value in (query.node_meta or {}).items()),
-        *(f"meta {key}={value}" for key, value in (query.service_meta or {}).items()),
+        *(f"node meta {key}={value}" for key, value in query.node_meta or ()),
+        *(f"meta {key}={value}" for key, value in query.service_meta or ()),
     ]
 
 

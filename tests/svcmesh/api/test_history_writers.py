@@ -62,3 +62,18 @@ def test_compaction_keeps_each_writer_and_query_name(field):
         log.add(Change(1, ChangeKind.QUERY, "", service_id="id", **{field: value}))
     log.settle(through=log.last_number, now_utc=2, age_s_max=60)
     assert "".join(getattr(one, field) for one in log.between(0, 2)) == "ab" + "c" * DETAILED
+
+
+async def test_each_setting_of_a_query_is_described():
+    settings = {
+        "tag v2": {"Tags": ["v2"]},
+        "nearest 1, failover dc2": {"Failover": {"NearestN": 1, "Datacenters": ["dc2"]}},
+        "near _ip, only passing": {"Near": "_ip", "OnlyPassing": True},
+        "ignore disk": {"IgnoreCheckIDs": ["disk"]},
+        "node meta a=b, meta c=d": {"NodeMeta": {"a": "b"}, "ServiceMeta": {"c": "d"}},
+    }
+    async with acl_server() as server:
+        for number, (text, fields) in enumerate(settings.items()):
+            body = {"Name": f"q{number}", "Service": {"Service": "db", **fields}}
+            await server.http("POST", "/v1/query", body)
+            assert f"service db, {text}, written" in (await lines(server, "about=queries"))[-1]
