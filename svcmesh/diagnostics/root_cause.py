@@ -291,8 +291,9 @@ def _with_subject(problem: Problem) -> str:
 
 
 def _in_maintenance(problems: Sequence[Problem]) -> str:
-    names = _names([problem for problem in problems if problem.under is None])
-    return f"All is well, with {names} in maintenance"
+    # An agent that lists an idle Kubernetes Service is not in maintenance itself.
+    named = [one for one in problems if one.under is None and one.subject is not Subject.AGENT]
+    return f"All is well, with {_names(named)} in maintenance" if named else "All is well"
 
 
 def _names(problems: Sequence[Problem]) -> str:

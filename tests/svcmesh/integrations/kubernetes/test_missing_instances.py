@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from svcmesh.diagnostics.detectors.failures import failure_problems
+from svcmesh.diagnostics.root_cause import headline
 from svcmesh.integrations.kubernetes import publisher
 from tests.svcmesh.integrations.kubernetes.objects import endpoint_slice, node, pod, service
 from tests.svcmesh.integrations.kubernetes.test_publisher import WEB, pods, problem
@@ -43,6 +44,7 @@ async def test_missing_instances_are_explained(world, objects, severity, text, c
     (found,) = failure_problems((await world.start()).sync.failures, "k1")
     assert found.severity == severity
     assert text in found.text
+    assert (headline([found]) == "All is well") is (severity == "maintenance")
     assert caplog.text.count(text) == (severity != "maintenance")
 
 
