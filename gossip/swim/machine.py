@@ -208,7 +208,7 @@ class Swim:
     def handle_tcp_ack(self, stream_id: int, ack: Ack, *, now: float) -> None:
         """Process the ack received for an `OpenTcpPing` request."""
         self._record_contact(now)
-        self._prober.handle_tcp_ack(stream_id, ack)
+        self._prober.handle_tcp_ack(stream_id, ack, now=now)
         self._monitor.handle_tcp_result(stream_id, None, now=now)
         self._tcp_pinger.handle_ack(stream_id, ack, now=now)
         self._merger.rejoin_check.handle_tcp_ack(stream_id, ack, now=now)
@@ -231,7 +231,7 @@ class Swim:
 
     def handle_stream_failed(self, stream_id: int, reason: str, *, now: float) -> None:
         """Handle an outgoing stream that was refused, timed out or broke."""
-        self._prober.handle_tcp_failure(stream_id, reason)
+        self._prober.handle_tcp_failure(stream_id, reason, now=now)
         self._monitor.handle_tcp_result(stream_id, reason, now=now)
         self._tcp_pinger.handle_failure(stream_id, reason, now=now)
         self._push_pull.handle_failure(stream_id, reason)

@@ -31,6 +31,10 @@ class ProbeRound:
     tcp_stream_id: int | None = None
     tcp_refused = False
     """Whether the connection for the TCP fallback ping was refused."""
+    holds_relays = False
+    """Whether the indirect phase has begun, but its pings have not been sent yet."""
+    is_target_slow = False
+    """Whether the target's host accepted a TCP connection, but no ack followed."""
     _is_measured = True
     _is_indirect = False
     _tcp_acked = False
@@ -60,6 +64,8 @@ class ProbeRound:
     @property
     def failure_delta(self) -> int:
         """The local health score penalty if this round fails."""
+        if self.is_target_slow:
+            return 0  # The handshake proves that the network works, and nacks would come too late.
         return failed_probe_delta(
             nacks_expected=self._nacks_expected, nacks_received=self._nacks_received
         )
@@ -74,9 +80,9 @@ class ProbeRound:
         self._nacks_expected = count
 
     def handle_nack(self) -> bool:
-        """Count a nack from a relay. Return False if it exceeds the expected number."""
+        """Count a nack from a relay. Return True if its absence is part of `failure_delta`."""
         self._nacks_received += 1
-        return self._nacks_received <= self._nacks_expected
+        return self._nacks_received <= self._nacks_expected and not self.is_target_slow
 
     def handle_tcp_ack(self) -> None:
         """Record a TCP ack. A UDP ack may still arrive before the round ends."""

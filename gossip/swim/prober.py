@@ -19,7 +19,7 @@ from gossip.swim.probe import ProbeRound, ProbeStep
 from gossip.swim.relays import ping_indirectly
 from gossip.swim.state_merge import StateMerger
 from gossip.swim.table import MemberEntry
-from gossip.swim.tcp_ping import REFUSED, TcpPinger
+from gossip.swim.tcp_ping import REFUSED, TIMEOUT, TcpPinger
 from gossip.swim.versions import PMAX_TCP_PING, pmax
 from gossip.types import Address, MemberName, MemberState, SeqNo
 from gossip.wire.messages import Ack, IndirectPing, Nack, Ping, Suspect, make
@@ -34,6 +34,10 @@ NACK_SHARE: Final = 0.8
 
 An ack that arrives later is still forwarded.
 """
+
+HANDSHAKE_SHARE: Final = 0.04
+SLOW_TARGET_SHARE: Final = 0.8
+"""Fractions of the indirect phase: the wait for a TCP handshake, and for a slow target's ack."""
 
 
 class _RelayedPing(Struct, eq=False):
@@ -69,6 +73,7 @@ class Prober:
         self._merger, self._packets, self._tcp_pinger = merger, packets, tcp_pinger
         self._emit = emit
         self._seq_nos = context.seq_nos
+        self._indirect_s = self._config.probe_interval_s - self._config.probe_timeout_s
         self._next_tick_at = 0.0
         self._round: ProbeRound | None = None
         self._timer = Deadline()
@@ -124,16 +129,22 @@ class Prober:
             self._awareness.apply(-1)
             self.unanswered_count = 0
 
-    def handle_tcp_ack(self, stream_id: int, ack: Ack) -> None:
-        """Record a TCP ack if it belongs to the current round's fallback ping."""
+    def handle_tcp_ack(self, stream_id: int, ack: Ack, *, now: float) -> None:
+        """Record a TCP ack if it belongs to one of the current round's TCP pings."""
         probe = self._round
         if probe is not None and (probe.tcp_stream_id, probe.seq_no) == (stream_id, ack.seq_no):
             probe.handle_tcp_ack()
+            self._release_relays(probe, now)
 
-    def handle_tcp_failure(self, stream_id: int, reason: str) -> None:
-        """Record whether the current round's TCP ping was refused. Ignore other streams."""
-        if self._round is not None and self._round.tcp_stream_id == stream_id:
-            self._round.tcp_refused = reason == REFUSED
+    def handle_tcp_failure(self, stream_id: int, reason: str, *, now: float) -> None:
+        """Record how one of the current round's TCP pings failed. Ignore other streams."""
+        probe = self._round
+        if probe is not None and probe.tcp_stream_id == stream_id:
+            probe.tcp_refused = reason == REFUSED
+            if reason == TIMEOUT and probe.holds_relays:
+                probe.is_target_slow = True
+            else:
+                self._release_relays(probe, now)
 
     def handle_indirect_ping(
         self, request: IndirectPing, *, target: Address, requester: Address, now: float
@@ -207,7 +218,7 @@ class Prober:
         assert probe is not None
         match probe.handle_timer(now=now):
             case ProbeStep.PROBE_INDIRECTLY:
-                self._probe_indirectly(probe, now=now)
+                self._begin_indirect_phase(probe, now=now)
                 self._deadlines.arm(self._timer, probe.deadline_at, self._handle_round_timer)
             case ProbeStep.PASSED_BY_TCP:
                 detail = f"{probe.target}: check whether UDP is blocked"
@@ -240,6 +251,30 @@ class Prober:
             again_at = now + self._config.probe_interval_s
             self._deadlines.call_at(again_at, partial(self._remind, suspect))
 
+    def _begin_indirect_phase(self, probe: ProbeRound, *, now: float) -> None:
+        """Probe indirectly, but with `ring_pings` first test whether the target is only slow.
+
+        If its host completes a TCP handshake, the ping is probably waiting in its queue. More pings
+        would lengthen that queue, so they are sent late in the round. The round ends no later.
+        """
+        target = self._table.get(probe.target)
+        if not self._config.ring_pings or target is None or not target.tcp_reached:
+            self._probe_indirectly(probe, now=now)
+            return
+        probe.holds_relays = True
+        self._dial(probe, target, deadline_at=now + HANDSHAKE_SHARE * self._indirect_s)
+        release_at = now + SLOW_TARGET_SHARE * self._indirect_s
+        self._deadlines.call_at(release_at, partial(self._release_relays, probe))
+
+    def _release_relays(self, probe: ProbeRound, now: float) -> None:
+        if probe is self._round and probe.holds_relays:
+            probe.holds_relays = False
+            # If this process woke up late, the relays still get their share of the phase.
+            end_at = now + (1 - SLOW_TARGET_SHARE) * self._indirect_s
+            probe.deadline_at = max(probe.deadline_at, end_at)
+            self._deadlines.arm(self._timer, probe.deadline_at, self._handle_round_timer)
+            self._probe_indirectly(probe, now=now)
+
     def _probe_indirectly(self, probe: ProbeRound, *, now: float) -> None:
         target = self._table.get(probe.target)
         if target is None:
@@ -249,9 +284,12 @@ class Prober:
         )
         probe.expect_nacks(len(nackers))
         if self._config.tcp_pings and pmax(target.vsn) >= PMAX_TCP_PING:
-            probe.tcp_stream_id = next(self._context.stream_ids)
-            ping = self._ping(probe.seq_no, target.name)
-            self._emit(OpenTcpPing(probe.tcp_stream_id, target.address, ping, probe.deadline_at))
+            self._dial(probe, target, deadline_at=probe.deadline_at)
+
+    def _dial(self, probe: ProbeRound, target: MemberEntry, *, deadline_at: float) -> None:
+        probe.tcp_stream_id = next(self._context.stream_ids)
+        ping = self._ping(probe.seq_no, target.name)
+        self._emit(OpenTcpPing(probe.tcp_stream_id, target.address, ping, deadline_at))
 
     def _end_round(self, health_delta: int, *, now: float) -> None:
         self._round = None

@@ -8,7 +8,7 @@ import pytest
 from gossip import GossipConfig, MemberFailed, SuspicionConfirmed, SuspicionEnded, lan, local, wan
 from gossip.swim.announcer import BATCH_DATAGRAMS
 from gossip.swim.slow_members import SlowMembers
-from gossip.wire.messages import Ping, Suspect
+from gossip.wire.messages import IndirectPing, Ping, Suspect
 from tests.gossip.machines import of_type, sent
 from tests.svcmesh.simulate.pools import Pool, events_of
 
@@ -210,3 +210,27 @@ def test_partition_causes_no_suspicion_within_a_half():
     pool.run_for(10)
     for half, other in halves, reversed(halves):
         assert all(suspects_of(member) == {one.name for one in other} for member in half)
+
+
+@seeds
+def test_random_probes_send_indirect_pings_to_a_paused_member_late_in_the_round(seed):
+    pool, (paused, *others) = ring(3, seed)
+    for member in others:
+        member.records_packets = True
+
+    def indirect_pings():
+        return of_type(IndirectPing, (one.message for each in others for _, one in each.packets))
+
+    paused.pause()
+    pool.run_for(0.89)
+    assert not indirect_pings()
+    assert pool.run_until(indirect_pings, limit_s=4)
+
+
+def test_hung_member_is_declared_failed_without_harm_to_the_health_of_the_others():
+    pool, (hung, *others) = ring(8)
+    hung.pause()
+    assert not pool.run_until(
+        lambda: any(member.machine.stats()["health_score"] for member in others), limit_s=10
+    )
+    assert all(events_of(member, MemberFailed) for member in others)
