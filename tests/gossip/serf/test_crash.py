@@ -135,6 +135,7 @@ def test_members_restarted_together_do_not_fail_each_other(seed: int) -> None:
     pool.run_for(3)
     for member in restarted:
         member.restart()
+        member.join(pool.members[0])  # The known peer that it dials first may still be down.
         pool.run_for(0.5)
         # The others are restarting or back, and are listed as alive in either case.
         assert set(member.statuses().values()) == {MemberStatus.ALIVE}
