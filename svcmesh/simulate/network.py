@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from operator import itemgetter
 from random import Random
-from typing import Any
+from typing import Any, Final
 
 from gossip.swim.tcp_ping import NO_RESPONSE, TIMEOUT
 from svcmesh.simulate.clock import VirtualClock
@@ -21,6 +21,10 @@ Endpoint = Hashable
 Payload = Any
 Receive = Callable[[Any, Payload], None]
 Serve = Callable[[Any, Payload], Payload]
+
+SYN_RETRY_S: Final = 1.0
+DATA_RETRY_S: Final = 0.2
+"""Linux's first retransmission timeouts on a LAN. Each further one is twice as long."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +69,8 @@ class SimulatedNetwork:
         self._partitions: dict[Endpoint, int] = {}
         self._is_cut = False
         """Whether any path is blocked. If not, reachability checks are skipped."""
+        self.has_lossy_streams = False
+        """Whether a link's loss also delays streams, as TCP retransmissions do."""
         self.link = link or Link()
         """The default link, for endpoints that do not have their own."""
 
@@ -168,6 +174,11 @@ class SimulatedNetwork:
         """The lowest possible one-way latency on any link."""
         return min(link.latency_s_min for link in (self.link, *self._links.values()))
 
+    @property
+    def overflow_count(self) -> int:
+        """The number of messages that running processes lost because their queues were full."""
+        return sum(process.dropped for process in self._processes.values())
+
     def hold_back(self) -> None:
         """Defer all sends until `let_out` is called."""
         self._held_back = []
@@ -229,8 +240,7 @@ class SimulatedNetwork:
         """Send a request over a stream, then call `done(reply, None)` or `done(None, reason)`.
 
         The reason is "refused", "no response" if the host is down or the path is blocked,
-        "timeout" if the server is too slow, or "closed" if it returned None. Streams are not
-        subject to packet loss.
+        "timeout" if the server is too slow, or "closed" if it returned None.
         """
         if self._held_back is not None:
             again = partial(self.exchange, source, target, request, timeout_s=timeout_s, done=done)
@@ -264,11 +274,23 @@ class SimulatedNetwork:
             elif target not in self._silent and self.reaches(target, source):
                 clock.post(self._latency_s(target, source), finish, None, "refused")
 
-        if self.reaches(source, target):
-            clock.post(self._latency_s(source, target), reach)
-        is_open = self.reaches(source, target) and self.reaches(target, source)
-        connects = is_open and target not in self._silent
+        connect_s = resend_s = 0.0
+        if self.has_lossy_streams:
+            out, back = self._link(source, target).loss, self._link(target, source).loss
+            connect_s = self._retransmission_s(1 - (1 - out) * (1 - back), SYN_RETRY_S)
+            resend_s = sum(self._retransmission_s(loss, DATA_RETRY_S) for loss in (out, back))
+        arrives = self.reaches(source, target) and not (connect_s and connect_s >= timeout_s)
+        if arrives:
+            clock.post(connect_s + resend_s + self._latency_s(source, target), reach)
+        connects = arrives and self.reaches(target, source) and target not in self._silent
         clock.post_at(end, finish, None, TIMEOUT if connects else NO_RESPONSE)
+
+    def _retransmission_s(self, loss: float, retry_s: float) -> float:
+        """Return a random delay until TCP gets a segment through, after at most six retries."""
+        retries = 0
+        while loss and retries < 6 and self._random() < loss:
+            retries += 1
+        return retry_s * ((1 << retries) - 1)
 
     def _deliver(self, source: Endpoint, target: Endpoint, datagram: Payload) -> None:
         process = self._processes.get(target)

@@ -52,6 +52,7 @@ def run(scenario: Scenario, seed: int, on_progress: OnProgress | None = None) ->
 def _run(scenario: Scenario, seed: int, on_progress: OnProgress) -> Run:
     pool = SimulatedPool(seed=seed, config=scenario.gossip, link=scenario.link)
     pool.keeps_events = False
+    pool.network.has_lossy_streams = True
     pool.service_s = scenario.service_s
     views = Views()
     record = Recorder(pool, views=views)

@@ -153,7 +153,8 @@ def _gossip(table: TomlTable) -> GossipConfig:
         )
     swim, serf = PROFILES[profile](), SerfConfig()
     # Coordinates are off by default: they double the run time and do not affect membership.
-    settings = {"coordinates": False, **table}
+    # Ring pings are on where the agent uses them.
+    settings = {"coordinates": False, "ring_pings": profile == "lan", **table}
     swim = replace(swim, **_settings(swim, settings))
     serf = replace(serf, **_settings(serf, settings))
     return GossipConfig(swim=swim, serf=serf)

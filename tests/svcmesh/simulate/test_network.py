@@ -117,3 +117,12 @@ def test_request_to_a_held_endpoint_times_out_once() -> None:
     network.release("b")
     network.clock.run_for(3)
     assert heard == [(1.0, None, "timeout")]
+
+
+def test_loss_delays_streams_and_their_handshakes() -> None:
+    network, _ = network_of("a", "b", link=Link(loss=0.3))
+    network.has_lossy_streams = True
+    results = [send_request(network, timeout_s=0.3) for _ in range(200)]
+    network.clock.run_for(1)
+    outcomes = {(round(at, 1), why) for ((at, _, why),) in results}
+    assert outcomes == {(0.0, None), (0.2, None), (0.3, "timeout"), (0.3, "no response")}
