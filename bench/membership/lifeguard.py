@@ -53,7 +53,7 @@ def lifeguard(alpha: int) -> SwimConfig:
 
 
 def svcmesh_default(alpha: int) -> SwimConfig:
-    return replace(lan(), suspicion_mult=alpha)
+    return replace(lan(), ring_pings=True, suspicion_mult=alpha)
 
 
 def _plain() -> dict[str, bool]:
