@@ -50,8 +50,9 @@ class DnsConfig:
         doc="Also exclude instances that have a check in the warning state.")
     omit_suspected_nodes: bool = setting("dns_config.omit_suspected_nodes", BOOL, True,
         reloadable=True,
-        doc="Omit a node's instances from service lookups as soon as two agents suspect that it "
-            "has failed, instead of when it is declared failed. Not available in Consul.")
+        doc="Omit a node's instances from DNS, prepared queries, xDS and routed lists as soon as "
+            "two agents suspect that it has failed, instead of when it is declared failed. "
+            "Not available in Consul.")
     enable_additional_node_meta_txt: bool = setting(
         "dns_config.enable_additional_node_meta_txt", BOOL, True, reloadable=True,
         doc="Add TXT records with node metadata to the additional section.")
