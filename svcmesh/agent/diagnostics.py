@@ -28,6 +28,7 @@ from svcmesh.cluster.lan.lan import LanPool
 from svcmesh.cluster.wan.health import DcHealth
 from svcmesh.config import AgentConfig
 from svcmesh.config.security import gossip_gaps, script_check_gaps, server_tls_gaps
+from svcmesh.diagnostics.capacity import CapacityMonitor
 from svcmesh.diagnostics.consistency import CatalogConsistency
 from svcmesh.diagnostics.detectors.acl import AclFacts
 from svcmesh.diagnostics.detectors.agent import AgentFacts, UnhealthyMinutes
@@ -49,6 +50,7 @@ from svcmesh.diagnostics.detectors.pool import DuplicateName, JoinFacts, PoolFac
 from svcmesh.diagnostics.detectors.store import ConsulOutage, StoreFacts
 from svcmesh.diagnostics.member_summary import (
     AUTHORITY_TAG,
+    BUDGET_TAG,
     CERTIFICATE_TAG,
     DISK_TAG,
     KUBERNETES_TAG,
@@ -224,6 +226,7 @@ class DiagnosticsCollector:
     """Returns the status of the service mesh and its certificates."""
     datacenters: Callable[[], Awaitable[Sequence[DcHealth]]]
     """Returns the health of each datacenter, the local one first."""
+    capacity: CapacityMonitor
     view: CatalogView
     router: Router
     running: ActiveServices
@@ -252,6 +255,7 @@ class DiagnosticsCollector:
             _try_collect(self.datacenters(), "datacenters"),
             _try_collect(policies, "routing policies"),
         )
+        usage = self.capacity.find(member_summary.budgets, now=asyncio.get_running_loop().time())
         return Facts(
             node=self.node,
             at_utc=time.time(),
@@ -261,6 +265,7 @@ class DiagnosticsCollector:
             agent=_try_collect_sync(self.agent_facts, "the agent"),
             pool=await _try_collect(self._pool_facts(), "the gossip pool"),
             host=host,
+            capacity=await _try_collect(run_sliced(usage), "the catalog's size") or (),
             datacenters=datacenters or (),
             dns=_try_collect_sync(self.dns, "DNS"),
             certificates=_try_collect_sync(
@@ -347,7 +352,7 @@ class DiagnosticsCollector:
             self._minutes.record(loop_lag_s=now.loop_lag_s, health_score=now.health_score)
 
     async def _announce_problems(self) -> None:
-        """Keep the gossip tags that announce this agent's problems current."""
+        """Keep the gossip tags that announce this agent's problems and budget current."""
         while True:
             await next_tick(ANNOUNCE_S)
             disk = await _try_collect(self._disk_code(), "the disk")
@@ -355,6 +360,7 @@ class DiagnosticsCollector:
             tags = {DISK_TAG: str(disk or ""), LOST_TOKEN_TAG: token, **self._expiry_tags()}
             failures = _try_collect_sync(self.failures, "agent components") or {}
             tags[KUBERNETES_TAG] = "1" if has_kubernetes_failure(failures) else ""
+            tags[BUDGET_TAG] = self.capacity.budget_tag
             for tag, value in tags.items():
                 with suppress(ConfigError):  # The tags are at their size limit.
                     self.lan.pool.set_tag(tag, value)

@@ -14,6 +14,7 @@ from gossip.config import SerfConfig
 from svcmesh.api.sessions import TTL_S_MAX
 from svcmesh.api.snapshot import FILE_BYTES_MAX
 from svcmesh.api.txn import OPERATIONS_MAX
+from svcmesh.catalog.admission import EXTERNAL, HOST, MAINTENANCE_RESERVE
 from svcmesh.catalog.records import (
     RECORD_BYTES_MAX,
     ROUTING_LIST_MAX,
@@ -21,6 +22,7 @@ from svcmesh.catalog.records import (
     ROUTING_NAME_LETTERS_MAX,
     ROUTING_WEIGHT_MAX,
 )
+from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.view.change_log import CHANGES_MAX, DETAILED
 from svcmesh.diagnostics.history.log_file import FILE_BYTES_MAX as HISTORY_BYTES_MAX
 from svcmesh.diagnostics.history.recorder import RETENTION_S, WRITE_S
@@ -38,6 +40,8 @@ from svcmesh.net.http import limits as http
 from svcmesh.net.http.routing import PARAMETERS_MAX
 from svcmesh.net.rpc.server import CONNECTIONS_MAX as CALLERS_MAX
 from svcmesh.routing.definition import POLICIES_MAX
+from svcmesh.services.checks.maintenance import REASON_CHARS_MAX
+from svcmesh.services.checks.publishing import PUBLISHED_OUTPUT_CHARS_MAX
 from svcmesh.services.definitions.check_parsing import CHECKS_MAX
 from svcmesh.services.definitions.services import (
     META_KEY_BYTES_MAX,
@@ -124,6 +128,35 @@ unless that column names a different metric.
 | RESOURCE_EXHAUSTED | `xds.refused` `unread` |
 | RPC connections to a server | {CALLERS_MAX:,} | connection rejected \
 | `rpc.refused` `connections` |
+
+## Size of the catalog
+
+Every agent holds the whole catalog in memory, so these limits protect all hosts from one writer. A
+node, service, check, prepared query or routing policy is one record. *External* records are those
+that belong to no agent. Sizes are those of the encoded records, which take more room in memory.
+
+| Item | Limit | If exceeded | Metric reason |
+| --- | --- | --- | --- |
+| Size of one host's records | {format_size(HOST.bytes_max)}, \
+or `{HOST.setting}` | 400 | `catalog-size` |
+| Size of all external records | {format_size(EXTERNAL.bytes_max)}, \
+or `{EXTERNAL.setting}` | 400 | `catalog-size` |
+| Records of one host | {HOST.records_max:,} | 400 | `catalog-records` |
+| The same, including maintenance mode and configuration files \
+| {HOST.records_max + MAINTENANCE_RESERVE:,} \
+| checks are published in place of services, and `doctor` on that host lists the rest | |
+| External records | {EXTERNAL.records_max:,} | 400 | `catalog-records` |
+| Agent runs that have written external records | {ReplicaConfig().external_origins_max:,} | 400 | |
+| Check output that an agent publishes | {PUBLISHED_OUTPUT_CHARS_MAX:,} characters | shortened | |
+| Reason for maintenance mode | {REASON_CHARS_MAX:,} characters | shortened | |
+
+The agent that receives a request rejects it only if it adds records or bytes. Maintenance mode,
+deregistration, a check's new status or output, and an unchanged registration are accepted. Records
+from other agents, `data_dir`, configuration files, snapshots and [Kubernetes](#kubernetes) count
+toward the sizes, but are not rejected because of them.
+
+From a quarter of a size or three quarters of a number of records, `svcmesh doctor` on any agent
+warns, and names the host and the service that use most.
 
 ## Files and standard input
 

@@ -12,6 +12,7 @@ from svcmesh.agent.reloading import Apply, applied_with_files, read_at_use
 from svcmesh.agent.rpc import AgentRpc
 from svcmesh.agent.server_certificate import ServerCertificate
 from svcmesh.agent.settings import node_record
+from svcmesh.agent.startup import apply_budgets
 from svcmesh.agent.watches import Watches
 from svcmesh.api.components import AgentComponents
 from svcmesh.config import AgentConfig
@@ -27,11 +28,13 @@ DNS_SETTINGS: Final = (
 )
 """Settings that reconfigure the DNS server and the integrations."""
 
+BUDGETS: Final = ("limits.catalog_max_host_size", "limits.catalog_max_external_size")
+
 TLS_SETTINGS: Final = tuple(
     setting.path
     for group in (TlsConfig, LimitsConfig)
     for setting in settings_of(group)
-    if setting.reloadable
+    if setting.reloadable and setting.path not in BUDGETS
 )
 """Settings that are applied together with the certificate files."""
 
@@ -71,6 +74,7 @@ class ReloadHandlers(Struct, frozen=True):
         """Return the function to call for each reloadable setting, by path."""
         return {
             "node_meta": lambda new: self.agent.catalog.put_own(node_record(new)),
+            **dict.fromkeys(BUDGETS, lambda new: apply_budgets(self.agent.catalog, new)),
             **dict.fromkeys(RETRY_JOIN, self.joining.retry_join),
             **dict.fromkeys(ACL_TOKENS, lambda new: self.tokens.reconfigure(new.acl)),
             "log_level": lambda new: self.agent.logs.set_own_level(new.log_level),

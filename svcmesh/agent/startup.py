@@ -30,6 +30,7 @@ def publish_node(
     config: AgentConfig, node_id: str, data_dir: DataDir, catalog: Catalog, local: LocalState
 ) -> None:
     """Publish this node, with its persisted and configured services and checks."""
+    apply_budgets(catalog, config)
     persisted = load_persisted(data_dir)
     catalog.member_alive(config.node_name, node_id, is_peer=True)
     catalog.put_own(node_record(config))
@@ -39,6 +40,13 @@ def publish_node(
         logger.error("data_dir: %s", warning)
     local.load(persisted, config.services, config.checks)
     catalog.has_published = True
+
+
+def apply_budgets(catalog: Catalog, config: AgentConfig) -> None:
+    limits = config.limits
+    catalog.admission.set_budgets(
+        host_bytes=limits.catalog_max_host_size, external_bytes=limits.catalog_max_external_size
+    )
 
 
 async def start_http(http: HttpApi, config: AgentConfig) -> None:

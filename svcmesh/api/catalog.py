@@ -184,6 +184,7 @@ async def register(call: Call) -> Response:
     require_all(call, catalog_permissions.registration_permissions(registration, view))
     bodies = plan_registration(registration, view)
     require_readable(call, bodies)
+    call.components.catalog.admission.check_external(registration.node, bodies)
     with view.one_step():
         for renamed_node in renamed_nodes(registration, view):
             keys = plan_deregistration(Deregistration(renamed_node), view)

@@ -112,6 +112,7 @@ async def write(call: Call) -> Response:
     if len(policies) >= POLICIES_MAX and policies.get(record.id) is None:
         raise ApiError(400, f"A datacenter holds at most {POLICIES_MAX} routing policies")
     catalog.check_identity()
+    catalog.admission.check_external("", [record])
     catalog.put_external("", record)
     # Another agent's write can replace or delete the policy while this one is being saved.
     written = _row_json(_row(call))

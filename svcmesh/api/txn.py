@@ -171,12 +171,15 @@ async def _execute(
     """
     failed = {number for number, _ in problems}
     keys = [(number, op) for number, op in enumerate(operations) if isinstance(op, KvOperation)]
-    if keys or not operations:
-        rejected = [place for place, (number, _) in enumerate(keys) if number in failed]
-        key_operations = [op for _, op in keys]
-        done = await run_keys(
-            call, key_operations, rejected=rejected, fails=len(failed) > len(rejected)
-        )
+    written = [(step.node, body) for step in steps.values() for body in step.bodies]
+    # Once the keys are committed, it is too late to reject the catalog operations.
+    with call.components.catalog.admission.reserve_external(() if problems else written):
+        if keys or not operations:
+            rejected = [place for place, (number, _) in enumerate(keys) if number in failed]
+            key_operations = [op for _, op in keys]
+            done = await run_keys(
+                call, key_operations, rejected=rejected, fails=len(failed) > len(rejected)
+            )
     if done.problems or problems:
         return done, None
     return done, await _results(call, operations, steps, done) if steps else done.results

@@ -15,6 +15,7 @@ from typing import Final, Protocol, get_args
 from msgspec import Struct
 
 from gossip.types import Address, MemberName
+from svcmesh.catalog.admission import Admission
 from svcmesh.catalog.external_file import FILE_NAME
 from svcmesh.catalog.external_repair import ExternalRepair
 from svcmesh.catalog.external_storage import ExternalStorage
@@ -184,6 +185,7 @@ class Catalog:
             is_ready=self.replica.is_ready, is_partial=self.replica.is_partial
         )
         self.change_log = ChangeLog(started_utc=time.time(), stamp_of=self.replica.external.stamp)
+        self.admission = Admission(self.replica, NodeId(node.id))
         self.has_published = False
         """Whether the initial local records are published. Republishing them is not a change."""
         self._storage: ExternalStorage | None = None

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from svcmesh.acl.authorizer import EVERYTHING, Resource
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.cluster.wan.health import DcHealth
+from svcmesh.diagnostics.capacity import HighUsage
 from svcmesh.diagnostics.consistency import Report
 from svcmesh.diagnostics.detectors.acl import AclFacts, access_problems
 from svcmesh.diagnostics.detectors.agent import (
@@ -24,6 +25,7 @@ from svcmesh.diagnostics.detectors.agent import (
     version_problems,
 )
 from svcmesh.diagnostics.detectors.backups import as_backups, backup_problems
+from svcmesh.diagnostics.detectors.capacity import capacity_problems
 from svcmesh.diagnostics.detectors.certificates import CertificateFacts, certificate_problems
 from svcmesh.diagnostics.detectors.checked_ports import PortMismatch, port_problems
 from svcmesh.diagnostics.detectors.config import ConfigFacts, config_problems
@@ -79,6 +81,7 @@ class Facts(Struct, frozen=True, kw_only=True):
     agent: AgentFacts | None = None
     pool: PoolFacts | None = None
     host: HostFacts | None = None
+    capacity: Sequence[HighUsage] = ()
     dns: DnsFacts | None = None
     certificates: Sequence[CertificateFacts] = ()
     config: ConfigFacts | None = None
@@ -126,6 +129,7 @@ def problems_of(
     if facts.host is not None:
         yield from host_problems(facts.host, facts.node)
     yield from reported_disk_problems(facts.members.disks, facts.node)
+    yield from capacity_problems(facts.capacity, result_filter)
     if facts.dns is not None:
         yield from dns_problems(facts.dns, facts.node)
     if facts.config is not None:

@@ -19,6 +19,8 @@ from svcmesh.cluster.lan.tags import (
 
 DISK_TAG: Final = "disk"
 """The gossip tag that holds a `DiskCode` while the data directory is low on space or failing."""
+BUDGET_TAG: Final = "budget"
+"""The gossip tag that holds `limits.catalog_max_host_size` if that is not the default."""
 LOST_TOKEN_TAG: Final = "lost_token"  # noqa: S105 -- the name of a tag
 """The gossip tag that is set while a client agent's token does not exist."""
 KUBERNETES_TAG: Final = "k8s_failing"
@@ -60,6 +62,8 @@ class MemberSummary(Struct, frozen=True, kw_only=True):
     """Agents whose ACLs have denied requests of `svcmesh snapshot agent`."""
     duplicates: Mapping[str, str] = {}
     """Agents whose node ID is also used by another agent, each with its address and name."""
+    budgets: Mapping[str, int] = {}
+    """The value of `BUDGET_TAG`, for the agents that have it."""
     disks: Mapping[str, str] = {}
     """Agents with a disk problem, each with its code."""
     expiries: Mapping[tuple[str, str], int] = {}
@@ -77,6 +81,7 @@ def summarize_members(members: Iterable[Member]) -> Generator[None, None, Member
     backups_denied: list[str] = []
     without_routing: list[str] = []
     duplicates: dict[str, str] = {}
+    budgets: dict[str, int] = {}
     disks: dict[str, str] = {}
     expiries: dict[tuple[str, str], int] = {}
     for number, member in enumerate(members):
@@ -95,6 +100,8 @@ def summarize_members(members: Iterable[Member]) -> Generator[None, None, Member
             cut_off[name] = reason
         if copy := tags.get(DUPLICATE_TAG):
             duplicates[name] = copy
+        if BUDGET_TAG in tags and (budget := number_of(tags, BUDGET_TAG)):
+            budgets[name] = budget
         if code := tags.get(DISK_TAG):
             disks[name] = code
         for tag in (CERTIFICATE_TAG, AUTHORITY_TAG):
@@ -127,6 +134,7 @@ def summarize_members(members: Iterable[Member]) -> Generator[None, None, Member
         kubernetes_failing=kubernetes_failing,
         backups_denied=backups_denied,
         duplicates=duplicates,
+        budgets=budgets,
         disks=disks,
         expiries=expiries,
     )

@@ -124,7 +124,9 @@ class PreparedQueries:
         if not is_new:
             self._check_exists(record.id)
         self._check_name(record)
-        self._records.put_external("", replace(record, claim=self._claim(record)))
+        record = replace(record, claim=self._claim(record))
+        self._records.admission.check_external("", [record])
+        self._records.put_external("", record)
         await self._records.saved()
 
     def _claim(self, record: QueryRecord) -> int:

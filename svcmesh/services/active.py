@@ -12,10 +12,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from svcmesh.catalog.admission import Replacement
 from svcmesh.catalog.catalog import Catalog
-from svcmesh.catalog.records import Body, CheckRecord, HealthStatus, Kind, Locality, ServiceRecord
-from svcmesh.catalog.replica.bodies import body_key
-from svcmesh.catalog.replica.errors import CatalogFullError, RecordTooLargeError
+from svcmesh.catalog.records import CheckRecord, HealthStatus, Kind, Locality, ServiceRecord
 from svcmesh.services.checks.alias import AliasFollower, CatalogNodes, OtherNodes
 from svcmesh.services.checks.publishing import check_record, log_status_change
 from svcmesh.services.checks.runner import CheckEvent, CheckRunner
@@ -25,6 +24,7 @@ from svcmesh.services.definitions.checks import CheckDefinition
 from svcmesh.services.definitions.services import ServiceDefinition, with_default_locality
 from svcmesh.services.probes.dialing import Dialer
 from svcmesh.services.probes.kind import ProbeResult
+from svcmesh.services.publisher import LocalPublisher
 
 logger = logging.getLogger("agent.checks")
 
@@ -67,7 +67,8 @@ class ActiveServices:
         """IDs of the services defined in configuration files."""
         self.configured_checks: set[str] = set()
         """IDs of the checks defined in configuration files."""
-        self.failed: dict[tuple[Kind, str], str] = {}
+        self._publisher = LocalPublisher(catalog)
+        self.failed: Final = self._publisher.failed
         """Why a local service or check is missing from the catalog, by record kind and ID."""
         self.orphaned: dict[str, str] = {}
         """Service IDs by check ID, for configured checks whose service was missing at startup."""
@@ -127,6 +128,19 @@ class ActiveServices:
         """Return a check's current record, or None if the check does not exist."""
         return self.check_record(check_id) if check_id in self.table else None
 
+    def service_change(self, service: ServiceDefinition) -> Iterator[Replacement]:
+        """Yield the records that registering `service` would write, each after its old version."""
+        old = self.services.get(service.id)
+        yield None if old is None else old.record, service.record
+        for check in service.checks:
+            yield self.check_change(check, service)
+
+    def check_change(
+        self, check: CheckDefinition, service: ServiceDefinition | None
+    ) -> Replacement:
+        """Return the record of a check before and after it is registered."""
+        return self.find_check(check.id), check_record(check, service, check.status, "")
+
     # -- services ---------------------------------------------------------------------------
 
     def expect(self, services: Iterable[ServiceDefinition]) -> None:
@@ -157,24 +171,15 @@ class ActiveServices:
             return
         self.configured_services.discard(service_id)
         with self._catalog.view.one_step():
-            self._catalog.delete_own(Kind.SERVICE, service_id)
-            self.failed.pop((Kind.SERVICE, service_id), None)
+            self._publisher.delete(Kind.SERVICE, service_id)
             for check_id in list(self.check_ids(service_id)):
                 self.drop_check(check_id)
+            self._publisher.publish_waiting()
         self._aliases.services_changed()
 
-    def publish(self, body: Body) -> None:
-        """Publish a record. If it exceeds a catalog limit, log it and add it to `failed`."""
-        key = body_key(body)
-        if isinstance(body, ServiceRecord):
-            body = with_default_locality(body, self._locality)
-        try:
-            self._catalog.put_own(body)
-        except (CatalogFullError, RecordTooLargeError) as error:
-            logger.error("cannot publish a record to the catalog: %s", error)
-            self.failed[Kind(key.kind), key.id] = f"is not published, {error}"
-        else:
-            self.failed.pop((Kind(key.kind), key.id), None)
+    def publish(self, record: ServiceRecord) -> None:
+        """Publish a service. If it exceeds a catalog limit, add it to `failed` instead."""
+        self._publisher.put(with_default_locality(record, self._locality))
 
     # -- checks -----------------------------------------------------------------------------
 
@@ -208,8 +213,8 @@ class ActiveServices:
         self.configured_checks.discard(check_id)
         del self._service_at_registration[check_id]
         self._runner.apply_effects(self.table.remove(check_id))
-        self._catalog.delete_own(Kind.CHECK, check_id)
-        self.failed.pop((Kind.CHECK, check_id), None)
+        self._publisher.delete(Kind.CHECK, check_id)
+        self._publisher.publish_waiting()
         self._aliases.check_dropped(check_id, service_id)
 
     def run_soon(self, check_id: str) -> None:
@@ -240,7 +245,9 @@ class ActiveServices:
                 if state.checked_at is not None:
                     self._on_checked(fact.check_id)
                 service = self.services.get(state.definition.service_id)
-                self.publish(check_record(state.definition, service, state.status, state.output))
+                self._publisher.put(
+                    check_record(state.definition, service, state.status, state.output)
+                )
                 self._aliases.check_changed(state.definition)
             case ServiceExpired():
                 logger.warning(

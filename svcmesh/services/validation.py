@@ -3,13 +3,18 @@
 Where Consul rejects the same input, the error text is Consul's.
 """
 
+from typing import Final
+
 from msgspec import Struct
+from msgspec.structs import replace
 
 from svcmesh.catalog.replica.bodies import replication_problem
 from svcmesh.errors import ConfigError, ScriptsDisabledError, limit_exceeded
 from svcmesh.services.checks.publishing import PUBLISHED_OUTPUT_CHARS_MAX, check_record
-from svcmesh.services.definitions.checks import SCRIPTS_DISABLED, CheckDefinition
+from svcmesh.services.definitions.checks import SCRIPTS_DISABLED, CheckDefinition, Maintenance
 from svcmesh.services.definitions.services import ServiceDefinition, are_different_services
+
+_LONGEST_OUTPUT: Final = "\U0001f600" * PUBLISHED_OUTPUT_CHARS_MAX
 
 
 class ScriptPolicy(Struct, frozen=True):
@@ -65,8 +70,11 @@ def validate_check(
             f'CheckID "{check.id}" is taken by a check of {owner_label}: choose another one, or '
             "deregister that check first"
         )
-    longest = "\U0001f600" * PUBLISHED_OUTPUT_CHARS_MAX
-    record = check_record(check, service, check.status, longest)
+    if isinstance(check.source, Maintenance):
+        # Its size is no reason to reject it: `publisher.py` shortens the record if necessary.
+        record = check_record(check, None, check.status, "")
+    else:
+        record = replace(check_record(check, service, check.status, ""), output=_LONGEST_OUTPUT)
     if (problem := replication_problem(record)) is not None:
         raise limit_exceeded("record", ConfigError(f"a check {problem}"))
 

@@ -30,6 +30,13 @@ class RecordKey(NamedTuple):
     id: str
 
 
+class Usage(NamedTuple):
+    """A number of records, excluding tombstones, and the total size of their encoded bodies."""
+
+    records: int = 0
+    size_bytes: int = 0
+
+
 class Entry(Struct, frozen=True, gc=False):
     """One version of one catalog record, or a tombstone, in the form that is replicated."""
 

@@ -22,7 +22,7 @@ from svcmesh.catalog.replica.changes import (
     RecordChanged,
 )
 from svcmesh.catalog.replica.config import ReplicaConfig
-from svcmesh.catalog.replica.entries import Entry, Origin, RecordKey
+from svcmesh.catalog.replica.entries import Entry, Origin, RecordKey, Usage
 from svcmesh.catalog.replica.errors import CatalogFullError
 from svcmesh.catalog.replica.external_deletions import marker_key
 from svcmesh.catalog.replica.external_space import ExternalSpace, Stamp
@@ -82,6 +82,9 @@ class ExternalStore:
     def content_hash(self) -> int:
         """A hash of all live external records, equal on agents that have the same ones."""
         return self._space.content_hash
+
+    def usage(self) -> Usage:
+        return Usage(len(self._space) - self._space.tombstones, self._space.size_bytes)
 
     def settle(self) -> None:
         """Recompute the anti-entropy hash of each writer whose external records have changed.

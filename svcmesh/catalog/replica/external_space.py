@@ -33,6 +33,8 @@ class ExternalSpace:
         """Sum of the hashes of all live records."""
         self.tombstones = 0
         """The number of tombstones of all writers."""
+        self.size_bytes = 0
+        """The total size of the live records' encoded bodies."""
         self.version_hash = 0
         """A 63-bit hash of the versions of all writers, as of their last `settle`."""
         self.unsettled: dict[Origin, None] = {}
@@ -120,6 +122,7 @@ class ExternalSpace:
         before = log.hash
         number = log.add(entry)
         self.tombstones += entry.raw is None
+        self.size_bytes += len(entry.raw or b"")
         self.content_hash = (self.content_hash + log.hash - before) & HASH_MASK
         if number == len(self._holders):
             self._holders.append(log)
@@ -132,11 +135,12 @@ class ExternalSpace:
 
         Return False, changing nothing, if they must be stored one at a time.
         """
-        before, tombstones = log.hash, log.tombstones
+        before, tombstones, size_bytes = log.hash, log.tombstones, log.size_bytes
         numbers = log.extend(entries)
         if numbers is None:
             return False
         self.tombstones += log.tombstones - tombstones
+        self.size_bytes += log.size_bytes - size_bytes
         self.content_hash = (self.content_hash + log.hash - before) & HASH_MASK
         self._holders += [log] * len(numbers)
         return True
@@ -152,6 +156,7 @@ class ExternalSpace:
         before = log.hash
         entry = log.remove(number)
         self.tombstones -= entry.raw is None
+        self.size_bytes -= len(entry.raw or b"")
         if entry.seq > log.through:
             self.unsettled[log.origin] = None
         self.content_hash = (self.content_hash + log.hash - before) & HASH_MASK

@@ -51,6 +51,8 @@ class Log:
 
         Tombstones are excluded, because agents purge them at different times and must still agree.
         """
+        self.size_bytes = 0
+        """The total size of the live entries' encoded bodies."""
         self._table = Table(is_external=False) if table is None else table
         self._order = array("I")
         """Table row numbers of this log's entries, in sequence order."""
@@ -152,6 +154,7 @@ class Log:
             self._insert(self._tombstones, number)
         else:
             self.hash = (self.hash + hash_) & HASH_MASK
+            self.size_bytes += len(entry.raw)
         self._last = max(self._last, entry.seq)
         return number
 
@@ -174,6 +177,7 @@ class Log:
         self._tombstones.extend(deletes)
         live = sum(hashes) - sum([self._table.hashes[number] for number in deletes])
         self.hash = (self.hash + live) & HASH_MASK
+        self.size_bytes += sum([len(entry.raw) for entry in entries if entry.raw])
         return numbers
 
     def remove(self, number: int) -> Entry:
@@ -183,6 +187,7 @@ class Log:
             del self._tombstones[self._position(self._tombstones, entry.seq)]
         else:
             self.hash = (self.hash - table.hashes[number]) & HASH_MASK
+            self.size_bytes -= len(entry.raw)
         del self._order[self._position(self._order, entry.seq)]
         table.remove(number)
         return entry

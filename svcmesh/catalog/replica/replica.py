@@ -34,7 +34,7 @@ from svcmesh.catalog.replica.codec import (
     unpack_envelope_untrusted,
 )
 from svcmesh.catalog.replica.config import ReplicaConfig
-from svcmesh.catalog.replica.entries import Entry, Origin, RecordKey
+from svcmesh.catalog.replica.entries import Entry, Origin, RecordKey, Usage
 from svcmesh.catalog.replica.fields import EPOCH_MAX
 from svcmesh.catalog.replica.hlc import PeerClocks
 from svcmesh.catalog.replica.identity import BindingChange, Bindings
@@ -266,6 +266,11 @@ class Replica:
             "tcp_fallbacks": self._requests.fallbacks,
             **self._counts,
         }
+
+    def usage(self, node_id: NodeId) -> Usage:
+        """Return the number and size of the records that a node's agent published."""
+        log = self._state.own.log(node_id)
+        return Usage() if log is None else Usage(log.live, log.size_bytes)
 
     def records(self, node_id: NodeId) -> dict[RecordKey, Body]:
         """Return the live records that a node's agent published, even if it is not a member."""

@@ -126,6 +126,14 @@ class LimitsConfig:
     https_handshake_timeout_s: float = setting("limits.https_handshake_timeout", DUR, 5.0,
         within=POSITIVE,
         doc="Timeout for the TLS handshake of an HTTPS or xDS client.")
+    catalog_max_host_size: int = setting("limits.catalog_max_host_size", INT, 64 * 2**20,
+        within=POSITIVE, reloadable=True,
+        doc="Total size in bytes of this host's services and checks, beyond which registrations "
+            "are rejected. Every agent holds them in memory.")
+    catalog_max_external_size: int = setting("limits.catalog_max_external_size", INT, 256 * 2**20,
+        within=POSITIVE, reloadable=True,
+        doc="Total size in bytes of the datacenter's external nodes, prepared queries and routing "
+            "policies, beyond which this agent rejects more. Use the same value on all agents.")
     kv_max_value_size: int = setting("limits.kv_max_value_size", INT, 512 * 1024,
         within=BODY, reloadable=True,
         doc="Maximum size of a KV value in bytes. Large values delay other writes.")

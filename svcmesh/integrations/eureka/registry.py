@@ -172,8 +172,12 @@ class InstanceRegistry:
         if is_operators:
             # An operator's maintenance mode is kept, whatever status the instance reports.
             wanted = replace(wanted, checks=wanted.checks[:1])
+        old, status = self._own((app, instance.id)), (instance.status, instance.override)
+        is_status_change = old is not None and (old.status, old.override) != status
         try:
-            await self._local.register_service(wanted, replaces_checks=True)
+            await self._local.register_service(
+                wanted, replaces_checks=True, is_status_change=is_status_change
+            )
         except StorageError:
             # A status other than UP must withdraw traffic even if the disk fails.
             if len(wanted.checks) > 1 and wanted.id in self._local.running.services:

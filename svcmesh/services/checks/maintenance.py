@@ -6,6 +6,9 @@ from typing import Final
 from svcmesh.catalog.records import NODE_MAINTENANCE, SERVICE_MAINTENANCE_PREFIX
 from svcmesh.services.definitions.checks import CheckDefinition, Maintenance
 
+REASON_CHARS_MAX: Final = 8192
+"""A longer reason is cut, so that the check fits in a catalog record."""
+
 _NO_REASON: Final = (
     "Maintenance mode is enabled for this {}, but no reason was provided. This is a default "
     "message."
@@ -30,7 +33,7 @@ def maintenance_check(service_id: str, reason: str, *, ends_utc: float = 0.0) ->
         id=maintenance_id(service_id),
         name=f"{what.capitalize()} Maintenance Mode",
         source=Maintenance(ends_utc),
-        notes=notes,
+        notes=notes[:REASON_CHARS_MAX],
         service_id=service_id,
     )
 

@@ -67,6 +67,7 @@ from svcmesh.telemetry.metrics import Metrics
 from tests.svcmesh.api.fake_store import FakeMeshStore, FakeStoreParts
 from tests.svcmesh.net.rpc.wire import on_the_wire
 from tests.svcmesh.routing.fakes import local_router
+from tests.svcmesh.services.world import empty_admission
 
 NODE_ID = "11111111-2222-3333-4444-555555555555"
 
@@ -405,6 +406,7 @@ class FakeAgent:
     def local(self) -> LocalState:
         """A real `LocalState` that does not persist anything."""
         if self._local is None:
+            self.admission = empty_admission()
             self._local = LocalState(
                 GroupCommitter(DataDir(None)),
                 self,
@@ -437,6 +439,7 @@ class FakeRecords:
     def __init__(self, view: CatalogView, agent: FakeAgent | None = None) -> None:
         self.view, self.agent = view, agent
         """The agent supplies simulated name conflicts and disk failures."""
+        self.admission = empty_admission()
         self.clock = 0
         self.amended: list[Body] = []
         self.is_confirming = True

@@ -2,10 +2,13 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 
+from svcmesh.catalog.admission import Admission
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import Body, CheckRecord, Kind, NodeId, ServiceRecord
+from svcmesh.catalog.replica.entries import Usage
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
@@ -16,10 +19,17 @@ from svcmesh.services.persistence import REGISTRATIONS, load_persisted
 from svcmesh.services.validation import ScriptPolicy
 
 
+def empty_admission() -> Admission:
+    """Return the quotas of a catalog that stays empty."""
+    external = SimpleNamespace(usage=Usage, winner=lambda key: None)
+    return Admission(SimpleNamespace(usage=lambda node_id: Usage(), external=external), "id")
+
+
 class Published:
     """A fake catalog that records ports by service ID and statuses by check ID."""
 
     def __init__(self) -> None:
+        self.admission = empty_admission()
         self.ports: dict[str, int] = {}
         self.statuses: dict[str, str] = {}
         self.records: dict[str, CheckRecord] = {}

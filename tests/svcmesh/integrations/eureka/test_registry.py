@@ -11,10 +11,11 @@ import pytest
 from msgspec.structs import replace
 
 from svcmesh.acl.authorizer import EVERYTHING, AccessLevel, Authorizer, Resource, Rule
+from svcmesh.catalog.admission import HOST
 from svcmesh.catalog.records import Body, CheckRecord, Kind, NodeId, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import NodeBound, NodeUnbound, OwnNode, RecordChanged
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.errors import StorageError
+from svcmesh.errors import ConfigError, StorageError
 from svcmesh.integrations.eureka.instances import Instance, Port, definition
 from svcmesh.integrations.eureka.registry import InstanceRegistry, Registered
 from svcmesh.lib.disk.data_dir import DataDir
@@ -254,5 +255,17 @@ def test_status_other_than_up_withdraws_traffic_with_a_full_disk(tmp_path: Path)
             with pytest.raises(StorageError, match="in effect"):
                 await registry.register("WEB", replace(WEB, status="DOWN"))
             assert any("maintenance" in check_id for check_id in local.running.table)
+
+    play(tmp_path, story)
+
+
+def test_full_host_accepts_a_new_status_but_not_more_metadata(tmp_path: Path) -> None:
+    async def story(registry: InstanceRegistry, local: LocalState, _: CatalogView) -> None:
+        await registry.register("WEB", WEB)
+        local._catalog.admission.host.limits = replace(HOST, bytes_max=1)
+        await registry.register("WEB", replace(WEB, status="OUT_OF_SERVICE"))
+        assert await status(registry) == "OUT_OF_SERVICE"
+        with pytest.raises(ConfigError, match="is reached"):
+            await registry.update_metadata(("WEB", "i1"), {"more": "x" * 50})
 
     play(tmp_path, story)
