@@ -1,9 +1,10 @@
 """`svcmesh services`: registers and deregisters services with an agent."""
 
-from contextlib import ExitStack
-from pathlib import Path
-from typing import TYPE_CHECKING, Final
+import re
+from typing import Final
 
+from svcmesh.errors import ConfigError
+from svcmesh.lib.golang.formats import format_duration
 from svcmesh.lib.golang.urls import path_segment
 from svcmesh.lib.phrases import join_truncated
 
@@ -11,17 +12,12 @@ from ..client import READER, Client, failing, require_local_datacenter
 from ..errors import ApiError, CommandError
 from ..flags import flag, key_value_pairs, reject_empty, reject_empty_arguments
 from ..groups import LazyGroup
-from ..inputs import read_stdin
 from ..output import echo
 from ..tables import FORMAT, print_json
 from .peering import NO_PEERING
 
-if TYPE_CHECKING:
-    from svcmesh.services.definitions.services import ServiceDefinition
-
 INSTANCES_SHOWN: Final = 5
-STDIN: Final = "-"
-"""The file name that reads JSON from standard input. Consul's CLI does not support this."""
+CHECK_INTERVAL_S: Final = 10.0
 
 services: Final = LazyGroup(
     "services",
@@ -35,6 +31,12 @@ def register(
     args: tuple[str, ...],
     client: Client = READER,
     address: str | None = flag("Address of the service. Default: the node's address."),
+    check_http: str | None = flag("Add a health check that expects 2xx from this URL.", "url"),
+    check_interval: float | None = flag(
+        "Time between runs of the check. Default: 10s.", "duration"
+    ),
+    check_tcp: str | None = flag("Add a health check that connects to this address.", "host:port"),
+    check_timeout: float | None = flag("Timeout of the check. Default: 10s.", "duration"),
     id: str | None = flag("ID of the instance. Default: the service name."),
     meta: tuple[str, ...] = flag("Metadata. Can be repeated.", "key=value"),
     name: str | None = flag("Name of the service."),
@@ -46,9 +48,12 @@ def register(
     """Register services with an agent, from configuration files or flags.
 
     A FILE of `-` reads JSON from standard input. The agent persists the services until they are
-    deregistered.
+    deregistered. An instance with a health check gets traffic once the check passes.
     """
     reject_empty_arguments(args, "FILE")
+    check = _check(check_http, check_tcp, check_interval, check_timeout)
+    if check and (args or not name):
+        raise CommandError("The -check flags need -name. In a FILE, define the check there.")
     if not args and not name:
         raise CommandError("Service registration requires at least one argument or flags.")
     if args and any((address, id, meta, name, port, socket, tag, tagged_address)):
@@ -58,7 +63,9 @@ def register(
     require_local_datacenter(client)
     bodies: list[tuple[str, dict[str, object]]]
     if args:
-        bodies = [(definition.name, _body(definition)) for definition in _load(args)]
+        from .service_files import load, request_body  # slow to import
+
+        bodies = [(one.name, request_body(one)) for one in load(args, name_flag="-name")]
     else:
         tagged = {
             key: _address_and_port(value)
@@ -75,26 +82,39 @@ def register(
         }
         if socket:
             body["SocketPath"] = socket
+        if check:
+            body["Check"] = check
         bodies = [(str(name), body)]
     for service, body in bodies:
         with failing(f'Error registering service "{service}"'):
             client.send("PUT", "/v1/agent/service/register", body=body)
         echo(f"Registered service: {service}")
+        for warning in _warnings(body):
+            echo(f"Warning: {warning}", err=True)
 
 
 @services.subcommand("Deregister services from an agent", arguments="[FILE...]")
 def deregister(
     args: tuple[str, ...],
     client: Client = READER,
+    dry_run: bool = flag("List the instances that -filter selects, and change nothing."),
+    filter: str | None = flag(
+        "Deregister each of the agent's instances that matches, such as 'Service == \"web\"'.",
+        "expression",
+    ),
     id: str | None = flag("ID of the instance to deregister."),
     node: str | None = flag(
         "Deregister from this node instead of the agent's. Requires -id.", "name"
     ),
 ) -> None:
-    """Deregister services from an agent, by ID or by the files that define them."""
-    reject_empty(node=node)
+    """Deregister services from an agent, by ID, by a filter, or by the files that define them."""
+    reject_empty(node=node, filter=filter and filter.strip())
     reject_empty_arguments(args, "FILE")
-    if not args and not id:
+    if filter and (args or id is not None or node):
+        raise CommandError("-filter cannot be combined with files, -id or -node.")
+    if dry_run and not filter:
+        raise CommandError("-dry-run requires -filter.")
+    if not args and not id and not filter:
         raise CommandError("Service deregistration requires at least one argument or -id.")
     if args and id:
         raise CommandError("Service deregistration requires arguments or -id, not both.")
@@ -106,11 +126,20 @@ def deregister(
         echo(f"Deregistered service: {id} on {node}")
         return
     require_local_datacenter(client)
-    ids = [definition.id for definition in _load(args)] if args else [str(id)]
+    if args:
+        from .service_files import load  # slow to import
+
+        ids = [definition.id for definition in load(args, name_flag="-id")]
+    else:
+        ids = _matching_ids(client, filter) if filter else [str(id)]
+    if dry_run:
+        for service_id in ids:
+            echo(f"Would deregister service: {service_id}")
+        return
     errors = []
     for service_id in ids:
         try:
-            _deregister(client, service_id)
+            _deregister(client, service_id, is_listed=bool(filter))
         except CommandError as error:
             # Continue: an agent with a full disk removes each service, but reports an error.
             errors.append(error.text)
@@ -129,10 +158,10 @@ def exported_services(client: Client = READER, as_json: bool = FORMAT) -> None:
         echo("\n".join(service["Service"] for service in found) or "No exported services found")
 
 
-def _deregister(client: Client, service_id: str) -> None:
+def _deregister(client: Client, service_id: str, *, is_listed: bool) -> None:
     # Escape the ID, because a value such as `..` would change the path.
     escaped = path_segment(service_id)
-    is_missing = client.is_missing(f"/v1/agent/service/{escaped}")
+    is_missing = not is_listed and client.is_missing(f"/v1/agent/service/{escaped}")
     with failing(f'Error deregistering service "{service_id}"'):
         client.send("PUT", f"/v1/agent/service/deregister/{escaped}")
     # Standard output and the exit code are the same as in Consul, because scripts rely on them.
@@ -159,49 +188,52 @@ def _deregistration_hint(client: Client, given: str) -> str:
     return f" Did you mean: {join_truncated(sorted(flags, key=len), INSTANCES_SHOWN)}"
 
 
-def _load(files: tuple[str, ...]) -> "tuple[ServiceDefinition, ...]":
-    # Lazy import: registering with flags does not need it.
-    from svcmesh.config.loading import load_services
-    from svcmesh.errors import ConfigError
-
-    with ExitStack() as cleanup:
-        stdin_file = _stdin_as_file(cleanup) if STDIN in files else None
-        try:
-            found = load_services(
-                [stdin_file if stdin_file and file == STDIN else file for file in files]
-            )
-        except ConfigError as error:
-            text = (
-                str(error).replace(str(stdin_file), "standard input") if stdin_file else str(error)
-            )
-            raise CommandError(f"Error: {text}") from None
+def _matching_ids(client: Client, expression: str) -> list[str]:
+    with failing("Error listing the agent's services"):
+        found = client.get("/v1/agent/services", [("filter", expression)])
     if not found:
-        echo(f"No service is defined in {' '.join(files)}", err=True)
-    return found
+        echo("No service of this agent that your token can read matches the filter.", err=True)
+    # In this order, a sidecar comes before its service, whose deregistration would remove it.
+    return sorted(found, reverse=True)
 
 
-def _stdin_as_file(cleanup: ExitStack) -> Path:
-    import tempfile  # slow to import, and rarely needed
+def _check(
+    http: str | None, tcp: str | None, interval_s: float | None, timeout_s: float | None
+) -> dict[str, object] | None:
+    """Return the health check that the `-check-*` flags define, or None if they define none."""
+    if http is None and tcp is None:
+        if interval_s is not None or timeout_s is not None:
+            raise CommandError("-check-interval and -check-timeout need -check-http or -check-tcp")
+        return None
+    if http is not None and tcp is not None:
+        raise CommandError("Use -check-http or -check-tcp. For several checks, use a FILE.")
+    if http is not None and not re.match(r"(?i)https?://[^/]", http):
+        raise CommandError(
+            f'-check-http: expected a URL such as http://127.0.0.1:8080/health, got "{http}"'
+        )
+    if tcp is not None and not re.fullmatch(r"[^/]*:[0-9]+", tcp):
+        raise CommandError(f'-check-tcp: expected host:port, such as 127.0.0.1:8080, got "{tcp}"')
+    check: dict[str, object] = {"HTTP": http} if http else {"TCP": tcp}
+    interval_s = CHECK_INTERVAL_S if interval_s is None else interval_s
+    for field, seconds in (("Interval", interval_s), ("Timeout", timeout_s)):
+        if seconds is None:
+            continue
+        if seconds <= 0:
+            raise CommandError(f"-check-{field.lower()}: expected a positive duration, such as 5s")
+        check[field] = format_duration(seconds)
+    return check
+
+
+def _warnings(body: dict[str, object]) -> list[str]:
+    """Return what is unusable in a service that the agent has accepted."""
+    # Imported lazily, because the other subcommands do not need it.
+    from svcmesh.services.definitions.services import definition_warnings, parse_service_definition
 
     try:
-        file = Path(cleanup.enter_context(tempfile.TemporaryDirectory()), "stdin.json")
-        file.write_bytes(read_stdin())
-    except OSError as error:
-        text = f"Error writing standard input to a temporary file: {error.strerror}"
-        raise CommandError(text) from None
-    return file
-
-
-def _body(definition: "ServiceDefinition") -> dict[str, object]:
-    from svcmesh.services.definitions.services import definition_to_json
-
-    body = definition_to_json(definition)
-    if definition.sidecar is not None:
-        # The stored form omits the sidecar, which the agent creates from this field.
-        connect = body.setdefault("Connect", {})
-        assert isinstance(connect, dict)
-        connect["SidecarService"] = definition.sidecar
-    return body
+        service = parse_service_definition(body, where="", strict=False)
+    except ConfigError:
+        return []  # The agent is Consul or a later release, with different rules.
+    return [*definition_warnings(service), *(one for c in service.checks for one in c.warnings())]
 
 
 def _address_and_port(text: str) -> dict[str, object]:

@@ -194,3 +194,69 @@ def test_only_standard_input_needs_a_temporary_directory(
         patch.setattr("tempfile.tempdir", str(tmp_path / "missing"))
         assert run("services", "register", web_file).status == 0
         assert "to a temporary file: No such file" in run("services", "register", "-").err
+
+
+@pytest.mark.parametrize(
+    ("flags", "check"),
+    [
+        ("-check-http=http://[::1]:80/up", {"HTTP": "http://[::1]:80/up", "Interval": "10s"}),
+        (
+            "-check-tcp=db:5432 -check-interval=2s -check-timeout=500ms",
+            {"TCP": "db:5432", "Interval": "2s", "Timeout": "500ms"},
+        ),
+    ],
+)
+def test_check_flags_add_a_check(run, api, flags, check):
+    api.answer(REGISTER, "")
+    result = run("services", "register", "-name=web", *flags.split())
+    assert (result.status, result.err, api.requests[0].body["Check"]) == (0, "", check)
+
+
+@pytest.mark.parametrize(
+    ("command", "message"),
+    [
+        ("register -name=web -check-http=", "-check-http: expected a URL"),
+        ("register -name=web -check-http=/health", "-check-http: expected a URL"),
+        ("register -name=web -check-tcp=8080", "-check-tcp: expected host:port"),
+        ("register -name=web -check-tcp=a:1 -check-http=http://a", "For several checks"),
+        ("register -name=web -check-tcp=a:1 -check-interval=0s", "expected a positive duration"),
+        ("register -name=web -check-timeout=1s", "need -check-http or -check-tcp"),
+        ("register -check-tcp=a:1 empty.hcl", "need -name"),
+        ("register web", "use -name=web"),
+        ("register web.yml", "expected a .hcl or .json file"),
+        ("register empty.hcl", "empty.hcl is empty"),
+        ("deregister web", "use -id=web"),
+        ("deregister -filter=", "-filter must not be empty"),
+        ("deregister -filter=\t", "-filter must not be empty"),
+        ("deregister -filter=Port==1 -id=", "cannot be combined"),
+        ("deregister -filter=Port==1 -node=n2", "cannot be combined"),
+        ("deregister -dry-run -id=web", "-dry-run requires -filter"),
+    ],
+)
+def test_mistake_is_explained_before_any_request(run, api, tmp_path, monkeypatch, command, message):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "empty.hcl").touch()
+    (tmp_path / "web.yml").write_text("service: {}")
+    result = run("services", *command.split(" "))
+    assert (result.status, api.requests) == (1, [])
+    assert message in result.err
+
+
+def test_unusable_definition_is_registered_with_a_warning(run, api):
+    api.answer(REGISTER, "")
+    result = run("services", "register", "-name=web", "-address=http://web")
+    assert (result.status, result.out) == (0, "Registered service: web\n")
+    assert result.err.startswith('Warning: Service "web" cannot be reached')
+
+
+@pytest.mark.parametrize(
+    ("flags", "verb", "count"), [((), "Deregistered", 3), (("-dry-run",), "Would deregister", 1)]
+)
+def test_filter_selects_the_instances_to_deregister(run, api, flags, verb, count):
+    api.answer("/v1/agent/services", {name: {"ID": name} for name in ("w1", "w2")})
+    for name in ("w1", "w2"):
+        api.answer(f"/v1/agent/service/deregister/{name}", "")
+    result = run("services", "deregister", "-filter=Port == 1", *flags)
+    assert (result.status, result.out) == (0, f"{verb} service: w2\n{verb} service: w1\n")
+    assert "?filter=Port" in api.requests[0].path
+    assert len(api.requests) == count
