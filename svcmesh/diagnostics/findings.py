@@ -35,7 +35,12 @@ from svcmesh.diagnostics.detectors.definitions import definition_problems
 from svcmesh.diagnostics.detectors.dns import DnsFacts, dns_problems
 from svcmesh.diagnostics.detectors.failures import failure_problems
 from svcmesh.diagnostics.detectors.hardening import HardeningFacts, hardening_problems
-from svcmesh.diagnostics.detectors.host import HostFacts, host_problems, reported_disk_problems
+from svcmesh.diagnostics.detectors.host import (
+    DiskCode,
+    HostFacts,
+    host_problems,
+    reported_disk_problems,
+)
 from svcmesh.diagnostics.detectors.kubernetes import kubernetes_problems
 from svcmesh.diagnostics.detectors.lookups import LookupFacts, with_clients
 from svcmesh.diagnostics.detectors.mesh import MeshFacts, mesh_problems
@@ -106,7 +111,9 @@ def problems_of(
     the given nodes' failures that the caller is allowed to see.
     """
     if facts.store is not None:
-        for problem in store_problems(facts.store, result_filter, failures):
+        for problem in store_problems(
+            _with_host_faults(facts.store, facts), result_filter, failures
+        ):
             yield replace(problem, blames=_cut_off_in(problem, facts))
     is_store_authoritative = facts.store is None or facts.store.is_authoritative
     yield from contact_problems(
@@ -146,6 +153,20 @@ def problems_of(
     yield from ignoring_agent_problems(facts.routing, result_filter)
     if facts.agreement is not None:
         yield from disagreements(facts.agreement, now_utc=facts.at_utc)
+
+
+def _with_host_faults(store: StoreFacts, facts: Facts) -> StoreFacts:
+    """Add the disks and certificates that may explain a missing leader."""
+    servers = {server.name for server in store.servers}
+    unwritable = {name for name, code in facts.members.disks.items() if code != DiskCode.LOW}
+    expired = {
+        one.node for one in facts.certificates if one.expires_utc.timestamp() <= facts.at_utc
+    }
+    return replace(
+        store,
+        unwritable=sorted(unwritable & servers),
+        expired=sorted(expired & {*servers, facts.node}),
+    )
 
 
 def _cut_off_in(problem: Problem, facts: Facts) -> tuple[Ref, ...]:

@@ -6,7 +6,7 @@ one continuous problem. A sidecar is reported only if the instance that it serve
 module does no I/O.
 """
 
-from collections.abc import Callable, Container, Generator, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Generator, Iterable, Mapping, Sequence
 from itertools import chain
 from typing import Final
 
@@ -216,7 +216,7 @@ class CatalogProblems:
             severity,
             Subject.SERVICE,
             rows[0].record.name,
-            _describe_unavailable(len(out), len(flapping), total),
+            _describe_unavailable(len(out), len(flapping), total) + _common_host(rows),
             # An outage starts when the last instance fails, any other problem with the first.
             since_utc=reasons.last_utc if is_out else reasons.began_utc,
             causes=reasons.causes,
@@ -304,7 +304,7 @@ class CatalogProblems:
         total = len(list(filter(self._result_filter.instances, self._view.service_rows(name))))
         prefix = f"{len(rows)} of {total} instances " if rows and total > 1 else ""
         verb = "have warnings" if len(rows) > 1 else "has a warning"
-        text = f"{prefix}{verb}{'' if is_steady else ' intermittently'}"
+        text = f"{prefix}{verb}{'' if is_steady else ' intermittently'}{_common_host(rows)}"
         reasons = yield from self._reasons(checks)
         return Problem(
             Severity.WARNING if is_steady else Severity.FLAPPING,
@@ -432,6 +432,12 @@ def _describe_unavailable(out: int, flapping: int, total: int) -> str:
         return f"{flapping} of {total} instances {flaps}"
     more = f", {flapping} more {flaps}" if flapping else ""
     return f"{out} of {total} instances {'is' if out == 1 else 'are'} down{more}"
+
+
+def _common_host(rows: Collection[ServiceRow]) -> str:
+    """Return a suffix that names the host if there are several instances and it has them all."""
+    hosts = {row.node.name for row in rows}
+    return f" on {hosts.pop()}" if len(hosts) == 1 < len(rows) else ""
 
 
 def _about(rows: Sequence[ServiceRow]) -> Mapping[str, str]:

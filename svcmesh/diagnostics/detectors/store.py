@@ -11,9 +11,12 @@ from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Severity, Subject
 from svcmesh.diagnostics.redaction import redact_node, redact_nodes
 from svcmesh.store.server.mismatch_monitor import bootstrap_problem
-from svcmesh.store.server.no_leader import NoLeaderDiagnosis
+from svcmesh.store.server.no_leader import SEE_LOGS, NoLeaderDiagnosis
 
 _STORE: Final = ProblemSource(Subject.STORE)
+AWAIT_ELECTION: Final = (
+    "All servers are alive and should elect a leader in seconds. If not, check their logs."
+)
 CUTOVER_BLOCKED: Final = "cannot be migrated from Consul yet: the svcmesh servers have no leader"
 
 CUTOVER_INTERRUPTED: Final = (
@@ -54,6 +57,10 @@ class StoreFacts(Struct, frozen=True):
     is_required: bool = True
     """True if the KV store is unavailable without these servers, as it also is during a cutover."""
     consul_outage: ConsulOutage | None = None
+    unwritable: Sequence[str] = ()
+    """The servers that cannot write their data directory."""
+    expired: Sequence[str] = ()
+    """The servers, and this agent, if they have an expired certificate."""
 
 
 def store_problems(
@@ -68,6 +75,7 @@ def store_problems(
     sees_all_servers = all(result_filter.node(server.name) for server in facts.servers)
     if not facts.has_leader:
         problem = _leaderless(facts, result_filter, failures, sees_all_servers=sees_all_servers)
+        problem = _with_known_repairs(problem, facts, result_filter)
         if not facts.is_required:
             problem = replace(problem, severity=Severity.WARNING, text=CUTOVER_BLOCKED)
         elif not facts.is_authoritative:
@@ -135,13 +143,31 @@ def _leaderless(
     )
 
 
+def _with_known_repairs(
+    problem: Problem, facts: StoreFacts, result_filter: ResultFilter
+) -> Problem:
+    """Start the advice for a missing leader with the faults that keep live servers out of Raft."""
+    repairs = []
+    if facts.unwritable:
+        repairs.append(
+            f"Free or repair the disk of {redact_nodes(facts.unwritable, result_filter)}: a server "
+            "that cannot write its data_dir cannot vote."
+        )
+    if facts.expired:
+        repairs.append(
+            f"Replace the expired certificate on {redact_nodes(facts.expired, result_filter)}, and "
+            "reload the agent."
+        )
+    if not repairs or problem.advice not in (AWAIT_ELECTION, SEE_LOGS):
+        repairs.append(problem.advice)
+    return replace(problem, advice=" ".join(repairs))
+
+
 def _advice(
     servers: Sequence[KnownServer], failed: Sequence[str], result_filter: ResultFilter
 ) -> str:
     if all(server.presence is ServerLiveness.ALIVE for server in servers):
-        return (
-            "All servers are alive and should elect a leader in seconds. If not, check their logs."
-        )
+        return AWAIT_ELECTION
     start = f"Restart {redact_nodes(failed, result_filter)}. " if failed else ""
     return (
         f"A quorum (majority) of servers is required. {start}"

@@ -1,9 +1,14 @@
+from datetime import UTC, datetime
+
 import pytest
 
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
+from svcmesh.diagnostics.detectors.certificates import CertificateFacts
 from svcmesh.diagnostics.detectors.store import ConsulOutage, StoreFacts, store_problems
+from svcmesh.diagnostics.findings import Facts, problems_of
+from svcmesh.diagnostics.member_summary import MemberSummary
 from svcmesh.diagnostics.problems import Severity, format_problem
 from svcmesh.store.server.no_leader import NoLeaderCause, NoLeaderDiagnosis
 
@@ -89,3 +94,27 @@ def test_unreachable_server_is_reported_while_there_is_a_leader() -> None:
     (problem,) = store_problems(facts, ResultFilter(EVERYTHING), lambda _: [])
     assert problem.severity is Severity.DEGRADED
     assert "cannot reach n1" in problem.text
+
+
+@pytest.mark.parametrize(
+    ("disks", "expiries", "advice"),
+    [
+        ({"n1": "full"}, {}, "Free or repair the disk of n1:"),
+        ({}, {"n1": 9, "own": 9, "other": 9}, "Replace the expired certificate on n1, own,"),
+        ({"n1": "low", "own": "full"}, {"n1": 11}, "All servers are alive"),
+    ],
+)
+def test_first_advice_without_a_leader_is_the_known_cause(disks, expiries, advice):
+    facts = Facts(
+        node="own",
+        at_utc=10,
+        store=StoreFacts(SERVERS),
+        members=MemberSummary(disks=disks),
+        certificates=[
+            CertificateFacts(name, "", datetime.fromtimestamp(at, UTC))
+            for name, at in expiries.items()
+        ],
+    )
+    first = next(problems_of(facts, ResultFilter(EVERYTHING), lambda _: []))
+    assert first.advice.startswith(advice)
+    assert ("in seconds" in first.advice) == advice.startswith("All")
