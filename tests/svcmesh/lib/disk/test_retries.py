@@ -7,13 +7,17 @@ from types import SimpleNamespace
 import pytest
 
 from svcmesh.agent.persistent_state import OwnState
+from svcmesh.catalog.records import HealthStatus
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.config import load_config
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import RETRY_S, GroupCommitter
+from svcmesh.services import last_states
+from svcmesh.services.persistence import load_persisted
 from svcmesh.store.server.peer_discovery import PeerDiscovery
 from tests.svcmesh.lib.disk.faults import FullDisk
+from tests.svcmesh.services.world import Published, local_state, ttl
 from tests.virtual import run
 
 
@@ -42,9 +46,11 @@ class SmallDisk(DataDir):
     def __init__(self, free_bytes):
         super().__init__(None, journaled=["services/"])
         self.free_bytes, self.written = free_bytes, []
+        self.failures = 0
 
     def commit(self, changes):
         if sum(len(content or b"") for content in changes.values()) > self.free_bytes:
+            self.failures += 1
             raise StorageError("No space left on device")
         self.written += changes
         super().commit(changes)
@@ -117,3 +123,21 @@ async def test_server_addresses_are_written_again_after_a_failure(tmp_path):
     (tmp_path / "raft").mkdir()
     await discovery.save_addresses(servers)
     assert "s1" in (tmp_path / "raft/servers.json").read_text()
+
+
+def test_check_states_are_postponed_after_the_first_failed_batch(monkeypatch):
+    async def main():
+        local = local_state(data_dir := SmallDisk(1000), Published())
+        for name in "abc":
+            await local.register_check(ttl(name))
+            await local.report(name, HealthStatus.PASSING, "old")
+            await local.report(name, HealthStatus.PASSING, "new")
+        data_dir.free_bytes = 0
+        await asyncio.sleep(1.5 * last_states.SAVE_PAUSE_S)
+        assert data_dir.failures == 1
+        data_dir.free_bytes = 1000
+        await asyncio.sleep(2 * RETRY_S)
+        assert [state.output for state in load_persisted(data_dir).last_states] == ["new"] * 3
+
+    monkeypatch.setattr(last_states, "SAVE_BATCH_SIZE", 1)
+    run(main())
