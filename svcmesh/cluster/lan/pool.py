@@ -167,6 +167,14 @@ class GossipPool:
         self._state.note_change()
         self.on_force_leave(name)
 
+    async def answers_pings(self, name: str) -> bool:
+        """Return whether a member answers over UDP or TCP now. Takes a few seconds if not."""
+        try:
+            found = await self.gossip.diagnose(MemberName(name))
+        except StateError:
+            return False
+        return found.udp_rtt_s is not None or found.tcp_rtt_s is not None
+
     def missing_peers(self) -> list[str]:
         """Return the peers, also from earlier runs, that are not alive and have not left."""
         if self._gossip is None:

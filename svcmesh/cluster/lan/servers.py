@@ -1,6 +1,6 @@
 """The local datacenter's servers according to gossip: their liveness and RPC addresses."""
 
-from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Sequence
 from enum import Enum
 from typing import Final
 
@@ -26,6 +26,9 @@ from svcmesh.net.rpc import Address, RpcPool
 CHECK_DELAY_S: Final = 0.25
 """The delay before checking for failed servers, which batches the changes of a forming pool."""
 DEPARTED_MAX: Final = 256
+
+Ping = Callable[[str], Awaitable[bool]]
+"""Returns whether the member with a given name answers on its gossip port."""
 
 
 class ServerLiveness(Enum):
@@ -96,6 +99,7 @@ class Servers:
         is_server: bool = False,
         selection: SelectedCluster | None = None,
         departed: Container[str] = (),
+        ping: Ping | None = None,
     ) -> None:
         """Create a view of the member table.
 
@@ -105,8 +109,9 @@ class Servers:
             is_server: Whether this agent is a server, which needs no Raft cluster selection.
             selection: A client agent's Raft cluster selection. The default is not persisted.
             departed: See `DepartedServers`.
+            ping: See `Ping`.
         """
-        self.departed = departed
+        self.departed, self.ping = departed, ping
         self._members, self._everybody = members, everybody
         self._followed = None if is_server else selection or SelectedCluster()
         self._seen: Sequence[Member] = ()

@@ -11,7 +11,7 @@ from math import inf
 from pathlib import Path
 from typing import Final
 
-from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
+from svcmesh.cluster.lan.servers import KnownServer, Ping, ServerLiveness
 from svcmesh.cluster.lan.tags import STATE_WITHOUT_GROUP, StoreTag
 from svcmesh.errors import StorageError
 from svcmesh.lib.golang.formats import join_host_port
@@ -66,6 +66,7 @@ class RaftCluster:
         has_searched: Callable[[], bool] = lambda: True,
         announce: Callable[[StoreTag], None] = lambda _: None,
         departed: Container[str] = (),
+        ping: Ping | None = None,
         most_clients_alive: Callable[[], bool] = lambda: False,
         directory: Path | None = None,
     ) -> None:
@@ -80,6 +81,7 @@ class RaftCluster:
             has_searched: Returns True once the initial join has succeeded or been abandoned.
             announce: Publishes this server's cluster ID as a gossip tag.
             departed: The IDs of servers that have left, even if `servers` omits them.
+            ping: Confirms that gossip reaches a server.
             most_clients_alive: Returns True if enough agents are reachable to trust the failures
                 that gossip reports.
             directory: The Raft data directory, or None if the state is in memory.
@@ -114,7 +116,7 @@ class RaftCluster:
         )
         self._mismatch_monitor, self._leader_transfer = (
             MismatchMonitor(),
-            LeaderTransfer(consensus, pool),
+            LeaderTransfer(consensus, pool, ping=ping),
         )
         self._led_at = self._loop.time()
         """When this server last knew of a leader."""

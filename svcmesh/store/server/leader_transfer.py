@@ -9,12 +9,13 @@ followers. That leader takes every node for failed, and would invalidate their s
 asks only if its own gossip reaches a quorum, so leadership stays put if no server has gossip.
 """
 
+import asyncio
 import logging
 from collections.abc import Sequence
 from math import inf
 from typing import Final
 
-from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
+from svcmesh.cluster.lan.servers import KnownServer, Ping, ServerLiveness
 from svcmesh.net.rpc import RpcPool
 from svcmesh.store.forwarding.operator_messages import TransferLeadership
 from svcmesh.store.server.consensus import Consensus
@@ -33,11 +34,18 @@ TRANSFER_TIMEOUT_S: Final = 2.0
 class LeaderTransfer:
     """Requests a leadership transfer to this server."""
 
-    def __init__(self, consensus: Consensus, pool: RpcPool, *, version_max: int = LATEST) -> None:
+    def __init__(
+        self,
+        consensus: Consensus,
+        pool: RpcPool,
+        *,
+        ping: Ping | None = None,
+        version_max: int = LATEST,
+    ) -> None:
         """`version_max` is the highest cluster version that this server supports."""
         self._consensus, self._pool, self._version_max = consensus, pool, version_max
         self._leader, self._since = "", 0.0
-        self._asked_at = -inf
+        self._ping, self._asked_at = ping, -inf
 
     async def maybe_request_transfer(self, servers: Sequence[KnownServer], *, now: float) -> None:
         """Ask the leader to hand over, if this server has the lowest ID of the better voters.
@@ -65,7 +73,20 @@ class LeaderTransfer:
             is_due = leader.store.version_max < self._version_max and now - self._since >= STEADY_S
         if is_due and min((server.id for server in better), default="") == self._consensus.id:
             self._asked_at = now
-            await self._request(leader, reason)
+            if leader.presence is not ServerLiveness.FAILED or await self._reaches_quorum(better):
+                await self._request(leader, reason)
+
+    async def _reaches_quorum(self, voters: Sequence[KnownServer]) -> bool:
+        """Return whether this server and the `voters` that answer a ping form a quorum.
+
+        The member list cannot tell. A server without gossip declares its peers failed one by one,
+        so it can list the leader as failed and the other voters as alive.
+        """
+        if self._ping is None:
+            return True
+        others = (server.name for server in voters if server.id != self._consensus.id)
+        answers = await asyncio.gather(*map(self._ping, others))
+        return 1 + sum(answers) >= self._consensus.raft.members.quorum
 
     async def _request(self, leader: KnownServer, reason: str) -> None:
         request = TransferLeadership((self._consensus.id,), hops=1)

@@ -123,6 +123,7 @@ class StoreServer:
             has_searched=settings.has_searched,
             announce=settings.announce,
             departed=servers.departed,
+            ping=servers.ping,
             most_clients_alive=servers.most_clients_alive,
             directory=None if data_dir is None else data_dir / "raft",
         )

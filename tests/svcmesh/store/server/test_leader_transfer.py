@@ -81,3 +81,19 @@ def test_follower_replaces_a_leader_that_only_gossip_has_lost(own, failed, last_
     for now in (100.0, 101.0):
         asyncio.run(transfer.maybe_request_transfer(servers, now=now))
     assert calls.asked == ([("a", ["transfer", [own], 1])] if asks else [])
+
+
+@pytest.mark.parametrize("answers", [True, False])
+def test_follower_replaces_a_failed_leader_only_if_a_quorum_answers_its_pings(answers):
+    presence = {"a": ServerLiveness.FAILED, "b": ServerLiveness.ALIVE, "c": ServerLiveness.ALIVE}
+    servers = [KnownServer(id_, id_, (id_, 8300), 0, presence[id_]) for id_ in "abc"]
+    raft = SimpleNamespace(members=Membership.of(set("abc")))
+    consensus = SimpleNamespace(id="b", leader="a", raft=raft, last_contact_ms=50)
+    calls = Calls()
+
+    async def ping(name):
+        return answers or name == "b"
+
+    transfer = LeaderTransfer(consensus, calls, ping=ping)
+    asyncio.run(transfer.maybe_request_transfer(servers, now=100.0))
+    assert bool(calls.asked) == answers
