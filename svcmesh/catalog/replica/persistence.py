@@ -36,7 +36,7 @@ _BATCH, _RECORD, _VERSION = "b", "r", "v"
 _Key = tuple[str, str, str]
 
 
-class Row(Struct, frozen=True, array_like=True, gc=False):
+class Row(Struct, array_like=True, gc=False):
     """A saved record or tombstone, with the agent run that wrote it."""
 
     node: str
@@ -50,7 +50,7 @@ class Row(Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def key(self) -> RecordKey:
-        return RecordKey(shared_text(self.node), self.kind, self.id)
+        return RecordKey(self.node, self.kind, self.id)
 
     @property
     def origin(self) -> Origin:
@@ -179,7 +179,10 @@ def replay_untrusted(values: Mapping[str, bytes]) -> Replay:
         except DecodeError:
             replay.is_damaged = True
             continue
-        pending.rows.update({(row.node, row.kind, row.id): row for row in batch.rows})
+        for row in batch.rows:
+            # Thousands of rows repeat these strings, whose copies would raise the peak memory.
+            row.node, row.node_id = shared_text(row.node), NodeId(shared_text(row.node_id))
+            pending.rows[row.node, row.kind, row.id] = row
         replay.row_count += len(batch.rows)
         replay.query_ids += [row.id for row in batch.rows if row.kind == Kind.QUERY]
         if (commit := batch.commit) is not None:
@@ -205,6 +208,7 @@ def _replay_single_values(values: Mapping[str, bytes]) -> Replay:
                 replay.content.versions[version.origin] = version
             elif name.startswith(_RECORD):
                 row: Row = _unpack(value, Row)
+                row.node = shared_text(row.node)
                 replay.content.rows[row.node, row.kind, row.id] = row
         except DecodeError:
             replay.is_damaged = True
