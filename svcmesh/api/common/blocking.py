@@ -106,7 +106,7 @@ class ReadService:
             not options.index
             or read.respond
             # Any other index is outdated, or is another agent's and cannot be compared.
-            or options.index != self._view.topic_index(read.topics)
+            or options.index not in (self._view.topic_index(read.topics), self._view.index)
             or not self.waiting.should_block(read.topics, options.index)
         ):
             return self.build(call, options, read)

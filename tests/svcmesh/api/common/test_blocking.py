@@ -34,6 +34,7 @@ async def test_query_with_another_agents_index_returns_at_once() -> None:
     agent = with_services()
     async with serving(agent) as client, asyncio.timeout(20):
         foreign = agent.view.index
+        agent.change(OWN, ServiceRecord(id="other", name="other"))
         answer = await client.get(f"/v1/health/service/web?index={foreign}&wait=5m")
     assert answer.index < foreign
 
