@@ -98,6 +98,8 @@ class DnsConfig:
         if encode_name(self.alt_domain) is None:
             raise DnsConfigError(f"alt_domain: {self.alt_domain!r} is not a domain name")
         _check_ttl("node_ttl_s", self.node_ttl_s)
+        if not isinstance(self.service_ttl_s, Mapping):
+            raise DnsConfigError('service_ttl_s: expected TTLs by service, such as {"*": 5}')
         for service, ttl_s in self.service_ttl_s.items():
             _check_ttl(f"service_ttl_s[{service!r}]", ttl_s)
         for name in ("udp_answer_limit", "a_record_limit"):
@@ -180,6 +182,8 @@ class ServerLimits:
                 raise DnsConfigError(f"{name}: must be positive, got {getattr(self, name)}")
 
 
-def _check_ttl(name: str, value: int) -> None:
+def _check_ttl(name: str, value: object) -> None:
+    if not isinstance(value, int | float):
+        raise DnsConfigError(f"{name}: expected a number of seconds, got {value!r}")
     if not 0 <= value <= TTL_S_MAX:
         raise DnsConfigError(f"{name}: {value} is not between 0 and {TTL_S_MAX} seconds")

@@ -56,8 +56,8 @@ class MemoryDirectory(DirectoryFeatures):
             raise DnsConfigError(f"node: {node!r} is unknown; call add_node first")
         if not isinstance(port, int) or not 0 <= port <= 65535:
             raise DnsConfigError(f"port: expected an integer from 0 to 65535, got {port!r}")
-        if isinstance(tags, str):
-            raise DnsConfigError(f"tags: expected a list, such as [{tags!r}]")
+        if isinstance(tags, str | dict):
+            raise DnsConfigError(f"tags: expected a list of strings, got {tags!r}")
         labels = tuple(_label("tags", tag) for tag in tags)
         self._services.setdefault(name, {})[node, port] = labels
         self._invalidate()

@@ -113,3 +113,15 @@ def test_dns_server_reports_misuse_and_closes_after_its_block():
         assert server.addresses == ()
 
     asyncio.run(misuse())
+
+
+@pytest.mark.parametrize("setting", [{"node_ttl_s": "5s"}, {"service_ttl_s": 5}])
+def test_ttl_of_the_wrong_type_is_named(setting):
+    with pytest.raises(DnsConfigError, match=f"^{next(iter(setting))}: expected"):
+        DnsConfig(**setting)
+
+
+@pytest.mark.parametrize("keys", [bytes(32), ["k" * 32]])
+def test_keyring_needs_a_list_of_bytes(keys):
+    with pytest.raises(ConfigError, match=r"^keyring: expected a list"):
+        gossip.Keyring(keys)

@@ -39,6 +39,8 @@ class Keyring:
         """
         if not keys:
             raise ConfigError("keyring: needs at least one key")
+        if isinstance(keys[0], int | str):
+            raise ConfigError("keyring: expected a list of keys as bytes, such as [os.urandom(32)]")
         self._ciphers: dict[bytes, AESGCM] = {}
         for key in keys:
             self.add(key)
