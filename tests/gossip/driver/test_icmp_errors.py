@@ -1,11 +1,13 @@
 """ICMP port unreachable errors are reported for sent datagrams (IP_RECVERR)."""
 
+import errno
 import socket
 import sys
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from unittest.mock import Mock
 
 import pytest
 
@@ -97,3 +99,11 @@ async def test_icmp_errors_are_reported_once_per_address_and_batch() -> None:
         await until(lambda: sender.counters["packets_refused"] == 50)
         assert len(sender.refused) < 5
         assert set(sender.refused) == {to}
+
+
+async def test_datagram_is_sent_although_an_earlier_one_found_no_host(monkeypatch) -> None:
+    async with listening("127.0.0.1") as sender:
+        pending = OSError(errno.EHOSTUNREACH, "No route to host")
+        monkeypatch.setattr(socket.socket, "sendto", Mock(side_effect=[pending, 1]))
+        sender.packets.send(sender.address, [b"x"], crc=False)
+        assert sender.counters["packets_out"] == 1
