@@ -17,7 +17,7 @@ import pytest
 from tests.simulation.kernel import patches
 
 TEST_CPU_S_MAX = 300
-"""Stops a simulation that is stuck in a loop."""
+"""Stops a simulation that is stuck in a loop. 0 would mean no limit."""
 
 is_simulating = False
 """Whether this interpreter has the simulated kernel."""
@@ -68,10 +68,11 @@ class RemotePytest:
     """Starts the second pytest process, and sends tests to it."""
 
     def __init__(self, config, directory):
+        package = os.path.dirname(__file__)
         options = [
             *("-m", "", "--runxfail", "--capture=sys", "-p", "no:logging"),
             *("-p", "no:cacheprovider", f"--tb={config.option.tbstyle}"),
-            *(f"--basetemp={directory}", f"--confcutdir={os.path.dirname(__file__)}"),
+            *(f"--basetemp={directory}", f"--confcutdir={package}", package),
         ]
         self._process = subprocess.Popen(
             [sys.executable, "-c", f"from {__name__} import serve; serve()", *options],
@@ -99,18 +100,13 @@ class _Server:
 
     def __init__(self, requests, responses):
         self._requests, self._responses = requests, responses
-        self._items, self._reports = {}, []
-
-    def pytest_collection(self):
-        return True
+        self._reports = []
 
     def pytest_runtestloop(self, session):
+        items = {item.nodeid: item for item in session.items}
         for node_id in map(str.strip, self._requests):
-            if node_id not in self._items:
-                items = session.perform_collect([node_id.partition("::")[0]])
-                self._items |= {item.nodeid: item for item in items}
             try:
-                result = run_forked(self._run, node_id)
+                result = run_forked(self._run, items[node_id])
             except ChildProcessError as error:
                 result = "failed", str(error), []
             print(json.dumps(result), file=self._responses, flush=True)
@@ -122,8 +118,7 @@ class _Server:
     def pytest_internalerror(self, excrepr):
         print(excrepr, file=sys.__stderr__)
 
-    def _run(self, node_id):
-        item = self._items[node_id]
+    def _run(self, item):
         item.ihook.pytest_runtest_protocol(item=item, nextitem=None)
         last = self._reports[-1]
         report = next((report for report in self._reports if not report.passed), last)
