@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.acl.result_filter import ResultFilter
-from svcmesh.catalog.admission import EXTERNAL, HOST, Quota
+from svcmesh.catalog.admission import EXTERNAL, HOST, Quota, growth_of
 from svcmesh.catalog.replica.bodies import encode_body
 from svcmesh.catalog.replica.entries import Usage
 from svcmesh.config import load_config
@@ -40,6 +40,10 @@ def test_reserved_room_is_taken_until_the_request_ends(extra):
         with pytest.raises(ConfigError, match="is reached"), quota.reserve(Usage(6, 60)):
             quota.check(extra)
         quota.check(Usage(6, 60))
+
+
+def test_removal_frees_no_room_before_it_is_committed():
+    assert growth_of([(service("web", 80).record, None)]) == (0, 0)
 
 
 async def test_configured_budget_rejects_a_leak_until_there_is_room():

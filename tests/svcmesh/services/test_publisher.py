@@ -2,15 +2,18 @@
 
 import pytest
 
-from svcmesh.catalog.records import Kind
-from svcmesh.catalog.replica.errors import CatalogFullError
+from svcmesh.catalog.records import CheckRecord, Kind, ServiceRecord
+from svcmesh.catalog.replica.errors import CatalogFullError, RecordTooLargeError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.services.persistence import PersistedState
+from svcmesh.services.publisher import LocalPublisher
 from tests.svcmesh.services.world import Published, local_state, service, ttl
 
 
 class TwoRecords(Published):
     def put_own(self, body):
+        if body.id == "huge":
+            raise RecordTooLargeError(2, 1)
         if len({*self.ports, *self.statuses, body.id}) > 2:
             raise CatalogFullError(2)
         super().put_own(body)
@@ -41,3 +44,23 @@ async def test_room_goes_to_a_waiting_check_before_its_service():
     await local.deregister_service("b")
     assert [*catalog.ports] == ["web"]
     await local.close()
+
+
+async def test_room_that_another_writer_frees_goes_to_a_waiting_check(caplog):
+    publisher = LocalPublisher(catalog := TwoRecords())
+    catalog.ports = {"pod-1": 1, "pod-2": 2}
+    publisher.put(CheckRecord("alive", "alive", "critical", service_id="web"))
+    del catalog.ports["pod-1"]
+    publisher.put(ServiceRecord("web", "web"))
+    assert ([*catalog.ports], [*catalog.statuses]) == (["pod-2"], ["alive"])
+    assert "cannot publish service web" in caplog.text
+
+
+async def test_node_check_replaces_a_published_service_and_not_a_later_record():
+    publisher = LocalPublisher(catalog := TwoRecords())
+    publisher.put(ServiceRecord("web", "web"))
+    publisher.put(ServiceRecord("huge", "huge"))
+    for name in ("first", "second"):
+        publisher.put(CheckRecord(name, name, "critical"))
+    assert (catalog.ports, [*catalog.statuses]) == ({}, ["first", "second"])
+    assert {name for _, name in publisher.failed} == {"web", "huge"}
