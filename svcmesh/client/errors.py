@@ -19,8 +19,8 @@ class DeadlineExceededError(AgentUnreachableError, TimeoutError):
 class LockBusyError(DeadlineExceededError):
     """The lock or all of the semaphore's slots were still taken after `wait_s`.
 
-    The agent did respond. This is a `DeadlineExceededError` only because earlier releases raised
-    that, so catch it before `AgentUnreachableError`.
+    The agent did respond, although this is a `DeadlineExceededError`. Catch it before
+    `AgentUnreachableError`.
     """
 
 

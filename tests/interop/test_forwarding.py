@@ -1,6 +1,6 @@
 """Compares svcmesh with Unbound as a caching forwarder, in front of one BIND with a signed zone.
 
-Each query is sent twice, so that both a cache miss and a hit are compared. `docs/dns.md` lists the
+Each query is sent twice, so that both a cache miss and a hit are compared. The last tests cover the
 intended differences.
 """
 

@@ -30,13 +30,43 @@ are enabled:
 - *Filtered* means that the request succeeds, but omits the results that the token cannot read.
 - *Any token* includes the anonymous token. *None* also accepts a token that does not exist.
 
-The last column marks the endpoints that `?dc=NAME` forwards to another datacenter.
+The last column marks the endpoints that `?dc=NAME` forwards to another datacenter. For parameters
+and responses, see [Consul's reference](https://developer.hashicorp.com/consul/api-docs) and
+[svcmesh's additions](api.md#additional-endpoints).
 
 | Endpoint | Purpose | Permission | `?dc` |
 | --- | --- | --- | --- |
 """
 METHODS: Final = ("GET", "HEAD", "POST", "PUT", "DELETE")
 VERBS: Final = {"GET": "Read", "PUT": "Update", "DELETE": "Delete"}
+
+# The routes under /v1/ that Consul has too. The page marks all others.
+CONSUL_ROUTES: Final = """
+    acl/auth-method acl/auth-methods acl/binding-rule acl/binding-rules acl/bootstrap acl/clone
+    acl/create acl/destroy acl/info acl/list acl/login acl/logout acl/policies acl/policy
+    acl/policy/name acl/replication acl/role acl/role/name acl/roles acl/rules/translate acl/token
+    acl/templated-policies acl/templated-policy/name acl/templated-policy/preview
+    acl/token/self acl/tokens acl/update agent/check/deregister agent/check/fail agent/check/pass
+    agent/check/register agent/check/update agent/check/warn agent/checks agent/connect/authorize
+    agent/connect/ca/leaf agent/connect/ca/roots agent/force-leave agent/health/service/id
+    agent/health/service/name agent/host agent/join agent/leave agent/maintenance
+    agent/service/deregister agent/service/maintenance agent/services agent/token catalog/connect
+    catalog/datacenters catalog/deregister catalog/gateway-services catalog/node
+    catalog/node-services catalog/nodes catalog/service config connect/ca/configuration
+    connect/ca/roots connect/intentions/check connect/intentions/exact connect/intentions/match
+    coordinate/datacenters coordinate/node coordinate/update event/fire event/list health/connect
+    health/ingress health/node health/state internal/acl/authorize internal/ui/gateway-intentions
+    internal/ui/gateway-services-nodes internal/ui/node internal/ui/nodes internal/ui/services
+    operator/autopilot/configuration operator/autopilot/health operator/raft/configuration
+    operator/raft/peer query session/create session/destroy session/info session/list session/node
+    session/renew snapshot status/leader status/peers
+    agent/metrics/stream agent/version exported-services imported-services operator/usage peering
+    peerings
+    agent/members agent/metrics agent/monitor agent/reload agent/self agent/service
+    agent/service/register catalog/register catalog/services connect/intentions coordinate/nodes
+    discovery-chain health/checks health/service kv operator/autopilot/state operator/keyring
+    operator/raft/transfer-leader txn
+"""
 
 
 class Description(NamedTuple):
@@ -75,9 +105,11 @@ def _rows() -> Iterator[str]:
         endpoint = endpoints[method, path]
         declared = declared_permission(endpoint.permission) or "depends on the request"
         dc = "" if endpoint.dc is DcForwarding.LOCAL else "yes"
+        is_addition = path.startswith("/v1/") and path[4:].rstrip("/") not in CONSUL_ROUTES.split()
+        mark = " (svcmesh only)" if is_addition else ""
         for one in described.get((method, path), [Description(path)]):
             permission = re.sub(r"\w+:\w+", r"`\g<0>`", one.permission or declared)
-            yield f"| `{method} {one.path}` | {one.purpose} | {permission} | {dc} |\n"
+            yield f"| `{method} {one.path}` | {one.purpose}{mark} | {permission} | {dc} |\n"
 
 
 def reference() -> str:
