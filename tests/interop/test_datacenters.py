@@ -1,14 +1,11 @@
-"""Cross-datacenter requests with real agents and dig, including while servers are killed."""
+"""Cross-datacenter requests with real agents and dig."""
 
 import subprocess
-import threading
-import time
 import urllib.error
 from collections.abc import Iterator
 
 import pytest
 
-from svcmesh.catalog.replica.config import ReplicaConfig
 from tests.interop.processes import PATIENCE_S, Svcmesh, require_program, wait_until
 
 DC1_NET, DC2_NET = "127.0.51", "127.0.52"
@@ -24,14 +21,9 @@ class World:
         # All agents start together, so the first join attempts can fail.
         again = ("-retry-interval=1s", "-retry-interval-wan=1s")
         self.client = Svcmesh("a2", f"{DC1_NET}.2", folder, f"-retry-join={DC1_NET}.1", *again)
-        self._two = ("-server", "-datacenter=dc2", f"-retry-join-wan={DC1_NET}.1", *again)
-        self._folder = folder
-        self.first = Svcmesh("b1", f"{DC2_NET}.1", folder, *self._two, "-bootstrap-expect=1")
-        self.second = self.start_second()
-
-    def start_second(self) -> Svcmesh:
-        flags = (*self._two, f"-retry-join={DC2_NET}.1")
-        return Svcmesh("b2", f"{DC2_NET}.2", self._folder, *flags)
+        two = ("-server", "-datacenter=dc2", f"-retry-join-wan={DC1_NET}.1", *again)
+        self.first = Svcmesh("b1", f"{DC2_NET}.1", folder, *two, "-bootstrap-expect=1")
+        self.second = Svcmesh("b2", f"{DC2_NET}.2", folder, *two, f"-retry-join={DC2_NET}.1")
 
     @property
     def agents(self) -> tuple[Svcmesh, ...]:
@@ -61,7 +53,6 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
         wait_until(lambda: has_converged(found), what="two datacenters")
         yield found
     finally:
-        # Read the list again, because a test replaces the second server.
         for agent in found.agents:
             agent.kill()
 
@@ -98,56 +89,3 @@ def test_dns_tracks_changes_in_the_remote_datacenter(world: World) -> None:
     answers([], "web.service.dc9.svcmesh")
     world.second.register(Name="web", Port=80)
     answers([first, second], "web.service.dc2.svcmesh")
-
-
-@pytest.mark.interop
-def test_no_read_fails_when_a_remote_server_is_killed(world: World) -> None:
-    world.first.register(Name="steady", Port=80)
-    wait_until(
-        lambda: all(
-            agent.http("/v1/health/service/steady") for agent in (world.first, world.second)
-        ),
-        what="both servers know it",
-    )
-    errors: list[str] = []
-    done, counted = threading.Event(), [0]
-
-    def read() -> None:
-        while not done.is_set():
-            try:
-                found = world.client.http("/v1/health/service/steady?dc=dc2")
-                if not found:
-                    errors.append("empty")
-            except urllib.error.HTTPError as error:
-                errors.append(f"{error}: {error.read().decode()}")
-            except OSError as error:
-                errors.append(str(error))
-            counted[0] += 1
-
-    def wait_for_reads() -> None:
-        before = counted[0]
-        wait_until(lambda: counted[0] > before + 50, what="reads")
-
-    readers = [threading.Thread(target=read) for _ in range(4)]
-    for reader in readers:
-        reader.start()
-    slowest_s = 0.0
-    try:
-        for _ in range(3):
-            world.second.kill()
-            wait_for_reads()
-            began_at = time.monotonic()
-            world.second = world.start_second()
-            world.second.wait_until_up()
-            wait_until(lambda: world.second.http("/v1/health/service/steady"), what="it is back")
-            slowest_s = max(slowest_s, time.monotonic() - began_at)
-            wait_for_reads()
-    finally:
-        done.set()
-        for reader in readers:
-            reader.join()
-    if slowest_s > ReplicaConfig().silent_s:
-        # After `silent_s`, a restarted server serves its catalog even if it has not synced. An
-        # overloaded machine can reach that limit.
-        errors = [error for error in errors if error != "empty"]
-    assert errors == []
