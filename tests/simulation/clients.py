@@ -3,7 +3,7 @@
 import json
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cached_property, lru_cache
 from typing import NamedTuple
 
 import dnslib
@@ -80,13 +80,20 @@ NXDOMAIN, SERVFAIL = Answer("NXDOMAIN", []), Answer("SERVFAIL", [])
 
 
 def resolve(host, name, record_type):
+    with UdpSocket(host=host) as sock:
+        sock.sendto(_encode_query(name, record_type), ("127.0.0.1", 8600))
+        if not scheduler.run(DNS_TIMEOUT_S, until=sock.is_readable):
+            return Answer("TIMEOUT", [])
+        packet = sock.recv(4096)
+    # dnslib is slow, so hide the authority and additional sections by setting their counts to 0.
+    response = dnslib.DNSRecord.parse(packet[:8] + bytes(4) + packet[12:])
+    values = (rr.rdata.port if record_type == "SRV" else str(rr.rdata) for rr in response.rr)
+    return Answer(dnslib.RCODE[response.header.rcode], sorted(values))
+
+
+@lru_cache
+def _encode_query(name, record_type):
     question = dnslib.DNSQuestion(name, getattr(dnslib.QTYPE, record_type))
     query = dnslib.DNSRecord(dnslib.DNSHeader(id=1, rd=1), q=question)
     query.add_ar(dnslib.EDNS0(udp_len=4096))
-    with UdpSocket(host=host) as sock:
-        sock.sendto(query.pack(), ("127.0.0.1", 8600))
-        if not scheduler.run(DNS_TIMEOUT_S, until=sock.is_readable):
-            return Answer("TIMEOUT", [])
-        response = dnslib.DNSRecord.parse(sock.recv(4096))
-    values = (rr.rdata.port if record_type == "SRV" else str(rr.rdata) for rr in response.rr)
-    return Answer(dnslib.RCODE[response.header.rcode], sorted(values))
+    return query.pack()

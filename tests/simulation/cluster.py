@@ -49,7 +49,10 @@ class Cluster:
         selects the settings of `svcmesh init`: encryption, TLS and ACLs. Requests then have a
         management token. A later call adds agents to the cluster.
         """
-        nodes = self.add(names, **settings)
+        return self.launch(self.add(names, **settings), secure=secure)
+
+    def launch(self, nodes, *, secure=False):
+        """Do the rest of `start` for hosts from `add`."""
         if secure and not self.security:
             self.security = Security(self)
         for node in nodes:

@@ -169,7 +169,7 @@ class Node(Host):
         return clients.resolve(self, f"{name}.consul", record_type)
 
     def register(self, service, port, **fields):
-        """Register a service with a passing TTL check that does not expire."""
+        """Register a service with a passing TTL check. Unless it is updated, a restart fails it."""
         check = {"TTL": "9000h", "Status": "passing"}
         self.put("agent/service/register", {"Name": service, "Port": port, "Check": check} | fields)
 
@@ -183,12 +183,13 @@ class Node(Host):
         configuration = self.http("GET", "operator/raft/configuration").json or {"Servers": []}
         return sorted(server["Node"] for server in configuration["Servers"] if server["Voter"])
 
-    def doctor(self):
+    def doctor(self, *, services=True):
         """Return the problems that `svcmesh doctor` prints, or an empty list if it exits with 0."""
         report = self.get("agent/doctor")
         if report["Healthy"]:
             return []
-        return [f"{problem['Name']}: {problem['Text']}" for problem in report["Details"]] + [
+        details = [one for one in report["Details"] if services or one["Subject"] != "service"]
+        return [f"{problem['Name']}: {problem['Text']}" for problem in details] + [
             f"{member['Node']}: {text}"
             for member in report["Members"]
             for text in member["Problems"]

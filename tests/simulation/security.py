@@ -37,7 +37,8 @@ class Security:
             self._create_agent_token(running[0], node, secret)
             return
         # The first server of a datacenter runs once with `bootstrap`.
-        node.settings["bootstrap"] = True
+        settings = node.settings
+        node.settings = settings | {"bootstrap": True, "retry_join": []}
         node.start()
         self._cluster.wait_until(lambda: node.http("GET", "status/leader", token="").json)
         if node.datacenter == PRIMARY:
@@ -45,7 +46,7 @@ class Security:
         self._cluster.wait_until(lambda: node.http("GET", "connect/ca/roots").status == 200)
         self._create_agent_token(node, node, secret)
         node.stop()
-        del node.settings["bootstrap"]
+        node.settings = settings
 
     def _settings(self, node, agent_token):
         acl = {"enabled": True, "default_policy": "deny", "enable_token_persistence": True}

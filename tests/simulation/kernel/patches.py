@@ -29,6 +29,8 @@ from tests.simulation.kernel.scheduler import EPOCH_UTC, scheduler
 PACKAGES = ("gossip", "dnsserver", "svcmesh")
 NOT_SIMULATED = ("__main__", "client.", "testing", "simulate", "integrations.", "migration.")
 """The beginnings of the names of modules that simulated agents do not use, within a package."""
+IMPORTED_LAZILY = ("_strptime", "encodings.idna", "tarfile", "cryptography.hazmat.backends.openssl")
+"""Imported in advance, because every simulation would otherwise pay for them."""
 
 
 class Exec(BaseException):
@@ -43,6 +45,8 @@ def install():
     _patch_disk()
     _patch_network()
     _patch_processes()
+    for name in IMPORTED_LAZILY:
+        importlib.import_module(name)
     _patch_agent([module for name in PACKAGES for module in _import_all(name)])
 
 

@@ -1,0 +1,17 @@
+"""Runs schedules of writes and faults, and compares the agents with what the manual promises.
+
+A schedule is a line of steps, such as `cluster s1 c1; write key c1 a 1; kill s1; wait 20; check`.
+
+    records       The kinds of record, and how to write and read each
+    events        The faults and operations, as pieces of schedules
+    schedules     Builds the matrix and random schedules from those two tables, and shrinks them
+    runner        Parses a schedule
+    steps         Runs each step
+    soak          Schedules of many days, and their additional steps
+    state         What has happened so far, and which results that permits
+    workload      Clients that run in the background
+    probes        The invariants that hold during faults
+    convergence   The invariants that hold once the faults have ended
+
+The invariants use only DNS and HTTP. Every exemption from them cites the manual.
+"""

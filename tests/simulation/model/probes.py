@@ -1,0 +1,99 @@
+"""The invariants that hold at all times, including during faults."""
+
+from tests.simulation.kernel.network import network
+
+FAILOVER_S = 20
+"""After a fault, other agents' requests can fail for this long: docs/consistency.md#hung-servers"""
+DETECTION_S = 45
+"""By this time, every agent has noticed a fault: docs/consistency.md#an-agent-that-is-alone"""
+
+
+def probe_dns(state, node, lookup):
+    """Check one DNS answer. Return whether the agent gave a result rather than an error."""
+    name = lookup.dns_name(node)
+    code, ports = node.dns(name)
+    text = f"{node} answers {name} with {code} {ports}"
+    is_local = lookup.datacenter == node.datacenter
+    if code not in ("NOERROR", "NXDOMAIN"):
+        if _must_succeed(state, node, lookup.datacenter):
+            state.report("dns-available", f"{text}, although it and most servers had no fault")
+        return False
+
+    certain, possible = state.instances(lookup, state.recent_values)
+    for port in ports:
+        if port not in possible:
+            state.report("withdrawn-stays-away", f"{text}, but {port} was withdrawn")
+        # Results from an unreachable datacenter are stale: docs/datacenters.md#cross-datacenter-dns
+        elif is_local and node not in state.cut_off and _is_long_dead(state, possible[port]):
+            state.report("dead-is-excluded", f"{text}, but {possible[port]} stopped long ago")
+
+    for port, host in certain.items():
+        if port not in ports and not _may_omit(state, node, lookup, host, is_empty=not ports):
+            state.report("healthy-is-returned", f"{text}, but {port} on {host} is healthy")
+    return True
+
+
+def _is_long_dead(state, host):
+    return host and host.is_stopped and state.cluster.now - host.process.ended_at > DETECTION_S
+
+
+def _may_omit(state, node, lookup, host, *, is_empty):
+    """Return whether an answer may lack an instance on `host`, which is None if it is external."""
+    if host is None:
+        return False
+    if host in state.faulty:
+        return True
+    # Without a quorum, any remote server may answer: docs/datacenters.md#which-server-answers
+    if lookup.datacenter != node.datacenter:
+        return not state.has_quorum(lookup.datacenter)
+    if node not in state.faulty:
+        return False
+    # An agent in doubt returns what it has: docs/consistency.md#errors-instead-of-empty-results
+    if not is_empty:
+        return True
+    # A leader, and agents that are cut off together, take the others for dead:
+    # docs/consistency.md#an-agent-that-is-alone
+    is_only_server = state.cluster.servers(node.datacenter) == [node]
+    return len(state.cut_off) > 1 or (node in state.cut_off and is_only_server)
+
+
+def probe_write(state, node, datacenter):
+    """Check that a KV write succeeds if it must, and return whether it did."""
+    must_succeed = _must_succeed(state, node, datacenter)
+    response = node.begin("PUT", f"kv/probe?dc={datacenter}", 1).wait()
+    if must_succeed and response.status != 200:
+        text = f"a write to {datacenter} fails on {node} with {response}"
+        state.report("kv-available", f"{text}, although it and most servers had no fault")
+    return response.status == 200
+
+
+def _must_succeed(state, node, datacenter):
+    # In a routine restart, no write through another agent fails:
+    # docs/cluster-operations.md#stop-restart-or-gracefully-leave
+    is_routine = not (state.faulty or state.cut_off) and datacenter == node.datacenter
+    return state.must_serve(node, datacenter) and (is_routine or state.quiet_s > FAILOVER_S)
+
+
+def probe_everything(state, node):
+    """Try every lookup and datacenter. If a fault lasts, check that `doctor` reports it."""
+
+    def serves_all():
+        return all(probe_dns(state, node, lookup) for lookup in state.lookups(node)) and all(
+            probe_write(state, node, datacenter) for datacenter in state.cluster.datacenters
+        )
+
+    def seems_healthy():
+        return (node.http("GET", "agent/doctor").json or {}).get("Healthy")
+
+    is_lasting = state.quiet_s >= DETECTION_S and not network.udp_loss
+    # Ask again after `doctor`, because the cluster may have recovered meanwhile.
+    if not serves_all() and is_lasting and seems_healthy() and not serves_all():
+        state.report("doctor-reports", f"doctor finds no problem on {node}, where requests fail")
+    lost = [
+        server
+        for server in state.cluster.servers(node.datacenter)
+        if server not in state.removed and (not server.is_running or server.disk_error)
+    ]
+    # No schedule has more than three servers, so one lost server leaves none to spare.
+    if lost and is_lasting and seems_healthy():
+        state.report("doctor-reports", f"doctor finds no problem on {node}, but {lost} is lost")

@@ -1,0 +1,102 @@
+"""Builds schedules from the tables of records and events, and shrinks those that fail."""
+
+import itertools
+from random import Random
+
+from tests.simulation.model.events import EVENTS, ROLES
+from tests.simulation.model.records import KINDS
+
+CLUSTERS = (
+    "s1 c1 c2",
+    "s1 c1 c2 c3",
+    "s1 s2 s3 c1",
+    "s1 s2 s3 c1 c2",
+    "s1 c1 c2 t1",
+    "s1 c1 t1 d1",
+    "s1 s2 s3 c1 t1 d1",
+)
+WAITS_S = (0.01, 0.3, 1, 3, 8, 20, 45)
+ROUNDS = 3
+INIT_SHARE = 0.25
+"""The share of random schedules that use the settings of `svcmesh init`."""
+
+
+def matrix_schedule(event, role, *, is_secure):
+    """Return a schedule that crosses an event with writing and deleting every kind of record.
+
+    The records `a` are old. `b` is written and `c` is deleted just before the event. `d` is written
+    and `e` is deleted while it lasts, by the affected agent or, if that is stopped, by another.
+    """
+    node, other, hosts = ROLES[role]
+    template = f"""
+        cluster {hosts} {"init" if is_secure else ""};
+        write all NODE a 1; write all NODE c 2; write all NODE e 3; write all OTHER a 4;
+        settle; save NODE; take_image NODE;
+        write all NODE b 5; delete all NODE c;
+        {event.begin}; wait 0.3;
+        write all NODE/OTHER d 6; delete all NODE/OTHER e;
+        wait {event.lasts_s}; {event.end}; check
+    """
+    return "; ".join(_expand(template, node, other, hosts.split()))
+
+
+def random_schedule(seed):
+    """Return a schedule with rounds of overlapping events, each followed by a `check`.
+
+    A seed uses only a few kinds of event and record, so that they meet often (Groce and others,
+    "Swarm Testing", 2012).
+    """
+    rng, numbers = Random(seed), itertools.count(1)
+    hosts = rng.choice(CLUSTERS).split()
+    settings = "init" if rng.random() < INIT_SHARE else rng.choice(("stay", ""))
+    events = rng.sample(list(EVENTS.values()), rng.randint(2, 5))
+    kinds = rng.sample(list(KINDS), 4)
+
+    def change(host):
+        record = f"{rng.choice(kinds)} {host} {rng.choice('ab')}"
+        return f"write {record} {next(numbers)}" if rng.random() < 0.6 else f"delete {record}"
+
+    def wait():
+        return f"wait {rng.choice(WAITS_S)}"
+
+    steps = [f"cluster {' '.join(hosts)} {settings}".strip()]
+    steps += [f"write all {host} a {next(numbers)}" for host in rng.sample(hosts, 2)]
+    steps += ["settle", "save s1", "take_image c1"]
+    for _ in range(ROUNDS):
+        endings, favored = [], hosts + [rng.choice(hosts)] * 2
+        for event in rng.choices(events, k=rng.choice((1, 1, 2, 3, 5))):
+            node = rng.choice(favored)
+            other = rng.choice([host for host in hosts if host != node])
+            steps += [*_expand(event.begin, node, other, hosts), wait()]
+            steps += [change(rng.choice(favored)) for _ in range(rng.randint(0, 4))]
+            endings.append(_expand(event.end, node, other, hosts))
+            if rng.random() < 0.5:
+                steps += [*endings.pop(rng.randrange(len(endings))), wait()]
+        steps += ["check running", "check"] if rng.random() < 0.3 else ["check"]
+    return "; ".join(steps)
+
+
+def _expand(template, node, other, hosts):
+    steps = []
+    template = template.replace("VALUE", str(900 + hosts.index(node)))
+    for step in template.replace("NODE", node).replace("OTHER", other).split(";"):
+        step = " ".join(step.split())
+        if "SERVERS" in step:
+            steps += [step.replace("SERVERS", host) for host in hosts if host[0] in "st"]
+        elif "CLIENTS" in step:
+            steps += [step.replace("CLIENTS", host) for host in hosts if host[0] in "cd"]
+        elif step:
+            steps.append(step)
+    return steps
+
+
+def shrink(schedule, still_fails):
+    """Return the schedule without the steps that `still_fails(schedule)` does not need."""
+    first, *steps = (step.strip() for step in schedule.split(";"))
+    size = len(steps)
+    while size := size // 2:
+        for start in reversed(range(0, len(steps), size)):
+            fewer = steps[:start] + steps[start + size :]
+            if still_fails("; ".join([first, *fewer])):
+                steps = fewer
+    return "; ".join([first, *steps])

@@ -1,0 +1,132 @@
+"""The writes and faults of a schedule so far, and the violations that were found."""
+
+from collections import defaultdict
+from typing import NamedTuple
+
+from tests.simulation.log import logger
+from tests.simulation.model.records import KINDS, Kind
+
+
+class Record(NamedTuple):
+    kind: Kind
+    owner: object
+    """A `Node`, or the name of a datacenter."""
+    name: str
+
+    @property
+    def datacenter(self):
+        return getattr(self.owner, "datacenter", self.owner)
+
+    def __str__(self):
+        return f"the {self.kind} {self.name} of {self.owner}"
+
+
+class Values:
+    """The values that one record may have."""
+
+    def __init__(self, value=None):
+        self.final = {value}
+        """The values on which the agents may converge."""
+        self.recent = {value}
+        """All values since the last `check`. An agent that is behind may have any of them."""
+        self.late = set()
+        """The values of Raft writes whose outcome is unknown. They can be applied at any time."""
+        self.may_be_unshared = False
+        """Whether a fault may have kept a write from reaching any other agent."""
+
+    def replace(self, *values):
+        self.final = {*values, *self.late}
+        self.recent |= self.final
+
+    def allow(self, *values):
+        self.replace(*self.final, *values)
+
+
+class Lookup(NamedTuple):
+    """A DNS name whose answer depends on the records of one kind and name."""
+
+    kind: Kind
+    name: str
+    datacenter: str
+
+    @property
+    def service(self):
+        return f"{self.kind}-{self.name}"
+
+    def dns_name(self, node):
+        name = f"{self.service}.{self.kind.dns_suffix}"
+        return name if node.datacenter == self.datacenter else f"{name}.{self.datacenter}"
+
+
+class State:
+    def __init__(self, cluster, names):
+        self.cluster = cluster
+        self.names = names
+        """The names of the records that the schedule uses."""
+        self.values = defaultdict(Values)
+        self.violations = {}
+        """The first violation of each invariant."""
+        self.last_event_at = 0.0
+        self.had_wrong_clock = False
+        self.forget_faults()
+
+    def forget_faults(self):
+        """Start a new period, once the cluster has converged."""
+        self.faulty = set()
+        """The hosts that have had a fault in this period."""
+        self.cut_off = set()
+        """The hosts that could not reach some running agent at some time in this period."""
+        self.removed = set()
+        """The hosts that have left, or that an operator has removed."""
+
+    def report(self, invariant, text):
+        if invariant not in self.violations:
+            logger.error("violated %s: %s", invariant, text)
+            self.violations[invariant] = f"at {self.cluster.now:.1f} s, {text}"
+
+    @property
+    def kinds(self):
+        return [kind for kind in KINDS.values() if self.cluster.security or not kind.needs_acls]
+
+    @property
+    def quiet_s(self):
+        """The time since a fault began or ended."""
+        return self.cluster.now - self.last_event_at
+
+    def lookups(self, node):
+        """Return the lookups that `node` can make for the records that were written."""
+        written = (
+            record
+            for record in self.values
+            if record.kind.dns_suffix
+            # A name with a datacenter has no policy: docs/routing.md#which-callers-follow-a-policy
+            and (record.kind is not KINDS["policy"] or record.datacenter == node.datacenter)
+        )
+        return list(dict.fromkeys(Lookup(one.kind, one.name, one.datacenter) for one in written))
+
+    def instances(self, lookup, values_of):
+        """Return the instances that certainly exist and those that may, as hosts by port.
+
+        `values_of` returns the possible values of a record.
+        """
+        certain, possible = {}, {}
+        for node in self.cluster.agents(lookup.datacenter):
+            record = Record(lookup.kind, lookup.kind.owner(node), lookup.name)
+            options = [lookup.kind.instances(value, node) for value in values_of(record)]
+            for option in options:
+                possible |= option
+            if all(option == options[0] for option in options):
+                certain |= options[0]
+        return certain, possible
+
+    def recent_values(self, record):
+        return self.values[record].recent if record in self.values else {None}
+
+    def has_quorum(self, datacenter):
+        """Return whether most servers of a datacenter have had no fault."""
+        servers = self.cluster.servers(datacenter)
+        return 2 * len(self.faulty.intersection(servers)) < len(servers)
+
+    def must_serve(self, node, datacenter):
+        """Return whether no fault excuses an error in a request to `node` for `datacenter`."""
+        return node not in self.faulty and all(map(self.has_quorum, (node.datacenter, datacenter)))

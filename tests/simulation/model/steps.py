@@ -1,0 +1,439 @@
+"""The steps of a schedule. Each acts on the cluster, and tells the model what it permits.
+
+A step whose precondition does not hold does nothing, so a schedule stays valid when it is shrunk.
+"""
+
+import errno
+import shutil
+import signal
+from contextlib import suppress
+
+from tests.interop.bad_network.history import Outcome
+from tests.simulation.cluster import GOSSIP, RPC
+from tests.simulation.kernel.network import EVERYTHING, SYNC_S, UDP, network
+from tests.simulation.kernel.scheduler import scheduler
+from tests.simulation.log import logger
+from tests.simulation.model import probes, records
+from tests.simulation.model.convergence import Inspection, NotConvergedError
+from tests.simulation.model.records import KINDS, PRESENT, Storage, UnavailableError
+from tests.simulation.model.state import Record, Values
+from tests.simulation.model.workload import WATCHED_PATHS, KvClients, Watcher, outcome_of
+from tests.simulation.node import FAILED
+
+CONVERGENCE_S = 90
+WATCHERS_PER_AGENT = 3
+POLL_S_MAX = 5.0
+
+
+class Steps:
+    def __init__(self, state):
+        self._state, self._cluster = state, state.cluster
+        self._watchers, self._kv_clients = [], None
+        self._snapshots, self._images, self._old_names = {}, {}, set()
+        self._damaged, self._last_touched = [], None
+
+    def cluster(self, *words):
+        """Start the named hosts. `init` selects its settings, and `stay` keeps clients members."""
+        cluster = self._cluster
+        nodes = cluster.add(" ".join(word for word in words if word not in ("init", "stay")))
+        for node in nodes:
+            node.settings["services"] = records.configured_services(node, self._state.names)
+            if "stay" in words:
+                node.settings["leave_on_terminate"] = False
+            first, *paths = scheduler.rng.sample(WATCHED_PATHS, WATCHERS_PER_AGENT)
+            self._watchers.append(Watcher([node, *cluster.agents(node.datacenter)], first))
+            self._watchers += [Watcher([node], path) for path in paths]
+        cluster.launch(nodes, secure="init" in words)
+        self._kv_clients, self._last_touched = KvClients(nodes), nodes[0]
+
+    # Writes
+
+    def write(self, kind_name, node, name, value):
+        """Write a record of one kind, or of `all` kinds, through an agent."""
+        for kind in self._state.kinds:
+            if kind_name in ("all", str(kind)) and node.is_running:
+                with suppress(UnavailableError):
+                    self._write(kind, node, name, value if kind.holds_number else value and PRESENT)
+                # Writes on two agents within one millisecond have no order.
+                self._cluster.advance(0.003)
+
+    def delete(self, kind_name, node, name):
+        self.write(kind_name, node, name, None)
+
+    def _write(self, kind, node, name, value):
+        values = self._state.values[Record(kind, kind.owner(node), name)]
+        # An agent that has not received a query would create a second one with the same name:
+        # docs/prepared-queries.md#storage-and-conflicts
+        may_be_behind = self._state.faulty and values.recent != {None}
+        if kind is KINDS["query"] and may_be_behind and not kind.read(node, name):
+            return
+        response = kind.write(node, name, value) if value else kind.delete(node, name)
+        outcome = outcome_of(response) if response else Outcome.REJECTED
+        others = set(self._cluster.agents(node.datacenter)) - {node}
+        values.may_be_unshared |= node in self._state.cut_off or others <= self._state.faulty
+        # The agents' clocks order these: docs/services.md#conflicting-writes-to-external-nodes
+        is_unordered = kind.storage is Storage.CATALOG and self._state.had_wrong_clock
+        if outcome is Outcome.ACKNOWLEDGED and not is_unordered:
+            values.replace(value)
+        elif outcome is not Outcome.REJECTED:
+            values.allow(value)
+            if kind.storage is Storage.RAFT:
+                values.late.add(value)  # docs/consistency.md#kv-store-guarantees
+
+    def save(self, node):
+        if node.is_running and (response := node.http("GET", "snapshot")).status == 200:
+            saved = {record: set(values.recent) for record, values in self._state.values.items()}
+            self._snapshots[node.datacenter] = response.body, saved
+
+    def restore(self, node):
+        if not node.is_running or node.datacenter not in self._snapshots:
+            return
+        snapshot, saved = self._snapshots[node.datacenter]
+        self._finish_kv_history()
+        is_done = node.http("PUT", "snapshot", snapshot).status == 200
+        self._state.last_event_at = self._cluster.now
+        if not is_done:
+            self._kv_clients = None  # The restore may still undo their writes.
+        for record, values in self._state.values.items():
+            storage, restored = record.kind.storage, saved.get(record, {None})
+            if storage is Storage.AGENT or record.datacenter != node.datacenter:
+                continue
+            # A restore replaces only the catalog records that have reached its agent:
+            # docs/services.md#conflicting-writes-to-external-nodes
+            if storage is Storage.CATALOG and self._state.faulty and len(values.recent) > 1:
+                values.allow(*restored, *values.recent)
+            elif is_done:
+                values.replace(*restored)
+            else:
+                values.late |= restored
+                values.allow()
+            # A restored session ends if its node no longer exists: docs/kv.md#sessions
+            if record.kind is KINDS["session"] and record.owner.name in self._old_names:
+                values.allow(None)
+
+    # Processes
+
+    def start(self, node):
+        if node.is_stopped:
+            self._fault(node)
+            node.start()
+
+    def kill(self, node):
+        self._fault(node)
+        if not node.is_up:
+            node.resume()
+        node.kill()
+
+    def power_off(self, node):
+        self._fault(node)
+        node.power_off()
+
+    def stop(self, node):
+        if node.is_running:
+            node.stop()
+            self._fault(node)
+
+    def leave(self, node):
+        # The last server's departure would remove its datacenter.
+        others = set(self._cluster.servers(node.datacenter)) - self._state.removed - {node}
+        if node.is_running and others:
+            node.leave()
+            self._fault(node)
+            self._state.removed.add(node)
+
+    def restart(self, node):
+        """Restart an agent. In a healthy cluster, that is no fault unless the agent leaves."""
+        state, cluster = self._state, self._cluster
+        leaves = node.settings.get("leave_on_terminate", not node.is_server)
+        if leaves or state.faulty or state.cut_off or cluster.servers(node.datacenter) == [node]:
+            self.stop(node)
+            self.start(node)
+            return
+        state.last_event_at = cluster.now
+        node.send_signal(signal.SIGTERM)
+        others = [other for other in cluster.agents(node.datacenter) if other is not node]
+        for _ in cluster.during(4, every_s=0.3):
+            self._probe(scheduler.rng.choice(others))
+        node.wait_for_exit()
+        node.start()
+        for _ in cluster.during(5):
+            self._probe(scheduler.rng.choice(others))
+
+    def interrupt_start(self, node, signal_name):
+        """Start a stopped agent, and send it a signal as soon as it handles signals."""
+        if node.is_stopped:
+            node.start(wait=False)
+            scheduler.run(60, until=lambda: node.process.signal_handlers or node.is_stopped)
+            node.send_signal(signal.Signals[signal_name])
+            scheduler.run(20, until=lambda: node.is_stopped)
+            self._fault(node)
+
+    def reload(self, node):
+        if node.is_running:
+            node.reload()
+
+    def limit(self, node, size_bytes):
+        """Limit the total size of the records that an agent accepts."""
+        names = ("catalog_max_host_size", "catalog_max_external_size")
+        node.settings["limits"] = dict.fromkeys(names, size_bytes)
+        self.reload(node)
+
+    def pause(self, node):
+        if node.is_running:
+            self._fault(node, is_cut_off=True)
+            node.pause()
+
+    def suspend(self, node):
+        if node.is_running:
+            self._fault(node, is_cut_off=True)
+            node.suspend()
+
+    def resume(self, node):
+        if not node.is_stopped and not node.is_running:
+            self._fault(node)
+            node.resume()
+
+    def force_leave(self, node, option=""):
+        """Remove a stopped host through some other agent, with the option `prune` or without."""
+        running = [other for other in self._cluster.agents(node.datacenter) if other.is_running]
+        others = set(self._cluster.servers(node.datacenter)) - self._state.removed - {node}
+        if node.is_stopped and running and others:
+            running[0].http("PUT", f"agent/force-leave/{node.node_name}?{option}")
+            self._fault(node)
+            self._state.removed.add(node)
+
+    # Disks and clocks
+
+    def disk(self, node, condition):
+        """Make a disk `full`, `read_only`, `slow` or `healthy`."""
+        self._fault(node)
+        node.disk_error = {"full": errno.ENOSPC, "read_only": errno.EROFS}.get(condition, 0)
+        node.sync_s = 2.0 if condition == "slow" else SYNC_S
+
+    def wipe(self, node):
+        """Delete a stopped agent's data, unless Raft would lose its quorum of disks."""
+        if node.is_stopped and (not node.is_server or self._state.has_quorum(node.datacenter)):
+            node.wipe()
+            for record, values in self._state.values.items():
+                if record.kind.storage is Storage.AGENT and record.owner is node:
+                    values.replace(None)
+            self._lose_catalog_copy(node)
+
+    def damage(self, node):
+        """Overwrite the middle of the files in which a stopped client remembers the cluster."""
+        if node.is_stopped and not node.is_server:
+            for pattern in ("external*", "routing*", "index", "serf/*.json"):
+                for path in node.data_dir.glob(pattern):
+                    with path.open("r+b") as file:
+                        file.seek(path.stat().st_size // 2)
+                        file.write(b"\xff" * 8)
+            self._damaged.append(node)
+            self._lose_catalog_copy(node)
+
+    def take_image(self, node):
+        """Copy a client's disk, for `revert`."""
+        if not node.is_server and node.is_running and node not in self._images:
+            path = shutil.copytree(node.data_dir, node.data_dir.with_suffix(".image"))
+            saved = {record: set(values.recent) for record, values in self._state.values.items()}
+            self._images[node] = path, saved
+
+    def revert(self, node):
+        if node.is_stopped and node in self._images:
+            path, saved = self._images[node]
+            self.wipe(node)
+            shutil.copytree(path, node.data_dir)
+            for record in self._state.values:
+                values = saved.get(record, {None})
+                if record.kind.storage is Storage.AGENT and record.owner is node:
+                    self._state.values[record].replace(*values)
+                # It serves old records until it syncs: docs/consistency.md#catalog-consistency
+                elif record.kind.storage is Storage.CATALOG:
+                    self._state.values[record].recent |= values
+
+    def _lose_catalog_copy(self, node):
+        # If another fault kept a write from spreading, it was only on the disk of the agent that
+        # accepted it: docs/consistency.md#catalog-consistency
+        if self._state.faulty != {node} or self._state.cut_off:
+            for record, values in self._state.values.items():
+                if record.kind.storage is Storage.CATALOG and record.owner == node.datacenter:
+                    values.allow(*values.recent)
+
+    def clock(self, node, offset_s):
+        self._fault(node)
+        node.clock_offset_s, self._state.had_wrong_clock = offset_s, True
+
+    # Names, addresses and the network
+
+    def rename(self, node):
+        """Give a stopped agent a new name, unless its agent token is tied to the old one."""
+        if node.is_stopped and not self._cluster.security:
+            self._old_names.add(node.node_name)
+            node.settings["node_name"] += "r"
+
+    def move(self, node):
+        """Give a host a new address. The names in `retry_join` follow it."""
+        self._fault(node, is_cut_off=True)
+        addresses = (f"10.{node.datacenter[-1]}.2.{number}" for number in range(1, 255))
+        node.change_address(next(ip for ip in addresses if ip not in network.hosts))
+
+    def swap(self, first, second):
+        """Exchange the addresses of two stopped hosts, as Kubernetes and DHCP can."""
+        if first.is_stopped and second.is_stopped and first.datacenter == second.datacenter:
+            self._fault(first, second, is_cut_off=True)
+            first.ip, second.ip = second.ip, first.ip
+            network.hosts |= {first.ip: first, second.ip: second}
+
+    def vpn(self, node, duration_s):
+        """Add an interface for a while, which is no fault."""
+        if node.is_running and node not in self._state.faulty:
+            node.vpn_ip = "10.8.0.2"
+            self.wait(duration_s)
+            node.vpn_ip = None
+
+    def block(self, what, *side):
+        """Drop `all` traffic between `side` and the other hosts, or only a part of it."""
+        self._fault(*side, is_cut_off=True)
+        traffic = {"gossip": GOSSIP, "rpc": RPC, "udp": UDP}.get(what, EVERYTHING)
+        for node in side:
+            for other in self._cluster.nodes:
+                is_lan = node.datacenter == other.datacenter
+                if other in side or what == ("wan" if is_lan else "lan"):
+                    continue
+                if what != "incoming":
+                    self._cluster.drop(node, other, traffic)
+                if what != "outgoing":
+                    self._cluster.drop(other, node, traffic)
+
+    def cut(self, first, second):
+        """Cut one link. If that is the only fault, a client must work through the other servers."""
+        servers = self._cluster.servers(first.datacenter)
+        has_detour = not first.is_server and second in servers and len(servers) >= 3
+        if self._state.faulty or self._state.cut_off or not has_detour:
+            self._fault(first, second)
+        self._state.cut_off |= {first, second}
+        self._state.last_event_at = self._cluster.now
+        self._cluster.cut(first, second)
+
+    def lose(self, percent):
+        self._fault(*self._cluster.nodes, is_cut_off=True)
+        self._cluster.lose_datagrams(percent / 100)
+
+    def heal(self):
+        self._state.last_event_at = self._cluster.now
+        self._cluster.heal()
+
+    def _fault(self, *nodes, is_cut_off=False):
+        state = self._state
+        state.last_event_at, self._last_touched = self._cluster.now, nodes[0]
+        state.faulty |= {*nodes, *state.cut_off}
+        if is_cut_off:
+            state.cut_off.update(nodes)
+
+    # Time and invariants
+
+    def wait(self, duration_s):
+        """Let time pass, and probe the agents."""
+        self._run_clients(duration_s)
+        for node in self._cluster.nodes if duration_s >= probes.FAILOVER_S else ():
+            if node.is_running:
+                probes.probe_everything(self._state, node)
+
+    def skip(self, hours):
+        """Let hours pass in clock jumps, which stall every agent."""
+        self._run_clients(30)
+        self._cluster.skip(hours=hours)
+        # A write that reaches no agent in 24 hours can be dropped, or undo a deletion:
+        # docs/consistency.md#catalog-consistency
+        for record, values in self._state.values.items():
+            if hours >= 24 and record.kind.storage is Storage.CATALOG and values.may_be_unshared:
+                values.allow(*values.recent)
+        self._fault(*self._cluster.nodes, is_cut_off=True)
+
+    def settle(self):
+        """Let the first writes spread. This is a cheap `check` for a cluster without faults."""
+        self._run_clients(3)
+        for record, values in self._state.values.items():
+            assert len(values.final) == 1, f"writing {record} has failed"
+            values.recent = set(values.final)
+
+    def check(self, scope="all"):
+        """End all faults, and wait for convergence. With `running`, stopped agents stay stopped."""
+        state, cluster = self._state, self._cluster
+        self.heal()
+        for node in cluster.nodes:
+            node.clock_offset_s, node.disk_error, node.sync_s = 0.0, 0, SYNC_S
+            self.resume(node)
+            if node.settings.pop("limits", None):
+                self.reload(node)
+        # `doctor` reports damaged files until the restart after the one that discards them.
+        while self._damaged and scope == "all":
+            self.start(node := self._damaged.pop())
+            self._run_clients(3)
+            self.stop(node)
+        self._allow_lost_sessions()
+        values = self._converge(cluster.nodes if scope == "all" else ())
+        if values is not None and scope == "all":
+            self._finish_kv_history()
+            state.values.update({record: Values(value) for record, value in values.items()})
+            state.forget_faults()
+
+    def _converge(self, nodes):
+        for node in nodes:
+            self.start(node)
+        started_at = self._cluster.now
+        while not self._state.violations:
+            self._run_clients(2 + (self._cluster.now - started_at) / 3)
+            is_last_try = self._cluster.now - started_at >= CONVERGENCE_S
+            for node in nodes:
+                if node.is_stopped:
+                    self._state.report("keeps-running", f"{node} has exited")
+                self._remove_old_names(node)
+            try:
+                return Inspection(self._state, self._watchers).run()
+            except NotConvergedError as error:
+                logger.info("not converged: %s: %s", *error.args)
+                if is_last_try:
+                    self._state.report(*error.args)
+        return None
+
+    def _allow_lost_sessions(self):
+        # A session ends if its agent leaves, fails or is partitioned: docs/kv.md#sessions
+        for record, values in self._state.values.items():
+            if record.kind is KINDS["session"]:
+                servers = self._cluster.servers(record.datacenter)
+                is_partitioned = 2 * len(self._state.cut_off.intersection(servers)) > len(servers)
+                if record.owner in self._state.faulty or is_partitioned:
+                    values.allow(None)
+
+    def _remove_old_names(self, node):
+        # This is the operator's job: docs/cluster-operations.md#remove-a-failed-node
+        if self._old_names and node.is_running and node.is_listening():
+            for name in self._old_names.intersection(node.members(FAILED)):
+                node.http("PUT", f"agent/force-leave/{name}")
+
+    def _finish_kv_history(self):
+        for text in self._kv_clients.finish() if self._kv_clients else ():
+            self._state.report("linearizable", text)
+        self._kv_clients = KvClients(self._cluster.nodes)
+
+    def _run_clients(self, duration_s):
+        # Most wrong results follow an event closely, so the pauses start short.
+        cluster = self._cluster
+        end_at, pause_s = cluster.now + duration_s, max(0.01, self._state.quiet_s)
+        while cluster.now < end_at:
+            cluster.advance(min(pause_s, POLL_S_MAX, end_at - cluster.now + 1e-6))
+            pause_s *= 3
+            for client in filter(None, (*self._watchers, self._kv_clients)):
+                client.poll()
+            self._probe(scheduler.rng.choice([*cluster.nodes, *[self._last_touched] * 2]))
+
+    def _probe(self, node):
+        state, rng = self._state, scheduler.rng
+        if not node.is_running:
+            return
+        lookups = state.lookups(node)
+        for lookup in rng.sample(lookups, min(3, len(lookups))):
+            if not probes.probe_dns(state, node, lookup):
+                break
+        if state.must_serve(node, datacenter := rng.choice(self._cluster.datacenters)):
+            probes.probe_write(state, node, datacenter)

@@ -1,0 +1,66 @@
+"""Tests of the simulator itself: it repeats exactly, and its model notices broken agents."""
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.simulation.model.runner import run_schedule
+from tests.simulation.model.schedules import random_schedule, shrink
+from tests.test_docs import anchors
+
+ROOT = Path(__file__).parents[2]
+
+
+def replay(*arguments):
+    """Return the packet digest of a run in a new interpreter."""
+    command = [sys.executable, "-m", "tests.simulation", "replay", *arguments]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600)
+    assert done.returncode == 0, done.stdout[-2000:] + done.stderr
+    return re.search(r"trace=(\w+)", done.stdout)[1]
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="the simulated kernel needs Linux")
+def test_one_seed_gives_the_same_trace_twice_and_another_seed_does_not():
+    schedule = "cluster s1 s2 s3 c1 t1 init; write all c1 a 1; lose 10; kill s1; wait 8; check"
+    assert replay("1", schedule) == replay("1", schedule) != replay("2", schedule)
+
+
+def test_random_schedule_depends_only_on_its_seed():
+    assert random_schedule(1) == random_schedule(1) != random_schedule(2)
+
+
+def test_shrinking_keeps_only_the_steps_that_the_failure_needs():
+    schedule = "cluster s1 c1; wait 1; kill s1; wait 2; pause c1; heal; check; wait 3"
+    shortest = shrink(schedule, lambda steps: "kill s1" in steps and "check" in steps)
+    assert shortest == "cluster s1 c1; kill s1; check"
+
+
+def test_agents_open_no_real_socket_and_start_no_real_thread(cluster):
+    events = set()
+    sys.addaudithook(lambda event, arguments: events.add(event))
+
+    cluster.start("s1 c1")
+
+    assert "open" in events
+    assert not [event for event in events if event.startswith(("socket.__new__", "_thread.start"))]
+
+
+def test_model_notices_a_write_that_was_acknowledged_but_not_saved(cluster, monkeypatch):
+    def write(fd, data, real=os.write):
+        return len(data) if b"service-a" in bytes(data) else real(fd, data)
+
+    monkeypatch.setattr(os, "write", write)
+    violations = run_schedule(cluster, "cluster s1; write service s1 a 1; kill s1; check")
+    assert list(violations) == ["durable-service"]
+
+
+def test_sections_of_the_manual_that_the_model_cites_exist():
+    sources = "".join(path.read_text() for path in (ROOT / "tests/simulation/model").glob("*.py"))
+    cited = set(re.findall(r"(docs/[\w-]+\.md)#([\w-]+)", sources))
+    assert cited
+    assert [(page, anchor) for page, anchor in cited if anchor not in anchors(ROOT / page)] == []
