@@ -1,0 +1,114 @@
+"""docs/cluster-operations.md and docs/backup-recovery.md: removing and recovering hosts."""
+
+import json
+from base64 import b64encode
+
+import pytest
+
+
+def test_pruned_host_is_a_member_again_when_it_returns(cluster):
+    s1, c1 = cluster.start("s1 c1", leave_on_terminate=False)
+    c1.register("web", 80, Check=None)
+
+    c1.stop()
+    s1.put("agent/force-leave/c1?prune")
+    cluster.advance(7)
+    c1.start()
+
+    cluster.wait_until(lambda: s1.dns("web.service") == ("NOERROR", [80]))
+    assert s1.members() == ["c1", "s1"]
+
+
+def test_single_agent_is_healthy_again_after_a_stall(cluster):
+    [s1] = cluster.start("s1")
+
+    s1.pause()
+    cluster.advance(5)
+    s1.resume()
+    cluster.advance(90)
+
+    assert s1.doctor() == []
+
+
+@pytest.mark.slow
+def test_doctor_reports_a_dead_server_until_it_returns(cluster):
+    s1, _, s3 = cluster.start("s1 s2 s3")
+
+    s3.power_off()
+    cluster.advance(20)
+    cluster.skip(hours=75)
+    cluster.advance(70)
+    assert any("has missing servers" in problem for problem in s1.doctor())
+
+    s3.start()
+    cluster.wait_until(lambda: s1.doctor() == [])
+
+
+def lose_quorum(cluster):
+    s1, s2, s3, c1 = cluster.start("s1 s2 s3 c1")
+    c1.put("kv/before", 1)
+    cluster.advance(1)
+    s1.kill()
+    s2.kill()
+    return s3, [s1, s2], c1
+
+
+def recover_with_the_command(cluster, survivor):
+    cluster.wait_until(lambda: survivor.http("PUT", "operator/raft/recover").status == 200)
+
+
+def recover_with_peers_json(cluster, survivor):
+    survivor.stop()
+    node_id = (survivor.data_dir / "node-id").read_text().strip()
+    (survivor.data_dir / "raft/peers.json").write_text(json.dumps([{"id": node_id}]))
+    survivor.start()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("recover", [recover_with_the_command, recover_with_peers_json])
+def test_running_clients_and_new_servers_use_the_recovered_server(cluster, recover):
+    survivor, lost, c1 = lose_quorum(cluster)
+
+    recover(cluster, survivor)
+    cluster.wait_until(lambda: c1.http("PUT", "kv/after", 2).status == 200)
+    assert c1.get("kv/?keys") == ["after", "before"]
+
+    for server in lost:
+        server.wipe()
+        server.start()
+    cluster.wait_until(lambda: c1.voters() == ["s1", "s2", "s3"])
+    assert [server.get("kv/?keys&stale") for server in lost] == [["after", "before"]] * 2
+
+
+@pytest.mark.slow
+def test_restarted_client_ignores_old_servers_that_returned_after_a_recovery(cluster):
+    survivor, lost, c1 = lose_quorum(cluster)
+    recover_with_the_command(cluster, survivor)
+    cluster.wait_until(lambda: c1.http("PUT", "kv/after", 2).status == 200)
+    cluster.advance(5)
+
+    c1.stop()
+    for server in lost:
+        server.start()
+    cluster.wait_until(lambda: survivor.members() == ["s1", "s2", "s3"])
+    c1.start()
+
+    assert cluster.wait_until(lambda: c1.http("GET", "kv/?keys").json) == ["after", "before"]
+
+
+def test_server_with_a_gossip_key_follows_a_leader_that_has_none_yet(cluster):
+    token = "7d3f0c52-1b4e-4a86-9c0d-5e2f8a6b1c34"
+    acl = {"enabled": True, "default_policy": "deny", "tokens": {"master": token, "agent": token}}
+    s1, s2 = cluster.add("s1 s2", acl=acl)
+    s1.token = s2.token = token
+    s2.settings |= {
+        "encrypt": b64encode(bytes(32)).decode(),
+        "encrypt_verify_incoming": False,
+        "encrypt_verify_outgoing": False,
+    }
+    cluster.launch([s1, s2])
+
+    s1.put("kv/color", "green")
+
+    cluster.wait_until(lambda: s2.http("GET", "kv/color?stale&raw").json == "green")
+    assert any(" s2 " in line and "can read every token" in line for line in cluster.log.lines)

@@ -1,0 +1,133 @@
+"""docs/datacenters.md and docs/acl.md: requests, failover and replication between datacenters."""
+
+from uuid import uuid4
+
+import pytest
+
+from tests.simulation.node import FAILED
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["s1", "s2", "s3"])
+def test_remote_requests_avoid_a_server_that_has_lost_its_lan(cluster, name):
+    *_, c1, t1 = cluster.start("s1 s2 s3 c1 t1")
+    c1.register("web", 80)
+
+    cluster.isolate(cluster[name], among=cluster.agents("dc1"))
+    cluster.advance(70)
+
+    assert t1.dns("web.service.dc1") == ("NOERROR", [80])
+    assert t1.put("kv/color?dc=dc1", "green")
+
+
+@pytest.mark.slow
+def test_no_remote_read_fails_while_a_server_is_killed_and_restarted(cluster):
+    _, c1, t1, t2, d1 = cluster.start("s1 c1 t1 t2 d1")
+    d1.register("web", 80)
+    cluster.advance(1)
+
+    reads = []
+    for event in (t1.kill, t1.start, t2.kill, t2.start):
+        event()
+        for _ in cluster.during(3, every_s=0.03):
+            reads += [c1.begin("GET", "health/service/web?dc=dc2")]
+
+    assert [response for read in reads if not (response := read.wait()).json] == []
+
+
+def test_new_server_knows_a_datacenter_that_is_down_until_it_is_removed(cluster):
+    s1, t1 = cluster.start("s1 t1")
+    t1.kill()
+    cluster.wait_until(lambda: s1.members(FAILED, wan=True))
+    [s2] = cluster.add("s2", bootstrap_expect=0, retry_join_wan=[])
+    s2.start()
+
+    def error(datacenter):
+        return s2.http("GET", f"health/service/web?dc={datacenter}").text
+
+    assert "No path" not in error("dc2")
+    cluster.wait_until(lambda: "No path" in error("dc9"))
+    assert "no server currently reachable" in error("dc2")
+    s1.put("agent/force-leave/t1.dc2?wan=1")
+    cluster.wait_until(lambda: "No path" in error("dc2"))
+
+
+def test_prepared_query_fails_over_and_back(cluster):
+    s1, c1, t1 = cluster.start("s1 c1 t1")
+    s1.register("web", 81)
+    t1.register("web", 82)
+    c1.post("query", {"Name": "web", "Service": {"Service": "web", "Failover": {"NearestN": 1}}})
+
+    for status, datacenter, port in (("pass", "dc1", 81), ("fail", "dc2", 82), ("pass", "dc1", 81)):
+        s1.put(f"agent/check/{status}/service:web")
+        cluster.advance(3)
+        assert c1.dns("web.query") == ("NOERROR", [port])
+        assert {node.get("query/web/execute")["Datacenter"] for node in (s1, c1)} == {datacenter}
+
+
+def create_token(node, **fields):
+    return node.put("acl/token", {"Policies": [{"Name": "global-management"}], **fields})
+
+
+def statuses(token, *nodes, path="agent/self"):
+    return {node.http("GET", path, token=token["SecretID"]).status for node in nodes}
+
+
+@pytest.mark.slow
+def test_global_token_is_valid_and_revoked_in_both_datacenters(cluster):
+    s1, t1, d1 = cluster.start("s1 t1 d1", secure=True)
+
+    token = create_token(d1)
+    cluster.wait_until(lambda: statuses(token, s1, t1, d1) == {200}, within_s=5)
+    assert statuses(token, d1, path="catalog/nodes?dc=dc1") == {200}
+
+    s1.delete(f"acl/token/{token['AccessorID']}")
+    cluster.wait_until(lambda: statuses(token, s1, t1, d1) == {403}, within_s=5)
+    assert statuses(token, d1, path="catalog/nodes?dc=dc1") == {403}
+
+
+@pytest.mark.slow
+def test_global_write_may_name_the_secondary_datacenter(cluster):
+    s1, t1, d1 = cluster.start("s1 t1 d1", secure=True)
+
+    for node in (s1, t1, d1):
+        policy = node.put("acl/policy?dc=dc2", {"Name": f"from-{node}"})
+        assert s1.get(f"acl/policy/{policy['ID']}")
+
+
+@pytest.mark.slow
+def test_restore_in_the_secondary_does_not_undo_changes_in_the_primary(cluster):
+    s1, t1 = cluster.start("s1 t1", secure=True)
+    intention = "connect/intentions/exact?source=web&destination=db"
+
+    def replicated():
+        cluster.advance(5)
+        return t1.get(intention)["Action"], statuses(token, t1)
+
+    token = create_token(s1)
+    s1.put(intention, {"Action": "allow"})
+    assert replicated() == ("allow", {200})
+    snapshot = t1.http("GET", "snapshot").body
+    s1.put(intention, {"Action": "deny"})
+    s1.delete(f"acl/token/{token['AccessorID']}")
+    assert replicated() == ("deny", {403})
+
+    t1.put("snapshot", snapshot)
+    assert replicated() == ("deny", {403})
+
+
+@pytest.mark.slow
+def test_only_global_writes_fail_while_the_primary_datacenter_is_down(cluster):
+    s1, t1, d1 = cluster.start("s1 t1 d1", secure=True)
+    token = create_token(s1)
+    cluster.advance(5)
+
+    s1.kill()
+    cluster.advance(1)
+
+    assert statuses(token, t1, d1) == {200}
+    assert statuses({"SecretID": str(uuid4())}, d1) == {403}
+    assert statuses(create_token(d1, Local=True), d1) == {200}
+    refused = d1.http("PUT", "acl/token", {})
+    assert refused.status == 500
+    assert "dc1" in refused.text

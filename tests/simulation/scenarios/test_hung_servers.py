@@ -1,0 +1,55 @@
+"""docs/consistency.md: servers that keep running, but do not respond to everything."""
+
+import pytest
+
+
+def errors_while_hung(cluster, hung, server, client):
+    """Pause a server, send requests for three seconds, and return the failed reads and writes."""
+    client.put("kv/color", "green")
+    for _ in cluster.during(2, every_s=0.1):
+        client.http("GET", "kv/color?stale")  # This connects the client to every server.
+    hung.pause()
+    reads, writes = [], []
+    for _ in cluster.during(3, every_s=0.1):
+        reads += [node.begin("GET", "kv/color") for node in (server, client)]
+        writes += [node.begin("PUT", f"kv/{node}", 1) for node in (server, client)]
+    return [
+        [response for request in requests if (response := request.wait()).status != 200]
+        for requests in (reads, writes)
+    ]
+
+
+@pytest.mark.slow
+def test_hung_follower_fails_no_request(cluster):
+    _, s2, s3, c1 = cluster.start("s1 s2 s3 c1", secure=True)
+
+    assert errors_while_hung(cluster, s2, s3, c1) == [[], []]
+
+
+@pytest.mark.slow
+def test_hung_leader_fails_only_the_first_writes(cluster):
+    s1, s2, _, c1 = cluster.start("s1 s2 s3 c1", secure=True)
+
+    reads, writes = errors_while_hung(cluster, s1, s2, c1)
+
+    assert reads == []
+    assert 0 < len(writes) <= 12
+    assert all("may have happened" in response.text for response in writes)
+    assert c1.put("kv/color", "blue")
+
+
+def test_catalog_writes_are_read_back_from_another_server_even_if_one_hangs(cluster):
+    writer, reader, hung = cluster.start("s1 s2 s3")
+
+    for number in range(6):
+        if number == 3:
+            hung.pause()
+        # The record is larger than a datagram, so the broadcast only announces it.
+        name = f"db{number}"
+        service = {"Service": name, "Tags": [f"{tag:080}" for tag in range(20)]}
+        writer.put("catalog/register", {"Node": name, "Address": "192.0.2.1", "Service": service})
+        assert reader.get(f"catalog/service/{name}")
+        created = writer.post("query", {"Name": name, "Service": {"Service": name}})
+        assert reader.get(f"query/{created['ID']}")
+        writer.put("catalog/deregister", {"Node": name})
+        assert reader.get(f"catalog/service/{name}") == []

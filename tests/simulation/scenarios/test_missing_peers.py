@@ -1,0 +1,110 @@
+"""docs/consistency.md: what agents return and accept while servers or peers are missing."""
+
+import pytest
+
+from tests.simulation.clients import NXDOMAIN, SERVFAIL
+from tests.simulation.model.records import KINDS
+
+shared_kinds = pytest.mark.parametrize(
+    "kind", [KINDS[name] for name in ("external", "query", "policy")], ids=str
+)
+
+
+@pytest.mark.slow
+@shared_kinds
+def test_clients_that_start_before_the_servers_do_not_deny_a_record(cluster, kind):
+    s1, c1, c2 = cluster.start("s1 c1 c2")
+    c2.register("web", 80, Check=None)
+    assert kind.write(s1, "a", 80).status == 200
+    cluster.advance(3)
+
+    for node in (s1, c1, c2):
+        node.power_off()
+    c1.start()
+    c2.start()
+
+    for _ in cluster.during(15):
+        assert c1.dns(f"{kind}-a.{kind.dns_suffix}") in (("NOERROR", [80]), SERVFAIL)
+
+
+@pytest.mark.slow
+@shared_kinds
+def test_record_that_was_deleted_without_servers_stays_deleted(cluster, kind):
+    s1, c1 = cluster.start("s1 c1")
+    kind.write(s1, "a", 80)
+    cluster.wait_until(lambda: kind.read(c1, "a"))
+
+    s1.power_off()
+    assert kind.delete(c1, "a").status == 200
+    c1.kill()
+    s1.start()
+    c1.start()
+    cluster.advance(10)
+
+    assert [kind.read(s1, "a"), kind.read(c1, "a")] == [None, None]
+
+
+def test_agent_that_restarts_without_peers_returns_errors_until_force_leave(cluster):
+    c1, c2 = cluster.start("c1 c2")
+    c1.register("web", 80, Check=None)
+    cluster.advance(5)
+    c1.kill()
+    c2.kill()
+    c1.start()
+
+    cluster.wait_until(lambda: c1.dns("web.service") == ("NOERROR", [80]))
+    assert c1.get("health/service/web")
+    unknown = ("health/service/db", "catalog/node/c2", "catalog/node-services/c2?pretty")
+    for path in (*unknown, "query", "query/db/execute"):
+        assert c1.http("GET", path).status == 500, path
+    for name in ("db.service", "c2.node", "db.query"):
+        assert c1.dns(name, "A") == SERVFAIL, name
+    assert "svcmesh force-leave" in c1.http("GET", "agent/doctor").text
+
+    c1.put("agent/force-leave/c2")
+    assert c1.get("health/service/db") == []
+    assert c1.dns("db.service") == NXDOMAIN
+
+
+def test_leader_without_peers_is_not_alone(cluster):
+    s1, c1 = cluster.start("s1 c1")
+    c1.register("web", 80)
+    cluster.wait_until(lambda: s1.get("health/service/web?passing"))
+
+    c1.pause()
+
+    cluster.wait_until(lambda: s1.get("health/service/web?passing") == [])
+
+
+def test_client_without_peers_is_alone_until_force_leave(cluster):
+    s1, c1 = cluster.start("s1 c1")
+    s1.register("web", 80)
+    path = "health/service/web?passing"
+    cluster.wait_until(lambda: c1.get(path))
+
+    s1.pause()
+    cluster.wait_until(lambda: not c1.http("GET", path).json)
+    assert "lost contact with all other agents" in c1.http("GET", path).text
+
+    c1.put("agent/force-leave/s1")
+    cluster.wait_until(lambda: c1.http("GET", path).json == [])
+
+
+def test_blocking_query_returns_a_change_after_its_agent_was_replaced(cluster):
+    s1, c1 = cluster.start("s1 c1")
+    for port in range(80, 85):
+        s1.register("web", port, ID=f"web-{port}")
+        cluster.advance(0.2)
+    index = c1.http("GET", "health/service/web").index
+
+    c1.stop()
+    c1.wipe()
+    s1.put("agent/service/deregister/web-80")
+    c1.start()
+    for port in range(1, 16):
+        s1.register("other", port)
+        cluster.advance(0.2)
+
+    response = c1.begin("GET", f"health/service/web?index={index}&wait=5m").wait(5)
+    assert response.status == 200
+    assert len(response.json) == 4
