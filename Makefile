@@ -177,8 +177,8 @@ conda-programs:
 	else $(CONDA_CREATE) --root-prefix $(CONDA)-cache --prefix $(CONDA) $(CONDA_PACKAGES) && rm -rf $(CONDA)-cache && \
 		ln -sf $(addprefix $(CONDA)/bin/,$(CONDA_PROGRAMS)) $(BIN)/ && echo "$(CONDA_PACKAGES)" >$(CONDA)/installed; fi
 
-# The accessibility checker for the web UI, and the Eureka and gRPC clients.
-NPM_PACKAGES := axe-core@4.10.3 eureka-js-client @grpc/grpc-js @grpc/grpc-js-xds
+# The accessibility checker and the linter for the web UI, and the Eureka and gRPC clients.
+NPM_PACKAGES := axe-core@4.10.3 eslint@9.39.1 globals@16.5.0 eureka-js-client @grpc/grpc-js @grpc/grpc-js-xds
 
 npm-programs:
 	@for package in $(NPM_PACKAGES); do [ -d $(VENV)/node_modules/$${package%@[0-9]*} ] || missing=1; done; \

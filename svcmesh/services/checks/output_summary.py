@@ -112,7 +112,9 @@ def _unhealthy_components(part: Any, name: str, depth: int) -> Iterator[str]:  #
     if not isinstance(part, dict) or not depth or _is_healthy(part):
         return
     inner = [
-        line for key in _COMPONENT_FIELDS for line in _unhealthy_children(part.get(key), depth - 1)
+        line
+        for key in _COMPONENT_FIELDS
+        for line in _unhealthy_children(_field(part, key), depth - 1)
     ]
     if inner:
         yield from inner

@@ -35,25 +35,34 @@ MICROPROFILE = {
 IETF = {"status": "fail", "checks": {"db": [{"status": "fail", "output": REFUSED}]}}
 
 
-@pytest.mark.parametrize("said", [SPRING, ASP_NET, MICROPROFILE, IETF])
-def test_json_health_response_is_reduced_to_unhealthy_components(said: dict[str, object]) -> None:
-    assert summarize_output(json.dumps(said)) == f"db: {REFUSED}"
-    output = f"HTTP GET http://a/health: 503 Service Unavailable Output: {json.dumps(said)}"
-    assert summarize_output(output) == f"503 Service Unavailable: db: {REFUSED}"
+BODIES = [json.dumps(body) for body in (SPRING, ASP_NET, MICROPROFILE, IETF)]
+EXAMPLES = [
+    *((body, f"db: {REFUSED}") for body in BODIES),
+    *(
+        (f"HTTP GET http://a/health: 503 Busy Output: {body}", f"503 Busy: db: {REFUSED}")
+        for body in BODIES
+    ),
+    ("TCP connect 10.0.0.1:80:\n refused\n", "TCP connect 10.0.0.1:80: refused"),
+    ('{"error": {"message": "no database"}}', "no database"),
+    ('{"Entries": {"db": {"Status": "Unhealthy"}}} exit 2', "db: Unhealthy"),
+    ('{"checks": [{"status": "DOWN", "error": "full"}]}', "full"),
+    (json.dumps(SPRING)[:130], REFUSED),
+    (r'{"checks": [{"error": "no \"db\""}, {"error": "res', 'no "db"; res'),
+    (
+        json.dumps({"checks": {name: {"status": "x"} for name in "abcdefg"}}),
+        "a: x; b: x; c: x; d: x; e: x and 2 more",
+    ),
+    ('{"free": 3}', '{"free": 3}'),
+    ("HTTP GET http://a/: 502 Bad Gateway Output: <html>\n<style>p {}", "502 Bad Gateway"),
+    ("HTTP GET http://a/: 500 Error Output: org.sql.PoolException: empty", "500 Error: empty"),
+    ("x" * 400 + "\nreset", "x" * 292 + "…; reset"),
+    ("", ""),
+]
+"""Outputs and their summaries. The web UI's `gist.js` is tested against them too."""
 
 
-@pytest.mark.parametrize(
-    ("output", "expected"),
-    [
-        ("TCP connect 10.0.0.1:80:\n refused\n", "TCP connect 10.0.0.1:80: refused"),
-        ('{"error": {"message": "no database"}}', "no database"),
-        (json.dumps(SPRING)[:130], REFUSED),
-        ('{"free": 3}', '{"free": 3}'),
-        ("HTTP GET http://a/: 502 Bad Gateway Output: <html><body>nginx", "502 Bad Gateway"),
-        ("", ""),
-    ],
-)
-def test_other_output_is_reduced_to_one_line(output: str, expected: str) -> None:
+@pytest.mark.parametrize(("output", "expected"), EXAMPLES)
+def test_output_is_reduced_to_one_line(output: str, expected: str) -> None:
     assert summarize_output(output) == expected
 
 
