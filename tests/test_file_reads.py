@@ -12,7 +12,7 @@ PACKAGE_DATA_READERS = {
     "cli/commands/init/single_file.py": 2,
     "svcmesh/revision.py": 2,
     "svcmesh/simulate/scenario_files.py": 1,
-    "svcmesh/ui/page.py": 1,
+    "svcmesh/ui/page.py": 2,
     "svcmesh/integrations/xds/encoding.py": 1,
 }
 """The number of reads of files that ship with the package, whose size is known."""

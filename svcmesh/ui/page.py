@@ -2,6 +2,7 @@
 
 import os
 import re
+import sys
 import zlib
 from hashlib import sha256
 from pathlib import Path
@@ -14,6 +15,9 @@ from svcmesh.net.http.routing import RequestContext
 FILES: Final = Path(__file__).parent / "files"
 ASSETS: Final = "assets/"
 """The path prefix of static files, as in Consul's UI. It is not used as a datacenter name."""
+MANUAL: Final = f"{ASSETS}manual/"
+MANUAL_DIRECTORIES: Final = FILES.parents[2] / "docs", Path(sys.prefix, "share/doc/svcmesh/docs")
+"""The manual is in the checkout, or under the prefix into which the package was installed."""
 
 TYPES: Final = {
     ".css": "text/css; charset=utf-8",
@@ -60,6 +64,8 @@ class Page:
         Raises:
             ApiError: 404 if the asset does not exist.
         """
+        if call.rest.startswith(MANUAL):
+            return _manual_page(call.rest.removeprefix(MANUAL))
         version = _asset_version()
         if version != self._version:
             self._version = version
@@ -76,6 +82,15 @@ class Page:
         if call.request.headers.get("if-none-match") == found.headers["ETag"]:
             return Response(headers=found.headers, status=304)
         return found
+
+
+def _manual_page(name: str) -> Response:
+    for directory in MANUAL_DIRECTORIES:
+        pages = {page.name: page for page in directory.glob("*.md")}
+        if name in pages and "web-ui.md" in pages:
+            headers = {**HEADERS, "Content-Type": "text/plain; charset=utf-8"}
+            return Response(pages[name].read_bytes(), headers)
+    raise ApiError(404, f"The manual page {name} is not installed")
 
 
 def _asset_version() -> str:

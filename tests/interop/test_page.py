@@ -516,8 +516,8 @@ def test_acl_objects_can_be_created_and_token_limits_what_is_visible(
         see = 'service "web" { policy = "read" } node_prefix "" { policy = "read" }'
 
         page = browser.open(f"http://{agent.address}:8500/ui/")
-        page.wait_for("Your token cannot read anything", "Enter a token")
-        page.click("Enter a token")
+        page.wait_for("Your token cannot read anything", "Log in")
+        page.click("Log in")
         wait_until(lambda: page.run("document.activeElement.name") == "secret", what="has focus")
         page.type(root)
         page.press("Enter")
@@ -585,7 +585,7 @@ def test_acl_objects_can_be_created_and_token_limits_what_is_visible(
         page.click("Log out")
         page.click("Log out", "dialog button")
         page.wait_for("You are browsing anonymously")
-        page.click("Log in")
+        page.click("Use a JWT")
         has_dialog = "document.querySelector('dialog [name=method]') !== null"
         wait_until(lambda: page.run(has_dialog), what="the login dialog opens")
         claims = {"sub": "ann", "name": "Ann", "exp": time.time() + 600}

@@ -77,6 +77,6 @@ def test_policies_of_tags_are_shown_and_fit_a_phone(agent: Svcmesh, page: Page) 
     agent.http("/v1/routing/old.db", method="PUT", body={"Targets": [{"Name": "x" * 63}]})
     page.resize(390)
     page.go(f"http://{ADDRESS}:8500/ui/dc1/services/db")
-    text = page.wait_for("Routing of replica.db.service.", "primary.db", "No instance is healthy")
+    text = page.wait_for("Routing of replica.db.service.", "primary.db", "No answer")
     assert "Routing of web" not in text
     assert page.run("document.documentElement.scrollWidth") == 390

@@ -5,7 +5,7 @@ import { get, path, put, token } from "./api.js";
 import { act } from "./actions.js";
 import { displayName as tokenName, entry } from "./login.js";
 import { h } from "./dom.js";
-import { byText, chooser, list } from "./list.js";
+import { byText, chooser, headings, list } from "./list.js";
 import { failure, heading, since, tools } from "./parts.js";
 import { to } from "./router.js";
 
@@ -72,6 +72,7 @@ export function view(context, { all }) {
       ? [entry(context), tabTokenForm(), agentTokenForm(context), permissionTester(context, found)]
       : null,
     tools(context, ORDERS, found.length, all.length, displayName(single), plural.toLowerCase()),
+    found.length ? headings(["Name", "", ...(single === "token" ? ["Expiry", "Grants"] : ["", "Details"])]) : null,
     list(found, plural, (one) => ({
       key: idOf(one),
       href: to(dc, "acls", [kind(context), idOf(one)]),

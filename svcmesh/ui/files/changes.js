@@ -40,14 +40,14 @@ export function latest(dc, changes) {
     "section.changes",
     { "aria-label": "Latest changes" },
     h("h2", "Latest changes ", h("a", { href: to(dc, "now", ["changes"]) }, "Since yesterday")),
-    changes.length
+    changes?.length
       ? h(
           "ol",
           mergeRelated(changes)
             .slice(0, SHOWN)
             .map((entry) => change(dc, entry)),
         )
-      : h("p.about", "None recorded by this agent."),
+      : h("p.about", changes ? "None are visible." : "Not available."),
   );
 }
 
@@ -82,8 +82,10 @@ const valuesOf = (entry) => JSON.stringify([entry.VersionBefore, entry.Version, 
 const checkOf = (entry) => `${entry.Node}/${entry.ServiceID}/${entry.CheckID}`;
 const alike = (text) => summarizeOutput(text).replace(/[0-9a-f:.]*\d[0-9a-f:.]*/gi, "");
 
-/** An instance from Kubernetes is on the publishing agent's node, so only its ID says where it runs. */
-const podsOf = (entry) => (entry.ServiceID?.startsWith("k8s:") ? [entry.ServiceID] : []);
+/** Return the ID of a change's instance, unless it only repeats the name of the service. */
+const idsOf = ({ Node: node, Service: name, ServiceID: id }) => (node && id && id !== name ? [id] : []);
+
+const isUpgrade = (entry) => entry.What === "redefined" && entry.Version !== entry.VersionBefore;
 
 const canFlap = (entry) =>
   ["health", "node failed", "node returned"].includes(entry.What) && !isMaintenance(entry);
@@ -129,16 +131,20 @@ function mergeRelated(changes) {
           alike(other.Text) === alike(entry.Text)
         : other.Node === entry.Node &&
           other === found.at(-1) &&
+          other.Text === entry.Text &&
           (!(entry.What === "redefined" || entry.Edits?.length || other.Edits?.length) ||
             valuesOf(other) === valuesOf(entry)));
-    const last = found.findLast(isAlike);
-    if (last) {
+    // Merging must not move a change past a different one of the same service.
+    const isBarrier = (other) =>
+      other.names.includes(entry.Service) && (other.What !== entry.What || other.To !== entry.To);
+    const last = found.findLast((other) => isAlike(other) || isBarrier(other));
+    if (last && isAlike(last)) {
       last.names.push(entry.Service);
       last.nodes.push(entry.Node);
-      last.pods.push(...podsOf(entry));
+      last.ids.push(...idsOf(entry));
     } else {
       const names = entry.Service ? [entry.Service] : [];
-      found.push({ ...entry, names, nodes: [entry.Node], pods: podsOf(entry) });
+      found.push({ ...entry, names, nodes: [entry.Node], ids: idsOf(entry) });
     }
   }
   return found;
@@ -151,7 +157,7 @@ function happened(entry) {
     return ["", entry.To === "critical" ? "in maintenance" : "maintenance ended", "maintenance"];
   }
   if (entry.What === "health") return [entry.From, entry.To, entry.To];
-  if (entry.What === "redefined" && entry.Version !== entry.VersionBefore) {
+  if (isUpgrade(entry)) {
     return [entry.VersionBefore || "none", entry.Version || "none", null];
   }
   return ["", entry.What.replace("node ", ""), entry.What === "node failed" ? "critical" : null];
@@ -168,6 +174,10 @@ function change(dc, entry) {
   const service = entry.names.length
     ? some([...new Set(entry.names)], (name) => h("a", { href: to(dc, "services", [name]) }, name), 3)
     : null;
+  const ids = [...new Set(entry.ids ?? idsOf(entry))];
+  // An instance from Kubernetes is on the publishing agent's node, so only its ID says where it runs.
+  const showsIds = ids.length && (new Set(entry.names).size === 1 || ids[0].startsWith("k8s:"));
+  const instances = showsIds ? [" (", some(ids, (id) => id, 3), ")"] : null;
   const [before, what, kind] = happened(entry);
   // Older agents do not send the old and new values.
   const values = entry.Edits?.length ? edits(entry.Edits) : null;
@@ -177,16 +187,13 @@ function change(dc, entry) {
     at(entry.At),
     h(
       "p",
-      service ? [service, entry.Node && [" on ", node]] : node,
+      service ? [service, instances, entry.Node && [" on ", node]] : node,
       " ",
       values
         ? [entry.What === "registered" && "registered with ", values]
         : [before && `${before} → `, h("strong", { class: kind }, what)],
-      entry.Text && !values && !entry.times && entry.Version === entry.VersionBefore
+      entry.Text && !values && !entry.times && !isUpgrade(entry)
         ? [" ", h("span.output", { title: entry.Text }, summarizeOutput(entry.Text))]
-        : null,
-      entry.pods?.length && entry.What !== "health"
-        ? [" ", h("span.output", some([...new Set(entry.pods)], (id) => id, 3))]
         : null,
     ),
   );

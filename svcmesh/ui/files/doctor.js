@@ -14,7 +14,7 @@ export function examine() {
           get("/v1/agent/doctor"),
           get("/v1/agent/consistency"),
         ]);
-        found = { doctor: doctor.value, peers: consistency.value.Peers };
+        found = { doctor: doctor.value, consistency: consistency.value };
         redraw();
       } catch (error) {
         redraw(error);
@@ -34,7 +34,7 @@ export function examine() {
   });
 }
 
-function report({ doctor, peers }) {
+function report({ doctor, consistency }) {
   const unhealthy = doctor.Members.filter((one) => one.Problems.length);
   const times = doctor.Members.map((one) => one.UdpRttMs).filter((ms) => ms !== null);
   return [
@@ -59,12 +59,14 @@ function report({ doctor, peers }) {
         : "No member answered.",
     ),
     h("h3", "Catalog consistency"),
-    agreement(peers),
+    agreement(consistency),
   ];
 }
 
 /** Render one square per peer, colored by whether its catalog matches. */
-function agreement(peers) {
+function agreement({ Agrees: agrees, Peers: peers, Unreachable: unreachable }) {
+  const compared = peers.filter((one) => one.Agrees !== null).length;
+  const others = peers.length - compared + unreachable.length;
   const differing = peers.filter((one) => one.Agrees === false);
   const kind = (one) => (one.Agrees === null ? "unknown" : one.Agrees ? "healthy" : "outage");
   return h(
@@ -78,7 +80,10 @@ function agreement(peers) {
       "figcaption",
       differing.length
         ? `${differing.map((one) => one.Node).join(", ")}: catalog differs from this agent's`
-        : `${count(peers.length, "peer")} compared, no differences`,
+        : agrees
+          ? `${count(compared, "peer")} compared, no differences`
+          : "It is unknown whether this agent's catalog is current",
+      others ? `; ${count(others, "agent")} not compared` : null,
     ),
   );
 }

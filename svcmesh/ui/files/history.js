@@ -92,7 +92,7 @@ export function view(context, { history }) {
           `and ${count(total - lines.length, "more", "more")} `,
           lines.length < MANY && h("a", { href: link({ limit: MANY }) }, "Show them"),
         ),
-      !total && h("p.well", "Nothing has changed."),
+      !total && h("p.well", "No changes are visible."),
     ),
   ];
 }

@@ -57,7 +57,7 @@ export function lastHour(instances, changes, overview) {
   const minutes = seen.filter(Boolean).length;
   const summary = most
     ? `Instances were down for ${count(minutes, "minute")} of the last hour, at most ${most} of ${total} at a time.`
-    : "No instance was down in the last hour.";
+    : `No instance was ${seen.length < MINUTES ? "seen " : ""}down in the last hour.`;
   const gap =
     seen.length < MINUTES && ` This agent recorded only ${count(seen.length, "minute")} of that hour.`;
   return h(

@@ -34,6 +34,14 @@ export function list(items, label, row) {
   );
 }
 
+/** Render the headings of a list's four columns. `hasSigns` if its rows start with a status symbol. */
+export const headings = (titles, hasSigns = false) =>
+  h(
+    "div.headings",
+    { class: hasSigns && "signed" },
+    titles.map((title) => h("span", title)),
+  );
+
 /** Wrap `work` so that it runs again only when its arguments differ from the last call's. */
 export function memoize(work) {
   let [given, result] = [[], undefined];

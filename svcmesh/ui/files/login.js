@@ -49,8 +49,10 @@ export function entry({ about: { who } }) {
 
 export function promptForToken() {
   act({
-    verb: "Use token",
-    text: "This tab sends the token with every request, and discards it when closed.",
+    verb: "Log in",
+    text:
+      "Enter an ACL token. This tab sends it with every request, and discards it when closed. After " +
+      "svcmesh init, the first server has a management token in /etc/svcmesh.d/private/management.token.",
     fields: { secret: { title: "Token", type: "password" } },
     run: ({ secret }) => {
       token.set(secret.trim());

@@ -38,6 +38,15 @@ const SCREENS = {
   ],
 };
 
+const MANUAL_PAGES = {
+  now: "monitoring",
+  services: "services",
+  nodes: "cluster-operations",
+  intentions: "service-mesh",
+  datacenters: "datacenters",
+  acls: "acl",
+};
+
 /** This page is linked from the datacenter selector instead of the navigation bar. */
 const UNLISTED = "datacenters";
 
@@ -100,6 +109,12 @@ function contextOf(at) {
   return { ...at, dc, isHere, isReadOnly, params: isHere ? {} : { dc }, about, redraw, visit };
 }
 
+/** Render links to the pages of the manual that the agent serves. */
+function manual(screen) {
+  const link = (page) => [" ", h("a", { href: `/ui/assets/manual/${page}.md`, target: "_blank" }, `${page}.md`)];
+  return ["Manual:", ["web-ui", MANUAL_PAGES[screen], "troubleshooting"].filter(Boolean).map(link)];
+}
+
 /** Render the heading that is shown until the page's data arrives. */
 function named({ screen, rest }, dc, title) {
   const [name] = SCREENS[screen] ?? SCREENS.now;
@@ -110,17 +125,18 @@ function redraw() {
   const { module, at, values, known, isAlone, lastError } = current;
   const context = contextOf(at);
   draw(document.getElementById("top"), shell());
+  draw(document.getElementById("bottom"), manual(at.screen));
   const main = document.getElementById("main");
   const title = module?.title(context, values) ?? (SCREENS[at.screen] ?? SCREENS.now)[0];
   document.title = `${title} · svcmesh`;
   main.setAttribute("aria-busy", String(!values && !lastError));
-  const other = h("button", { onclick: promptForToken }, token.get() ? "Use another token" : "Enter a token");
+  const other = h("button", { onclick: promptForToken }, token.get() ? "Use another token" : "Log in");
   const isAnonymous = about.hasAccess && !token.get() && at.screen !== "acls";
   const hadFocus = main.contains(document.activeElement);
   draw(
     main,
     isAnonymous &&
-      h("p.note", "You are browsing anonymously. ", h("button", { onclick: logIn }, "Log in"), " ", other),
+      h("p.note", "You are browsing anonymously. ", other, " ", h("button", { onclick: logIn }, "Use a JWT")),
     lastError &&
       (module?.errorView?.(context, lastError) ?? [
         !values && named(at, context.dc, title),
@@ -146,6 +162,14 @@ function redraw() {
         h("strong", "The agent that answered cannot reach any other agent."),
         " Other hosts and their services may only seem to be down. ",
         h("a", { href: to(context.dc, "now") }, "See why"),
+      ),
+    !isAlone &&
+      (values?.overview ?? values?.history)?.Complete === false &&
+      h(
+        "p.note",
+        { role: "status" },
+        h("strong", "This agent's catalog may be incomplete."),
+        " What it shows about other hosts may be wrong or out of date.",
       ),
     values
       ? module.view(context, values)

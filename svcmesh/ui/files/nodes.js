@@ -2,10 +2,10 @@
 
 import { h } from "./dom.js";
 import { map, roundTripMs } from "./distances.js";
-import { byText, chooser, list, memoize } from "./list.js";
+import { byText, chooser, headings, list, memoize } from "./list.js";
 import { RANKS, heading, state, tools } from "./parts.js";
 import { to } from "./router.js";
-import { nodeProblems } from "./verdicts.js";
+import { listsAll, nodeProblems } from "./verdicts.js";
 
 export const title = () => "Nodes";
 
@@ -36,8 +36,9 @@ const rows = memoize((overview, nodes, members, places) => {
   const member = new Map(members.map((one) => [one.Name, one]));
   const where = new Map(places.map((one) => [one.Node, one.Coord]));
   const here = where.get(overview.Node);
+  const unlisted = listsAll(overview) ? "healthy" : "unknown";
   return nodes.map((node) => {
-    const [severity, text] = nodeProblems(overview).get(node.Node) ?? ["healthy", ""];
+    const [severity, text] = nodeProblems(overview).get(node.Node) ?? [unlisted, ""];
     const tags = member.get(node.Node)?.Tags;
     const there = where.get(node.Node);
     return {
@@ -73,6 +74,7 @@ export function view(context, { overview, nodes, members = NONE, places, far }) 
     }),
     far.length > 1 ? h("details", h("summary", "Distances between datacenters"), map(far)) : null,
     tools(context, ORDERS, found.length, all.length, "node"),
+    found.length ? headings(["Node", "Status", "Address", "Problem or role"], true) : null,
     list(found, "Nodes", (one) => ({
       key: one.name,
       href: to(dc, "nodes", [one.name]),

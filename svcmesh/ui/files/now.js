@@ -4,7 +4,7 @@ import { aftermath, latest } from "./changes.js";
 import { sign } from "./chooser.js";
 import { h } from "./dom.js";
 import { memoize } from "./list.js";
-import { at, count, firstService, heading, linked, mark, since, some, state } from "./parts.js";
+import { at, count, firstService, heading, linked, mark, serviceOf, since, some, state } from "./parts.js";
 import { addChanges, changeLines, firstChange } from "./preceding.js";
 import { show, to } from "./router.js";
 import { steady } from "./steady.js";
@@ -51,7 +51,9 @@ export function view(context, values) {
       "div.sides",
       h(
         "div",
-        overview.SeesAll && isEmpty(overview) ? firstService() : null,
+        overview.SeesAll && overview.Complete !== false && !overview.Counts.outage && isEmpty(overview)
+          ? firstService()
+          : null,
         isHealthy ? null : list(context, overview, shown),
         isHealthy || overview.Each.length ? serviceTiles(dc, overview) : null,
       ),
@@ -65,8 +67,11 @@ const isEmpty = ({ Services: services, Store: store }) => services <= (store ? 1
 
 const totalOf = ({ Counts: counts }) => Object.values(counts).reduce((sum, one) => sum + one);
 
-function summary({ Summary: text, Problems: [first], SeesAll: seesAll, Nodes: nodes, Services: services }) {
+function summary(overview) {
+  const { Summary: text, SeesAll: seesAll, Nodes: nodes, Services: services } = overview;
+  const [first] = overview.Problems;
   if (text || first) return text || `${first.Name} ${first.Text}`;
+  if (overview.Complete === false) return "The state of the cluster is unknown";
   if (seesAll) return "All is well";
   return nodes + services ? "No problems are visible to your token" : "Your token cannot read anything";
 }
@@ -124,10 +129,12 @@ function leaderStatus({ HasLeader: hasLeader, Unreached: isUnreached, Leader: le
   return [leader && `leader ${leader}`, spare !== null && isAllowed].filter(Boolean).join(", ");
 }
 
-function agreement({ Ready: isReady, Agrees: agrees, Node: node }) {
+function agreement({ Ready: isReady, Agrees: agrees, ComparedAll: isAll, Node: node }) {
   if (!isReady) return `${node || "This agent"} has just started and is still synchronizing`;
   const here = node || "this agent";
-  return agrees === false ? `The catalog on ${here} may be out of date` : `All agents agree with ${here}`;
+  if (agrees === null) return `It is unknown whether the catalog on ${here} is current`;
+  if (!agrees) return `The catalog on ${here} may be out of date`;
+  return isAll ? `All agents agree with ${here}` : `The agents compared so far agree with ${here}`;
 }
 
 const DOTS_MAX = 8;
@@ -342,11 +349,11 @@ function affectedClients(dc, { all }) {
   return all
     .filter((one) => one.Clients.length)
     .slice(0, CLIENT_LINES_MAX)
-    .map(({ Name: name, Clients: names, ClientCount: total }) =>
+    .map(({ Subject: about, Name: name, Clients: names, ClientCount: total }) =>
       h(
         "p.about.affected",
         all.length > 1 ? `${name}: looked up by ` : "Looked up by ",
-        h("a", { href: to(dc, "services", [name]) }, count(total, "client")),
+        h("a", { href: to(dc, "services", [serviceOf(about, name)]) }, count(total, "client")),
         ` since then: ${names.join(", ")}`,
         total > names.length ? ` and ${total - names.length} more` : null,
       ),
@@ -377,7 +384,7 @@ function subject(dc, { Subject: about, Name: name }) {
   const part = PARTS[about];
   if (!name) return part ?? "";
   if (about === "routing") {
-    return ["Routing policy ", h("a", { href: to(dc, "services", [name.split(".").at(-1)]) }, name)];
+    return ["Routing policy ", h("a", { href: to(dc, "services", [serviceOf(about, name)]) }, name)];
   }
   if (about === "datacenter") return h("a", { href: to(name, "now") }, name);
   const href = to(dc, about === "service" ? "services" : "nodes", [name]);

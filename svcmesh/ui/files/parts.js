@@ -82,6 +82,9 @@ export function some(names, link, most = 8) {
   return names.length > most ? [shown, ` and ${names.length - most} more`] : shown;
 }
 
+/** Return the service of a problem whose subject is a service or a routing policy. */
+export const serviceOf = (subject, name) => (subject === "routing" ? name.split(".").at(-1) : name);
+
 /** Return whether a check represents maintenance mode. */
 export const isMaintenance = (check) => /^_(node|service)_maintenance/.test(check.CheckID);
 

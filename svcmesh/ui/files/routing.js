@@ -11,7 +11,7 @@ const STEPS = {
   "fail-open": ["outage", "Fail open", "Nothing is healthy, so failing instances are returned."],
   stale: ["outage", "Stale", "The last known instances of an unreachable datacenter are returned."],
   unreachable: ["outage", "Unreachable", "Nothing is healthy, and a datacenter is unreachable."],
-  none: ["outage", "No answer", "No instance is healthy."],
+  none: ["outage", "No answer", "No target that receives traffic has a healthy instance."],
 };
 /** Replaces the step `none` if ACLs hide instances, because DNS may well return those. */
 const NONE_VISIBLE = ["unknown", "Unknown", "No instance that your token can read is healthy."];

@@ -26,6 +26,8 @@ import { routing } from "./routing.js";
 import { REFRESH_MS, healthOf, instanceHealth, isFiltered, serviceProblems } from "./verdicts.js";
 
 const TAGS_SHOWN = 3;
+/** The diagrams follow a list of up to this many instances. Otherwise they are folded above it. */
+const SHORT_LIST_MAX = 20;
 
 const name = ({ rest }) => decode(rest[0]);
 
@@ -40,7 +42,7 @@ export function sources(context) {
       wait: true,
     },
     overview: { at: "/v1/agent/overview", params, or: null, everyMs: REFRESH_MS },
-    changes: { at: "/v1/agent/changes", params: { ...params, service: name(context) }, or: [] },
+    changes: { at: "/v1/agent/changes", params: { ...params, service: name(context) }, or: null },
     policies: policiesOf(context, name(context)),
     details: { at: "/v1/catalog/details", params: { ...params, service: name(context) }, or: [] },
     suspected: context.isHere && {
@@ -123,7 +125,7 @@ function summarize(all) {
   const note = all.some((one) => one.isChecked) ? "" : ", but no health check tests the service";
   const used = all.filter((one) => !one.isExcluded).length;
   const number = `${used < all.length ? `${used} of ` : ""}${count(all.length, "instance")}`;
-  return [hasWarning ? "warning" : "healthy", `${number} in use${note}`];
+  return [hasWarning || !used ? "warning" : "healthy", `${number} in use${note}`];
 }
 
 /** Render the `found` instances. All rows get the lines that any instance needs, to have one height. */
@@ -159,7 +161,8 @@ export function view(context, { instances, overview, changes, policies, details,
   const service = name(context);
   const all = rows(instances, overview, policies, details, suspected);
   const found = choose(all, query);
-  const [severity, text] = serviceProblems(overview).get(service) ?? summarize(all);
+  const problem = serviceProblems(overview).get(service.toLowerCase());
+  const [severity, text] = problem ?? summarize(all);
   const names = namesOf(service, tagsOf(all).slice(0, TAGS_SHOWN), dc, about);
   const others = (everywhere.find((one) => one.Service === service)?.Datacenters ?? []).filter(
     (one) => one.Datacenter !== dc,
@@ -169,10 +172,16 @@ export function view(context, { instances, overview, changes, policies, details,
     ?.replaceAll("{{Service.Name}}", encodeURIComponent(service))
     .replaceAll("{{Datacenter}}", encodeURIComponent(dc))
     .replaceAll(/{{Service\.(Namespace|Partition)}}/g, "default");
+  const explanations = h(
+    "div.explanations",
+    routing(context, policies, isFiltered(overview)),
+    overview && changes && all.length ? lastHour(all, changes, overview) : null,
+  );
+  const isLong = all.length > SHORT_LIST_MAX;
   return [
     heading(service, {
       up: ["Services", to(dc, "services")],
-      about: all.length ? [state(severity), " ", text] : null,
+      about: problem || all.length ? [state(severity), " ", text] : null,
       actions: dashboard ? h("a", { href: dashboard, rel: "noreferrer" }, "Dashboard") : null,
     }),
     facts([
@@ -204,8 +213,7 @@ export function view(context, { instances, overview, changes, policies, details,
           ),
       ],
     ]),
-    routing(context, policies, isFiltered(overview)),
-    overview && all.length ? lastHour(all, changes, overview) : null,
+    isLong ? h("details", h("summary", "Routing and the last hour"), explanations) : null,
     h(
       "div.sides",
       h(
@@ -213,6 +221,7 @@ export function view(context, { instances, overview, changes, policies, details,
         tools(context, ORDERS, found.length, all.length, "instance"),
         instanceList(context, service, all, found),
         all.length ? null : emptyMessage(context, "There are no instances"),
+        isLong ? null : explanations,
         clients(context, service),
       ),
       latest(dc, changes),

@@ -55,21 +55,26 @@ function instancesText({ InstanceCount: total, HealthyCount: healthy }) {
 
 const rows = memoize((services, details, overview, routing, clients) => {
   const detailsOf = new Map(details.map((one) => [one.Name, [...one.Addresses, ...one.Meta]]));
-  return services.map((one) => {
+  // A name without instances is listed while it is an outage.
+  const registered = new Set(services.map((one) => one.Name.toLowerCase()));
+  const vanished = [...serviceProblems(overview)]
+    .filter(([name, [severity]]) => severity === "outage" && !registered.has(name))
+    .map(([name]) => ({ Name: name, InstanceCount: 0 }));
+  return [...services, ...vanished].map((one) => {
     // Fall back to the check counts: the overview may be denied, and lists only the worst problems.
     const checks = one.ChecksCritical ? "degraded" : one.ChecksWarning ? "warning" : "healthy";
     // A token that cannot read the service's nodes sees no instances.
     const seen = one.InstanceCount ? checks : "unknown";
     const problems = serviceProblems(overview);
     // A sidecar that fails along with its service is reported as part of that service.
-    const served = checks !== "healthy" && problems.get(one.ProxyFor?.[0]);
-    const [severity, text] = problems.get(one.Name) ?? (served || [seen, ""]);
+    const served = checks !== "healthy" && problems.get(one.ProxyFor?.[0]?.toLowerCase());
+    const [severity, text] = problems.get(one.Name.toLowerCase()) ?? (served || [seen, ""]);
     const terms = [...(detailsOf.get(one.Name) ?? []), ...new Set(one.Nodes)];
     const [name, tags, instances] = [one.Name, one.Tags ?? [], one.InstanceCount];
     return {
       ...{ name, tags, instances, severity, text, terms },
       rank: RANKS.indexOf(severity),
-      instancesText: instancesText(one),
+      instancesText: instances || isFiltered(overview) ? instancesText(one) : "none",
       routing: routing.get(name.toLowerCase()),
       clients: clients.get(name.toLowerCase()) ?? "",
     };
@@ -146,7 +151,7 @@ export function view(context, { services, details, overview }) {
       all.length && isFiltered(overview) ? h("p.about", FILTERED) : null,
       all.length ? notes(context, routing, usage) : null,
     ),
-    overview?.SeesAll && all.every((one) => one.name === "consul")
+    overview?.SeesAll && overview.Complete !== false && all.every((one) => one.name === "consul")
       ? firstService()
       : !all.length && emptyMessage(context, "There are no services"),
   ];

@@ -2,13 +2,17 @@
 
 import { summarizeOutput } from "./gist.js";
 import { memoize } from "./list.js";
-import { isMaintenance } from "./parts.js";
+import { RANKS, isMaintenance, serviceOf } from "./parts.js";
 
 /** How often a page refreshes the overview if its own data does not change. */
 export const REFRESH_MS = 5000;
 
 /** Return whether ACLs may hide services or nodes from the user. */
 export const isFiltered = (overview) => overview?.SeesAll === false;
+
+/** Return whether the overview lists every problem, so that whatever it omits is healthy. */
+export const listsAll = ({ Problems: listed, Counts: counts }) =>
+  listed.length === Object.values(counts).reduce((sum, one) => sum + one);
 
 /** Return the health status that results from `checks`, and the reason. */
 export function healthOf(checks) {
@@ -22,14 +26,18 @@ export function healthOf(checks) {
   return [worst.Status, worst.Output ? summarizeOutput(worst.Output) : worst.Name];
 }
 
-/** Map each service with a problem, its own or its node's, to the severity and description. */
+/** Map each lowercase service name with a problem, its own or its node's, to the severity and description. */
 export const serviceProblems = memoize((overview) => {
   const found = new Map();
-  const note = (name, one, text) => found.has(name) || found.set(name, [one.Severity, text]);
+  const note = (name, one, text) =>
+    found.has(name.toLowerCase()) || found.set(name.toLowerCase(), [one.Severity, text]);
   const problems = overview?.Problems ?? [];
-  for (const one of problems.filter(({ Subject }) => Subject === "service")) {
+  const isOwn = (one) => one.Subject === "service" || (one.Subject === "routing" && one.Severity === "outage");
+  const bySeverity = (one, other) => RANKS.indexOf(one.Severity) - RANKS.indexOf(other.Severity);
+  for (const one of problems.filter(isOwn).sort(bySeverity)) {
     const [cause] = one.Causes;
-    note(one.Name, one, cause ? `${one.Text}: ${cause.Node} ${summarizeOutput(cause.Text)}` : one.Text);
+    const reason = cause ? `: ${`${cause.Node} ${summarizeOutput(cause.Text)}`.trim()}` : "";
+    note(serviceOf(one.Subject, one.Name), one, one.Text + reason);
   }
   for (const one of problems) one.Services.forEach((name) => note(name, one, `${one.Name} ${one.Text}`));
   return found;

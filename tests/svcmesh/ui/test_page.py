@@ -59,7 +59,7 @@ def test_files_reference_only_existing_files_and_no_external_host() -> None:
     for path in FILES.iterdir():
         text = path.read_text()
         used = re.findall(r"(?:from |import\()\"\./([^\"]+)\"|/ui/assets/([\w.]+)", text)
-        assert {one or other for one, other in used} <= names, path.name
+        assert {one or other for one, other in used} <= names | {"manual"}, path.name
         assert set(re.findall(r"https?://[\w.]+", text)) <= {"http://www.w3.org"}, path.name
 
 
@@ -71,3 +71,11 @@ def test_comments_and_indentation_are_stripped_safely() -> None:
         # A multiline template literal would lose its indentation.
         code = re.sub(r"\$\{[^{}]*\}|\"`\"", "", path.read_text())
         assert all(line.count("`") % 2 == 0 for line in code.splitlines()), path.name
+
+
+def test_only_pages_of_the_manual_are_served_as_text() -> None:
+    page = get("assets/manual/web-ui.md")
+    assert page.body.startswith(b"# Web UI")
+    assert page.headers["Content-Type"].startswith("text/plain")
+    with pytest.raises(ApiError):
+        get("assets/manual/../CHANGELOG.md")
