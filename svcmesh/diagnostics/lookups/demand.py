@@ -48,10 +48,14 @@ def find_asked_names(
         left_s = asking_until_utc(row) - now_utc
         if left_s <= 0 or not (name := _service_name(engine, row)):
             continue
-        # A client that started after the service vanished has never found it.
-        if row.has_existed or (name == row.service and log.spelling_of(name)):
+        if has_existed(log, row, name):
             found[name, row.service] = max(left_s, found.get((name, row.service), 0))
     return [AskedName(*key, left_s) for key, left_s in found.items()][:ASKED_NAMES_MAX]
+
+
+def has_existed(log: ChangeLog, row: Row, name: str) -> bool:
+    """Return whether a row's name once existed, even if its client started too late to find it."""
+    return row.has_existed or (name == row.service and bool(log.spelling_of(name)))
 
 
 def _service_name(engine: QueryEngine, row: Row) -> str:

@@ -128,7 +128,7 @@ class LookupNames:
             result = self._failure(rcode, is_registered=is_registered)
         has_existed = is_answered or policy is not None
         if is_registered and not has_existed:
-            has_existed = tag is None or tag in self._view.folded_tags(service)
+            has_existed = bool(rows(group)) if tag is None else tag in self._view.folded_tags(group)
         if policy is not None:
             services = service, *local_services(policy, self._datacenter)
             hides_outage = any(is_down(self._view, one) for one in services)

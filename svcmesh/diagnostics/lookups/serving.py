@@ -97,7 +97,9 @@ class LookupServer:
 
     async def _find_failing(self) -> list[FailingClient]:
         now_utc = round(self._wall_clock())
-        return await run_sliced(find_failing_clients(self._engine, self._agents(), now_utc=now_utc))
+        return await run_sliced(
+            find_failing_clients(self._engine, self._log, self._agents(), now_utc=now_utc)
+        )
 
     async def _find_asked(self) -> list[AskedName]:
         now_utc = round(self._wall_clock())

@@ -14,9 +14,10 @@ from msgspec import Struct
 from dnsserver.directory import SERVER_SERVICE
 from dnsserver.names import CONNECT
 from svcmesh.catalog.records import PROXY_KIND, MeshServiceRecord
+from svcmesh.catalog.view.change_log import ChangeLog
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.lookups.collector import AgentRows
-from svcmesh.diagnostics.lookups.demand import asking_until_utc
+from svcmesh.diagnostics.lookups.demand import asking_until_utc, has_existed
 from svcmesh.diagnostics.lookups.messages import FAILING_CLIENTS_MAX, FailingClient
 from svcmesh.diagnostics.lookups.names import QUERY_SUFFIX, is_down, printable
 from svcmesh.diagnostics.lookups.table import Result, Row
@@ -134,7 +135,7 @@ def _is_infrastructure(view: CatalogView, service: str) -> bool:
 
 
 def find_failing_clients(
-    engine: QueryEngine, agents: Mapping[str, AgentRows], *, now_utc: int
+    engine: QueryEngine, log: ChangeLog, agents: Mapping[str, AgentRows], *, now_utc: int
 ) -> Generator[None, None, list[FailingClient]]:
     """Return the clients of services that are down or deregistered, the most recent first."""
     view = engine.view
@@ -143,7 +144,9 @@ def find_failing_clients(
     found: list[FailingClient] = []
     for agent, reported in agents.items():
         latest: dict[tuple[str, str], FailingClient] = {}
-        for row in sorted(reported.failing_rows(), key=lambda row: row.last_utc):
+        rows = reported.failing_rows()
+        rows += (row for row in reported.asking_rows(now_utc) if not row.is_remote)
+        for row in sorted(rows, key=lambda row: row.last_utc):
             age_s = max(0, now_utc - row.last_utc)
             services = [*filter(is_service_down, used_by(row.name, row.service))]
             is_deregistered = (
@@ -154,7 +157,7 @@ def find_failing_clients(
                 and not view.service_rows(row.service)
                 and view.routing.get(row.name) is None
             )
-            is_asking = row.has_existed and asking_until_utc(row) > now_utc
+            is_asking = asking_until_utc(row) > now_utc and has_existed(log, row, row.name)
             if is_deregistered or (is_asking and row.service and not services):
                 services = [row.service]
             for service in services:

@@ -1,0 +1,155 @@
+"""Which lookups make an outage, and for how long."""
+
+from asyncio import sleep
+
+import pytest
+
+from dnsserver.records import NXDOMAIN
+from svcmesh.acl.authorizer import EVERYTHING, Authorizer
+from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.catalog.records import NODE_MAINTENANCE, CheckRecord, Kind, QueryRecord, ServiceRecord
+from svcmesh.catalog.replica.changes import ExternalNode, RecordChanged
+from svcmesh.diagnostics.lookups.counts import Protocol
+from svcmesh.diagnostics.lookups.demand import asking_until_utc
+from svcmesh.diagnostics.lookups.table import Result, Row
+from svcmesh.diagnostics.problems import Severity, format_problem
+from tests.svcmesh.api.test_permissions import rules
+from tests.svcmesh.diagnostics.lookups.cluster import HOST, deregister, in_cluster, register
+from tests.svcmesh.routing.fakes import set_policy
+
+
+async def outages(cluster, authorizer=EVERYTHING):
+    cluster.catalog.lookups = cluster.server.stats
+    problems = await cluster.catalog.findings.problems(ResultFilter(authorizer), age_s_max=0)
+    return [format_problem(one) for one in problems if one.severity is Severity.OUTAGE and one.name]
+
+
+def vanish(agent, name="db"):
+    deregister(agent, name)
+    change = RecordChanged(HOST, Kind.SERVICE, name, ServiceRecord(name, name), None)
+    agent.changes.note(change, is_synced=True, now_utc=1.0)
+
+
+FAULTS = {
+    "deregistered": vanish,
+    "untagged": lambda agent: register(agent, "db"),
+    "misrouted": lambda agent: set_policy(agent.view, "db", "canary.db=1", "db=0"),
+    "failing": lambda agent: register(agent, "db", "replica", status="critical"),
+    "maintenance": lambda agent: agent.change(HOST, CheckRecord(NODE_MAINTENANCE, "", "critical")),
+    "redirected": lambda agent: (vanish(agent), set_policy(agent.view, "db", "legacy=1")),
+}
+
+
+@pytest.mark.parametrize(
+    ("fault", "lookup", "expected"),
+    [
+        ("deregistered", "db.service", "db: is no longer registered"),
+        ("deregistered", "replica.db.service", "db: is no longer registered"),
+        ("deregistered", "db.connect", "db: is no longer registered"),
+        ("deregistered", "/v1/catalog/service/db", "db: is no longer registered"),
+        ("deregistered", "far.query", "db: is no longer registered"),
+        ("deregistered", "/v1/query/near/execute", "db: is no longer registered"),
+        ("deregistered", "/v1/query/far/execute", None),
+        ("deregistered", "/v1/health/service/db?uncounted", None),
+        ("untagged", "replica.db.service", "for the name replica.db"),
+        ("untagged", "/v1/health/service/db?tag=replica", "for the name replica.db"),
+        ("misrouted", "db.service", "routing policy db: has no answer"),
+        ("misrouted", "/v1/health/service/db?routed", "canary.db has no healthy instance"),
+        ("misrouted", "/v1/health/service/db", None),
+        ("failing", "replica.db.service", "db: its only instance is down"),
+        ("maintenance", "db.service", "in maintenance"),
+        ("redirected", "db.service", None),
+    ],
+)
+def test_name_in_use_without_an_answer_is_one_outage(fault, lookup, expected):
+    @in_cluster
+    async def scenario(cluster):
+        for name, nearest_n in ("near", 0), ("far", 1):
+            query = QueryRecord(id=name, name=name, claim=1, service="db", nearest_n=nearest_n)
+            cluster.catalog.change(ExternalNode(""), query)
+        for rcode in 0, NXDOMAIN:
+            if rcode:
+                FAULTS[fault](cluster.catalog)
+            if lookup.startswith("/"):
+                cluster.client.http(lookup)
+            else:
+                cluster.client.dns(lookup, rcode)
+            await sleep(11)
+        found = await outages(cluster)
+        assert len(found) == (expected is not None)
+        assert all(expected in text and "1 client since then: n2" in text for text in found)
+        assert await outages(cluster, Authorizer(rules("node:r:*"))) == []
+
+    scenario()
+
+
+@in_cluster
+async def test_typos_search_domains_and_unused_services_are_no_outage(cluster):
+    cluster.client.dns("db.service")
+    await sleep(1)
+    vanish(cluster.catalog)
+    set_policy(cluster.catalog.view, "unused", "db=1")
+    cluster.client.dns("legacy.connect", NXDOMAIN)
+    for name in "bd.service", "typo.legacy.service", "www.db.service", "db.query", "db.service.x":
+        cluster.client.dns(name, NXDOMAIN)
+    await sleep(11)
+    assert await outages(cluster) == []
+
+
+@in_cluster
+async def test_single_lookups_are_forgotten_before_an_alert_fires(cluster):
+    cluster.client.dns("db.service")
+    await sleep(200)
+    vanish(cluster.catalog)
+    for _ in range(2):
+        cluster.client.dns("db.service", NXDOMAIN)
+        await sleep(35)
+        assert await outages(cluster)
+        await sleep(13)
+        assert await outages(cluster) == []
+        await sleep(700)
+
+
+@pytest.mark.parametrize(("pause_s", "end_s"), [(2, 48), (60, 155), (600, 665)])
+def test_outage_lasts_between_the_lookups_of_a_client_and_ends_after_them(pause_s, end_s):
+    @in_cluster
+    async def scenario(cluster):
+        vanish(cluster.catalog)
+        for second in range(2 * pause_s + 102):
+            if second % pause_s < 2:  # A lookup and its retry.
+                cluster.client.dns("db.service", NXDOMAIN)
+            await sleep(1)
+            if second > pause_s + 32 and not second % 7:
+                assert "1 client" in str(await outages(cluster)), second
+        await sleep(end_s - 100 % pause_s)
+        assert await outages(cluster) == []
+
+    scenario()
+
+
+def test_row_of_an_agent_that_reports_rarely_counts_for_the_longest_time():
+    row = Row("db", "", Protocol.DNS, "db", False, True, Result.UNKNOWN, False, 2, 1, 0, 100)
+    assert asking_until_utc(row) == 760
+
+
+@in_cluster
+async def test_agent_remembers_the_names_while_no_server_responds(cluster):
+    vanish(cluster.catalog)
+    cluster.server.dns("db.service", NXDOMAIN)
+    for cluster.is_connected in True, False:
+        await sleep(2)
+        assert await cluster.client.stats.asked_names() == [("db", "db")]
+
+
+@in_cluster
+async def test_outage_shows_only_what_the_token_can_read_and_the_agent_knows(cluster):
+    vanish(cluster.catalog, "Vault")
+    set_policy(cluster.catalog.view, "db", "secret=1")
+    for name in "vault.service", "db.service":
+        cluster.server.dns(name, NXDOMAIN)
+    await sleep(2)
+    found = await outages(cluster, Authorizer(rules("service:r:Vault service:r:db")))
+    assert len(found) == 2
+    assert not any("host" in text or "secret" in text for text in found)
+    cluster.catalog.is_ready = False
+    assert await outages(cluster) == []
