@@ -1,5 +1,5 @@
 # Prometheus alerting rules. Copy this file to /etc/prometheus/rules/ and list it in rule_files.
-# The rules expect one job per datacenter, with every agent as a target.
+# The rules expect the two jobs of prometheus.yml for each datacenter: svcmesh-DC and svcmesh-DC-services.
 
 groups:
   - name: svcmesh
@@ -13,7 +13,7 @@ groups:
           action: Check scrape_configs. These rules expect job names that start with svcmesh.
 
       - alert: SvcmeshAgentDown
-        expr: up{job=~"svcmesh.*"} == 0
+        expr: up{job=~"svcmesh.*",job!~".*-services"} == 0
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -24,8 +24,38 @@ groups:
             stopped, check `journalctl -u svcmesh`. If the host is permanently gone, run
             `svcmesh force-leave NODE`.
 
+      - alert: SvcmeshServicesUnwatched
+        expr: count by (job) (up{job=~"svcmesh.*-services"}) unless on (job) consul_service_outage
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }} gets no service metrics, so SvcmeshServiceOutage cannot fire"
+          action: Run `svcmesh doctor` on a server, and check that Prometheus's token can read all services and nodes.
+
+      # A firing alert continues for two minutes without data, such as while the only server restarts.
+      # It ends at once when the service's names have answers.
+      - alert: SvcmeshServiceOutage
+        expr: >-
+          max by (job, service) (consul_service_outage) == 1
+          or (
+            max by (job, service) (max_over_time(consul_service_outage[2m])) == 1
+            and on (job, service) ALERTS{alertname="SvcmeshServiceOutage",alertstate="firing"}
+            unless min by (job, service) (consul_service_available) == 1
+          )
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: Service {{ $labels.service }} is down ({{ $labels.job }})
+          action: Run `svcmesh why {{ $labels.service }}` for the cause, and `svcmesh lookups -failed` for the clients.
+
+      # Includes services and routing policies only in a datacenter without service metrics.
       - alert: SvcmeshOutage
-        expr: max by (job, subject) (consul_problems{severity="outage"}) > 0
+        expr: >-
+          max by (job, subject) (consul_problems{severity="outage",subject!~"service|routing"}) > 0
+          or (
+            max by (job, subject) (consul_problems{severity="outage"}) > 0
+            unless on (job) label_replace(count by (job) (consul_service_outage), "job", "$1", "job", "(.*)-services")
+          )
         for: 1m
         labels: { severity: critical }
         annotations:

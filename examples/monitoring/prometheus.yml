@@ -1,14 +1,21 @@
-# Scrape configuration for the agents. By default their HTTP API listens only on loopback. Either forward
-# the metrics with a Prometheus or exporter on each host, or listen on a private address and allow writes from
-# localhost only (docs/security.md, "Restrict the HTTP API").
+# Scrapes the servers of one datacenter. docs/monitoring.md explains how to prepare them.
 
+global: { scrape_interval: 15s, evaluation_interval: 15s }
 rule_files: [/etc/prometheus/rules/alerts.yml]
 
 scrape_configs:
   - job_name: svcmesh-dc1
     metrics_path: /v1/agent/metrics
     params: { format: [prometheus] }
-    # If ACLs are enabled, use a token with agent:read permission:
-    # authorization: { credentials: TOKEN }
-    static_configs:
-      - targets: ["10.0.0.1:8500", "10.0.0.2:8500", "10.0.0.3:8500"]
+    scheme: https
+    tls_config: &tls { ca_file: /etc/prometheus/svcmesh-ca.pem, server_name: server.dc1.consul }
+    authorization: &token { credentials_file: /etc/prometheus/svcmesh.token }
+    static_configs: &servers
+      - targets: ["10.0.0.1:8501", "10.0.0.2:8501", "10.0.0.3:8501"]
+
+  - job_name: svcmesh-dc1-services
+    metrics_path: /v1/agent/metrics/services
+    scheme: https
+    tls_config: *tls
+    authorization: *token
+    static_configs: *servers

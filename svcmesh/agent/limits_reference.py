@@ -220,6 +220,8 @@ A write that exceeds a limit is rejected with 400.
 | The same, including names that exist | {counts.KEYS_MAX:,} | further ones are not counted |
 | Rows of all agents on a server | {format_size(collector.REPORTS_BYTES_MAX)}, about 800,000 rows \
 | the rows of silent agents are dropped first, then reports are rejected |
+| Failing names that are checked for an outage | {messages.ASKED_NAMES_MAX:,} \
+| further ones are not reported |
 | Clients named in all problems together | {messages.FAILING_CLIENTS_MAX:,} \
 | the most recent ones are counted |
 

@@ -33,6 +33,11 @@ SERIES = {
     'consul_problems{job="svcmesh-dc1",severity="outage",subject="service"}': ("1x90", "0x90"),
     'consul_problems{job="svcmesh-dc1",severity="warning",subject="agent"}': ("1x90", "0x90"),
     'consul_problems{job="svcmesh-dc1",severity="degraded",subject="backups"}': ("1x90", "0x90"),
+    'up{job="svcmesh-dc2-services"}': ("1x90", "1x90"),
+    'up{job="svcmesh-dc3-services"}': ("0x90", "stale"),
+    'consul_service_outage{job="svcmesh-dc2-services",instance="a"}': ("1x90", "0x90"),
+    'consul_service_outage{job="svcmesh-dc2-services",instance="b"}': ("1x90", "0x90"),
+    'consul_problems{job="svcmesh-dc2",severity="outage",subject="service"}': ("1x90", "0x90"),
     'consul_raft_peers{job="svcmesh-dc1"}': ("3x90", "3x90"),
 }
 """Each series' values in an unhealthy and a healthy datacenter, in promtool's notation."""
@@ -67,7 +72,14 @@ def test_alerts_fire_for_an_unhealthy_cluster_and_not_for_a_healthy_one(tmp_path
         {"series": 'up{job="svcmesh-dc1"}', "values": "1x9 0x80"},
         {"series": 'consul_server_isLeader{job="svcmesh-dc1"}', "values": "1x9 stale"},
     ]
+    gap = [
+        {"series": 'up{job="svcmesh-dc1"}', "values": "1x90"},
+        {"series": 'consul_service_outage{service="web"}', "values": "1x79 stale"},
+    ]
+    repaired = {"series": 'consul_service_available{service="web"}', "values": "0x79 1"}
     tests = [
+        scenario(gap, ["SvcmeshServiceOutage"]),
+        scenario([*gap, repaired], []),
         scenario(series(is_unhealthy=True), names - unwatched),
         scenario(series(is_unhealthy=False), []),
         scenario([], unwatched),
@@ -88,6 +100,7 @@ def test_alerts_and_dashboard_use_metrics_that_a_server_has(tmp_path: Path) -> N
 
     def missing() -> set[str]:
         text = fetch(f"http://{ADDRESS}:8500/v1/agent/metrics?format=prometheus").decode()
+        text += fetch(f"http://{ADDRESS}:8500/v1/agent/metrics/services").decode()
         return used - set(re.findall(r"^consul_\w+", text, re.MULTILINE))
 
     with running(agent):

@@ -1,0 +1,72 @@
+"""`/v1/agent/metrics/services`."""
+
+import pytest
+from prometheus_client.parser import text_string_to_metric_families
+
+from svcmesh.catalog.records import SERVICE_MAINTENANCE_PREFIX
+from tests.svcmesh.api.client import serving
+from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls, call_as, external
+from tests.svcmesh.api.test_problems import Story
+from tests.svcmesh.routing.fakes import set_policy
+
+PATH = "/v1/agent/metrics/services"
+
+
+def samples(answer):
+    """Return the values by service, then by status, name or "outage"."""
+    found = {}
+    for family in text_string_to_metric_families(answer.text):
+        for one in family.samples:
+            key = one.labels.get("status") or one.labels.get("name") or "outage"
+            found.setdefault(one.labels["service"], {})[key] = one.value
+    return found
+
+
+@pytest.mark.parametrize(
+    ("statuses", "available", "outage"),
+    [
+        (("passing", "critical"), 1, 0),
+        (("warning", "critical"), 1, 0),
+        (("critical", "critical"), 0, 1),
+        (("critical", "maintenance"), 0, 1),
+        (("maintenance", "maintenance"), 0, 0),
+    ],
+)
+async def test_instances_are_counted_by_status(client, agent, statuses, available, outage):
+    story = Story(agent)
+    for node, status in zip("ab", statuses, strict=True):
+        is_planned = status == "maintenance"
+        story.fail(node, **{"id": SERVICE_MAINTENANCE_PREFIX} if is_planned else {"status": status})
+    counts = {one: statuses.count(one) for one in ("passing", "warning", "critical", "maintenance")}
+    assert samples(await client.get(PATH)) == {"web": counts | {"web": available, "outage": outage}}
+
+
+async def test_availability_follows_the_policy(client, agent):
+    external(agent, "a", "web")
+    set_policy(agent.view, "web", "canary.web=1")
+    set_policy(agent.view, "v1.shop", "web=1")
+    found = samples(await client.get(PATH))
+    assert (found["web"]["web"], found["web"]["outage"], found["shop"]["v1.shop"]) == (0, 0, 1)
+
+
+async def test_names_are_lowercased_and_escaped(client, agent):
+    external(agent, "a", "Web", "WEB", 'a"\\n\né')
+    found = samples(await client.get(PATH))
+    assert {name: one["passing"] for name, one in found.items()} == {"web": 2, 'a"\\n\né': 1}
+
+
+async def test_only_readable_instances_and_policies_have_series():
+    tokens = Tokens({"team": "service:r:web service:r:db node:r:a"})
+    agent = agent_with_acls(tokens, 'default_policy = "deny"')
+    external(agent, "a", "web", "vault")
+    external(agent, "b", "web", "db")
+    set_policy(agent.view, "secret", "web=1")
+    async with serving(agent) as api:
+        answer = await call_as(api, "team", "GET", PATH)
+    assert {name: one["passing"] for name, one in samples(answer).items()} == {"web": 1}
+    assert answer.headers["X-Consul-Results-Filtered-By-ACLs"] == "true"
+
+
+async def test_scrape_fails_until_the_catalog_is_in_sync(client, agent):
+    agent.is_ready = False
+    assert (await client.get(PATH)).status == 500
