@@ -13,7 +13,7 @@ RUN apt-get update \
 
 ARG TARGETARCH
 ADD dist/svcmesh_*_linux_${TARGETARCH:-*}.tar.gz /opt/
-COPY dist/docker-entrypoint.sh packaging/container/su-exec /usr/local/bin/
+COPY dist/docker-entrypoint.sh packaging/container/su-exec packaging/container/wget /usr/local/bin/
 COPY packaging/container/setup.sh /tmp/
 RUN sh /tmp/setup.sh && rm /tmp/setup.sh
 

@@ -7,6 +7,7 @@ x-server: &server
   healthcheck:
     test: curl -fs http://127.0.0.1:8500/v1/status/leader | grep -q 8300
     interval: 5s
+    start_period: 2m
 
 services:
   s1:
