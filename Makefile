@@ -69,6 +69,32 @@ interop: $(INSTALLED)  ## Test against real programs. Tests whose programs are u
 	-@$(MAKE) --no-print-directory programs
 	$(PYTEST) -n $(INTEROP_WORKERS) --dist loadfile -m interop
 
+.PHONY: test-containers test-docker test-kubernetes docker-programs kubernetes-programs
+CONTAINER_TOOLS := $(abspath $(VENV))/containers
+SANDBOX := tests/containers/sandbox.sh
+SANDBOX_PROGRAMS := debootstrap:debootstrap ip:iproute2 nft:nftables openssl:openssl strip:binutils
+
+test-containers:  ## Test with a real Docker engine and a real Kubernetes node, in private namespaces. Needs root.
+	@.ci/parts test-docker test-kubernetes
+
+test-docker test-kubernetes: export PATH := $(PATH):/usr/sbin
+test-docker test-kubernetes: test-%: $(INSTALLED)
+	@[ "$$(id -u)" != 0 ] || $(MAKE) --no-print-directory debian-programs DEBIAN_PROGRAMS='$(SANDBOX_PROGRAMS)'
+	@set -- $(PYTEST) -m containers tests/containers/test_$*_*.py; \
+	if problem=$$($(SANDBOX) --check 2>&1); then \
+		$(MAKE) --no-print-directory --jobs=2 $*-programs dist && $(SANDBOX) $(CONTAINER_TOOLS) "$$@"; \
+	else SANDBOX_PROBLEM="this machine cannot isolate a container engine: $$problem" "$$@"; fi
+
+docker-programs:
+	@$(TWICE) tests/containers/install.sh $(CONTAINER_TOOLS)
+
+kubernetes-programs: docker-programs $(CONTAINER_TOOLS)/kubernetes/bin/kubectl
+
+$(CONTAINER_TOOLS)/kubernetes/bin/kubectl:
+	@$(CONDA_CREATE) --quiet --root-prefix $(CONTAINER_TOOLS)/cache --prefix $(CONTAINER_TOOLS)/kubernetes \
+		kubernetes-server=1.34.3 kubernetes-client=1.34.3 etcd=3.4.16
+	@rm -rf $(CONTAINER_TOOLS)/cache
+
 simulations: $(INSTALLED)  ## Simulate pools of up to 5,000 members. Needs over an hour and 8 GB of memory.
 	$(BIN)/python -m bench.membership.simulations
 
