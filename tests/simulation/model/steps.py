@@ -71,7 +71,7 @@ class Steps:
         outcome = outcome_of(response) if response else Outcome.REJECTED
         others = set(self._cluster.agents(node.datacenter)) - {node}
         values.may_be_unshared |= node in self._state.cut_off or others <= self._state.faulty
-        # The agents' clocks order these: docs/services.md#conflicting-writes-to-external-nodes
+        # The agents' clocks order these: docs/consistency.md#conflicting-writes-to-external-nodes
         is_unordered = kind.storage is Storage.CATALOG and self._state.had_wrong_clock
         if outcome is Outcome.ACKNOWLEDGED and not is_unordered:
             values.replace(value)
@@ -99,7 +99,7 @@ class Steps:
             if storage is Storage.AGENT or record.datacenter != node.datacenter:
                 continue
             # A restore replaces only the catalog records that have reached its agent:
-            # docs/services.md#conflicting-writes-to-external-nodes
+            # docs/consistency.md#conflicting-writes-to-external-nodes
             if storage is Storage.CATALOG and self._state.faulty and len(values.recent) > 1:
                 values.allow(*restored, *values.recent)
             elif is_done:
