@@ -87,6 +87,9 @@ def test_agent_is_not_ready_before_it_has_restored_its_records(tmp_path, monkeyp
         dc.running["c"].expect_no_peers()
         assert dc.running["c"].is_ready
         dc.assert_everywhere(web=1)
+        await dc.stop()
+        dc.start("c", has_peers=False)
+        dc.assert_everywhere(web=1)
 
     simulate(tmp_path, scenario)
 
@@ -389,5 +392,31 @@ def test_recovered_journal_still_shows_what_was_deleted(tmp_path: Path) -> None:
         await dc.boot("c1", "c3")
         await dc.boot("c2")
         dc.assert_everywhere()
+
+    simulate(tmp_path, scenario)
+
+
+def test_damaged_journal_does_not_revive_a_record_whose_tombstone_is_gone(tmp_path: Path) -> None:
+    async def scenario(dc: Datacenter) -> None:
+        await dc.boot("s", "c")
+        await lose_withdrawals(dc, "truncated")
+        await dc.delete("c", "web")
+        dc.running["c"].replica.external.forget_deletes(before=float("inf"))
+        await dc.boot("s")
+        dc.assert_everywhere()
+
+    simulate(tmp_path, scenario)
+
+
+def test_write_counts_as_shared_if_a_peer_gets_it_much_later(tmp_path: Path) -> None:
+    async def scenario(dc: Datacenter) -> None:
+        await dc.boot("c")
+        await dc.set("c", "web")
+        await asyncio.sleep(SYNC_S)
+        await dc.boot("c2")
+        await dc.stop()
+        await asyncio.sleep(EXPIRED_S)
+        dc.start("c")
+        dc.assert_everywhere(web=1)
 
     simulate(tmp_path, scenario)
