@@ -35,7 +35,7 @@ class AclFiltering(Enum):
 
 def instances_permission(service: str) -> str:
     """Describe the permissions that are needed to list the instances of `service`."""
-    return f'service:read on "{service}" and node:read on its nodes'
+    return f'service:read on "{service}" and any routing targets, and node:read on their nodes'
 
 
 def keys_permission(prefix: str) -> str:

@@ -1,12 +1,13 @@
 """`svcmesh template` with the example templates and real HAProxy and nginx processes."""
 
+import signal
 import socket
 import subprocess
 import sys
 import time
 from collections import Counter
-from collections.abc import Iterator
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
@@ -193,43 +194,85 @@ def test_canary_gets_the_share_that_routing_set_gives_it(
     assert not reloads.exists()
 
 
-@pytest.mark.parametrize("balance", ["roundrobin", "source"])
-def test_omitted_instance_keeps_its_connection_and_returns_without_a_reload(
-    agent: Svcmesh, tmp_path: Path, balance: str
-) -> None:
-    program, file = require_program("haproxy"), tmp_path / "haproxy.cfg"
-    source, admin = example("haproxy.cfg.j2", tmp_path), tmp_path / "haproxy.sock"
+@contextmanager
+def tcp_haproxy(folder: Path, balance: str) -> Iterator[Callable[[int], None]]:
+    """Run HAProxy and its template, and fail if that needs a reload.
+
+    Yield a function that waits until the given number of servers get new connections.
+    """
+    program, file = require_program("haproxy"), folder / "haproxy.cfg"
+    source, admin = example("haproxy.cfg.j2", folder), folder / "haproxy.sock"
     text = source.read_text().replace("mode http", "mode tcp").replace("30s", "1h")
     source.write_text(text.replace("roundrobin", balance).replace(" check inter 1s", ""))
+    subprocess.run(template(f"-template={source}:{file}", "-once"), check=True)
+    haproxy = Child([program, "-db", "-f", str(file)], folder / "haproxy.log")
+    flag = f"-template={source}:{file}:touch '{folder}/reloaded'"
+    renderer = Child(template(flag, f"-haproxy={admin}"), folder / "template.log")
 
-    def is_ready() -> bool:
+    def ready_count() -> int:
         with socket.socket(socket.AF_UNIX) as sock:
             sock.connect(str(admin))
             sock.sendall(b"show stat -1 4 -1\n")
-            return b",no check," in sock.recv(65536, socket.MSG_WAITALL)
+            return sock.recv(65536, socket.MSG_WAITALL).count(b",no check,")
 
-    with ExitStack() as stack:
-        listener = stack.enter_context(socket.create_server((ADDRESS, 0)))
-        agent.register(Name="web", Address=ADDRESS, Port=listener.getsockname()[1])
-        subprocess.run(template(f"-template={source}:{file}", "-once"), check=True)
-        haproxy = Child([program, "-db", "-f", str(file)], tmp_path / "haproxy.log")
-        flag = f"-template={source}:{file}:touch '{tmp_path}/reloaded'"
-        renderer = Child(template(flag, f"-haproxy={admin}"), tmp_path / "template.log")
-        stack.enter_context(killed_on_exit(haproxy, renderer))
+    with killed_on_exit(haproxy, renderer):
+        wait_until(ready_count, what=haproxy.output)
+        yield lambda count: wait_until(lambda: ready_count() == count, what=renderer.output)
+    assert not (folder / "reloaded").exists()
 
-        def omit_and_return() -> None:
-            agent.http("/v1/agent/service/maintenance/web?enable=true", method="PUT")
-            wait_until(lambda: not is_ready(), what=renderer.output)
-            time.sleep(DRAIN_S_MIN + 2)  # long enough for an idle server to be deleted
-            agent.http("/v1/agent/service/maintenance/web?enable=false", method="PUT")
-            wait_until(is_ready, what=renderer.output)
 
-        wait_until(is_ready, what=haproxy.output)
-        omit_and_return()
-        client = stack.enter_context(socket.create_connection((ADDRESS, 8080), PATIENCE_S))
+@contextmanager
+def surviving_connection(listener: socket.socket) -> Iterator[None]:
+    """Connect to `listener` through HAProxy, and check that the connection outlasts the block."""
+    with socket.create_connection((ADDRESS, 8080), PATIENCE_S) as client:
         client.sendall(b"?")
-        server = stack.enter_context(listener.accept()[0])
-        omit_and_return()
-        server.sendall(b"!")
-        assert client.recv(1) == b"!"
-    assert not (tmp_path / "reloaded").exists()
+        with listener.accept()[0] as server:
+            yield
+            server.sendall(b"!")
+            assert client.recv(1) == b"!"
+
+
+@pytest.mark.parametrize("balance", ["roundrobin", "source"])
+def test_instance_in_maintenance_keeps_its_connection_and_returns_without_a_reload(
+    agent: Svcmesh, tmp_path: Path, balance: str
+) -> None:
+    def omit_and_return() -> None:
+        agent.http("/v1/agent/service/maintenance/web?enable=true", method="PUT")
+        wait_for_servers(0)
+        time.sleep(DRAIN_S_MIN + 2)  # long enough for an idle server to be deleted
+        agent.http("/v1/agent/service/maintenance/web?enable=false", method="PUT")
+        wait_for_servers(1)
+
+    with socket.create_server((ADDRESS, 0)) as listener:
+        agent.register(Name="web", Address=ADDRESS, Port=listener.getsockname()[1])
+        with tcp_haproxy(tmp_path, balance) as wait_for_servers:
+            omit_and_return()
+            with surviving_connection(listener):
+                omit_and_return()
+
+
+def test_suspected_host_keeps_its_connection_and_returns_without_a_reload(tmp_path: Path) -> None:
+    # The suspicion must not end in a failure, however slow the machine is.
+    flags = (
+        f"-retry-join={ADDRESS}",
+        "-retry-interval=1s",
+        "-hcl=gossip_lan { suspicion_mult = 99 }",
+    )
+    agents = [Svcmesh(f"n{n}", f"127.0.43.{n}", tmp_path, *flags) for n in range(2, 6)]
+    first, second, _, paused = agents
+    with running(*agents), socket.create_server((ADDRESS, 0)) as listener:
+        paused.register(Name="web", Address=ADDRESS, Port=listener.getsockname()[1])
+        wait_until(lambda: first.http("/v1/health/service/web?routed"), what=first.output)
+        with (
+            tcp_haproxy(tmp_path, "roundrobin") as wait_for_servers,
+            surviving_connection(listener),
+        ):
+            for other in first, second:
+                other.register(Name="web", Port=1)
+            wait_for_servers(3)
+            paused.process.send_signal(signal.SIGSTOP)
+            wait_for_servers(2)
+            time.sleep(DRAIN_S_MIN + 2)
+            assert first.statuses()[paused.name] == "alive"
+            paused.process.send_signal(signal.SIGCONT)
+            wait_for_servers(3)

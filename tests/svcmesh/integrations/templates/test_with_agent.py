@@ -112,6 +112,8 @@ def test_expressions(address, tmp_path, caplog, expression, output, logged) -> N
     [
         ("servers('db')", "node:read"),
         ("routed('primary.db')", "node:read"),
+        ("routed('replica.db')", "node:read"),
+        ("routed('shop')", "node:read"),
         ("service('api.v2')", 'service:read on "'),
         ("nodes()", "node:read"),
         ("tree('app')", 'key:read on the prefix "app/"'),
