@@ -13,6 +13,7 @@
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass
 from random import Random
 from typing import Final, Generic, Self, TypeVar
@@ -129,8 +130,13 @@ class BlockingQuery(Generic[T]):
         call_timeout_s: float,
         rng: Random,
         follows_redirects: bool = True,
+        slots: asyncio.Semaphore | None = None,
     ) -> None:
-        """Create the query. `read` parses each response, or raises `InvalidResponseError`."""
+        """Create the query. `read` parses each response, or raises `InvalidResponseError`.
+
+        A request that does not block waits for one of `slots` before its timeout starts.
+        """
+        self._slots = slots
         self._transport, self._path, self._query = transport, path, query
         self._read, self._config, self._rng = read, config, rng
         self._call_timeout_s, self._follows_redirects = call_timeout_s, follows_redirects
@@ -153,13 +159,14 @@ class BlockingQuery(Generic[T]):
             # The agent adds up to 1/16 of the wait time as jitter.
             timeout_s += config.wait_s * 17 / 16
         try:
-            response = await self._transport.get(
-                self._path,
-                query,
-                timeout_s=timeout_s,
-                missing_ok=self._path.startswith(KV_PATH),
-                follows_redirects=self._follows_redirects,
-            )
+            async with self._slots if self._slots and not state.index else nullcontext():
+                response = await self._transport.get(
+                    self._path,
+                    query,
+                    timeout_s=timeout_s,
+                    missing_ok=self._path.startswith(KV_PATH),
+                    follows_redirects=self._follows_redirects,
+                )
             value = self._read(response)
         except ClientError:
             state.handle_failure(now=clock())

@@ -14,8 +14,8 @@ from svcmesh.client.errors import (
     RequestRefusedError,
 )
 from svcmesh.client.instances import Json
-from svcmesh.client.transport import JsonResponse, Transport
-from svcmesh.client.watches import BlockingQuery, WatchConfig
+from svcmesh.client.transport import FORBIDDEN, JsonResponse, Transport
+from svcmesh.client.watches import KV_PATH, BlockingQuery, WatchConfig
 from svcmesh.net.acl_filtering import AclFiltering
 
 logger = logging.getLogger("svcmesh.template")
@@ -27,6 +27,11 @@ The agent is local, so frequent retries are cheap and pick up changes soon after
 """
 CALL_S: Final = 15.0
 """An agent that has just started may take 10 s to respond while it discovers its peers."""
+KEY_REQUESTS_MAX: Final = 128
+"""How many keys are fetched at a time, not counting blocking queries.
+
+Thousands of simultaneous requests would overflow the agent's listen queue, and time out together.
+"""
 LOGGED_FAILURES_MAX: Final = 10
 """Limits the log when the requests for thousands of single keys fail together."""
 
@@ -44,6 +49,16 @@ class Dependency(NamedTuple):
     """The ACL permission without which the agent returns an empty list instead of an error."""
     is_optional: bool = False
     """Whether the file does not depend on the result, which is then None if the request fails."""
+    is_key_listing: bool = False
+    """Whether the result is a `KeyListing`."""
+
+
+class KeyListing(NamedTuple):
+    """The entries under a KV prefix by key, which replace requests for single keys."""
+
+    entries: dict[str, Json]
+    is_complete: bool
+    """False if ACLs may have hidden entries, or forbid listing them."""
 
 
 def in_datacenter(name: str) -> tuple[tuple[str, str], ...]:
@@ -58,6 +73,7 @@ class DependencyCache:
         """Create the cache. `on_change` is called when a result changes or starts to fail."""
         self._transport, self._on_change = transport, on_change
         self._rng = Random()
+        self._key_slots = asyncio.Semaphore(KEY_REQUESTS_MAX)
         self._known: dict[Dependency, Any] = {}
         self._tasks: dict[Dependency, asyncio.Task[None]] = {}
         self._has_warned_of_token = False
@@ -96,6 +112,7 @@ class DependencyCache:
             CONFIG,
             call_timeout_s=CALL_S,
             rng=self._rng,
+            slots=self._key_slots if dependency.path.startswith(KV_PATH) else None,
         )
         while True:
             try:
@@ -122,6 +139,10 @@ class DependencyCache:
         if dependency.is_optional:
             self._set(dependency, self._known.get(dependency))
             return
+        is_forbidden = isinstance(error, RequestRefusedError) and error.status == FORBIDDEN
+        if dependency.is_key_listing and is_forbidden:
+            self._set(dependency, KeyListing({}, is_complete=False))
+            return
         if isinstance(error, HiddenResultError):
             # This does not end by itself, so the value must not reach further files.
             self._known.pop(dependency, None)
@@ -136,6 +157,9 @@ class DependencyCache:
         """Return the value of a response, or raise `ClientError` if it must not be rendered."""
         if not response.is_complete:
             raise InvalidResponseError("the agent does not know the whole catalog yet")
+        if dependency.is_key_listing:
+            entries = {entry["Key"]: entry for entry in response.value or ()}
+            return KeyListing(entries, is_complete=response.filtering is AclFiltering.NONE)
         if dependency.permission and not response.value:
             reason = response.filtering.explain(dependency.permission)
             if response.filtering is AclFiltering.REPORTED:
@@ -154,6 +178,15 @@ class DependencyReader:
         self.used: set[Dependency] = set()
         self.missing: set[Dependency] = set()
         """The used dependencies that have no value yet. The output is valid only without any."""
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether all missing dependencies have failed, or as many as are fetched at a time.
+
+        One failure proves nothing, because its name may be built from a value that is missing.
+        """
+        failed = self.missing & self._cache.failures.keys()
+        return len(failed) >= min(len(self.missing), KEY_REQUESTS_MAX)
 
     def start_rendering(self) -> None:
         self.used, self.missing = set(), set()

@@ -106,8 +106,7 @@ class TemplateRunner:
                 if await self._update_file(job, template) or template in self._failed:
                     del left[job]
             await self._run_pending()
-            failures = self._answers.failures.keys()
-            if left and all(template.reader.missing <= failures for template in left.values()):
+            if left and all(template.reader.is_failing for template in left.values()):
                 return False
             if left:
                 await self._changed.wait()

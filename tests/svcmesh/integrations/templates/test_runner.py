@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 
 from svcmesh.client.errors import AgentUnreachableError, RequestRefusedError
 from svcmesh.client.transport import JsonResponse, Transport
+from svcmesh.integrations.templates.dependencies import KEY_REQUESTS_MAX
 from svcmesh.integrations.templates.rendering import TemplateError
 from svcmesh.integrations.templates.runner import Job, TemplateRunner
 from svcmesh.integrations.templates.services import safe_name
@@ -362,3 +363,24 @@ def test_missing_directory_is_created_and_a_mount_point_is_overwritten(
         assert asyncio.run(TemplateRunner(Agent(), [job], wait_s=0.0).run_once())
         assert content(job.target) == text
         monkeypatch.setattr(os, "replace", Mock(side_effect=OSError(errno.EBUSY, "busy")))
+
+
+async def test_keys_are_fetched_in_batches_that_do_not_hold_up_services(tmp_path: Path) -> None:
+    requested, responds = [], asyncio.Event()
+
+    class SlowKeys(Agent):
+        async def get(self, path: str, *query: Any, **options: Any) -> JsonResponse:
+            if "/kv/" in path:
+                requested.append(path)
+                await responds.wait()
+            return await super().get(path, *query, **options)
+
+    (tmp_path / "a").write_text("{% for n in range(300) %}{{ key('k' ~ n, 'x') }}{% endfor %}")
+    (tmp_path / "b").write_text(WEB)
+    jobs = [Job(tmp_path / name, tmp_path / f"{name}.out") for name in "ab"]
+    task = asyncio.create_task(TemplateRunner(SlowKeys(web=[]), jobs, wait_s=0.0).run_once())
+    await wait_for_content(tmp_path / "b.out", "")
+    assert len(requested) == KEY_REQUESTS_MAX
+    responds.set()
+    assert await task
+    assert content(tmp_path / "a.out") == "x" * 300

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from urllib.request import Request
 
+import psutil
 import pytest
 
 from svcmesh.client import Client, NoInstanceError
@@ -126,6 +127,15 @@ def test_result_that_acls_hide_is_reported(address, tmp_path, caplog, expression
     assert caplog.text.count("no token is set") == 1
 
 
+@pytest.mark.parametrize("limit", ["SINGLE_KEYS_MAX", "REQUESTS_MAX"])
+@pytest.mark.parametrize(("token", "output"), [(ROOT, b"blue\xff-"), (NARROW, None), ("", None)])
+def test_hidden_key_in_a_listing_does_not_get_its_default(
+    address, tmp_path, monkeypatch, limit, token, output
+) -> None:
+    monkeypatch.setattr(f"svcmesh.integrations.templates.keys.{limit}", 0)
+    assert render(address, tmp_path, "key('app/color', '-') ~ key('app/no', '-')", token) == output
+
+
 def test_partly_hidden_and_really_empty_results_are_rendered(address, tmp_path) -> None:
     assert render(address, tmp_path, "tree('') | length", NARROW) == b"1"
     assert render(address, tmp_path, "tree('none') + servers('none')", NARROW) == b"[]"
@@ -190,11 +200,12 @@ def test_interruption_is_a_failure(address, tmp_path, name, flags) -> None:
     assert f"Interrupted by SIG{name}" in child.output()
 
 
-def test_more_keys_than_the_soft_limit_on_descriptors(address, tmp_path) -> None:
-    template = "{% for n in range(200) %}{{ key('many/' ~ n, 'x') }}{% endfor %}"
+def test_thousands_of_keys_need_few_connections(address, tmp_path) -> None:
+    template = "{% for n in range(5000) %}{{ key('many/' ~ n, 'x') }}{% endfor %}"
     child, out = start(address, tmp_path, template), tmp_path / "out"
     with killed_on_exit(child), Client(address, token=ROOT) as client:
-        wait_until(lambda: out.read_text() == "x" * 200, what=child.output)
-        client.kv.put("many/199", "y")
+        wait_until(lambda: out.read_text() == "x" * 5000, what=child.output)
+        client.kv.put("many/4999", "y")
         wait_until(lambda: out.read_text().endswith("y"), what=child.output)
+        assert psutil.Process(child.process.pid).num_fds() < 200
     assert "WARNING" not in child.output()
