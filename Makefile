@@ -104,7 +104,9 @@ nightly: $(INSTALLED)  ## Run thousands of seeds and examples. Takes hours; the 
 	for seed in $$(shuf -i 1-1000000 -n 10); do \
 		SVCMESH_SEED=$$seed SVCMESH_FAULTS=12 $(PYTEST) -m interop tests/interop/test_bad_network.py || exit; done
 	$(BIN)/python -m tests.faults.simulated_faults --seeds 10000 --done .nightly-seeds
-	rm -f .nightly-seeds
+	test -f .nightly-first-seed || shuf -i 1-1000000000 -n 1 > .nightly-first-seed
+	$(BIN)/python -m tests.simulation search --first $$(cat .nightly-first-seed) --count 500 --done .nightly-schedules
+	rm -f .nightly-seeds .nightly-first-seed .nightly-schedules
 
 mutate: $(INSTALLED)  ## Break the changed source lines in small ways, and list what the quick tests miss.
 	@$(BIN)/python -m tests.mutation --files $(FILES) --tests $(TESTS) $(SINCE:%=--since=%) \
