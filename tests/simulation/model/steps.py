@@ -71,7 +71,7 @@ class Steps:
         outcome = outcome_of(response) if response else Outcome.REJECTED
         others = set(self._cluster.agents(node.datacenter)) - {node}
         values.may_be_unshared |= node in self._state.cut_off or others <= self._state.faulty
-        # The agents' clocks order these: docs/consistency.md#conflicting-writes-to-external-nodes
+        # Clocks order these writes: docs/consistency.md#conflicting-writes-to-external-nodes
         is_unordered = kind.storage is Storage.CATALOG and self._state.had_wrong_clock
         if outcome is Outcome.ACKNOWLEDGED and not is_unordered:
             values.replace(value)
