@@ -227,7 +227,8 @@ class Prober:
                 self._end_round(-1, now=now)
             case ProbeStep.FAILED:
                 self._failed = probe
-                self.unanswered_count += not probe.has_nack
+                # A slow target's host has responded, and the relays were asked too late to nack.
+                self.unanswered_count += not (probe.has_nack or probe.is_target_slow)
                 self._end_round(probe.failure_delta, now=now)
                 suspect = self._suspect_message(probe)
                 self._merger.handle_suspect(suspect, now=now)

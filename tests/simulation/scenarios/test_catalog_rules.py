@@ -234,3 +234,14 @@ def test_new_leader_completes_the_catalog_of_clients_that_wait_for_a_lost_server
     s2.start()
     cluster.wait_until(lambda: is_complete(s2, c1, c2))
     assert resolved(s2, "old") == [*NAMES]
+
+
+@slow
+def test_one_hung_peer_does_not_make_an_agent_alone(cluster):
+    *_, hung = cluster.start("s1 s2 s3")
+    for _ in range(8):
+        cluster.advance(10.37)
+        hung.pause()
+        cluster.advance(12)
+        hung.resume()
+    assert not [line for line in cluster.log.lines if "lost contact" in line]
