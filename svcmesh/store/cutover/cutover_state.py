@@ -30,7 +30,9 @@ class CutoverState(NamedTuple):
             ValueError: The text is malformed.
         """
         version, _, phase = text.partition(":")
-        if not (version.isascii() and version.isdecimal() and len(version) <= VERSION_DIGITS):
+        is_number = version.isascii() and version.isdecimal() and len(version) <= VERSION_DIGITS
+        # Only version 0 has the empty phase. A truncated file must not select Consul's store.
+        if not is_number or (int(version) and not phase):
             raise ValueError(f"expected EDITION:PHASE, got {text!r:.60}")
         return cls(int(version), CutoverPhase(phase))
 

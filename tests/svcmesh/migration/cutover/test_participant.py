@@ -1,6 +1,7 @@
-"""The faults that an agent reports in the survey before the store cutover."""
+"""An agent's saved cutover state, and the faults that it reports before the store cutover."""
 
 from collections.abc import Mapping, Sequence
+from contextlib import closing
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -12,10 +13,12 @@ import pytest
 
 from svcmesh.cluster.lan.tags import CUT_OFF_TAG
 from svcmesh.config import load_config
+from svcmesh.errors import StorageError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.migration.cutover.participant import Cutover
 from svcmesh.migration.cutover.survey import QUERY, AgentReport
 from svcmesh.net.tls.certificate import Certificate
+from svcmesh.store.cutover.cutover_state import INITIAL_STATE
 from tests.patience import until
 
 
@@ -87,3 +90,25 @@ async def test_unreachable_servers_are_a_fault() -> None:
     assert await reported_faults(tags={CUT_OFF_TAG: "tls"}) == (
         "cannot reach svcmesh servers (tls): run `svcmesh doctor` on the node",
     )
+
+
+def state_at_start(root):
+    active_store = MagicMock()
+    unused = {name: MagicMock() for name in ("disk", "lan", "catalog", "events", "tls", "read")}
+    with closing(DataDir(root)) as data_dir:
+        store = MagicMock(server=None)
+        Cutover(MagicMock(), active_store=active_store, data_dir=data_dir, store=store, **unused)
+    return active_store.begin.call_args.args[0]
+
+
+@pytest.mark.parametrize("content", [b"", b"2", b"2:", b"2:svcm", b"\xb2:svcmesh", bytes(9)])
+async def test_damaged_cutover_state_prevents_every_start_until_it_is_repaired(tmp_path, content):
+    file = tmp_path / "counts"
+    file.write_bytes(content)
+    for _ in range(2):
+        with pytest.raises(StorageError, match=r"/counts is damaged .* Copy the file"):
+            state_at_start(tmp_path)
+    file.write_bytes(b"2:svcmesh")
+    assert state_at_start(tmp_path) == (2, "svcmesh")
+    file.unlink()
+    assert state_at_start(tmp_path) == INITIAL_STATE
