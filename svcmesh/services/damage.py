@@ -39,19 +39,20 @@ _DECODER: Final = msgspec.msgpack.Decoder(list[tuple[str, str, float]])
 """The service ID, the reason and the expiry time of each maintenance check."""
 
 
+def damage_check(service_id: str) -> CheckDefinition:
+    """Return the check that keeps an instance critical until it is registered again."""
+    return CheckDefinition(
+        id=CHECK_PREFIX + service_id,
+        name="Damaged Registration",
+        source=_NEVER_EXPIRES,
+        notes=ADVICE,
+        service_id=service_id,
+    )
+
+
 def protective_checks(data_dir: DataDir, service_ids: Iterable[str]) -> list[CheckDefinition]:
     """Return the checks to add after damage: one for each service, and the maintenance checks."""
-    checks = [
-        CheckDefinition(
-            id=CHECK_PREFIX + service_id,
-            name="Damaged Registration",
-            source=_NEVER_EXPIRES,
-            notes=ADVICE,
-            service_id=service_id,
-        )
-        for service_id in service_ids
-    ]
-    return checks + [
+    return [damage_check(service_id) for service_id in service_ids] + [
         replace(maintenance_check(service_id, reason), source=Maintenance(ends_utc))
         for service_id, reason, ends_utc in _load_copy(data_dir)
     ]

@@ -3,15 +3,17 @@
 import hashlib
 import json
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import Any, Final
 
 from msgspec import Struct, convert
 from msgspec.structs import asdict, replace
 
 from svcmesh.catalog.records import HealthStatus
-from svcmesh.lib.disk.data_dir import DataDir, FileChanges
+from svcmesh.lib.disk.data_dir import DataDir, FileChanges, mark_damaged
 from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields
 from svcmesh.services.checks.maintenance import maintenance_check
+from svcmesh.services.damage import damage_check
 from svcmesh.services.definitions.check_parsing import check_to_json, parse_check_definition
 from svcmesh.services.definitions.checks import CheckDefinition, Maintenance
 from svcmesh.services.definitions.mesh import with_listening_defaults
@@ -66,8 +68,11 @@ class PersistedState(Struct, frozen=True):
 
 def load_persisted(data_dir: DataDir) -> PersistedState:
     """Load the persisted services, checks and results. Bad files are set aside with a warning."""
-    services = data_dir.load_all(SERVICES, _parse_service)
-    checks = data_dir.load_all(CHECKS, _parse_check)
+    # An entry that is intact but invalid, as another release can write, affects only its instance.
+    services = data_dir.load_all(SERVICES, _parse_service, lambda _: {})
+    checks = data_dir.load_all(CHECKS, _parse_check, _substitute_check)
+    if data_dir.losses:
+        checks = data_dir.load_all(CHECKS, _parse_check)  # Includes the substitutes.
     states = data_dir.load_all(CHECK_STATES, _parse_last_state)
     return PersistedState(services, checks, states, is_complete=not data_dir.losses)
 
@@ -130,6 +135,18 @@ def _parse_check(raw: bytes, where: str) -> CheckDefinition:
     found = parse_check_definition(content, where=where, strict=False)
     # Only sidecars have a check with this name, however it was registered.
     return with_listening_defaults(found)
+
+
+def _substitute_check(raw: bytes) -> FileChanges:
+    """Return the entries that keep an invalid check's service critical, or else the whole host."""
+    with suppress(ValueError, RecursionError):
+        match json.loads(raw):
+            case {"ServiceID": str(service_id)} as content if (
+                service_id and "Maintenance" not in content
+            ):
+                check = damage_check(service_id)
+                return check_removal(check.id) | check_plan(check.id, check)
+    return mark_damaged(raw)
 
 
 def _parse_last_state(raw: bytes, _: str) -> LastState:

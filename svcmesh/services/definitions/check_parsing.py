@@ -39,6 +39,8 @@ UNSUPPORTED: Final = {
 
 
 DURATIONS: Final = ("Interval", "Timeout", "TTL", "DeregisterCriticalServiceAfter")
+_DURATION_S_MAX: Final = 290 * 365 * 24 * 3600.0
+"""A number of nanoseconds can be larger, but would be saved as a string that cannot be parsed."""
 _DURATION_S_MIN: Final = 1e-3
 """A shorter duration probably lacks its unit, because the API reads a number as nanoseconds.
 
@@ -135,7 +137,7 @@ def _definition(
 ) -> CheckDefinition:
     token = fields.string("Token")
     status = fields.string("Status")
-    durations = {key: fields.duration_s(key) for key in DURATIONS}
+    durations = {key: min(fields.duration_s(key), _DURATION_S_MAX) for key in DURATIONS}
     interval_s, timeout_s, ttl_s, deregister_s = durations.values()
     unitless = [key for key, given_s in durations.items() if 0 < given_s < _DURATION_S_MIN]
     other = fields.string("AliasService"), fields.string("AliasNode")

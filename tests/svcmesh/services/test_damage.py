@@ -9,6 +9,7 @@ from svcmesh.agent.persistent_state import reserve_epoch
 from svcmesh.lib.disk.data_dir import JOURNAL, DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.services import damage
+from svcmesh.services.definitions.services import parse_service_definition
 from svcmesh.services.local import LocalSettings, LocalState
 from svcmesh.services.persistence import REGISTRATIONS, load_persisted
 from tests.patience import until
@@ -118,11 +119,34 @@ async def test_damage_to_a_superseded_line_needs_no_repair_after_a_clean_stop(tm
         assert not critical(local)
 
 
-@pytest.mark.parametrize(("entry", "held"), [(b'{"Name": 5}', 1), (b'{"Name": "new"}', 0)])
-async def test_entry_written_after_a_clean_stop_is_damage_only_if_invalid(tmp_path, entry, held):
-    async with agent(tmp_path):
-        pass
-    with closing(DataDir(tmp_path, journaled=REGISTRATIONS)) as data_dir:
-        data_dir.commit({"services/new": entry})
+@pytest.mark.parametrize(
+    ("name", "entry", "held"),
+    [
+        ("services/new", b'{"Name": "new"}', set()),
+        ("services/new", b'{"Name": 5}', set()),
+        (
+            "checks/new",
+            b'{"Name": "c", "ServiceID": "web", "TTL": "2562048h"}',
+            {"_damaged_registration:web"},
+        ),
+        ("checks/new", b'{"Name": "of the node", "TTL": "2562048h"}', HELD),
+        ("checks/new", b"{", HELD),
+    ],
+)
+async def test_intact_but_invalid_entry_holds_only_what_it_covers(tmp_path, name, entry, held):
     async with agent(tmp_path) as local:
-        assert len(critical(local)) == held
+        await local.register_service(service("web", 80))
+    with closing(DataDir(tmp_path, journaled=REGISTRATIONS)) as data_dir:
+        data_dir.commit({name: entry})
+    for _ in range(2):
+        async with agent(tmp_path) as local:
+            assert critical(local) == held
+
+
+@pytest.mark.parametrize("field", ["TTL", "DeregisterCriticalServiceAfter"])
+async def test_check_with_the_longest_duration_survives_a_restart(tmp_path, field):
+    body = {"Name": "web", "Check": {"TTL": "1h", field: 2**63 - 1}}
+    async with agent(tmp_path) as local:
+        await local.register_service(parse_service_definition(body, where="", strict=False))
+    async with agent(tmp_path) as local:
+        assert [*local.running.table] == ["service:web"]
