@@ -13,5 +13,5 @@ class RecordTooLargeError(ConfigError):
 class CatalogFullError(ConfigError):
     """The write would exceed the limit on records or writers. The catalog is unchanged."""
 
-    def __init__(self, records_max: int) -> None:
-        super().__init__(f"catalog: at most {records_max} records are allowed")
+    def __init__(self, count_max: int, what: str = "records") -> None:
+        super().__init__(f"catalog: at most {count_max} {what} are allowed")

@@ -10,6 +10,7 @@ version of the entry's log; otherwise that side has deleted it.
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache
+from math import inf
 
 from msgspec import Struct, field
 from msgspec.structs import replace
@@ -42,6 +43,11 @@ KEYS_FACTOR = 3
 
 Purging reduces the tombstones to that limit, and the rest is room for deletions until it runs.
 """
+WRITERS_FACTOR = 4
+"""The writers may be this multiple of `external_origins_max`.
+
+Beyond that limit, a new writer cannot add a record, but it can still change or delete one.
+"""
 
 WrittenRecord = tuple[RecordKey, bytes | None, Body | None]
 """A record's key, encoded body and decoded body. Both bodies are None for a delete."""
@@ -70,6 +76,8 @@ class ExternalStore:
         touch: Callable[[Origin, int], None],
     ) -> None:
         self._config, self._emit, self._touch = config, emit, touch
+        self._keys_max = KEYS_FACTOR * config.external_records_max
+        self._logs_max = WRITERS_FACTOR * config.external_origins_max
         self._space = ExternalSpace()
         self._clock = HybridClock()
         self._rebuild: _Rebuild | None = None
@@ -168,22 +176,10 @@ class ExternalStore:
         *,
         now: float,
     ) -> None:
-        space, records_max = self._space, self._config.external_records_max
         markers = [marker_key(key) for key, raw, _ in records if raw is None]
         records = [*records, *((key, None, None) for key in markers if key is not None)]
-        if len(space) + len(records) > records_max:
-            new_keys = sum(key not in space for key, _, _ in records)
-            new_records = sum(
-                raw is not None and (key not in space or space.has_tombstone(key))
-                for key, raw, _ in records
-            )
-            if (new_records and len(space) - space.tombstones + new_records > records_max) or (
-                new_keys and len(space) + new_keys > KEYS_FACTOR * records_max
-            ):
-                raise CatalogFullError(records_max)
-        if self._has_too_many_writers(origin):
-            raise CatalogFullError(self._config.external_origins_max)
-        log = space.log(origin)
+        self._make_room(origin, records)
+        log = self._space.log(origin)
         entries = [
             Entry(key, seq, raw, body, next_clock(), received_at=now)
             for seq, (key, raw, body) in enumerate(records, log.through + 1)
@@ -193,6 +189,27 @@ class ExternalStore:
                 self._put(log, entry)
         log.advance(log.through, log.through + len(entries))
         self._note_version(log)
+
+    def _make_room(self, origin: Origin, records: Sequence[WrittenRecord]) -> None:
+        """Purge tombstones if this agent's write needs their room, or raise `CatalogFullError`."""
+        space, records_max = self._space, self._config.external_records_max
+        writers_max = self._config.external_origins_max
+        is_extra_writer = len(space.logs) >= writers_max and origin not in space.logs
+        if len(space) + len(records) <= records_max and not is_extra_writer:
+            return
+        new_records = sum(
+            raw is not None and (key not in space or space.has_tombstone(key))
+            for key, raw, _ in records
+        )
+        if new_records and len(space) - space.tombstones + new_records > records_max:
+            raise CatalogFullError(records_max)
+        if (new_records and is_extra_writer) or self._has_too_many_writers(origin):
+            raise CatalogFullError(writers_max, "agent runs that write external records")
+        while len(space) + sum(key not in space for key, _, _ in records) > self._keys_max:
+            tombstones = space.tombstones
+            self.forget_deletes(before=-inf)
+            if space.tombstones == tombstones:
+                raise CatalogFullError(records_max)
 
     def forget_deletes(self, *, before: float) -> None:
         """Purge tombstones received before `before`, and those over the limit."""
@@ -349,14 +366,14 @@ class ExternalStore:
 
     def _has_room(self, entry: Entry) -> bool:
         space, records_max = self._space, self._config.external_records_max
-        has_room = len(space) < KEYS_FACTOR * records_max and (
+        has_room = len(space) < self._keys_max and (
             entry.raw is None or len(space) - space.tombstones < records_max
         )
         return has_room or entry.key in space
 
     def _has_too_many_writers(self, origin: Origin) -> bool:
         logs = self._space.logs
-        return len(logs) >= self._config.external_origins_max and origin not in logs
+        return len(logs) >= self._logs_max and origin not in logs
 
     # -- rebuilding -------------------------------------------------------------------------
 
@@ -408,8 +425,8 @@ class ExternalStore:
             log.advance(page.after, page.through)
         is_too_large = (
             len(space) - space.tombstones > self._config.external_records_max
-            or len(space) > KEYS_FACTOR * self._config.external_records_max
-            or len(space.logs) > self._config.external_origins_max
+            or len(space) > self._keys_max
+            or len(space.logs) > self._logs_max
         )
         if is_too_large:
             self._emit(CatalogDropped("catalog-too-many-external-records", peer))

@@ -246,10 +246,37 @@ def test_tombstones_of_all_writers_are_bounded_and_purged_early() -> None:
             cluster.delete_external(agents[number % 3], "db", Kind.CHECK, f"{round_}-{number}")
         cluster.run(0.1)
         if not round_:
-            with pytest.raises(CatalogFullError):
-                cluster.delete_external(agents[0], "db", Kind.CHECK, "one too many")
+            cluster.delete_external(agents[0], "db", Kind.CHECK, "one too many")
+            assert agents[0].replica.external.key_count <= 5
         cluster.run(30.0)
     converge(cluster, limit_s=10.0)
+
+
+def test_service_can_be_deleted_while_tombstones_fill_the_catalog() -> None:
+    cluster = Cluster(0, config=ReplicaConfig(external_records_max=4))
+    writer, _ = cluster.start("n0"), cluster.start("n1")
+    converge(cluster, limit_s=10.0)
+    cluster.put_external(writer, "db", node_record("db"), service("a", 1), service("b", 1))
+    for number in range(9):
+        cluster.delete_external(writer, "db", Kind.CHECK, f"c{number}")
+    cluster.run(0.1)
+    cluster.delete_external(writer, "db", Kind.SERVICE, "a")
+    converge(cluster, limit_s=30.0)
+    assert shown_by_all(cluster).keys() == {"b"}
+
+
+def test_limit_on_writers_rejects_only_new_records() -> None:
+    cluster = Cluster(0, config=ReplicaConfig(external_origins_max=1))
+    first, second, third = (cluster.start(f"n{number}") for number in range(3))
+    cluster.put_external(first, "db", node_record("db"), service("a", 1), service("b", 1))
+    converge(cluster, limit_s=10.0)
+    with pytest.raises(CatalogFullError, match="at most 1 agent runs"):
+        cluster.put_external(second, "db", service("c", 1))
+    cluster.delete_external(second, "db", Kind.SERVICE, "a")
+    cluster.put_external(third, "db", service("b", 2))
+    cluster.start("n3")
+    converge(cluster, limit_s=10.0)
+    assert shown_by_all(cluster).keys() == {"b"}
 
 
 def test_batch_write_equals_individual_writes() -> None:
