@@ -23,6 +23,7 @@ from svcmesh.catalog.records import (
     ROUTING_WEIGHT_MAX,
 )
 from svcmesh.catalog.replica.config import ReplicaConfig
+from svcmesh.catalog.replica.external import WRITERS_FACTOR
 from svcmesh.catalog.view.change_log import CHANGES_MAX, DETAILED
 from svcmesh.diagnostics.history.log_file import FILE_BYTES_MAX as HISTORY_BYTES_MAX
 from svcmesh.diagnostics.history.recorder import RETENTION_S, WRITE_S
@@ -146,14 +147,15 @@ or `{EXTERNAL.setting}` | 400 | `catalog-size` |
 | {HOST.records_max + MAINTENANCE_RESERVE:,} \
 | checks are published in place of services, and `doctor` on that host lists the rest | |
 | External records | {EXTERNAL.records_max:,} | 400 | `catalog-records` |
-| Agent runs that have written external records | {ReplicaConfig().external_origins_max:,} | 400 | |
+| Agent runs that have written external records | {ReplicaConfig().external_origins_max:,}; \
+{WRITERS_FACTOR * ReplicaConfig().external_origins_max:,} for changes and deletions | 400 | |
 | Check output that an agent publishes | {PUBLISHED_OUTPUT_CHARS_MAX:,} characters | shortened | |
 | Reason for maintenance mode | {REASON_CHARS_MAX:,} characters | shortened | |
 
-The agent that receives a request rejects it only if it adds records or bytes. Maintenance mode,
+An agent rejects a request only if it adds records or bytes. Maintenance mode,
 deregistration, a check's new status or output, and an unchanged registration are accepted. Records
-from other agents, `data_dir`, configuration files, snapshots and [Kubernetes](#kubernetes) count
-toward the sizes, but are not rejected because of them.
+from other agents, `data_dir`, configuration files and snapshots count toward the sizes, but may
+exceed them.
 
 From a quarter of a size or three quarters of a number of records, `svcmesh doctor` on any agent
 warns, and names the host and the service that use most.
@@ -187,7 +189,8 @@ A write that exceeds a limit is rejected with 400.
 
 | Item | Limit | If exceeded |
 | --- | --- | --- |
-| Instances of a cluster | {publisher.RECORDS_MAX // 2:,}, less the agent's own services \
+| Instances of a cluster | {publisher.RECORDS_MAX // 2:,} and `{HOST.setting}`, \
+less the agent's own services \
 | a Service gets only the instances that fit, healthy ones first |
 | Tag and metadata annotations of a Service | {annotations.TAGS_MAX} tags, \
 {format_size(annotations.TAGS_AND_META_BYTES_MAX)} in total | the Service is not published |

@@ -59,6 +59,11 @@ class Quota:
         self.limits, self._usage = limits, usage
         self._reserved_records = self._reserved_bytes = 0
 
+    @property
+    def free_bytes(self) -> int:
+        """The rest of the byte budget, which is negative if the budget is exceeded."""
+        return self.limits.bytes_max - self._usage().size_bytes - self._reserved_bytes
+
     def check(self, growth: Usage) -> None:
         """Raise `ConfigError` if `growth` does not fit."""
         limits, used = self.limits, self._usage()
@@ -68,7 +73,7 @@ class Quota:
                 "no setting raises it: deregister unused instances"
             )
             raise limit_exceeded("catalog-records", ConfigError(text))
-        if growth.size_bytes > max(0, limits.bytes_max - used.size_bytes - self._reserved_bytes):
+        if growth.size_bytes > max(0, self.free_bytes):
             text = (
                 f"the limit of {format_size(limits.bytes_max)} for {limits.subject} is reached: "
                 f"deregister unused instances, or raise {limits.setting}"

@@ -8,6 +8,7 @@ Long operations are generators for `run_sliced`. Only one of them may be in prog
 
 import logging
 from collections.abc import Callable, Generator, Mapping
+from math import inf
 from typing import Final
 
 from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
@@ -20,6 +21,7 @@ from svcmesh.config.settings.kubernetes import KubernetesConfig
 from svcmesh.diagnostics.detectors.failures import Failure
 from svcmesh.diagnostics.problems import Severity
 from svcmesh.integrations.kubernetes.annotations import read_options
+from svcmesh.integrations.kubernetes.budget import ByteBudget, instance_bytes
 from svcmesh.integrations.kubernetes.cluster import Cluster
 from svcmesh.integrations.kubernetes.instances import (
     NO_ENDPOINTS,
@@ -37,6 +39,8 @@ RECORDS_MAX: Final = ReplicaConfig().records_per_origin_max - 1024
 """The node's record limit, less a reserve for maintenance mode and other local registrations."""
 STEP_INSTANCES_MAX: Final = 32
 """How many instances are written under one catalog index, without yielding."""
+RETRY_S: Final = 5.0
+"""How often to look for room, which a reload or a local deregistration can make."""
 _TOO_LARGE: Final = f"the node's record limit of about {RECORDS_MAX // 2:,} instances is reached"
 
 Steps = Generator[None, None, None]
@@ -97,21 +101,25 @@ class Publisher:
         self._settings, self._local_records = settings, local_records
         self._instances: dict[ObjectKey, Mapping[str, Instance]] = {}
         self._allowed_names: dict[ObjectKey, str] = {}
-        self._too_large: dict[ObjectKey, int] = {}
-        """For each Service that exceeds the record limit, the room that another attempt needs."""
+        self._too_large: dict[ObjectKey, tuple[int, int]] = {}
+        """For each Service that does not fit, the instances and bytes that a retry needs."""
+        self._retry_at = inf
+        self._budget = ByteBudget(catalog.admission.host)
         self._renames = PortRenames()
 
     @property
     def deadline_at(self) -> float:
         """When to call `update` again, even if nothing has changed."""
-        return self._renames.deadline_at
+        return min(self._renames.deadline_at, self._retry_at if self._too_large else inf)
 
     def update(self, context: Context, *, now: float) -> Steps:
         """Bring the instances of all changed Services up to date."""
         for key in [*self._cluster.take_changed(), *self._renames.take_expired(now)]:
             yield from self._update(key, context, now)
-        for key, count in list(self._too_large.items()):
-            if count <= self._room():
+        self._retry_at = now + RETRY_S
+        for key, (count, size_bytes) in list(self._too_large.items()):
+            room_bytes = self._budget.room_bytes(is_publishing=self.is_publishing)
+            if count <= self._room() and size_bytes <= room_bytes:
                 yield from self._update(key, context, now)
 
     def set_publishing(self, is_publishing: bool) -> Steps:
@@ -134,9 +142,16 @@ class Publisher:
         if outcome is None:
             return
         new, reason = outcome
-        if len(new) > (count_max := len(old) + max(0, self._room())):
-            new, reason = _most_useful(new, old, count_max), _TOO_LARGE
-            self._too_large[key] = 1
+        count_max, limit = min(
+            (len(old) + max(0, self._room()), _TOO_LARGE),
+            (
+                self._budget.count_max(old, new, is_publishing=self.is_publishing),
+                self._budget.reason,
+            ),
+        )
+        if len(new) > count_max:
+            self._too_large[key] = 1, instance_bytes(new)
+            new, reason = _most_useful(new, old, count_max), limit
         self._store(key, new)
         self._report(key, reason)
         if self.is_publishing:
@@ -167,7 +182,9 @@ class Publisher:
         return outcome if has_asked or outcome.reason != NO_ENDPOINTS else Outcome({})
 
     def _store(self, key: ObjectKey, new: Mapping[str, Instance]) -> None:
-        self.instance_count += len(new) - len(self._instances.pop(key, ()))
+        old = self._instances.pop(key, {})
+        self.instance_count += len(new) - len(old)
+        self._budget.note_replaced(old, new)
         if new:
             self._instances[key] = new
 
@@ -187,7 +204,7 @@ class Publisher:
             yield from self._apply([*deletions[:early], *puts, *deletions[early:]])
         except CatalogFullError:
             # Local registrations have taken the room since it was checked.
-            self._too_large[key] = len(new)
+            self._too_large[key] = len(new), 0
             self._store(key, {})
             self._report(key, _TOO_LARGE)
             yield from self._apply([*old, *new])
