@@ -359,6 +359,8 @@ class Steps:
     def check(self, scope="all"):
         """End all faults, and wait for convergence. With `running`, stopped agents stay stopped."""
         state, cluster = self._state, self._cluster
+        if not any(node.is_stopped for node in cluster.nodes):
+            scope = "all"
         self.heal()
         for node in cluster.nodes:
             node.clock_offset_s, node.disk_error, node.sync_s = 0.0, 0, SYNC_S
