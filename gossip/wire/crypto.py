@@ -39,7 +39,7 @@ class Keyring:
         """
         if not keys:
             raise ConfigError("keyring: needs at least one key")
-        if isinstance(keys[0], int | str):
+        if type(keys[0]) in (int, str):
             raise ConfigError("keyring: expected a list of keys as bytes, such as [os.urandom(32)]")
         self._ciphers: dict[bytes, AESGCM] = {}
         for key in keys:
