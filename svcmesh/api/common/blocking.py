@@ -12,6 +12,7 @@ from random import Random
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from svcmesh.api.common.authorization import filtered_header, is_still_authorized, reauthorize
 from svcmesh.api.common.parameters import ReadOptions, read_options
@@ -25,6 +26,7 @@ from svcmesh.api.components import Call
 from svcmesh.catalog.readiness import Doubt, Readiness
 from svcmesh.catalog.view.topics import COORDINATES, Topic
 from svcmesh.catalog.view.view import CatalogView
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.time_slicing import run_sliced, try_run_inline
 from svcmesh.net.http.blocking import BlockingQueries, Waiter
 from svcmesh.net.http.cache import CachedResponse, QueryKey, ResponseCache, Topics, query_key_of
@@ -44,6 +46,10 @@ DIRECT_BYTES_MAX: Final = 64 * 1024
 EMPTY_RESULTS: Final = frozenset({b"[]", b"{}", b"null", b'{"Node":null,"Services":null}'})
 EMPTY_BYTES_MAX: Final = 64
 """The maximum size of one of `EMPTY_RESULTS`, with the whitespace that `?pretty` adds."""
+
+FOREIGN_WAIT_S: Final = 1.0
+"""The longest wait of a query that repeats the index of another agent or another query."""
+FOREIGN_QUERIES_MAX: Final = 16_384
 
 CACHED: Final = {"X-Cache": "HIT", "Age": "0"}
 
@@ -89,6 +95,8 @@ class ReadService:
         self.fragments = RowJsonCache()
         view.listen(lambda rows, _: self.fragments.invalidate(rows))
         self._large_builds = SingleFlight[Response]()
+        self._foreign_queries: BoundedDict[int, int] = BoundedDict(FOREIGN_QUERIES_MAX)
+        """The index last returned to each query with a foreign index, by the query's hash."""
 
     def close(self) -> None:
         """Complete all pending blocking queries immediately."""
@@ -102,19 +110,33 @@ class ReadService:
         """
         options = read_options(call)
         read = endpoint(call)
-        if (
-            not options.index
-            or read.respond
-            # Any other index is outdated, or is another agent's and cannot be compared.
-            or options.index not in (self._view.topic_index(read.topics), self._view.index)
-            or not self.waiting.should_block(read.topics, options.index)
-        ):
+        if not options.index or read.respond:
+            return self.build(call, options, read)
+        current = self._view.topic_index(read.topics)
+        if options.index != self._view.index:
+            options = self.paced(call, options, current)
+        # Any other index is outdated, or is another agent's and cannot be compared.
+        if options.index not in (current, self._view.index) or self.waiting.is_closed:
             return self.build(call, options, read)
         jitter_s = self._rng.uniform(0, options.wait_s / 16)
         deadline_at = asyncio.get_running_loop().time() + options.wait_s + jitter_s
         query = _BlockingQuery(self, call, endpoint, options, read.topics, deadline_at)
         self.waiting.add(query)
         return query
+
+    def paced(self, call: Call, options: ReadOptions, current: int) -> ReadOptions:
+        """Return `options`, changed to block briefly if the client would otherwise spin.
+
+        `current` is the index of the result. A higher one comes from another agent or query, and
+        gets a response at once. But a client behind a round-robin load balancer sends it again
+        and again. Lower indexes need no pause, because each such cycle includes a higher one.
+        """
+        if options.index > current:
+            key = hash((call.request.remote, query_key_of(call.request), options.index))
+            if self._foreign_queries.get(key) == current:
+                return replace(options, index=current, wait_s=min(options.wait_s, FOREIGN_WAIT_S))
+            self._foreign_queries[key] = current
+        return options
 
     def build(
         self, call: Call, options: ReadOptions, read: Read

@@ -102,13 +102,15 @@ class RoutedLists:
     async def _respond(self, call: Call) -> HandlerResult:
         view, router, waiting = call.components.view, call.components.router, self._reads.waiting
         options, clock = read_options(call), asyncio.get_running_loop().time
-        deadline_at = clock() + options.wait_s
+        started_at = clock()
         await wait_for_catalog_sync(call)
         while (policy := _policy(call)) is not None:
             topics = router.topics(policy, call.request.remote)
             seen = view.topic_index(topics)
             version = seen, call.components.readiness.doubt, clock() // REMOTE_POLL_S
             found = await self._list(call, policy, version)
+            options = self._reads.paced(call, options, found.index)
+            deadline_at = started_at + options.wait_s
             if found.index != options.index or waiting.is_closed or clock() >= deadline_at:
                 headers = read_headers(call, options, found.index)
                 return Response(found.body, {**JSON_HEADERS, **headers, **found.headers})

@@ -1,0 +1,34 @@
+"""Blocking queries with an index that another agent or another query returned."""
+
+from itertools import cycle, islice
+
+import pytest
+
+
+def watch(agent, path, index=0):
+    return int(agent.http("GET", f"{path}&index={index}&wait=1m").headers["x-consul-index"])
+
+
+@pytest.mark.parametrize("path", ["health/service/web?passing", "health/service/web?routed"])
+def test_watch_behind_a_round_robin_load_balancer_does_not_spin(cluster, path):
+    agents = cluster.start("s1 c1")
+    agents[0].put("agent/service/register", {"Name": "web", "Port": 80})
+    agents[0].put("routing/web", {"Targets": [{"Name": "web", "Weight": 1}]})
+    cluster.advance(2)
+    started_at, index = cluster.now, 0
+    for agent in islice(cycle(agents), 11):
+        index = watch(agent, path, index)
+    # Five requests have the higher agent's index, and the first of them returns at once.
+    assert 4 <= cluster.now - started_at < 5
+
+
+def test_repeated_foreign_index_does_not_delay_a_change(cluster):
+    (s1,), path = cluster.start("s1"), "health/service/web?passing"
+    started_at, before = cluster.now, watch(s1, path, 2**52)
+    s1.put("agent/service/register", {"Name": "web", "Port": 80})
+    assert watch(s1, path, 2**52) > before
+    blocked = s1.begin("GET", f"{path}&index={2**52}")
+    cluster.advance(0.1)
+    s1.put("agent/service/deregister/web")
+    assert blocked.wait().json == []
+    assert cluster.now - started_at < 0.9
