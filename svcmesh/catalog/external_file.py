@@ -17,7 +17,7 @@ from svcmesh.catalog.replica.external import ExternalStore
 from svcmesh.catalog.replica.persistence import Replay, Transaction, replay_untrusted
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.group_commit import resolve_write_waiters
-from svcmesh.lib.disk.journal import Journal
+from svcmesh.lib.disk.journal import HEADER_2, Journal
 from svcmesh.lib.loop.bounded_dict import RepeatSuppressor
 from svcmesh.lib.loop.events import is_set_within
 from svcmesh.lib.loop.threads import in_thread
@@ -50,6 +50,7 @@ class TransactionJournal:
 
     def __init__(self, journal: Journal, replay: Replay) -> None:
         """`replay` is the result of reading `journal`."""
+        journal.header = HEADER_2
         self._journal, self._is_appendable = journal, replay.is_appendable
         self._row_count, self._queries = replay.row_count, Counter(replay.query_ids)
         self._size_bytes = sum(map(len, journal.values.values()))

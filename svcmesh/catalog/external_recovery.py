@@ -21,7 +21,13 @@ from svcmesh.catalog.records import Body, CheckRecord, HealthStatus, Kind, Query
 from svcmesh.catalog.replica.entries import Origin, RecordKey
 from svcmesh.catalog.replica.external import ExternalStore
 from svcmesh.catalog.replica.hlc import COUNTER_BITS
-from svcmesh.catalog.replica.persistence import Replay, Row, Transaction, replay_untrusted
+from svcmesh.catalog.replica.persistence import (
+    Replay,
+    Row,
+    Transaction,
+    batches_of,
+    replay_untrusted,
+)
 from svcmesh.catalog.replica.policies import IMPORTED_CLOCK, POLICY_SUFFIX
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.durable import fsync_directory, replace_file
@@ -106,12 +112,24 @@ class Recovery:
 
     def _read_or_hold(self, epoch: int, expired_ms: int) -> tuple[Journal, Replay] | None:
         journal, replay = self._read(self._path)
+        reason = "damaged" if replay.is_damaged else "outdated"
+        if replay.is_old_format and (batches := batches_of(journal.values)):
+            self._hold_batches(batches, Path(f"{self._path}.{epoch}.downgrade.{reason}.held"))
         if not (replay.is_damaged or 0 < replay.content.unshared_ms < expired_ms):
             return journal, replay
-        reason = "damaged" if replay.is_damaged else "outdated"
         self.held[self._path.rename(f"{self._path}.{epoch}.{reason}.held")] = replay
         logger.warning("data_dir: %s is %s: syncing without it", FILE_NAME, reason)
         return None
+
+    def _hold_batches(self, batches: dict[str, bytes], path: Path) -> None:
+        """Hold the records from before a downgrade, which 1.2.0 has kept but could not read."""
+        replay = self.held[path] = replay_untrusted(batches)
+        replay.is_damaged |= ".damaged" in path.suffixes
+        try:
+            Journal(path).replace(batches)
+        except OSError as error:
+            # A full disk must not prevent the start.
+            self._report(f"cannot save the records from before a downgrade: {error.strerror}")
 
     def _read(self, path: Path) -> tuple[Journal, Replay]:
         journal = Journal(path, contents=CONTENTS)

@@ -167,13 +167,18 @@ class Replay(Struct):
     """The ID of each of those rows that is a prepared query."""
 
 
+def batches_of(values: Mapping[str, bytes]) -> dict[str, bytes]:
+    """Return the journal values that have the current format."""
+    return {name: value for name, value in values.items() if name.startswith(_BATCH)}
+
+
 def replay_untrusted(values: Mapping[str, bytes]) -> Replay:
     """Apply a journal's complete transactions in order, and skip unreadable values."""
     if any(name.startswith((_RECORD, _VERSION)) for name in values):
-        # An earlier release wrote last. Any batches are from before a downgrade, and outdated.
+        # An earlier release wrote last. Any batches are from before a downgrade.
         return _replay_single_values(values)
     replay, pending, has_commit = Replay(), Transaction(), False
-    for value in (value for name, value in values.items() if name.startswith(_BATCH)):
+    for value in batches_of(values).values():
         try:
             batch: _Batch = _unpack(value, _Batch)
         except DecodeError:

@@ -27,6 +27,9 @@ from svcmesh.lib.system import sync_data
 logger = logging.getLogger("agent")
 
 HEADER: Final = b"svcmesh journal 1\n"
+HEADER_2: Final = b"svcmesh journal 2\n"
+"""For values that 1.2.0 would silently ignore. With this header, it logs an error instead."""
+_HEADERS: Final = (HEADER, HEADER_2)
 _TOMBSTONE: Final = b"-"
 _CRC_DIGITS: Final = 8
 
@@ -58,6 +61,8 @@ class Journal:
         """Whether committed changes were lost. An unfinished last line was never committed."""
         self.values: dict[str, bytes] = {}
         """The committed values, by name."""
+        self.header = HEADER
+        """The first line that the file gets when it is next rewritten."""
         self._lines = 0
         self._size_bytes = 0
         self._is_intact = False
@@ -82,7 +87,7 @@ class Journal:
             return self.values
         self.values, damaged = _parse(content)
         torn_bytes = len(content) - content.rfind(b"\n") - 1
-        self.has_lost_data = damaged > 0 or not content.startswith(HEADER)
+        self.has_lost_data = damaged > 0 or not content.startswith(_HEADERS)
         if damaged:
             corrupt_path = self._path.with_name(self._path.name + ".corrupt")
             replace_file(corrupt_path, content)
@@ -96,7 +101,7 @@ class Journal:
             self.warnings.append(f"{self._path.name}: discarded an incomplete last line")
         self._lines = content.count(b"\n")
         self._size_bytes = len(content)
-        self._is_intact = content.startswith(HEADER) and not damaged and not torn_bytes
+        self._is_intact = content.startswith(_HEADERS) and not damaged and not torn_bytes
         return self.values
 
     def commit(self, changes: Mapping[str, bytes | None]) -> None:
@@ -152,7 +157,7 @@ class Journal:
 
     def _rewrite(self) -> None:
         """Atomically replace the file with one that has only the current values."""
-        content = HEADER + b"".join(_line(name, value) for name, value in self.values.items())
+        content = self.header + b"".join(_line(name, value) for name, value in self.values.items())
         replace_file(self._path, content)
         fsync_directory(self._path.parent)
         self._lines, self._size_bytes, self._is_intact = len(self.values) + 1, len(content), True
@@ -182,11 +187,11 @@ def _parse(content: bytes) -> tuple[dict[str, bytes], int]:
     values: dict[str, bytes] = {}
     # A torn write ends early or in zeros. Any other byte after a whole line is a damaged newline.
     damaged = int(_is_valid(tail[:-1]) and not tail.endswith(b"\0"))
-    if content and not content.startswith(HEADER):
+    if content and not content.startswith(_HEADERS):
         # The header is truncated, or the file is not a journal.
         damaged += b"\n" in content
     for line in lines:
-        if line == HEADER[:-1]:
+        if line + b"\n" in _HEADERS:
             continue
         name, space, value = line[_CRC_DIGITS + 1 :].partition(b" ")
         if not space or not _is_valid(line):

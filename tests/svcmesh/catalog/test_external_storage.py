@@ -300,6 +300,32 @@ def test_policies_that_a_client_of_1_2_0_saved_are_kept(tmp_path, off_s, at_star
     simulate(tmp_path, scenario)
 
 
+def test_records_from_before_a_downgrade_return_unless_they_were_deleted(tmp_path: Path) -> None:
+    async def scenario(dc: Datacenter) -> None:
+        await dc.boot("s2", "c2")
+        await dc.set("s2", "deleted")
+        await asyncio.sleep(SYNC_S)
+        dc.cut_off.add("s2")
+        await dc.delete("c2", "deleted")
+        await dc.set("s2", "kept")
+        await dc.stop()
+        dc.cut_off.clear()
+        path = tmp_path / "s2" / "external.journal"
+        header, _, batches = path.read_bytes().partition(b"\n")
+        # 1.2.0 logs an error for an unknown header, and keeps the values that it cannot read.
+        assert not JOURNAL_OF_1_2_0.startswith(header)
+        path.write_bytes(JOURNAL_OF_1_2_0 + batches)
+        # This write replaces the journal before the catalog is complete.
+        await dc.boot("s2")
+        await dc.set("s2", "new")
+        await dc.stop()
+        await dc.boot("s2", "c2")
+        dc.assert_everywhere(db=1, web=2, kept=1, new=1)
+
+    simulate(tmp_path, scenario)
+    assert not [*tmp_path.glob("*/*.held")]
+
+
 DAMAGE = {
     "overwritten": lambda lines: [*lines[:2], b"x" + lines[2][1:], *lines[3:]],
     "truncated": lambda lines: lines[:2],
