@@ -1,14 +1,14 @@
 """Counts each service's instances by status, and decides whether its name has an answer."""
 
-from collections.abc import Generator, Iterable
+from collections.abc import Generator, Iterable, Mapping
+from functools import cache
 from typing import Final
 
 from msgspec import Struct
 
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import HealthStatus, is_maintenance
-from svcmesh.catalog.view.health import instance_status, is_served
-from svcmesh.catalog.view.rows import ServiceRow
+from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.outages import Unanswered
 from svcmesh.diagnostics.sidecars import served_instances
@@ -17,7 +17,13 @@ from svcmesh.routing.router import Caller, Router
 from svcmesh.routing.selectors import is_healthy
 
 ROWS_PER_STEP: Final = 64
-_PASSING: Final = HealthStatus.PASSING.value
+
+# What the checks of an instance or node say, as bits. `enum.Flag` is too slow here.
+_WARNING, _CRITICAL, _MAINTENANCE = 1, 2, 4
+_BITS: Final[Mapping[str, int]] = {
+    HealthStatus.PASSING.value: 0,
+    HealthStatus.CRITICAL.value: _CRITICAL,
+}
 
 
 class ServiceHealth(Struct, gc=False):
@@ -54,6 +60,13 @@ def _count(
 ) -> Generator[None, None, dict[str, ServiceHealth]]:
     found: dict[str, ServiceHealth] = {}
     may_read, seen = result_filter.instances, 0
+    failed = _CRITICAL | _WARNING if only_passing else _CRITICAL
+    excluded = failed | _MAINTENANCE
+
+    @cache
+    def bits_of_node(node: NodeRow) -> int:
+        return _bits_of(node.node_checks)
+
     for name in dict.fromkeys(map(str.lower, view.service_tags())):
         health, is_visible, has_answer, has_failure = ServiceHealth(), False, False, False
         for row in [*view.service_rows(name)]:
@@ -62,36 +75,36 @@ def _count(
                 yield
             if may_read is not None and not may_read(row):
                 continue
-            is_visible = True
-            checks = row.checks + row.node.node_checks
-            failing = [one.record for one in checks if one.record.status != _PASSING]
-            if not failing:
+            is_visible, own = True, _bits_of(row.checks)
+            bits = own | bits_of_node(row.node)
+            if not bits:
                 health.passing += 1
-                has_answer = True
-                continue
-            status = instance_status(row)
-            if status is not HealthStatus.CRITICAL:
-                health.warning += 1
-            elif any(is_maintenance(check.id) for check in failing):
+            elif bits & _MAINTENANCE:
                 health.maintenance += 1
-            else:
+            elif bits & _CRITICAL:
                 health.critical += 1
-            has_answer = has_answer or is_served(status, only_passing=only_passing)
-            has_failure = has_failure or _has_failed(row, only_passing=only_passing)
+            else:
+                health.warning += 1
+            if not bits & excluded:
+                has_answer = True
+            # As in `doctor`, an instance's own checks take precedence over those of its node.
+            elif not has_failure and (own & excluded or bits) & failed:
+                has_failure = not _is_sidecar_of_unhealthy(row, only_passing=only_passing)
         if is_visible:
             health.answers[name], health.is_outage = has_answer, has_failure and not has_answer
             found[name] = health
     return found
 
 
-def _has_failed(row: ServiceRow, *, only_passing: bool) -> bool:
-    """Return whether an instance is down, other than by maintenance or as its service's sidecar."""
-    if not all(is_healthy(one, only_passing=only_passing) for one in served_instances(row)):
-        return False
-    for checks in row.checks, row.node.node_checks:
-        records = (one.record for one in checks)
-        if ids := [
-            one.id for one in records if not is_served(one.status, only_passing=only_passing)
-        ]:
-            return not all(map(is_maintenance, ids))
-    return False
+def _bits_of(checks: Iterable[CheckRow]) -> int:
+    bits = 0
+    for check in checks:
+        bit = _BITS.get(check.record.status, _WARNING)
+        bits |= _MAINTENANCE if bit == _CRITICAL and is_maintenance(check.record.id) else bit
+    return bits
+
+
+def _is_sidecar_of_unhealthy(row: ServiceRow, *, only_passing: bool) -> bool:
+    """Return whether `row` is a sidecar that is down with its service, which has the outage."""
+    served = served_instances(row)
+    return bool(served) and not all(is_healthy(one, only_passing=only_passing) for one in served)

@@ -3,8 +3,15 @@
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from svcmesh.catalog.records import SERVICE_MAINTENANCE_PREFIX
+from svcmesh.catalog.records import (
+    PROXY_KIND,
+    SERVICE_MAINTENANCE_PREFIX,
+    CheckRecord,
+    MeshServiceRecord,
+)
+from svcmesh.catalog.replica.changes import ExternalNode
 from tests.svcmesh.api.client import serving
+from tests.svcmesh.api.fakes import config
 from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls, call_as, external
 from tests.svcmesh.api.test_problems import Story
 from tests.svcmesh.routing.fakes import set_policy
@@ -70,3 +77,19 @@ async def test_only_readable_instances_and_policies_have_series():
 async def test_scrape_fails_until_the_catalog_is_in_sync(client, agent):
     agent.is_ready = False
     assert (await client.get(PATH)).status == 500
+
+
+async def test_failed_node_is_an_outage_of_its_services_but_not_of_their_sidecars(client, agent):
+    external(agent, "a", "web")
+    node = ExternalNode("a")
+    agent.change(node, MeshServiceRecord("proxy", "proxy", kind=PROXY_KIND, stands_for="web"))
+    agent.change(node, CheckRecord("node", "node", "critical"))
+    found = samples(await client.get(PATH))
+    assert {name: one["outage"] for name, one in found.items()} == {"web": 1, "proxy": 0}
+
+
+async def test_warnings_are_an_outage_if_dns_returns_only_passing_instances(client, agent):
+    agent.config = config(hcl=["dns_config { only_passing = true }"])
+    external(agent, "a", "web")
+    agent.change(ExternalNode("a"), CheckRecord("node", "node", "warning"))
+    assert samples(await client.get(PATH))["web"]["outage"] == 1
