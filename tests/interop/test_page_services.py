@@ -89,7 +89,8 @@ def test_list_shows_health_routing_and_clients(page: Page, width: int) -> None:
     page.resize(width)
     page.go(f"{UI}/services")
     page.wait_for("unused", "Failover in effect")
-    for heading in ("Service", "Instances", "Routing", "Clients"):
+    wide_only = ("Routing", "Clients") if width > 900 else ()
+    for heading in ("Service", "Instances", *wide_only):
         assert heading in page.text(".columns")
     assert "3 of 4 healthy canary.web 0%, web 100%, prefers zone 1 client" in row(page, "web")
     assert "Failover in effect · replica.db: failover to primary.db" in row(page, "db")

@@ -144,9 +144,15 @@ def find_failing_clients(
     found: list[FailingClient] = []
     for agent, reported in agents.items():
         latest: dict[tuple[str, str], FailingClient] = {}
-        rows = reported.failing_rows()
-        rows += (row for row in reported.asking_rows(now_utc) if not row.is_remote)
-        for row in sorted(rows, key=lambda row: row.last_utc):
+        asking = {
+            row.key: row
+            for row in reported.asking_rows(now_utc)
+            if not row.is_remote
+            and asking_until_utc(row) > now_utc
+            and has_existed(log, row, row.name)
+        }
+        rows = {row.key: row for row in reported.failing_rows()} | asking
+        for row in sorted(rows.values(), key=lambda row: row.last_utc):
             age_s = max(0, now_utc - row.last_utc)
             services = [*filter(is_service_down, used_by(row.name, row.service))]
             is_deregistered = (
@@ -157,8 +163,7 @@ def find_failing_clients(
                 and not view.service_rows(row.service)
                 and view.routing.get(row.name) is None
             )
-            is_asking = asking_until_utc(row) > now_utc and has_existed(log, row, row.name)
-            if is_deregistered or (is_asking and row.service and not services):
+            if is_deregistered or (row.key in asking and row.service and not services):
                 services = [row.service]
             for service in services:
                 node = client_node(view, agent, row)

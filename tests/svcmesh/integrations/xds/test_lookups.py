@@ -11,7 +11,7 @@ from tests.svcmesh.diagnostics.lookups.cluster import register
 from tests.virtual import run
 
 
-def test_subscription_counts_at_its_start_and_once_a_minute_while_it_lasts() -> None:
+def test_subscription_counts_at_its_start_then_once_a_minute_or_more_often_if_empty() -> None:
     def first(_: Subscription) -> None: ...
 
     def second(_: Subscription) -> None: ...
@@ -30,9 +30,11 @@ def test_subscription_counts_at_its_start_and_once_a_minute_while_it_lasts() -> 
         assert counted == [(db, NOERROR, "10.7.0.1"), (db, NOERROR, "10.7.0.2")]
         counted.clear()
         subject.unsubscribe(followed, first)
-        register(agent, "db", status="critical")
         await sleep(130)
-        assert counted == [(db, NXDOMAIN, "10.7.0.2")] * 2
+        assert counted == [(db, NOERROR, "10.7.0.2")] * 2
+        register(agent, "db", status="critical")
+        await sleep(30)
+        assert counted[2:] == [(db, NXDOMAIN, "10.7.0.2")] * 3
         await subject.close()
 
     run(scenario())
