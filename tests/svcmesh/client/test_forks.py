@@ -319,7 +319,9 @@ def test_fork_that_runs_no_python_hooks_is_noticed(agent: AgentThread) -> None:
     run(agent, program)
 
 
-@pytest.mark.parametrize("call", ['lock("k")', 'semaphore("k", 1)', 'register(Registration("a"))'])
+@pytest.mark.parametrize(
+    "call", ['lock("k")', 'semaphore("k", 1)', 'register(Registration("a"))', 'picker("web")']
+)
 def test_child_leaves_its_parents_async_block_without_any_effect(
     agent: AgentThread, call: str
 ) -> None:
@@ -331,11 +333,45 @@ def test_child_leaves_its_parents_async_block_without_any_effect(
 
         async def main():
             global block
-            async with AsyncClient(sys.argv[1]) as other, other.{call} as block:
+            async with AsyncClient(sys.argv[1]) as other, (block := other.{call}):
                 before = await other.kv.list("k"), await other.services()
                 in_child(child)
                 assert (await other.kv.list("k"), await other.services()) == before
 
         asyncio.run(main())
+    """
+    run(agent, program)
+
+
+def test_registration_created_before_a_fork_belongs_to_the_child_that_enters_it(
+    agent: AgentThread,
+) -> None:
+    program = """
+        async def main():
+            async with other, registration:
+                assert registration.is_registered
+            assert not client.instances("api")
+
+        other = AsyncClient(sys.argv[1])
+        registration = other.register(Registration("api"))
+        in_child(lambda: asyncio.run(main()))
+        asyncio.run(main())
+    """
+    run(agent, program)
+
+
+def test_child_that_cannot_start_its_loop_gets_the_error_and_can_retry(agent: AgentThread) -> None:
+    program = """
+        from unittest.mock import patch
+
+        def child():
+            with patch("asyncio.new_event_loop", side_effect=OSError("Too many open files")):
+                with raises(OSError, "Too many"):
+                    web.pick()
+            assert web.pick()
+
+        web = client.picker("web")
+        web.pick()
+        in_child(child)
     """
     run(agent, program)

@@ -80,6 +80,10 @@ def test_sigterm_is_delayed_only_in_the_process_and_block_with_drain_s(agent: Ag
         with client.register(api(3600)):
             client.close()
             stops_at_once()
+        loop, other = asyncio.new_event_loop(), AsyncClient(sys.argv[1])
+        loop.run_until_complete(other.register(api(3600)).__aenter__())
+        stops_at_once()  # A stopped event loop could never end the delay.
+        os._exit(0)
     """
     run(agent, program)
 
@@ -148,6 +152,8 @@ def test_master_withdraws_the_instance_although_its_workers_hold_it(
     """
     run(agent, program)
     assert agent.fake.statuses == ({"service:api": "critical"} if keeps else {})
+    # Workers never deregister, because a new master may have registered by the time they exit.
+    assert sum("deregister" in request for request in agent.fake.requests) == (0 if keeps else 2)
 
 
 def test_hung_agent_does_not_hold_up_the_stop(agent: AgentThread) -> None:

@@ -384,3 +384,19 @@ async def test_keys_are_fetched_in_batches_that_do_not_hold_up_services(tmp_path
     responds.set()
     assert await task
     assert content(tmp_path / "a.out") == "x" * 300
+
+
+async def test_keys_are_read_singly_if_acls_forbid_listing_them(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class NoListing(Agent):
+        async def get(self, path: str, *query: Any, **options: Any) -> JsonResponse:
+            if path.endswith("/"):
+                raise RequestRefusedError(403, "Permission denied")
+            return await super().get(path, *query, **options)
+
+    monkeypatch.setattr("svcmesh.integrations.templates.keys.SINGLE_KEYS_MAX", 0)
+    job = Job(tmp_path / "in", tmp_path / "out")
+    job.source.write_text("{{ key('app/one', 'default') }}")
+    assert await TemplateRunner(NoListing(one=[{"Value": "eA=="}]), [job], wait_s=0.0).run_once()
+    assert content(job.target) == "x"
