@@ -195,7 +195,7 @@ def test_canary_gets_the_share_that_routing_set_gives_it(
 
 
 @contextmanager
-def tcp_haproxy(folder: Path, balance: str) -> Iterator[Callable[[int], None]]:
+def tcp_haproxy(folder: Path, balance: str, *flags: str) -> Iterator[Callable[[int], None]]:
     """Run HAProxy and its template, and fail if that needs a reload.
 
     Yield a function that waits until the given number of servers get new connections.
@@ -207,7 +207,7 @@ def tcp_haproxy(folder: Path, balance: str) -> Iterator[Callable[[int], None]]:
     subprocess.run(template(f"-template={source}:{file}", "-once"), check=True)
     haproxy = Child([program, "-db", "-f", str(file)], folder / "haproxy.log")
     flag = f"-template={source}:{file}:touch '{folder}/reloaded'"
-    renderer = Child(template(flag, f"-haproxy={admin}"), folder / "template.log")
+    renderer = Child(template(flag, f"-haproxy={admin}", *flags), folder / "template.log")
 
     def ready_count() -> int:
         with socket.socket(socket.AF_UNIX) as sock:
@@ -276,3 +276,17 @@ def test_suspected_host_keeps_its_connection_and_returns_without_a_reload(tmp_pa
             assert first.statuses()[paused.name] == "alive"
             paused.process.send_signal(signal.SIGCONT)
             wait_for_servers(3)
+
+
+def test_connection_is_closed_at_the_drain_limit(agent: Svcmesh, tmp_path: Path) -> None:
+    with socket.create_server((ADDRESS, 0)) as listener:
+        agent.register(Name="web", Address=ADDRESS, Port=listener.getsockname()[1])
+        with (
+            tcp_haproxy(tmp_path, "roundrobin", "-haproxy-drain=7s"),
+            socket.create_connection((ADDRESS, 8080), PATIENCE_S) as client,
+            listener.accept()[0],
+        ):
+            removed_at = time.monotonic()
+            agent.http("/v1/agent/service/deregister/web", method="PUT")
+            assert client.recv(1) == b""
+            assert time.monotonic() - removed_at >= 7

@@ -30,6 +30,7 @@ class Haproxy:
         self.commands.append(command)
         writer.write(self.refusal * command.startswith("del"))
         writer.write(b"New server registered.\n" * command.startswith("add server web/0"))
+        writer.write(b"IP changed\n" * (" addr " in command))
         if command == "show info":
             writer.write(b"Name: HAProxy\nPid: %d\n" % self.pids.pop(0))
         writer.close()
@@ -200,3 +201,20 @@ async def test_change_after_a_reload_goes_to_the_new_process(
             pass
         await subject.apply("backend web\n", config)
     assert haproxy.commands[1:-1] == [*["show info"] * 4, "add server web/0 10.0.0.1:80 weight 1"]
+
+
+@pytest.mark.parametrize(
+    ("setting", "new", "command"),
+    [
+        ("balance source", "", "set server web/b state maint"),
+        ("default-server check", "", "set server web/b state maint"),
+        ("", "server b [::2]:81", "set server web/b addr ::2 port 81"),
+    ],
+)
+async def test_one_of_several_servers_is_removed_or_moved_without_a_reload(
+    tmp_path: Path, setting: str, new: str, command: str
+) -> None:
+    haproxy, common = Haproxy(tmp_path / "socket"), f"{ONE}{setting}\n"
+    async with await haproxy.start():
+        await RunningHaproxy(haproxy.socket).apply(f"{common}server b [::1]:80", common + new)
+    assert haproxy.commands == [command]
