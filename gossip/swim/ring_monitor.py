@@ -145,7 +145,7 @@ class RingMonitor:
         if now - probe.timer.at <= self._step_s:
             sample_s = min(now - probe.begun_at, self._config.probe_timeout_s / 2)
             self._rtt_s = max(sample_s, RTT_DECAY * self._rtt_s)
-        else:
+        elif self._timer.at <= now + self._config.probe_interval_s:  # not resting yet
             tick_at = self._timer.at + REST_INTERVALS * self._config.probe_interval_s
             self.start(tick_at)
             self._prober.postpone(tick_at)

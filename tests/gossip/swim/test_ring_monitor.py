@@ -234,3 +234,30 @@ def test_hung_member_is_declared_failed_without_harm_to_the_health_of_the_others
         lambda: any(member.machine.stats()["health_score"] for member in others), limit_s=10
     )
     assert all(events_of(member, MemberFailed) for member in others)
+
+
+def test_probe_without_a_witness_expires_so_that_a_later_one_can_succeed():
+    pool, (monitor, target, relay) = ring(3, awareness_max=1, suspicion_mult=20)
+    target.crash(host_too=True)
+    pool.network.block(relay.address, monitor.address, streams_too=False)
+    pool.network.block(monitor.address, relay.address, streams_too=False)
+    pool.run_for(3)
+    monitor.records_packets = True
+    pool.run_for(2)
+    assert announced(pool) == 0
+    assert len(ping_times(monitor, target)) > 8
+
+
+def test_probe_that_outlasts_the_interval_is_not_started_twice():
+    pool, (_, target, *_) = ring(5, probe_timeout_s=0.9, indirect_count=0)
+    target.crash(host_too=True)
+    assert pool.run_until(pool.all_see_all_alive, limit_s=60)
+
+
+def test_suspicion_is_not_repeated_to_a_host_that_was_declared_dead():
+    pool, (monitor, target, *_) = ring(5)
+    target.crash(host_too=True)
+    pool.run_for(20)
+    monitor.records_packets = True
+    pool.run_for(2)
+    assert not [packet for _, packet in monitor.packets if packet.to == target.address]
