@@ -82,6 +82,8 @@ def is_healthy(row: ServiceRow, *, only_passing: bool) -> bool:
 
 def weight_of(row: ServiceRow, *, only_passing: bool) -> int:
     """Return a selected instance's own weight. An unhealthy instance has its passing weight."""
+    if row.record.weight_warning == row.record.weight_passing:
+        return row.record.weight_passing  # the default, which saves reading the checks
     is_warning = not only_passing and instance_status(row) is HealthStatus.WARNING
     return row.record.weight_warning if is_warning else row.record.weight_passing
 

@@ -7,7 +7,6 @@ Consul and older agents ignore the parameter, so a client needs no fallback.
 import asyncio
 from collections.abc import Awaitable, Callable, Generator, Hashable, Iterator
 from functools import partial
-from hashlib import blake2b
 from typing import Final
 
 from msgspec import Struct
@@ -76,7 +75,7 @@ class RoutedLists:
     def __init__(self, reads: ReadService, plain: Endpoint) -> None:
         self._reads, self._plain = reads, plain
         self._lists = SingleFlight[_List]()
-        self._indexes: BoundedDict[Hashable, tuple[bytes, int]] = BoundedDict(INDEXES_MAX)
+        self._indexes: BoundedDict[Hashable, tuple[int, int]] = BoundedDict(INDEXES_MAX)
         """The digest and index of each list's latest content."""
 
     def read(self, call: Call) -> Read:
@@ -144,8 +143,8 @@ class RoutedLists:
         row_json = self._reads.fragments.encoder_for(health_json)
         entries = await collect(_entries(router, routed, row_json))
         body = await run_sliced(encode(Rows(entries, Fragment), pretty="pretty" in call.params))
-        digest = blake2b(body, digest_size=16, salt=written_at.to_bytes(16, "big")).digest()
-        known, index = self._indexes.get(key, (b"", 0))
+        digest = hash((body, written_at))
+        known, index = self._indexes.get(key, (None, 0))
         if digest != known:
             index = view.advance_index()
         self._indexes[key] = digest, index
