@@ -200,6 +200,7 @@ async def test_change_after_a_reload_goes_to_the_new_process(
         async with subject.reloading():
             pass
         await subject.apply("backend web\n", config)
+        await subject.drained()
     assert haproxy.commands[1:-1] == [*["show info"] * 4, "add server web/0 10.0.0.1:80 weight 1"]
 
 
@@ -211,10 +212,14 @@ async def test_change_after_a_reload_goes_to_the_new_process(
         ("", "server b [::2]:81", "set server web/b addr ::2 port 81"),
     ],
 )
-async def test_one_of_several_servers_is_removed_or_moved_without_a_reload(
+def test_one_of_several_servers_is_removed_or_moved_without_a_reload(
     tmp_path: Path, setting: str, new: str, command: str
 ) -> None:
     haproxy, common = Haproxy(tmp_path / "socket"), f"{ONE}{setting}\n"
-    async with await haproxy.start():
-        await RunningHaproxy(haproxy.socket).apply(f"{common}server b [::1]:80", common + new)
+
+    async def scene() -> None:
+        async with await haproxy.start():
+            await RunningHaproxy(haproxy.socket).apply(f"{common}server b [::1]:80", common + new)
+
+    asyncio.run(scene())
     assert haproxy.commands == [command]
