@@ -71,10 +71,8 @@ def container_ports(
         if binding is not None:
             address, problem = _address(binding, place)
             if _has_lost_network(container, owner):
-                address, problem = (
-                    "",
-                    f"the container has lost the network of {owner.name.lstrip('/')}: restart it",
-                )
+                address, name = "", owner.name.lstrip("/")
+                problem = f"the container has lost the network of {name}: restart it"
             yield Port(number, protocol == "udp", address, int(binding.port or 0), problem)
 
 
@@ -105,8 +103,10 @@ def _address(binding: Binding, place: Placement) -> tuple[str, str]:
 
 
 def _has_lost_network(container: Container, owner: Container) -> bool:
-    """Return whether `owner` has restarted, which leaves `container` in a disconnected network."""
-    started_utc, owner_started_utc = container.state.started_utc, owner.state.started_utc
-    if owner.host_config.network_mode == "host" or not (started_utc and owner_started_utc):
+    """Return whether `owner` has stopped or restarted, which leaves `container` disconnected."""
+    if owner is container or owner.host_config.network_mode == "host":
         return False
-    return owner_started_utc > started_utc
+    started_utc, owner_started_utc = container.state.started_utc, owner.state.started_utc
+    has_restarted = bool(started_utc and owner_started_utc and owner_started_utc > started_utc)
+    # Podman still lists the published ports of a container that has stopped.
+    return has_restarted or not owner.is_running

@@ -68,15 +68,16 @@ def test_scan_repairs_missed_events_but_keeps_a_deregistration(tmp_path, monkeyp
     play(tmp_path, story)
 
 
-def test_sidecar_has_only_its_own_ports_and_loses_them_with_the_network(tmp_path, caplog):
+@pytest.mark.parametrize("change", [{"StartedAt": "2026-01-02T00:00:00Z"}, {"Running": False}])
+def test_sidecar_has_only_its_own_ports_and_loses_them_with_the_network(tmp_path, caplog, change):
     async def story(docker, _, published):
         ports = {f"{port}/tcp": ("", port + 8000) for port in (80, 81, 82)}
         await docker.put(web := container("web", ports=ports, labels={"SERVICE_IGNORE": "1"}))
         own = {"ports": {"81/tcp": None, "99/tcp": None}, "labels": {"SERVICE_82_NAME": "admin"}}
         await docker.put(container("side", mode=f"container:{web['Id']}", **own))
         await until(lambda: published.ports == {"host1:side:81": 8081, "host1:side:82": 8082})
-        web["State"]["StartedAt"] = "2026-01-02T00:00:00Z"
-        await docker.tell(web, "start")
+        web["State"] |= change
+        await docker.tell(web, "die")
         await until(lambda: "has lost the network of web: restart it" in caplog.text)
         assert published.ports == {}
 
