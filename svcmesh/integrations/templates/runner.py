@@ -19,7 +19,7 @@ import os
 import shlex
 from asyncio.subprocess import DEVNULL
 from collections.abc import Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import Final
 
@@ -30,6 +30,7 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.integrations.templates.dependencies import DependencyCache
 from svcmesh.integrations.templates.haproxy import DRAIN_S, RunningHaproxy
 from svcmesh.integrations.templates.haproxy_config import HaproxyError
+from svcmesh.integrations.templates.links import resolve_output
 from svcmesh.integrations.templates.rendering import Template, TemplateError
 from svcmesh.lib.disk.durable import copy_permissions
 from svcmesh.lib.files import TEMPLATE_FILE, read_limited
@@ -186,7 +187,7 @@ class TemplateRunner:
             # Reading a device such as /dev/stdout would block forever.
             raise TemplateError("the target is not a regular file")
         # Replace the target of a symbolic link, not the link.
-        target = job.target.resolve()
+        target = resolve_output(job.target)
         content = text.encode(errors="surrogateescape")
         old = read_limited(target, TEMPLATE_FILE) if target.exists() else None
         marker = target.with_name(f".{target.name}.pending")
@@ -203,7 +204,8 @@ class TemplateRunner:
             if self._check:
                 await _run(self._check.replace("%s", shlex.quote(str(temporary))))
             if job.command:
-                marker.touch()
+                with suppress(FileExistsError):
+                    marker.touch(exist_ok=False)  # Otherwise, it would follow a link.
             _install(temporary, target, content)
         except OSError:
             if not was_pending:
@@ -258,9 +260,14 @@ def _install(temporary: Path, target: Path, content: bytes) -> None:
 
 
 def _write(file_path: Path, content: bytes, *, like: Path) -> None:
-    """Write a file with the owner and mode of `like`, if that exists."""
-    with file_path.open("wb") as file:
-        if like.exists():
+    """Write a new file with the owner and mode of `like`, if that exists.
+
+    Other users can neither redirect it with a link, nor open it before it has that mode.
+    """
+    file_path.unlink(missing_ok=True)
+    is_replacement, flags = like.exists(), os.O_WRONLY | os.O_CREAT | os.O_EXCL
+    with open(os.open(file_path, flags, 0o600 if is_replacement else 0o666), "wb") as file:
+        if is_replacement:
             copy_permissions(like, file.fileno())
         file.write(content)
         file.flush()

@@ -1,0 +1,45 @@
+"""Links in an output directory cannot redirect what the template runner writes."""
+
+import os
+
+import pytest
+
+from svcmesh.integrations.templates.runner import Job, TemplateRunner
+from tests.svcmesh.integrations.templates.test_runner import Agent
+
+APP_UID = 12345
+
+
+async def render(directory, target="out"):
+    (directory / "in").write_text("new")
+    job = Job(directory / "in", directory / target, "true")
+    return await TemplateRunner(Agent(), [job], wait_s=0).run_once()
+
+
+@pytest.mark.parametrize("name", [".out.new", ".out.pending"])
+async def test_link_in_place_of_a_working_file_is_not_followed(tmp_path, name):
+    (tmp_path / name).symlink_to("other")
+    assert await render(tmp_path)
+    assert sorted(one.name for one in tmp_path.iterdir()) == ["in", "out"]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+@pytest.mark.parametrize(("destination", "target"), [("etc/../etc/a/b", "out"), ("etc", "out/a/b")])
+@pytest.mark.parametrize(
+    ("link_owner", "directory_owner", "is_followed"),
+    [(APP_UID, 0, False), (APP_UID, APP_UID, True), (0, APP_UID, True)],
+)
+async def test_root_follows_a_users_link_only_to_that_users_directory(
+    tmp_path, destination, target, link_owner, directory_owner, is_followed
+):
+    (tmp_path / "etc/a").mkdir(parents=True)
+    (tmp_path / "out").symlink_to(destination)
+    os.chown(tmp_path / "etc/a", directory_owner, -1)
+    os.lchown(tmp_path / "out", link_owner, -1)
+    assert await render(tmp_path, target) == (tmp_path / "etc/a/b").exists() == is_followed
+
+
+async def test_link_loop_is_logged(tmp_path, caplog):
+    (tmp_path / "out").symlink_to(tmp_path / "out")
+    assert not await render(tmp_path)
+    assert "symbolic links" in caplog.text
