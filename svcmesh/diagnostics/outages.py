@@ -14,9 +14,11 @@ from svcmesh.acl.authorizer import EVERYTHING
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import RoutingRecord, WeightedTarget
 from svcmesh.catalog.view.change_log import Change, ChangeLog
-from svcmesh.catalog.view.view import CatalogView
+from svcmesh.diagnostics.lookups.demand import prepared_query
 from svcmesh.diagnostics.recent import Recent
-from svcmesh.lib.loop.time_slicing import TimeSlicer, run_sliced
+from svcmesh.lib.loop.time_slicing import TimeSlicer, collect, run_sliced
+from svcmesh.queries.execution import QueryEngine
+from svcmesh.queries.selection import Selection
 from svcmesh.routing.names import split_name
 from svcmesh.routing.router import Caller, Routed, Router
 from svcmesh.routing.selectors import Selector
@@ -29,7 +31,10 @@ class Unanswered(Struct, frozen=True):
     """A name that is in use and has no answer."""
 
     name: str
-    """As in the lookup statistics: `db`, `replica.db`, `db.connect` or `db.service.dc2`."""
+    """As in the lookup statistics: `db`, `replica.db`, `db.connect` or `db.service.dc2`.
+
+    Empty for a prepared query, whose name a token for the service may not be allowed to read.
+    """
     service: str
     """Spelled as it is or was registered, because ACL rules grant only their own spelling."""
     routed: Routed | None = None
@@ -43,13 +48,14 @@ class Outages:
 
     def __init__(
         self,
-        view: CatalogView,
+        engine: QueryEngine,
         log: ChangeLog,
         router: Router,
         readiness: Readiness,
         asked_names: Callable[[], Awaitable[Sequence[tuple[str, str]]]],
     ) -> None:
-        self._view, self._log, self._router, self._readiness = view, log, router, readiness
+        self._engine, self._view = engine, engine.view
+        self._log, self._router, self._readiness = log, router, readiness
         self._asked = Recent(asked_names, fresh_s=ASKED_FRESH_S)
 
     async def close(self) -> None:
@@ -71,6 +77,9 @@ class Outages:
                 await slicer.pause()
             if (policy := self._view.routing.get(name)) is not None:
                 policies.append(policy)
+            elif (query := prepared_query(self._engine, name, service)) is not None:
+                if not await collect(self._view.service(service), Selection.of(query).matches):
+                    found.append(await self._local("", service))
             elif (selector := _local_selector(name, service)) is not None:
                 if not await self._router.select(selector, EVERYTHING):
                     found.append(await self._local(name, service))

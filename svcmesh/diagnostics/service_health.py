@@ -51,7 +51,11 @@ async def service_health(
     for one in unanswered:
         if result_filter.service(one.service):
             health = found.setdefault(one.service.lower(), ServiceHealth())
-            health.is_outage, health.answers[one.name] = True, False
+            health.is_outage = True
+            if one.name:
+                health.answers[one.name] = False
+            if one.departures is not None:
+                health.answers.setdefault(one.service.lower(), False)
     return found
 
 

@@ -26,7 +26,7 @@ def with_outages(
     down = {problem.ref for problem in found if problem.severity is Severity.OUTAGE}
     positions = {problem.ref: at for at, problem in reversed([*enumerate(found)])}
     # A service's own name is shorter than its other names, and explains them.
-    for one in sorted(names, key=lambda one: len(one.name)):
+    for one in sorted(names, key=lambda one: (not one.name, len(one.name))):
         yield
         ref = Ref(Subject.SERVICE, one.service.lower())
         if ref in down or not result_filter.service(one.service):
@@ -41,7 +41,8 @@ def with_outages(
             # The instances are in maintenance or flapping.
             found[positions[ref]] = replace(found[positions[ref]], severity=Severity.OUTAGE)
         else:
-            text = f"has no healthy instance for the name {one.name}, which is still looked up"
+            what = f"the name {one.name}" if one.name else "a prepared query"
+            text = f"has no healthy instance for {what}, which is still looked up"
             source = ProblemSource(Subject.SERVICE, one.service)
             found.append(source.problem(Severity.OUTAGE, text, _CLIENTS))
     return found

@@ -6,8 +6,10 @@ minutes thus keeps an outage open, while a single `dig` is forgotten before an a
 """
 
 from collections.abc import Generator, Iterable
+from contextlib import suppress
 from typing import Final
 
+from svcmesh.catalog.records import QueryRecord
 from svcmesh.catalog.view.change_log import ChangeLog
 from svcmesh.diagnostics.lookups.counts import Protocol
 from svcmesh.diagnostics.lookups.messages import ASKED_NAMES_MAX, AskedName
@@ -46,7 +48,7 @@ def find_asked_names(
     for row in rows:
         yield
         left_s = asking_until_utc(row) - now_utc
-        if left_s <= 0 or not (name := _service_name(engine, row)):
+        if left_s <= 0 or not (name := _name_to_check(engine, row)):
             continue
         if has_existed(log, row, name):
             found[name, row.service] = max(left_s, found.get((name, row.service), 0))
@@ -58,15 +60,33 @@ def has_existed(log: ChangeLog, row: Row, name: str) -> bool:
     return row.has_existed or (name == row.service and bool(log.spelling_of(name)))
 
 
-def _service_name(engine: QueryEngine, row: Row) -> str:
-    """Return a row's name or, for a prepared query, its service. Return "" if there is none."""
-    if not row.name.endswith(QUERY_SUFFIX) or row.service == QUERY_SUFFIX[1:]:
+def prepared_query(engine: QueryEngine, name: str, service: str) -> QueryRecord | None:
+    """Return the prepared query that a row's name stands for, if it can be found by that name."""
+    if _is_query(name, service):
+        with suppress(QueryNotFoundError, QueryError):
+            query, _ = engine.resolve(name.removesuffix(QUERY_SUFFIX))
+            # A template also matches the name of a deleted query, or the start of an ID.
+            if query.service.lower() == service:
+                return query
+    return None
+
+
+def _is_query(name: str, service: str) -> bool:
+    return name.endswith(QUERY_SUFFIX) and service != QUERY_SUFFIX[1:]
+
+
+def _name_to_check(engine: QueryEngine, row: Row) -> str:
+    """Return the name that must have an answer for a row's client, or "" if there is none.
+
+    A prepared query that cannot be found, or may be a typo, counts as its service.
+    """
+    if not _is_query(row.name, row.service):
         return row.name if row.service else ""
-    if row.protocol is not Protocol.HTTP:
-        return "" if row.result is Result.OK else row.service
-    # The response to an HTTP request is not recorded, and may have come from another datacenter.
-    try:
-        query, _ = engine.resolve(row.name.removesuffix(QUERY_SUFFIX))
-    except (QueryNotFoundError, QueryError):
+    query = prepared_query(engine, row.name, row.service)
+    if row.protocol is Protocol.HTTP:
+        # The response is not recorded, and may have come from another datacenter.
+        if query is None or query.nearest_n or query.datacenters:
+            return ""
+    elif row.result is Result.OK:
         return ""
-    return "" if query.nearest_n or query.datacenters else row.service
+    return row.name if query is not None and row.has_existed else row.service

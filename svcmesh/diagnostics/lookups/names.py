@@ -1,7 +1,7 @@
 """Interprets counted lookups: which name and service they were for, and with which result."""
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from itertools import chain, islice
 from typing import Final
 
@@ -11,8 +11,9 @@ from dnsserver.names import CONNECT, Name, QueryName, ServiceName, parse_name
 from dnsserver.records import NOERROR, NXDOMAIN, A
 from dnsserver.zones import Zones
 from svcmesh.catalog.readiness import Readiness
-from svcmesh.catalog.records import RoutingRecord
+from svcmesh.catalog.records import QueryRecord, RoutingRecord
 from svcmesh.catalog.view.health import is_passing
+from svcmesh.catalog.view.rows import ServiceRow
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.lookups.counts import (
     CONNECT_PATHS,
@@ -28,6 +29,7 @@ from svcmesh.net.http.messages import ApiError
 from svcmesh.net.http.routing import split_target
 from svcmesh.queries.definition import QueryError
 from svcmesh.queries.execution import QueryEngine, QueryNotFoundError
+from svcmesh.queries.selection import Selection
 from svcmesh.routing.evaluation import local_services, stages_of
 from svcmesh.routing.selectors import Selector
 
@@ -106,9 +108,9 @@ class LookupNames:
         if not isinstance(name, _LOOKUP_NAMES):
             return None
         is_remote = name.datacenter is not None and name.datacenter != self._datacenter
-        policy, tag = None, None
+        policy, tag, query = None, None, None
         if isinstance(name, QueryName):
-            text, group = self._query(name, is_remote=is_remote)
+            text, group, query = self._query(name, is_remote=is_remote)
             is_suffix = not (group or is_remote)
         else:
             text, group, tag = _service_text(name, is_remote=is_remote), name.service, name.tag
@@ -128,14 +130,16 @@ class LookupNames:
             result = self._failure(rcode, is_registered=is_registered)
         has_existed = is_answered or policy is not None
         if is_registered and not has_existed:
-            has_existed = bool(rows(group)) if tag is None else tag in self._view.folded_tags(group)
+            has_existed = self._has_instance(group, tag, query)
         if policy is not None:
             services = service, *local_services(policy, self._datacenter)
             hides_outage = any(is_down(self._view, one) for one in services)
         else:
             hides_outage = False
         if protocol is _HTTP and is_registered and not hides_outage:
-            hides_outage = not self._has_passing_instance(Selector(group, tag), policy)
+            hides_outage = not self._has_passing_instance(Selector(group, tag), policy) or (
+                query is not None and not self._any_instance(group, Selection.of(query).matches)
+            )
         return Row(
             name=printable(text),
             client=_client_text(client),
@@ -151,6 +155,17 @@ class LookupNames:
             last_utc=now_utc,
             pause_s=0,
         )
+
+    def _has_instance(self, service: str, tag: str | None, query: QueryRecord | None) -> bool:
+        """Return whether a name has an instance, healthy or not, and so is not a typo."""
+        if query is not None and query.template_type:
+            return self._any_instance(service, Selection.of(query).matches_ignoring_health)
+        if tag is None:
+            return bool(self._view.service_rows(service))
+        return tag in self._view.folded_tags(service)
+
+    def _any_instance(self, service: str, test: Callable[[ServiceRow], bool]) -> bool:
+        return any(map(test, islice(self._view.service_rows(service), INSTANCES_EXAMINED)))
 
     def _has_passing_instance(self, name: Selector, policy: RoutingRecord | None) -> bool:
         """Return whether a name, or else a local target of its policy, has a passing instance."""
@@ -182,9 +197,9 @@ class LookupNames:
         zone = self._zones.find(labels)
         return None if zone is None else parse_name(labels[: -len(zone.labels)], A)
 
-    def _query(self, name: QueryName, *, is_remote: bool) -> tuple[str, str]:
-        """Return the name to show for a prepared query, and its service or "" if it is unknown."""
-        text, service = name.query, ""
+    def _query(self, name: QueryName, *, is_remote: bool) -> tuple[str, str, QueryRecord | None]:
+        """Return the name to show for a prepared query, and its service and record if known."""
+        text, service, query = name.query, "", None
         if not is_remote:
             try:
                 query, found = self._engine.resolve(text)
@@ -196,7 +211,8 @@ class LookupNames:
                     text = query.name.lower() or text
         # The ID of a query is a secret: it allows executing the query with its stored token.
         text = _QUERY_ID.sub(r"\1", text) + QUERY_SUFFIX
-        return f"{text}.{name.datacenter}" if is_remote else text, _QUERY_ID.sub(r"\1", service)
+        service = _QUERY_ID.sub(r"\1", service)
+        return f"{text}.{name.datacenter}" if is_remote else text, service, query
 
 
 def _service_text(name: ServiceName, *, is_remote: bool) -> str:

@@ -345,7 +345,7 @@ class FakeAgent:
             self._gather,
             lambda: self.lookups.failing_clients(),
             Outages(
-                self.view,
+                self.queries.engine,
                 self.changes,
                 self.router,
                 self.readiness,

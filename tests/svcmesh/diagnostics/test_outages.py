@@ -3,6 +3,7 @@
 from asyncio import sleep
 
 import pytest
+from msgspec.structs import replace
 
 from dnsserver.records import NXDOMAIN
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer
@@ -13,6 +14,7 @@ from svcmesh.diagnostics.lookups.counts import Protocol
 from svcmesh.diagnostics.lookups.demand import asking_until_utc
 from svcmesh.diagnostics.lookups.table import Result, Row
 from svcmesh.diagnostics.problems import Severity, format_problem
+from svcmesh.diagnostics.service_health import service_health
 from tests.svcmesh.api.test_permissions import rules
 from tests.svcmesh.diagnostics.lookups.cluster import HOST, deregister, in_cluster, register
 from tests.svcmesh.routing.fakes import set_policy
@@ -153,3 +155,39 @@ async def test_outage_shows_only_what_the_token_can_read_and_the_agent_knows(clu
     assert not any("host" in text or "secret" in text for text in found)
     cluster.catalog.is_ready = False
     assert await outages(cluster) == []
+
+
+@pytest.mark.parametrize("lookup", ["{}.query", "/v1/query/{}/execute"])
+@pytest.mark.parametrize("name", ["secret", "tag-replica"])
+def test_prepared_query_is_judged_by_its_own_criteria(lookup, name):
+    @in_cluster
+    async def scenario(cluster):
+        async def ask(name, rcode):
+            if lookup.startswith("/"):
+                cluster.client.http(lookup.format(name))
+            else:
+                cluster.client.dns(lookup.format(name), rcode)
+            await sleep(11)
+
+        agent = cluster.catalog
+        query = QueryRecord(id="1", name="secret", claim=1, service="db", tags=("replica",))
+        template = replace(query, id="2", name="tag-", tags=("${name.suffix}",))
+        agent.change(ExternalNode(""), query)
+        agent.change(ExternalNode(""), replace(template, template_type="name_prefix_match"))
+        set_policy(agent.view, "db", "legacy=1")  # Prepared queries ignore policies.
+        await ask("tag-typo", NXDOMAIN)
+        await ask(name, 0)
+        assert await outages(cluster) == []
+        register(agent, "db")
+        await ask(name, NXDOMAIN)
+        (found,) = await outages(cluster)
+        assert "db: has no healthy instance for a prepared query" in found
+        unanswered = await agent.findings.unanswered()
+        health = await service_health(
+            agent.view, agent.router, unanswered, ResultFilter(EVERYTHING)
+        )
+        assert (health["db"].is_outage, health["db"].answers) == (True, {"db": True})
+        register(agent, "db", "replica")
+        assert await outages(cluster) == []
+
+    scenario()
