@@ -39,7 +39,8 @@ class Keyring:
         """
         if not keys:
             raise ConfigError("keyring: needs at least one key")
-        if type(keys[0]) in (int, str):
+        first: object = keys[0]
+        if isinstance(first, int | str):
             raise ConfigError("keyring: expected a list of keys as bytes, such as [os.urandom(32)]")
         self._ciphers: dict[bytes, AESGCM] = {}
         for key in keys:
