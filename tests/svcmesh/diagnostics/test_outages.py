@@ -153,6 +153,9 @@ async def test_outage_shows_only_what_the_token_can_read_and_the_agent_knows(clu
     found = await outages(cluster, Authorizer(rules("service:r:Vault service:r:db")))
     assert len(found) == 2
     assert not any("host" in text or "secret" in text for text in found)
+    agent, only_db = cluster.catalog, ResultFilter(Authorizer(rules("service:r:db")))
+    unanswered = await agent.findings.unanswered()
+    assert [*await service_health(agent.view, agent.router, unanswered, only_db)] == ["db"]
     cluster.catalog.is_ready = False
     assert await outages(cluster) == []
 
@@ -191,3 +194,16 @@ def test_prepared_query_is_judged_by_its_own_criteria(lookup, name):
         assert await outages(cluster) == []
 
     scenario()
+
+
+@in_cluster
+async def test_client_that_asks_longest_decides_and_a_scrape_sees_it_soon(cluster):
+    assert await outages(cluster) == []
+    vanish(cluster.catalog)
+    for node in cluster.client, cluster.client, cluster.server:
+        await sleep(60)
+        node.dns("db.service", NXDOMAIN)
+    await sleep(2)
+    (asked,) = await cluster.server.stats.server.asked_names()
+    assert asked.left_s > 80
+    assert await cluster.catalog.findings.unanswered(age_s_max=1000)
