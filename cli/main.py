@@ -25,7 +25,7 @@ RELOADING_COMMANDS: Final = ("agent", "template")
 
 
 def _handle_early_signals(args: Sequence[str]) -> None:
-    reloads = bool(args) and args[0] in RELOADING_COMMANDS and os.name == "posix"
+    reloads = bool(args) and args[0] in RELOADING_COMMANDS and sys.platform != "win32"
     if reloads or os.getpid() == 1:
         # Lazy import: short commands do not need it.
         from svcmesh.lib.startup_signals import defer_sighup, exit_on_stop_signals
