@@ -140,8 +140,10 @@ def test_field_is_replicated(record: ServiceRecord) -> None:
 def test_field_of_an_external_service_is_persisted(record: ServiceRecord) -> None:
     key, origin = bodies.body_key(record, node="db"), Origin(NodeId("n"), 1)
     entry = Entry(key, 1, bodies.encode_body(record), record, 1)
-    saved = persistence.record_name(key), persistence.pack_record(entry, origin)
-    assert persistence.unpack_untrusted([saved]) == ([(origin, entry)], [], 0)
+    saved = persistence.Transaction()
+    saved.add(origin, [entry])
+    loaded = persistence.replay_untrusted(saved.pack(after=0)).content
+    assert list(loaded.take_entries()) == [(origin, [entry])]
 
 
 @every_record

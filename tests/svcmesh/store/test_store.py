@@ -141,7 +141,7 @@ def test_live_server_that_does_not_respond_to_the_leader_is_reported() -> None:
     async def health() -> ClusterHealth:
         shown = [("a", "alive", 0.0), ("b", "alive", 7.2), ("c", "failed", 60.0)]
         servers = [
-            SimpleNamespace(name=name, presence=presence, last_contact_s=contact_s)
+            SimpleNamespace(id=name, name=name, presence=presence, last_contact_s=contact_s)
             for name, presence, contact_s in shown
         ]
         return ClusterHealth(is_healthy=False, tolerance=0, servers=servers)
@@ -154,7 +154,8 @@ def test_live_server_that_does_not_respond_to_the_leader_is_reported() -> None:
         finally:
             await store.close()
 
-    (problem,) = asyncio.run(problems())
+    unlisted, problem = asyncio.run(problems())
+    assert unlisted.startswith("c has failed, and is still a Raft member")
     assert problem.startswith("b has not answered the leader for 7 s")
 
 

@@ -11,6 +11,7 @@ import pytest
 
 from svcmesh.cluster.wan.messages import SECONDS_MAX, Cancel, Execute, Forward, Ping, Request, Write
 from svcmesh.cluster.wan.serving import RESPONSE_S_MAX, RemoteServing
+from svcmesh.net.rpc import RpcError
 from tests import virtual
 from tests.svcmesh.net.rpc.wire import RawMethods
 
@@ -81,11 +82,13 @@ def test_closing_cancels_the_writes_in_progress():
     virtual.run(scenario())
 
 
-def test_server_in_a_minority_declines_only_reads_of_the_catalog():
+def test_server_in_a_minority_declines_only_if_a_majority_is_preferred():
     async def scenario():
         server = Server(method=lambda body, _: asyncio.sleep(0, body))
         server.sees_majority = False
         request = Execute("dc1", "method", 7, b"id", False, 0.0, prefers_majority=True)
-        assert await server.handle(request) == 7
+        with pytest.raises(RpcError, match="majority"):
+            await server.handle(request)
+        assert await server.handle(Execute("dc1", "method", 7, b"id", False, 0.0)) == 7
 
     virtual.run(scenario())
