@@ -34,6 +34,11 @@ from svcmesh.store.state.cluster_version import LATEST
 
 SILENT_S: Final = 0.5
 """A member that has not replied to the leader for this long is probed for lost state."""
+PROMOTION_CONTACT_S: Final = 0.5
+"""A server is promoted only if it has replied to the leader within this time.
+
+Gossip lists a dead host as alive for seconds. As a voter, it would raise the size of the quorum.
+"""
 RECENT_CONTACT_S: Final = 5.0
 """A member that replied to the leader this recently is alive, even if gossip says it failed."""
 STATUS_TTL_S: Final = 1.0
@@ -245,7 +250,7 @@ class MembershipReconciler:
     def _next_members(
         self, raft: Raft, settings: AutopilotSettings, *, now: float
     ) -> Membership | None:
-        members, last_index = raft.members, raft.log.last_index
+        members = raft.members
         return next_members(
             members,
             self._id,
@@ -254,7 +259,7 @@ class MembershipReconciler:
                 for id_ in {**self._known, **dict.fromkeys(members.servers)}
             },
             {server: self.stable_s(server, now=now) for server in self._known},
-            {server: lag_of(raft.match_of(server), last_index) for server in members.servers},
+            {server: _lag(raft, server, now=now) for server in members.servers},
             settings,
             is_forming=self._is_forming(raft),
             outsiders=self.outsiders(raft),
@@ -296,3 +301,11 @@ class MembershipReconciler:
         ]
         supported += [0 for server in raft.members.servers if server not in self._known]
         return next_cluster_meta(raft.cluster_meta, supported, self._new_cluster_id())
+
+
+def _lag(raft: Raft, server: ServerId, *, now: float) -> int | None:
+    """Return how many entries `server` is behind, or None if it is not replying."""
+    last_contact_at = raft.last_contact_at(server)
+    if last_contact_at is None or now - last_contact_at > PROMOTION_CONTACT_S:
+        return None
+    return lag_of(raft.match_of(server), raft.log.last_index)

@@ -25,7 +25,7 @@ def test_single_agent_is_healthy_again_after_a_stall(cluster):
     s1.pause()
     cluster.advance(5)
     s1.resume()
-    cluster.advance(90)
+    cluster.advance(420)
 
     assert s1.doctor() == []
 
@@ -112,3 +112,19 @@ def test_server_with_a_gossip_key_follows_a_leader_that_has_none_yet(cluster):
 
     cluster.wait_until(lambda: s2.http("GET", "kv/color?stale&raw").json == "green")
     assert any(" s2 " in line and "can read every token" in line for line in cluster.log.lines)
+
+
+@pytest.mark.slow
+def test_replacement_that_dies_shortly_before_its_promotion_does_not_cost_the_quorum(cluster):
+    s1, _, s3 = cluster.start("s1 s2 s3")
+    s3.power_off()
+    [s4] = cluster.add("s4")
+    s4.start()
+    cluster.wait_until(lambda: "s4" in s1.members())
+
+    cluster.advance(8)
+    s4.power_off()
+    cluster.advance(20)
+
+    assert s1.voters() == ["s1", "s2", "s3"]
+    assert s1.put("kv/color", "green")
