@@ -77,7 +77,8 @@ class LookupRecorder:
         The generator yields regularly, so that the caller can let other tasks run.
         """
         counts, has_overflowed = self.counts.take()
-        self.table.expire(now_utc=now_utc)
+        for expired in self.table.expire(now_utc=now_utc):
+            self.changes.pop(expired, None)
         self._has_dropped |= has_overflowed
         newest_first: list[Row] = []
         existing = set[RowKey]()

@@ -145,8 +145,10 @@ class LookupTable:
         rows.move_to_end(key)
         return rows.popitem(last=False)[1] if len(rows) > rows_max else None
 
-    def expire(self, *, now_utc: float) -> None:
-        """Remove the rows whose last lookup is older than `RETENTION_S`."""
+    def expire(self, *, now_utc: float) -> list[RowKey]:
+        """Remove the rows whose last lookup is older than `RETENTION_S`, and return their keys."""
+        expired = []
         for rows in self._existing, self._unknown:
             while rows and next(iter(rows.values())).last_utc < now_utc - RETENTION_S:
-                rows.popitem(last=False)
+                expired.append(rows.popitem(last=False)[0])
+        return expired

@@ -378,3 +378,14 @@ async def test_deregistered_service_lists_only_former_clients_for_ten_minutes(
     assert await failing(cluster) == {("db", True, "n2")}
     await sleep(20)
     assert await failing(cluster) == set()
+
+
+@in_cluster
+async def test_only_server_forgets_the_unreported_changes_of_expired_rows(cluster: Cluster) -> None:
+    recorder = cluster.server.stats._recorder
+    for name in ("legacy", "db"):
+        cluster.server.dns(f"{name}.service")
+    await sleep(2)
+    assert len(recorder.changes) == 2
+    list(recorder.record(now_utc=START_UTC + RETENTION_S + 60))
+    assert not recorder.changes
