@@ -165,7 +165,7 @@ class Cluster:
         """Let hours pass in a few jumps, which cost almost no CPU time.
 
         To an agent, a jump looks like a stall of its process: Raft holds an election, and `doctor`
-        reports the stall for a minute. Confirm a surprising result with `advance`.
+        can report it for two minutes. Confirm a surprising result with `advance`.
         """
         logger.info("skip %s hours", hours)
         end_at = self.now + hours * 3600

@@ -9,6 +9,7 @@ A schedule is a line of steps, such as `cluster s1 c1; write key c1 a 1; kill s1
     steps         Runs each step
     soak          Schedules of many days, and their additional steps
     state         What has happened so far, and which results that permits
+    observer      Applies the next three while time passes
     workload      Clients that run in the background
     probes        The invariants that hold during faults
     convergence   The invariants that hold once the faults have ended

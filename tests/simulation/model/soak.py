@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import logging
+import math
 import sys
 from collections import Counter, deque
 from types import CodeType, ModuleType
@@ -15,10 +16,23 @@ from tests.simulation.model.steps import Steps
 SHARED_TYPES = (type, ModuleType, CodeType, logging.Logger, Process, Thread, Socket)
 """Objects of these types do not belong to one agent."""
 
+SMALL_LIMITS = {
+    "dnsserver.responder": {"CACHE_BYTES_MAX": 16 * 1024},
+    "svcmesh.net.http.cache": {"CACHE_BYTES_MAX": 64 * 1024},
+    "svcmesh.store.log.snapshots": {
+        "SNAPSHOT_ENTRIES": 50,
+        "SNAPSHOT_LOG_BYTES": 0,
+        "TRAILING_ENTRIES": 10,
+    },
+    "svcmesh.store.state.key_audit": {"KEYS_MAX": 50, "REVISIONS_MAX": 50},
+    "svcmesh.store.state.keys": {"TOMBSTONES_MAX": 50, "HISTORY_CHANGES_MAX": 50},
+}
+"""The caches and histories that need months or years to fill. Until then, they hide a leak."""
+
 
 def exact_schedule(hours):
     """Return a schedule without clock jumps, at whose end a dead host returns with old records."""
-    periods = "churn c1 10; idle 4; check running; measure s1; measure c1; " * -(-hours // 4)
+    periods = "churn c1 10; idle 4; check running; measure s1; measure c1; " * math.ceil(hours / 4)
     return (
         "cluster s1 c1 c2 init; write all c1 a 1; write all c1 b 2; write all c2 a 3; check; "
         f"power_off c2; delete all c1 b; {periods}check"
@@ -28,10 +42,17 @@ def exact_schedule(hours):
 def growth_schedule(days):
     """Return a schedule with clock jumps, in which a host is replaced every day."""
     day = "churn c1 40; power_off c2; wipe c2; rename c2; start c2; skip 24; "
-    return f"cluster s1 c1 c2 stay; {(day * 5 + 'measure s1; measure c1; ') * -(-days // 5)}check"
+    periods = (day * 5 + "measure s1; measure c1; ") * math.ceil(days / 5)
+    return f"lower_limits; cluster s1 c1 c2 stay; {periods}check"
 
 
 class SoakSteps(Steps):
+    def lower_limits(self):
+        for module, limits in SMALL_LIMITS.items():
+            names = vars(sys.modules[module])
+            assert limits.keys() <= names.keys(), f"{module} lacks one of {[*limits]}"
+            names.update(limits)
+
     def idle(self, hours):
         self._cluster.advance(hours * 3600)
 

@@ -1,6 +1,7 @@
 """The writes and faults of a schedule so far, and the violations that were found."""
 
 from collections import defaultdict
+from math import inf
 from typing import NamedTuple
 
 from tests.simulation.log import logger
@@ -66,7 +67,11 @@ class State:
         self.values = defaultdict(Values)
         self.violations = {}
         """The first violation of each invariant."""
-        self.last_event_at = 0.0
+        self.last_event_at, self.last_jump_at = 0.0, -inf
+        self.last_affected = ()
+        """The host of the last event, if there was one. It is probed more often than the others."""
+        self.old_names = set()
+        """The former names of renamed agents."""
         self.had_wrong_clock = False
         self.forget_faults()
 
@@ -76,6 +81,7 @@ class State:
         """The hosts that have had a fault in this period."""
         self.cut_off = set()
         """The hosts that could not reach some running agent at some time in this period."""
+        self.wiped = set()
         self.removed = set()
         """The hosts that have left, or that an operator has removed."""
 

@@ -12,25 +12,18 @@ from tests.interop.bad_network.history import Outcome
 from tests.simulation.cluster import GOSSIP, RPC
 from tests.simulation.kernel.network import EVERYTHING, SYNC_S, UDP, network
 from tests.simulation.kernel.scheduler import scheduler
-from tests.simulation.log import logger
 from tests.simulation.model import probes, records
-from tests.simulation.model.convergence import Inspection, NotConvergedError
+from tests.simulation.model.observer import Observer
 from tests.simulation.model.records import KINDS, PRESENT, Storage, UnavailableError
 from tests.simulation.model.state import Record, Values
-from tests.simulation.model.workload import WATCHED_PATHS, KvClients, Watcher, outcome_of
-from tests.simulation.node import FAILED
-
-CONVERGENCE_S = 90
-WATCHERS_PER_AGENT = 3
-POLL_S_MAX = 5.0
+from tests.simulation.model.workload import outcome_of
 
 
 class Steps:
     def __init__(self, state):
         self._state, self._cluster = state, state.cluster
-        self._watchers, self._kv_clients = [], None
-        self._snapshots, self._images, self._old_names = {}, {}, set()
-        self._damaged, self._last_touched = [], None
+        self._snapshots, self._images, self._damaged = {}, {}, []
+        self._observer = None
 
     def cluster(self, *words):
         """Start the named hosts. `init` selects its settings, and `stay` keeps clients members."""
@@ -40,11 +33,8 @@ class Steps:
             node.settings["services"] = records.configured_services(node, self._state.names)
             if "stay" in words:
                 node.settings["leave_on_terminate"] = False
-            first, *paths = scheduler.rng.sample(WATCHED_PATHS, WATCHERS_PER_AGENT)
-            self._watchers.append(Watcher([node, *cluster.agents(node.datacenter)], first))
-            self._watchers += [Watcher([node], path) for path in paths]
         cluster.launch(nodes, secure="init" in words)
-        self._kv_clients, self._last_touched = KvClients(nodes), nodes[0]
+        self._observer = Observer(self._state)
 
     # Writes
 
@@ -89,11 +79,12 @@ class Steps:
         if not node.is_running or node.datacenter not in self._snapshots:
             return
         snapshot, saved = self._snapshots[node.datacenter]
-        self._finish_kv_history()
+        self._observer.finish_kv_history()
         is_done = node.http("PUT", "snapshot", snapshot).status == 200
         self._state.last_event_at = self._cluster.now
         if not is_done:
-            self._kv_clients = None  # The restore may still undo their writes.
+            # The restore may still happen, and undo later writes.
+            self._observer.finish_kv_history(starts_another=False)
         for record, values in self._state.values.items():
             storage, restored = record.kind.storage, saved.get(record, {None})
             if storage is Storage.AGENT or record.datacenter != node.datacenter:
@@ -108,7 +99,7 @@ class Steps:
                 values.late |= restored
                 values.allow()
             # A restored session ends if its node no longer exists: docs/kv.md#sessions
-            if record.kind is KINDS["session"] and record.owner.name in self._old_names:
+            if record.kind is KINDS["session"] and record.owner.name in self._state.old_names:
                 values.allow(None)
 
     # Processes
@@ -153,11 +144,11 @@ class Steps:
         node.send_signal(signal.SIGTERM)
         others = [other for other in cluster.agents(node.datacenter) if other is not node]
         for _ in cluster.during(4, every_s=0.3):
-            self._probe(scheduler.rng.choice(others))
+            self._observer.probe(scheduler.rng.choice(others))
         node.wait_for_exit()
         node.start()
         for _ in cluster.during(5):
-            self._probe(scheduler.rng.choice(others))
+            self._observer.probe(scheduler.rng.choice(others))
 
     def interrupt_start(self, node, signal_name):
         """Start a stopped agent, and send it a signal as soon as it handles signals."""
@@ -212,7 +203,10 @@ class Steps:
 
     def wipe(self, node):
         """Delete a stopped agent's data, unless Raft would lose its quorum of disks."""
-        if node.is_stopped and (not node.is_server or self._state.has_quorum(node.datacenter)):
+        # A wiped server gets a new ID, so wiping it again would lose a second Raft member.
+        can_spare = self._state.has_quorum(node.datacenter) and node not in self._state.wiped
+        if node.is_stopped and (can_spare or not node.is_server):
+            self._state.wiped.add(node)
             node.wipe()
             for record, values in self._state.values.items():
                 if record.kind.storage is Storage.AGENT and record.owner is node:
@@ -267,7 +261,7 @@ class Steps:
     def rename(self, node):
         """Give a stopped agent a new name, unless its agent token is tied to the old one."""
         if node.is_stopped and not self._cluster.security:
-            self._old_names.add(node.node_name)
+            self._state.old_names.add(node.node_name)
             node.settings["node_name"] += "r"
 
     def move(self, node):
@@ -324,7 +318,7 @@ class Steps:
 
     def _fault(self, *nodes, is_cut_off=False):
         state = self._state
-        state.last_event_at, self._last_touched = self._cluster.now, nodes[0]
+        state.last_event_at, state.last_affected = self._cluster.now, nodes[:1]
         state.faulty |= {*nodes, *state.cut_off}
         if is_cut_off:
             state.cut_off.update(nodes)
@@ -333,15 +327,16 @@ class Steps:
 
     def wait(self, duration_s):
         """Let time pass, and probe the agents."""
-        self._run_clients(duration_s)
+        self._observer.run_clients(duration_s)
         for node in self._cluster.nodes if duration_s >= probes.FAILOVER_S else ():
             if node.is_running:
                 probes.probe_everything(self._state, node)
 
     def skip(self, hours):
         """Let hours pass in clock jumps, which stall every agent."""
-        self._run_clients(30)
+        self._observer.run_clients(30)
         self._cluster.skip(hours=hours)
+        self._state.last_jump_at = self._cluster.now
         # A write that reaches no agent in 24 hours can be dropped, or undo a deletion:
         # docs/consistency.md#catalog-consistency
         for record, values in self._state.values.items():
@@ -351,7 +346,7 @@ class Steps:
 
     def settle(self):
         """Let the first writes spread. This is a cheap `check` for a cluster without faults."""
-        self._run_clients(3)
+        self._observer.run_clients(3)
         for record, values in self._state.values.items():
             assert len(values.final) == 1, f"writing {record} has failed"
             values.recent = set(values.final)
@@ -370,33 +365,17 @@ class Steps:
         # `doctor` reports damaged files until the restart after the one that discards them.
         while self._damaged and scope == "all":
             self.start(node := self._damaged.pop())
-            self._run_clients(3)
+            self._observer.run_clients(3)
             self.stop(node)
         self._allow_lost_sessions()
-        values = self._converge(cluster.nodes if scope == "all" else ())
-        if values is not None and scope == "all":
-            self._finish_kv_history()
-            state.values.update({record: Values(value) for record, value in values.items()})
-            state.forget_faults()
-
-    def _converge(self, nodes):
+        nodes = cluster.nodes if scope == "all" else ()
         for node in nodes:
             self.start(node)
-        started_at = self._cluster.now
-        while not self._state.violations:
-            self._run_clients(2 + (self._cluster.now - started_at) / 3)
-            is_last_try = self._cluster.now - started_at >= CONVERGENCE_S
-            for node in nodes:
-                if node.is_stopped:
-                    self._state.report("keeps-running", f"{node} has exited")
-                self._remove_old_names(node)
-            try:
-                return Inspection(self._state, self._watchers).run()
-            except NotConvergedError as error:
-                logger.info("not converged: %s: %s", *error.args)
-                if is_last_try:
-                    self._state.report(*error.args)
-        return None
+        values = self._observer.converge(nodes)
+        if values is not None and scope == "all":
+            self._observer.finish_kv_history()
+            state.values.update({record: Values(value) for record, value in values.items()})
+            state.forget_faults()
 
     def _allow_lost_sessions(self):
         # A session ends if its agent leaves, fails or is partitioned: docs/kv.md#sessions
@@ -406,36 +385,3 @@ class Steps:
                 is_partitioned = 2 * len(self._state.cut_off.intersection(servers)) > len(servers)
                 if record.owner in self._state.faulty or is_partitioned:
                     values.allow(None)
-
-    def _remove_old_names(self, node):
-        # This is the operator's job: docs/cluster-operations.md#remove-a-failed-node
-        if self._old_names and node.is_running and node.is_listening():
-            for name in self._old_names.intersection(node.members(FAILED)):
-                node.http("PUT", f"agent/force-leave/{name}")
-
-    def _finish_kv_history(self):
-        for text in self._kv_clients.finish() if self._kv_clients else ():
-            self._state.report("linearizable", text)
-        self._kv_clients = KvClients(self._cluster.nodes)
-
-    def _run_clients(self, duration_s):
-        # Most wrong results follow an event closely, so the pauses start short.
-        cluster = self._cluster
-        end_at, pause_s = cluster.now + duration_s, max(0.01, self._state.quiet_s)
-        while cluster.now < end_at:
-            cluster.advance(min(pause_s, POLL_S_MAX, end_at - cluster.now + 1e-6))
-            pause_s *= 3
-            for client in filter(None, (*self._watchers, self._kv_clients)):
-                client.poll()
-            self._probe(scheduler.rng.choice([*cluster.nodes, *[self._last_touched] * 2]))
-
-    def _probe(self, node):
-        state, rng = self._state, scheduler.rng
-        if not node.is_running:
-            return
-        lookups = state.lookups(node)
-        for lookup in rng.sample(lookups, min(3, len(lookups))):
-            if not probes.probe_dns(state, node, lookup):
-                break
-        if state.must_serve(node, datacenter := rng.choice(self._cluster.datacenters)):
-            probes.probe_write(state, node, datacenter)

@@ -1,0 +1,81 @@
+"""Watches a cluster while time passes: runs the clients, the probes and the inspections."""
+
+from tests.simulation.kernel.scheduler import scheduler
+from tests.simulation.log import logger
+from tests.simulation.model import probes
+from tests.simulation.model.convergence import Inspection, NotConvergedError
+from tests.simulation.model.workload import WATCHED_PATHS, KvClients, Watcher
+from tests.simulation.node import FAILED
+
+CONVERGENCE_S = 90
+JUMP_ECHO_S = 120
+"""To an agent, a clock jump is a stall, which stays in its measurements for this long."""
+WATCHERS_PER_AGENT = 3
+POLL_S_MAX = 5.0
+
+
+class Observer:
+    def __init__(self, state):
+        self._state, self._cluster = state, state.cluster
+        self._kv_clients = KvClients(state.cluster.nodes)
+        self._watchers = []
+        for node in state.cluster.nodes:
+            first, *paths = scheduler.rng.sample(WATCHED_PATHS, WATCHERS_PER_AGENT)
+            self._watchers.append(Watcher([node, *state.cluster.agents(node.datacenter)], first))
+            self._watchers += [Watcher([node], path) for path in paths]
+
+    def converge(self, nodes):
+        """Return the records' values once the agents agree, or report a violation and return None.
+
+        `nodes` are the agents that must keep running.
+        """
+        started_at = self._cluster.now
+        end_at = max(started_at + CONVERGENCE_S, self._state.last_jump_at + JUMP_ECHO_S)
+        while not self._state.violations:
+            now = self._cluster.now
+            self.run_clients(min(2 + (now - started_at) / 3, end_at - now))
+            is_last_try = self._cluster.now >= end_at
+            for node in nodes:
+                if node.is_stopped:
+                    self._state.report("keeps-running", f"{node} has exited")
+                self._remove_old_names(node)
+            try:
+                return Inspection(self._state, self._watchers).run()
+            except NotConvergedError as error:
+                logger.info("not converged: %s: %s", *error.args)
+                if is_last_try:
+                    self._state.report(*error.args)
+        return None
+
+    def _remove_old_names(self, node):
+        # This is the operator's job: docs/cluster-operations.md#remove-a-failed-node
+        if self._state.old_names and node.is_running and node.is_listening():
+            for name in self._state.old_names.intersection(node.members(FAILED)):
+                node.http("PUT", f"agent/force-leave/{name}")
+
+    def finish_kv_history(self, *, starts_another=True):
+        for text in self._kv_clients.finish() if self._kv_clients else ():
+            self._state.report("linearizable", text)
+        self._kv_clients = KvClients(self._cluster.nodes) if starts_another else None
+
+    def run_clients(self, duration_s):
+        # Most wrong results follow an event closely, so the pauses start short.
+        cluster = self._cluster
+        end_at, pause_s = cluster.now + duration_s, max(0.01, self._state.quiet_s)
+        while cluster.now < end_at:
+            cluster.advance(min(pause_s, POLL_S_MAX, end_at - cluster.now + 1e-6))
+            pause_s *= 3
+            for client in filter(None, (*self._watchers, self._kv_clients)):
+                client.poll()
+            self.probe(scheduler.rng.choice([*cluster.nodes, *self._state.last_affected * 2]))
+
+    def probe(self, node):
+        state, rng = self._state, scheduler.rng
+        if not node.is_running:
+            return
+        lookups = state.lookups(node)
+        for lookup in rng.sample(lookups, min(3, len(lookups))):
+            if not probes.probe_dns(state, node, lookup):
+                break
+        if state.must_serve(node, datacenter := rng.choice(self._cluster.datacenters)):
+            probes.probe_write(state, node, datacenter)
