@@ -1,5 +1,6 @@
 """The commands of `python -m tests.simulation`."""
 
+import os
 import sys
 import tempfile
 import time
@@ -42,7 +43,7 @@ def simulate(schedule, seed, *, prints_log=False, cpu_s_max=TEST_CPU_S_MAX):
         simulated_s = scheduler.now - scheduler.skipped_s
         return Result(violations, simulated_s, time.process_time(), network.digest % 2**32)
 
-    with tempfile.TemporaryDirectory() as directory:
+    with tempfile.TemporaryDirectory(prefix=f"simulation-{os.getpid()}-") as directory:
         try:
             return Result(*run_forked(run, Path(directory), cpu_s_max=cpu_s_max))
         except ChildProcessError as error:

@@ -28,7 +28,9 @@ def cluster(request):
         yield request.getfixturevalue("remote_pytest")
         return
     seed = int(os.environ.get("SVCMESH_SEED", "1"))
-    directory = tempfile.mkdtemp(dir=Path(request.config.option.basetemp).parent)
+    # The random part of the name is the same in every simulation.
+    parent = Path(request.config.option.basetemp).parent
+    directory = tempfile.mkdtemp(prefix=f"{os.getpid()}-", dir=parent)
     cluster = Cluster(Path(directory), seed)
     yield cluster
     replay = f"Replay with: SVCMESH_SEED={seed} pytest -m '' '{request.node.nodeid}'"
