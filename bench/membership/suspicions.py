@@ -152,7 +152,7 @@ def main() -> None:
             measure_starved,
             {"members": 30, "service-ms": 200, "seconds": 120, "seeds": 20},
         ),
-        ("split", measure_split, {"members": 1000, "service-ms": 0.2, "seconds": 15, "seed": 1}),
+        ("split", measure_split, {"members": 1000, "service-ms": 0.2, "seconds": 5, "seed": 1}),
     ):
         command = commands.add_parser(name)
         for flag, default in {"loss": 0.0, **defaults}.items():
