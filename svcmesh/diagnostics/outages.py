@@ -15,6 +15,7 @@ from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import RoutingRecord, WeightedTarget
 from svcmesh.catalog.view.change_log import Change, ChangeLog
 from svcmesh.diagnostics.lookups.demand import prepared_query
+from svcmesh.diagnostics.lookups.names import bypass_suffix
 from svcmesh.diagnostics.recent import Recent
 from svcmesh.lib.loop.time_slicing import TimeSlicer, collect, run_sliced
 from svcmesh.queries.execution import QueryEngine
@@ -71,7 +72,7 @@ class Outages:
         found: list[Unanswered] = []
         policies: list[RoutingRecord] = []
         remote: list[str] = []
-        slicer = TimeSlicer()
+        slicer, bypass = TimeSlicer(), bypass_suffix(self._view)
         for name, service in await self._asked.get(min(age_s_max, ASKED_STALE_S)):
             if slicer.should_pause:
                 await slicer.pause()
@@ -80,7 +81,7 @@ class Outages:
             elif (query := prepared_query(self._engine, name, service)) is not None:
                 if not await collect(self._view.service(service), Selection.of(query).matches):
                     found.append(await self._local("", service))
-            elif (selector := _local_selector(name, service)) is not None:
+            elif (selector := _local_selector(name.removesuffix(bypass), service)) is not None:
                 if not await self._router.select(selector, EVERYTHING):
                     found.append(await self._local(name, service))
             elif split_name(name).datacenter:

@@ -70,6 +70,10 @@ OUTPUT_LETTERS_MAX: Final = 200
 
 DEREGISTERED_MAX: Final = 256
 """Number of deregistered instances retained, to compare with their next registration."""
+LOST_TAGS_MAX: Final = 16
+"""Number of removed tags retained per entry."""
+TAG_LETTERS_MAX: Final = 63
+"""The length of a DNS label. Longer tags usually configure a proxy, and are not looked up."""
 POLICY_CHANGES_MAX: Final = 500
 """Number of recent routing policy changes that are searched for those that preceded a problem."""
 REPLICATION_S: Final = 5.0
@@ -144,6 +148,8 @@ class Change(Struct, frozen=True, array_like=True, gc=False):
     This is its node name, or its node ID if it is not a member. Records are not signed, so a
     modified agent can write under another's ID.
     """
+    lost_tags: tuple[str, ...] = ()
+    """The tags that an instance had before this change, but not after it."""
 
     @property
     def first_utc(self) -> float:
@@ -174,6 +180,8 @@ class ChangeLog:
         self._by_service: dict[str, dict[Subject, None]] = {}
         """The instances that have entries, by lowercase service name."""
         self._deregistered: BoundedDict[Subject, ServiceRecord] = BoundedDict(DEREGISTERED_MAX)
+        self._lost_tags: BoundedDict[tuple[str, str], None] = BoundedDict(CHANGES_MAX)
+        """The latest `lost_tags` of all entries, each after its service, in lowercase."""
         self.policy_changes: deque[Change] = deque(maxlen=POLICY_CHANGES_MAX)
         """The latest changes to routing policies, oldest first."""
         self._busy: set[Subject] = set()
@@ -242,6 +250,10 @@ class ChangeLog:
         change = known[-1] if known else self.last_tally(name)
         return "" if change is None else change.service
 
+    def has_lost_tag(self, service: str, tag: str) -> bool:
+        """Return whether an instance of a service lost a tag, or was deregistered with it."""
+        return (service.lower(), tag.lower()) in self._lost_tags
+
     def of_node(self, owner: Owner) -> list[Change]:
         """Return a node's own changes, without those of its health, oldest first."""
         found = self._by_subject.get(_subject(owner, "n", ""), ())
@@ -279,6 +291,8 @@ class ChangeLog:
         numbers.append(self.last_number)
         if subject[1] == "s":
             self._by_service.setdefault(change.service.lower(), {})[subject] = None
+        for tag in change.lost_tags:
+            self._lost_tags[change.service.lower(), tag.lower()] = None
         if change.what is ChangeKind.ROUTING:
             self.policy_changes.append(change)
         if len(numbers) > DETAILED + 1:
@@ -488,6 +502,7 @@ class ChangeLog:
                 new=version_of(new) if isinstance(new, ServiceRecord) else "",
                 text=text,
                 edits=() if previous is None else service_edits(previous, service),
+                lost_tags=_lost_tags(old, new),
                 writer=self._writer(change),
             )
         )
@@ -498,7 +513,8 @@ class ChangeLog:
             entry = Change(
                 at_utc, ChangeKind.DEREGISTERED, left.node, left.node_id, service.name, service.id
             )
-            self.add(replace(entry, text="when its node left", is_new=False))
+            tags = _lost_tags(service, None)
+            self.add(replace(entry, text="when its node left", is_new=False, lost_tags=tags))
 
     def _explain_deregistration(self, owner: Owner, check: CheckRecord, at_utc: float) -> None:
         """Add a removed critical check as the reason why its instance was just deregistered.
@@ -648,7 +664,16 @@ def _merged(earlier: Change, later: Change) -> Change:
         began_utc=earlier.first_utc,
         out_s=earlier.out_s + out_s + later.out_s,
         edits=merge_edits(earlier.edits, later.edits),
+        lost_tags=tuple(dict.fromkeys(later.lost_tags + earlier.lost_tags))[:LOST_TAGS_MAX],
     )
+
+
+def _lost_tags(old: object, new: object) -> tuple[str, ...]:
+    if not isinstance(old, ServiceRecord):
+        return ()
+    kept = set(new.tags if isinstance(new, ServiceRecord) else ())
+    lost = (tag for tag in old.tags if tag not in kept and len(tag) <= TAG_LETTERS_MAX)
+    return tuple(islice(lost, LOST_TAGS_MAX))
 
 
 def _has_not_run(check: CheckRecord) -> bool:

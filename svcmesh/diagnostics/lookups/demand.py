@@ -11,9 +11,10 @@ from typing import Final
 
 from svcmesh.catalog.records import QueryRecord
 from svcmesh.catalog.view.change_log import ChangeLog
+from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.lookups.counts import Protocol
 from svcmesh.diagnostics.lookups.messages import ASKED_NAMES_MAX, AskedName
-from svcmesh.diagnostics.lookups.names import QUERY_SUFFIX
+from svcmesh.diagnostics.lookups.names import QUERY_SUFFIX, bypass_suffix
 from svcmesh.diagnostics.lookups.table import Result, Row
 from svcmesh.queries.definition import QueryError
 from svcmesh.queries.execution import QueryEngine, QueryNotFoundError
@@ -50,14 +51,19 @@ def find_asked_names(
         left_s = asking_until_utc(row) - now_utc
         if left_s <= 0 or not (name := _name_to_check(engine, row)):
             continue
-        if has_existed(log, row, name):
+        if has_existed(engine.view, log, row, name):
             found[name, row.service] = max(left_s, found.get((name, row.service), 0))
     return [AskedName(*key, left_s) for key, left_s in found.items()][:ASKED_NAMES_MAX]
 
 
-def has_existed(log: ChangeLog, row: Row, name: str) -> bool:
+def has_existed(view: CatalogView, log: ChangeLog, row: Row, name: str) -> bool:
     """Return whether a row's name once existed, even if its client started too late to find it."""
-    return row.has_existed or (name == row.service and bool(log.spelling_of(name)))
+    if row.has_existed:
+        return True
+    name = name.removesuffix(bypass_suffix(view))
+    if name == row.service:
+        return bool(log.spelling_of(name))
+    return log.has_lost_tag(row.service, name.removesuffix(f".{row.service}"))
 
 
 def prepared_query(engine: QueryEngine, name: str, service: str) -> QueryRecord | None:

@@ -51,6 +51,11 @@ def printable(name: str) -> str:
     return name[:NAME_CHARS_MAX]
 
 
+def bypass_suffix(view: CatalogView) -> str:
+    """Return the end of a row's name if its lookups bypass that name's routing policy."""
+    return f".service.{view.datacenter.lower()}"
+
+
 def _client_text(address: str) -> str:
     """Return a client's address as rows store it: empty for a loopback address."""
     return "" if address == "::1" or address.startswith("127.") else address
@@ -115,8 +120,10 @@ class LookupNames:
         else:
             text, group, tag = _service_text(name, is_remote=is_remote), name.service, name.tag
             is_suffix = group[:1] == "_" and tag is None
-            if follows_policy and name.datacenter is None:
-                policy = self._view.routing.find(group, tag)
+            policy = None if is_remote else self._view.routing.find(group, tag)
+            if policy is not None and (name.datacenter or not follows_policy):
+                # This client gets a different answer than those that follow the policy.
+                policy, text = None, text + bypass_suffix(self._view)
         service, rows = group.removeprefix(CONNECT), self._view.service_rows
         is_registered = policy is not None or (not is_remote and bool(rows(service) or rows(group)))
         # An HTTP request is counted before its response is known.

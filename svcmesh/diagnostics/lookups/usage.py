@@ -149,7 +149,7 @@ def find_failing_clients(
             for row in reported.asking_rows(now_utc)
             if not row.is_remote
             and asking_until_utc(row) > now_utc
-            and has_existed(log, row, row.name)
+            and has_existed(view, log, row, row.name)
         }
         rows = {row.key: row for row in reported.failing_rows()} | asking
         for row in sorted(rows.values(), key=lambda row: row.last_utc):

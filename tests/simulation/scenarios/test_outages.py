@@ -152,3 +152,40 @@ def test_duplicate_name_is_not_reported_after_the_agent_stops_or_is_renamed(clus
     copy.start()
     cluster.advance(5)
     assert "two agents" not in str(s1.doctor())
+
+
+@pytest.mark.parametrize("protocol", ["DNS", "HTTP"])
+def test_redirect_does_not_hide_the_outage_of_a_client_that_bypasses_it(cluster, protocol):
+    (s1,) = cluster.start("s1")
+    for name in "web", "shop":
+        s1.register(name, 80)
+    s1.put("routing/web", {"Targets": [{"Name": "shop", "Weight": 1}]})
+    s1.put("agent/service/deregister/web")
+    for bypasses in False, True:
+        for _ in cluster.during(15, every_s=3):
+            if bypasses:
+                s1.dns("web.service.dc1") if protocol == "DNS" else s1.get("health/service/web")
+            assert s1.dns("web.service").code == "NOERROR"
+            assert s1.get("health/service/web?routed")
+        assert outages(s1) == ["web"] * bypasses
+    s1.register("web", 80)
+    assert outages(s1) == []
+
+
+@pytest.mark.parametrize("fault", ["untagged", "deregistered", "left"])
+def test_vanished_tag_is_an_outage_for_a_client_that_never_saw_it(cluster, fault):
+    s1, c1 = cluster.start("s1 c1")
+    s1.register("db", 80)
+    c1.register("db", 80, Tags=["Primary"])
+    cluster.advance(2)
+    if fault == "untagged":
+        c1.register("db", 80)
+    elif fault == "deregistered":
+        c1.put("agent/service/deregister/db")
+    else:
+        c1.leave()
+    keep_asking(cluster, s1, 15, "typo.db.service")
+    assert outages(s1) == []
+    s1.restart()
+    keep_asking(cluster, s1, 30, "primary.db.service")
+    assert outages(s1) == ["db"]
