@@ -48,13 +48,19 @@ groups:
           summary: Service {{ $labels.service }} is down ({{ $labels.job }})
           action: Run `svcmesh why {{ $labels.service }}` for the cause, and `svcmesh lookups -failed` for the clients.
 
-      # Includes services and routing policies only in a datacenter without service metrics.
+      # Includes services and routing policies only if SvcmeshServiceOutage misses some of their outages,
+      # for example because Prometheus's token cannot read those services.
       - alert: SvcmeshOutage
         expr: >-
           max by (job, subject) (consul_problems{severity="outage",subject!~"service|routing"}) > 0
           or (
             max by (job, subject) (consul_problems{severity="outage"}) > 0
-            unless on (job) label_replace(count by (job) (consul_service_outage), "job", "$1", "job", "(.*)-services")
+            unless on (job) (
+              max by (job) (sum without (subject) (consul_problems{severity="outage",subject=~"service|routing"}))
+              <= label_replace(
+                sum by (job) (max by (job, service) (consul_service_outage)), "job", "$1", "job", "(.*)-services"
+              )
+            )
           )
         for: 1m
         labels: { severity: critical }

@@ -3,6 +3,7 @@
 import json
 import re
 import subprocess
+from collections import Counter
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -55,7 +56,10 @@ def series(*, is_unhealthy: bool) -> list[dict[str, str]]:
 
 def scenario(given: list[dict[str, str]], firing: Iterable[str]) -> dict[str, object]:
     """Return a promtool test that expects exactly the alerts `firing` after 80 minutes."""
-    samples = [{"labels": f'{{alertname="{name}"}}', "value": 1} for name in firing]
+    samples = [
+        {"labels": f'{{alertname="{name}"}}', "value": count}
+        for name, count in Counter(firing).items()
+    ]
     expected = {
         "expr": 'count by (alertname) (ALERTS{alertstate="firing",severity=~"critical|warning"})',
         "eval_time": "80m",
@@ -77,7 +81,25 @@ def test_alerts_fire_for_an_unhealthy_cluster_and_not_for_a_healthy_one(tmp_path
         {"series": 'consul_service_outage{service="web"}', "values": "1x79 stale"},
     ]
     repaired = {"series": 'consul_service_available{service="web"}', "values": "0x79 1"}
+    one_named = [
+        {"series": name, "values": "1x90"}
+        for server in ('instance="a"', 'instance="b"')
+        for name in (
+            f'up{{job="svcmesh-dc1",{server}}}',
+            f'consul_service_outage{{job="svcmesh-dc1-services",service="web",{server}}}',
+            f'consul_problems{{job="svcmesh-dc1",severity="outage",subject="service",{server}}}',
+        )
+    ]
+    readable = {"series": 'consul_service_outage{job="svcmesh-dc1-services"}', "values": "0x90"}
+    hidden = {
+        "series": 'consul_problems{job="svcmesh-dc1",severity="outage",subject="routing",'
+        'instance="a"}',
+        "values": "1x90",
+    }
     tests = [
+        scenario(one_named, ["SvcmeshServiceOutage"]),
+        scenario([*one_named, hidden], ["SvcmeshServiceOutage", *["SvcmeshOutage"] * 2]),
+        scenario([one_named[0], readable, hidden], ["SvcmeshOutage"]),
         scenario(gap, ["SvcmeshServiceOutage"]),
         scenario([*gap, repaired], []),
         scenario(series(is_unhealthy=True), names - unwatched),
