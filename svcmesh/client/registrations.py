@@ -23,6 +23,7 @@ import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field
+from http import HTTPStatus
 from random import Random
 from typing import TYPE_CHECKING, Final
 
@@ -53,6 +54,7 @@ WITHDRAW_S_MAX: Final = 2.0
 STATUS_UPDATES_MAX: Final = 4
 """Limits consecutive updates while other processes keep changing the status."""
 
+_STOPPED: Final = "The service was stopped"
 _HOST_AND_PORT: Final = re.compile(r"([^:/]*|\[.*\]):[0-9]+")
 
 
@@ -441,7 +443,7 @@ class ServiceRegistration:
 
     async def _mark_stopped(self) -> None:
         try:
-            await self._send_status(HealthStatus.CRITICAL.value, "The service was stopped")
+            await self._send_status(HealthStatus.CRITICAL.value, _STOPPED)
         except ClientError as failure:
             logger.warning(
                 "cannot take service %s out of traffic: %s", self.registration.service_id, failure
@@ -498,11 +500,47 @@ class ServiceRegistration:
         await self._wait_for_leavers()
         if (shared := self._shared_status()) is not None:
             body = self.registration.body(*shared)
-            await self._transport.put("/v1/agent/service/register", body, timeout_s=self._timeout_s)
+            try:
+                await self._remove_stale_checks()
+                await self._transport.put(
+                    "/v1/agent/service/register", body, timeout_s=self._timeout_s
+                )
+            finally:
+                self._holder.publish(self._own)
         # If the check already existed, the agent has kept its status, which may be out of date.
         with suppress(ClientError):
             await self._update_check()
         self._handle_done()
+
+    async def _remove_stale_checks(self) -> None:
+        """Remove `Registration.checks` from an instance that `_mark_stopped` left registered.
+
+        The agent would keep their results, which are those of the stopped process. This process
+        counts as critical meanwhile, so that no other holder puts the instance into traffic
+        without them. The caller registers them again, and then publishes its own status.
+        """
+        registration = self.registration
+        if registration.drain_s is None or not (
+            registration.keep_registered and registration.checks
+        ):
+            return
+        found = (await self._transport.get("/v1/agent/checks", timeout_s=self._timeout_s)).value
+        if _STOPPED not in found.get(registration.check_id, {}).get("Output", ""):
+            return
+        self._holder.publish(HolderState(HealthStatus.CRITICAL, _STOPPED))
+        await self._send_status(HealthStatus.CRITICAL.value, _STOPPED)
+        # The agent numbers the checks that have no ID, and the TTL check is the first.
+        for number, check in enumerate(registration.checks, start=2):
+            fields = {name.lower(): value for name, value in check.items()}
+            check_id = str(fields.get("checkid") or f"{registration.check_id}:{number}")
+            try:
+                await self._transport.put(
+                    f"/v1/agent/check/deregister/{path_segment(check_id)}",
+                    timeout_s=self._timeout_s,
+                )
+            except RequestRefusedError as error:
+                if error.status != HTTPStatus.NOT_FOUND:
+                    raise
 
     async def _wait_for_leavers(self) -> None:
         """Wait for a deregistration by another process, which must not undo this registration.

@@ -7,6 +7,7 @@ import time
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
+from urllib.request import Request
 
 import pytest
 
@@ -23,6 +24,7 @@ from tests.interop.processes import (
     PATIENCE_S,
     Child,
     Svcmesh,
+    fetch,
     killed_on_exit,
     running,
     wait_until,
@@ -153,3 +155,22 @@ def test_deregistering_by_name_returns_false_and_logs_why(caplog: pytest.LogCapt
         assert "no service with the ID 'api'" in caplog.text
         assert client.deregister("api-9000") is True
         assert client.instances("api") == ()
+
+
+def test_restart_after_a_drain_does_not_inherit_passing_checks() -> None:
+    with dev_agent(timeout_s=PATIENCE_S) as agent, Client(agent.address) as client:
+
+        def pass_check(check_id: str) -> None:
+            fetch(Request(f"{agent.address}/v1/agent/check/pass/{check_id}", method="PUT"))
+
+        checks = [{"TTL": "1h"}, {"TTL": "1h", "CheckID": "ready"}]
+        api = Registration("api", checks=checks, drain_s=0, keep_registered=True)
+        check_ids = ["service:api:2", "ready"]
+        for _ in range(3):
+            with client.register(api):
+                for check_id in check_ids:
+                    assert not client.instances("api")
+                    pass_check(check_id)
+                with client.register(api):  # A further holder does not reset the checks.
+                    assert client.instances("api")
+            check_ids.reverse()
