@@ -8,6 +8,8 @@ class AclFiltering(Enum):
     """What a client can know about results that ACLs have removed from a response."""
 
     NONE = "none"
+    UNKNOWN = "unknown"
+    """The request had no token, so the agent does not say, but only a `deny` rule hides results."""
     POSSIBLE = "possible"
     """The request had no token, so the agent does not say, and its default policy is `deny`."""
     REPORTED = "reported"
@@ -18,11 +20,13 @@ class AclFiltering(Enum):
     ) -> "AclFiltering":
         if response_header("X-Consul-Results-Filtered-By-ACLs") == "true":
             return cls.REPORTED
+        if "X-Consul-Token" in request_headers:
+            return cls.NONE
         denies = response_header("X-Consul-Default-ACL-Policy") == "deny"
-        return cls.POSSIBLE if denies and "X-Consul-Token" not in request_headers else cls.NONE
+        return cls.POSSIBLE if denies else cls.UNKNOWN
 
     def explain(self, permission: str) -> str:
-        """Return a message that names the `permission` for the full result, or "" for `NONE`."""
+        """Return a message that names the missing `permission`, or "" if none seems to be."""
         if self is AclFiltering.REPORTED:
             return f"ACLs hid results: the token needs {permission}"
         if self is AclFiltering.POSSIBLE:

@@ -4,6 +4,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Set
 from functools import partial
+from http import HTTPStatus
 from random import Random
 from typing import Any, Final, NamedTuple
 
@@ -57,8 +58,12 @@ class KeyListing(NamedTuple):
     """The entries under a KV prefix by key, which replace requests for single keys."""
 
     entries: dict[str, Json]
-    is_complete: bool
-    """False if ACLs may have hidden entries, or forbid listing them."""
+    filtering: AclFiltering
+
+    @property
+    def is_complete(self) -> bool:
+        """False if ACLs may have hidden entries, or forbid listing them."""
+        return self.filtering is AclFiltering.NONE
 
 
 def in_datacenter(name: str) -> tuple[tuple[str, str], ...]:
@@ -77,6 +82,8 @@ class DependencyCache:
         self._known: dict[Dependency, Any] = {}
         self._tasks: dict[Dependency, asyncio.Task[None]] = {}
         self._has_warned_of_token = False
+        self._has_acls: bool | None = None
+        """None if not known. After a failure, the agent may have restarted with other settings."""
         self.failures: dict[Dependency, ClientError] = {}
         """The error of each dependency that is currently failing."""
 
@@ -117,9 +124,13 @@ class DependencyCache:
         while True:
             try:
                 value, _ = await query.ask()
+                is_in_doubt = dependency.is_key_listing and value.filtering is AclFiltering.UNKNOWN
+                if is_in_doubt and not await self._may_have_acls():
+                    value = KeyListing(value.entries, AclFiltering.NONE)
             except ClientClosedError:
                 return
             except ClientError as error:
+                self._has_acls = None
                 self._handle_failure(dependency, error)
                 is_final = isinstance(error, RequestRefusedError) and error.is_final
                 if dependency.is_optional and is_final:
@@ -128,6 +139,19 @@ class DependencyCache:
                 continue
             self.failures.pop(dependency, None)
             self._set(dependency, value)
+
+    async def _may_have_acls(self) -> bool:
+        """Return False if the agent says that ACLs are disabled, which no response header shows."""
+        if self._has_acls is None:
+            try:
+                await self._transport.get("/v1/acl/token/self", timeout_s=CALL_S)
+            except RequestRefusedError as error:
+                self._has_acls = error.status != HTTPStatus.UNAUTHORIZED
+            except ClientError:
+                return True
+            else:
+                self._has_acls = True
+        return self._has_acls
 
     def _set(self, dependency: Dependency, value: Json) -> None:
         if dependency not in self._known or value != self._known[dependency]:
@@ -141,7 +165,7 @@ class DependencyCache:
             return
         is_forbidden = isinstance(error, RequestRefusedError) and error.status == FORBIDDEN
         if dependency.is_key_listing and is_forbidden:
-            self._set(dependency, KeyListing({}, is_complete=False))
+            self._set(dependency, KeyListing({}, AclFiltering.REPORTED))
             return
         if isinstance(error, HiddenResultError):
             # This does not end by itself, so the value must not reach further files.
@@ -159,7 +183,7 @@ class DependencyCache:
             raise InvalidResponseError("the agent does not know the whole catalog yet")
         if dependency.is_key_listing:
             entries = {entry["Key"]: entry for entry in response.value or ()}
-            return KeyListing(entries, is_complete=response.filtering is AclFiltering.NONE)
+            return KeyListing(entries, response.filtering)
         if dependency.permission and not response.value:
             reason = response.filtering.explain(dependency.permission)
             if response.filtering is AclFiltering.REPORTED:

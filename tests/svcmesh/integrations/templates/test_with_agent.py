@@ -6,7 +6,9 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
+from unittest.mock import create_autospec
 from urllib.request import Request
 
 import psutil
@@ -23,17 +25,17 @@ ROOT, NARROW = (f"{digit * 8}-1111-1111-1111-111111111111" for digit in "12")
 SVCMESH = [sys.executable, "-m", "svcmesh_cli"]
 
 
+def put_as_root(address: str, path: str, body: object) -> bytes:
+    data = body if isinstance(body, bytes) else json.dumps(body).encode()
+    return fetch(Request(f"{address}/v1/{path}", data, {"X-Consul-Token": ROOT}, method="PUT"))
+
+
 @pytest.fixture(scope="module")
 def address() -> Iterator[str]:
     tokens = f'tokens {{ initial_management = "{ROOT}", agent = "{ROOT}" }}'
     config = f'acl {{ enabled = true, default_policy = "deny", {tokens} }}'
     with dev_agent(config, timeout_s=PATIENCE_S) as agent:
-
-        def put(path: str, body: object) -> bytes:
-            data = body if isinstance(body, bytes) else json.dumps(body).encode()
-            headers = {"X-Consul-Token": ROOT}
-            return fetch(Request(f"{agent.address}/v1/{path}", data, headers, method="PUT"))
-
+        put = partial(put_as_root, agent.address)
         wait_until(lambda: put("kv/app/color", b"blue\xff"), what=agent.log)
         put("kv/public", b"")
         rules = 'service "db" { policy = "read" } service "shop" { policy = "read" }'
@@ -134,6 +136,28 @@ def test_hidden_key_in_a_listing_does_not_get_its_default(
 ) -> None:
     monkeypatch.setattr(f"svcmesh.integrations.templates.keys.{limit}", 0)
     assert render(address, tmp_path, "key('app/color', '-') ~ key('app/no', '-')", token) == output
+
+
+def test_denied_key_fails_without_a_token_under_default_allow(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("svcmesh.integrations.templates.keys.SINGLE_KEYS_MAX", 0)
+    tokens = f'tokens {{ initial_management = "{ROOT}" }}'
+    config = f'acl {{ enabled = true, default_policy = "allow", {tokens} }}'
+    with dev_agent(config, timeout_s=PATIENCE_S) as agent:
+        put = partial(put_as_root, agent.address)
+        wait_until(lambda: put("kv/app/secret", b"x"), what=agent.log)
+        put("acl/policy", {"Name": "p", "Rules": 'key "app/secret" { policy = "deny" }'})
+        put("acl/token/00000000-0000-0000-0000-000000000002", {"Policies": [{"Name": "p"}]})
+        assert render(agent.address, tmp_path, "key('app/no', '-')", "") == b"-"
+        assert render(agent.address, tmp_path, "key('app/secret', '-')", "") is None
+
+
+def test_missing_key_needs_no_request_of_its_own_without_acls(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("svcmesh.integrations.templates.keys.SINGLE_KEYS_MAX", 0)
+    spy = create_autospec(Transport.get, side_effect=Transport.get)
+    with dev_agent(timeout_s=PATIENCE_S) as agent:
+        monkeypatch.setattr(Transport, "get", spy)
+        assert render(agent.address, tmp_path, "key('app/no', '-')", "") == b"-"
+    assert {call.args[1] for call in spy.call_args_list} == {"/v1/kv/app/", "/v1/acl/token/self"}
 
 
 def test_partly_hidden_and_really_empty_results_are_rendered(address, tmp_path) -> None:
