@@ -13,13 +13,11 @@ its command has succeeded. A later run that finds the marker runs the command.
 """
 
 import asyncio
-import errno
 import logging
-import os
 import shlex
 from asyncio.subprocess import DEVNULL
 from collections.abc import Sequence
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Final
 
@@ -31,9 +29,8 @@ from svcmesh.integrations.templates.dependencies import DependencyCache
 from svcmesh.integrations.templates.haproxy import DRAIN_S, RunningHaproxy
 from svcmesh.integrations.templates.haproxy_config import HaproxyError
 from svcmesh.integrations.templates.links import resolve_output
+from svcmesh.integrations.templates.output import OutputFile
 from svcmesh.integrations.templates.rendering import Template, TemplateError
-from svcmesh.lib.disk.durable import copy_permissions
-from svcmesh.lib.files import TEMPLATE_FILE, read_limited
 from svcmesh.lib.loop.backoff import retry_delays_s
 from svcmesh.lib.loop.child_reaper import SHELL
 from svcmesh.lib.loop.children import managed_child
@@ -96,7 +93,7 @@ class TemplateRunner:
         self._failed: dict[Template, str] = {}
         """Each template's last error, so that it is logged only once."""
         self._pending: dict[Job, Path] = {}
-        """The marker of each job whose command has not succeeded since its file was written."""
+        """The real path of each job's file, from when it is written until the command succeeds."""
 
     async def run_once(self) -> bool:
         """Render every file once. Return True if all files and commands succeeded."""
@@ -187,33 +184,31 @@ class TemplateRunner:
             # Reading a device such as /dev/stdout would block forever.
             raise TemplateError("the target is not a regular file")
         # Replace the target of a symbolic link, not the link.
-        target = resolve_output(job.target)
-        content = text.encode(errors="surrogateescape")
-        old = read_limited(target, TEMPLATE_FILE) if target.exists() else None
-        marker = target.with_name(f".{target.name}.pending")
-        if job.command and marker.exists():
-            self._pending[job] = marker
+        with resolve_output(job.target) as (path, directory):
+            await self._replace(job, OutputFile(path, directory), text)
+
+    async def _replace(self, job: Job, output: OutputFile, text: str) -> None:
+        content, old = text.encode(errors="surrogateescape"), output.read()
+        if job.command and output.has_marker():
+            self._pending[job] = output.path
         # If an earlier command is pending, HAProxy may not be running the old file.
         was_pending = job in self._pending
         if old == content:
             return
-        target.parent.mkdir(parents=True, exist_ok=True)
-        temporary = target.with_name(f".{target.name}.new")
         try:
-            _write(temporary, content, like=target)
+            output.write_temporary(content)
             if self._check:
-                await _run(self._check.replace("%s", shlex.quote(str(temporary))))
+                await _run(self._check.replace("%s", shlex.quote(str(output.temporary))))
             if job.command:
-                with suppress(FileExistsError):
-                    marker.touch(exist_ok=False)  # Otherwise, it would follow a link.
-            _install(temporary, target, content)
+                output.create_marker()
+            output.install(content)
         except OSError:
             if not was_pending:
-                marker.unlink(missing_ok=True)
+                output.remove(output.marker)
             raise
         finally:
-            temporary.unlink(missing_ok=True)
-        logger.info("wrote %s", target)
+            output.remove(output.temporary)
+        logger.info("wrote %s", output.path)
         if job in self._haproxies and old is not None and not was_pending:
             try:
                 await self._haproxies[job].apply(old.decode(errors="surrogateescape"), text)
@@ -225,10 +220,10 @@ class TemplateRunner:
                         "HAProxy has to be reloaded, but %s has no command: %s", job.target, error
                     )
             else:
-                marker.unlink(missing_ok=True)
+                output.remove(output.marker)
                 return
         if job.command:
-            self._pending[job] = marker
+            self._pending[job] = output.path
 
     async def _run_pending(self) -> None:
         """Run each pending command once, even if several files share it."""
@@ -240,38 +235,16 @@ class TemplateRunner:
                             await stack.enter_async_context(haproxy.reloading())
                     await _run(command)
                 for job in [job for job in self._pending if job.command == command]:
-                    self._pending.pop(job).unlink(missing_ok=True)
+                    _remove_marker(self._pending.pop(job))
             except (OSError, TemplateError) as error:
                 logger.error("%s", error)
 
 
-def _install(temporary: Path, target: Path, content: bytes) -> None:
-    """Replace `target` with the file `temporary`, which holds `content`."""
-    try:
-        os.replace(temporary, target)
-    except OSError as error:
-        if error.errno != errno.EBUSY:
-            raise
-        # A mount point, such as a single file in a container, can only be overwritten.
-        with target.open("r+b") as file:
-            file.write(content)
-            file.truncate()
-            os.fsync(file.fileno())
-
-
-def _write(file_path: Path, content: bytes, *, like: Path) -> None:
-    """Write a new file with the owner and mode of `like`, if that exists.
-
-    Other users can neither redirect it with a link, nor open it before it has that mode.
-    """
-    file_path.unlink(missing_ok=True)
-    is_replacement, flags = like.exists(), os.O_WRONLY | os.O_CREAT | os.O_EXCL
-    with open(os.open(file_path, flags, 0o600 if is_replacement else 0o666), "wb") as file:
-        if is_replacement:
-            copy_permissions(like, file.fileno())
-        file.write(content)
-        file.flush()
-        os.fsync(file.fileno())
+def _remove_marker(target: Path) -> None:
+    if target.parent.exists():  # The command may have removed the directory.
+        with resolve_output(target) as (path, directory):
+            output = OutputFile(path, directory)
+            output.remove(output.marker)
 
 
 async def _run(command: str) -> None:

@@ -59,13 +59,13 @@ def publish_file(path: Path, content: bytes, *, new_mode: int) -> None:
         os.close(fd)
 
 
-def copy_permissions(source: Path, fd: int) -> None:
+def copy_permissions(source: Path | int, fd: int) -> None:
     """Give the open file `fd` the owner, group, mode, POSIX ACL and SELinux label of `source`.
 
     Raises:
         OSError: This process may not set the owner or the group.
     """
-    wanted, current = source.stat(), os.fstat(fd)
+    wanted, current = os.stat(source), os.fstat(fd)
     if (wanted.st_uid, wanted.st_gid) != (current.st_uid, current.st_gid):
         os.fchown(fd, wanted.st_uid, wanted.st_gid)
     os.fchmod(fd, stat.S_IMODE(wanted.st_mode))

@@ -1,6 +1,8 @@
 """Links in an output directory cannot redirect what the template runner writes."""
 
+import errno
 import os
+from unittest.mock import Mock
 
 import pytest
 
@@ -10,10 +12,10 @@ from tests.svcmesh.integrations.templates.test_runner import Agent
 APP_UID = 12345
 
 
-async def render(directory, target="out"):
+async def render(directory, target="out", check=""):
     (directory / "in").write_text("new")
     job = Job(directory / "in", directory / target, "true")
-    return await TemplateRunner(Agent(), [job], wait_s=0).run_once()
+    return await TemplateRunner(Agent(), [job], wait_s=0, check=check).run_once()
 
 
 @pytest.mark.parametrize("name", [".out.new", ".out.pending"])
@@ -43,3 +45,17 @@ async def test_link_loop_is_logged(tmp_path, caplog):
     (tmp_path / "out").symlink_to(tmp_path / "out")
     assert not await render(tmp_path)
     assert "symbolic links" in caplog.text
+
+
+async def test_directory_that_becomes_a_link_during_the_write_is_not_followed(tmp_path):
+    (tmp_path / "other").mkdir()
+    await render(tmp_path, "app/out", f"cd '{tmp_path}' && mv app moved && ln -s other app")
+    assert (tmp_path / "moved/out").read_text() == "new"
+    assert not [*(tmp_path / "other").iterdir()]
+
+
+async def test_file_that_becomes_a_link_during_the_write_is_not_followed(tmp_path, monkeypatch):
+    monkeypatch.setattr(os, "replace", Mock(side_effect=OSError(errno.EBUSY, "busy")))
+    (tmp_path / "other").write_text("old")
+    assert not await render(tmp_path, check=f"ln -s other '{tmp_path}/out'")
+    assert (tmp_path / "other").read_text() == "old"
