@@ -113,6 +113,29 @@ def test_init_installs_the_unit_on_a_host_that_was_set_up_with_no_start(machine:
     assert machine.shell(f"ps -o user= {AGENT_PID}") == "svcmesh\n"
 
 
+def test_agent_whose_cache_was_cleared_runs_checks_and_asks_for_a_restart(machine):
+    machine.shell("systemd-run --unit=agent /srv/svcmesh agent -dev")
+
+    def wait_for(text, path):
+        get = ("curl", f"http://127.0.0.1:8500/{path}")
+        wait_until(lambda: text in machine.run(*get).stdout, what=text, every_s=0.5)
+
+    wait_for("8300", "v1/status/leader")
+    check = {"Name": "c", "HTTP": "http://localhost:8500/v1/status/leader", "Interval": "1s"}
+    machine.shell(f"""
+        rm -r /var/cache/svcmesh
+        curl -fX PUT -d '{json.dumps(check)}' http://127.0.0.1:8500/v1/agent/check/register
+    """)
+    wait_for("200 OK", "v1/agent/checks")
+    wait_for("restart the agent", "ui/")
+    assert "restart the agent" in machine.shell(
+        "mkdir /srv/cache; SVCMESH_CACHE_DIR=/srv/cache /srv/svcmesh doctor 2>&1 || true"
+    )
+    # This command restores the files.
+    machine.shell("/srv/svcmesh version")
+    wait_for("<html", "ui/")
+
+
 def test_image_runs_an_agent_as_root_or_as_any_user_on_a_read_only_root(
     machine: Machine, dist: Path
 ) -> None:
