@@ -195,3 +195,15 @@ def test_setting_selects_the_internal_network(network, expected):
     described["NetworkSettings"]["Networks"]["shop"] = {"IPAddress": "172.18.0.2"}
     place = Placement("h", "10.0.0.5", uses_internal=True, network=network)
     assert [one["Address"] for one in services(described, place)] == expected
+
+
+def test_host_network_is_not_registered_at_the_address_of_the_agents_container():
+    place = Placement("h", "172.17.0.3", is_agents_container=True)
+    assert "set docker.address" in problems(container("db", mode="host"), place)
+
+
+def test_sidecar_on_the_host_network_outlives_the_networks_owner():
+    owner = container("web", mode="host")
+    owner["State"]["Running"] = False
+    (found,) = services(container("db", mode=f"container:{owner['Id']}") | {"NetworkOwner": owner})
+    assert (found["Address"], found["Port"]) == ("10.0.0.5", 6379)
