@@ -175,7 +175,7 @@ class Servers:
 
 
 class FailedServers:
-    """Closes RPC connections to servers that gossip no longer reports as alive."""
+    """Closes RPC connections to servers that gossip no longer reports as alive at that address."""
 
     def __init__(self, servers: Servers, calls: RpcPool) -> None:
         self._servers, self._calls = servers, calls
@@ -195,8 +195,9 @@ class FailedServers:
         # Not `Servers.alive`, because servers of a different Raft cluster can still respond.
         alive = (one for one in self._servers.known() if one.presence is ServerLiveness.ALIVE)
         before, self._alive = self._alive, {one.id: one.address for one in alive}
-        for node_id in before.keys() - self._alive.keys():
-            self._calls.drop(before[node_id])
+        for node_id, address in before.items():
+            if self._alive.get(node_id) != address:
+                self._calls.drop(address)
 
 
 def server_address(member: Member) -> str:
