@@ -193,6 +193,8 @@ class Catalog:
         self._outbox = Outbox(lambda to, payload: send(to, payload, False))
         self._received = asyncio.Event()
         self.servers: Servers | None = None
+        self.on_identity_restored: Callable[[], None] = lambda: None
+        """Called when this agent gets the node name or ID that another agent held."""
         self.lost_identity: IdentityContested | None = None
         """The current conflict, if another agent holds this node's name or ID."""
         self._timer = DeadlineTimer(self._on_timer)
@@ -469,6 +471,7 @@ class Catalog:
                     )
                 case IdentityRestored():
                     self.lost_identity = None
+                    self.on_identity_restored()
                     logger.info(
                         "node name or ID conflict resolved: publishing local services again"
                     )

@@ -45,6 +45,9 @@ class NameClaims:
             return
         self._claims[name] = NameClaim(name, conflict.holder, claimant, now_utc, now)
 
+    def forget(self, name: str) -> None:
+        self._claims.pop(name, None)
+
     def current(
         self, *, now: float, place_of: Callable[[str], Address | None]
     ) -> Sequence[NameClaim]:

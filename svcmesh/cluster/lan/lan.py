@@ -138,6 +138,7 @@ class LanPool:
         Raises:
             GossipError, OSError: The address cannot be bound.
         """
+        members.on_identity_restored = lambda: self._claims.forget(self._config.node_name)
         config = self._config
         self._former = FormerPeers(config.node_name, self.pool, self._state, members)
         if not self._state.former_names:

@@ -128,3 +128,31 @@ def test_replacement_that_dies_shortly_before_its_promotion_does_not_cost_the_qu
 
     assert s1.voters() == ["s1", "s2", "s3"]
     assert s1.put("kv/color", "green")
+
+
+def test_blocking_query_follows_a_server_to_its_new_address(cluster):
+    s1, c1 = cluster.start("s1 c1")
+    c1.put("kv/color", "green")
+    index = c1.http("GET", "kv/color").index
+    query = c1.begin("GET", f"kv/color?raw&index={index}&wait=10m")
+    cluster.advance(1)
+
+    s1.power_off()
+    s1.change_address("10.1.2.1")
+    s1.start()
+    cluster.wait_until(lambda: s1.http("PUT", "kv/color", "blue").status == 200)
+
+    assert query.wait(15).status == 200
+
+
+def test_doctor_is_quiet_once_a_replacement_has_taken_over_the_name(cluster):
+    s1, c1, _ = cluster.start("s1 c1 c2")
+    c1.power_off()
+    c1.wipe()
+    c1.change_address("10.1.2.1")
+    c1.start()
+
+    cluster.wait_until(lambda: s1.dns("c1.node", "A").values == [c1.ip])
+    cluster.advance(10)
+
+    assert c1.doctor() == []
