@@ -102,10 +102,15 @@ def test_service_stays_in_dns_until_the_server_stops(
                 killed.kill()
                 stopped.terminate()
                 workers = wait_for_workers(server, {killed, stopped})
-                if program == "gunicorn":
-                    server.process.send_signal(signal.SIGHUP)
-                    wait_for_workers(server, workers)
-                assert b"Welcome" in fetch(f"http://127.0.0.1:{port}/")
+            if program == "gunicorn":
+                # The registration survives a reload. Its HTTP check is right to fail meanwhile if
+                # the new workers take longer to start than the check's timeout.
+                created = create_index(agent)
+                server.process.send_signal(signal.SIGHUP)
+                wait_for_workers(server, workers)
+                assert create_index(agent) == created
+                wait_until(lambda: is_in_dns(agent), what=server.output)
+            assert b"Welcome" in fetch(f"http://127.0.0.1:{port}/")
             server.process.terminate()
             wait_until(lambda: not is_in_dns(agent), what=server.output)
             assert b"Welcome" in fetch(f"http://127.0.0.1:{port}/")
