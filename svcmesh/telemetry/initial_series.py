@@ -20,6 +20,7 @@ _REASONS: Final[Mapping[str, str]] = {
     "dns.responses": " ".join(RCODE_NAMES.values()),
     "http.refused": (
         "body checks connections event filter head meta operations parameters pipelined record "
+        "catalog-records catalog-size "
         "rpc-rate session-ttl slow-head snapshot stalled value"
     ),
     "rpc.refused": (
