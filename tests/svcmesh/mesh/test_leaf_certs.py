@@ -92,6 +92,8 @@ async def test_first_certificate_imports_its_libraries_in_a_worker_thread(
             if wanted == name:
                 threads.append(threading.current_thread().name)
 
+    # A new import also replaces the attribute of the package, which must be restored too.
+    monkeypatch.setattr(name, sys.modules[name])
     monkeypatch.delitem(sys.modules, name)
     monkeypatch.setattr(sys, "meta_path", [Finder, *sys.meta_path])
     await host.leaves.find("web", "")
