@@ -1,4 +1,4 @@
-"""Datacenter health: how many servers are alive in each, and whether they accept RPCs.
+"""Datacenter health: how many servers are alive, and whether they accept RPCs and have a leader.
 
 A server reads the WAN member table and pings the live servers. A client agent queries a server.
 """
@@ -12,7 +12,6 @@ from msgspec import Meta, Struct
 
 from gossip.types import MemberName
 from svcmesh.cluster.wan.keepalive import GRACE_ROUND_TRIPS, ROUND_TRIP_S_MAX, UNMEASURED_S
-from svcmesh.cluster.wan.messages import Ping
 from svcmesh.cluster.wan.topology import DATACENTERS_MAX, DcServer, Topology
 from svcmesh.errors import DecodeError
 from svcmesh.net.rpc import (
@@ -34,7 +33,7 @@ SILENT_S_MAX: Final = 2.0
 TRY_TIMEOUT_S: Final = 1.0
 """The timeout of a ping, in addition to connecting and round trips."""
 TRIED_MAX: Final = 2
-"""The maximum number of servers pinged per datacenter."""
+"""The maximum number of servers pinged per datacenter, unless they have no leader."""
 
 
 class DcHealth(Struct, frozen=True, array_like=True):
@@ -51,6 +50,9 @@ class DcHealth(Struct, frozen=True, array_like=True):
     """Why the pinged servers do not accept RPCs; empty if one does or none is alive."""
     too_old: tuple[str, ...] = ()
     """The node names of the live servers whose release does not work with this one."""
+    is_leaderless: bool = False
+    """Whether all servers that respond say that they have no leader. Never set for the local
+    datacenter."""
 
     @property
     def is_lost(self) -> bool:
@@ -66,6 +68,24 @@ class GetDcHealth(Rpc[Annotated[list[DcHealth], Meta(max_length=DATACENTERS_MAX)
     IS_BARE = True
 
 
+class HasLeader(Rpc[bool], frozen=True):
+    """Asks a server whether it knows a Raft leader, which no ACL rule protects."""
+
+    METHOD = "dc.has_leader"
+    CALLERS = AllowedCallers.ALL
+
+
+class _PingResult(Struct, frozen=True):
+    error: str = ""
+    """Why the server is unreachable; empty if it responded."""
+    has_leader: bool | None = None
+    """None if the server did not say, for example because its release is too old."""
+
+
+def _is_leaderless(results: Sequence[_PingResult]) -> bool:
+    return {one.has_leader for one in results if not one.error} == {False}
+
+
 class DcHealthTable:
     """Reports the health of all known datacenters."""
 
@@ -76,18 +96,25 @@ class DcHealthTable:
         *,
         datacenter: str,
         asked: Callable[[], Sequence[Address]] | None,
+        has_leader: Callable[[], bool] = lambda: True,
     ) -> None:
         """`datacenter` is the local datacenter.
 
         `asked` returns the local servers' addresses on a client agent, and is None on a server.
+        `has_leader` returns whether this server knows a Raft leader.
         """
         self._wan, self._calls, self._datacenter = wan, calls, datacenter
-        self._asked = asked
+        self._asked, self._has_leader = asked, has_leader
 
     @property
     def methods(self) -> RpcMethods:
         """The RPC methods that a server offers. Empty on a client agent."""
-        return {} if self._asked is not None else GetDcHealth.handled_by(self._handle)
+        if self._asked is not None:
+            return {}
+        return {
+            **GetDcHealth.handled_by(self._handle),
+            **HasLeader.handled_by(self._handle_has_leader),
+        }
 
     async def all(self) -> list[DcHealth]:
         """Return each datacenter's health, the local one first and then by distance.
@@ -118,15 +145,21 @@ class DcHealthTable:
     async def _handle(self, _: GetDcHealth, __: float) -> list[DcHealth]:
         return await self.all()
 
+    async def _handle_has_leader(self, _: HasLeader, __: float) -> bool:
+        return self._has_leader()
+
     async def _check(self, name: str) -> DcHealth:
         servers = self._wan.servers(name)
         alive = [one for one in servers if one.is_alive]
         nearest_s = min((one.distance_s for one in alive), default=inf)
-        why = ""
+        why, is_leaderless = "", False
         if alive and name != self._datacenter:
-            tries = [self._ping(one) for one in alive[:TRIED_MAX]]
-            errors = await asyncio.gather(*tries)
-            why = "" if "" in errors else errors[0]
+            results = await asyncio.gather(*map(self._ping, alive[:TRIED_MAX]))
+            if _is_leaderless(results):
+                # The nearest servers may be cut off from a majority that has a leader.
+                results += await asyncio.gather(*map(self._ping, alive[TRIED_MAX:]))
+            why = results[0].error if all(one.error for one in results) else ""
+            is_leaderless = _is_leaderless(results)
         return DcHealth(
             name,
             len(servers),
@@ -135,10 +168,11 @@ class DcHealthTable:
             None if alive else self._failed_utc(servers),
             why,
             tuple(one.name for one in alive if one.is_too_old),
+            is_leaderless,
         )
 
-    async def _ping(self, server: DcServer) -> str:
-        """Ping a server. Return the error text, or "" if it responds."""
+    async def _ping(self, server: DcServer) -> _PingResult:
+        """Check that a server responds, by asking whether it has a leader."""
         to, datacenter = server.address, server.datacenter
         expected_s = (
             min(server.distance_s, ROUND_TRIP_S_MAX) if server.distance_s < inf else UNMEASURED_S
@@ -146,14 +180,14 @@ class DcHealthTable:
         try:
             await self._calls.connect(to, datacenter=datacenter, round_trip_s=expected_s)
             grace_s = GRACE_ROUND_TRIPS * max(expected_s, self._calls.round_trip_s(to, datacenter))
-            await self._calls.call(
-                to, Ping(), timeout_s=TRY_TIMEOUT_S, datacenter=datacenter, grace_s=grace_s
+            has_leader = await self._calls.call(
+                to, HasLeader(), timeout_s=TRY_TIMEOUT_S, datacenter=datacenter, grace_s=grace_s
             )
         except (RpcRefusedError, RpcClosedError, RpcTimeoutError) as error:
-            return str(error)
+            return _PingResult(str(error))
         except (RpcError, DecodeError):
-            pass  # Any response shows that the server is reachable.
-        return ""
+            return _PingResult()  # Any response shows that the server is reachable.
+        return _PingResult(has_leader=has_leader)
 
     def _failed_utc(self, servers: Sequence[DcServer]) -> float | None:
         # Imported lazily: only servers need it.

@@ -1,4 +1,4 @@
-"""Detects unreachable remote datacenters."""
+"""Detects remote datacenters that are unreachable or have no leader."""
 
 from collections.abc import Iterator, Sequence
 
@@ -7,13 +7,20 @@ from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Subject
 
 
 def datacenter_problems(datacenters: Sequence[DcHealth]) -> Iterator[Problem]:
-    """Yield a problem for each unreachable remote datacenter. The local one must come first."""
+    """Yield the problems of remote datacenters. The local one must come first."""
     for datacenter in datacenters[1:]:  # Other detectors cover the local datacenter.
+        source = ProblemSource(Subject.DATACENTER, datacenter.name)
+        if datacenter.is_leaderless:
+            yield source.degraded(
+                "has no leader",
+                "Its keys, sessions and locks are unavailable. To find the cause, run "
+                "`svcmesh doctor` on one of its servers.",
+            )
         if not datacenter.servers or not datacenter.is_lost:
             continue
         servers = "its server" if datacenter.servers == 1 else f"its {datacenter.servers} servers"
         silent = f"no gossip from {servers}: either the datacenter or the network to it is down"
-        yield ProblemSource(Subject.DATACENTER, datacenter.name).degraded(
+        yield source.degraded(
             "does not answer",
             "Its KV store and services cannot be queried, and no prepared query fails over to it. "
             "Check its servers, and ports 8300 and 8302 between the datacenters.",

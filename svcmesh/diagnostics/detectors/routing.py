@@ -128,6 +128,8 @@ def _blamed(lacking: Sequence[Found[Rows]]) -> tuple[Ref, ...]:
         if one.of.target.datacenter
         else Ref(Subject.SERVICE, one.of.target.service)
         for one in lacking
+        # Discovery needs no leader, so a datacenter that answers is not the cause.
+        if not one.of.target.datacenter or isinstance(one.result, Unreachable)
     ]
     return tuple(dict.fromkeys(blames))
 

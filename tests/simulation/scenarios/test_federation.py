@@ -1,5 +1,6 @@
 """docs/datacenters.md and docs/acl.md: requests, failover and replication between datacenters."""
 
+import errno
 from uuid import uuid4
 
 import pytest
@@ -131,3 +132,32 @@ def test_only_global_writes_fail_while_the_primary_datacenter_is_down(cluster):
     refused = d1.http("PUT", "acl/token", {})
     assert refused.status == 500
     assert "dc1" in refused.text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("secure", [False, True])
+def test_doctor_reports_a_remote_datacenter_without_a_leader(cluster, secure):
+    s1, c1, t1 = cluster.start("s1 c1 t1", secure=secure)
+
+    t1.disk_error = errno.EROFS
+    assert c1.http("PUT", "kv/color?dc=dc2", "green").status == 500
+    cluster.wait_until(lambda: all("dc2: has no leader" in one.doctor() for one in (s1, c1)))
+
+    t1.disk_error = 0
+    cluster.wait_until(lambda: s1.doctor() == c1.doctor() == [])
+
+
+@pytest.mark.slow
+def test_failover_is_blamed_on_a_remote_datacenter_only_if_it_is_unreachable(cluster):
+    s1, t1, t2 = cluster.start("s1 t1 t2")
+    s1.register("spare", 80)
+    s1.put("routing/web", {"Targets": [{"Name": "web.service.dc2"}], "Failover": ["spare"]})
+
+    def causes():
+        return {one["Name"]: bool(one["Under"]) for one in s1.get("agent/doctor")["Details"]}
+
+    t2.kill()
+    cluster.wait_until(lambda: causes() == {"dc2": False, "web": False})
+
+    t1.kill()
+    cluster.wait_until(lambda: causes() == {"dc2": False, "web": True})

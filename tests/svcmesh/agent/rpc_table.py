@@ -21,7 +21,7 @@ from svcmesh.catalog.confirmation import ConfirmRecords, SaveRecords
 from svcmesh.catalog.records import QueryRecord
 from svcmesh.cluster.remote_commands.command import PollCommand, RemoteCommand, SubmitCommand
 from svcmesh.cluster.wan import messages as wan
-from svcmesh.cluster.wan.health import GetDcHealth
+from svcmesh.cluster.wan.health import GetDcHealth, HasLeader
 from svcmesh.cluster.wan.learning import ListWanPeers
 from svcmesh.cluster.wan.summaries.listing import ListGlobalServices
 from svcmesh.cluster.wan.topology import ListPlaces
@@ -53,6 +53,7 @@ from tests.svcmesh.store.forwarding.test_request_permissions import ACL_WRITE, r
 ADDED_AFTER_1_0 = {
     "acl.token-at-index",
     "catalog.save",
+    "dc.has_leader",
     "dc.link",
     "dc.outcome",
     "dc.route",
@@ -181,6 +182,7 @@ OPEN_TO_ALL = [
     Hello(),
     GetRaftStatus(),
     GetDcHealth(),
+    HasLeader(),
     ListPlaces(),
     wan.Ping(),
     wan.GetLink("dc2"),

@@ -4,7 +4,7 @@ import asyncio
 from math import inf
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import MagicMock
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 from msgspec import msgpack
@@ -81,6 +81,25 @@ def test_datacenter_is_lost_if_no_server_accepts_rpcs() -> None:
     ]  # fmt: skip
     assert all_of_them[2].why == "nothing listens there"
     assert all_of_them[0].rtt_ms == 2.0 < inf
+
+
+@pytest.mark.parametrize(
+    ("answers", "is_leaderless"),
+    [
+        ([False, False, False], True),
+        ([RpcRefusedError("down"), False], True),
+        ([False, False, True, True, True], False),
+        ([False, RpcError("unknown-method", "an older release")], False),
+        ([RpcRefusedError("down")], False),
+    ],
+)
+def test_datacenter_is_leaderless_if_all_responding_servers_say_so(answers, is_leaderless):
+    servers = [server("dc2", number) for number in range(len(answers))]
+    wan = SimpleNamespace(datacenters=lambda: ["dc2"], servers=lambda _: servers)
+    calls = Calls()
+    calls.call = AsyncMock(side_effect=answers)
+    (health,) = found(DcHealthTable(wan, calls, datacenter="dc1", asked=None))
+    assert health.is_leaderless is is_leaderless
 
 
 def test_client_queries_a_server_and_gets_nothing_from_an_older_one() -> None:
