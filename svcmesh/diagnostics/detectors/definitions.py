@@ -3,11 +3,7 @@
 The catalog has no check definitions, so only a check's own agent reports on it.
 """
 
-import time
 from collections.abc import Generator, Iterable, Iterator
-from itertools import chain
-
-from msgspec.structs import replace
 
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.view.topics import service_topic
@@ -26,8 +22,6 @@ class DefinitionScanner:
         self._view, self._local, self._node = view, local, node
         self._scanned_index = -1
         self._by_service: dict[str, list[Cause]] = {}
-        self._since_utc: dict[Cause, float] = {}
-        """When a scan first found each current warning."""
 
     def scan(self) -> Generator[None, None, list[Cause]]:
         """Return the warnings. A service that has not changed is not examined again."""
@@ -40,13 +34,7 @@ class DefinitionScanner:
                 found[name] = causes
             yield
         self._scanned_index, self._by_service = index, found
-        since_utc, now_utc, warnings = dict[Cause, float](), time.time(), list[Cause]()
-        for cause in chain(*found.values(), (yield from self._of_checks())):
-            since_utc[cause] = self._since_utc.get(cause, now_utc)
-            warnings.append(replace(cause, since_utc=since_utc[cause]))
-            yield
-        self._since_utc = since_utc
-        return warnings
+        return [one for causes in found.values() for one in causes] + (yield from self._of_checks())
 
     def _of_service(self, name: str) -> Generator[None, None, list[Cause]]:
         found: list[Cause] = []
@@ -84,7 +72,6 @@ def definition_problems(
         yield source.warning(
             "has a definition that cannot work as written",
             "Correct the definition, and register it again.",
-            since_utc=min(filter(None, (cause.since_utc for cause in causes)), default=None),
             causes=tuple(causes[:CAUSES_MAX]),
             more_causes=len(causes[CAUSES_MAX:]),
         )

@@ -189,13 +189,3 @@ def test_vanished_tag_is_an_outage_for_a_client_that_never_saw_it(cluster, fault
     s1.restart()
     keep_asking(cluster, s1, 30, "primary.db.service")
     assert outages(s1) == ["db"]
-
-
-def test_unusable_definition_keeps_the_time_when_it_was_found(cluster):
-    (s1,) = cluster.start("s1")
-    s1.register("web", 80, EnableTagOverride=True)
-    cluster.advance(5)
-    (first,) = s1.get("agent/doctor")["Details"]
-    cluster.advance(30)
-    (later,) = s1.get("agent/doctor")["Details"]
-    assert later["Since"] == first["Since"] is not None
