@@ -44,7 +44,9 @@ def with_outages(
             what = f"the name {one.name}" if one.name else "a prepared query"
             text = f"has no healthy instance for {what}, which is still looked up"
             source = ProblemSource(Subject.SERVICE, one.service)
-            found.append(source.problem(Severity.OUTAGE, text, _CLIENTS))
+            # Date it by the service's failing instances, if it has any.
+            since_utc = found[positions[ref]].since_utc if ref in positions else None
+            found.append(source.problem(Severity.OUTAGE, text, _CLIENTS, since_utc=since_utc))
     return found
 
 

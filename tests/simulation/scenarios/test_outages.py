@@ -189,3 +189,16 @@ def test_vanished_tag_is_an_outage_for_a_client_that_never_saw_it(cluster, fault
     s1.restart()
     keep_asking(cluster, s1, 30, "primary.db.service")
     assert outages(s1) == ["db"]
+
+
+def test_outage_of_a_tag_is_dated_by_the_failing_instance(cluster):
+    (s1,) = cluster.start("s1")
+    s1.register("db", 81, ID="db-1", Tags=["primary"])
+    s1.register("db", 82, ID="db-2")
+    cluster.advance(5)
+    s1.put("agent/check/fail/service:db-1")
+    for _ in cluster.during(20):
+        s1.dns("primary.db.service")
+    outage, failing = s1.get("agent/why/service/db")["Problems"]
+    assert outage["Severity"] == "outage"
+    assert outage["Since"] == failing["Since"] is not None
