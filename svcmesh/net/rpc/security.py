@@ -158,9 +158,10 @@ def verified_chain(connection: ssl.SSLObject) -> list[bytes]:
     """
     if sys.version_info >= (3, 13):
         return connection.get_verified_chain()
-    # Python 3.10 to 3.12 have the same method only on the underlying object.
-    chain = connection._sslobj.get_verified_chain() or ()  # type: ignore[attr-defined]
-    return [ssl.PEM_cert_to_DER_cert(certificate.public_bytes()) for certificate in chain]
+    else:  # noqa: RET505 -- mypy skips a branch for other versions only if it is explicit.
+        # Python 3.10 to 3.12 have the same method only on the underlying object.
+        chain = connection._sslobj.get_verified_chain() or ()  # type: ignore[attr-defined]
+        return [ssl.PEM_cert_to_DER_cert(certificate.public_bytes()) for certificate in chain]
 
 
 class ConnectionRejection(Struct, frozen=True):
