@@ -11,7 +11,7 @@ from collections import Counter
 from functools import partial
 from typing import Final
 
-from svcmesh.catalog.records import Kind
+from svcmesh.catalog.records import Kind, QueryRecord
 from svcmesh.catalog.replica.broadcast import SendBudget
 from svcmesh.catalog.replica.external import ExternalStore
 from svcmesh.catalog.replica.persistence import Replay, Transaction, replay_untrusted
@@ -56,6 +56,11 @@ class TransactionJournal:
         self._size_bytes = sum(map(len, journal.values.values()))
         live_bytes = sum(row.size_bytes for row in replay.content.rows.values() if row)
         self._compacted_bytes = min(self._size_bytes, live_bytes)
+        self._tokens: dict[str, str] = {}
+        """The saved token of each prepared query that has one."""
+        self.has_former_token = False
+        """Whether a query's token was replaced or deleted since the last compaction."""
+        self._note_tokens(replay.content)
 
     def commit(self, changes: Transaction, *, key_count: int) -> None:
         """Save `changes`, after which `key_count` records and tombstones exist.
@@ -78,7 +83,7 @@ class TransactionJournal:
     def drop_old_queries(self) -> None:
         """Compact the journal if it may hold superseded prepared queries. May raise OSError."""
         is_unknown = self._journal.values and not self._is_appendable
-        if is_unknown or self._queries.total() > len(self._queries):
+        if is_unknown or self.has_former_token or self._queries.total() > len(self._queries):
             self._rewrite(None)
 
     def _rewrite(self, changes: Transaction | None) -> None:
@@ -90,6 +95,8 @@ class TransactionJournal:
         self._journal.replace(values)
         self._row_count = self._size_bytes = 0
         self._queries.clear()
+        self._tokens.clear()
+        self.has_former_token = False
         self._count(content, values)
         self._is_appendable, self._compacted_bytes = True, self._size_bytes
 
@@ -97,6 +104,16 @@ class TransactionJournal:
         self._row_count += len(changes.rows)
         self._size_bytes += sum(map(len, values.values()))
         self._queries.update(id_ for _, kind, id_ in changes.rows if kind == Kind.QUERY)
+        self._note_tokens(changes)
+
+    def _note_tokens(self, changes: Transaction) -> None:
+        for (_, kind, id_), row in changes.rows.items():
+            if kind == Kind.QUERY:
+                query = None if row is None else row.entry().body
+                token = query.token if isinstance(query, QueryRecord) else ""
+                self.has_former_token |= self._tokens.pop(id_, token) != token
+                if token:
+                    self._tokens[id_] = token
 
 
 class ExternalFile:
@@ -212,8 +229,8 @@ class ExternalFile:
         return None
 
     async def _drop_past(self) -> bool:
-        """Remove superseded queries if requested. Return False if the disk write fails."""
-        if not self._is_past_unwanted:
+        """Remove superseded queries that may hold secrets. Return False if the write fails."""
+        if not (self._is_past_unwanted or self._journal.has_former_token):
             return True
         # Clear the flag first, so that a concurrent request is not lost.
         self._is_past_unwanted = False

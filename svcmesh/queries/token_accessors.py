@@ -31,12 +31,8 @@ class TokenAccessorRewriter:
         """Periodically scan for queries that contain a secret ID, until canceled."""
         # The previous process may have exited before it purged old versions.
         self._catalog.forget_past()
-        before = set[str]()
         while True:
             secrets = {row.record.token for row in self._with_secret()}
-            if before - secrets:
-                self._catalog.forget_past()
-            before = secrets
             if secrets and self._is_leader() and self._catalog.is_ready:
                 await self.rewrite_all()
             await asyncio.sleep(PENDING_SCAN_INTERVAL_S if secrets else SCAN_INTERVAL_S)

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from svcmesh.catalog import external_file
 from svcmesh.catalog.catalog import Catalog, LocalNode
@@ -182,3 +183,22 @@ def test_journal_is_compacted_only_once_it_has_grown(tmp_path, monkeypatch, limi
     run(tmp_path, work)
     assert 2 <= counts.count(1) <= 6
     assert run(tmp_path, nothing) == {"q39"}
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize(("token", "row_count"), [("accessor:a", 1), ("", 1), ("secret", 2)])
+def test_replaced_token_of_a_query_leaves_the_disk(tmp_path, restarts, token, row_count):
+    async def create(catalog):
+        catalog.put_external("", replace(query_record("old", number=1), token="secret"))
+        await catalog.saved()
+
+    async def update(catalog):
+        if not restarts:
+            await create(catalog)
+        catalog.put_external("", replace(query_record("new", number=1), token=token))
+        await catalog.saved()
+        assert saved_rows(tmp_path) == row_count
+
+    if restarts:
+        run(tmp_path, create)
+    run(tmp_path, update)
