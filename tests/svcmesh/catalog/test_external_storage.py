@@ -338,9 +338,13 @@ async def lose_withdrawals(dc: Datacenter, damage: str) -> None:
     catalog.put_all_external([("db1", NODE), ("db1", ServiceRecord("db", "db")), ("", query)])
     await dc.set("s", "web")
     catalog.put_external("db1", CheckRecord("alive", "alive", "critical"))
-    catalog.delete_external("", Kind.QUERY, query.id)
-    await asyncio.sleep(SYNC_S)
-    await dc.stop("s")
+    # Stop before the compaction that removes the query's token, so that the earlier lines remain.
+    with pytest.MonkeyPatch.context() as patch:
+        journal = "svcmesh.catalog.external_file.TransactionJournal"
+        patch.setattr(f"{journal}.drop_old_queries", lambda _: None)
+        catalog.delete_external("", Kind.QUERY, query.id)
+        await asyncio.sleep(SYNC_S)
+        await dc.stop("s")
     path = dc.root / "s" / "external.journal"
     path.write_bytes(b"".join(DAMAGE[damage](path.read_bytes().splitlines(keepends=True))))
 
