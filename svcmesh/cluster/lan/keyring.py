@@ -49,7 +49,11 @@ class PoolKeyring:
         repair = (
             f"Copy the file from another agent, or delete it and set {setting} to the current key."
         )
-        keys = data_dir.load_essential(pool.keyring, _unpack, repair=repair) if is_persisted else []
+        keys = (
+            data_dir.load_essential(pool.keyring, parse_keyring, repair=repair)
+            if is_persisted
+            else []
+        )
         fallback = () if default is None else default.keys
         if not keys:
             if is_persisted and configured is None:
@@ -104,7 +108,8 @@ def _plan(pool: PoolFiles, keys: Sequence[bytes]) -> FileChanges:
     return {pool.keyring: json.dumps(encoded).encode()}
 
 
-def _unpack(raw: bytes) -> list[bytes]:
+def parse_keyring(raw: bytes) -> list[bytes]:
+    """Return the keys in a keyring file, primary key first, or raise `ValueError`."""
     keys = json.loads(raw)
     if not isinstance(keys, list) or not all(isinstance(key, str) for key in keys):
         raise ValueError("expected a list of base64 keys")
