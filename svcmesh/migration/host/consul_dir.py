@@ -24,7 +24,9 @@ from uuid import UUID
 from msgspec import Struct
 from msgspec.structs import replace
 
+from svcmesh.acl.agent_tokens import parse_tokens
 from svcmesh.catalog.records import HealthStatus
+from svcmesh.cluster.lan.keyring import parse_keyring
 from svcmesh.errors import ConfigError, StorageError
 from svcmesh.lib.files import STATE_FILE, read_limited
 from svcmesh.lib.golang.json_fields import is_empty
@@ -74,7 +76,7 @@ class ConsulState(Struct, frozen=True):
     """The token and keyring files, which have the same names and formats in svcmesh's `data_dir`.
     """
     unsupported: tuple[str, ...] = ()
-    """A message for each service or check that cannot be migrated.
+    """A message for each service, check, token file or keyring that cannot be migrated.
 
     Any entry blocks the migration.
     """
@@ -114,14 +116,15 @@ def read_consul_dir(directory: Path) -> ConsulState:
             checks.append(_check(check, content))
         except ConfigError as error:
             unsupported.append(f'check "{check.get("CheckID")}": {error}')
-    files = {name: _read(directory / name) for name in (TOKENS, *KEYRINGS)}
+    found = {name: _read(directory / name) for name in (TOKENS, *KEYRINGS)}
+    files = {name: content for name, content in found.items() if content is not None}
     return ConsulState(
         node_id=node_id,
         services=tuple(services),
         checks=tuple(checks),
         last_states=tuple(filter(None, map(_last_state, _valid(_objects(directory / STATES))))),
-        files={name: content for name, content in files.items() if content is not None},
-        unsupported=tuple(unsupported),
+        files=files,
+        unsupported=(*unsupported, *_damaged(files)),
         skipped=(*_corrupt(SERVICES, service_files), *_corrupt(CHECKS, check_files)),
     )
 
@@ -141,6 +144,16 @@ def copied_files(directory: Path) -> dict[str, bytes]:
         raise StorageError(f"cannot read {directory}: {error.strerror}") from error
     found = {name: _read(directory / name) for name in names if not (directory / name).is_dir()}
     return {name: content for name, content in found.items() if content is not None}
+
+
+def _damaged(files: Mapping[str, bytes]) -> Iterator[str]:
+    """Describe the token and keyring files with which the svcmesh agent would refuse to start."""
+    for name, content in files.items():
+        parse = parse_tokens if name == TOKENS else parse_keyring
+        try:
+            parse(content)
+        except (ValueError, RecursionError) as error:
+            yield f"{name} in Consul's data_dir is damaged ({error}); repair or delete it"
 
 
 def _read(path: Path) -> bytes | None:

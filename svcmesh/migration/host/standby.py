@@ -68,9 +68,7 @@ class StandbyAgent:
         else:
             for problem in state.unsupported:
                 logger.warning(
-                    "%s: this host cannot be migrated from Consul until that registration is "
-                    "changed or removed",
-                    problem,
+                    "%s: this host cannot be migrated from Consul until that is resolved", problem
                 )
             self._can_read_source = True
             self._import_state(state, None)
@@ -114,7 +112,7 @@ class StandbyAgent:
         """
         state = read_consul_dir(self._source)
         for problem in state.unsupported:
-            logger.error("%s: this registration was not migrated from the Consul agent", problem)
+            logger.error("%s: it was not migrated from the Consul agent", problem)
         for problem in state.skipped:
             logger.warning("%s", problem)
         self._import_state(state, self._handover.go)

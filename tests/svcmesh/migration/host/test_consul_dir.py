@@ -72,6 +72,15 @@ def test_corrupt_files_are_skipped_and_reported(tmp_path: Path, left: str) -> No
     assert [one.id for one in state.services] == ["worker-7"]
 
 
+@pytest.mark.parametrize("content", ["", "[1]", '{"default": "top-secret'])
+@pytest.mark.parametrize("name", ["acl-tokens.json", "serf/local.keyring", "serf/remote.keyring"])
+def test_damaged_token_file_or_keyring_blocks_the_migration(tmp_path, name, content):
+    (write_consul_dir(tmp_path) / name).write_text(content)
+    (blocker,) = read_consul_dir(tmp_path).unsupported
+    assert blocker.startswith(f"{name} in Consul's data_dir is damaged")
+    assert "top-secret" not in blocker
+
+
 def test_invalid_node_id_is_rejected(tmp_path: Path) -> None:
     write_consul_dir(tmp_path)
     (tmp_path / "node-id").write_text("[]")
