@@ -1,7 +1,7 @@
 # Scrapes the servers of one datacenter. docs/monitoring.md explains how to prepare them.
 
 global: { scrape_interval: 15s, evaluation_interval: 15s }
-rule_files: [/etc/prometheus/rules/alerts.yml]
+rule_files: [/etc/prometheus/rules/*.yml]
 
 scrape_configs:
   - job_name: svcmesh-dc1
