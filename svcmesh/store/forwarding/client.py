@@ -282,10 +282,11 @@ class StoreClient:
                 self._lags_until = self._loop.time() + LAG_S
         if (reason := self._forwarder.rejection_reason(query)) is not None:
             raise StoreError(reason)
+        is_blocking = index > 0 and wait_s > 0
         responder, found = await self._forwarder.send(
             RunQuery(query.KIND, query, mode, index, wait_s, hops),
-            timeout_s=READ_TIMEOUT_S + wait_s,
-            is_blocking=index > 0 and wait_s > 0,
+            timeout_s=READ_TIMEOUT_S + (wait_s if is_blocking else 0.0),
+            is_blocking=is_blocking,
         )
         return ReadResult(
             found.index, found.value, found.has_leader, found.last_contact_ms, responder.name
