@@ -26,6 +26,12 @@ def enable_keepalive(sock: socket.socket, *, idle_s: int, interval_s: int, probe
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, probes)
 
 
+def set_user_timeout(sock: socket.socket, timeout_s: int) -> None:
+    """Make Linux abort the connection if sent data stays unacknowledged for `timeout_s`."""
+    if (option := getattr(socket, "TCP_USER_TIMEOUT", None)) is not None:
+        sock.setsockopt(socket.IPPROTO_TCP, option, 1000 * timeout_s)
+
+
 def tcp_info(sock: socket.socket, size_bytes: int) -> bytes:
     """Return the first `size_bytes` of Linux's `struct tcp_info`. Missing fields are zero."""
     option = getattr(socket, "TCP_INFO", None)

@@ -6,10 +6,12 @@ import struct
 import termios
 from typing import Final, NamedTuple
 
-from svcmesh.lib.system import enable_keepalive, tcp_info
+from svcmesh.lib.system import enable_keepalive, set_user_timeout, tcp_info
 
 IDLE_S: Final = 15
-PROBES: Final = 4
+PROBE_INTERVAL_S: Final = 3
+PROBES: Final = 5
+SILENT_S_MAX: Final = IDLE_S + PROBES * PROBE_INTERVAL_S
 RETRANSMITS_MIN: Final = 2
 """Consecutive retransmission timeouts (0.6 s) that indicate a partition. One may be packet loss."""
 _BACKOFF_AT: Final = 4
@@ -31,8 +33,14 @@ class SendState(NamedTuple):
 
 
 def keep_alive(sock: socket.socket) -> None:
-    """Enable TCP keepalive, so that the kernel detects a vanished peer in about a minute."""
-    enable_keepalive(sock, idle_s=IDLE_S, interval_s=IDLE_S, probes=PROBES)
+    """Make the kernel abort the connection once the peer's host is silent for `SILENT_S_MAX`.
+
+    Keepalive covers only an idle connection. One with unacknowledged data would last for 15
+    minutes, and stay unusable for up to two minutes after the network is repaired, because TCP
+    doubles the pause between retransmissions.
+    """
+    enable_keepalive(sock, idle_s=IDLE_S, interval_s=PROBE_INTERVAL_S, probes=PROBES)
+    set_user_timeout(sock, SILENT_S_MAX)
 
 
 def send_state(sock: socket.socket) -> SendState:

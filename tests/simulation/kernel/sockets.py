@@ -342,10 +342,17 @@ class TcpSocket(Socket):
         elif self._retransmit_count >= (ORPHAN_RETRIES if self.is_closed else DATA_RETRIES):
             self._fail(errno.ETIMEDOUT)
         else:
+            limit_ms = self.options.get((IPPROTO_TCP, socket.TCP_USER_TIMEOUT))
+            if limit_ms and not self._is_retransmitting:
+                scheduler.after(limit_ms / 1000, self._fail_unless_acked, self.sent_bytes)
             self._retransmit_count += self._is_retransmitting
             self._is_retransmitting = True
             timeout_s = (RETRANSMIT_S_MIN + self._rtt_s) * 2**self._retransmit_count
             scheduler.after(min(timeout_s, RETRANSMIT_S_MAX), self._transmit)
+
+    def _fail_unless_acked(self, sent_bytes):
+        if self.acked_bytes < sent_bytes:
+            self._fail(errno.ETIMEDOUT)
 
     def _deliver(self, target, segments, acked_bytes):
         """Pass `segments` to the peer. `acked_bytes` is None if the reply will be lost."""
@@ -376,8 +383,8 @@ class TcpSocket(Socket):
             self._fail(errno.ETIMEDOUT)
         else:
             missed_count = 0 if gets_reply or self._is_retransmitting else missed_count + 1
-            interval_s = self.options[IPPROTO_TCP, socket.TCP_KEEPINTVL]
-            scheduler.after(interval_s, self._keep_alive, missed_count)
+            pause = socket.TCP_KEEPINTVL if missed_count else socket.TCP_KEEPIDLE
+            scheduler.after(self.options[IPPROTO_TCP, pause], self._keep_alive, missed_count)
 
     def _fail(self, error):
         if not self._is_broken:

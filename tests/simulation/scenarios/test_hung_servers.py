@@ -2,6 +2,8 @@
 
 import pytest
 
+from tests.simulation.cluster import RPC
+
 
 def errors_while_hung(cluster, hung, server, client):
     """Pause a server, send requests for three seconds, and return the failed reads and writes."""
@@ -53,3 +55,42 @@ def test_catalog_writes_are_read_back_from_another_server_even_if_one_hangs(clus
         assert reader.get(f"query/{created['ID']}")
         writer.put("catalog/deregister", {"Node": name})
         assert reader.get(f"catalog/service/{name}") == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "path",
+    [
+        "kv/color",
+        "kv/color?stale",
+        "kv/?keys",
+        "session/list",
+        "acl/tokens",
+        "config/service-defaults",
+        "connect/intentions",
+        "operator/raft/configuration",
+    ],
+)
+def test_read_without_an_index_ends_although_the_only_server_hangs(cluster, path):
+    s1, c1 = cluster.start("s1 c1", secure=True)
+    c1.put("kv/color", "green")
+
+    cluster.cut(s1, c1, RPC)
+
+    assert c1.begin("GET", path).wait(25).status == 500
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("blocked_s", [14, 27, 55, 110])
+def test_requests_succeed_soon_after_the_rpc_port_is_unblocked(cluster, blocked_s):
+    # TCP has just retransmitted at each of these times, and would wait as long again.
+    s1, c1 = cluster.start("s1 c1")
+    c1.put("kv/color", "green")
+    cluster.cut(s1, c1, RPC)
+    c1.begin("GET", "kv/color")
+    cluster.advance(blocked_s)
+
+    cluster.heal()
+    cluster.advance(5)
+
+    assert c1.put("kv/color", "blue")
