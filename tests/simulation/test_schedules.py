@@ -11,6 +11,9 @@ SCHEDULES = {
     "doctor logs no traceback in a secondary datacenter without servers": (
         "cluster s1 t1 d1 init; kill t1; kill d1; start d1; wait 46"
     ),
+    "restored session ends if its node never returns": (
+        "cluster s1; write session s1 a 1; save s1; restore s1; kill s1; rename s1; check"
+    ),
 }
 
 

@@ -10,6 +10,8 @@ from tests.simulation.node import FAILED
 CONVERGENCE_S = 90
 JUMP_ECHO_S = 120
 """To an agent, a clock jump is a stall, which stays in its measurements for this long."""
+RESTORED_SESSION_S = 600
+"""A restored session waits this long for its node: docs/migration.md#migrate-with-a-snapshot"""
 WATCHERS_PER_AGENT = 3
 POLL_S_MAX = 5.0
 
@@ -31,6 +33,7 @@ class Observer:
         """
         started_at = self._cluster.now
         end_at = max(started_at + CONVERGENCE_S, self._state.last_jump_at + JUMP_ECHO_S)
+        grace_s = RESTORED_SESSION_S if self._state.had_restore else 0
         while not self._state.violations:
             now = self._cluster.now
             self.run_clients(min(2 + (now - started_at) / 3, end_at - now))
@@ -43,7 +46,10 @@ class Observer:
                 return Inspection(self._state, self._watchers).run()
             except NotConvergedError as error:
                 logger.info("not converged: %s: %s", *error.args)
-                if is_last_try:
+                if is_last_try and grace_s and error.args[0] == "sessions-end":
+                    self._cluster.advance(grace_s)
+                    end_at, grace_s = self._cluster.now + POLL_S_MAX, 0
+                elif is_last_try:
                     self._state.report(*error.args)
         return None
 

@@ -72,7 +72,7 @@ class State:
         """The host of the last event, if there was one. It is probed more often than the others."""
         self.old_names = set()
         """The former names of renamed agents."""
-        self.had_wrong_clock = False
+        self.had_wrong_clock = self.had_restore = False
         self.forget_faults()
 
     def forget_faults(self):

@@ -81,7 +81,7 @@ class Steps:
         snapshot, saved = self._snapshots[node.datacenter]
         self._observer.finish_kv_history()
         is_done = node.http("PUT", "snapshot", snapshot).status == 200
-        self._state.last_event_at = self._cluster.now
+        self._state.last_event_at, self._state.had_restore = self._cluster.now, True
         if not is_done:
             # The restore may still happen, and undo later writes.
             self._observer.finish_kv_history(starts_another=False)
