@@ -47,7 +47,7 @@ class DcHealth(Struct, frozen=True, array_like=True):
     failed_utc: float | None = None
     """When the last live server was declared failed; None if one is alive or that is unknown."""
     why: str = ""
-    """Why the pinged servers do not accept RPCs; empty if one does or none is alive."""
+    """Why the servers do not accept RPCs; empty if one does or gossip lists all as failed."""
     too_old: tuple[str, ...] = ()
     """The node names of the live servers whose release does not work with this one."""
     is_leaderless: bool = False
@@ -97,14 +97,17 @@ class DcHealthTable:
         datacenter: str,
         asked: Callable[[], Sequence[Address]] | None,
         has_leader: Callable[[], bool] = lambda: True,
+        unlisted_servers: Callable[[str], Sequence[str]] = lambda _: (),
     ) -> None:
         """`datacenter` is the local datacenter.
 
         `asked` returns the local servers' addresses on a client agent, and is None on a server.
-        `has_leader` returns whether this server knows a Raft leader.
+        `has_leader` returns whether this server knows a Raft leader. `unlisted_servers` returns
+        the lost servers of a datacenter that has no member in the WAN pool.
         """
         self._wan, self._calls, self._datacenter = wan, calls, datacenter
         self._asked, self._has_leader = asked, has_leader
+        self._unlisted_servers = unlisted_servers
 
     @property
     def methods(self) -> RpcMethods:
@@ -149,6 +152,12 @@ class DcHealthTable:
         return self._has_leader()
 
     async def _check(self, name: str) -> DcHealth:
+        if lost := self._unlisted_servers(name):
+            why = (
+                f"no response from {', '.join(lost)}. If the datacenter is gone for good, run "
+                "`svcmesh force-leave -wan NAME` on a server for each of these names"
+            )
+            return DcHealth(name, len(lost), alive=0, why=why)
         servers = self._wan.servers(name)
         alive = [one for one in servers if one.is_alive]
         nearest_s = min((one.distance_s for one in alive), default=inf)

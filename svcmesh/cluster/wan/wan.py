@@ -14,7 +14,14 @@ from typing import Final
 from gossip import KeyReport
 from gossip.config import GossipConfig
 from gossip.errors import StateError
-from gossip.serf.events import Event, Member, MemberEvent, MemberStatus, UserPayloadReceived
+from gossip.serf.events import (
+    Event,
+    Member,
+    MemberEvent,
+    MemberReaped,
+    MemberStatus,
+    UserPayloadReceived,
+)
 from gossip.swim.effects import StallNoticed
 from gossip.types import Address, MemberName
 from gossip.types import Peer as GossipPeer
@@ -97,8 +104,9 @@ class WanPool:
         self._discovery_until = 0.0
         """Until this time, configured or previously known datacenters may not have joined yet."""
         self._unreached = {_datacenter_of(peer.name) for peer in state.known_peers}
-        """The datacenters that the previous run or another local server knew, and that gossip has
-        not reported yet."""
+        """The datacenters that may have no member in the pool, although they have not left.
+
+        The previous run or another local server knew them, or gossip has reaped a server."""
         self._unreached.discard(config.datacenter)
         self._expects_others = bool(
             self._unreached or config.start_join_wan or config.retry_join_wan
@@ -264,9 +272,15 @@ class WanPool:
         return listed + self._remembered()
 
     def _remembered(self) -> list[str]:
-        """Return the remembered or learned datacenters that have no member in the pool yet."""
+        """Return the remembered or learned datacenters that have no member in the pool."""
         self._update_unreached()
         return sorted(self._unreached) if self.pool.is_started else []
+
+    def unlisted_servers(self, datacenter: str) -> list[str]:
+        """Return the WAN names of a datacenter's lost servers, if it has no member in the pool."""
+        if datacenter not in self._remembered():
+            return []
+        return [name for name in self.pool.missing_peers() if _datacenter_of(name) == datacenter]
 
     def _update_unreached(self) -> None:
         if self._unreached and self.pool.is_started:
@@ -276,11 +290,7 @@ class WanPool:
 
     def failures(self) -> dict[str, str]:
         """Return the federation problems that datacenter health does not show, for `doctor`."""
-        found = {
-            f"datacenter {name}": "none of its servers has responded since this server started. "
-            "If it is gone for good, run `svcmesh force-leave -wan NODE.DATACENTER` for each"
-            for name in self._remembered()
-        }
+        found: dict[str, str] = {}
         in_lan = {member.tags.get("id") for member in self._lan.servers}
         for name, servers in with_several_clusters(self._servers()).items():
             # Two clusters in this server's own LAN pool are reported as a store problem.
@@ -392,6 +402,8 @@ class WanPool:
             own = self._config.datacenter
             if any(one.tags.get("dc") != own for one in self.members()):
                 self._has_seen_others = True
+            if isinstance(event, MemberReaped):
+                self._unreached |= {_datacenter_of(event.member.name)} - {own}
         elif isinstance(event, UserPayloadReceived):
             self._summaries.receive(event.payload, event.reply)
         # svcmesh sends no user events or queries in this pool.

@@ -5,6 +5,7 @@ from uuid import uuid4
 
 import pytest
 
+from tests.simulation.clients import NXDOMAIN, SERVFAIL
 from tests.simulation.node import FAILED
 
 
@@ -161,3 +162,36 @@ def test_failover_is_blamed_on_a_remote_datacenter_only_if_it_is_unreachable(clu
 
     t1.kill()
     cluster.wait_until(lambda: causes() == {"dc2": False, "web": True})
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("event", ["restart", "reaping"])
+def test_lost_datacenter_is_reported_on_every_agent_until_it_is_removed(cluster, event):
+    s1, c1, t1 = cluster.start("s1 c1 t1", reconnect_timeout_wan="1m")
+    t1.power_off()
+    if event == "restart":
+        s1.restart()
+    cluster.advance(200)
+
+    assert s1.members(FAILED, wan=True) == []
+    for node in (s1, c1):
+        assert node.dns("web.service.dc2") == SERVFAIL
+        assert "dc2: does not answer" in node.doctor()
+        assert "t1.dc2" in node.http("GET", "agent/doctor").text
+
+    s1.settings["retry_join_wan"] = []
+    s1.reload()
+    s1.put("agent/force-leave/t1.dc2?wan=1")
+    cluster.wait_until(lambda: c1.dns("web.service.dc2") == NXDOMAIN)
+    cluster.wait_until(lambda: s1.doctor() == c1.doctor() == [])
+
+
+@pytest.mark.slow
+def test_datacenter_that_has_left_is_not_reported_after_it_is_reaped(cluster):
+    s1, t1 = cluster.start("s1 t1")
+    t1.leave()
+    cluster.advance(10)
+    cluster.skip(hours=26)
+
+    assert [member["Name"] for member in s1.get("agent/members?wan=1")] == ["s1.dc1"]
+    assert s1.get("catalog/datacenters") == ["dc1"]

@@ -63,9 +63,15 @@ async def test_datacenter_from_before_a_restart_is_listed_until_it_is_removed(
 ) -> None:
     pool = restarted(monkeypatch, server("dc3", "10.0.3.1", "c"))
     assert [place.name for place in await pool.places()] == ["dc1", "dc3", "dc2"]
-    assert [*pool.failures()] == ["datacenter dc2"]
+    assert pool.unlisted_servers("dc2") == ["s1.dc2"]
     pool.pool.missing_peers.return_value = []
-    assert (pool.datacenters(), pool.failures()) == (["dc1", "dc3"], {})
+    assert (pool.datacenters(), pool.unlisted_servers("dc2")) == (["dc1", "dc3"], [])
+
+
+async def test_lost_servers_are_named_only_for_a_datacenter_without_members(monkeypatch):
+    pool = restarted(monkeypatch, server("dc3", "10.0.3.1", "c"))
+    pool.pool.missing_peers.return_value = ["s1.dc2", "s2.dc3"]
+    assert [pool.unlisted_servers(name) for name in ("dc2", "dc3")] == [["s1.dc2"], []]
 
 
 async def test_datacenters_are_known_once_the_only_other_one_is_removed(
