@@ -94,3 +94,14 @@ def test_requests_succeed_soon_after_the_rpc_port_is_unblocked(cluster, blocked_
     cluster.advance(5)
 
     assert c1.put("kv/color", "blue")
+
+
+def test_blocking_query_outlasts_the_timeouts_of_reads_and_connections(cluster):
+    s1, c1 = cluster.start("s1 c1")
+    s1.put("kv/color", 1)
+    request = c1.begin("GET", f"kv/color?raw&index={c1.http('GET', 'kv/color').index}")
+    cluster.advance(45)
+
+    s1.put("kv/color", 2)
+
+    assert request.wait(1).json == 2

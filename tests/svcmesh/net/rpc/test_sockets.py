@@ -1,11 +1,11 @@
-"""Detection of unacknowledged retransmissions from the kernel's TCP_INFO."""
+"""Keepalive, and detection of unacknowledged retransmissions from the kernel's TCP_INFO."""
 
 import socket
 from typing import cast
 
 import pytest
 
-from svcmesh.net.rpc.sockets import is_unacknowledged
+from svcmesh.net.rpc.sockets import is_unacknowledged, keep_alive
 
 
 class Socket:
@@ -28,3 +28,15 @@ def test_repeated_retransmission_timeouts_are_detected(
     info: tuple[int, ...], expected: bool
 ) -> None:
     assert is_unacknowledged(cast("socket.socket", Socket(*info))) is expected
+
+
+@pytest.mark.skipif(not hasattr(socket, "TCP_USER_TIMEOUT"), reason="needs Linux")
+def test_idle_and_busy_connections_tolerate_30_seconds_of_silence():
+    with socket.socket() as sock:
+        keep_alive(sock)
+        idle_s, interval_s, probes, timeout_ms = (
+            sock.getsockopt(socket.IPPROTO_TCP, getattr(socket, f"TCP_{name}"))
+            for name in ("KEEPIDLE", "KEEPINTVL", "KEEPCNT", "USER_TIMEOUT")
+        )
+        assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+    assert idle_s + probes * interval_s == timeout_ms / 1000 == 30
