@@ -64,9 +64,12 @@ class Agent:
             command += ["-retry-join", f"127.0.0.{program.first + 2}", "-retry-interval", "1s"]
         command += program.extra_flags
         self.log = directory / f"{self.name}.log"
+        environment = os.environ | {"CHECKPOINT_DISABLE": "1"}  # Turns off Consul's update check.
         with self.log.open("wb") as log:
             self.started_at = time.monotonic()
-            self.process = subprocess.Popen(command, stdout=log, stderr=subprocess.STDOUT)
+            self.process = subprocess.Popen(
+                command, stdout=log, stderr=subprocess.STDOUT, env=environment
+            )
 
     def again(self) -> "Agent":
         """Start a new process with the same name, address and data directory."""

@@ -12,6 +12,7 @@ import argparse
 import asyncio
 import base64
 import json
+import os
 import shlex
 import subprocess
 import tempfile
@@ -46,7 +47,8 @@ def start(number: int, options: argparse.Namespace, folder: Path) -> subprocess.
         "-data-dir", str(folder / f"n{number}"), "-retry-join", address(0), "-retry-interval", "1s",
     ]  # fmt: skip
     with (folder / f"n{number}.log").open("ab") as log:
-        return subprocess.Popen(command, stdout=log, stderr=subprocess.STDOUT)
+        environment = os.environ | {"CHECKPOINT_DISABLE": "1"}  # Turns off Consul's update check.
+        return subprocess.Popen(command, stdout=log, stderr=subprocess.STDOUT, env=environment)
 
 
 def resident_mb(process: subprocess.Popen[bytes], name: str = "VmRSS") -> int:
