@@ -153,7 +153,8 @@ def _damaged(files: Mapping[str, bytes]) -> Iterator[str]:
         try:
             parse(content)
         except (ValueError, RecursionError) as error:
-            yield f"{name} in Consul's data_dir is damaged ({error}); repair or delete it"
+            advice = "repair or delete it" if name == TOKENS else "copy it from another agent"
+            yield f"{name} in Consul's data_dir is damaged ({error}); {advice}"
 
 
 def _read(path: Path) -> bytes | None:

@@ -12,6 +12,8 @@ import logging
 import os
 from typing import Final
 
+from msgspec.structs import replace
+
 from svcmesh.config import AgentConfig
 from svcmesh.config.net_settings import http_listeners
 from svcmesh.errors import StorageError
@@ -71,7 +73,8 @@ class StandbyAgent:
                     "%s: this host cannot be migrated from Consul until that is resolved", problem
                 )
             self._can_read_source = True
-            self._import_state(state, None)
+            # A copy of a damaged file would remain after the operator deletes the original.
+            self._import_state(replace(state, files={}) if state.unsupported else state, None)
 
     async def wait(self) -> None:
         """Report ready, then wait until the Consul agent has stopped and released its ports.
@@ -112,7 +115,7 @@ class StandbyAgent:
         """
         state = read_consul_dir(self._source)
         for problem in state.unsupported:
-            logger.error("%s: it was not migrated from the Consul agent", problem)
+            logger.error("%s: it could not be migrated from the Consul agent", problem)
         for problem in state.skipped:
             logger.warning("%s", problem)
         self._import_state(state, self._handover.go)

@@ -74,6 +74,19 @@ async def test_last_moment_registrations_are_migrated(
     ).read_bytes()
 
 
+async def test_damaged_token_file_that_is_deleted_before_the_takeover_leaves_no_copy(
+    tmp_path, gossip_port
+):
+    tokens = write_consul_dir(tmp_path / "consul") / "acl-tokens.json"
+    tokens.write_text("{")
+    config = configured(tmp_path, port_of(gossip_port))
+    standby = StandbyAgent(config, opened(config))
+    tokens.unlink()
+    standby.take_over()
+    assert not (tmp_path / "own/acl-tokens.json").exists()
+    assert (tmp_path / "own/serf/local.keyring").exists()
+
+
 async def test_checks_start_with_their_last_consul_results(
     tmp_path: Path, gossip_port: socket.socket
 ) -> None:
