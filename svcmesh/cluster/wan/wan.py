@@ -18,6 +18,7 @@ from gossip.serf.events import (
     Event,
     Member,
     MemberEvent,
+    MemberLeft,
     MemberReaped,
     MemberStatus,
     UserPayloadReceived,
@@ -104,9 +105,9 @@ class WanPool:
         self._discovery_until = 0.0
         """Until this time, configured or previously known datacenters may not have joined yet."""
         self._unreached = {_datacenter_of(peer.name) for peer in state.known_peers}
-        """The datacenters that may have no member in the pool, although they have not left.
+        """The datacenters that may have a lost server, but no member in the pool.
 
-        The previous run or another local server knew them, or gossip has reaped a server."""
+        The previous run or another local server knew them, or the pool has dropped a server."""
         self._unreached.discard(config.datacenter)
         self._expects_others = bool(
             self._unreached or config.start_join_wan or config.retry_join_wan
@@ -402,7 +403,7 @@ class WanPool:
             own = self._config.datacenter
             if any(one.tags.get("dc") != own for one in self.members()):
                 self._has_seen_others = True
-            if isinstance(event, MemberReaped):
+            if isinstance(event, MemberLeft | MemberReaped):
                 self._unreached |= {_datacenter_of(event.member.name)} - {own}
         elif isinstance(event, UserPayloadReceived):
             self._summaries.receive(event.payload, event.reply)

@@ -195,3 +195,16 @@ def test_datacenter_that_has_left_is_not_reported_after_it_is_reaped(cluster):
 
     assert [member["Name"] for member in s1.get("agent/members?wan=1")] == ["s1.dc1"]
     assert s1.get("catalog/datacenters") == ["dc1"]
+
+
+@pytest.mark.slow
+def test_datacenter_stays_listed_while_one_of_its_servers_has_not_left(cluster):
+    s1, t1, t2 = cluster.start("s1 t1 t2", reconnect_timeout_wan="1m")
+    t2.power_off()
+    cluster.advance(200)
+    t1.leave()
+    cluster.advance(10)
+    assert s1.get("catalog/datacenters") == ["dc1", "dc2"]
+
+    s1.put("agent/force-leave/t2.dc2?wan=1")
+    assert s1.get("catalog/datacenters") == ["dc1"]
