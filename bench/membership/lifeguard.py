@@ -8,7 +8,7 @@ svcmesh default.
 With --crash, one of the C members crashes and its host refuses connections, and the time to detect
 that is measured.
 
-    python -m bench.membership.lifeguard                the points that bench/README.md shows
+    python -m bench.membership.lifeguard                45 of the paper's points
     python -m bench.membership.lifeguard --grid full    the paper's 432 points; takes hours
     python -m bench.membership.lifeguard --crash
 """
