@@ -41,7 +41,8 @@ def start_prometheus(folder, servers):
     token = first.http("acl/token", {"Policies": [{"Name": "prometheus"}]})
     (folder / "svcmesh.token").write_text(token["SecretID"])
     (folder / "svcmesh-ca.pem").symlink_to(first.etc / "tls/ca.pem")
-    (folder / "rules").symlink_to(MONITORING)
+    (folder / "rules").mkdir()
+    (folder / "rules/alerts.yml").symlink_to(MONITORING / "alerts.yml")
     text = (MONITORING / "prometheus.yml").read_text().replace("/etc/prometheus", str(folder))
     targets = [f"{server.address}:8501" for server in servers]
     text = re.sub("targets: .*", f"targets: {targets}", text).replace("15s", "3s")
