@@ -41,9 +41,11 @@ sys.exit(shell.wait())
 def test_signals_are_forwarded_and_a_fatal_one_sets_the_exit_code() -> None:
     result = run("""
 assert os.getpgid(0) == os.getpid()
-signal.signal(signal.SIGHUP, lambda *_: os.kill(1, signal.SIGTERM))
 assert os.getppid() == 1
+assert signal.SIGHUP not in signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGHUP])
 os.kill(1, signal.SIGHUP)
+assert signal.sigwaitinfo([signal.SIGHUP]).si_pid == 1
+os.kill(1, signal.SIGTERM)
 time.sleep(60)
 """)
     assert result.returncode == 128 + 15, result.stderr
