@@ -151,7 +151,7 @@ def run(directory: Path, data: Path) -> None:
         print("\n" + text.format(svcmesh=command, pid=pids))
         print(f"Logs and data: {data}\nPress Ctrl-C to stop everything.", flush=True)
         while True:
-            signal.pause()
+            time.sleep(1)  # signal.pause() would miss a signal that arrives just before it.
     except KeyboardInterrupt:
         with contextlib.suppress(OSError):  # The terminal may have been closed.
             print("stopping", flush=True)
