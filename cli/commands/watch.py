@@ -3,9 +3,11 @@
 import os
 import signal
 import subprocess
+import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import suppress
 from datetime import UTC, datetime
 from types import FrameType
 from typing import Final, NoReturn
@@ -101,7 +103,13 @@ def watch(
     for number in TERMINATING_SIGNALS:
         signal.signal(number, stop)
     handle = child or _print
-    run_watch(client, request, handle, kind=type, sleep=time.sleep)
+    # If a signal arrives just before the main thread blocks, Python runs its handler only when the
+    # thread wakes up. So the queries and the child, which can take minutes, block another thread.
+    with ThreadPoolExecutor(max_workers=1) as pool:
+        watching = pool.submit(run_watch, client, request, handle, kind=type, sleep=time.sleep)
+        while not watching.done():
+            wait([watching], timeout=POLL_S)
+    watching.result()
 
 
 def run_watch(
@@ -171,11 +179,13 @@ class _Child:
         self._command = child_command(args, by_shell=by_shell)
         self._group = 0
         """Process group ID of the running child, or 0 if none is running."""
+        self._group_lock = threading.RLock()
+        """Reentrant, because a second signal can interrupt `terminate`."""
 
     def __call__(self, result: Json, index: int) -> bool:
         environment = {**os.environ, "CONSUL_INDEX": str(index)}
         # The child runs before Popen returns, but `terminate` cannot stop it without its group.
-        with _deferring_signals():
+        with self._group_lock:
             try:
                 child = subprocess.Popen(  # noqa: S603 -- the user chose the command
                     self._command, stdin=subprocess.PIPE, env=environment, start_new_session=True
@@ -185,7 +195,8 @@ class _Child:
             self._group = child.pid
         register_child(-child.pid)
         child.communicate(f"{compact_json(result)}\n".encode())
-        self._group = 0
+        with self._group_lock:
+            self._group = 0
         unregister_child(-child.pid)
         if child.returncode:
             raise CommandError(f"Error executing handler: {describe_exit(child.returncode)}")
@@ -193,6 +204,7 @@ class _Child:
 
     def terminate(self) -> None:
         """Terminate the running child and its process group. Called from a signal handler."""
+        self._group_lock.acquire()  # Never released, so that no other child starts.
         if not self._group:
             return
         ends_at = time.monotonic() + GRACE_S
@@ -202,27 +214,6 @@ class _Child:
                 time.sleep(POLL_S / 50)
         with suppress(OSError):
             os.killpg(self._group, signal.SIGKILL)
-
-
-@contextmanager
-def _deferring_signals() -> Iterator[None]:
-    """Postpone the handling of terminating signals until the `with` statement ends.
-
-    This swaps the handlers instead of masking the signals, because a child process started in the
-    meantime would inherit the mask.
-    """
-    received: list[int] = []
-    handlers = {
-        number: signal.signal(number, lambda number, _: received.append(number))
-        for number in TERMINATING_SIGNALS
-    }
-    try:
-        yield
-    finally:
-        for number, handler in handlers.items():
-            signal.signal(number, handler)
-        if received:
-            signal.raise_signal(received[0])
 
 
 def _print(result: Json, index: int) -> bool:

@@ -219,13 +219,39 @@ def test_signal_terminates_the_child_and_exits_with_0(
         wait_until(lambda: not pipe.is_held, what="the child is gone")
 
 
+SLOW_TO_STOP = """
+import os, signal, time
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+watch = os.getppid()
+os.kill(watch, signal.SIGTERM)
+signal.sigwait([signal.SIGTERM])
+os.kill(watch, signal.SIGTERM)
+time.sleep(0.2)
+print("waited" if os.getppid() == watch else "orphaned")
+"""
+
+
+def test_stopped_watch_waits_for_the_child_even_after_a_second_signal(api: StubApi) -> None:
+    api.answer(NODES, [], index=5)
+    args = ["watch", f"-http-addr={api.address}", "-type=nodes", "-shell=false"]
+    done = subprocess.run(
+        [sys.executable, "-m", "svcmesh_cli", *args, sys.executable, "-c", SLOW_TO_STOP],
+        cwd=Path(__file__).parents[2],
+        capture_output=True,
+        text=True,
+        timeout=60,
+    )
+    assert (done.returncode, done.stdout, done.stderr) == (0, "waited\n", "")
+
+
 SIGNALED_DURING_START = """
-import signal, subprocess, sys
+import os, signal, subprocess, sys, time
 from cli.main import main
 
 def start_and_signal(*args, start=subprocess.Popen, **options):
     child = start(*args, **options)
-    signal.raise_signal(signal.SIGTERM)
+    os.kill(os.getpid(), signal.SIGTERM)
+    time.sleep(0.1)  # Let the main thread handle the signal.
     return child
 
 subprocess.Popen = start_and_signal
@@ -244,6 +270,31 @@ def test_signal_while_the_child_is_starting_terminates_the_child(api: StubApi) -
         text=True,
     )
     assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
+
+
+# `interrupt_main` has the effect of a signal that arrives just before a blocking system call:
+# the handler is pending, but the call is not interrupted.
+SIGNALED_AT_END_OF_INPUT = """
+import _thread, signal, sys, threading
+from cli.main import main
+
+threading.Thread(target=lambda: (sys.stdin.read(), _thread.interrupt_main(signal.SIGTERM))).start()
+main(sys.argv[1:])
+"""
+
+
+def test_signal_that_interrupts_no_system_call_stops_the_watch(api: StubApi) -> None:
+    api.answer(NODES, [], index=5)
+    child = "cat; sleep 0.1; echo waiting; sleep 30; echo survived; exit 1"
+    args = ["watch", f"-http-addr={api.address}", "-type=nodes", child]
+    with subprocess.Popen(
+        [sys.executable, "-c", SIGNALED_AT_END_OF_INPUT, *args],
+        cwd=Path(__file__).parents[2],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+    ) as watch:
+        assert [watch.stdout.readline() for _ in range(2)] == [b"[]\n", b"waiting\n"]
+        assert (watch.communicate()[0], watch.returncode) == (b"", 0)
 
 
 def test_key_fields_are_in_consul_cli_order(run: Run, api: StubApi) -> None:
