@@ -23,7 +23,7 @@ from svcmesh.catalog.records import (
     ROUTING_WEIGHT_MAX,
 )
 from svcmesh.catalog.replica.config import ReplicaConfig
-from svcmesh.catalog.replica.external import WRITERS_FACTOR
+from svcmesh.catalog.replica.external.store import WRITERS_FACTOR
 from svcmesh.catalog.view.change_log import CHANGES_MAX, DETAILED
 from svcmesh.diagnostics.history.log_file import FILE_BYTES_MAX as HISTORY_BYTES_MAX
 from svcmesh.diagnostics.history.recorder import RETENTION_S, WRITE_S

@@ -19,7 +19,7 @@ from svcmesh.catalog.records import Kind, RoutingRecord
 from svcmesh.catalog.replica.changes import RecordChanged
 from svcmesh.catalog.replica.entries import RecordKey
 from svcmesh.catalog.replica.errors import CatalogFullError
-from svcmesh.catalog.replica.policies import IMPORTED_CLOCK
+from svcmesh.catalog.replica.external.policies import IMPORTED_CLOCK
 from svcmesh.catalog.view.view import NO_NODE
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.group_commit import GroupCommitter

@@ -5,8 +5,8 @@ from collections.abc import Callable
 from msgspec import Struct
 
 from svcmesh.catalog.readiness import Readiness
+from svcmesh.catalog.replica.external.policies import agent_of
 from svcmesh.catalog.replica.peer_consistency import Difference, PeerAgreement, Version
-from svcmesh.catalog.replica.policies import agent_of
 from svcmesh.catalog.replica.replica import Replica
 from svcmesh.catalog.view.view import CatalogView
 

@@ -10,7 +10,7 @@ from functools import partial
 from unittest.mock import patch
 
 from cli.main import main
-from svcmesh.catalog import confirmation
+from svcmesh.catalog.external import confirmation
 from svcmesh.raft.config import RaftConfig
 from svcmesh.store.server import consensus
 

@@ -12,7 +12,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from svcmesh.catalog.replica.digest import Item
-from svcmesh.catalog.replica.external import CONTENT
+from svcmesh.catalog.replica.external.store import CONTENT
 from svcmesh.catalog.replica.messages import Summary
 
 DIFFERENCES_MAX: Final = 64

@@ -33,12 +33,13 @@ from typing import Final
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from svcmesh.catalog.replica.broadcast import ENVELOPE_BYTES, SendBudget
+from svcmesh.catalog.replica.broadcast import ENVELOPE_BYTES
 from svcmesh.catalog.replica.codec import encoded_bytes
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.messages import Ack, CatalogMessage, Detour, Page, Pages, Relay
 from svcmesh.catalog.replica.tree import BroadcastTree
 from svcmesh.lib.loop.bounded_dict import BoundedDict
+from svcmesh.lib.loop.send_budget import SendBudget
 
 ATTEMPTS_MAX: Final = 4
 """Transmissions to a child that does not acknowledge. The timeout doubles with each."""

@@ -8,8 +8,9 @@ from random import Random
 from unittest.mock import patch
 
 from gossip.types import Address
-from svcmesh.catalog.catalog import Catalog, LocalNode
+from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.imported_policies import ImportedPolicies
+from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.records import Kind
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.lib.disk.data_dir import DataDir

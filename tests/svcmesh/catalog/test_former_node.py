@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 
-from svcmesh.catalog.catalog import Catalog, LocalNode
+from svcmesh.catalog.catalog import Catalog
+from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.records import Body, CheckRecord, NodeRecord, ServiceRecord
 from tests.patience import until
 

@@ -93,7 +93,9 @@ def test_server_writes_no_deletion_for_other_policies(tmp_path: Path) -> None:
 def test_file_is_deleted_only_after_the_journal_has_its_policies(tmp_path, old_file) -> None:
     async def scenario(dc: Datacenter) -> None:
         full = OSError(28, "No space left on device")
-        with patch("svcmesh.catalog.external_file.TransactionJournal.commit", side_effect=full):
+        with patch(
+            "svcmesh.catalog.external.journal_writer.TransactionJournal.commit", side_effect=full
+        ):
             await dc.boot("c")
             await dc.stop()
         assert old_file.exists()

@@ -2,7 +2,8 @@
 
 import pytest
 
-from svcmesh.catalog.catalog import Catalog, LocalNode
+from svcmesh.catalog.catalog import Catalog
+from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.records import CheckRecord, Kind, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica import bodies
 from svcmesh.catalog.replica.bodies import decode_body_untrusted, encode_body

@@ -3,7 +3,8 @@
 import pytest
 
 from svcmesh.catalog import catalog as catalog_module
-from svcmesh.catalog.catalog import Catalog, LocalNode
+from svcmesh.catalog.catalog import Catalog
+from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.readiness import Doubt, Readiness
 from svcmesh.catalog.records import NodeId, ServiceRecord
 from svcmesh.catalog.replica.changes import OwnNode

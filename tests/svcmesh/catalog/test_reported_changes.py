@@ -1,6 +1,7 @@
 """Which catalog changes are reported in the change log."""
 
-from svcmesh.catalog.catalog import Catalog, LocalNode
+from svcmesh.catalog.catalog import Catalog
+from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.records import NodeRecord, ServiceRecord
 from svcmesh.catalog.view.change_log import ChangeKind
 

@@ -4,7 +4,8 @@ import asyncio
 from collections.abc import Callable
 
 from gossip.types import Address
-from svcmesh.catalog.catalog import Catalog, LocalNode
+from svcmesh.catalog.catalog import Catalog
+from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.records import NodeRecord, ServiceRecord
 
 SOURCE = Address("127.0.0.1", 1)

@@ -25,8 +25,9 @@ from svcmesh.catalog.records import (
     ServiceRecord,
     TaggedAddress,
 )
-from svcmesh.catalog.replica import bodies, persistence
+from svcmesh.catalog.replica import bodies
 from svcmesh.catalog.replica.entries import Entry, Origin
+from svcmesh.catalog.replica.external import journal_format
 from svcmesh.services.definitions.services import (
     ServiceDefinition,
     definition_to_json,
@@ -140,9 +141,9 @@ def test_field_is_replicated(record: ServiceRecord) -> None:
 def test_field_of_an_external_service_is_persisted(record: ServiceRecord) -> None:
     key, origin = bodies.body_key(record, node="db"), Origin(NodeId("n"), 1)
     entry = Entry(key, 1, bodies.encode_body(record), record, 1)
-    saved = persistence.Transaction()
+    saved = journal_format.Transaction()
     saved.add(origin, [entry])
-    loaded = persistence.replay_untrusted(saved.pack(after=0)).content
+    loaded = journal_format.replay_untrusted(saved.pack(after=0)).content
     assert list(loaded.take_entries()) == [(origin, [entry])]
 
 

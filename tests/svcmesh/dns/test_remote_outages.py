@@ -8,7 +8,8 @@ from unittest.mock import Mock, patch
 import pytest
 
 from dnsserver import PendingLookup, RemoteLookupFailure
-from svcmesh.catalog.catalog import Catalog, LocalNode
+from svcmesh.catalog.catalog import Catalog
+from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import Kind, ServiceRecord
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError

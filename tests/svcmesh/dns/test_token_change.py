@@ -8,7 +8,8 @@ from dnsserver import PendingLookup
 from svcmesh.acl.agent_tokens import AgentTokenStore, TokenKind
 from svcmesh.acl.authorizer import Authorizer
 from svcmesh.acl.resolver import AclResolver, ResolvedToken
-from svcmesh.catalog.catalog import Catalog, LocalNode
+from svcmesh.catalog.catalog import Catalog
+from svcmesh.catalog.local_node import LocalNode
 from svcmesh.dns.server import DnsRuntime
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter

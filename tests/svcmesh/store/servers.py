@@ -7,7 +7,8 @@ from contextlib import asynccontextmanager
 from typing import Any
 from unittest.mock import patch
 
-from svcmesh.catalog.catalog import Catalog, LocalNode
+from svcmesh.catalog.catalog import Catalog
+from svcmesh.catalog.local_node import LocalNode
 from svcmesh.cluster.lan.servers import Servers
 from svcmesh.net.rpc import RpcPool
 from svcmesh.raft.types import Membership, ServerId

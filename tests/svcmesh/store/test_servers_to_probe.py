@@ -1,6 +1,7 @@
 """The servers with which an agent tests its connectivity."""
 
-from svcmesh.catalog.catalog import Catalog, LocalNode
+from svcmesh.catalog.catalog import Catalog
+from svcmesh.catalog.local_node import LocalNode
 from svcmesh.cluster.lan.servers import Servers
 from svcmesh.net.rpc import RpcPool
 from svcmesh.store.store import ConsistentStore

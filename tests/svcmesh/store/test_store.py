@@ -15,7 +15,8 @@ from gossip.serf.events import MemberStatus
 from svcmesh.acl.authorizer import EVERYTHING
 from svcmesh.acl.token_sync import NOTHING
 from svcmesh.agent.rpc_authorization import authorized_methods
-from svcmesh.catalog.catalog import Catalog, LocalNode
+from svcmesh.catalog.catalog import Catalog
+from svcmesh.catalog.local_node import LocalNode
 from svcmesh.cluster.lan.servers import Servers
 from svcmesh.errors import SvcmeshError
 from svcmesh.mesh.serving import packed_update

@@ -32,8 +32,8 @@ from svcmesh.catalog.replica.changes import (
 )
 from svcmesh.catalog.replica.codec import read_envelope_untrusted, unpack_envelope_untrusted
 from svcmesh.catalog.replica.config import ReplicaConfig
+from svcmesh.catalog.replica.external.journal_format import replay_untrusted
 from svcmesh.catalog.replica.messages import Envelope
-from svcmesh.catalog.replica.persistence import replay_untrusted
 from svcmesh.catalog.replica.replica import Replica
 from svcmesh.simulate.clock import Posting, VirtualClock, cancel
 from svcmesh.simulate.network import Link, SimulatedNetwork

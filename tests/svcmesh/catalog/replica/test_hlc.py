@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from svcmesh.catalog.replica.hlc import READING_MAX, HybridClock, PeerClocks
+from svcmesh.catalog.replica.external.hlc import READING_MAX, HybridClock, PeerClocks
 
 MS = 1_700_000_000_000
 

@@ -3,7 +3,7 @@
 from svcmesh.catalog.records import NodeId
 from svcmesh.catalog.replica.digest import Item
 from svcmesh.catalog.replica.entries import Origin
-from svcmesh.catalog.replica.external import CONTENT
+from svcmesh.catalog.replica.external.store import CONTENT
 from svcmesh.catalog.replica.messages import Summary
 from svcmesh.catalog.replica.peer_consistency import ConsistencyTracker, Difference, Version
 from svcmesh.simulate.network import Link

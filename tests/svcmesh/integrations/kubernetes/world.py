@@ -12,7 +12,8 @@ import msgspec
 from gossip.types import Address
 from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.acl.resolver import AclResolver
-from svcmesh.catalog.catalog import Catalog, LocalNode
+from svcmesh.catalog.catalog import Catalog
+from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.records import NodeRecord, ServiceRecord
 from svcmesh.catalog.view.health import instance_status
 from svcmesh.config import load_config

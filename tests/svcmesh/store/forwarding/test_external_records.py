@@ -5,7 +5,8 @@ from collections.abc import Callable
 from io import BytesIO
 from itertools import repeat
 
-from svcmesh.catalog.catalog import Catalog, LocalNode
+from svcmesh.catalog.catalog import Catalog
+from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.records import (
     Body,
     CheckRecord,

@@ -2,7 +2,7 @@
 
 No agent would register these records again, so if the whole datacenter stops, only the copies on
 disk remain. The journal is written in the background. The agent that accepts a write awaits
-`saved`. `external_recovery.py` reads the journal at startup.
+`saved`. `recovery.py` reads the journal at startup.
 """
 
 import asyncio
@@ -12,14 +12,14 @@ from functools import partial
 from typing import Final
 
 from svcmesh.catalog.records import Kind, QueryRecord
-from svcmesh.catalog.replica.broadcast import SendBudget
-from svcmesh.catalog.replica.external import ExternalStore
-from svcmesh.catalog.replica.persistence import Replay, Transaction, replay_untrusted
+from svcmesh.catalog.replica.external.journal_format import Replay, Transaction, replay_untrusted
+from svcmesh.catalog.replica.external.store import ExternalStore
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.group_commit import resolve_write_waiters
 from svcmesh.lib.disk.journal import HEADER_2, Journal
 from svcmesh.lib.loop.bounded_dict import RepeatSuppressor
 from svcmesh.lib.loop.events import is_set_within
+from svcmesh.lib.loop.send_budget import SendBudget
 from svcmesh.lib.loop.threads import in_thread
 
 logger = logging.getLogger("agent.catalog")

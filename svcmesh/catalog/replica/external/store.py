@@ -1,7 +1,7 @@
 """Replication of external records: nodes without an agent, prepared queries and routing policies.
 
 Any agent can write them. Each writer (one run of one agent) has its own `Log` of numbered writes,
-and `external_space.py` decides which entry wins a key. A tombstone can be in a different log than
+and `space.py` decides which entry wins a key. A tombstone can be in a different log than
 the record it deletes. An agent that missed tombstones that have since been purged therefore fetches
 all of a peer's external records (a "rebuild") and merges them as an OR-set without tombstones
 (Bieniusa et al., 2012). An entry that one side is missing survives if it is newer than that side's
@@ -25,13 +25,13 @@ from svcmesh.catalog.replica.changes import (
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.entries import Entry, Origin, RecordKey, Usage
 from svcmesh.catalog.replica.errors import CatalogFullError
-from svcmesh.catalog.replica.external_deletions import marker_key
-from svcmesh.catalog.replica.external_space import ExternalSpace, Stamp
-from svcmesh.catalog.replica.hlc import COUNTER_BITS, READING_MAX, HybridClock
+from svcmesh.catalog.replica.external.hlc import COUNTER_BITS, READING_MAX, HybridClock
+from svcmesh.catalog.replica.external.journal_format import SavedVersion, Transaction
+from svcmesh.catalog.replica.external.markers import marker_key
+from svcmesh.catalog.replica.external.space import ExternalSpace, Stamp
 from svcmesh.catalog.replica.log import Log
 from svcmesh.catalog.replica.messages import ExternalPage, Page, Summary, Want, WantExternal
 from svcmesh.catalog.replica.paging import advance, loose_pages, next_page, size_bytes
-from svcmesh.catalog.replica.persistence import SavedVersion, Transaction
 
 CONTENT = Origin(NodeId("*"), 0)
 """A pseudo-origin whose summary carries the content hash of all external records."""
@@ -156,7 +156,7 @@ class ExternalStore:
     ) -> None:
         """Store this agent's writes of external records under its next sequence numbers.
 
-        Deleting a node or a service also writes its marker (`external_deletions.py`).
+        Deleting a node or a service also writes its marker (`markers.py`).
 
         Raises:
             CatalogFullError: There would be too many records or writers. Nothing is changed.

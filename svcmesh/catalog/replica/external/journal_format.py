@@ -3,7 +3,7 @@
 A journal holds a sequence of transactions. Each consists of compressed *batches* of rows, and takes
 effect with its last batch, so every prefix of the journal is a state that the replica once had.
 Batches are much cheaper to write and to keep in memory than a value for each record, which is what
-earlier releases stored. `svcmesh/catalog/external_file.py` does the I/O.
+earlier releases stored. `svcmesh/catalog/external/journal_writer.py` does the I/O.
 """
 
 import zlib

@@ -9,9 +9,10 @@ from typing import Any
 import pytest
 
 from gossip.types import Address
-from svcmesh.catalog.catalog import Catalog, LocalNode
+from svcmesh.catalog.catalog import Catalog
+from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.records import Body, CheckRecord, Kind, NodeRecord, ServiceRecord
-from svcmesh.catalog.replica import external
+from svcmesh.catalog.replica.external import store
 from svcmesh.services.definitions.external import Deregistration
 from svcmesh.services.external import plan_deregistration
 from svcmesh.store.forwarding.external_records import replace_all
@@ -192,7 +193,7 @@ async def test_deregistering_agent_repairs_without_waiting(pool: Pool) -> None:
 def test_bystander_repairs_the_writes_of_an_earlier_release(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(external, "marker_key", lambda _: None)
+    monkeypatch.setattr(store, "marker_key", lambda _: None)
 
     async def main() -> None:
         pool = Pool()

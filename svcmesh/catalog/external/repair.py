@@ -20,8 +20,8 @@ from typing import Final, NamedTuple
 from svcmesh.catalog.records import Body, CheckRecord, Kind, NodeId, NodeRecord
 from svcmesh.catalog.replica.entries import Entry, RecordKey
 from svcmesh.catalog.replica.errors import CatalogFullError
-from svcmesh.catalog.replica.external import ExternalStore
-from svcmesh.catalog.replica.external_deletions import deleted_key
+from svcmesh.catalog.replica.external.markers import deleted_key
+from svcmesh.catalog.replica.external.store import ExternalStore
 from svcmesh.catalog.view.view import CatalogView
 
 logger = logging.getLogger("agent.catalog")

@@ -7,9 +7,10 @@ from typing import Any, cast
 import pytest
 
 from gossip.types import Address as GossipAddress
-from svcmesh.catalog import confirmation
-from svcmesh.catalog.catalog import Catalog, LocalNode
-from svcmesh.catalog.confirmation import WriteConfirmation
+from svcmesh.catalog.catalog import Catalog
+from svcmesh.catalog.external import confirmation
+from svcmesh.catalog.external.confirmation import WriteConfirmation
+from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.records import NodeRecord
 from svcmesh.catalog.replica.relay import TreeRelay
 from svcmesh.net.rpc import Address, RpcError, RpcPool

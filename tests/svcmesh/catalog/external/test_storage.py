@@ -12,7 +12,7 @@ from unittest.mock import patch
 import pytest
 from msgspec.structs import replace
 
-from svcmesh.catalog import external_storage
+from svcmesh.catalog.external import storage
 from svcmesh.catalog.records import CheckRecord, Kind, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.entries import RecordKey
 from svcmesh.errors import StorageError
@@ -58,7 +58,7 @@ def test_acknowledged_changes_are_on_disk_and_replicate_after_a_crash(tmp_path: 
 
 @pytest.mark.parametrize("inline_max", [0, 100], ids=["in the background", "at once"])
 def test_new_client_gets_the_records_of_a_restarted_one(tmp_path, monkeypatch, inline_max) -> None:
-    monkeypatch.setattr(external_storage, "INLINE_ROWS_MAX", inline_max)
+    monkeypatch.setattr(storage, "INLINE_ROWS_MAX", inline_max)
 
     async def scenario(dc: Datacenter) -> None:
         await dc.boot("s", "c1")
@@ -75,8 +75,8 @@ def test_new_client_gets_the_records_of_a_restarted_one(tmp_path, monkeypatch, i
 
 
 def test_agent_is_not_ready_before_it_has_restored_its_records(tmp_path, monkeypatch) -> None:
-    monkeypatch.setattr(external_storage, "INLINE_ROWS_MAX", 0)
-    monkeypatch.setattr(external_storage, "run_sliced", lambda _: asyncio.sleep(1000))
+    monkeypatch.setattr(storage, "INLINE_ROWS_MAX", 0)
+    monkeypatch.setattr(storage, "run_sliced", lambda _: asyncio.sleep(1000))
 
     async def scenario(dc: Datacenter) -> None:
         dc.start("c")
@@ -340,7 +340,7 @@ async def lose_withdrawals(dc: Datacenter, damage: str) -> None:
     catalog.put_external("db1", CheckRecord("alive", "alive", "critical"))
     # Stop before the compaction that removes the query's token, so that the earlier lines remain.
     with pytest.MonkeyPatch.context() as patch:
-        journal = "svcmesh.catalog.external_file.TransactionJournal"
+        journal = "svcmesh.catalog.external.journal_writer.TransactionJournal"
         patch.setattr(f"{journal}.drop_old_queries", lambda _: None)
         catalog.delete_external("", Kind.QUERY, query.id)
         await asyncio.sleep(SYNC_S)

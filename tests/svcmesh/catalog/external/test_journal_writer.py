@@ -7,10 +7,11 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from svcmesh.catalog import external_file
-from svcmesh.catalog.catalog import Catalog, LocalNode
-from svcmesh.catalog.external_file import FILE_NAME, TransactionJournal
-from svcmesh.catalog.replica.persistence import replay_untrusted
+from svcmesh.catalog.catalog import Catalog
+from svcmesh.catalog.external import journal_writer
+from svcmesh.catalog.external.journal_writer import FILE_NAME, TransactionJournal
+from svcmesh.catalog.local_node import LocalNode
+from svcmesh.catalog.replica.external.journal_format import replay_untrusted
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.journal import Journal
 from tests.patience import until
@@ -86,7 +87,7 @@ def test_removal_of_superseded_records_is_retried_after_a_disk_error(
         forget(self)
 
     monkeypatch.setattr(TransactionJournal, "drop_old_queries", fail_once)
-    monkeypatch.setattr(external_file, "RETRY_S", 0.0)
+    monkeypatch.setattr(journal_writer, "RETRY_S", 0.0)
 
     async def work(catalog: Catalog) -> None:
         for name in ("secret", "open"):
@@ -171,7 +172,7 @@ def test_corruption_loses_only_the_damaged_records(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("limit", "value"), [("SPARE_ROWS", 20), ("SPARE_BYTES", 2000)])
 def test_journal_is_compacted_only_once_it_has_grown(tmp_path, monkeypatch, limit, value) -> None:
-    monkeypatch.setattr(external_file, limit, value)
+    monkeypatch.setattr(journal_writer, limit, value)
     counts = []
 
     async def work(catalog: Catalog) -> None:

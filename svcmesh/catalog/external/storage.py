@@ -1,7 +1,7 @@
 """Connects an agent's external records to its data directory.
 
 This module restores the saved records, and tracks whether the agent's own writes have reached a
-peer. `external_recovery.py` reads the files, and `external_file.py` writes the journal.
+peer. `recovery.py` reads the files, and `journal_writer.py` writes the journal.
 """
 
 import asyncio
@@ -10,22 +10,20 @@ from collections.abc import Callable, Generator, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from svcmesh.catalog.external_file import ExternalFile
-from svcmesh.catalog.external_recovery import Recovery, salvage
+from svcmesh.catalog.external.journal_writer import ExternalFile
+from svcmesh.catalog.external.recovery import Recovery, salvage
+from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.replica.changes import CatalogEffect
 from svcmesh.catalog.replica.errors import CatalogFullError
-from svcmesh.catalog.replica.persistence import Replay, Transaction
+from svcmesh.catalog.replica.external.journal_format import Replay, Transaction
 from svcmesh.catalog.replica.replica import Replica
 from svcmesh.errors import StorageError
 from svcmesh.lib.loop.gc_tuning import GcDisabled, freezing_new_objects
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.lib.loop.threads import in_thread
 from svcmesh.lib.loop.time_slicing import run_sliced
-
-if TYPE_CHECKING:
-    from svcmesh.catalog.catalog import LocalNode
 
 logger = logging.getLogger("agent.catalog")
 
@@ -40,7 +38,7 @@ class ExternalStorage:
 
     def __init__(
         self,
-        node: "LocalNode",
+        node: LocalNode,
         replica: Replica,
         *,
         apply: Callable[[Sequence[CatalogEffect]], None],

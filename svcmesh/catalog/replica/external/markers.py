@@ -4,7 +4,7 @@ Deleting a node also deletes its services and checks, and deleting a service del
 including those that the deleting agent has not received yet. The tombstone cannot express this,
 because a new registration replaces it. A second tombstone, the marker, is therefore written under a
 key that never holds a record. Agents of all releases replicate and purge it like any other.
-`svcmesh/catalog/external_repair.py` deletes the records that are older than a marker.
+`svcmesh/catalog/external/repair.py` deletes the records that are older than a marker.
 """
 
 from typing import Final
