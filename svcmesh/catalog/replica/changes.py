@@ -11,6 +11,7 @@ from msgspec import Struct
 
 from svcmesh.catalog.records import Body, Kind, NodeId
 from svcmesh.catalog.replica.messages import Envelope
+from svcmesh.catalog.replica.sync_stages import Sync
 
 
 class OwnNode(Struct, frozen=True):
@@ -70,10 +71,8 @@ class NodeUnbound(Struct, frozen=True):
 class ReadinessChanged(Struct, frozen=True):
     """The sync status changed. `is_isolated` means that peers are expected but unreachable."""
 
-    is_ready: bool
+    sync: Sync
     is_isolated: bool
-    is_partial: bool = False
-    """Whether the agent serves a catalog that it could not finish syncing."""
 
 
 class IdentityContested(Struct, frozen=True):

@@ -21,6 +21,7 @@ from svcmesh.agent.agent import Agent
 from svcmesh.api.common import readiness as http_readiness
 from svcmesh.api.common.forwarded_messages import PackedRequest
 from svcmesh.catalog.readiness import Readiness
+from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.client import AsyncClient, ClientError
 from svcmesh.client.transport import Transport
 from svcmesh.cluster.lan.lost_peers import LostPeers
@@ -234,11 +235,9 @@ def be_alone(readiness: Readiness) -> None:
 
 
 STATES: dict[str, Callable[[Readiness], None]] = {
-    "first sync": lambda one: one.change(is_ready=False),
-    "interrupted sync": lambda one: one.change(is_ready=True, is_partial=True),
-    "restart without peers": lambda one: one.change(
-        is_ready=True, is_isolated=True, is_partial=True
-    ),
+    "first sync": lambda one: one.change(Sync.SYNCING),
+    "interrupted sync": lambda one: one.change(Sync.PARTIAL),
+    "restart without peers": lambda one: one.change(Sync.PARTIAL, is_isolated=True),
     "alone": be_alone,
 }
 

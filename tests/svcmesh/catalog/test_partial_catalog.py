@@ -9,6 +9,7 @@ from svcmesh.catalog.readiness import Doubt, Readiness
 from svcmesh.catalog.records import NodeId, ServiceRecord
 from svcmesh.catalog.replica.changes import OwnNode
 from svcmesh.catalog.replica.config import ReplicaConfig
+from svcmesh.catalog.replica.sync_stages import Sync
 from tests.dnsserver import fakes as dns
 from tests.svcmesh.api.client import serving
 from tests.svcmesh.api.fakes import NODE_ID, FakeAgent
@@ -31,8 +32,8 @@ async def test_catalog_reports_a_restart_without_peers_as_partial(
 
 
 def test_partial_catalog_is_not_whole() -> None:
-    readiness = Readiness(is_ready=True)
-    readiness.change(is_ready=True, is_isolated=False, is_partial=True)
+    readiness = Readiness(Sync.COMPLETE)
+    readiness.change(Sync.PARTIAL)
     assert not readiness.is_whole
 
 
@@ -40,7 +41,7 @@ def test_partial_catalog_is_not_whole() -> None:
 async def test_http_api_fails_only_if_the_result_is_empty(is_isolated: bool) -> None:
     agent = FakeAgent()
     agent.change(OwnNode(NodeId(NODE_ID)), ServiceRecord(id="web", name="web"))
-    agent.readiness.change(is_ready=True, is_isolated=is_isolated, is_partial=True)
+    agent.readiness.change(Sync.PARTIAL, is_isolated=is_isolated)
     async with serving(agent) as client:
         assert (await client.get("/v1/health/service/web")).status == 200
         failed = await client.get("/v1/health/service/db")

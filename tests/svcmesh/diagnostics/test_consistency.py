@@ -4,6 +4,7 @@ import pytest
 
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import NodeId
+from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.consistency import CatalogConsistency
 from svcmesh.simulate.network import Link
@@ -15,7 +16,7 @@ from tests.svcmesh.catalog.replica.rows import service
 def consistency(cluster: Cluster, agent: Agent) -> CatalogConsistency:
     view = CatalogView(local_node_id=NodeId(agent.node_id), datacenter="dc1", index_start=0)
     return CatalogConsistency(
-        agent.replica, view, Readiness(is_ready=True), clock=lambda: cluster.clock.now
+        agent.replica, view, Readiness(Sync.COMPLETE), clock=lambda: cluster.clock.now
     )
 
 

@@ -31,6 +31,7 @@ from svcmesh.catalog.replica.changes import (
     OwnNode,
     RecordChanged,
 )
+from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.config import load_config
 from svcmesh.dns.directory import CatalogDirectory
@@ -242,7 +243,7 @@ def test_remote_lookup_is_filtered_by_the_callers_token() -> None:
     async def ask(token: str | None) -> tuple[int, bool]:
         resolver = AclResolver(own, tokens, node_name="n1")
         names = RemoteDnsEndpoint(
-            view_with_web(), Readiness(is_ready=True), rng=Random(1), resolver=resolver
+            view_with_web(), Readiness(Sync.COMPLETE), rng=Random(1), resolver=resolver
         )
         TOKEN.set(token)
         _, found, *_ = await handler_of(names.methods, "names.service")(["web", None, "", 0.0], 1.0)
@@ -268,7 +269,7 @@ async def test_remote_lookup_records_the_permission_that_hides_all_instances(
     own = AgentTokenStore(load_config({"dev": True}, []).acl, GroupCommitter(DataDir(None)))
     resolver = AclResolver(own, Tokens({"caller": permissions}), node_name="n1")
     names = RemoteDnsEndpoint(
-        view_with_web(), Readiness(is_ready=True), rng=Random(1), resolver=resolver
+        view_with_web(), Readiness(Sync.COMPLETE), rng=Random(1), resolver=resolver
     )
     TOKEN.set("caller")
     await handler_of(names.methods, "names.service")(["web", None, "", 0.0], 1.0)

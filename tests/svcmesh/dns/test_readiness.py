@@ -9,24 +9,25 @@ import pytest
 from svcmesh.acl.authorizer import EVERYTHING
 from svcmesh.acl.resolver import UNKNOWN
 from svcmesh.catalog.readiness import Readiness
+from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.dns import readiness
 from svcmesh.dns.readiness import DnsReadiness
 
 
 async def test_queries_wait_until_the_catalog_has_synced() -> None:
-    catalog = Readiness(is_ready=False)
+    catalog = Readiness(Sync.SYNCING)
     dns = DnsReadiness(catalog, None)
     first, second = (asyncio.ensure_future(dns.wait()) for _ in range(2))
     await asyncio.sleep(0)
     assert not first.done()
-    catalog.change(is_ready=True, is_isolated=False)
+    catalog.change(Sync.COMPLETE)
     assert await asyncio.gather(first, second) == [True, True]
     assert dns.is_ready()
 
 
 async def test_queries_wait_until_the_dns_token_resolves() -> None:
     resolver: Any = SimpleNamespace(dns=SimpleNamespace(authorizer=None))
-    dns = DnsReadiness(Readiness(is_ready=True), resolver)
+    dns = DnsReadiness(Readiness(Sync.COMPLETE), resolver)
     waiting = asyncio.ensure_future(dns.wait())
     for authorizer in (UNKNOWN.authorizer, EVERYTHING):
         await asyncio.sleep(0)
@@ -41,26 +42,26 @@ async def test_wait_times_out_and_stops_after_prolonged_unreadiness(
 ) -> None:
     monkeypatch.setattr(readiness, "WAIT_S", 0.01)
     monkeypatch.setattr(readiness, "UNREADY_S_MAX", 0.02)
-    catalog = Readiness(is_ready=False)
+    catalog = Readiness(Sync.SYNCING)
     dns = DnsReadiness(catalog, None)
     assert [await dns.wait() for _ in range(4)] == [False] * 4
     monkeypatch.setattr(readiness, "WAIT_S", 60.0)
     assert not await dns.wait(), "fails immediately"
-    catalog.change(is_ready=True, is_isolated=True)
+    catalog.change(Sync.COMPLETE, is_isolated=True)
     assert dns.is_ready()
-    catalog.change(is_ready=False, is_isolated=False)
+    catalog.change(Sync.SYNCING)
     again = asyncio.ensure_future(dns.wait())
     await asyncio.sleep(0)
-    catalog.change(is_ready=True, is_isolated=False)
+    catalog.change(Sync.COMPLETE)
     assert await again
 
 
 async def test_number_of_waiting_queries_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(readiness, "WAITING_MAX", 1)
-    catalog = Readiness(is_ready=False)
+    catalog = Readiness(Sync.SYNCING)
     dns = DnsReadiness(catalog, None)
     first = asyncio.ensure_future(dns.wait())
     await asyncio.sleep(0)
     assert not await dns.wait()
-    catalog.change(is_ready=True, is_isolated=False)
+    catalog.change(Sync.COMPLETE)
     assert await first

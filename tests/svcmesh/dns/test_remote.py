@@ -20,6 +20,7 @@ from svcmesh.catalog.records import (
     TaggedAddress,
 )
 from svcmesh.catalog.replica.changes import NodeBound, OwnNode, RecordChanged
+from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.dns import remote, remote_codec
@@ -43,7 +44,7 @@ class RemoteDatacenter:
         self.put(Kind.NODE, "", NodeRecord("n1", "10.0.0.1", "dc2", meta={"k": "v"}))
         self.view.apply(NodeBound(A, "n1", is_alive=True))
         self.service("web-1", tags=("Blue",))
-        self.readiness = Readiness(is_ready=True)
+        self.readiness = Readiness(Sync.COMPLETE)
         self.names = RemoteDnsEndpoint(self.view, self.readiness, rng=Random(1))
         self.failure: Exception | None = None
         self.silent = False
@@ -389,7 +390,7 @@ def test_large_service_is_sampled(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_unsynced_server_returns_no_instances() -> None:
     async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
-        there.readiness.change(is_ready=False)
+        there.readiness.change(Sync.SYNCING)
         assert await web(names) is RemoteLookupFailure.UNREACHABLE
 
     run(scenario)
@@ -397,7 +398,7 @@ def test_unsynced_server_returns_no_instances() -> None:
 
 def test_server_with_a_partial_catalog_reports_unreachable_for_unknown_names() -> None:
     async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
-        there.readiness.change(is_ready=True, is_partial=True)
+        there.readiness.change(Sync.PARTIAL)
         with pytest.raises(RpcError) as refused:
             await there.call(
                 "dc2", raw(LookupService.METHOD, ["nope", None, "", 0.0]), timeout_s=1.0
@@ -410,7 +411,7 @@ def test_server_with_a_partial_catalog_reports_unreachable_for_unknown_names() -
 
 def test_version_from_another_server_does_not_block() -> None:
     async def scenario(_names: RemoteNames, there: RemoteDatacenter) -> None:
-        other = RemoteDnsEndpoint(there.view, Readiness(is_ready=True), rng=Random(1))
+        other = RemoteDnsEndpoint(there.view, Readiness(Sync.COMPLETE), rng=Random(1))
         body = ["web", None, "", 0.0]
         version, *_ = await handler_of(other.methods, LookupService.METHOD)(body, 1.0)
         answer = await there.call(

@@ -12,6 +12,7 @@ from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import Kind, ServiceRecord
+from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.dns import remote
 from svcmesh.dns.remote import RemoteNames
@@ -219,7 +220,7 @@ def test_server_that_cannot_resolve_the_token_does_not_report_an_empty_result() 
         world, tokens = World(), Tokens({})
         world.there.names = RemoteDnsEndpoint(
             world.there.view,
-            Readiness(is_ready=True),
+            Readiness(Sync.COMPLETE),
             rng=Random(1),
             resolver=agent_with_acls(tokens, "enabled = true").acl_resolver,
         )

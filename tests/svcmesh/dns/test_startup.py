@@ -11,9 +11,10 @@ import pytest
 from dnsserver import DnsConfig, DnsCounters, Responder
 from dnsserver.responder import LookUp
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer
-from svcmesh.catalog.readiness import Contact, Readiness, State, Sync
+from svcmesh.catalog.readiness import Contact, Readiness, State
 from svcmesh.catalog.records import HealthStatus, Kind, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode, RecordChanged
+from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.wan.errors import UnreachableError
 from svcmesh.dns.directory import CatalogDirectory
@@ -38,7 +39,7 @@ class Server(RemoteDatacenter):
 
 class StartingAgent:
     def __init__(self) -> None:
-        self.server, self.catalog = Server(), Readiness(is_ready=False)
+        self.server, self.catalog = Server(), Readiness(Sync.SYNCING)
         self.view = CatalogView(local_node_id=A, datacenter="dc2", index_start=1)
         self.authorizer: Authorizer | None = EVERYTHING
         self.only_passing = False
@@ -65,7 +66,7 @@ class StartingAgent:
         asyncio.get_running_loop().call_later(delay_s, call)
 
     def sync(self) -> None:
-        self.catalog.change(is_ready=True, is_isolated=False)
+        self.catalog.change(Sync.COMPLETE)
 
     async def ask(self, name: str = "web.service") -> tuple[str, float]:
         """Return the address or else the response code, and the seconds that the query took."""

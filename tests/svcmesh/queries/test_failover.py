@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import CheckRecord, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode
+from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.cluster.wan.topology import DcPlace
 from svcmesh.net.rpc import RpcError
@@ -81,7 +82,7 @@ class Datacenters:
         if datacenter in self.failures:
             raise self.failures[datacenter]
         agent = self.agents.get(datacenter) or FakeAgent()
-        methods = QueryMethods(agent.queries, Readiness(is_ready=True)).methods
+        methods = QueryMethods(agent.queries, Readiness(Sync.COMPLETE)).methods
         return await handler_of(methods, method)(body, timeout_s)
 
 
@@ -143,7 +144,7 @@ def test_token_embedded_in_a_remote_query_grants_no_access() -> None:
         agent = agent_with_acls(Tokens({"root": "node:r:* service:r:*", "anonymous": ""}))
         add(agent, "near")
         execute = handler_of(
-            QueryMethods(agent.queries, Readiness(is_ready=True)).methods, ExecuteQuery.METHOD
+            QueryMethods(agent.queries, Readiness(Sync.COMPLETE)).methods, ExecuteQuery.METHOD
         )
         for token in ("accessor:of-root", "root", ""):
             packed = pack_query(query_record("q", token=token))
@@ -319,7 +320,7 @@ def test_named_query_is_executed_in_the_remote_datacenter() -> None:
 @pytest.mark.parametrize("body", [None, [], ["x"], [["id", b"x"], 1], [1, 2, 3], ["q", 7, 0]])
 def test_malformed_rpc_is_rejected(body: object) -> None:
     async def work() -> None:
-        methods = QueryMethods(FakeAgent().queries, Readiness(is_ready=True)).methods
+        methods = QueryMethods(FakeAgent().queries, Readiness(Sync.COMPLETE)).methods
         for name in methods:
             with pytest.raises(RpcError) as caught:
                 await handler_of(methods, name)(body, 1.0)

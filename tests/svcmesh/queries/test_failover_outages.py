@@ -10,6 +10,7 @@ from svcmesh.acl.authorizer import Authorizer
 from svcmesh.acl.resolver import ResolvedToken
 from svcmesh.api import HttpApi
 from svcmesh.catalog.readiness import Readiness
+from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.cluster.wan.errors import UnreachableError
 from svcmesh.dns.directory import CatalogDirectory
 from svcmesh.net.rpc import RpcError
@@ -186,7 +187,7 @@ def test_server_reports_a_failed_failover_without_appearing_unreachable() -> Non
     async def scenario() -> None:
         world = World()
         world.fail("dc2")
-        methods = QueryMethods(world.agent.queries, Readiness(is_ready=True)).methods
+        methods = QueryMethods(world.agent.queries, Readiness(Sync.COMPLETE)).methods
         with pytest.raises(RpcError) as caught:
             await handler_of(methods, ExecuteNamedQuery.METHOD)(["q", "", 0], 1.0)
         assert caught.value.code == "query-unavailable"

@@ -9,6 +9,7 @@ from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import CheckRecord, NodeId
 from svcmesh.catalog.replica.changes import NodeBound, NodeHealthChanged
+from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.dns.directory import CatalogDirectory
 from svcmesh.dns.readiness import DnsReadiness
 from svcmesh.dns.remote_methods import RemoteDnsEndpoint
@@ -28,10 +29,10 @@ class StartingAgent(World):
         super().__init__()
         self.node(1, "eu", "b")
         endpoint = RemoteDnsEndpoint(
-            server.view, Readiness(is_ready=True), rng=Random(1), remote_targets=server.remote
+            server.view, Readiness(Sync.COMPLETE), rng=Random(1), remote_targets=server.remote
         )
         self._methods = endpoint.methods
-        readiness = DnsReadiness(Readiness(is_ready=False), None)
+        readiness = DnsReadiness(Readiness(Sync.SYNCING), None)
         lookups = StartupLookups(
             self.view, self, readiness, authorizer=lambda: EVERYTHING, token=None,
             only_passing=lambda: False, rng=Random(1),

@@ -9,6 +9,7 @@ from svcmesh.catalog.admission import Admission
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import Body, CheckRecord, Kind, NodeId, ServiceRecord
 from svcmesh.catalog.replica.entries import Usage
+from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
@@ -34,7 +35,7 @@ class Published:
         self.statuses: dict[str, str] = {}
         self.records: dict[str, CheckRecord] = {}
         self.view = CatalogView(local_node_id=NodeId("id"), datacenter="dc1", index_start=1)
-        self.readiness = Readiness(is_ready=True)
+        self.readiness = Readiness(Sync.COMPLETE)
 
     def check_identity(self) -> None:
         """Do nothing: the fake catalog has no node name conflicts."""

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from svcmesh.api.common.kv_cache import KvResponseCache
+from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.net.http.messages import Response
 from svcmesh.net.rpc import OutcomeUnknownError, RpcError
 from svcmesh.raft.messages import Heartbeat
@@ -252,7 +253,7 @@ def test_partially_applied_transaction_is_not_readable(monkeypatch: pytest.Monke
 def test_snapshot_is_not_saved_or_restored_while_the_catalog_is_syncing() -> None:
     async def main() -> None:
         async with cluster() as servers:
-            servers.catalogs[0].readiness.change(is_ready=False, is_isolated=False)
+            servers.catalogs[0].readiness.change(Sync.SYNCING)
             snapshots = servers.leader.snapshots
             with pytest.raises(StoreError, match="still syncing"):
                 await snapshots.save(ConsistencyMode.DEFAULT)

@@ -7,6 +7,7 @@ import pytest
 from svcmesh.api.common import readiness
 from svcmesh.catalog.records import NodeId, ServiceRecord
 from svcmesh.catalog.replica.changes import OwnNode
+from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.client.transport import Transport
 from svcmesh.net.api_connection import resolve_api_connection
 from tests.svcmesh.api.client import Client, serving
@@ -77,7 +78,7 @@ async def test_isolated_agent_responds_and_reports_it_in_headers() -> None:
             return headers["X-Consul-KnownLeader"], silent_s, headers.get(readiness.ALONE)
 
         assert await contact(client) == ("true", 0, None)
-        agent.readiness.change(is_ready=True, is_isolated=True, heard_at=silent_since_at)
+        agent.readiness.change(Sync.COMPLETE, is_isolated=True, heard_at=silent_since_at)
         known, silent_s, alone = await contact(client)
         assert (known, silent_s >= 60, alone) == ("false", True, "true")
         agent.is_ready = True
@@ -86,7 +87,7 @@ async def test_isolated_agent_responds_and_reports_it_in_headers() -> None:
 
 async def test_python_client_accepts_responses_of_an_isolated_agent() -> None:
     agent = with_web(is_ready=True)
-    agent.readiness.change(is_ready=True, is_isolated=True)
+    agent.readiness.change(Sync.COMPLETE, is_isolated=True)
     async with serving(agent) as client:
         transport = Transport(resolve_api_connection(client.base))
         answer = await transport.get("/v1/health/service/web", timeout_s=5.0)

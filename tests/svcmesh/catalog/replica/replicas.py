@@ -35,6 +35,7 @@ from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.external.journal_format import replay_untrusted
 from svcmesh.catalog.replica.messages import Envelope
 from svcmesh.catalog.replica.replica import Replica
+from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.simulate.clock import Posting, VirtualClock, cancel
 from svcmesh.simulate.network import Link, SimulatedNetwork
 from tests.svcmesh.catalog.replica.rows import RowId, Shown, node_record
@@ -426,7 +427,8 @@ class Cluster:
                     agent.epoch = epoch
                     agent.facts.append(effect)
                 case ReadinessChanged():
-                    status = effect.is_ready, effect.is_isolated, effect.is_partial
+                    is_ready = effect.sync is not Sync.SYNCING
+                    status = is_ready, effect.is_isolated, effect.sync is Sync.PARTIAL
                     assert status != (agent.is_ready, agent.is_isolated, agent.is_partial)
                     agent.is_ready, agent.is_isolated, agent.is_partial = status
                     agent.facts.append(effect)

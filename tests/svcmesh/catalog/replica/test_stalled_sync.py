@@ -206,6 +206,8 @@ def test_peer_whose_records_have_not_arrived_is_asked_before_the_sync_ends() -> 
         epoch_of={"starting": 1}.get,
         expects_peers=True,
         known=(),
+        servers=(),
+        is_server=False,
         now=0.0,
     )
     sync.meet("starting", now=0.0)
@@ -223,6 +225,8 @@ def test_partial_agent_does_not_wait_for_a_peer_that_became_partial_later() -> N
         epoch_of=lambda _: 1,
         expects_peers=True,
         known=(),
+        servers=(),
+        is_server=False,
         now=0.0,
     )
     sync.meet("old", now=0.0)

@@ -10,6 +10,7 @@ from msgspec import structs
 from gossip import lan
 from gossip.serf.events import MemberEvent, MemberFailed, MemberReaped, MemberStatus
 from svcmesh.catalog.readiness import Doubt, Readiness
+from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.cluster.lan.lost_peers import REJOIN_S, LostPeers
 from tests.gossip.machines import Bench, alive, dead, name, of_type
 from tests.svcmesh.dns.test_startup import virtual_time
@@ -23,7 +24,7 @@ class Agent:
     def __init__(self, peers: int) -> None:
         self.bench = Bench(members=peers, swim=replace(lan(), tcp_pings=False))
         self.machine, self.gossip = self.bench.machine, self
-        self.readiness, self.is_leader = Readiness(is_ready=True), False
+        self.readiness, self.is_leader = Readiness(Sync.COMPLETE), False
         self.lost: set[str] = set()
         self.doubts_at_failures: list[Doubt | None] = []
         self.bench.effects.clear()
@@ -118,7 +119,7 @@ async def test_only_a_failure_without_a_confirmed_crash_counts(
     agent.receive(structs.replace(dead(name(1), 1, reporter), refused=is_refused))
     agent.receive(dead(name(2), 1, "m2"))
     assert agent.readiness.doubt is doubt
-    agent.readiness = Readiness(is_ready=True)
+    agent.readiness = Readiness(Sync.COMPLETE)
     agent.restart()
     assert agent.readiness.doubt is doubt
 
@@ -128,7 +129,7 @@ async def test_leader_is_never_alone() -> None:
     agent = Agent(1)
     agent.is_leader = True
     await agent.cut_off()
-    agent.readiness.change(is_ready=True, is_isolated=True)
+    agent.readiness.change(Sync.COMPLETE, is_isolated=True)
     assert (agent.doubts_at_failures, agent.lost, agent.readiness.is_whole) == ([None], set(), True)
     agent.is_leader = False
     await agent.run_for(1)
@@ -177,7 +178,7 @@ async def test_agent_waits_briefly_for_the_other_lost_peers_after_one_returns(
 async def test_silence_isolates_a_server_only_while_it_is_not_the_leader() -> None:
     agent = Agent(0)
     agent.replica.is_isolated = True
-    agent.readiness.change(is_ready=True, is_isolated=True)
+    agent.readiness.change(Sync.COMPLETE, is_isolated=True)
     for is_leader in (True, False):
         agent.is_leader = is_leader
         await agent.run_for(1)

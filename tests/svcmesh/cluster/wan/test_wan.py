@@ -6,7 +6,8 @@ from unittest.mock import MagicMock
 import pytest
 
 from gossip.types import Address, Peer
-from svcmesh.catalog.readiness import Contact, Readiness, Sync
+from svcmesh.catalog.readiness import Contact, Readiness
+from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.cluster.lan.joining import JoinFailure
 from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.cluster.wan import wan
@@ -105,7 +106,7 @@ async def test_new_server_calls_no_datacenter_unknown_before_it_has_asked_the_ot
     other = member("s2", role="consul", svcmesh="1.2.0")
     lan = MagicMock(servers=[member("s1", role="consul", svcmesh="1"), *[other] * has_other_server])
     config, state = MagicMock(node_name="s1", datacenter="dc1"), MagicMock(known_peers=[])
-    catalog = MagicMock(readiness=Readiness(is_ready=is_synced))
+    catalog = MagicMock(readiness=Readiness(Sync.COMPLETE if is_synced else Sync.SYNCING))
     pool = wan.WanPool(config, MagicMock(), lan, catalog, state, MagicMock())
     pool.joiner.failure = None
     assert pool.knows_datacenters is is_known

@@ -7,6 +7,7 @@ from svcmesh.acl.authorizer import EVERYTHING
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.agent.diagnostics import pool_facts
 from svcmesh.catalog.readiness import Readiness
+from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.cluster.lan.joining import JoinFailure
 from svcmesh.diagnostics.detectors.pool import DuplicateName, JoinFacts, PoolFacts, pool_problems
 from svcmesh.diagnostics.problems import Problem, Severity, Subject, format_problem
@@ -59,7 +60,7 @@ def test_member_of_a_running_cluster_is_told_that_retry_join_is_outdated(
 ) -> None:
     lan = MagicMock(servers=[MagicMock(status=server_status)])
     lan.joiner = MagicMock(what="the cluster", failure=JoinFailure(reason, 100.0))
-    readiness = Readiness(is_ready=True)
+    readiness = Readiness(Sync.COMPLETE)
     (text,) = messages(pool_facts(lan, None, MagicMock(readiness=readiness, lost_identity=None)))
     assert text.startswith(summary)
     assert ("update retry_join" in text) is ("retry_join" in summary)
@@ -67,8 +68,8 @@ def test_member_of_a_running_cluster_is_told_that_retry_join_is_outdated(
 
 def test_catalog_that_is_partial_because_of_a_peer_is_reported() -> None:
     lan = MagicMock(joiner=MagicMock(failure=None), **{"pool.missing_peers.return_value": []})
-    readiness = Readiness(is_ready=False)
-    readiness.change(is_ready=True, is_partial=True)
+    readiness = Readiness(Sync.SYNCING)
+    readiness.change(Sync.PARTIAL)
     readiness.since_utc = 100.0
     (text,) = messages(pool_facts(lan, None, MagicMock(readiness=readiness, lost_identity=None)))
     assert "synced only with agents whose catalog is incomplete" in text
@@ -114,7 +115,7 @@ def test_join_advice_distinguishes_the_port_from_the_gossip_key(why: str, advice
 
 def test_agent_that_is_alone_is_listed_before_outages_and_told_how_to_end_that() -> None:
     lan = MagicMock(joiner=MagicMock(failure=None), **{"pool.missing_peers.return_value": ["s1"]})
-    readiness = Readiness(is_ready=True)
+    readiness = Readiness(Sync.COMPLETE)
     readiness.note_peers(are_lost=True, is_leader=False, heard_at=0.0)
     facts = pool_facts(lan, None, MagicMock(readiness=readiness, lost_identity=None))
     outage = Problem(Severity.OUTAGE, Subject.SERVICE, "web", "its only instance is down")

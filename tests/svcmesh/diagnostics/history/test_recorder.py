@@ -11,6 +11,7 @@ from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import Body, CheckRecord, NodeId, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.bodies import body_key
 from svcmesh.catalog.replica.changes import NodeBound, OwnNode, RecordChanged, ViewChange
+from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.catalog.view.change_log import ChangeKind, ChangeLog
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.history import recorder
@@ -30,7 +31,7 @@ class Run:
         self.view = CatalogView(local_node_id=N1, datacenter="dc1", index_start=1)
         self.log = ChangeLog(started_utc=time.time())
         self.recorder = HistoryRecorder(
-            self.log, self.view, Readiness(is_ready=True), node="n1", data_dir=data_dir
+            self.log, self.view, Readiness(Sync.COMPLETE), node="n1", data_dir=data_dir
         )
         for node_id, name in ((N1, "n1"), (N2, "n2")):
             self.put(node_id, NodeRecord(name, "10.0.0.1", "dc1"), is_synced=False)

@@ -31,6 +31,7 @@ from svcmesh.catalog.records import (
     QueryRecord,
     ServiceRecord,
 )
+from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.config import load_config
 from svcmesh.integrations.xds.calls import CallError
@@ -48,7 +49,7 @@ from tests.svcmesh.dns.test_directory import put, view_with_web
 from tests.svcmesh.integrations.xds.assignments import assignment
 from tests.virtual import run
 
-READY = Readiness(is_ready=True)
+READY = Readiness(Sync.COMPLETE)
 WEB = endpoint("10.0.0.1", 80, 10)
 WARNING = endpoint("10.0.0.1", 80, 2)
 
@@ -154,13 +155,13 @@ async def test_skipped_host_name_is_logged(
 
 def test_endpoints_are_withheld_until_the_catalog_is_in_sync() -> None:
     async def scenario() -> float:
-        readiness, clock = Readiness(is_ready=False), asyncio.get_running_loop().time
+        readiness, clock = Readiness(Sync.SYNCING), asyncio.get_running_loop().time
         subject = following(readiness=readiness)
         news: asyncio.Queue[Subscription] = asyncio.Queue()
         subject.follow("web", news.put_nowait)
         await asyncio.sleep(1.5)
         assert news.empty()
-        readiness.change(is_ready=True, is_isolated=False)
+        readiness.change(Sync.COMPLETE)
         whole_at = clock()
         await news.get()
         await subject.close()

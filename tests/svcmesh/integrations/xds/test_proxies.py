@@ -11,6 +11,7 @@ from svcmesh.acl.authorizer import Authorizer
 from svcmesh.acl.resolver import ResolvedToken
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import ServiceRecord
+from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.integrations.xds.delta import DeltaStream
 from svcmesh.integrations.xds.endpoints import ServiceEndpoints
 from svcmesh.integrations.xds.instances import TOKEN_S, Instances
@@ -304,12 +305,12 @@ def test_sidecar_binds_its_registered_address_only_if_this_host_has_it(
 def test_sidecar_gets_no_listeners_while_its_prepared_query_may_not_be_synced() -> None:
     async def scene() -> None:
         agent = FakeAgent()
-        agent.readiness = Readiness(is_ready=False)
+        agent.readiness = Readiness(Sync.SYNCING)
         await register(agent, QUERY)
         with connected(agent) as envoy:
             await asyncio.sleep(3)
             assert envoy.has == {}
-            agent.readiness.change(is_ready=True)
+            agent.readiness.change(Sync.COMPLETE)
             await asyncio.sleep(3)
             assert "inbound" in envoy.has[LISTENER]
 
