@@ -3,6 +3,7 @@
 import pytest
 
 from tests.simulation.clients import NXDOMAIN, SERVFAIL
+from tests.simulation.cluster import GOSSIP
 from tests.simulation.model.records import KINDS
 
 shared_kinds = pytest.mark.parametrize(
@@ -64,6 +65,36 @@ def test_agent_that_restarts_without_peers_returns_errors_until_force_leave(clus
     c1.put("agent/force-leave/c2")
     assert c1.get("health/service/db") == []
     assert c1.dns("db.service") == NXDOMAIN
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("repair", ["heal", "force-leave"])
+def test_doctor_names_the_clients_that_a_sole_server_cannot_reach(cluster, restarts, repair):
+    s1, _ = cluster.start("s1 c1")
+    cluster.advance(5)
+    if restarts:
+        s1.stop()
+    cluster.isolate(s1, traffic=GOSSIP)
+    if restarts:
+        s1.start()
+    cluster.wait_until(lambda: "it is the leader" in str(s1.doctor()))
+    assert "(c1)" in str(s1.get("agent/doctor"))
+
+    if repair == "heal":
+        cluster.heal()
+    else:
+        s1.put("agent/force-leave/c1")
+    cluster.wait_until(lambda: s1.doctor() == [], within_s=120)
+
+
+def test_doctor_is_quiet_on_a_sole_server_whose_clients_have_left(cluster):
+    s1, c1 = cluster.start("s1 c1")
+    c1.leave()
+    cluster.advance(30)
+    assert s1.doctor() == []
+    s1.restart()
+    cluster.advance(30)
+    assert s1.doctor() == []
 
 
 def test_leader_without_peers_is_not_alone(cluster):

@@ -2,6 +2,7 @@
 
 import asyncio
 from dataclasses import replace
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -33,6 +34,7 @@ class Agent:
     def restart(self) -> None:
         self.replica = SimpleNamespace(heard_at=0.0, is_isolated=False, is_partial=False)
         catalog = SimpleNamespace(readiness=self.readiness, view=self, replica=self.replica)
+        catalog.note_peers = partial(self.readiness.note_peers, heard_at=0.0)
         self.monitor = LostPeers(self, catalog, lambda: self.is_leader)
         self.monitor.start()
 
