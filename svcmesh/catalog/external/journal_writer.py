@@ -20,7 +20,7 @@ from svcmesh.lib.disk.journal import HEADER_2, Journal
 from svcmesh.lib.loop.bounded_dict import RepeatSuppressor
 from svcmesh.lib.loop.events import is_set_within
 from svcmesh.lib.loop.send_budget import SendBudget
-from svcmesh.lib.loop.threads import in_thread
+from svcmesh.lib.loop.threads import WorkerThread
 
 logger = logging.getLogger("agent.catalog")
 
@@ -144,6 +144,7 @@ class ExternalFile:
         self._is_past_unwanted = self._is_closing = False
         self._waiting: list[asyncio.Future[None]] = []
         self._error_suppressor = RepeatSuppressor(REPEAT_LOG_S)
+        self._thread = WorkerThread("external-journal")
         store.track_changes()
         self._task = self._loop.create_task(self._run())
         self._task.add_done_callback(self._on_task_done)
@@ -218,7 +219,8 @@ class ExternalFile:
         changes.update(self._store.take_unsaved())
         changes.datacenter, changes.unshared_ms = self._datacenter, self.unshared_ms
         try:
-            await in_thread(partial(self._journal.commit, changes, key_count=self._store.key_count))
+            key_count = self._store.key_count
+            await self._thread.run(partial(self._journal.commit, changes, key_count=key_count))
         except OSError as error:
             problem = StorageError(f"cannot write {FILE_NAME}: {error.strerror}")
             self._log_error(
@@ -235,7 +237,7 @@ class ExternalFile:
         # Clear the flag first, so that a concurrent request is not lost.
         self._is_past_unwanted = False
         try:
-            await in_thread(self._journal.drop_old_queries)
+            await self._thread.run(self._journal.drop_old_queries)
         except OSError as error:
             self._is_past_unwanted = True
             self._log_error(
@@ -246,6 +248,7 @@ class ExternalFile:
         return True
 
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
+        self._thread.close()
         if not task.cancelled() and (error := task.exception()) is not None:
             logger.error("%s", _STOPPED, exc_info=error)
         resolve_write_waiters(self._waiting, StorageError(_STOPPED))

@@ -29,7 +29,7 @@ async def in_thread(call: Callable[[], T]) -> T:
 class WorkerThread:
     """Runs blocking calls in order in one daemon thread, which starts with the first call.
 
-    Use this instead of `in_thread` for periodic calls that are cheaper than starting a thread. A
+    Use this instead of `in_thread` for frequent calls that are cheaper than starting a thread. A
     call that hangs delays only the later calls of the same worker.
     """
 

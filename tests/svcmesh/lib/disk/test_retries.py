@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import threading
 from types import SimpleNamespace
 
 import pytest
@@ -16,6 +17,7 @@ from svcmesh.lib.disk.group_commit import RETRY_S, GroupCommitter
 from svcmesh.services import last_states
 from svcmesh.services.persistence import load_persisted
 from svcmesh.store.server.peer_discovery import PeerDiscovery
+from tests.patience import until
 from tests.svcmesh.lib.disk.faults import FullDisk
 from tests.svcmesh.services.world import Published, local_state, ttl
 from tests.virtual import run
@@ -141,3 +143,18 @@ def test_check_states_are_postponed_after_the_first_failed_batch(monkeypatch):
 
     monkeypatch.setattr(last_states, "SAVE_BATCH_SIZE", 1)
     run(main())
+
+
+async def test_writes_share_one_thread_that_ends_with_the_committer() -> None:
+    threads = set()
+
+    class Recording(DataDir):
+        def commit(self, changes) -> None:
+            threads.add(threading.current_thread())
+
+    disk = GroupCommitter(Recording(None))
+    for content in (b"1", b"2", b"3"):
+        await disk.commit({"one": content})
+    await disk.close()
+    (writer,) = threads
+    await until(lambda: not writer.is_alive())
