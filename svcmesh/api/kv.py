@@ -174,8 +174,7 @@ async def _entries(bodies: Bodies, call: Call) -> Response:
     if "raw" in call.params and not is_tree:
         return Response(KvEntry(*entries[0]).value, {**headers, **RAW_HEADERS})
     value = Rows(entries, _row_json) if is_tree else [_row_json(entries[0])]
-    size_bytes = sum(len(row[1]) for row in entries)
-    if len(entries) < SHARED_ROWS_MIN and size_bytes < SHARED_BYTES_MIN:
+    if len(entries) < SHARED_ROWS_MIN and sum(len(row[1]) for row in entries) < SHARED_BYTES_MIN:
         return await json_response(call, value, headers)
     return await _shared(bodies, call, source, value, headers)
 
