@@ -77,8 +77,8 @@ class WatchedSelector(DefaultSelector):
 class WatchedEventLoop(asyncio.SelectorEventLoop):
     """An asyncio event loop that measures its own lag, for use by `LoopMonitor`."""
 
-    def __init__(self) -> None:
-        self.watched = WatchedSelector()
+    def __init__(self, selector: WatchedSelector | None = None) -> None:
+        self.watched = selector or WatchedSelector()
         super().__init__(self.watched)
 
 
