@@ -75,16 +75,45 @@ class Cluster:
             nodes.append(Node(name, datacenter, ip, self.directory / name, {"server": is_server}))
         self.nodes += nodes
         for node in nodes:
-            servers = self.servers(node.datacenter)
-            node.settings["retry_join"] = _host_names(servers or self.agents(node.datacenter))
+            self._set_join_addresses(node)
             if node.is_server:
-                remote = [other for other in self.nodes if other.is_server and other not in servers]
-                node.settings["retry_join_wan"] = _host_names(remote)
+                servers = self.servers(node.datacenter)
                 node.settings["bootstrap_expect"] = servers[0].settings.get(
                     "bootstrap_expect", len(servers)
                 )
             node.settings |= settings
         return nodes
+
+    def retire(self, node):
+        """Remove a host permanently, as the manual says, and update the others' join addresses.
+
+        A running agent leaves, and a stopped one is force-left. The agents use the new addresses
+        after their next start or reload.
+        """
+        logger.info("retire %s", node)
+        self.nodes.remove(node)
+        if node.is_running:
+            node.leave()
+        elif running := [other for other in self.agents(node.datacenter) if other.is_running]:
+            running[0].put(f"agent/force-leave/{node.node_name}")
+        node.power_off()
+        for other in self.nodes:
+            self._set_join_addresses(other)
+
+    def replace(self, node, name, **settings):
+        """Start the host `name`, retire `node` once it has joined, and return the new host."""
+        [new] = self.add(name, **settings)
+        new.settings.pop("bootstrap_expect", None)
+        self.launch([new])
+        self.retire(node)
+        return new
+
+    def _set_join_addresses(self, node):
+        servers = self.servers(node.datacenter)
+        node.settings["retry_join"] = _host_names(servers or self.agents(node.datacenter))
+        if node.is_server:
+            remote = [other for other in self.nodes if other.is_server and other not in servers]
+            node.settings["retry_join_wan"] = _host_names(remote)
 
     def _has_joined(self, node):
         assert node.is_running, f"{node} exited with {node.process.exit_code}"

@@ -156,3 +156,22 @@ def test_doctor_is_quiet_once_a_replacement_has_taken_over_the_name(cluster):
     cluster.advance(10)
 
     assert c1.doctor() == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("secure", [False, True])
+def test_data_survives_the_replacement_of_every_server(cluster, secure):
+    s1, s2, s3, c1 = cluster.start("s1 s2 s3 c1", secure=secure)
+    c1.put("kv/color", "green")
+    c1.put("catalog/register", {"Node": "db", "Address": "192.0.2.1"})
+    c1.stop()
+    s3.power_off()
+
+    for old, name in (s3, "s4"), (s1, "s5"), (s2, "s6"):
+        cluster.replace(old, name)
+    c1.start()
+
+    cluster.wait_until(lambda: c1.voters() == ["s4", "s5", "s6"])
+    assert c1.get("kv/color?raw") == "green"
+    assert c1.dns("db.node", "A").values == ["192.0.2.1"]
+    cluster.wait_until(lambda: c1.doctor() == [])
