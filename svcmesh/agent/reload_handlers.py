@@ -79,10 +79,15 @@ class ReloadHandlers(Struct, frozen=True):
             **dict.fromkeys(ACL_TOKENS, lambda new: self.tokens.reconfigure(new.acl)),
             "log_level": lambda new: self.agent.logs.set_own_level(new.log_level),
             **dict.fromkeys(DNS_SETTINGS, self._reconfigure_dns),
-            "acl.enforce": self.agent.lan.advertise_acl_enforcement,
+            "acl.enforce": self._apply_acl_enforcement,
             **dict.fromkeys(READ_AT_USE, read_at_use),
             **dict.fromkeys(TLS_SETTINGS, applied_with_files),
         }
+
+    def _apply_acl_enforcement(self, config: AgentConfig) -> None:
+        self.agent.lan.advertise_acl_enforcement(config)
+        if (server := self.agent.store.server) is not None:
+            server.set_acl_enforcement(is_enforced=config.acl.enforce)
 
     def _reconfigure_dns(self, config: AgentConfig) -> None:
         self.dns.reconfigure(config)

@@ -59,6 +59,7 @@ TOKEN_BYTES: Final = 80
 class _Waiting(NamedTuple):
     since: float
     revision: StateRevision
+    servers_deny: bool
     reply: Reply[bytes]
 
 
@@ -98,9 +99,9 @@ class TokenSyncEndpoint:
         revision = request.revision
         if not self._server.consensus.has_caught_up:
             return False
-        knows_policy = request.servers_deny in (None, self._part.denies_by_default)
-        if knows_policy and not self._part.is_urgent_since(revision):
-            self._waiting.append(_Waiting(self._loop.time(), revision, reply))
+        denies = self._part.denies_by_default
+        if request.servers_deny in (None, denies) and not self._part.is_urgent_since(revision):
+            self._waiting.append(_Waiting(self._loop.time(), revision, denies, reply))
             if not self._is_replying:
                 self._is_replying = True
                 self._tasks.spawn(self._reply_to_waiting())
@@ -137,7 +138,7 @@ class TokenSyncEndpoint:
                 )
                 replied = 0
                 while self._waiting and (not has_leader or self._is_due(self._waiting[0], now)):
-                    _, revision, reply = self._waiting.popleft()
+                    _, revision, _, reply = self._waiting.popleft()
                     if has_leader:
                         reply(await self._answer(revision))
                     else:
@@ -151,12 +152,14 @@ class TokenSyncEndpoint:
     def _is_due(self, waiting: _Waiting, now: float) -> bool:
         """Return whether a blocked request must be answered now.
 
-        That is so after a change that may revoke a permission, after `NON_URGENT_DELAY_S` if there
-        is any other change, and after `WAIT_S` regardless. No request is due before an older one.
+        That is so after a change of `acl.enforce` or one that may revoke a permission, after
+        `NON_URGENT_DELAY_S` if there is any other change, and after `WAIT_S` regardless. No request
+        is due before an older one.
         """
         part, waited_s = self._part, now - waiting.since
         return (
             part.is_urgent_since(waiting.revision)
+            or waiting.servers_deny != part.denies_by_default
             or waited_s >= WAIT_S
             or (waited_s >= NON_URGENT_DELAY_S and waiting.revision != part.revision)
         )

@@ -44,3 +44,19 @@ def test_servers_deny_holds_on_a_client_through_an_outage_and_a_lost_replica(clu
     s1.start()
     cluster.wait_until(lambda: c1.http(*PRIVILEGED[0], token="").status != 500)
     assert c1.http(*PRIVILEGED[0], token="").status == 403
+
+
+def test_client_adopts_deny_only_while_the_servers_enforce_it(cluster):
+    s1, c1 = cluster.start("s1 c1", secure=True)
+    s1.settings["acl"]["enforce"] = False
+    s1.restart()
+    c1.settings["acl"]["default_policy"] = "allow"
+    c1.restart()
+    cluster.advance(10)
+    assert c1.http("PUT", "event/fire/deploy", token="").status == 200
+
+    for is_enforced, status in (True, 403), (False, 200):
+        s1.settings["acl"]["enforce"] = is_enforced
+        s1.reload()
+        cluster.advance(2)
+        assert c1.http("PUT", "event/fire/deploy", token="").status == status
