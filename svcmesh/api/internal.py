@@ -29,6 +29,7 @@ from svcmesh.catalog.view.health import instance_status
 from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
 from svcmesh.catalog.view.topics import (
     CHECKS,
+    INSTANCES,
     NODES,
     SERVICES,
     node_checks_topic,
@@ -87,7 +88,7 @@ def services(summaries: Summaries, call: Call) -> Read:
         return Rows(found, lambda summary: summary)
 
     return Read(
-        (SERVICES, NODES, CHECKS), lambda: IncrementalJson(build), is_cacheable=matches is None
+        (INSTANCES, NODES, CHECKS), lambda: IncrementalJson(build), is_cacheable=matches is None
     )
 
 
@@ -105,8 +106,8 @@ def nodes(call: Call) -> Read:
             yield
         return Rows(found, lambda shown: shown)
 
-    # Not cached, because none of these topics covers the instances of all services.
-    return Read((NODES, SERVICES, CHECKS), lambda: IncrementalJson(build), is_cacheable=False)
+    # Not cached, because the response can be as large as the catalog.
+    return Read((NODES, INSTANCES, CHECKS), lambda: IncrementalJson(build), is_cacheable=False)
 
 
 def node(call: Call) -> Read:

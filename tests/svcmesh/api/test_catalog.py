@@ -200,6 +200,28 @@ async def test_services_can_be_filtered_by_their_instances(
         assert answer.json == found
 
 
+@pytest.mark.parametrize("path", ["catalog/services", "catalog/services?node-meta=a:"])
+@pytest.mark.parametrize("change", [{"port": 81}, {"address": "10.0.0.8"}, {"meta": {"a": "b"}}])
+async def test_services_index_changes_with_an_instance(path, change):
+    agent, path = with_web(), f"/v1/{path}"
+    async with serving(agent) as client:
+        before = await client.get(path)
+        task = await waiting(client, path)
+        agent.change(OwnNode(NodeId(NODE_ID)), replace(WEB, **change))
+        after = await task
+        assert after.json == before.json
+        assert after.headers["x-consul-index"] != before.headers["x-consul-index"]
+
+
+@pytest.mark.parametrize("path", ["nodes", f"services?filter={quote('Service.Port == 81')}"])
+async def test_ui_lists_wake_on_instance_change(path):
+    agent = with_web()
+    async with serving(agent) as client:
+        task = await waiting(client, f"/v1/internal/ui/{path}")
+        agent.change(OwnNode(NodeId(NODE_ID)), replace(WEB, port=81))
+        assert (await task).status == 200
+
+
 async def test_filtered_services_query_wakes_on_instance_change() -> None:
     agent = with_web()
     async with serving(agent) as client:
