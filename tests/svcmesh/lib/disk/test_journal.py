@@ -3,13 +3,14 @@
 import errno
 import os
 from collections.abc import Callable
+from itertools import product
 from pathlib import Path
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from svcmesh.lib.disk.journal import HEADER, SUPERSEDED_MIN, Journal
+from svcmesh.lib.disk.journal import HEADER, SECTOR_BYTES, SUPERSEDED_MIN, Journal
 
 CHANGES: list[dict[str, bytes | None]] = [
     {"a": b"1", "b": b'{"name": "x y"}'},
@@ -72,6 +73,66 @@ def test_torn_write_leaves_only_complete_changes_and_a_usable_journal(
         journal.commit({"later": b"9"})
         assert loaded(path) == {**recovered, "later": b"9"}, cut
         assert not (tmp_path / "journal.corrupt").exists(), cut
+
+
+def after_commits(path, *batches):
+    """Commit the batches. Return the file's content, and the offset of the last write."""
+    journal = Journal(path)
+    journal.load()
+    for batch in batches:
+        start = path.stat().st_size
+        journal.commit(batch)
+    return path.read_bytes(), start
+
+
+def zeroed(content, start, end):
+    return content[:start] + bytes(len(content[start:end])) + content[end:]
+
+
+def rows(prefix, count, size=100):
+    return {f"{prefix}{number}": b"x" * size for number in range(count)}
+
+
+@pytest.mark.parametrize("last", [rows("new", 3), rows("new", 12), rows("new", 1, size=1500)])
+def test_power_loss_may_drop_any_sectors_of_the_last_write(tmp_path, last):
+    path, acknowledged = tmp_path / "journal", rows("old", 3)
+    content, start = after_commits(path, acknowledged, last)
+    sectors = range(0, len(content), SECTOR_BYTES)
+    for losses in product([False, True], repeat=len(sectors)):
+        if losses[-1] and not losses[0] and losses != tuple(sorted(losses)):
+            continue  # Nothing shows where this write began, so it counts as damage.
+        torn = content
+        for at, is_lost in zip(sectors, losses, strict=True):
+            torn = zeroed(torn, max(at, start), at + SECTOR_BYTES) if is_lost else torn
+        path.write_bytes(torn)
+        journal = Journal(path)
+        recovered = dict(journal.load())
+        assert not journal.has_lost_data, losses
+        assert acknowledged.items() <= recovered.items() <= (acknowledged | last).items()
+        journal.commit({"later": b"9"})
+        assert loaded(path) == {**recovered, "later": b"9"}
+
+
+@pytest.mark.parametrize("later", [[rows("new", 12)], [rows(f"n{n}-", 1) for n in range(12)]])
+@pytest.mark.parametrize("start", [len(HEADER), SECTOR_BYTES])
+def test_zeros_in_an_acknowledged_write_are_damage(tmp_path, start, later):
+    path = tmp_path / "journal"
+    content, _ = after_commits(path, rows("old", 12), *later)
+    path.write_bytes(zeroed(content, start, 2 * SECTOR_BYTES))
+    journal = Journal(path)
+    assert journal.load().items() >= later[-1].items()
+    assert journal.has_lost_data
+
+
+@pytest.mark.parametrize(
+    ("start", "end", "was_closed"), [(512, 1024, True), (513, 1024, False), (512, 1023, False)]
+)
+def test_zeros_that_no_power_loss_explains_are_damage(tmp_path, start, end, was_closed):
+    path = tmp_path / "journal"
+    path.write_bytes(zeroed(after_commits(path, rows("new", 12))[0], start, end))
+    journal = Journal(path)
+    assert "new11" in journal.load(was_closed=was_closed)
+    assert journal.has_lost_data
 
 
 @given(st.data())
