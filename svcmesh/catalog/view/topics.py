@@ -61,14 +61,6 @@ QUERIES = Topic(Part.QUERIES)
 POLICIES = Topic(Part.POLICIES)
 
 
-def clock_index(wall_ms: int) -> int:
-    """Return the lowest index of an agent that starts at this Unix time.
-
-    It rises faster than a catalog changes, and has at most 14 digits, which Lua prints exactly.
-    """
-    return 32 * wall_ms
-
-
 def node_topic(name: str) -> Topic:
     """Return the watch topic for one node and its services."""
     return Topic(Part.NODE, name.lower())

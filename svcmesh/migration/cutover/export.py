@@ -15,7 +15,7 @@ from msgspec import Struct
 
 from svcmesh.acl.authorizer import Authorizer
 from svcmesh.acl.records import ANONYMOUS, GLOBAL_READ_ONLY, Role, Token, kind_of, newer_field
-from svcmesh.catalog.view.topics import clock_index
+from svcmesh.catalog.view.index_range import ABOVE_ALL_AGENTS
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.threads import in_thread
 from svcmesh.lib.phrases import join_truncated
@@ -165,8 +165,8 @@ async def export_rest(
         own = (RecordType.POLICY, GLOBAL_READ_ONLY.encode())
         non_kv = [record for record in non_kv if (record.type, record.value.get(b"ID")) != own]
     _check_catalog_fields(non_kv, rollback_records)
-    # Each agent has its own catalog index, which starts from the clock.
-    index = max(state.index, agent.catalog.view.index, clock_index(time.time_ns() // 1_000_000))
+    # Consul blocks a query until its own index is higher, and each agent has its own catalog index.
+    index = max(state.index, agent.catalog.view.index, ABOVE_ALL_AGENTS)
     after = [
         bytes([type_]) + packed
         for type_, packed in rollback_records.records

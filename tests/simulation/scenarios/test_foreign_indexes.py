@@ -32,3 +32,22 @@ def test_repeated_foreign_index_does_not_delay_a_change(cluster):
     s1.put("agent/service/deregister/web")
     assert blocked.wait().json == []
     assert cluster.now - started_at < 0.9
+
+
+@pytest.mark.parametrize("event", ["stop", "kill", "replace", "upgrade"])
+def test_watch_sees_a_change_on_a_restarted_or_replaced_agent(cluster, event):
+    (s1, c1), path = cluster.start("s1 c1"), "health/service/web?passing"
+    before = watch(c1, path)
+    c1.kill() if event == "kill" else c1.stop()
+    if event == "replace":
+        c1.wipe()
+    elif event == "upgrade":
+        before = 57546142112416
+        (c1.data_dir / "index").write_text(str(before + 2**20))
+    s1.register("web", 80)
+    c1.start()
+    started_at, response = cluster.now, c1.http("GET", f"{path}&index={before}&wait=1m")
+    assert cluster.now - started_at < 10
+    assert len(response.json) == 1
+    lowest = before if event in ("stop", "kill") else 0
+    assert lowest < int(response.headers["x-consul-index"]) < 2**31

@@ -3,7 +3,9 @@
 import asyncio
 import errno
 from collections.abc import Mapping
+from itertools import pairwise
 from pathlib import Path
+from random import Random
 from typing import cast
 
 import pytest
@@ -13,13 +15,13 @@ from gossip.serf.lamport import LamportTimes
 from gossip.types import Address, Incarnation, LamportTime, MemberName, Peer
 from svcmesh.agent.persistent_state import (
     INCARNATION_MAX,
-    INDEX_BLOCK,
     OwnState,
     load_node_id,
     reserve_epoch,
     reserve_incarnation,
     reserve_indexes,
 )
+from svcmesh.catalog.view.index_range import RESERVED_MIN, first_index
 from svcmesh.cluster.lan.peers import LAN_FILES, SavedPeers, unpack_clocks, unpack_peers
 from svcmesh.config import load_config
 from svcmesh.errors import StorageError
@@ -29,8 +31,6 @@ from tests import virtual
 from tests.patience import until
 
 CONFIG = load_config({"dev": True}, [])
-
-NOW_MS = 1_800_000_000_000
 
 
 def times(number: int) -> LamportTimes:
@@ -58,24 +58,33 @@ def test_incarnation_increases_up_to_the_maximum() -> None:
     assert reserve_incarnation(data_dir, wall_s=2**40) == INCARNATION_MAX
 
 
-def test_index_starts_above_the_previously_reserved_block(tmp_path: Path) -> None:
-    data_dir = DataDir(tmp_path)
-    first = reserve_indexes(data_dir, wall_ms=NOW_MS)
-    assert reserve_indexes(data_dir, wall_ms=1) > first + INDEX_BLOCK
+def test_indexes_rise_and_fit_32_bits_after_100_000_starts():
+    class Unlucky(Random):
+        def randint(self, _, highest):
+            return highest
+
+    data_dir, rng = DataDir(None), Unlucky()
+    firsts = [reserve_indexes(data_dir, rng) for _ in range(100_000)]
+    assert all(later > first + RESERVED_MIN for first, later in pairwise(firsts))
+    assert firsts[-1] + RESERVED_MIN < 2**31
 
 
-@pytest.mark.parametrize("content", [None, b"", b"7", b"-7", b"junk", b"9" * 16])
-def test_index_rises_although_its_file_is_lost_or_damaged(
-    tmp_path: Path, content: bytes | None
-) -> None:
-    data_dir = DataDir(tmp_path)
-    first = reserve_indexes(data_dir, wall_ms=NOW_MS)
-    data_dir.commit({"index": content})
-    assert first + 10_000 < reserve_indexes(data_dir, wall_ms=NOW_MS + 1000) < 10**14
+@pytest.mark.parametrize("content", [None, b"", b"-7", b"junk", b"57546142112416"])
+def test_index_that_is_lost_damaged_or_from_1_3_starts_small_and_then_rises(content):
+    firsts, rng = set(), Random(1)
+    for _ in range(200):
+        data_dir = DataDir(None)
+        data_dir.commit({"index": content})
+        firsts.add(first := reserve_indexes(data_dir, rng))
+        assert 0 < first < reserve_indexes(data_dir, rng) < 2**29
+    assert len(firsts) == 200
 
 
-def test_agents_that_start_together_get_different_indexes() -> None:
-    assert len({reserve_indexes(DataDir(None), wall_ms=NOW_MS) for _ in range(10)}) > 1
+@pytest.mark.parametrize("saved", [7, 2**31])
+def test_agents_that_start_from_the_same_saved_index_get_different_higher_ones(saved):
+    firsts = {first_index(saved, Random(seed)) for seed in range(10)}
+    assert len(firsts) == 10
+    assert min(firsts) > saved
 
 
 class Member:
@@ -157,7 +166,16 @@ async def test_changed_members_are_saved_on_notification() -> None:
 async def test_next_index_block_is_reserved_before_the_current_one_runs_out() -> None:
     async with Run() as run:
         run.index = reserved = run.disk.index_reserved
-        await until(lambda: run.disk.index_reserved >= reserved + INDEX_BLOCK)
+        await until(lambda: run.disk.index_reserved >= reserved + RESERVED_MIN)
+
+
+async def test_burst_of_changes_reserves_indexes_without_waiting_for_a_save():
+    run = Run()
+    for step in range(1, 100):
+        index = run.index + step * RESERVED_MIN // 3
+        assert index <= run.disk.index_reserved
+        run.state.note_index(index)
+        await until(lambda index=index: run.disk.index_reserved >= index + RESERVED_MIN // 2)
 
 
 async def test_failed_write_is_retried_when_the_disk_has_space() -> None:
@@ -174,7 +192,7 @@ def test_existing_agent_starts_on_a_full_disk_but_not_after_an_io_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int, *, starts: bool
 ) -> None:
     data_dir = DataDir(tmp_path)
-    first = reserve_epoch(data_dir, wall_ms=1000)
+    first, saved = reserve_epoch(data_dir, wall_ms=1000), reserve_indexes(data_dir, Random(0))
 
     def refuse(path: Path, content: bytes) -> None:
         raise OSError(number, "no")
@@ -183,7 +201,9 @@ def test_existing_agent_starts_on_a_full_disk_but_not_after_an_io_error(
     if starts:
         assert reserve_epoch(data_dir, wall_ms=1000) > first
         # The next run does not reuse indexes either.
-        assert reserve_indexes(data_dir, wall_ms=2000) < reserve_indexes(data_dir, wall_ms=3000)
+        one, other = (reserve_indexes(data_dir, Random(seed)) for seed in (1, 2))
+        assert min(one, other) > saved + RESERVED_MIN
+        assert abs(one - other) > 10 * RESERVED_MIN
     else:
         with pytest.raises(StorageError):
             reserve_epoch(data_dir, wall_ms=1000)

@@ -4,12 +4,14 @@ import json
 from io import BytesIO
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from svcmesh.acl.records import Policy, Token, encode_record
+from svcmesh.catalog.view.index_range import NEW_FIRST_MAX
 from svcmesh.config import load_config
 from svcmesh.errors import SvcmeshError
 from svcmesh.migration.cutover.consul import ConsulError
@@ -83,3 +85,18 @@ async def test_catalog_field_that_the_oldest_consul_server_lacks_is_rejected() -
     assert str(caught.value).splitlines()[1:] == [
         "node 'db': service 'web': Locality is not supported before Consul 1.17, and this is 1.16.2"
     ]
+
+
+async def test_consul_continues_above_every_agents_index_but_within_32_bits():
+    async def read(*_):
+        return SimpleNamespace(body="[]")
+
+    consensus = SimpleNamespace(
+        wait_until_readable=AsyncMock(), on_loop=SimpleNamespace(chunks=list)
+    )
+    server = SimpleNamespace(state=StoreState(), consensus=consensus)
+    config, catalog = load_config({"dev": True}, []), SimpleNamespace(view=SimpleNamespace(index=7))
+    agent = SimpleNamespace(server=server, config=lambda: config, read=read, catalog=catalog)
+    exported = await export_rest(agent, RollbackRecords(1, (), ()), "", KeyPreExport())
+    exported.file.close()
+    assert 2 * NEW_FIRST_MAX < exported.index <= 2**30
