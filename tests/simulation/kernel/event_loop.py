@@ -35,7 +35,7 @@ class Selector(selectors.BaseSelector):
         fd = file if isinstance(file, int) else file.fileno()
         key = self._keys[fd] = self._keys[file] = selectors.SelectorKey(file, fd, events, data)
         sock = self._candidates[fd] = self._sockets[fd]
-        sock.on_ready = self._on_ready
+        sock.on_ready[self] = self._on_ready
         return key
 
     def unregister(self, file):

@@ -57,7 +57,8 @@ class Socket:
         self.received = deque()
         self.options = {}
         self.is_closed = self.is_connecting = False
-        self.on_ready = None
+        self.on_ready = {}
+        """The callback of each selector that has watched this socket."""
         """Called with the socket when it may have become readable or writable."""
         if self.process:
             self.process.sockets[self.fd] = self
@@ -106,7 +107,7 @@ class Socket:
         self.host.bound[self.type, ip, port] = self
 
     def close(self):
-        self.is_closed, self.on_ready = True, None
+        self.is_closed, self.on_ready = True, {}
         if self.process:
             self.process.sockets.pop(self.fd, None)
         key = (self.type, *self.getsockname())
@@ -129,8 +130,8 @@ class Socket:
         return self.received.popleft()
 
     def _notify(self):
-        if self.on_ready:
-            self.on_ready(self)
+        for on_ready in self.on_ready.values():
+            on_ready(self)
 
 
 class UdpSocket(Socket):
