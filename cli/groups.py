@@ -17,8 +17,7 @@ from .output import echo
 COMMANDS_PACKAGE: Final = f"{__package__}.commands"
 UNIX_MODULES: Final = frozenset({"fcntl", "grp", "pwd", "resource", "syslog", "termios"})
 UNIX_COMMANDS: Final = frozenset({
-    "agent", "connect envoy", "consul-link", "init", "lock", "migrate", "snapshot agent",
-    "template", "watch",
+    "consul-link", "init", "lock", "migrate check", "migrate host", "snapshot agent", "template",
 })  # fmt: skip
 """Commands that need Unix signals, process groups or file modes."""
 
@@ -119,8 +118,8 @@ class LazyGroup(click.Group):
                 text += f"\n\n{ctx.command_path} has no command {args[0]}{suggestion}"
             raise CommandError(text, status=self._no_command_status)
         path = " ".join([*ctx.command_path.split()[1:], args[0]])
-        if path in UNIX_COMMANDS and sys.platform == "win32":
-            raise _needs_unix(f"svcmesh {path}")
+        if path in UNIX_COMMANDS:
+            refuse_on_windows(f"svcmesh {path}")
         return super().parse_args(ctx, args)
 
     def invoke(self, ctx: click.Context) -> object:
@@ -147,5 +146,14 @@ class LazyGroup(click.Group):
         )
 
 
+def refuse_on_windows(subject: str) -> None:
+    """Raise `CommandError` on Windows. `subject` names a command, or one way of using it."""
+    if sys.platform == "win32":
+        raise _needs_unix(subject)
+
+
 def _needs_unix(subject: str) -> CommandError:
-    return CommandError(f"{subject} does not run on Windows: use Linux, for example with WSL")
+    return CommandError(
+        f"{subject} does not run on Windows, because it needs Unix signals, process groups or file "
+        "modes. Use Linux, for example with WSL."
+    )

@@ -10,14 +10,10 @@ from svcmesh.lib.golang.formats import os_reason
 GRACE_S: Final = 5.0
 """Time between SIGTERM and SIGKILL when terminating a child."""
 
-TERMINATING_SIGNALS: Final = (
-    signal.SIGHUP,
-    signal.SIGINT,
-    signal.SIGQUIT,
-    signal.SIGUSR1,
-    signal.SIGUSR2,
-    signal.SIGALRM,
-    signal.SIGTERM,
+TERMINATING_SIGNALS: Final = tuple(
+    signal.Signals[name]
+    for name in ("SIGHUP", "SIGINT", "SIGQUIT", "SIGUSR1", "SIGUSR2", "SIGALRM", "SIGTERM")
+    if hasattr(signal, name)  # Windows has only two of them.
 )
 """Signals that would kill a command by default. Commands handle them to stop their child."""
 

@@ -3,11 +3,10 @@
 import time
 from typing import Final
 
+from dnsserver import system
+
 STEP_S_MIN: Final = 1.0
 """The smallest advance of the wall clock that is treated as time spent in a pause."""
-
-_BOOT_CLOCK: Final[int] = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-"""Unlike `time.monotonic`, this runs while the system is suspended, on Linux and on macOS."""
 
 
 class ElapsedClock:
@@ -17,11 +16,11 @@ class ElapsedClock:
     """
 
     def __init__(self) -> None:
-        self._booted_utc = time.time() - time.clock_gettime(_BOOT_CLOCK)
+        self._booted_utc = time.time() - system.uptime_s()
         self._paused_s = 0.0
 
     def now(self) -> float:
-        uptime_s = time.clock_gettime(_BOOT_CLOCK)
+        uptime_s = system.uptime_s()
         step_s = time.time() - uptime_s - self._booted_utc
         if abs(step_s) >= STEP_S_MIN:
             self._booted_utc += step_s

@@ -8,10 +8,7 @@ counted. `recvmmsg` was tested: it was less than 10% faster and needed a page of
 import asyncio
 import socket
 import struct
-import sys
-import termios
 import time
-from fcntl import ioctl
 from ipaddress import ip_address
 from typing import Final
 
@@ -24,14 +21,13 @@ from dnsserver.deferred import DeferredResolver
 from dnsserver.query import QUERY_BYTES_MAX
 from dnsserver.ratelimit import RateLimiter, Verdict
 from dnsserver.responder import Pending, Responder
+from dnsserver.system import HAS_PKTINFO, is_drained
 
 # Linux value. The socket module defines it only in Python 3.14 and later.
 _IP_PKTINFO: Final = 8
 _PKTINFO_V4 = struct.Struct("=i4s4s")
 _V4_MAPPED: Final = bytes(10) + b"\xff\xff"
 _ANCILLARY_BYTES: Final = 64
-_NO_PACKET: Final = bytes(4)
-"""The FIONREAD result when no datagram is waiting."""
 
 Ancillary = list[tuple[int, int, bytes]]
 _NONE: Ancillary = []
@@ -51,13 +47,11 @@ class UdpListener:
     ) -> None:
         self._sock, self._deferred, self._counters = sock, deferred, counters
         self.configure(responder, limits, limiter)
-        self._waiting = bytearray(_NO_PACKET)
-        """Receives the FIONREAD result. `ioctl` is faster with a mutable buffer."""
         host, port = sock.getsockname()[:2]
         self.address: Address = (host, port)
         self._is_wildcard = ip_address(host).is_unspecified
-        # Other systems number the options differently. There, routing selects the source address.
-        if self._is_wildcard and sys.platform == "linux":
+        self._uses_pktinfo = self._is_wildcard and HAS_PKTINFO
+        if self._uses_pktinfo:
             _enable_pktinfo(sock)
         asyncio.get_running_loop().add_reader(sock, self._read_batch)
 
@@ -87,7 +81,7 @@ class UdpListener:
         for number in range(self._limits.batch_queries):
             try:
                 # The extra byte reveals that a query is oversized.
-                if self._is_wildcard:
+                if self._uses_pktinfo:
                     packet, ancillary, _, client = self._sock.recvmsg(
                         QUERY_BYTES_MAX + 1, _ANCILLARY_BYTES
                     )
@@ -106,12 +100,10 @@ class UdpListener:
                 answered.append((response, client, ancillary))
             elif response is not None:
                 self._finish_later(packet, response, client, ancillary)
-            # Usually only one query is waiting, and FIONREAD is cheaper than a BlockingIOError.
-            # Under load it is called only once per batch.
-            if not number:
-                ioctl(self._sock, termios.FIONREAD, self._waiting)
-                if self._waiting == _NO_PACKET:
-                    break
+            # Usually only one query is waiting, and asking is cheaper than a BlockingIOError.
+            # Under load, this asks only once per batch.
+            if not number and is_drained(self._sock):
+                break
             if not number & 7 and time.monotonic() >= deadline_at:
                 break
         return answered
@@ -144,7 +136,7 @@ class UdpListener:
 
     def _send(self, response: bytes, client: Address, ancillary: Ancillary) -> None:
         try:
-            if self._is_wildcard:
+            if self._uses_pktinfo:
                 source = [_as_source(*message) for message in ancillary]
                 self._sock.sendmsg([response], source, 0, client)
             else:

@@ -3,7 +3,6 @@
 After unpacking, the single file runs this module to delete the old copies next to the new one.
 """
 
-import fcntl
 import os
 import re
 import sys
@@ -11,6 +10,8 @@ import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
+
+from svcmesh.lib.system import lock_file
 
 COPY_NAME: Final = r"svcmesh-[0-9a-f]{32}"
 """The name that `packaging/bundle/single-file.sh` gives to a copy."""
@@ -33,7 +34,7 @@ def lock_if_copy(prefix: Path) -> None:
             # The agent restarts itself with `exec`, which must not release the lock.
             os.set_inheritable(fd, True)
             # Never wait: every user who can run the copy can also lock it.
-            fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            lock_file(fd, is_shared=True)
 
 
 def delete_old_copies(cache: Path, *, now_utc: float) -> None:
@@ -52,7 +53,7 @@ def _delete_if_old(path: Path, now_utc: float) -> None:
     try:
         status = os.fstat(fd)
         if status.st_uid == os.geteuid() and now_utc - status.st_mtime > KEEP_S:
-            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            lock_file(fd, is_shared=False)
             # Rename the copy first, so that a half-deleted one is never run.
             shutil.rmtree(path.rename(path.with_suffix(f".{os.urandom(3).hex()}")))
     finally:

@@ -2,14 +2,12 @@
 
 import asyncio
 import socket
-import termios
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Sequence
-from fcntl import ioctl
 from typing import Final
 
 from gossip.driver.drops import DropLog
-from gossip.driver.sockets import AddressFamily, next_refusal
+from gossip.driver.sockets import AddressFamily, is_drained, next_refusal
 from gossip.types import Address
 from gossip.wire import PacketCodec
 from gossip.wire.limits import DATAGRAM_BYTES_MAX
@@ -18,9 +16,6 @@ from gossip.wire.messages import PacketMessage
 BATCH_DATAGRAMS_MAX: Final = 64
 BATCH_S_MAX: Final = 0.005
 """Time limit per batch, because crafted datagrams can be expensive to decode."""
-
-_NOTHING: Final = bytes(4)
-"""The result of `FIONREAD` when no datagram is queued."""
 
 
 class PacketSocket:
@@ -101,10 +96,10 @@ class PacketSocket:
             self._handle_datagram(bytes(self._buffer[:size]), self._family.from_sockaddr(sockaddr))
             if not self._is_open:
                 return
-            # Usually only one datagram is queued, and FIONREAD is cheaper than a BlockingIOError.
+            # Usually only one datagram is queued, and asking is cheaper than a BlockingIOError.
             # It is checked once per batch. An empty datagram looks like none, and is read in the
             # next loop iteration.
-            if not number and ioctl(self._sock, termios.FIONREAD, _NOTHING) == _NOTHING:
+            if not number and is_drained(self._sock):
                 break
             if self._loop.time() > batch_ends_at:
                 break

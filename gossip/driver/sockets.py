@@ -1,7 +1,11 @@
-"""A member's TCP and UDP listening sockets, and conversion to and from socket addresses."""
+"""A member's TCP and UDP listening sockets, and conversion to and from socket addresses.
+
+The differences between the sockets of Linux, macOS and Windows are confined to this module.
+"""
 
 import errno
 import socket
+import sys
 from contextlib import suppress
 from ipaddress import ip_address
 from struct import Struct
@@ -9,6 +13,10 @@ from typing import Final
 
 from gossip.errors import ConfigError
 from gossip.types import Address
+
+if sys.platform != "win32":
+    import fcntl
+    import termios
 
 RECEIVE_BUFFER_BYTES: Final = 2 * 1024 * 1024
 """Requested UDP receive buffer size, so that a short stall does not lose datagrams."""
@@ -27,6 +35,8 @@ _PORT_ATTEMPTS_MAX: Final = 50
 
 _REPORT: Final = Struct("=IB")
 """The first fields of Linux's `sock_extended_err`: the errno and its origin."""
+_NOTHING: Final = bytes(4)
+"""The result of `FIONREAD` when no datagram is queued."""
 
 SockAddr = tuple[str, int] | tuple[str, int, int, int]
 
@@ -104,6 +114,11 @@ def listen(bind: Address, family: AddressFamily) -> tuple[socket.socket, socket.
         return listener, packets, port
 
 
+def is_drained(sock: socket.socket) -> bool:
+    """Return True if no datagram is queued, and False if one is or the system cannot tell."""
+    return sys.platform != "win32" and fcntl.ioctl(sock, termios.FIONREAD, _NOTHING) == _NOTHING
+
+
 def enable_icmp_errors(sock: socket.socket) -> None:
     """Queue ICMP errors on the socket for `next_refusal`. This works only on Linux."""
     for level, option in _REPORTS if _MSG_ERRQUEUE else ():
@@ -137,10 +152,10 @@ def _bound(address: Address, family: AddressFamily, kind: socket.SocketKind) -> 
         sock.setblocking(False)
         if family.number == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, int(not family.is_dual))
-        if kind == socket.SOCK_STREAM:
-            # Not for UDP, where it would let a second process bind the same port silently.
+        if kind == socket.SOCK_STREAM and sys.platform != "win32":
+            # For UDP, and on Windows, it would let a second process bind the same port silently.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        else:
+        if kind == socket.SOCK_DGRAM:
             enable_icmp_errors(sock)
             with suppress(OSError):  # best effort: the system limit may be lower
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)

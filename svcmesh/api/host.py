@@ -17,6 +17,7 @@ from svcmesh.api.common.permissions import OPERATOR_READ
 from svcmesh.api.components import Call
 from svcmesh.lib.files import SYSTEM_FILE, read_limited
 from svcmesh.lib.loop.threads import in_thread
+from svcmesh.lib.system import IS_WINDOWS, unavailable_on_windows
 from svcmesh.net.http.messages import Response
 from svcmesh.net.http.responses import json_response
 
@@ -130,6 +131,8 @@ def _system() -> Json:
 
 
 def _disk() -> Json:
+    if IS_WINDOWS:
+        raise unavailable_on_windows("disk statistics")
     disk = os.statvfs(DISK)
     total, free = disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize
     used = total - disk.f_bfree * disk.f_frsize

@@ -10,6 +10,8 @@ import signal
 from typing import Final, NoReturn
 
 STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
+RELOAD_SIGNALS: Final = (signal.SIGHUP,) if hasattr(signal, "SIGHUP") else ()
+"""Empty on Windows."""
 
 
 class _DeferredSignal:

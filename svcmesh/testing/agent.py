@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import socket
 import subprocess
@@ -26,9 +27,14 @@ PORT_FLAGS: Final = ("http-port", "dns-port", "serf-lan-port", "serf-wan-port", 
 ATTEMPTS_MAX: Final = 5
 POLL_S: Final = 0.02
 
+_PORT_IN_USE: Final = r"(?i)already in use|only one usage of each socket address"
+"""The error on Unix, and on Windows."""
+
 _PROGRAM: Final = """
 import os, runpy, threading
-threading.Thread(target=lambda: (os.read(0, 1), os._exit(1)), daemon=True).start()
+pipe = os.dup(0)  # On Windows, a pending read of descriptor 0 would keep libraries from loading.
+os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+threading.Thread(target=lambda: (os.read(pipe, 1), os._exit(1)), daemon=True).start()
 runpy.run_module("svcmesh", run_name="__main__")
 """
 """Runs the agent until its standard input is closed, so that it cannot outlive a killed test."""
@@ -43,6 +49,14 @@ if os.getppid() == agent:
     os.kill(agent, signal.SIGKILL)
 """
 """Runs the command in its arguments, and kills it when its standard input is closed."""
+
+_EXTERNAL_PROGRAM_ON_WINDOWS: Final = """
+import os, subprocess, sys, threading
+agent = subprocess.Popen(sys.argv[1:], stdin=subprocess.DEVNULL)
+threading.Thread(target=lambda: (os.read(0, 1), agent.kill()), daemon=True).start()
+os._exit(agent.wait())
+"""
+"""The same without `fork`."""
 
 
 class AgentStartError(SvcmeshError):
@@ -93,7 +107,9 @@ def dev_agent(config: str = "", *, timeout_s: float = 60.0) -> Iterator[DevAgent
     deadline_at = time.monotonic() + arguments.seconds("timeout_s", timeout_s)
     for attempt in range(1, ATTEMPTS_MAX + 1):
         with ExitStack() as stack:
-            directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="svcmesh-test-"))
+            directory = stack.enter_context(
+                tempfile.TemporaryDirectory(prefix="svcmesh-test-", ignore_cleanup_errors=True)
+            )
             ports = {flag: stack.enter_context(_reserved_port()) for flag in PORT_FLAGS}
             agent = DevAgent(
                 http_port=ports["http-port"],
@@ -108,7 +124,7 @@ def dev_agent(config: str = "", *, timeout_s: float = 60.0) -> Iterator[DevAgent
                 if time.monotonic() > deadline_at:
                     raise AgentStartError(f"agent not ready after {timeout_s:g} s:\n{agent.log()}")
                 time.sleep(POLL_S)
-            if attempt == ATTEMPTS_MAX or "already in use" not in agent.log().lower():
+            if attempt == ATTEMPTS_MAX or not re.search(_PORT_IN_USE, agent.log()):
                 raise AgentStartError(f"agent exited with {process.returncode}:\n{agent.log()}")
 
 
@@ -138,7 +154,7 @@ def _program() -> list[str]:
             "svcmesh-client does not include the agent, and there is no `svcmesh` on PATH. Install "
             "the svcmesh executable or Debian package, or replace svcmesh-client with svcmesh."
         )
-    return [_EXTERNAL_PROGRAM, path]
+    return [_EXTERNAL_PROGRAM_ON_WINDOWS if sys.platform == "win32" else _EXTERNAL_PROGRAM, path]
 
 
 @contextmanager
@@ -160,7 +176,10 @@ def _running(ports: dict[str, int], config: str, log: Path) -> Iterator[subproce
         try:
             yield process
         finally:
-            process.kill()
+            # Leaving the block closes standard input, which also stops the agent. On Windows,
+            # `process` can be a launcher, and killing only that would leave the log file open.
+            if sys.platform != "win32":
+                process.kill()
 
 
 def _is_ready(agent: DevAgent) -> bool:

@@ -44,8 +44,8 @@ sys.platform = "darwin"
 """
 
 LIKE_WINDOWS = """
-import asyncio, os, signal, socket, ssl, sys, time
-import aiohttp, click  # They have their own code for each platform.
+import asyncio, os, signal, socket, shutil, ssl, sys, tarfile, tempfile, time, uuid
+import aiohttp, click, psutil  # They have their own code for each platform.
 
 sys.modules.update(dict.fromkeys(["fcntl", "grp", "pwd", "resource", "syslog", "termios"]))
 del signal.SIGHUP, signal.SIGKILL, os.fork, os.killpg, socket.AF_UNIX, time.CLOCK_MONOTONIC
@@ -89,7 +89,24 @@ def test_client_imports_without_unix_modules() -> None:
     assert python(f"{LIKE_WINDOWS}from svcmesh.client import *").stderr == ""
 
 
-@pytest.mark.parametrize("command", ["agent -dev", "lock a true", "snapshot agent"])
+def test_agent_and_commands_import_without_unix_modules() -> None:
+    script = """
+import svcmesh.agent.process, svcmesh.store.forwarding.archive, svcmesh_cli.bundle.copies
+from svcmesh_cli.groups import UNIX_COMMANDS, LazyGroup
+from svcmesh_cli.root import ROOT
+
+def import_all(group, prefix):
+    for name in group.entries:
+        if prefix + name not in UNIX_COMMANDS:
+            if isinstance(command := group.get_command(None, name), LazyGroup):
+                import_all(command, f"{prefix}{name} ")
+
+import_all(ROOT, "")
+"""
+    assert python(LIKE_WINDOWS + script).stderr == ""
+
+
+@pytest.mark.parametrize("command", ["agent -server", "watch true", "snapshot agent"])
 def test_command_that_needs_unix_prints_a_one_line_error(command: str) -> None:
     result = python(LIKE_WINDOWS + MAIN, *command.split())
     (line,) = result.stderr.splitlines()

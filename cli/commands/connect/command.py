@@ -11,7 +11,7 @@ from svcmesh.net.api_connection import ApiConnection, PrefixedEnvironment
 from ...client import ACCESS, READER, Client, Json, NotFoundError, failing
 from ...errors import ApiError, CommandError
 from ...flags import flag, reject_empty_arguments
-from ...groups import Lazy, LazyGroup
+from ...groups import Lazy, LazyGroup, refuse_on_windows
 from ...inputs import read_file
 from ...output import echo
 from ...tables import print_json
@@ -115,6 +115,8 @@ def envoy(
     from .envoy_settings import EnvoySettings
     from .grpc_tls import agent_endpoint, transport_socket
 
+    if not bootstrap:
+        refuse_on_windows("svcmesh connect envoy without -bootstrap")
     if gateway:
         raise CommandError("-gateway is not supported: svcmesh has no gateways")
     if enable_config_gen_logging:

@@ -5,7 +5,6 @@
 
 import errno
 import os
-import resource
 import socket
 import time
 from collections.abc import Iterator, Mapping
@@ -16,7 +15,7 @@ from typing import Final
 from msgspec import Struct
 
 from svcmesh.diagnostics.problems import Problem, ProblemSource, Subject
-from svcmesh.lib.system import open_descriptor_count
+from svcmesh.lib.system import IS_WINDOWS, descriptor_limit, open_descriptor_count
 
 FREE_SHARE_MIN: Final = 0.05
 FREE_BYTES_MIN: Final = 256 * 1024 * 1024
@@ -82,11 +81,10 @@ class HostFacts(Struct, frozen=True):
 
 def measure(data_dir: Path | None, bind_addr: str) -> HostFacts:
     """Measure the host's disk, open files and bind address. Blocks on test writes to `data_dir`."""
-    files_max, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return HostFacts(
         None if data_dir is None else _measure_disk(data_dir),
         files_open=open_descriptor_count(),
-        files_max=files_max,
+        files_max=descriptor_limit(),
         lost_address="" if _has_address(bind_addr) else bind_addr,
     )
 
@@ -185,7 +183,7 @@ def host_problems(facts: HostFacts, name: str) -> Iterator[Problem]:
             f"has {facts.files_open} of at most {facts.files_max} files open (one per connection)",
             advice,
         )
-    elif facts.files_max < DESCRIPTORS_MIN:
+    elif facts.files_max < DESCRIPTORS_MIN and not IS_WINDOWS:  # There, the limit is fixed.
         yield agent.warning(
             f"may open only {facts.files_max} files, and each blocking query's connection uses one",
             advice,

@@ -5,6 +5,7 @@ from functools import partial
 from typing import BinaryIO
 
 from svcmesh.lib.loop.threads import in_thread
+from svcmesh.lib.system import pread
 
 
 async def read_at(file: BinaryIO, offset: int, size_bytes: int) -> bytes:
@@ -22,6 +23,6 @@ async def read_at(file: BinaryIO, offset: int, size_bytes: int) -> bytes:
 
 def _read_once(fd: int, offset: int, size_bytes: int) -> bytes:
     try:
-        return os.pread(fd, size_bytes, offset)
+        return pread(fd, size_bytes, offset)
     finally:
         os.close(fd)

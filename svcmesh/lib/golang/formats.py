@@ -23,6 +23,7 @@ _UNIT_S: Final = {
 }  # fmt: skip
 _DURATION_PART: Final = re.compile(r"(\d+\.?\d*|\.\d+)(ns|us|µs|μs|ms|s|m|h)")
 _DURATION: Final = re.compile(rf"[+-]?(?:{_DURATION_PART.pattern})+")
+_WINSOCK_ERRORS_MIN: Final = 10_000
 _NANOSECONDS_MAX: Final = 2**63
 """The smallest duration that overflows Go's `time.Duration`."""
 _NUMBER_AND_UNIT: Final = re.compile(r"(\d+\.?\d*|\.\d+)([^\d.]*)")
@@ -102,6 +103,10 @@ def os_reason(error: OSError) -> str:
         return "i/o timeout"
     if error.errno is None:
         return str(error) or type(error).__name__
+    if error.errno >= _WINSOCK_ERRORS_MIN:
+        # `os.strerror` does not know these. Use the common wording for the most frequent one.
+        is_refused = isinstance(error, ConnectionRefusedError)
+        return "connection refused" if is_refused else str(error.strerror).lower().rstrip(".")
     return os.strerror(error.errno).lower()
 
 

@@ -1,10 +1,8 @@
 """A clock for intervals that must include the time that the host spends suspended."""
 
-import time
-
-from svcmesh.lib.system import SUSPEND_AWARE_CLOCK
+from svcmesh.lib.system import suspend_aware_time
 
 
 def boot_time() -> float:
     """Return monotonic seconds from a clock that keeps running while the host is suspended."""
-    return time.clock_gettime(SUSPEND_AWARE_CLOCK)
+    return suspend_aware_time()

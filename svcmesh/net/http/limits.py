@@ -4,11 +4,12 @@ Timeouts are checked every `TIMEOUT_CHECK_S`, so they can fire that much later. 
 `TIMEOUT_CHECK_BATCH` connections, the checks go round-robin and the delay grows.
 """
 
-import resource
 from collections import Counter
 from collections.abc import Callable
 from ipaddress import ip_address
 from typing import Final
+
+from svcmesh.lib.system import descriptor_limit
 
 HEAD_BYTES_MAX: Final = 1024 * 1024
 """Maximum size of the request line and headers together, the same as in Go's server."""
@@ -56,8 +57,7 @@ class ConnectionLimiter:
         apply to loopback and Unix socket clients.
         """
         if total_max is None:
-            descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-            total_max = min(CONNECTIONS_MAX, max(descriptors // 2, 1))
+            total_max = min(CONNECTIONS_MAX, max(descriptor_limit() // 2, 1))
         self._total_max, self._per_client_max = total_max, per_client_max
         self.rejections: Counter[str] = Counter()
         """Counts of connection-level rejections, by the limit that was exceeded."""

@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-import resource
 from collections.abc import Callable, Iterable
 from typing import Final
 
@@ -11,6 +10,7 @@ from svcmesh.catalog.records import HealthStatus
 from svcmesh.lib.installation import RESTART_NEEDED, is_caused_by_missing_files
 from svcmesh.lib.loop.tasks import cancel_and_wait
 from svcmesh.lib.loop.timer import DeadlineTimer
+from svcmesh.lib.system import descriptor_limit
 from svcmesh.services.checks.table import (
     LATE_S,
     CancelProbe,
@@ -35,8 +35,7 @@ PROBES_MAX: Final = 4096
 
 def concurrent_probes_max() -> int:
     """Return the limit on concurrent probes: 1/8 of the open file limit, from 16 to 4096."""
-    descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return max(16, min(PROBES_MAX, descriptors // 8))
+    return max(16, min(PROBES_MAX, descriptor_limit() // 8))
 
 
 class CheckRunner:

@@ -4,6 +4,8 @@ import errno
 import socket
 from ipaddress import ip_address
 
+from svcmesh.lib.system import allow_rebinding
+
 
 def is_port_in_use(host: str, port: int) -> bool:
     """Return whether a process listens on a TCP port. `host` is an IP address or a wildcard."""
@@ -22,7 +24,7 @@ def _bind_error(host: str, port: int) -> int | None:
     try:
         with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
             # Connections in TIME_WAIT do not keep a server from listening.
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            allow_rebinding(probe)
             probe.bind((host, port))
     except OSError as error:
         return error.errno
