@@ -95,6 +95,19 @@ $(CONTAINER_TOOLS)/kubernetes/bin/kubectl:
 		kubernetes-server=1.34.3 kubernetes-client=1.34.3 etcd=3.4.16
 	@rm -rf $(CONTAINER_TOOLS)/cache
 
+.PHONY: test-platforms test-windows
+PLATFORM_TOOLS := $(abspath $(VENV))/platforms
+# Runs a command with only a loopback interface, and ends all of its processes with it.
+ISOLATED := PATH=$$PATH:/usr/sbin unshare --net --pid --fork --kill-child --mount-proc sh -c 'ip link set lo up && "$$@"' sh
+
+test-platforms:  ## Test under Wine, in private namespaces. Needs root and micromamba.
+	@.ci/parts test-windows
+
+test-windows: $(INSTALLED)
+	@PYTHON=$(BIN)/python tests/platforms/install.sh wine $(PLATFORM_TOOLS)
+	$(ISOLATED) tests/platforms/wine.sh $(PLATFORM_TOOLS) -m pytest -rfEs -m platforms -o pythonpath= \
+		--confcutdir tests/platforms/windows tests/platforms/windows
+
 simulations: $(INSTALLED)  ## Simulate pools of up to 5,000 members. Needs over an hour and 8 GB of memory.
 	$(BIN)/python -m bench.membership.simulations
 
