@@ -1,9 +1,11 @@
 """`svcmesh doctor`: lists cluster problems and tests connectivity to every member."""
 
+from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
-from svcmesh.lib.phrases import format_count
+from svcmesh.lib.phrases import format_count, join_truncated
+from svcmesh.services.checks.output_summary import normalize_cause
 
 from ..client import CLIENT, Client, Json
 from ..errors import ApiError, CommandError
@@ -16,7 +18,9 @@ from .problems import problem_lines
 UNHEALTHY_STATUS: Final = 2
 """Exit code if problems were found. Exit code 1 means that the agent could not be queried."""
 TIMEOUT_S: Final = 600.0
-"""Probing thousands of members takes minutes if many are unresponsive."""
+"""An agent answers within seconds, but one of 1.3.0 takes minutes if many members have failed."""
+SAME_ROWS_MAX: Final = 5
+"""More members with the same problem share one row of the table."""
 LOOP_LAG_MS_USUAL: Final = 250
 CLOCK_DRIFT_MS_USUAL: Final = 500
 _HEADER: Final = ("Node", "Address", "UDP", "TCP", "Datagram", "Encryption", "Problem")
@@ -36,7 +40,8 @@ def doctor(client: Client = CLIENT, as_json: bool = FORMAT) -> int:
 
     The report covers services, nodes and servers, and the queried agent and its host. If no agent
     responds, it lists the processes that use the agent's default ports. Measurements of agents
-    are printed only if they are unusual; -format=json includes all of them.
+    are printed only if they are unusual; -format=json includes all of them. The tests end after
+    10 seconds and cover only the latest 16 failed agents; the last line counts the others.
 
     The exit code is 2 if the cluster or this agent has a problem, and otherwise 0, even if health
     checks of services or nodes fail. It is 1 if the agent could not be queried.
@@ -73,8 +78,8 @@ def _print(client: Client, report: dict[str, Json]) -> None:
         print_lines([*lines, Line()])
     if _is_unusual(report):
         print_lines([Line(_own_health(report), f"{report['Node']}: "), Line()])
-    if unhealthy := [member for member in members if member["Problems"]]:
-        print_table(_HEADER, [_row(member) for member in unhealthy])
+    if unhealthy := [member for member in _tested(members) if member["Problems"]]:
+        print_table(_HEADER, [*_rows(unhealthy)])
         print_lines([Line()])
     if not report["HasServers"]:
         print_lines([Line(NO_SERVERS), Line()])
@@ -103,21 +108,43 @@ def _own_health(report: dict[str, Json]) -> str:
     )
 
 
+def _tested(members: list[dict[str, Json]]) -> list[dict[str, Json]]:
+    # Agents of 1.3.0 test every member, and omit the field.
+    return [member for member in members if member.get("Tested", True)]
+
+
 def _summary(count: int, members: list[dict[str, Json]], hidden: int) -> str:
-    unreachable = sum(bool(member["Problems"]) for member in members)
-    others = format_count(len(members), "other agent")
+    tested = _tested(members)
+    unreachable = sum(bool(member["Problems"]) for member in tested)
+    others = format_count(len(tested), "other agent")
     parts = (
         [format_count(count, "problem")] if count else [] if unreachable else ["No problems found"]
     )
     if unreachable:
         parts.append(f"{unreachable} of {others} had connectivity problems")
-    elif members:
+    elif tested:
         parts.append(f"{others} responded")
+    if untested := len(members) - len(tested):
+        failed = sum(member["Failed"] for member in members if not member["Tested"])
+        note = f" ({failed} failed)" if failed else ""
+        parts.append(f"{format_count(untested, 'agent')} not tested{note}")
     if hidden:
         parts.append(f"{format_count(hidden, 'agent')} hidden by ACLs")
     elif not members:
         parts.append("there are no other agents")
     return ", ".join(parts)
+
+
+def _rows(members: list[dict[str, Json]]) -> Iterator[tuple[str, ...]]:
+    """Yield a row for each member, but only one for many members with the same problem."""
+    groups: dict[str, list[dict[str, Json]]] = {}
+    for member in members:
+        groups.setdefault(normalize_cause("; ".join(member["Problems"])), []).append(member)
+    for group in groups.values():
+        if len(group) <= SAME_ROWS_MAX:
+            yield from map(_row, group)
+        else:
+            yield join_truncated([member["Node"] for member in group], 1), *_row(group[0])[1:]
 
 
 def _row(member: dict[str, Json]) -> tuple[str, ...]:

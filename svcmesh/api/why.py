@@ -93,7 +93,10 @@ async def doctor(call: Call) -> Response:
     report, problems = await asyncio.gather(
         components.doctor.examine(),
         components.findings.problems(
-            acl_filter, age_s_max=0.0, is_token_unresolved=is_token_unresolved(call)
+            acl_filter,
+            age_s_max=0.0,
+            is_token_unresolved=is_token_unresolved(call),
+            merges_nodes=True,
         ),
     )
     problems, details = await list_problems(call, problems)
@@ -129,6 +132,7 @@ def _member_json(report: MemberReport) -> dict[str, object]:
         "Node": found.name,
         "Address": str(found.address),
         "Failed": report.is_failed,
+        "Tested": report.is_tested,
         "UdpRttMs": None if found.udp_rtt_s is None else _ms(found.udp_rtt_s),
         "UdpLost": found.udp_lost,
         "DatagramBytes": found.datagram_bytes,

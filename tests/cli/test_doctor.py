@@ -135,3 +135,21 @@ def test_cluster_without_servers_gets_a_note_and_exits_with_0(run: Run, api: Stu
     api.answer("/v1/agent/doctor", {**REPORT, "HasServers": False})
     result = run("doctor")
     assert (result.status, "knows of no server" in result.out) == (0, True)
+
+
+def test_members_with_the_same_problem_share_a_row_and_untested_ones_are_counted(
+    run: Run, api: StubApi
+) -> None:
+    tested = {**SICK, "Tested": True, "Failed": True}
+    silent = [{**tested, "Node": f"s{n}", "Problems": [f"no 10.0.0.{n}"]} for n in range(6)]
+    untested = [
+        {**FINE, "Tested": False, "Failed": True, "Problems": ["has failed"]},
+        {**FINE, "Tested": False, "Failed": False},
+    ]
+    api.answer("/v1/agent/doctor", {**REPORT, "Members": [tested, *silent, *untested]})
+    assert run("doctor").out.splitlines()[1:] == [
+        "n3             127.0.0.2:8301  -    1.1 ms  -         unknown     no answer by UDP; slow",
+        "s0 and 5 more  127.0.0.2:8301  -    1.1 ms  -         unknown     no 10.0.0.0",
+        "",
+        "7 of 7 other agents had connectivity problems, 2 agents not tested (1 failed)",
+    ]

@@ -5,6 +5,8 @@ import { open } from "./actions.js";
 import { h } from "./dom.js";
 import { count, failure } from "./parts.js";
 
+const SAME_ROWS_MAX = 5;
+
 export function examine() {
   let found = null;
   open("Diagnostics", ({ close, redraw, lastError }) => {
@@ -28,14 +30,16 @@ export function examine() {
         ? report(found)
         : lastError
           ? failure(lastError)
-          : h("p.about", { role: "status" }, "Testing every member. This takes a few seconds."),
+          : h("p.about", { role: "status" }, "Testing the members. This takes up to 10 seconds."),
       h("div.actions", h("button", { onclick: close }, "Close")),
     );
   });
 }
 
 function report({ doctor, consistency }) {
-  const unhealthy = doctor.Members.filter((one) => one.Problems.length);
+  const unhealthy = doctor.Members.filter((one) => one.Tested && one.Problems.length);
+  const untested = doctor.Members.filter((one) => !one.Tested);
+  const failed = untested.filter((one) => one.Failed).length;
   const times = doctor.Members.map((one) => one.UdpRttMs).filter((ms) => ms !== null);
   return [
     h("h3", "Problems"),
@@ -49,7 +53,7 @@ function report({ doctor, consistency }) {
     unhealthy.length
       ? h(
           "ul",
-          unhealthy.map((one) => h("li", h("strong", one.Node), ` ${one.Problems.join("; ")}`)),
+          grouped(unhealthy).map(([name, one]) => h("li", h("strong", name), ` ${one.Problems.join("; ")}`)),
         )
       : null,
     h(
@@ -57,10 +61,26 @@ function report({ doctor, consistency }) {
       times.length
         ? `${count(times.length, "member")} answered, the slowest after ${Math.max(...times)} ms.`
         : "No member answered.",
+      untested.length ? ` ${count(untested.length, "member")} not tested (${failed} failed).` : null,
     ),
     h("h3", "Catalog consistency"),
     agreement(consistency),
   ];
+}
+
+/** Return [label, member] pairs. Many members with the same problem, apart from numbers, share one. */
+function grouped(members) {
+  const groups = new Map();
+  for (const one of members) {
+    const key = one.Problems.join().replace(/[\da-f.:]*\d[\da-f.:]*/g, "#");
+    if (!groups.has(key)) groups.set(key, []);
+    groups.get(key).push(one);
+  }
+  return [...groups.values()].flatMap((group) =>
+    group.length > SAME_ROWS_MAX
+      ? [[`${group[0].Node} and ${group.length - 1} more`, group[0]]]
+      : group.map((one) => [one.Node, one]),
+  );
 }
 
 /** Render one square per peer, colored by whether its catalog matches. */

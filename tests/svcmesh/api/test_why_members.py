@@ -84,6 +84,7 @@ async def test_the_doctor_reports_each_member_in_milliseconds(
                 "Node": "n2",
                 "Address": "127.0.0.2:8301",
                 "Failed": False,
+                "Tested": True,
                 "UdpRttMs": 1.23,
                 "UdpLost": 1,
                 "DatagramBytes": 1200,
