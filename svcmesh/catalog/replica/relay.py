@@ -8,6 +8,11 @@ Every hop is acknowledged. If a peer does not acknowledge in time, the sender by
 sending to the peer's parent or children itself. It also retransmits to a child, at first directly
 and then through another agent as well.
 
+A sender has a window for each peer (`flow_control.py`), and so sends no faster than that peer
+acknowledges. A peer that still acknowledges other packets is only busy, or has lost one. It gets a
+retransmission before it is bypassed, because bypassing multiplies the traffic. Packets do not wait
+for a child that has stopped acknowledging.
+
 A child may not know all of its descendants, for example just after a join. Its acknowledgment
 therefore has a checksum of them. If the sender computes a different one, it bypasses the child too.
 
@@ -22,7 +27,7 @@ for them, it sends each packet only once, until it receives something.
 All of this is best effort, with bounded queues. Anti-entropy repairs whatever is still missing.
 """
 
-from collections import OrderedDict, deque
+from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from heapq import heappop, heappush
 from itertools import count
@@ -33,9 +38,8 @@ from typing import Final
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from svcmesh.catalog.replica.broadcast import ENVELOPE_BYTES
-from svcmesh.catalog.replica.codec import encoded_bytes
 from svcmesh.catalog.replica.config import ReplicaConfig
+from svcmesh.catalog.replica.flow_control import Lane, PageQueue, SendWindow, lane_of
 from svcmesh.catalog.replica.messages import Ack, CatalogMessage, Detour, Page, Pages, Relay
 from svcmesh.catalog.replica.tree import BroadcastTree
 from svcmesh.lib.loop.bounded_dict import BoundedDict
@@ -57,30 +61,36 @@ ECHO_ROUND_TRIPS: Final = 6
 ROUND_TRIP_WEIGHT: Final = 1 / 8
 """The weight of a new sample in the smoothed round-trip time, as in RFC 6298."""
 
-PACKETS_PER_BATCH_MAX: Final = 128
-QUEUED_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Limit on the changes that wait to travel up. Further changes are left to anti-entropy."""
-UNACKNOWLEDGED_MAX: Final = 1024
-"""Limit on the packets that wait for acknowledgments. Further packets are sent only once."""
+PAGES_PER_STEP: Final = 64
+"""A large batch is sent in steps of about this many pages per lane, so that the agent reads
+acknowledgments in between."""
 FORWARDED_MAX: Final = 512
 """The number of forwarded packets that are remembered, so that duplicates are not forwarded."""
+BROADCAST_PAGES_MAX: Final = 8192
+"""The number of pages that the root remembers, so that it broadcasts a resent page only once."""
 
 
 class _Transfer(Struct):
-    """A sent packet that some recipients have not acknowledged yet.
+    """A packet that one peer has not acknowledged yet. It may still wait for the peer's window.
 
-    On the way up, the recipient is one ancestor. On the way down, the recipients are the children
-    of one member. If the root does not acknowledge an upward packet, this agent starts the downward
-    broadcast itself, and sends the root a downward copy in a separate transfer.
+    On the way up, the peer is an ancestor, and on the way down a descendant. If the root does not
+    acknowledge an upward packet, this agent starts the downward broadcast itself, and sends the
+    root a downward copy in a separate transfer.
     """
 
+    peer: str
     message: Relay
-    waiting: list[str]
-    """The recipients that have not acknowledged it."""
+    lane: Lane
     bypasses: int
-    """How many levels of descendants were bypassed to reach these recipients."""
+    """How many levels of descendants were bypassed to reach the peer."""
+    is_bypassed: bool = False
+    """Whether the peer's children were sent the packet too."""
     sent_at: list[float] = field(default_factory=list)
     """The time of each attempt."""
+
+
+_TransferKey = tuple[int, str]
+"""A packet's number and its recipient."""
 
 
 class TreeRelay:
@@ -107,23 +117,26 @@ class TreeRelay:
         """The number of transmissions that were not acknowledged in time."""
         self._config, self._name, self._rng = config, name, rng
         self._peers, self._send, self._deliver = peers, send, deliver
-        self._queue: deque[tuple[Page, int]] = deque()
-        """The pages for the next batches, with their sizes in bytes."""
-        self._queued_bytes = 0
+        self._queues = {lane: PageQueue(lane, config) for lane in Lane}
+        """The pages for the next batches."""
         self._flush_at = inf
         self._awaiting_echo: OrderedDict[int, tuple[float, Page]] = OrderedDict()
         """Own pages that have not come back down, oldest first, with their deadlines."""
         self._budget = SendBudget.full(config.batch_rate_per_s, config.batch_burst, now=now)
         self._numbers = count()
-        self._transfers: dict[int, _Transfer] = {}
-        self._deadlines: list[tuple[float, int]] = []
-        """A heap of (deadline, transfer number). The first is never that of a finished transfer."""
+        self._windows: dict[tuple[str, Lane], SendWindow[_Transfer]] = {}
+        """Only those with a packet in flight."""
+        self._transfers: dict[_TransferKey, _Transfer] = {}
+        """The packets in flight."""
+        self._deadlines: list[tuple[float, _TransferKey]] = []
+        """A heap of the transfers' deadlines. The first is never that of a finished transfer."""
         self._round_trip_s = 0.0
         self._received_at = -inf
         """When the last packet or acknowledgment arrived."""
         self._silent_peers: set[str] = set()
         """The peers that have not acknowledged a packet that was sent after `_received_at`."""
         self._forwarded: BoundedDict[int, None] = BoundedDict(FORWARDED_MAX)
+        self._broadcast_pages: BoundedDict[int, None] = BoundedDict(BROADCAST_PAGES_MAX)
 
     @property
     def deadline_at(self) -> float:
@@ -132,7 +145,7 @@ class TreeRelay:
         return min(self._flush_at, ack_at, self._echo_deadline_at)
 
     def submit(self, pages: Sequence[Page], *, now: float) -> None:
-        """Queue pages of this agent's own writes for broadcast.
+        """Queue pages for broadcast, with this agent as their origin in the tree.
 
         `handle_timer` sends them. It is due immediately, unless the rate limit delays the batch.
         """
@@ -153,9 +166,13 @@ class TreeRelay:
                 self._enqueue([page], now)
         if now >= self._flush_at:
             self._flush(now)
+        overdue: list[_Transfer] = []
         while self._deadlines and self._deadlines[0][0] <= now:
-            self._handle_timeout(self._transfers[heappop(self._deadlines)[1]], now)
+            overdue.append(self._transfers[heappop(self._deadlines)[1]])
             self._drop_finished_deadlines()
+        self._silent_peers.update(one.peer for one in overdue if self._received_at < one.sent_at[0])
+        for transfer in overdue:
+            self._handle_timeout(transfer, now)
 
     def handle_relay(self, peer: str, message: Relay, *, now: float) -> None:
         """Acknowledge a packet and pass it on, up or down the tree."""
@@ -178,18 +195,17 @@ class TreeRelay:
         send the packet directly to the children that this agent expects `peer` to have.
         """
         self._record_receipt(now)
-        transfer = self._transfers.get(ack.number)
-        if transfer is None or peer not in transfer.waiting or ack.attempt >= len(transfer.sent_at):
+        transfer = self._transfers.get((ack.number, peer))
+        if transfer is None or ack.attempt >= len(transfer.sent_at):
             return
         sample_s = now - transfer.sent_at[ack.attempt]
         self._round_trip_s += ROUND_TRIP_WEIGHT * (sample_s - self._round_trip_s)
-        transfer.waiting.remove(peer)
-        if not transfer.waiting:
-            del self._transfers[ack.number]
-            self._drop_finished_deadlines()
+        window = self._windows[peer, transfer.lane]
+        window.acknowledged_at, window.is_stalled = now, False
+        self._finish(transfer, now)
         depth = transfer.message.depth
         if depth is not None and ack.checksum != self.tree.subtree(peer, depth).checksum:
-            self._bypass_child(peer, transfer, now)
+            self._bypass_child(transfer, now)
 
     def handle_detour(self, detour: Detour) -> None:
         """Send pages to the member `detour.to`, on behalf of an agent that cannot reach it."""
@@ -203,43 +219,33 @@ class TreeRelay:
         return next(iter(self._awaiting_echo.values()))[0] if self._awaiting_echo else inf
 
     def _enqueue(self, pages: Sequence[Page], now: float) -> None:
+        is_root = self.tree.parent(self._name) is None
         for page in pages:
-            if self._queued_bytes < QUEUED_BYTES_MAX:
-                size = encoded_bytes(page)
-                self._queue.append((page, size))
-                self._queued_bytes += size
-        self._schedule_flush(now)
-
-    def _schedule_flush(self, now: float) -> None:
-        if self._queue:
+            # An origin resends a page whose echo is late, which must not add to an overload.
+            if is_root and _identity(page) in self._broadcast_pages:
+                continue
+            if self._queues[lane_of((page,), self._config)].put(page) and is_root:
+                self._broadcast_pages[_identity(page)] = None
+        if any(self._queues.values()):
             self._flush_at = min(self._flush_at, self._budget.free_at(now=now))
 
     def _flush(self, now: float) -> None:
-        self._flush_at = inf
+        """Send the next step of a batch. The batch ends when the queues are empty."""
         config, parent = self._config, self.tree.parent(self._name)
+        for queue in self._queues.values():
+            left = max(0, len(queue) - PAGES_PER_STEP)
+            while len(queue) > left:
+                if parent is None:
+                    self._accept(queue.take_packet(), 0, now)
+                else:
+                    self._start_transfer([parent], queue.take_packet(), None, now)
+        if any(self._queues.values()):
+            return
+        self._flush_at = inf
         self._budget.spend(1, now=now)
         self._budget.rate_per_s = (
             config.root_batch_rate_per_s if parent is None else config.batch_rate_per_s
         )
-        for _ in range(PACKETS_PER_BATCH_MAX):
-            if not self._queue:
-                break
-            if parent is None:
-                self._accept(self._take_packet(), 0, now)
-            else:
-                self._start_transfer([parent], self._take_packet(), None, now)
-        self._schedule_flush(now)
-
-    def _take_packet(self) -> tuple[Page, ...]:
-        """Remove and return the queued pages that fit in one datagram, but at least one."""
-        room_bytes = self._config.datagram_bytes_max - ENVELOPE_BYTES
-        pages: list[Page] = []
-        while self._queue and (not pages or self._queue[0][1] <= room_bytes):
-            page, size = self._queue.popleft()
-            pages.append(page)
-            room_bytes -= size
-            self._queued_bytes -= size
-        return tuple(pages)
 
     def _bypass_parent(self, parent: str, pages: tuple[Page, ...], now: float) -> None:
         grandparent = self.tree.parent(parent)
@@ -280,11 +286,27 @@ class TreeRelay:
             self._accept(pages, depth + 1, now)
         self._start_transfer(children, pages, depth + 1, now, bypasses=bypasses)
 
-    def _bypass_child(self, child: str, transfer: _Transfer, now: float) -> None:
-        message = transfer.message
+    def _bypass_child(self, transfer: _Transfer, now: float) -> None:
+        message, bypasses = transfer.message, transfer.bypasses + 1
         assert message.depth is not None
-        if transfer.bypasses < BYPASSES_MAX:
-            self._forward(child, message.depth, message.pages, now, bypasses=transfer.bypasses + 1)
+        if bypasses <= BYPASSES_MAX and not transfer.is_bypassed:
+            transfer.is_bypassed = True
+            self._forward(transfer.peer, message.depth, message.pages, now, bypasses=bypasses)
+
+    def _send_detour(self, transfer: _Transfer) -> None:
+        self._send(
+            (self._rng.choice(self._peers()),), Detour(transfer.peer, transfer.message.pages)
+        )
+
+    def _divert(self, transfer: _Transfer, now: float) -> None:
+        """Send a packet around a stalled peer, instead of letting it wait for the window."""
+        if transfer.message.depth is None:
+            self._bypass_parent(transfer.peer, transfer.message.pages, now)
+            return
+        self._bypass_child(transfer, now)
+        # Nothing limits the connections of detours, so large pages are left to anti-entropy.
+        if transfer.lane is Lane.DATAGRAM and transfer.peer in self.tree:
+            self._send_detour(transfer)
 
     # -- transmission -----------------------------------------------------------------------
 
@@ -305,42 +327,71 @@ class TreeRelay:
         *,
         bypasses: int = 0,
     ) -> None:
-        message = Relay(next(self._numbers), 0, depth, pages)
-        if len(self._transfers) >= UNACKNOWLEDGED_MAX:
-            self._send(peers, message)
-        elif peers:
-            transfer = self._transfers[message.number] = _Transfer(message, peers, bypasses)
-            self._transmit(transfer, now)
+        message, lane = Relay(next(self._numbers), 0, depth, pages), lane_of(pages, self._config)
+        admitted: list[_Transfer] = []
+        for peer in peers:
+            transfer, window = _Transfer(peer, message, lane, bypasses), self._window(peer, lane)
+            if window.is_stalled and window.is_full:
+                self._divert(transfer, now)
+            elif window.admit(transfer):
+                admitted.append(transfer)
+        if admitted:
+            self._transmit(admitted, now)
 
-    def _transmit(self, transfer: _Transfer, now: float) -> None:
-        attempt = len(transfer.sent_at)
-        transfer.sent_at.append(now)
-        self._send(transfer.waiting, replace(transfer.message, attempt=attempt))
+    def _window(self, peer: str, lane: Lane) -> SendWindow[_Transfer]:
+        window = self._windows.get((peer, lane))
+        if window is None:
+            window = self._windows[peer, lane] = SendWindow(lane)
+        return window
+
+    def _transmit(self, transfers: Sequence[_Transfer], now: float) -> None:
+        """Send the same attempt of one packet to several peers, which encodes it only once."""
+        message, attempt = transfers[0].message, len(transfers[0].sent_at)
+        self._send([one.peer for one in transfers], replace(message, attempt=attempt))
         timeout_s = min(self._config.ack_timeout_s + 2 * self._round_trip_s, ACK_TIMEOUT_MAX_S)
-        heappush(self._deadlines, (now + timeout_s * 2**attempt, transfer.message.number))
+        for transfer in transfers:
+            transfer.sent_at.append(now)
+            self._transfers[message.number, transfer.peer] = transfer
+            deadline_at = now + timeout_s * 2**attempt
+            heappush(self._deadlines, (deadline_at, (message.number, transfer.peer)))
+
+    def _finish(self, transfer: _Transfer, now: float) -> None:
+        """Forget a transfer, and send the next packet that waits for its window."""
+        del self._transfers[transfer.message.number, transfer.peer]
+        self._drop_finished_deadlines()
+        window = self._windows[transfer.peer, transfer.lane]
+        if (following := window.release()) is not None:
+            self._transmit([following], now)
+        elif window.is_idle:
+            del self._windows[transfer.peer, transfer.lane]
 
     def _handle_timeout(self, transfer: _Transfer, now: float) -> None:
-        message, attempts = transfer.message, len(transfer.sent_at)
-        self.timeouts += len(transfer.waiting)
-        if self._received_at < transfer.sent_at[0]:
-            self._silent_peers.update(transfer.waiting)
+        self.timeouts += 1
+        window, attempts = self._windows[transfer.peer, transfer.lane], len(transfer.sent_at)
+        is_silent = window.acknowledged_at < transfer.sent_at[0]
         if self._hears_no_peer:
-            del self._transfers[message.number]
+            self._finish(transfer, now)
+        elif attempts == 1 and not is_silent:
+            self._transmit([transfer], now)
+        elif transfer.message.depth is None:
+            self._finish(transfer, now)
+            self._bypass_parent(transfer.peer, transfer.message.pages, now)
+        else:
+            self._bypass_child(transfer, now)
+            if is_silent and attempts >= DIRECT_ATTEMPTS:
+                window.is_stalled = True
+                for waiting in window.take_waiting():
+                    self._divert(waiting, now)
+            self._retransmit(transfer, now)
+
+    def _retransmit(self, transfer: _Transfer, now: float) -> None:
+        attempts = len(transfer.sent_at)
+        if attempts == ATTEMPTS_MAX or transfer.peer not in self.tree:
+            self._finish(transfer, now)
             return
-        if message.depth is None:
-            del self._transfers[message.number]
-            self._bypass_parent(transfer.waiting[0], message.pages, now)
-            return
-        if attempts == 1:
-            for child in transfer.waiting:
-                self._bypass_child(child, transfer, now)
-        transfer.waiting = [child for child in transfer.waiting if child in self.tree]
-        if not transfer.waiting or attempts == ATTEMPTS_MAX:
-            del self._transfers[message.number]
-            return
-        self._transmit(transfer, now)
-        for child in transfer.waiting if attempts >= DIRECT_ATTEMPTS else ():
-            self._send((self._rng.choice(self._peers()),), Detour(child, message.pages))
+        self._transmit([transfer], now)
+        if attempts >= DIRECT_ATTEMPTS:
+            self._send_detour(transfer)
 
     def _drop_finished_deadlines(self) -> None:
         while self._deadlines and self._deadlines[0][1] not in self._transfers:

@@ -8,9 +8,9 @@ from random import Random
 import pytest
 
 from svcmesh.catalog.records import NodeId
-from svcmesh.catalog.replica import relay
+from svcmesh.catalog.replica import flow_control, relay
 from svcmesh.catalog.replica.config import ReplicaConfig
-from svcmesh.catalog.replica.entries import Origin
+from svcmesh.catalog.replica.entries import Entry, Origin, RecordKey
 from svcmesh.catalog.replica.messages import Ack, Detour, Page, Pages, Relay
 from svcmesh.catalog.replica.relay import TreeRelay
 from svcmesh.catalog.replica.tree import BroadcastTree
@@ -61,10 +61,12 @@ class Pool:
         one.tree = full_tree()
         return one
 
-    def publish(self, name):
+    def publish(self, name, size_bytes=0):
         self._changes += 1
         number = self._changes
-        page = Page(False, Origin(NodeId(name), 1), 0, 0, number - 1, number, False, ())
+        entry = Entry(RecordKey("", "c", "check"), number, bytes(size_bytes), None)
+        entries = (entry,) if size_bytes else ()
+        page = Page(False, Origin(NodeId(name), 1), 0, 0, number - 1, number, False, entries)
         self.relays[name].submit([page], now=self.clock.now)
         self._arm(name)
         return number
@@ -279,8 +281,8 @@ def test_silent_child_is_bypassed_once_however_few_packets_are_remembered(monkey
 
 
 def test_queue_is_bounded(monkeypatch):
-    monkeypatch.setattr(relay, "QUEUED_BYTES_MAX", 640)
-    monkeypatch.setattr(relay, "encoded_bytes", lambda _page: 64)
+    monkeypatch.setattr(flow_control, "QUEUED_BYTES_MAX", 640)
+    monkeypatch.setattr(flow_control, "encoded_bytes", lambda _page: 64)
     pool = Pool()
     for _ in range(50):
         pool.publish(LEAF)
@@ -288,11 +290,71 @@ def test_queue_is_bounded(monkeypatch):
     assert pool.copies[ROOT] == 10
 
 
-def test_packets_beyond_the_limit_are_sent_without_waiting(monkeypatch):
-    monkeypatch.setattr(relay, "UNACKNOWLEDGED_MAX", 0)
+CHILDREN = full_tree().subtree(ROOT, 0).children
+
+
+@pytest.mark.parametrize(("size_bytes", "changes", "window"), [(900, 100, 32), (2000, 50, 2)])
+def test_sender_waits_for_acknowledgments_and_sends_each_packet_once(size_bytes, changes, window):
+    pool = Pool(latency_s=0.02)
+    for _ in range(changes):
+        pool.publish(ROOT, size_bytes)
+    pool.clock.run_for(0.03)
+    assert pool.sent[ROOT] == window * len(CHILDREN)
+    pool.clock.run_for(2)
+    assert [pool.copies[name] for name in NAMES] == [changes] * len(NAMES)
+
+
+def test_large_pages_share_a_message():
     pool = Pool()
-    number = pool.publish(LEAF)
-    pool.clock.run_for(0.0001)
-    assert pool.relays[LEAF].deadline_at == relay.ECHO_TIMEOUT_S
+    for _ in range(14):
+        pool.publish(ROOT, 2000)
     pool.clock.run_for(1)
-    assert not pool.missing(number)
+    assert pool.sent[ROOT] == 2 * len(CHILDREN)
+
+
+def test_small_change_does_not_wait_for_large_ones():
+    pool = Pool(latency_s=0.02)
+    large = [pool.publish(LEAF, 9000) for _ in range(50)]
+    small = pool.publish(LEAF, 100)
+    pool.clock.run_for(0.3)
+    assert not pool.missing(small)
+    assert pool.missing(large[-1]) == set(NAMES)
+
+
+@pytest.mark.parametrize(("size_bytes", "changes"), [(900, 150), (9000, 20)])
+def test_backlog_does_not_wait_for_a_crashed_child(size_bytes, changes):
+    crashed = ancestors(LEAF)[-2]
+    pool = Pool(lambda _, receiver: receiver == crashed)
+    numbers = [pool.publish(ROOT, size_bytes) for _ in range(changes)]
+    pool.clock.run_for(0.4)
+    numbers.append(pool.publish(ROOT, size_bytes))
+    pool.clock.run_for(0.05)
+    assert {name for number in numbers for name in pool.missing(number)} == {crashed}
+    pool.clock.run_for(10)
+    assert pool.relays[ROOT].deadline_at == inf
+
+
+def test_backlog_for_an_unreachable_child_takes_a_detour():
+    pool = Pool(lambda sender, receiver: (sender, receiver) == (ROOT, OUTSIDER))
+    numbers = [pool.publish(ROOT, 900) for _ in range(60)]
+    pool.clock.run_for(1)
+    assert not any(map(pool.missing, numbers))
+
+
+def test_child_that_lost_one_packet_among_others_is_not_bypassed():
+    losses = [(ROOT, ancestors(LEAF)[-2])]
+    pool = Pool(lambda *pair: pair in losses and losses.pop())
+    numbers = [pool.publish(ROOT, 900) for _ in range(2)]
+    pool.clock.run_for(1)
+    assert not any(map(pool.missing, numbers))
+    assert pool.sent[ROOT] == 2 * len(CHILDREN) + 1
+
+
+def test_root_broadcasts_a_resent_page_only_once():
+    pool = Pool()
+    pages = [Page(False, Origin(NodeId("a"), 1), 0, 0, n, n + 1, False, ()) for n in range(2)]
+    for resent in (pages[:1], pages):
+        pool.relays[LEAF].submit(resent, now=pool.clock.now)
+        pool.publish(LEAF)
+        pool.clock.run_for(0.5)
+    assert pool.copies[OUTSIDER] == 4

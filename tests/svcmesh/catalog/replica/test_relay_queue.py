@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from svcmesh.catalog.records import NodeId
-from svcmesh.catalog.replica import relay
+from svcmesh.catalog.replica import flow_control, relay
 from svcmesh.catalog.replica.codec import encoded_bytes
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.entries import Origin
@@ -20,7 +20,7 @@ def page(number: int) -> Page:
 def test_full_queue_drops_changes_and_accepts_more_once_it_is_sent(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(relay, "QUEUED_BYTES_MAX", 3 * encoded_bytes(page(1)))
+    monkeypatch.setattr(flow_control, "QUEUED_BYTES_MAX", 3 * encoded_bytes(page(1)))
     delivered: list[int] = []
     root = relay.TreeRelay(
         ReplicaConfig(),
