@@ -22,6 +22,7 @@ from random import Random
 from svcmesh.services.checks.runner import CheckRunner
 from svcmesh.services.checks.table import CheckConfig, CheckEffect, CheckTable, StartProbe
 from svcmesh.services.definitions.checks import CheckDefinition
+from svcmesh.services.probes.dialing import Dialer
 from svcmesh.services.probes.http import HttpProbe
 
 RESPONSE = b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\nConnection: close\r\n\r\nok\n"
@@ -69,9 +70,9 @@ def waited_s() -> float:
 async def measure(port: int, count: int, interval_s: float, seconds: float) -> None:
     loop = asyncio.get_running_loop()
     changed: list[object] = []
-    table = TimedTable(CheckConfig(), rng=Random(1))
+    table = TimedTable(CheckConfig(), rng=Random(1), datacenter_checks=lambda: 0)
     table.late_s = []
-    runner = CheckRunner(table, on_fact=changed.append)
+    runner = CheckRunner(table, on_fact=changed.append, dialer=Dialer())
     for number in range(count):
         definition = CheckDefinition(
             id=f"c{number}",

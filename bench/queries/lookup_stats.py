@@ -43,7 +43,7 @@ class ReportingAgent:
     """The lookup statistics of one agent, without the rest of the agent."""
 
     def __init__(self, number: int, rows: int, names: LookupNames, server: Agent) -> None:
-        self.pool, self._recorder = RpcPool(), LookupRecorder(names)
+        self.pool, self._recorder = RpcPool(policy=None), LookupRecorder(names)
         self._recorder.start(Snapshot(number, int(time.time()), []))
         self._lookups = [
             (encode_name(f"{service}.service.consul") or b"", f"172.17.0.{RNG.randrange(2, 250)}")

@@ -8,7 +8,7 @@ from dataclasses import replace
 from functools import partial
 
 from svcmesh.config import AgentConfig
-from svcmesh.config.reloading import Reload, reload_config
+from svcmesh.config.reloading import Reload
 from svcmesh.config.settings.agent import SETTINGS
 from svcmesh.diagnostics.detectors.config import ConfigFacts
 from svcmesh.errors import ConfigError
@@ -51,8 +51,8 @@ class Reloading:
         *,
         appliers: Mapping[str, Apply],
         apply_files: Callable[[AgentConfig], Awaitable[Sequence[str]]],
-        read: Callable[[AgentConfig], Reload] = reload_config,
-        installed_keys: Callable[[str], Collection[bytes]] = lambda _: (),
+        read: Callable[[AgentConfig], Reload],
+        installed_keys: Callable[[str], Collection[bytes]],
     ) -> None:
         unserved = set(appliers) ^ {setting.path for setting in SETTINGS if setting.reloadable}
         assert not unserved, f"declared reloadable, or applied, but not both: {unserved}"

@@ -39,8 +39,8 @@ class Mesh:
         domains: Iterable[str],
         is_enabled: bool,
         allows_by_default: bool,
-        primary: str = "",
-        host: HostCluster | None = None,
+        primary: str,
+        host: HostCluster | None,
     ) -> None:
         """Create the components and load their persisted state.
 

@@ -96,7 +96,7 @@ class QueryFailover:
         self,
         remote: Calls,
         places: Callable[[], Awaitable[Sequence[DcPlace]]],
-        knows_datacenters: Callable[[], bool] = lambda: True,
+        knows_datacenters: Callable[[], bool],
     ) -> None:
         """`places` returns the known datacenters: the local one first, then by distance.
 

@@ -47,7 +47,7 @@ class ActiveServices:
         rng: Random,
         on_checked: Callable[[str], object],
         on_expired: Callable[[str], object],
-        locality: Locality | None = None,
+        locality: Locality | None,
     ) -> None:
         """Start with no services or checks.
 

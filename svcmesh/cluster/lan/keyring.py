@@ -32,7 +32,7 @@ class PoolKeyring:
         *,
         setting: str,
         default: Keyring | None = None,
-        is_persisted: bool = True,
+        is_persisted: bool,
     ) -> None:
         """Load the keyring file, or initialize it from `configured` or else from `default`.
 

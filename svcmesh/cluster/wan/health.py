@@ -96,8 +96,8 @@ class DcHealthTable:
         *,
         datacenter: str,
         asked: Callable[[], Sequence[Address]] | None,
-        has_leader: Callable[[], bool] = lambda: True,
-        unlisted_servers: Callable[[str], Sequence[str]] = lambda _: (),
+        has_leader: Callable[[], bool],
+        unlisted_servers: Callable[[str], Sequence[str]],
     ) -> None:
         """`datacenter` is the local datacenter.
 

@@ -84,8 +84,8 @@ class DatacenterRpc:
         datacenter: str,
         node_name: str,
         own_servers: Callable[[], Sequence[Address]],
-        lost_servers: Callable[[], Sequence[Address]] = tuple,
-        topology: Topology | None = None,
+        lost_servers: Callable[[], Sequence[Address]],
+        topology: Topology | None,
     ) -> None:
         """Create the client without connecting.
 

@@ -69,7 +69,7 @@ class CatalogProblems:
         verdict: Callable[[str, ResultFilter], FailureCause],
         result_filter: ResultFilter,
         now_utc: float,
-        only_passing: bool = False,
+        only_passing: bool,
     ) -> None:
         """Store the inputs. Checks are not scanned until `find` is called.
 

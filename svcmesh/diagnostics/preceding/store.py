@@ -27,9 +27,7 @@ def keys_named_by(problem: Problem) -> frozenset[str]:
 class StoreChanges:
     """Changes to keys and intentions, indexed to find those that concern a given service."""
 
-    def __init__(
-        self, keys: Iterable[KeyEdit] = (), intentions: Iterable[IntentionEdit] = ()
-    ) -> None:
+    def __init__(self, keys: Iterable[KeyEdit], intentions: Iterable[IntentionEdit]) -> None:
         self._by_key = defaultdict[str, list[KeyEdit]](list)
         for edit in keys:
             self._by_key[edit.key].append(edit)

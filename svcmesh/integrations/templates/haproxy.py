@@ -59,7 +59,7 @@ class Leaving(Struct):
 class RunningHaproxy:
     """A client for the admin socket of a running HAProxy."""
 
-    def __init__(self, socket: Path, drain_s: float = DRAIN_S) -> None:
+    def __init__(self, socket: Path, drain_s: float) -> None:
         self._socket, self._drain_s = socket, max(drain_s, DRAIN_S_MIN)
         self._replaced: tuple[str, float] | None = None
         """The ID of the process that the last reload replaces, and when to stop waiting."""

@@ -32,7 +32,7 @@ class XdsServer:
         meter: Meter,
         bounds: ConnectionLimiter,
         tls: ssl.SSLContext | None,
-        proxies: Proxies | None = None,
+        proxies: Proxies | None,
     ) -> None:
         """Create the server without listening. If `proxies` is None, it serves no sidecars."""
         self._endpoints, self._proxies = endpoints, proxies

@@ -66,7 +66,7 @@ class ActiveStoreTracker:
     date.
     """
 
-    def __init__(self, current: ActiveStore = ActiveStore.CONSUL) -> None:
+    def __init__(self, current: ActiveStore) -> None:
         self._saved = INITIAL_STATE
         """The cutover state that is on disk."""
         self._state: ActiveStoreState | None = None

@@ -50,7 +50,7 @@ class CoexistenceDirectory(DirectoryFeatures):
         own: CatalogDirectory,
         reads: ConsulReads,
         members: Callable[[], Iterable[Member]],
-        token: Callable[[], str] = str,
+        token: Callable[[], str],
     ) -> None:
         """Create the directory.
 

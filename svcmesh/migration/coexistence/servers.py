@@ -55,9 +55,9 @@ class ConsulServers:
         addresses: Collection[ConsulAddress],
         rng: Random,
         *,
-        rules: Callable[[], OutgoingTlsPolicy] = OutgoingTlsPolicy,
-        datacenter: str = "",
-        is_needed: Callable[[], bool] = lambda: True,
+        rules: Callable[[], OutgoingTlsPolicy],
+        datacenter: str,
+        is_needed: Callable[[], bool],
     ) -> None:
         """Create the client without connecting.
 

@@ -37,7 +37,7 @@ class StoreCopy:
         *,
         datacenter: str,
         agents: Callable[[], Collection[str]],
-        skipped: Collection[str] = (),
+        skipped: Collection[str],
     ) -> None:
         """Create an empty copy.
 

@@ -30,7 +30,7 @@ KNOWN_HOSTS_MAX: Final = 1024
 class RequestGuard:
     """Rejects HTTP requests that violate the `http_config` restrictions or browser checks."""
 
-    def __init__(self, settings: GuardSettings, *, hosts: Collection[str] = ()) -> None:
+    def __init__(self, settings: GuardSettings, *, hosts: Collection[str]) -> None:
         """`hosts` are this machine's host names, as returned by `local_host_names`."""
         self._hosts = frozenset(
             name.lower() for name in (LOCALHOST, *hosts, *settings.allowed_hosts)

@@ -49,7 +49,7 @@ class ConnectionLimiter:
         self,
         *,
         total_max: int | None = None,
-        per_client_max: Callable[[], int] = lambda: CONNECTIONS_PER_CLIENT_MAX,
+        per_client_max: Callable[[], int],
     ) -> None:
         """Create the limiter. `total_max` defaults to a value derived from the descriptor limit.
 

@@ -78,8 +78,8 @@ class RequestReader:
         on_request: Callable[[Request], None],
         fast_path: Callable[[FastPathKey], bool],
         slow_path_headers: frozenset[str],
-        hosts: Collection[bytes] | None = None,
-        has_tokens: bool = False,
+        hosts: Collection[bytes] | None,
+        has_tokens: bool,
     ) -> None:
         """Create a parser for a new connection.
 

@@ -57,7 +57,7 @@ class RpcPool:
     """An RPC client that keeps one connection to each server."""
 
     def __init__(
-        self, *, limits: RpcLimits | None = None, policy: OutgoingTlsPolicy | None = None
+        self, *, limits: RpcLimits | None = None, policy: OutgoingTlsPolicy | None
     ) -> None:
         self.counters: Counter[str] = Counter()
         self.watchdog = Watchdog(self, transferred_at=self.transferred_at)

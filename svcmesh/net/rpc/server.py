@@ -25,7 +25,7 @@ from svcmesh.net.rpc.security import (
     dns_names,
     explain_handshake_error,
 )
-from svcmesh.net.rpc.serving import NO_METHODS, Methods
+from svcmesh.net.rpc.serving import Methods
 from svcmesh.net.rpc.sockets import keep_alive
 from svcmesh.net.rpc.throttled_log import ThrottledLog
 
@@ -57,9 +57,9 @@ class RpcServer:
         self,
         methods: Methods,
         *,
-        enrollment_methods: Methods = NO_METHODS,
+        enrollment_methods: Methods,
         limits: RpcLimits | None = None,
-        policy: IncomingTlsPolicy | None = None,
+        policy: IncomingTlsPolicy | None,
         held_bytes_max: int = HELD_BYTES_MAX,
     ) -> None:
         self.counters: Counter[str] = Counter()

@@ -56,9 +56,7 @@ class Connections(Protocol):
 class Watchdog:
     """Tracks which servers in the local datacenter are unresponsive."""
 
-    def __init__(
-        self, pool: Connections, *, transferred_at: Callable[[Address], float] = lambda _: 0.0
-    ) -> None:
+    def __init__(self, pool: Connections, *, transferred_at: Callable[[Address], float]) -> None:
         """`transferred_at` returns when a slow transfer to or from a server last advanced."""
         self._pool, self._transferred_at = pool, transferred_at
         self._loop = asyncio.get_running_loop()

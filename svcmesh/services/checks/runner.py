@@ -46,13 +46,13 @@ class CheckRunner:
         table: CheckTable,
         *,
         on_fact: Callable[[CheckEvent], None],
-        dialer: Dialer | None = None,
+        dialer: Dialer,
     ) -> None:
         self.table = table
         self._on_fact = on_fact
         self._loop = asyncio.get_running_loop()
         self._alarm = DeadlineTimer(self._on_timer)
-        self._dialer = dialer or Dialer()
+        self._dialer = dialer
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._pause_count = 0
         self._monitor = LoopMonitor(self._on_stall)

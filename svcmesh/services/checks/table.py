@@ -197,7 +197,7 @@ class CheckTable:
     """
 
     def __init__(
-        self, config: CheckConfig, *, rng: Random, datacenter_checks: Callable[[], int] = lambda: 0
+        self, config: CheckConfig, *, rng: Random, datacenter_checks: Callable[[], int]
     ) -> None:
         self._config, self._rng, self._datacenter_checks = config, rng, datacenter_checks
         self._checks: dict[str, _Check] = {}

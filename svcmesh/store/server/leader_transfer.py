@@ -39,7 +39,7 @@ class LeaderTransfer:
         consensus: Consensus,
         pool: RpcPool,
         *,
-        ping: Ping | None = None,
+        ping: Ping | None,
         version_max: int = LATEST,
     ) -> None:
         """`version_max` is the highest cluster version that this server supports."""

@@ -70,7 +70,7 @@ class MembershipReconciler:
         expects: int,
         new_cluster_id: Callable[[], ClusterId],
         version_max: int = LATEST,
-        departed: Container[str] = (),
+        departed: Container[str],
     ) -> None:
         """Create the reconciler. `expects` is `bootstrap_expect`; 0 waits to be added.
 

@@ -25,7 +25,7 @@ class SnapshotIterator:
     The table's owner must report each change before making it.
     """
 
-    def __init__(self, entries: RowTable, span: Span, *, skips: bool = False) -> None:
+    def __init__(self, entries: RowTable, span: Span, *, skips: bool) -> None:
         """Iterate over `span`. Set `skips` to start with small batches if `skip` will be used."""
         self._entries = entries
         self._ahead: Span | None = span

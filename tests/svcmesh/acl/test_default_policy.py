@@ -14,9 +14,9 @@ from svcmesh.acl.token_replica import FILE
 from svcmesh.acl.token_sync import PollTokens
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from svcmesh.net.rpc import RpcPool
 from svcmesh.store.state.acl_component import AclComponent
 from tests import virtual
+from tests.builders import new_rpc_pool
 from tests.patience import until
 from tests.svcmesh.acl.test_token_cache import Servers
 from tests.svcmesh.acl.test_token_replica import OTHER, SECRET, Server, new_replica
@@ -160,7 +160,7 @@ def test_query_for_updates_blocks_only_once_the_client_knows_the_policy():
 @pytest.mark.parametrize("policy", ["allow", "deny"])
 async def test_server_reports_its_policy_with_a_token(policy):
     async with acl_server(f'acl {{ default_policy = "{policy}" }}') as server:
-        pool, lookup = RpcPool(), ResolveToken("secret", "anonymous")
+        pool, lookup = new_rpc_pool(), ResolveToken("secret", "anonymous")
         found = await pool.call((ADDRESS, server.agent.config.ports.server), lookup, timeout_s=30)
         await pool.close()
         assert found.servers_deny is (policy == "deny")

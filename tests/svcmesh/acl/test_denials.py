@@ -9,14 +9,14 @@ from svcmesh.acl import report_sync, reports
 from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
 from svcmesh.acl.denials import NAME_CHARS_MAX, NAMES_MAX, Denials, missing_rules
-from svcmesh.acl.resolver import AclResolver
 from svcmesh.acl.rules import parse_policy
 from svcmesh.acl.server_sync import ServerSync
 from svcmesh.config import load_config
 from svcmesh.errors import DecodeError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from svcmesh.net.rpc import RpcError, RpcPool
+from svcmesh.net.rpc import RpcError
+from tests.builders import new_acl_resolver, new_rpc_pool
 from tests.svcmesh.api.test_permissions import Tokens
 from tests.svcmesh.net.rpc.wire import handler_of
 
@@ -136,7 +136,7 @@ async def test_stale_reports_are_evicted_to_make_space(
     monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: now)
     disk = GroupCommitter(DataDir(None))
     tokens = AgentTokenStore(load_config({"dev": True}, []).acl, disk)
-    servers = ServerSync(RpcPool(), tuple, tokens, node_name="s1", rng=Random(1))
+    servers = ServerSync(new_rpc_pool(), tuple, tokens, node_name="s1", rng=Random(1))
     subject = reports.DenialReports(denials(), servers, disk, is_lenient=lambda: True)
     send_report = handler_of(subject.methods, reports.DenialReport.METHOD)
     await send_report(["n1", True, []], 1.0)
@@ -167,7 +167,7 @@ def test_malformed_report_is_rejected(packed: object) -> None:
 async def test_permissive_mode_allows_everything_except_acl_access() -> None:
     own = AgentTokenStore(load_config({"dev": True}, []).acl, GroupCommitter(DataDir(None)))
     is_lenient = True
-    resolver = AclResolver(
+    resolver = new_acl_resolver(
         own, Tokens({"a": "service:r:web"}), node_name="n1", is_lenient=lambda: is_lenient
     )
     for secret in ("a", "unknown"):
@@ -188,7 +188,7 @@ async def test_permissive_mode_allows_everything_except_acl_access() -> None:
 async def test_cached_responses_are_invalidated_so_denials_are_recorded_again() -> None:
     own = AgentTokenStore(load_config({"dev": True}, []).acl, GroupCommitter(DataDir(None)))
     is_lenient, notifications = True, list[int]()
-    resolver = AclResolver(
+    resolver = new_acl_resolver(
         own, Tokens({"anonymous": ""}), node_name="n1", is_lenient=lambda: is_lenient
     )
     resolver.listen(lambda: notifications.append(1))

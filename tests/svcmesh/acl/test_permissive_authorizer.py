@@ -6,6 +6,6 @@ from svcmesh.acl.denials import Denials, PermissiveAuthorizer
 
 def test_recursive_write_that_enforcement_would_deny_is_allowed_and_recorded() -> None:
     denials = Denials(lambda: 1.0)
-    authorizer = PermissiveAuthorizer(Authorizer(()), "accessor", denials)
+    authorizer = PermissiveAuthorizer(Authorizer(()), "accessor", denials, version=0)
     assert authorizer.missing(RequiredPrefixAccess(Resource.KEY, AccessLevel.WRITE, "app/")) is None
     assert list(denials.by_token()) == ["accessor"]

@@ -13,7 +13,8 @@ from svcmesh.config import load_config
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.mesh.connection_reports import ConnectionReport
-from svcmesh.net.rpc import Address, RpcError, RpcPool
+from svcmesh.net.rpc import Address, RpcError
+from tests.builders import new_rpc_pool
 from tests.svcmesh.lib.disk.faults import FullDisk
 from tests.virtual import run
 
@@ -26,7 +27,7 @@ def test_report_is_saved_after_a_full_disk_recovers_even_without_changes() -> No
     async def main() -> None:
         disk = FullDisk(DataDir(None))
         tokens = AgentTokenStore(load_config({"dev": True}, []).acl, disk)
-        servers = ServerSync(RpcPool(), tuple, tokens, node_name="n1", rng=Random(1))
+        servers = ServerSync(new_rpc_pool(), tuple, tokens, node_name="n1", rng=Random(1))
         reports = AgentReports(servers, disk, ConnectionReport, file="noted")
         noted = b""
         running = asyncio.create_task(reports.run(lambda: noted, report, lambda: noted))

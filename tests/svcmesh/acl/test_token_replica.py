@@ -26,7 +26,7 @@ from svcmesh.agent.rpc_authorization import authorized_methods
 from svcmesh.config import load_config
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from svcmesh.net.rpc import RpcError, RpcPool
+from svcmesh.net.rpc import RpcError
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.store.forwarding.token_sync_endpoint import TokenSyncEndpoint
 from svcmesh.store.state import encode_command
@@ -34,6 +34,7 @@ from svcmesh.store.state.acl_component import AclComponent
 from svcmesh.store.state.commands import AclDelete, AclSet, AnyCommand
 from svcmesh.store.state.machine import StoreState
 from tests import virtual
+from tests.builders import new_rpc_pool
 from tests.patience import until
 from tests.svcmesh.lib.disk.faults import FullDisk
 from tests.svcmesh.net.rpc.simulated_pool import SimulatedPool
@@ -94,7 +95,7 @@ def new_replica(
     tokens: AgentTokenStore | None = None,
     default: AccessLevel = AccessLevel.DENY,
 ) -> TokenReplica:
-    calls = calls or RpcPool()
+    calls = calls or new_rpc_pool()
     cache = TokenCache(calls, lambda: servers, default=default, joined=partial(asyncio.sleep, 0))
     own = tokens or own_tokens()
     to_servers = ServerSync(calls, lambda: servers, own, node_name="n1", rng=Random(1))

@@ -11,10 +11,9 @@ import aiohttp
 from svcmesh.agent.agent import Agent
 from svcmesh.config import load_config
 from svcmesh.lib.disk.data_dir import DataDir
-from svcmesh.net.rpc import RpcPool
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.store.forwarding.client import StoreClient
-from svcmesh.store.forwarding.forwarder import Forwarder
+from tests.builders import new_forwarder, new_rpc_pool
 from tests.patience import until
 from tests.svcmesh.api.client import Answer, Client
 
@@ -65,9 +64,11 @@ async def acl_server(*hcl: str) -> AsyncIterator[AclServer]:
         stack.push_async_callback(agent.close)
         await agent.start()
         await until(lambda: agent.parts.acl_resolver.known(ROOT))
-        pool = RpcPool()
+        pool = new_rpc_pool()
         stack.push_async_callback(pool.close)
-        store = StoreClient(Forwarder(pool, agent.parts.store.known_servers, None, Random(1)), None)
+        store = StoreClient(
+            new_forwarder(pool, agent.parts.store.known_servers, None, Random(1)), None
+        )
         session = await stack.enter_async_context(aiohttp.ClientSession())
         client = Client(session, f"http://{ADDRESS}:{agent.config.ports.http}")
         yield AclServer(agent, client, store)

@@ -25,6 +25,7 @@ from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state import ACCESS
 from svcmesh.store.state.acl_component import AclComponent
 from svcmesh.store.state.commands import AclDelete, AclSet
+from tests.builders import new_acl_resolver
 from tests.patience import until
 from tests.svcmesh.api.fake_store import FakeStoreParts
 from tests.svcmesh.api.fakes import config
@@ -65,7 +66,7 @@ def make_resolver(secret: str = "") -> AclResolver:
     settings = config(hcl=[f'acl {{ tokens {{ replication = "{secret}" }} }}'])
     tokens = Tokens({})
     tokens.by_secret = BEARERS
-    return AclResolver(
+    return new_acl_resolver(
         AgentTokenStore(settings.acl, GroupCommitter(DataDir(None))), tokens, node_name="n1"
     )
 

@@ -8,6 +8,7 @@ from svcmesh.agent import auto_reload
 from svcmesh.agent.auto_reload import reload_on_change, stamps
 from svcmesh.agent.reloading import CurrentConfig, Reloading, read_at_use
 from svcmesh.config import AgentConfig, load_config
+from svcmesh.config.reloading import reload_config
 from svcmesh.config.settings.agent import SETTINGS
 from svcmesh.config.stamps import Stamps
 from svcmesh.errors import ConfigError
@@ -37,6 +38,8 @@ class Reloader:
             current,
             appliers={one.path: read_at_use for one in SETTINGS if one.reloadable},
             apply_files=apply_files,
+            read=reload_config,
+            installed_keys=lambda _: (),
         )
         self.task = asyncio.create_task(reload_on_change(current, reloading, poll_s=0.01))
 

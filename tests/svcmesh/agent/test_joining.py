@@ -11,10 +11,10 @@ import pytest
 from gossip import JoinResult
 from svcmesh.agent import joining
 from svcmesh.agent.joining import Joining
-from svcmesh.cluster.lan.joining import Joiner
 from svcmesh.cluster.lan.lan import LanPool
 from svcmesh.cluster.lan.pool import GossipPool
 from svcmesh.config import load_config
+from tests.builders import new_joiner
 from tests.patience import until
 
 
@@ -63,7 +63,7 @@ async def test_leave_stops_join_attempts() -> None:
     hcl = ('retry_join = ["127.0.0.9"], retry_interval = "1ms"',)
     config = load_config({"dev": True, "hcl": hcl}, [])
     pool = cast("GossipPool", SimpleNamespace(gossip=Gossip(), present_count=lambda: 1))
-    lan = SimpleNamespace(joiner=Joiner(pool, replays=False), knew_others=False, pool=pool)
+    lan = SimpleNamespace(joiner=new_joiner(pool, replays=False), knew_others=False, pool=pool)
     both = Joining(config, cast("LanPool", lan), None, give_up=pytest.fail)
     both.retry_join(config)
     await until(lambda: attempts)

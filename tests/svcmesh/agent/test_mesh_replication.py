@@ -24,9 +24,9 @@ from svcmesh.mesh.certificates import (
     public_key,
 )
 from svcmesh.mesh.records import SETTINGS, Intention
-from svcmesh.mesh.serving import MeshEndpoint
 from svcmesh.net.rpc import ErrorCode, RpcError
 from svcmesh.store.results import NoLeaderError
+from tests.builders import new_mesh_endpoint
 from tests.svcmesh.agent.test_acl_replication import make_resolver
 from tests.svcmesh.api.fake_store import FakeMeshStore, FakeStoreParts
 from tests.svcmesh.migration.snapshot.test_conversion import sample
@@ -46,7 +46,7 @@ class Remote:
 
 
 def primary_of(store: FakeMeshStore) -> PrimaryMesh:
-    endpoint = MeshEndpoint(store, datacenter="dc1", domains=[], is_enabled=True)
+    endpoint = new_mesh_endpoint(store, datacenter="dc1", domains=[], is_enabled=True)
     return PrimaryMesh(store, endpoint, None)
 
 
@@ -144,7 +144,7 @@ async def test_former_leader_discards_the_changes_that_it_fetched() -> None:
 async def test_unknown_token_from_another_datacenter_is_denied_and_counted() -> None:
     store = FakeMeshStore(FakeStoreParts())
     offer, guard = (
-        MeshEndpoint(store, datacenter="dc1", domains=[], is_enabled=True),
+        new_mesh_endpoint(store, datacenter="dc1", domains=[], is_enabled=True),
         make_resolver(),
     )
     with pytest.raises(RpcError, match="ACL not found"):

@@ -39,6 +39,7 @@ class Recorder:
             appliers={path: by_name[name] for path, name in names.items()},
             apply_files=self._apply_files,
             read=self._read,
+            installed_keys=lambda _: (),
         )
 
     def _applier(self, name: str) -> Apply:

@@ -11,7 +11,7 @@ import pytest
 from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.acl.authorizer import Authorizer
 from svcmesh.acl.reports import DenialReport
-from svcmesh.acl.resolver import AclResolver, ResolvedToken
+from svcmesh.acl.resolver import ResolvedToken
 from svcmesh.acl.token_sync import PollTokens
 from svcmesh.agent.rpc_authorization import authorized_methods
 from svcmesh.cluster.wan import wan_client
@@ -28,6 +28,7 @@ from svcmesh.store.results import ReadResult
 from svcmesh.store.state import encode_command
 from svcmesh.store.state.commands import KvSet
 from svcmesh.store.state.machine import StoreState
+from tests.builders import new_acl_resolver
 from tests.svcmesh.api.test_permissions import Tokens
 from tests.svcmesh.net.rpc.wire import received
 from tests.svcmesh.store.state.logs import run_query
@@ -45,7 +46,9 @@ class Server:
         self.tokens = Tokens(permissions)
         config = load_config({"dev": True}, [])
         own = AgentTokenStore(config.acl, GroupCommitter(DataDir(None)))
-        self.resolver = AclResolver(own, self.tokens, node_name="n1", is_lenient=lambda: is_lenient)
+        self.resolver = new_acl_resolver(
+            own, self.tokens, node_name="n1", is_lenient=lambda: is_lenient
+        )
         leader = SimpleNamespace(state=self.state, consensus=SimpleNamespace(is_leader=True))
         self.endpoint = StoreEndpoint(self, leader)
         self.methods = authorized_methods(

@@ -12,10 +12,11 @@ from svcmesh.acl.rules import parse_policy
 from svcmesh.agent.rpc_authorization import authorized_methods
 from svcmesh.cluster.wan.messages import Execute
 from svcmesh.cluster.wan.serving import RemoteServing
-from svcmesh.net.rpc import AllowedCallers, Notification, Rpc, RpcError, RpcPool
+from svcmesh.net.rpc import AllowedCallers, Notification, Rpc, RpcError
 from svcmesh.net.rpc.packing import pack
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.store.server.status import GetRaftStatus
+from tests.builders import new_rpc_pool
 from tests.svcmesh.agent import rpc_table
 from tests.svcmesh.agent.acl_server import ADDRESS, acl_server
 from tests.svcmesh.agent.rpc_table import type_name
@@ -52,7 +53,7 @@ def test_defaults_are_servers_only_and_acl_write() -> None:
 def test_restricted_rpc_cannot_be_offered_to_other_datacenters() -> None:
     for request in (rpc_table.SERVERS_ONLY[0], rpc_table.AUTHORIZED[0][0]):
         with pytest.raises(AssertionError):
-            RemoteServing(Mock(), request.handled_by(Mock()))
+            RemoteServing(Mock(), request.handled_by(Mock()), sees_majority=lambda: True)
 
 
 @pytest.mark.parametrize(("asked", "tokens"), rpc_table.AUTHORIZED, ids=type_name)
@@ -96,7 +97,7 @@ async def test_handlers_that_authorize_withhold_data_from_the_weaker_token() -> 
         await server.put("/v1/agent/service/register", {"Name": "web"})
         await server.http("POST", "/v1/query", {"Name": "q", "Service": {"Service": "web"}})
         session = (await server.put("/v1/session/create", {"TTL": "600s"})).json["ID"]
-        pool, address = RpcPool(), (ADDRESS, server.agent.config.ports.server)
+        pool, address = new_rpc_pool(), (ADDRESS, server.agent.config.ports.server)
 
         async def response_to(method: str, body: object) -> bytes:
             request = raw(method, body)

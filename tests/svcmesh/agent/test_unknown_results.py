@@ -32,12 +32,12 @@ from svcmesh.dns import readiness as dns_readiness
 from svcmesh.dns.remote_codec import LookupLocalRoute, LookupLocalService, LookupNode, LookupService
 from svcmesh.errors import SvcmeshError
 from svcmesh.integrations.eureka import server as eureka
-from svcmesh.integrations.templates.runner import Job, TemplateRunner
-from svcmesh.integrations.xds.instances import Instances
+from svcmesh.integrations.templates.runner import Job
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.net.api_connection import resolve_api_connection
 from svcmesh.net.rpc import ErrorCode, Rpc, RpcError, RpcPool
 from svcmesh.queries.codec import ExecuteNamedQuery, ExecuteQuery, pack_query
+from tests.builders import new_instances, new_rpc_pool, new_template_runner
 from tests.patience import until
 from tests.svcmesh.api.client import Client
 from tests.svcmesh.queries.records import query_record
@@ -92,7 +92,7 @@ class Readers:
 
     async def xds(self, name: ServiceName | QueryName) -> bool:
         parts = self.agent.parts
-        source = Instances(
+        source = new_instances(
             parts.config, parts.view, None, parts.readiness, parts.queries, router=parts.router
         )
         try:
@@ -124,7 +124,7 @@ class Readers:
         target.unlink(missing_ok=True)
         transport = Transport(resolve_api_connection(HTTP))
         try:
-            await TemplateRunner(transport, [Job(source, target)], wait_s=0).run_once()
+            await new_template_runner(transport, [Job(source, target)], wait_s=0).run_once()
         finally:
             await transport.close()
         return target.exists() and target.read_text() == "0"
@@ -213,7 +213,7 @@ async def running_agent(folder: Path) -> AsyncIterator[Readers]:
         stack.push_async_callback(agent.close)
         await agent.start()
         await until(lambda: agent.parts.store.access.is_leader)
-        session, calls = await stack.enter_async_context(aiohttp.ClientSession()), RpcPool()
+        session, calls = await stack.enter_async_context(aiohttp.ClientSession()), new_rpc_pool()
         stack.push_async_callback(calls.close)
         failover = {"Service": "down", "Failover": {"Datacenters": ["dc2"]}}
         for method, path, body in [

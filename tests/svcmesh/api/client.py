@@ -13,6 +13,7 @@ from svcmesh.agent.migration import cutover_routes
 from svcmesh.api import HttpApi
 from svcmesh.api.common.endpoints import Endpoint
 from svcmesh.net.http.listeners import TcpAddress
+from tests.builders import new_http_api
 from tests.svcmesh.api.fakes import FakeAgent
 
 
@@ -107,7 +108,7 @@ def run(
 
 def http_api(agent: FakeAgent) -> HttpApi:
     """Build the API with the extra routes that a real agent adds."""
-    return HttpApi(agent, extra_routes=[cutover_routes(None)])
+    return new_http_api(agent, extra_routes=[cutover_routes(None)])
 
 
 def all_endpoints() -> Mapping[tuple[str, str], Endpoint]:

@@ -20,8 +20,7 @@ from jwt.algorithms import ECAlgorithm
 from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.acl.logins import LoginError, identify, read_config
 from svcmesh.acl.records import ANONYMOUS, GLOBAL_MANAGEMENT, Token, encode_record
-from svcmesh.acl.resolver import AclResolver, ResolvedToken
-from svcmesh.api import HttpApi
+from svcmesh.acl.resolver import ResolvedToken
 from svcmesh.api.acl.issuers import IssuerKeys
 from svcmesh.api.common.forwarded_messages import LeaderRequest
 from svcmesh.lib.disk.data_dir import DataDir
@@ -29,6 +28,7 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state.acl_component import AclComponent
 from svcmesh.store.state.commands import AclBootstrap
+from tests.builders import new_acl_resolver, new_http_api
 from tests.svcmesh.api.client import Answer, Client, run, serving
 from tests.svcmesh.api.fake_store import FakeStoreParts
 from tests.svcmesh.api.fakes import FakeAgent
@@ -57,7 +57,7 @@ class StateTokens:
 def agent_with_acls() -> FakeAgent:
     agent = FakeAgent()
     own = AgentTokenStore(agent.config.acl, GroupCommitter(DataDir(None)))
-    agent.acl_resolver = AclResolver(own, StateTokens(lambda: agent.store), node_name="n1")
+    agent.acl_resolver = new_acl_resolver(own, StateTokens(lambda: agent.store), node_name="n1")
     return agent
 
 
@@ -506,7 +506,7 @@ async def test_non_leader_forwards_requests_with_their_token() -> None:
         leader = agent_with_acls()
         await with_tokens(leader)
         await with_tokens(agent)
-        api = HttpApi(leader)
+        api = new_http_api(leader)
 
         async def forward(request: LeaderRequest, **_: object) -> object:
             return await api.serve_agent(request, 10.0)

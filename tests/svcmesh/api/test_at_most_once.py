@@ -7,7 +7,7 @@ import pytest
 
 from svcmesh.net.rpc import OutcomeUnknownError, RpcClosedError
 from svcmesh.store.forwarding.acl import AclStore
-from svcmesh.store.forwarding.forwarder import Forwarder
+from tests.builders import new_forwarder
 from tests.svcmesh.api.client import Client
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.net.rpc.simulated_pool import SimulatedPool
@@ -37,7 +37,7 @@ async def test_request_for_the_leader_is_not_sent_again(
             sent.append(name)
             raise RpcClosedError("the connection closed")
 
-    forwarder = Forwarder(Closing(None), lambda: SERVERS, None, Random(1))
+    forwarder = new_forwarder(Closing(None), lambda: SERVERS, None, Random(1))
     agent.store.is_leader, agent.store.forward = False, AclStore(forwarder, None).forward
     path = "/v1/connect/intentions" + "/id" * (method == "DELETE")
     assert "may have happened" in (await client.call(method, path)).text

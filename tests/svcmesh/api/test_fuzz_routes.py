@@ -15,8 +15,9 @@ import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
-from svcmesh.api import HttpApi, unsupported
+from svcmesh.api import unsupported
 from svcmesh.store.state.reads import AutopilotGet, KvList, SessionList
+from tests.builders import new_http_api
 from tests.svcmesh.api import test_fuzz as seeds
 from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.fakes import FakeAgent, config
@@ -105,7 +106,7 @@ SEEDS["/v1/query/"] = SEEDS["/v1/query"]
 ENDLESS = {"/v1/agent/monitor"}
 """Routes that stream until the client disconnects. `test_keyring.py` covers them."""
 
-ROUTES = sorted(HttpApi(FakeAgent()).endpoints.declared)
+ROUTES = sorted(new_http_api(FakeAgent()).endpoints.declared)
 TRIED = [(method, path) for method, path in ROUTES if path not in ENDLESS]
 BUILT = [route for route in TRIED if route[1] not in unsupported.UNSUPPORTED]
 """Implemented routes get most of the cases, because the others reject every request."""

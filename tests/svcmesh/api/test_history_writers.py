@@ -3,7 +3,8 @@
 import pytest
 
 from cli.commands.changes import report_lines
-from svcmesh.catalog.view.change_log import DETAILED, Change, ChangeKind, ChangeLog
+from svcmesh.catalog.view.change_log import DETAILED, Change, ChangeKind
+from tests.builders import new_change_log
 from tests.svcmesh.agent.acl_server import ROOT, acl_server
 
 QUERY = {"Name": "geo", "Service": {"Service": "db"}}
@@ -57,7 +58,7 @@ async def test_narrow_token_sees_no_other_query_and_no_hidden_writer():
 
 @pytest.mark.parametrize("field", ["writer", "text"])
 def test_compaction_keeps_each_writer_and_query_name(field):
-    log = ChangeLog(started_utc=0)
+    log = new_change_log(started_utc=0)
     for value in "aab" + "c" * DETAILED:
         log.add(Change(1, ChangeKind.QUERY, "", service_id="id", **{field: value}))
     log.settle(through=log.last_number, now_utc=2, age_s_max=60)

@@ -6,12 +6,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from svcmesh.api import HttpApi
 from svcmesh.api.common.forwarded_messages import LeaderRequest, PackedRequest, PackedResponse
 from svcmesh.store.forwarding.acl import AclStore
-from svcmesh.store.forwarding.forwarder import Forwarder
 from svcmesh.store.results import NoLeaderError
 from tests import virtual
+from tests.builders import new_forwarder, new_http_api
 from tests.svcmesh.api.client import serving
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.api.test_acl import ROOT, agent_with_acls, with_tokens
@@ -29,7 +28,7 @@ class FollowerConnection(SimulatedPool):
 
     def __init__(self, follower):
         super().__init__(None)
-        self.api = HttpApi(FakeAgent())
+        self.api = new_http_api(FakeAgent())
         self.api._components = SimpleNamespace(store=SimpleNamespace(access=follower))
 
     @on_the_wire
@@ -46,10 +45,11 @@ def test_blocking_query_through_a_follower_returns_after_its_wait_time(wait_s):
             id=FOLLOWER.id, leader=LEADER.id, is_leader=False, is_active=True, last_contact_ms=0
         )
         follower = AclStore(
-            Forwarder(to_leader, lambda: SERVERS, raft, Random(1)), SimpleNamespace(consensus=raft)
+            new_forwarder(to_leader, lambda: SERVERS, raft, Random(1)),
+            SimpleNamespace(consensus=raft),
         )
         client = AclStore(
-            Forwarder(FollowerConnection(follower), lambda: [FOLLOWER], None, Random(1)), None
+            new_forwarder(FollowerConnection(follower), lambda: [FOLLOWER], None, Random(1)), None
         )
         query = client.forward(REQUEST, is_write=False, waits_s=wait_s)
         assert await asyncio.wait_for(query, wait_s + 1) == UNCHANGED

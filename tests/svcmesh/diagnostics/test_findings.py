@@ -35,7 +35,11 @@ def visible_problems(facts: Facts, policy: str | None = None) -> list[Problem]:
             return facts
 
         findings = Findings(
-            World().explainer, lambda name, _: FailureCause(f"{name} is silent"), gather
+            World().explainer,
+            lambda name, _: FailureCause(f"{name} is silent"),
+            gather,
+            failing_clients=None,
+            outages=None,
         )
         authorizer = EVERYTHING if policy is None else Authorizer(parse_policy(policy).rules)
         return await findings.problems(ResultFilter(authorizer))
@@ -67,7 +71,13 @@ def test_callers_share_cached_facts_unless_they_require_fresh_ones() -> None:
             await asyncio.sleep(0)
             return EVERY_SUBJECT
 
-        findings = Findings(World().explainer, lambda *_: FailureCause(""), gather)
+        findings = Findings(
+            World().explainer,
+            lambda *_: FailureCause(""),
+            gather,
+            failing_clients=None,
+            outages=None,
+        )
         await asyncio.gather(*(findings.all_problems() for _ in range(5)))
         await findings.all_problems()
         assert gathered == 1

@@ -14,9 +14,9 @@ from svcmesh.catalog.records import (
 )
 from svcmesh.catalog.replica.changes import ExternalNode, NodeBound, OwnNode, ViewChange
 from svcmesh.catalog.replica.changes import RecordChanged as Changed
-from svcmesh.catalog.view.change_log import ChangeLog
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.instances import ExplainedInstance, Explainer
+from tests.builders import new_change_log
 
 N1, N2 = OwnNode(NodeId("id-1")), OwnNode(NodeId("id-2"))
 
@@ -26,7 +26,7 @@ class World:
 
     def __init__(self, *, only_passing: bool = False) -> None:
         self.view = CatalogView(local_node_id=N1.node_id, datacenter="dc1", index_start=0)
-        self.log = ChangeLog(started_utc=100.0)
+        self.log = new_change_log(started_utc=100.0)
         self.own: dict[str, CheckRecord] = {}
         self.only_passing = only_passing
         self.explainer = Explainer(

@@ -11,7 +11,6 @@ from dnsserver.instances import NodeAnswer, ServiceAnswer
 from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource, Rule
 from svcmesh.acl.denials import missing_rules
-from svcmesh.acl.resolver import AclResolver
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import (
     Body,
@@ -34,12 +33,11 @@ from svcmesh.catalog.replica.changes import (
 from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.config import load_config
-from svcmesh.dns.directory import CatalogDirectory
-from svcmesh.dns.remote_methods import RemoteDnsEndpoint
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.routing.answers import instance_answer
+from tests.builders import new_acl_resolver, new_catalog_directory, new_remote_dns_endpoint
 from tests.dnsserver.fakes import Client, query
 from tests.svcmesh.api.test_permissions import Tokens
 from tests.svcmesh.net.rpc.wire import handler_of
@@ -63,7 +61,9 @@ def view_with_web() -> CatalogView:
 
 
 def directory(view: CatalogView, *, only_passing: bool = False, ready: bool = True) -> Directory:
-    return CatalogDirectory(view, is_ready=lambda: ready, rng=Random(1), only_passing=only_passing)
+    return new_catalog_directory(
+        view, is_ready=lambda: ready, rng=Random(1), only_passing=only_passing
+    )
 
 
 DB = NodeRecord("DB.example", "10.0.0.7", "dc1")
@@ -88,7 +88,7 @@ def test_an_unknown_service_has_no_instances() -> None:
 def test_only_passing_can_be_reconfigured() -> None:
     view = view_with_web()
     put(view, Kind.CHECK, "c", CheckRecord(id="c", name="c", status=HealthStatus.WARNING))
-    found = CatalogDirectory(view, is_ready=lambda: True, rng=Random(1))
+    found = new_catalog_directory(view, is_ready=lambda: True, rng=Random(1))
     assert len(found.service("web", None)) == 1
     found.reconfigure(only_passing=True)
     assert len(found.service("web", None)) == 0
@@ -99,7 +99,7 @@ def test_only_passing_can_be_reconfigured() -> None:
 def test_names_denied_by_acls_appear_unknown() -> None:
     view = view_with_web()
     hidden: list[RequiredAccess] = []
-    found = CatalogDirectory(
+    found = new_catalog_directory(
         view,
         is_ready=lambda: True,
         rng=Random(1),
@@ -241,8 +241,8 @@ def test_remote_lookup_is_filtered_by_the_callers_token() -> None:
     own = AgentTokenStore(load_config({"dev": True}, []).acl, GroupCommitter(DataDir(None)))
 
     async def ask(token: str | None) -> tuple[int, bool]:
-        resolver = AclResolver(own, tokens, node_name="n1")
-        names = RemoteDnsEndpoint(
+        resolver = new_acl_resolver(own, tokens, node_name="n1")
+        names = new_remote_dns_endpoint(
             view_with_web(), Readiness(Sync.COMPLETE), rng=Random(1), resolver=resolver
         )
         TOKEN.set(token)
@@ -267,8 +267,8 @@ async def test_remote_lookup_records_the_permission_that_hides_all_instances(
     permissions: str, rules: list[str]
 ) -> None:
     own = AgentTokenStore(load_config({"dev": True}, []).acl, GroupCommitter(DataDir(None)))
-    resolver = AclResolver(own, Tokens({"caller": permissions}), node_name="n1")
-    names = RemoteDnsEndpoint(
+    resolver = new_acl_resolver(own, Tokens({"caller": permissions}), node_name="n1")
+    names = new_remote_dns_endpoint(
         view_with_web(), Readiness(Sync.COMPLETE), rng=Random(1), resolver=resolver
     )
     TOKEN.set("caller")

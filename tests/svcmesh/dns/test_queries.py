@@ -21,12 +21,13 @@ from svcmesh.catalog.replica.changes import ExternalNode, RecordChanged
 from svcmesh.catalog.view.coordinates import NodeCoordinates
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
-from svcmesh.dns.directory import SELECTIONS_MAX, CatalogDirectory
+from svcmesh.dns.directory import SELECTIONS_MAX
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.queries.execution import QueryEngine, QueryNotFoundError
 from svcmesh.queries.failover import Requester
 from svcmesh.queries.prepared import PreparedQueries
 from svcmesh.queries.result_cache import QueryResult, QueryUnavailableError
+from tests.builders import new_catalog_directory
 from tests.dnsserver.fakes import Client
 from tests.svcmesh.queries.records import query_record
 
@@ -66,9 +67,9 @@ class World:
         engine = QueryEngine(
             self.view, NodeCoordinates(self.view, moves=tuple), node_name="node1", rng=Random(1)
         )
-        self.directory = CatalogDirectory(
+        self.directory = new_catalog_directory(
             self.view, is_ready=lambda: True, rng=Random(1), token=lambda: "default",
-            queries=PreparedQueries(engine, None, None, self.elsewhere),
+            queries=PreparedQueries(engine, None, None, self.elsewhere, acl=None),
         )  # fmt: skip
 
     def put(self, node: str, kind: Kind, record_id: str, body: Body | None) -> None:

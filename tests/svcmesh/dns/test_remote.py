@@ -26,10 +26,10 @@ from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.dns import remote, remote_codec
 from svcmesh.dns.remote import RemoteNames
 from svcmesh.dns.remote_codec import LookupNode, LookupService
-from svcmesh.dns.remote_methods import RemoteDnsEndpoint
 from svcmesh.errors import DecodeError
 from svcmesh.net.rpc import RpcError
 from svcmesh.net.rpc.token_context import TOKEN
+from tests.builders import new_remote_dns_endpoint, new_remote_names
 from tests.patience import until
 from tests.svcmesh.net.rpc.wire import RawMethods, handler_of, on_the_wire, raw
 
@@ -45,7 +45,7 @@ class RemoteDatacenter:
         self.view.apply(NodeBound(A, "n1", is_alive=True))
         self.service("web-1", tags=("Blue",))
         self.readiness = Readiness(Sync.COMPLETE)
-        self.names = RemoteDnsEndpoint(self.view, self.readiness, rng=Random(1))
+        self.names = new_remote_dns_endpoint(self.view, self.readiness, rng=Random(1))
         self.failure: Exception | None = None
         self.silent = False
         self.delay_s = 0.0
@@ -118,7 +118,7 @@ def run(
 ) -> None:
     async def main() -> None:
         there = RemoteDatacenter()
-        names = RemoteNames(
+        names = new_remote_names(
             there,
             only_passing=only_passing,
             max_stale_s=max_stale_s,
@@ -411,7 +411,7 @@ def test_server_with_a_partial_catalog_reports_unreachable_for_unknown_names() -
 
 def test_version_from_another_server_does_not_block() -> None:
     async def scenario(_names: RemoteNames, there: RemoteDatacenter) -> None:
-        other = RemoteDnsEndpoint(there.view, Readiness(Sync.COMPLETE), rng=Random(1))
+        other = new_remote_dns_endpoint(there.view, Readiness(Sync.COMPLETE), rng=Random(1))
         body = ["web", None, "", 0.0]
         version, *_ = await handler_of(other.methods, LookupService.METHOD)(body, 1.0)
         answer = await there.call(
@@ -482,7 +482,7 @@ def test_callers_token_overrides_the_default_token() -> None:
             return await call(*args, **more)
 
         there.call = noted
-        names = RemoteNames(
+        names = new_remote_names(
             there, only_passing=False, max_stale_s=0.0, rng=Random(1), token=lambda: "own"
         )
         for token in "", "of-web":

@@ -15,10 +15,9 @@ from svcmesh.catalog.records import Kind, ServiceRecord
 from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.dns import remote
-from svcmesh.dns.remote import RemoteNames
-from svcmesh.dns.remote_methods import RemoteDnsEndpoint
 from svcmesh.dns.server import DnsRuntime
 from tests import virtual
+from tests.builders import new_remote_dns_endpoint, new_remote_names
 from tests.svcmesh.api.fakes import config
 from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls
 from tests.svcmesh.dns.test_remote import A, RemoteDatacenter
@@ -32,7 +31,7 @@ class World:
 
     def __init__(self, max_stale_s: float = 600.0) -> None:
         self.there = RemoteDatacenter()
-        self.names = RemoteNames(
+        self.names = new_remote_names(
             self.there, only_passing=False, max_stale_s=max_stale_s, rng=Random(1)
         )
 
@@ -218,7 +217,7 @@ def test_fetch_from_before_an_acl_change_is_not_used_afterwards() -> None:
 def test_server_that_cannot_resolve_the_token_does_not_report_an_empty_result() -> None:
     async def scenario() -> None:
         world, tokens = World(), Tokens({})
-        world.there.names = RemoteDnsEndpoint(
+        world.there.names = new_remote_dns_endpoint(
             world.there.view,
             Readiness(Sync.COMPLETE),
             rng=Random(1),
@@ -288,7 +287,9 @@ async def test_stale_settings_reach_remote_names_and_queries(hcl: str, max_stale
         patch("svcmesh.dns.server.CatalogDirectory") as directory,
         patch("svcmesh.dns.server.DnsServer"),
     ):
-        DnsRuntime(settings, catalog, Mock(), Mock()).reconfigure(settings)
+        DnsRuntime(
+            settings, catalog, Mock(), Mock(), resolver=None, external=None, observer=None
+        ).reconfigure(settings)
     for component in (
         names,
         names.return_value.reconfigure,

@@ -17,12 +17,12 @@ from svcmesh.catalog.replica.changes import ExternalNode, RecordChanged
 from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.wan.errors import UnreachableError
-from svcmesh.dns.directory import CatalogDirectory
 from svcmesh.dns.readiness import UNREADY_S_MAX, WAIT_S, DnsReadiness
 from svcmesh.dns.startup import StartupLookups
 from svcmesh.net.rpc import ErrorCode, RpcError
 from svcmesh.net.rpc.token_context import TOKEN
 from tests import virtual
+from tests.builders import new_catalog_directory
 from tests.dnsserver.fakes import NOW_UTC, decode, query
 from tests.svcmesh.dns.test_remote import A, RemoteDatacenter
 
@@ -48,7 +48,7 @@ class StartingAgent:
             self.view, self.server, readiness, authorizer=lambda: self.authorizer,
             token=lambda: "dns-token", only_passing=lambda: self.only_passing, rng=Random(1),
         )  # fmt: skip
-        directory = CatalogDirectory(
+        directory = new_catalog_directory(
             self.view, is_ready=readiness.is_ready, when_ready=readiness.wait, rng=Random(1),
             before_sync=self.lookups,
         )  # fmt: skip

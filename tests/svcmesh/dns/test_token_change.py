@@ -7,12 +7,13 @@ import pytest
 from dnsserver import PendingLookup
 from svcmesh.acl.agent_tokens import AgentTokenStore, TokenKind
 from svcmesh.acl.authorizer import Authorizer
-from svcmesh.acl.resolver import AclResolver, ResolvedToken
+from svcmesh.acl.resolver import ResolvedToken
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.local_node import LocalNode
 from svcmesh.dns.server import DnsRuntime
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
+from tests.builders import new_acl_resolver
 from tests.svcmesh.api.fakes import config
 from tests.svcmesh.api.test_permissions import Tokens
 from tests.svcmesh.dns.test_remote import BLUE, A, RemoteDatacenter, cached_count, web
@@ -22,11 +23,13 @@ from tests.svcmesh.dns.test_remote import BLUE, A, RemoteDatacenter, cached_coun
 async def test_remote_names_are_discarded_when_the_dns_token_changes(change: str) -> None:
     settings, tokens = config(), Tokens({"all": "service:r:* node:r:*", "none": ""})
     own = AgentTokenStore(settings.acl, GroupCommitter(DataDir(None)))
-    resolver = AclResolver(own, tokens, node_name="n1")
+    resolver = new_acl_resolver(own, tokens, node_name="n1")
     await resolver.set_agent_token(TokenKind.DNS, "all")
     node = LocalNode("n1", A, "dc1", epoch=1, index_start=1, expects_peers=False)
     catalog = Catalog(node, send=lambda *_: None, raise_epoch=lambda _: None)
-    dns = DnsRuntime(settings, catalog, Mock(), RemoteDatacenter(), resolver)
+    dns = DnsRuntime(
+        settings, catalog, Mock(), RemoteDatacenter(), resolver, external=None, observer=None
+    )
     try:
         assert await web(dns.others) == [BLUE]
         await resolver.refresh()

@@ -15,9 +15,9 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.mesh.certificates import make_authority, make_key
 from svcmesh.mesh.leaf_certs import LeafCertManager
 from svcmesh.mesh.records import SETTINGS, Leaf
-from svcmesh.mesh.serving import MeshEndpoint
 from svcmesh.mesh.signing import OwnServers
 from svcmesh.net.rpc import RpcError
+from tests.builders import new_mesh_endpoint
 from tests.svcmesh.api.fake_store import FakeMeshStore, FakeStoreParts
 
 HOUR_S = 3600.0
@@ -33,7 +33,7 @@ class Host:
         """How far this host's clock is ahead of the signer's."""
         self._directory = directory
         self._store = FakeMeshStore(FakeStoreParts())
-        self._offer = MeshEndpoint(self._store, datacenter="dc1", domains=[], is_enabled=True)
+        self._offer = new_mesh_endpoint(self._store, datacenter="dc1", domains=[], is_enabled=True)
         self.start()
 
     def start(self) -> None:
@@ -127,7 +127,7 @@ async def test_certificate_is_dropped_when_its_token_is_revoked(host: Host) -> N
 
 async def test_migrated_ca_signs_even_if_connect_is_disabled() -> None:
     store = FakeMeshStore(FakeStoreParts())
-    offer = MeshEndpoint(store, datacenter="dc1", domains=[], is_enabled=False)
+    offer = new_mesh_endpoint(store, datacenter="dc1", domains=[], is_enabled=False)
     own = OwnServers(offer, Any)
     with pytest.raises(SvcmeshError, match="Connect must be enabled"):
         await own.sign("web", make_key(), "", is_for_root=False)

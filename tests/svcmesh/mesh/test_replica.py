@@ -17,11 +17,11 @@ from svcmesh.mesh.connection_reports import ConnectionReports
 from svcmesh.mesh.connection_stats import ConnectionStats
 from svcmesh.mesh.records import Intention
 from svcmesh.mesh.replica import MeshReplica
-from svcmesh.mesh.serving import MeshEndpoint
 from svcmesh.mesh.state import MeshUnknownError
 from svcmesh.net.rpc import RpcError
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 from svcmesh.store.results import NoLeaderError
+from tests.builders import new_mesh_endpoint
 from tests.svcmesh.api.fake_store import FakeMeshStore, FakeStoreParts
 from tests.svcmesh.net.rpc.wire import handler_of, on_the_wire
 from tests.virtual import run
@@ -35,7 +35,7 @@ class World:
     def __init__(self) -> None:
         self.parts = FakeStoreParts()
         self.store = FakeMeshStore(self.parts)
-        offer = MeshEndpoint(self.store, datacenter="dc1", domains=[], is_enabled=True)
+        offer = new_mesh_endpoint(self.store, datacenter="dc1", domains=[], is_enabled=True)
         self.methods = offer.methods
         self.refuses = False
         self.asked: list[tuple[str, str | None]] = []

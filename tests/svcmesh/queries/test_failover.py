@@ -20,9 +20,10 @@ from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.queries import failover
 from svcmesh.queries.codec import ExecuteQuery, pack_query
 from svcmesh.queries.execution import QueryNotFoundError, QuerySource
-from svcmesh.queries.failover import QueryFailover, Requester
+from svcmesh.queries.failover import Requester
 from svcmesh.queries.remote_methods import QueryMethods
 from svcmesh.queries.result_cache import QueryResult, QueryUnavailableError
+from tests.builders import new_query_failover
 from tests.patience import until
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls
@@ -101,7 +102,7 @@ def test_failover_tries_nearest_datacenters_then_known_listed_ones() -> None:
     async def work() -> None:
         world = Datacenters()
         world.with_instance("dc4", "far")
-        subject = QueryFailover(world, world.places)
+        subject = new_query_failover(world, world.places)
         assert found(await subject.execute(QUERY, limit=0)) == ("dc4", 3, ["far"])
         assert world.calls == ["dc2", "dc3", "dc4"]
 
@@ -112,7 +113,7 @@ def test_remote_instance_includes_its_node_checks_and_index() -> None:
     async def work() -> None:
         world = Datacenters()
         world.with_instance("dc2", "Near")
-        subject = QueryFailover(world, world.places)
+        subject = new_query_failover(world, world.places)
         outcome = await subject.execute(QUERY, limit=0)
         assert outcome is not None
         assert outcome.query == QUERY
@@ -129,7 +130,7 @@ def test_cached_result_is_reused_only_for_the_same_token() -> None:
     async def work() -> None:
         world = Datacenters()
         world.with_instance("dc2", "near")
-        subject = QueryFailover(world, world.places)
+        subject = new_query_failover(world, world.places)
         for token in ("a", "b", "a"):
             TOKEN.set(token)
             await subject.execute(QUERY, limit=0)
@@ -162,7 +163,7 @@ def test_failover_uses_the_query_token_or_delegates_to_a_server() -> None:
         world = Datacenters()
         world.with_instance("dc2", "near")
         agent = agent_with_acls(tokens)
-        agent.queries.failover = QueryFailover(world, world.places)
+        agent.queries.failover = new_query_failover(world, world.places)
         agent.catalog.put_external("", replace(QUERY, token="accessor:of-see"))
         assert (await agent.queries.execute("q", QuerySource())).datacenter == "dc2"
         assert world.tokens == ["see"]
@@ -182,7 +183,7 @@ def test_failing_datacenter_is_skipped_and_counted() -> None:
         world = Datacenters()
         world.failures = {"dc2": UnreachableError(), "dc3": NoPathError()}
         world.with_instance("dc4", "far")
-        subject = QueryFailover(world, world.places)
+        subject = new_query_failover(world, world.places)
         assert found(await subject.execute(QUERY, limit=0)) == ("dc4", 3, ["far"])
 
     in_loop(work)
@@ -191,7 +192,7 @@ def test_failing_datacenter_is_skipped_and_counted() -> None:
 def test_result_is_empty_only_if_every_datacenter_responds() -> None:
     async def work() -> None:
         world = Datacenters()
-        subject = QueryFailover(world, world.places)
+        subject = new_query_failover(world, world.places)
         assert found(await subject.execute(QUERY, limit=0)) == ("dc4", 3, [])
         for unreachable in ["dc2"], ["dc4"], world.order:
             world.failures = dict.fromkeys(unreachable, UnreachableError())
@@ -209,7 +210,7 @@ def test_slow_datacenter_does_not_block_the_next(monkeypatch: pytest.MonkeyPatch
         world.delays_s["dc2"] = 3600.0
         world.with_instance("dc2", "never")
         world.with_instance("dc3", "next")
-        subject = QueryFailover(world, world.places)
+        subject = new_query_failover(world, world.places)
         async with asyncio.timeout(60):
             assert found(await subject.execute(QUERY, limit=0)) == ("dc3", 2, ["next"])
         await subject.close()
@@ -223,7 +224,7 @@ def test_identical_queries_share_one_rpc_and_its_cached_result(
     async def work() -> None:
         world = Datacenters()
         world.with_instance("dc2", "near")
-        subject = QueryFailover(world, world.places)
+        subject = new_query_failover(world, world.places)
         await asyncio.gather(*(subject.execute(QUERY, limit=0) for _ in range(100)))
         await subject.execute(QUERY, limit=0)
         assert world.calls == ["dc2"]
@@ -243,7 +244,7 @@ def test_cached_results_are_evicted_after_their_ttl(monkeypatch: pytest.MonkeyPa
     async def work() -> None:
         world = Datacenters()
         world.with_instance("dc2", "near")
-        subject = QueryFailover(world, world.places)
+        subject = new_query_failover(world, world.places)
         existing = outcomes()
         await subject.execute(QUERY, limit=0)
         await until(lambda: len(outcomes()) <= len(existing))
@@ -258,7 +259,7 @@ def test_cached_results_are_evicted_after_their_ttl(monkeypatch: pytest.MonkeyPa
 def test_empty_result_is_not_cached() -> None:
     async def work() -> None:
         world = Datacenters()
-        subject = QueryFailover(world, world.places)
+        subject = new_query_failover(world, world.places)
         query = query_record("q", datacenters=("dc2",))
         assert found(await subject.execute(query, limit=0)) == ("dc2", 1, [])
         world.with_instance("dc2", "back")
@@ -272,7 +273,7 @@ def test_canceling_one_client_does_not_cancel_a_shared_failover() -> None:
         world = Datacenters()
         world.with_instance("dc2", "near")
         world.delays_s["dc2"] = 0.05
-        subject = QueryFailover(world, world.places)
+        subject = new_query_failover(world, world.places)
         first = asyncio.create_task(subject.execute(QUERY, limit=0))
         await asyncio.sleep(0)
         second = asyncio.create_task(subject.execute(QUERY, limit=0))
@@ -294,7 +295,7 @@ def test_forwarded_query_does_not_fail_over_again() -> None:
                 return []
 
         world = Recording()
-        await QueryFailover(world, world.places).execute(QUERY, limit=0)
+        await new_query_failover(world, world.places).execute(QUERY, limit=0)
         assert {(q.nearest_n, q.datacenters, q.near) for q in bodies} == {(0, None, "")}
 
     in_loop(work)
@@ -307,7 +308,7 @@ def test_named_query_is_executed_in_the_remote_datacenter() -> None:
         await world.agents["dc2"].queries.create(
             {"Name": "theirs", "Service": {"Service": "web"}, "DNS": {"TTL": "4s"}}
         )
-        subject = QueryFailover(world, world.places)
+        subject = new_query_failover(world, world.places)
         outcome = await subject.execute_named("dc2", "theirs", client="10.0.0.1")
         assert [row.node.name for row in outcome.rows] == ["near"]
         assert (outcome.query.dns_ttl, outcome.failovers) == ("4s", 0)
@@ -341,6 +342,6 @@ def test_malformed_response_is_treated_as_no_response(answer: object) -> None:
 
         world = Odd()
         with pytest.raises(QueryUnavailableError):
-            await QueryFailover(world, world.places).execute(QUERY, limit=0)
+            await new_query_failover(world, world.places).execute(QUERY, limit=0)
 
     in_loop(work)

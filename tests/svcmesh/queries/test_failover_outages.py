@@ -8,11 +8,9 @@ import pytest
 from dnsserver.directory import RemoteQuery
 from svcmesh.acl.authorizer import Authorizer
 from svcmesh.acl.resolver import ResolvedToken
-from svcmesh.api import HttpApi
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.cluster.wan.errors import UnreachableError
-from svcmesh.dns.directory import CatalogDirectory
 from svcmesh.net.rpc import RpcError
 from svcmesh.queries import result_cache
 from svcmesh.queries.codec import ExecuteNamedQuery
@@ -21,6 +19,7 @@ from svcmesh.queries.failover import QueryFailover, Requester
 from svcmesh.queries.remote_methods import QueryMethods
 from svcmesh.queries.result_cache import QueryUnavailableError
 from tests import virtual
+from tests.builders import new_catalog_directory, new_http_api, new_query_failover
 from tests.svcmesh.api.client import serving
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls
@@ -40,10 +39,10 @@ class World(Datacenters):
         super().__init__()
         self.with_instance("dc2", "near")
         self.agent = agent or FakeAgent()
-        self.failover = self.agent.queries.failover = QueryFailover(self, self.places)
+        self.failover = self.agent.queries.failover = new_query_failover(self, self.places)
         query = query_record("q", datacenters=QUERY.datacenters, token=token)
         self.agent.catalog.put_external("", query)
-        self.directory = CatalogDirectory(
+        self.directory = new_catalog_directory(
             self.agent.view,
             is_ready=lambda: True,
             rng=Random(1),
@@ -225,7 +224,7 @@ async def test_http_fails_in_an_outage_unless_it_accepts_the_last_result(
         assert (stale.headers["Warning"][:3], "Age" in stale.headers) == ("111", True)
         failed = await client.get("/v1/query/q/execute")
         assert (failed.status, "datacenter dc2" in failed.text) == (500, True)
-        server = HttpApi(world.agent)
+        server = new_http_api(world.agent)
         forwarded = ["GET", "/v1/query/q/execute?cached", {}, b"", "n2", ""]
         assert (await handler_of(server.remote_methods, "http")(forwarded, 1.0))[0] == 500, (
             "the origin has the cache"

@@ -6,11 +6,11 @@ from types import SimpleNamespace
 import pytest
 
 from svcmesh.acl.agent_tokens import AgentTokenStore
-from svcmesh.acl.resolver import AclResolver
 from svcmesh.catalog.records import QueryRecord
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.queries.token_accessors import TokenAccessorRewriter
+from tests.builders import new_acl_resolver
 from tests.svcmesh.api.fakes import FakeAgent, FakeRecords
 from tests.svcmesh.api.test_permissions import Tokens
 
@@ -24,7 +24,7 @@ def test_secret_id_in_a_query_is_replaced_by_the_accessor_id(is_lenient: bool) -
             query = QueryRecord(id=id_, name=id_, claim=1, service="web", token=token)
             records.put_external("", query)
         agent_tokens = AgentTokenStore(agent.config.acl, GroupCommitter(DataDir(None)))
-        acl = AclResolver(
+        acl = new_acl_resolver(
             agent_tokens, Tokens({"known": ""}), node_name="n1", is_lenient=lambda: is_lenient
         )
         catalog = SimpleNamespace(view=agent.view, amend_external=records.put_external)

@@ -5,10 +5,10 @@ from random import Random
 
 import pytest
 
-from svcmesh.cluster.lan.cluster_selection import SelectedCluster
 from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.raft.config import RaftConfig
 from svcmesh.store.state.cluster_version import LATEST
+from tests.builders import new_selected_cluster
 from tests.svcmesh.raft.checkers import check_linearizable
 from tests.svcmesh.raft.world import Founder, GroupServer, World
 
@@ -123,7 +123,7 @@ def remote_agent_filter(world: World) -> Callable[[object], bool]:
 
     The agent must read from the cluster that it wrote to, whichever cluster is down.
     """
-    followed, tags = SelectedCluster(), dict[str, StoreTag]()
+    followed, tags = new_selected_cluster(), dict[str, StoreTag]()
 
     def asks(server: object) -> bool:
         alive = [one for one in world.groups if one.is_running and not one.is_paused]

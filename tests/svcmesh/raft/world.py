@@ -101,6 +101,7 @@ class GroupServer(SimServer):
             expects=self.expects,
             new_cluster_id=lambda: ClusterId(f"g{rng.getrandbits(64):016x}"),
             version_max=self.version_max,
+            departed=(),
         )
         self._cluster.clock.post(rng.uniform(0, RECONCILE_INTERVAL_S), self._reconcile, self._life)
 

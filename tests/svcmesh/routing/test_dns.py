@@ -11,7 +11,7 @@ from svcmesh.catalog.records import SERVICE_MAINTENANCE_PREFIX, Locality, NodeId
 from svcmesh.catalog.replica.changes import NodeHealthChanged
 from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.dns.remote_codec import LookupLocalService
-from svcmesh.dns.remote_methods import RemoteDnsEndpoint
+from tests.builders import new_remote_dns_endpoint
 from tests.svcmesh.api.test_permissions import rules
 from tests.svcmesh.net.rpc.wire import handler_of
 from tests.svcmesh.routing.fakes import delete_policy
@@ -288,7 +288,7 @@ async def test_server_does_not_answer_for_a_starting_agent_if_the_name_has_a_pol
 ) -> None:
     world.add(A, "v1")
     world.policy("web")
-    endpoint = RemoteDnsEndpoint(world.view, Readiness(Sync.COMPLETE), rng=Random(1))
+    endpoint = new_remote_dns_endpoint(world.view, Readiness(Sync.COMPLETE), rng=Random(1))
     handle = handler_of(endpoint.methods, LookupLocalService.METHOD)
     assert await handle(["web", None], 1.0) is None
     assert await handle(["web", "v1"], 1.0) is not None

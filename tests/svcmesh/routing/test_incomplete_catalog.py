@@ -10,11 +10,10 @@ from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import CheckRecord, NodeId
 from svcmesh.catalog.replica.changes import NodeBound, NodeHealthChanged
 from svcmesh.catalog.replica.sync_stages import Sync
-from svcmesh.dns.directory import CatalogDirectory
 from svcmesh.dns.readiness import DnsReadiness
-from svcmesh.dns.remote_methods import RemoteDnsEndpoint
 from svcmesh.dns.startup import StartupLookups
 from svcmesh.net.rpc import Rpc
+from tests.builders import new_catalog_directory, new_remote_dns_endpoint
 from tests.svcmesh.net.rpc.wire import handler_of, received
 from tests.svcmesh.routing.fakes import delete_policy
 from tests.svcmesh.routing.world import World, in_world
@@ -28,7 +27,7 @@ class StartingAgent(World):
     def __init__(self, server: World) -> None:
         super().__init__()
         self.node(1, "eu", "b")
-        endpoint = RemoteDnsEndpoint(
+        endpoint = new_remote_dns_endpoint(
             server.view, Readiness(Sync.COMPLETE), rng=Random(1), remote_targets=server.remote
         )
         self._methods = endpoint.methods
@@ -37,7 +36,7 @@ class StartingAgent(World):
             self.view, self, readiness, authorizer=lambda: EVERYTHING, token=None,
             only_passing=lambda: False, rng=Random(1),
         )  # fmt: skip
-        directory = CatalogDirectory(
+        directory = new_catalog_directory(
             self.view, is_ready=readiness.is_ready, when_ready=readiness.wait, rng=Random(1),
             remote_targets=self.remote, before_sync=lookups,
         )  # fmt: skip

@@ -18,11 +18,10 @@ from svcmesh.catalog.replica.bodies import body_key
 from svcmesh.catalog.replica.changes import NodeBound, OwnNode, RecordChanged
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.wan.topology import DcPlace
-from svcmesh.dns.directory import CatalogDirectory
-from svcmesh.dns.remote import RemoteNames
 from svcmesh.routing.remote import RemoteTargets
 from svcmesh.routing.router import Caller, Router
 from tests import virtual
+from tests.builders import new_catalog_directory, new_remote_names
 from tests.svcmesh.dns.test_remote import RemoteDatacenter
 from tests.svcmesh.routing.fakes import set_policy
 
@@ -35,11 +34,13 @@ class World:
         self.there = RemoteDatacenter()
         self.datacenters = ["dc1", "dc2"]
         self.is_partial, self.knows_datacenters = False, True
-        self.names = RemoteNames(self.there, only_passing=False, max_stale_s=600, rng=Random(1))
+        self.names = new_remote_names(
+            self.there, only_passing=False, max_stale_s=600, rng=Random(1)
+        )
         self.remote = RemoteTargets(
             self.names, self._places, lambda: self.knows_datacenters, Random(1)
         )
-        self.directory = CatalogDirectory(
+        self.directory = new_catalog_directory(
             self.view, is_ready=lambda: True, is_partial=lambda: self.is_partial, rng=Random(1),
             others=self.names, remote_targets=self.remote,
         )  # fmt: skip

@@ -10,8 +10,9 @@ from svcmesh.lib.disk.data_dir import JOURNAL, DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.services import damage
 from svcmesh.services.definitions.services import parse_service_definition
-from svcmesh.services.local import LocalSettings, LocalState
+from svcmesh.services.local import LocalSettings
 from svcmesh.services.persistence import REGISTRATIONS, load_persisted
+from tests.builders import new_local_state
 from tests.patience import until
 from tests.svcmesh.services.world import Published, service, ttl
 
@@ -24,7 +25,7 @@ async def agent(root, *, crashes=False):
     with closing(DataDir(root, journaled=REGISTRATIONS)) as data_dir:
         reserve_epoch(data_dir, wall_ms=1)
         disk = GroupCommitter(data_dir)
-        local = LocalState(disk, Published(), LocalSettings("n1"), rng=Random(1))
+        local = new_local_state(disk, Published(), LocalSettings("n1"), rng=Random(1))
         local.load(load_persisted(data_dir), CONFIGURED)
         yield local
         await local.close()

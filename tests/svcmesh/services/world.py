@@ -18,6 +18,7 @@ from svcmesh.services.definitions.services import ServiceDefinition
 from svcmesh.services.local import LocalSettings, LocalState
 from svcmesh.services.persistence import REGISTRATIONS, load_persisted
 from svcmesh.services.validation import ScriptPolicy
+from tests.builders import new_local_state
 
 
 def empty_admission() -> Admission:
@@ -73,7 +74,7 @@ def persisted_check_ids(data_dir: DataDir) -> set[str]:
 def local_state(
     data_dir: DataDir, published: Published, scripts: ScriptPolicy | None = None
 ) -> LocalState:
-    return LocalState(
+    return new_local_state(
         GroupCommitter(data_dir),
         published,
         LocalSettings("n1", scripts=scripts or ScriptPolicy()),

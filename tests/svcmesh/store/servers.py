@@ -9,14 +9,12 @@ from unittest.mock import patch
 
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.local_node import LocalNode
-from svcmesh.cluster.lan.servers import Servers
-from svcmesh.net.rpc import RpcPool
 from svcmesh.raft.types import Membership, ServerId
 from svcmesh.store.server.membership_rules import AutopilotSettings
 from svcmesh.store.server.server import ServerSettings
 from svcmesh.store.state.commands import KvSet
 from svcmesh.store.state.machine import StoreState
-from svcmesh.store.store import ConsistentStore
+from tests.builders import new_consistent_store, new_rpc_pool, new_servers
 from tests.svcmesh.store.server.test_consensus import IDS, Network
 
 
@@ -40,7 +38,9 @@ class Cluster:
         settings = ServerSettings(expects=0, data_dir=None, autopilot=AutopilotSettings())
         link = self.network.link(server_id)
         with patch("svcmesh.store.server.server.PeerTransport", lambda *_: link):
-            store = ConsistentStore(server_id, catalog, Servers(list), RpcPool(), settings)
+            store = new_consistent_store(
+                server_id, catalog, new_servers(list), new_rpc_pool(), settings
+            )
         assert store.server is not None
         self.network.servers[server_id] = store.server.consensus
         return store

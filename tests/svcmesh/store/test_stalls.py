@@ -20,7 +20,7 @@ from svcmesh.store.forwarding.local_reads import LocalReads
 from svcmesh.store.forwarding.restore import PIECE_BYTES
 from svcmesh.store.log.disk import MemoryDisk
 from svcmesh.store.results import ConsistencyMode, ReadResult
-from svcmesh.store.server.consensus import Consensus, Transport
+from svcmesh.store.server.consensus import Transport
 from svcmesh.store.server.server import StoreServer
 from svcmesh.store.state import encode_command
 from svcmesh.store.state.acl_component import AclComponent, pack_acls
@@ -37,6 +37,7 @@ from svcmesh.store.state.commands import (
 from svcmesh.store.state.machine import StoreState
 from svcmesh.store.state.operations import KvOperation
 from svcmesh.store.state.reads import AnyQuery, KvGet, KvKeys, KvList, ReadTransaction
+from tests.builders import new_consensus
 from tests.stalls import max_lines_per_iteration
 
 KEYS = 30_000
@@ -57,7 +58,7 @@ class Server:
         self.store.keys.finish_loading(index=1, floor=1, forgotten=0)
         self.store.index = 1
         self.leads = asyncio.Event()
-        self.consensus = Consensus(
+        self.consensus = new_consensus(
             ServerId("s"),
             self.store,
             MemoryDisk(),

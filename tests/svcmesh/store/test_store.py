@@ -17,7 +17,6 @@ from svcmesh.acl.token_sync import NOTHING
 from svcmesh.agent.rpc_authorization import authorized_methods
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.local_node import LocalNode
-from svcmesh.cluster.lan.servers import Servers
 from svcmesh.errors import SvcmeshError
 from svcmesh.mesh.serving import packed_update
 from svcmesh.net.rpc import RpcError, RpcPool, RpcRefusedError
@@ -31,6 +30,7 @@ from svcmesh.store.state import encode_command
 from svcmesh.store.state.commands import KvSet
 from svcmesh.store.state.reads import AnyQuery, KvGet, KvList, ReadTransaction, SessionGet
 from svcmesh.store.store import ConsistentStore
+from tests.builders import new_consistent_store, new_rpc_pool, new_servers
 from tests.svcmesh.api.fakes import member
 from tests.svcmesh.net.rpc.wire import handler_of, on_the_wire
 
@@ -42,7 +42,7 @@ def server_store() -> ConsistentStore:
     node = LocalNode("n1", OUR_ID, "dc1", epoch=1, index_start=1, expects_peers=False)
     catalog = Catalog(node, send=lambda *_: None, raise_epoch=lambda _: None)
     settings = ServerSettings(expects=0, data_dir=None, autopilot=AutopilotSettings())
-    return ConsistentStore(OUR_ID, catalog, Servers(list), RpcPool(), settings)
+    return new_consistent_store(OUR_ID, catalog, new_servers(list), new_rpc_pool(), settings)
 
 
 LEAVES = (
@@ -180,8 +180,8 @@ def test_agent_that_reaches_no_server_reports_the_cause(status: MemberStatus, ca
         node = LocalNode("n1", OUR_ID, "dc1", epoch=1, index_start=1, expects_peers=False)
         catalog = Catalog(node, send=lambda *_: None, raise_epoch=lambda _: None)
         server = member("s1", status, role="consul", svcmesh="0.1.0", id="s1", store="3:g")
-        calls = Closed()
-        store = ConsistentStore(OUR_ID, catalog, Servers(lambda: [server]), calls, None)
+        calls = Closed(policy=None)
+        store = new_consistent_store(OUR_ID, catalog, new_servers(lambda: [server]), calls, None)
         found = await store.diagnose_no_leader()
         assert found is not None
         assert found.cause == cause
@@ -195,13 +195,13 @@ async def test_client_that_waits_for_a_lost_cluster_names_the_replacement() -> N
     catalog = Catalog(node, send=lambda *_: None, raise_epoch=lambda _: None)
     tags = {"role": "consul", "svcmesh": "1.0.0"}
     members = [member("old", MemberStatus.ALIVE, id="old", store="3:g", **tags)]
-    servers = Servers(lambda: tuple(members))
+    servers = new_servers(lambda: tuple(members))
     assert [server.name for server in servers.alive()] == ["old"]
     members[:] = [
         member("old", MemberStatus.FAILED, id="old", store="3:g", **tags),
         member("new", MemberStatus.ALIVE, id="new", store="3:h", **tags),
     ]
-    store = ConsistentStore(OUR_ID, catalog, servers, Closed(), None)
+    store = new_consistent_store(OUR_ID, catalog, servers, Closed(policy=None), None)
     found = await store.diagnose_no_leader()
     await store.close()
     assert "running on new. If it is the replacement, restore your backup" in found.reason
@@ -215,7 +215,7 @@ def test_agent_that_knows_no_server_gives_that_as_the_cause(
     async def scenario() -> None:
         node = LocalNode("n1", OUR_ID, "dc1", epoch=1, index_start=1, expects_peers=False)
         catalog = Catalog(node, send=lambda *_: None, raise_epoch=lambda _: None)
-        store = ConsistentStore(OUR_ID, catalog, Servers(list), RpcPool(), None)
+        store = new_consistent_store(OUR_ID, catalog, new_servers(list), new_rpc_pool(), None)
         with pytest.raises(SvcmeshError, match=r"No cluster leader.*knows of no server"):
             await store.operator.health()
         await store.close()

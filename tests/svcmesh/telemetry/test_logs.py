@@ -13,7 +13,8 @@ from svcmesh.errors import ConfigError
 from svcmesh.lib.golang.formats import error_list
 from svcmesh.telemetry import logs
 from svcmesh.telemetry.log_sinks import AsyncLogSink
-from svcmesh.telemetry.logs import LogFiles, Syslog, log_failures, set_up_logging
+from svcmesh.telemetry.logs import Syslog, log_failures, set_up_logging
+from tests.builders import new_log_files
 
 
 def config(**flags: object) -> AgentConfig:
@@ -118,7 +119,7 @@ def test_log_file_creation_error_names_the_path(root_logger: logging.Logger) -> 
 
 
 def test_rotation_by_size_deletes_the_oldest_files(tmp_path: Path) -> None:
-    files = LogFiles(f"{tmp_path}/", bytes_max=20, files_max=2)
+    files = new_log_files(f"{tmp_path}/", bytes_max=20, files_max=2)
     (tmp_path / "svcmesh-notes.log").write_text("not ours")
     for number in range(10):
         files.write(f"line {number:4}\n")
@@ -133,7 +134,7 @@ def test_rotation_by_size_deletes_the_oldest_files(tmp_path: Path) -> None:
 def test_none_or_all_of_the_old_files_can_be_kept(
     tmp_path: Path, files_max: int, count: int
 ) -> None:
-    files = LogFiles(f"{tmp_path}/a", bytes_max=1, files_max=files_max)
+    files = new_log_files(f"{tmp_path}/a", bytes_max=1, files_max=files_max)
     for _ in range(5):
         files.write("x\n")
     files.close()
@@ -141,7 +142,7 @@ def test_none_or_all_of_the_old_files_can_be_kept(
 
 
 def test_file_is_rotated_by_age(tmp_path: Path) -> None:
-    files = LogFiles(f"{tmp_path}/a", duration_s=0)
+    files = new_log_files(f"{tmp_path}/a", duration_s=0)
     files.write("x\n")
     files.write("y\n")
     files.close()
@@ -149,7 +150,7 @@ def test_file_is_rotated_by_age(tmp_path: Path) -> None:
 
 
 def test_failed_write_loses_only_that_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    files = LogFiles(f"{tmp_path}/a")
+    files = new_log_files(f"{tmp_path}/a")
     files.write("first\n")
     with monkeypatch.context() as patch:
         patch.setattr(os, "open", lambda *_: os.dup(full.fileno()))
@@ -163,7 +164,7 @@ def test_failed_write_loses_only_that_line(tmp_path: Path, monkeypatch: pytest.M
 
 
 def test_new_file_is_created_after_an_external_rename(tmp_path: Path) -> None:
-    files = LogFiles(f"{tmp_path}/a", bytes_max=0)
+    files = new_log_files(f"{tmp_path}/a", bytes_max=0)
     files.write("first\n")
     [path] = tmp_path.iterdir()
     path.rename(tmp_path / "rotated")
@@ -233,7 +234,7 @@ def test_rotation_keeps_the_latest_files_after_the_clock_was_ahead(tmp_path: Pat
         (tmp_path / f"a-{9 * 10**18 + number}.log").write_text("dated ahead\n")
     (tmp_path / "a-20260101.log").write_text("foreign\n")
     for run in range(3):
-        files = LogFiles(f"{tmp_path}/a", files_max=2)
+        files = new_log_files(f"{tmp_path}/a", files_max=2)
         files.write(f"run {run}\n")
         files.close()
     kept = sorted(path.read_text() for path in tmp_path.iterdir())

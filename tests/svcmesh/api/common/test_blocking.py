@@ -4,10 +4,10 @@ import asyncio
 
 import pytest
 
-from svcmesh.api import HttpApi
 from svcmesh.catalog.records import CheckRecord, Kind, NodeId, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode, NodeHealthChanged, OwnNode, RecordChanged
 from svcmesh.net.http.listeners import TcpAddress
+from tests.builders import new_http_api
 from tests.svcmesh.api.client import Client, serving, waiting
 from tests.svcmesh.api.fakes import NODE_ID, FakeAgent, config
 
@@ -114,7 +114,7 @@ async def test_older_index_returns_immediately() -> None:
 async def test_closing_the_server_completes_blocking_queries() -> None:
     agent = with_services()
     async with serving(agent) as client:
-        server = HttpApi(agent)
+        server = new_http_api(agent)
         ((host, port),) = await server.start([TcpAddress("127.0.0.1", 0)])
         client.base = f"http://{host}:{port}"
         task = await waiting(client, "/v1/catalog/service/web")

@@ -8,13 +8,13 @@ import pytest
 
 from svcmesh.acl.authorizer import Authorizer
 from svcmesh.acl.resolver import ResolvedToken
-from svcmesh.api import HttpApi
 from svcmesh.api.common import forwarding
 from svcmesh.api.common.authorization import FILTERED_HEADER
 from svcmesh.catalog.records import NodeRecord
 from svcmesh.cluster.wan.errors import UnreachableError
 from svcmesh.net.rpc import OutcomeUnknownError, RpcError
 from svcmesh.store.results import NoLeaderError
+from tests.builders import new_http_api
 from tests.svcmesh.api.client import Client, run, serving
 from tests.svcmesh.api.fakes import FakeAgent, config
 from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls
@@ -28,7 +28,7 @@ def run_two(scenario: Scenario, *, is_server: bool = True) -> None:
 
     async def main(client: Client, local: FakeAgent) -> None:
         remote = FakeAgent(config(datacenter="dc2", node="m1"))
-        http = HttpApi(remote)
+        http = new_http_api(remote)
         local.remote.others["dc2"] = handler_of(http.remote_methods, "http")
         try:
             await scenario(client, local, remote)
@@ -350,7 +350,7 @@ def test_response_is_compressed_if_the_client_accepts_gzip() -> None:
 def test_index_from_a_different_remote_server_does_not_block() -> None:
     async def scenario(client: Client, local: FakeAgent, remote: FakeAgent) -> None:
         index = (await client.get("/v1/catalog/nodes?dc=dc2")).index
-        other = HttpApi(remote)
+        other = new_http_api(remote)
         local.remote.others["dc2"] = handler_of(other.remote_methods, "http")
         answer = await client.get(f"/v1/catalog/nodes?dc=dc2&index={index}&wait=5m")
         assert (answer.status, answer.index) == (200, index)
@@ -400,7 +400,7 @@ async def test_revoked_token_gets_no_cached_response() -> None:
     remote = agent_with_acls(tokens)
     remote.view.datacenter = "dc2"
     async with serving(local) as client:
-        http = HttpApi(remote)
+        http = new_http_api(remote)
         local.remote.others["dc2"] = handler_of(http.remote_methods, "http")
         path, headers = "/v1/catalog/nodes?dc=dc2&cached", {"X-Consul-Token": "a"}
         assert [(await client.get(path, **headers)).headers["X-Cache"] for _ in range(2)] == [
@@ -420,7 +420,7 @@ async def test_filtered_header_is_omitted_without_a_token() -> None:
     remote.view.datacenter = "dc2"
     local = agent_with_acls(tokens, 'tokens { default = "a" }')
     async with serving(local) as client:
-        http = HttpApi(remote)
+        http = new_http_api(remote)
         local.remote.others["dc2"] = handler_of(http.remote_methods, "http")
         path = "/v1/catalog/nodes?dc=dc2"
         for headers, has_header in (({"X-Consul-Token": "a"}, True), ({}, False)):

@@ -20,6 +20,7 @@ from svcmesh.catalog.replica.changes import (
     ViewChange,
 )
 from svcmesh.catalog.view.change_log import CHANGES_MAX, DETAILED, SPARE, Change, ChangeLog
+from tests.builders import new_change_log
 
 N1 = OwnNode(NodeId("id-1"))
 WEB = ServiceRecord("web-1", "web", port=80)
@@ -32,7 +33,7 @@ def log_of(
     *changes: ViewChange, is_synced: bool = True, earlier: Iterable[Change] = ()
 ) -> ChangeLog:
     """Return a log in which n1 is bound and `changes` are applied one second apart."""
-    log = ChangeLog(started_utc=100.0)
+    log = new_change_log(started_utc=100.0)
     for entry in earlier:
         log.add(entry)
         log.began_utc = 1.0

@@ -2,6 +2,7 @@
 
 from svcmesh.cluster.lan.cluster_selection import SelectedCluster
 from svcmesh.cluster.lan.tags import StoreTag
+from tests.builders import new_selected_cluster
 
 G, H = "group-g", "group-h"
 OLDER = StoreTag()
@@ -18,13 +19,13 @@ def selected(selection: SelectedCluster, *dead: str, **servers: StoreTag) -> set
 
 
 def test_larger_cluster_is_selected_and_kept() -> None:
-    followed = SelectedCluster()
+    followed = new_selected_cluster()
     assert selected(followed, a=of(G), b=of(G), x=of(H)) == {"a", "b"}
     assert selected(followed, "b", a=of(G), b=of(G), x=of(H), y=of(H)) == {"a"}
 
 
 def test_failed_cluster_is_not_replaced_by_an_unrelated_one() -> None:
-    followed = SelectedCluster()
+    followed = new_selected_cluster()
     assert selected(followed, a=of(G)) == {"a"}
     assert selected(followed, "a", a=of(G), x=of(H)) == set()
     # The servers were removed and reaped.
@@ -32,7 +33,7 @@ def test_failed_cluster_is_not_replaced_by_an_unrelated_one() -> None:
 
 
 def test_recovered_cluster_is_kept_when_old_servers_return() -> None:
-    followed = SelectedCluster()
+    followed = new_selected_cluster()
     assert selected(followed, a=of(G), b=of(G), c=of(G)) == {"a", "b", "c"}
     assert selected(followed, "b", "c", a=of(H, G), b=of(G), c=of(G)) == {"a"}
     assert selected(followed, a=of(H, G), b=of(G), c=of(G)) == {"a"}
@@ -46,7 +47,7 @@ def test_restarted_agent_stays_with_the_recovered_cluster() -> None:
 
 
 def test_saved_cluster_without_a_live_server_is_not_waited_for() -> None:
-    assert selected(SelectedCluster(G), "a", a=of(G), x=of(H)) == {"x"}
+    assert selected(new_selected_cluster(G), "a", a=of(G), x=of(H)) == {"x"}
 
 
 def test_nothing_is_saved_while_the_servers_have_no_cluster_id() -> None:
@@ -56,26 +57,26 @@ def test_nothing_is_saved_while_the_servers_have_no_cluster_id() -> None:
 
 
 def test_recovered_server_is_ignored_while_most_of_its_old_cluster_is_alive() -> None:
-    followed = SelectedCluster()
+    followed = new_selected_cluster()
     assert selected(followed, a=of(G), b=of(G), c=of(G)) == {"a", "b", "c"}
     assert selected(followed, a=of(H, G), b=of(G), c=of(G)) == {"b", "c"}
 
 
 def test_rebootstrapped_servers_stay_selected() -> None:
-    followed = SelectedCluster()
+    followed = new_selected_cluster()
     assert selected(followed, a=of(G), b=of(G)) == {"a", "b"}
     assert selected(followed, "b", a=of(H), b=of(G), x=of("group-x"), y=of("group-x")) == {"a"}
 
 
 def test_servers_stay_selected_when_they_receive_a_cluster_id() -> None:
-    followed = SelectedCluster()
+    followed = new_selected_cluster()
     assert selected(followed, a=OLDER, b=OLDER, c=OLDER) == {"a", "b", "c"}
     assert selected(followed, a=UNNAMED, b=OLDER, c=BLANK) == {"a", "b"}
     assert selected(followed, a=of(G), b=UNNAMED, x=of(H), y=of(H)) == {"a"}
 
 
 def test_servers_without_a_cluster_are_used_only_until_one_is_selected() -> None:
-    followed = SelectedCluster()
+    followed = new_selected_cluster()
     assert selected(followed, a=BLANK, b=BLANK) == {"a", "b"}
     assert selected(followed, a=of(G), b=BLANK) == {"a"}
     assert selected(followed, "a", a=of(G), b=BLANK) == set()

@@ -17,7 +17,12 @@ def loaded(
     """Return the keys loaded at startup, and the data directory's warnings."""
     data_dir = DataDir(root)
     keyring = PoolKeyring(
-        GroupCommitter(data_dir), LAN_FILES, configured, setting="encrypt", default=default
+        GroupCommitter(data_dir),
+        LAN_FILES,
+        configured,
+        setting="encrypt",
+        default=default,
+        is_persisted=True,
     )
     data_dir.close()
     return [] if keyring.keys is None else list(keyring.keys.keys), data_dir.warnings

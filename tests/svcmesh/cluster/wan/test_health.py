@@ -13,9 +13,10 @@ from svcmesh.cluster.lan.pool import GossipPool
 from svcmesh.cluster.wan.health import DcHealth, DcHealthTable, GetDcHealth
 from svcmesh.cluster.wan.topology import DcServer
 from svcmesh.cluster.wan.wan import WanPool
-from svcmesh.net.rpc import Methods, RpcPool
+from svcmesh.net.rpc import Methods
 from svcmesh.net.rpc.errors import RpcError, RpcRefusedError
 from tests import virtual
+from tests.builders import new_dc_health_table, new_rpc_pool
 from tests.svcmesh.net.rpc.virtual_network import Host, Network, Wire
 from tests.svcmesh.net.rpc.wire import on_the_wire
 
@@ -71,7 +72,7 @@ def found(standings: DcHealthTable) -> list[DcHealth]:
 
 
 def of_server() -> DcHealthTable:
-    return DcHealthTable(Wan(), Calls(), datacenter="dc1", asked=None)
+    return new_dc_health_table(Wan(), Calls(), datacenter="dc1", asked=None)
 
 
 def test_datacenter_is_lost_if_no_server_accepts_rpcs() -> None:
@@ -98,14 +99,14 @@ def test_datacenter_is_leaderless_if_all_responding_servers_say_so(answers, is_l
     wan = SimpleNamespace(datacenters=lambda: ["dc2"], servers=lambda _: servers)
     calls = Calls()
     calls.call = AsyncMock(side_effect=answers)
-    (health,) = found(DcHealthTable(wan, calls, datacenter="dc1", asked=None))
+    (health,) = found(new_dc_health_table(wan, calls, datacenter="dc1", asked=None))
     assert health.is_leaderless is is_leaderless
 
 
 def test_client_queries_a_server_and_gets_nothing_from_an_older_one() -> None:
     def ask(calls: Calls) -> list[DcHealth]:
         asked = [("dc3-silent", 8300), ("a", 8300)]
-        return found(DcHealthTable(Wan(), calls, datacenter="dc1", asked=lambda: asked))
+        return found(new_dc_health_table(Wan(), calls, datacenter="dc1", asked=lambda: asked))
 
     assert ask(Calls(of_server())) == found(of_server())
     assert ask(Calls()) == []
@@ -114,7 +115,7 @@ def test_client_queries_a_server_and_gets_nothing_from_an_older_one() -> None:
 def test_no_failure_time_is_reported_before_the_wan_pool_starts() -> None:
     wan = MagicMock(spec=WanPool, pool=GossipPool(MagicMock(), MagicMock()))
     wan.datacenters.return_value, wan.servers.return_value = ["dc1"], []
-    standings = DcHealthTable(wan, Calls(), datacenter="dc1", asked=None)
+    standings = new_dc_health_table(wan, Calls(), datacenter="dc1", asked=None)
     assert found(standings) == [DcHealth("dc1", 0, 0)]
 
 
@@ -122,8 +123,8 @@ def test_distant_datacenter_is_reachable_and_a_hung_local_server_is_skipped(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def main() -> None:
-        hosts, pools = Network(monkeypatch).hosts, [RpcPool(), RpcPool()]
-        table = DcHealthTable(Wan(), pools[0], datacenter="dc1", asked=None)
+        hosts, pools = Network(monkeypatch).hosts, [new_rpc_pool(), new_rpc_pool()]
+        table = new_dc_health_table(Wan(), pools[0], datacenter="dc1", asked=None)
         for name in ("dc2-1", "dc3-1"):
             hosts[name, 8300] = Host(Methods(), Wire(0.7))
         asked = [("hung", 8300), ("a", 8300)]
@@ -131,7 +132,9 @@ def test_distant_datacenter_is_reachable_and_a_hung_local_server_is_skipped(
             hosts[address] = Host(Methods({GetDcHealth.METHOD: lambda _, __: table.all()}), Wire())
         await pools[1].connect(asked[0], datacenter="", round_trip_s=0.0)
         hosts[asked[0]].is_hung = True
-        health = await DcHealthTable(Wan(), pools[1], datacenter="dc1", asked=lambda: asked).all()
+        health = await new_dc_health_table(
+            Wan(), pools[1], datacenter="dc1", asked=lambda: asked
+        ).all()
         assert [one.why for one in health] == ["", "", "", ""]
         assert asyncio.get_running_loop().time() < 6
         for pool in pools:

@@ -10,16 +10,14 @@ import pytest
 from svcmesh.agent.rpc_authorization import authorized_methods
 from svcmesh.cluster.wan import keepalive, messages, rpc, server_failures
 from svcmesh.cluster.wan.errors import NoPathError, NoServersError, UnreachableError
-from svcmesh.cluster.wan.rpc import DatacenterRpc
 from svcmesh.cluster.wan.serving import RemoteServing
 from svcmesh.net.rpc import (
     Address,
     ErrorCode,
     OutcomeUnknownError,
     RpcError,
-    RpcPool,
-    RpcServer,
 )
+from tests.builders import new_datacenter_rpc, new_rpc_pool, new_rpc_server
 from tests.networks import OWN_ADDRESS
 from tests.patience import until
 from tests.svcmesh.net.rpc.wire import RawHandler, RawMethods, raw
@@ -60,7 +58,7 @@ class Server:
     """A server with only its cross-datacenter RPC components."""
 
     def __init__(self, name: str, datacenter: str, world: Map) -> None:
-        self.name, self.pool = name, RpcPool()
+        self.name, self.pool = name, new_rpc_pool()
         self.asked: list[object] = []
         self.writes: list[object] = []
         self.hold = asyncio.Event()
@@ -75,18 +73,20 @@ class Server:
             "refuse": self.refuse,
             "left": self.left,
         }
-        self.remote = DatacenterRpc(
+        self.remote = new_datacenter_rpc(
             self.pool,
             datacenter=datacenter,
             node_name=name,
             own_servers=lambda: (),
             topology=world,
         )
-        self.serving = RemoteServing(self.remote, RawMethods(self.methods))
+        self.serving = RemoteServing(
+            self.remote, RawMethods(self.methods), sees_majority=lambda: True
+        )
         offered = self.serving.methods
         self._handle_ping = offered[messages.Ping.METHOD].handler
         offered = {**offered, **messages.Ping.handled_by(self.ping)}
-        self.rpc = RpcServer(authorized_methods(offered, None))
+        self.rpc = new_rpc_server(authorized_methods(offered, None))
         self.address: Address = ("", 0)
 
     async def start(self) -> None:
@@ -136,8 +136,8 @@ class World:
             name: Server(name, datacenter, self.map)
             for name, datacenter in (("a", "dc1"), ("b", "dc1"), ("x", "dc2"), ("y", "dc2"))
         }
-        self.pool = RpcPool()
-        self.client = DatacenterRpc(
+        self.pool = new_rpc_pool()
+        self.client = new_datacenter_rpc(
             self.pool, datacenter="dc1", node_name="c", own_servers=self.own_servers
         )
         self.is_reachable = True
@@ -227,7 +227,7 @@ def test_client_without_servers_raises_no_servers() -> None:
 
 def test_client_that_is_alone_reads_but_does_not_write_through_lost_servers() -> None:
     async def scenario(world: World) -> None:
-        client = DatacenterRpc(
+        client = new_datacenter_rpc(
             world.pool,
             datacenter="dc1",
             node_name="c",

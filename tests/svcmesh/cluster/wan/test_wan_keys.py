@@ -9,7 +9,7 @@ from gossip.errors import StateError
 from gossip.types import MemberName
 from svcmesh.agent.rpc_authorization import authorized_methods
 from svcmesh.cluster.wan.wan_keys import KeyChange, WanKeysError, forward_key_change, serve
-from svcmesh.net.rpc import RpcPool, RpcServer
+from tests.builders import new_rpc_pool, new_rpc_server
 
 N1, N2 = MemberName("n1.dc1"), MemberName("n2.dc2")
 REPORT = KeyReport(
@@ -31,9 +31,9 @@ async def ask(outcome: KeyReport | Exception | None) -> tuple[KeyReport | None, 
         return outcome
 
     methods = KeyChange.handled_by(lambda change, _: serve(change_keys, change))
-    server = RpcServer(authorized_methods(methods, None))
+    server = new_rpc_server(authorized_methods(methods, None))
     address = await server.start("127.0.0.1", 0)
-    calls = RpcPool()
+    calls = new_rpc_pool()
     try:
         found = await forward_key_change(calls, address, CHANGE)
     finally:

@@ -6,11 +6,12 @@ from msgspec.structs import replace
 
 from svcmesh.acl.agent_tokens import TokenKind
 from svcmesh.acl.authorizer import EVERYTHING, AccessLevel, Authorizer, RequiredAccess, Resource
-from svcmesh.acl.resolver import UNKNOWN, AclResolver, AclUnavailableError, ResolvedToken
+from svcmesh.acl.resolver import UNKNOWN, AclUnavailableError, ResolvedToken
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.detectors.acl import AclFacts, AclReplicationFailure, access_problems
 from svcmesh.diagnostics.member_summary import MemberSummary
 from svcmesh.diagnostics.problems import Problem, Severity
+from tests.builders import new_acl_resolver
 from tests.svcmesh.api.fakes import member
 from tests.svcmesh.diagnostics.test_member_summary import summarize
 
@@ -99,7 +100,7 @@ class Source:
 def test_expiring_agent_tokens_are_reported(own: dict[TokenKind, str], words: list[str]) -> None:
     tokens: Any = type("Own", (), {"get": staticmethod(lambda kind: own.get(kind, ""))})
     source: Any = Source({"lasting": None, "ending": 5400.2, "gone": 0})
-    left_s = asyncio.run(AclResolver(tokens, source, node_name="n1").agent_token_ttls_s())
+    left_s = asyncio.run(new_acl_resolver(tokens, source, node_name="n1").agent_token_ttls_s())
     assert [one.text for one in detect(AclFacts(token_expiry_utc=left_s))] == words
 
 

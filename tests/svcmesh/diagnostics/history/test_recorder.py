@@ -12,10 +12,11 @@ from svcmesh.catalog.records import Body, CheckRecord, NodeId, NodeRecord, Servi
 from svcmesh.catalog.replica.bodies import body_key
 from svcmesh.catalog.replica.changes import NodeBound, OwnNode, RecordChanged, ViewChange
 from svcmesh.catalog.replica.sync_stages import Sync
-from svcmesh.catalog.view.change_log import ChangeKind, ChangeLog
+from svcmesh.catalog.view.change_log import ChangeKind
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.history import recorder
 from svcmesh.diagnostics.history.recorder import FILE, HistoryRecorder
+from tests.builders import new_change_log
 from tests.patience import until
 
 N1, N2 = NodeId("id-1"), NodeId("id-2")
@@ -29,7 +30,7 @@ class Run:
 
     def __init__(self, data_dir: Path | None) -> None:
         self.view = CatalogView(local_node_id=N1, datacenter="dc1", index_start=1)
-        self.log = ChangeLog(started_utc=time.time())
+        self.log = new_change_log(started_utc=time.time())
         self.recorder = HistoryRecorder(
             self.log, self.view, Readiness(Sync.COMPLETE), node="n1", data_dir=data_dir
         )

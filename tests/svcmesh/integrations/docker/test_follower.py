@@ -10,7 +10,6 @@ from unittest.mock import patch
 import pytest
 
 from svcmesh.acl.agent_tokens import AgentTokenStore
-from svcmesh.acl.resolver import AclResolver
 from svcmesh.errors import StorageError
 from svcmesh.integrations.docker import follower
 from svcmesh.integrations.docker.follower import ContainerFollower
@@ -25,6 +24,7 @@ from svcmesh.services.local import LocalState
 from svcmesh.services.persistence import REGISTRATIONS, load_persisted
 from svcmesh.services.probes.dialing import Dialer
 from svcmesh.services.probes.docker import DockerProbe
+from tests.builders import new_acl_resolver
 from tests.patience import until
 from tests.svcmesh.api.fakes import config
 from tests.svcmesh.api.test_permissions import Tokens
@@ -41,7 +41,7 @@ class Access:
         settings = config(hcl=['acl { tokens { agent = "own" } }'])
         own = AgentTokenStore(settings.acl, GroupCommitter(DataDir(None)))
         self.tokens = Tokens({"own": "", "anonymous": ""})
-        self.resolver = AclResolver(own, self.tokens, node_name="host1")
+        self.resolver = new_acl_resolver(own, self.tokens, node_name="host1")
 
     async def give(self, rules: str, *, to: str = "own") -> None:
         self.tokens.by_secret |= Tokens({to: rules}).by_secret

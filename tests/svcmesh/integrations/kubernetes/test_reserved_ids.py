@@ -7,7 +7,8 @@ import pytest
 from svcmesh.errors import ConfigError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from svcmesh.services.local import LocalSettings, LocalState
+from svcmesh.services.local import LocalSettings
+from tests.builders import new_local_state
 from tests.svcmesh.services.world import Published, service, ttl
 
 POD = "k8s:east:shop:web:web-0"
@@ -15,7 +16,7 @@ POD = "k8s:east:shop:web:web-0"
 
 async def test_service_or_check_with_the_id_of_a_pod_is_rejected() -> None:
     published, settings = Published(), LocalSettings("n1", reserved_id_prefix="k8s:")
-    local = LocalState(GroupCommitter(DataDir(None)), published, settings, rng=Random(1))
+    local = new_local_state(GroupCommitter(DataDir(None)), published, settings, rng=Random(1))
     for definition in (service(POD, 80), service("own", 80, ttl(POD, "own"))):
         with pytest.raises(ConfigError, match='"k8s:" is reserved'):
             await local.register_service(definition)

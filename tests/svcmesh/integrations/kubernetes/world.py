@@ -11,7 +11,6 @@ import msgspec
 
 from gossip.types import Address
 from svcmesh.acl.agent_tokens import AgentTokenStore
-from svcmesh.acl.resolver import AclResolver
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.records import NodeRecord, ServiceRecord
@@ -24,6 +23,7 @@ from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.loop.events import is_set_within
 from tests import virtual
+from tests.builders import new_acl_resolver
 from tests.svcmesh.api.test_permissions import Tokens
 from tests.svcmesh.integrations.kubernetes.objects import Json
 
@@ -103,7 +103,7 @@ class Agent:
         if rules is not None:
             self.tokens = Tokens({"anonymous": "service:w:web"})
             store = AgentTokenStore(config.acl, GroupCommitter(DataDir(None)))
-            self.resolver = AclResolver(store, self.tokens, node_name=self.name)
+            self.resolver = new_acl_resolver(store, self.tokens, node_name=self.name)
             await self.allow(*rules.split())
         self.sync = KubernetesSync(
             config, self.api, self.catalog, self.resolver, lambda: self.local_records

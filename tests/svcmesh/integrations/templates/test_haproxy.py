@@ -8,6 +8,7 @@ import pytest
 
 from svcmesh.integrations.templates.haproxy import RunningHaproxy
 from svcmesh.integrations.templates.haproxy_config import HaproxyError
+from tests.builders import new_running_haproxy
 from tests.patience import until
 
 ONE = "backend web\n    server a 10.0.0.1:80 check\n"
@@ -50,7 +51,7 @@ def test_unsafe_change_requires_a_reload(tmp_path: Path, old: str, new: str) -> 
         haproxy = Haproxy(tmp_path / "socket")
         async with await haproxy.start():
             with pytest.raises(HaproxyError):
-                await RunningHaproxy(haproxy.socket).apply(old, new)
+                await new_running_haproxy(haproxy.socket).apply(old, new)
         return haproxy.commands
 
     assert asyncio.run(scene()) == []
@@ -63,7 +64,7 @@ def test_socket_timeout_requires_a_reload(tmp_path: Path, monkeypatch: pytest.Mo
         silent.bind(str(tmp_path / "socket"))
         silent.listen()
         with pytest.raises(HaproxyError, match="timed out"):
-            asyncio.run(RunningHaproxy(tmp_path / "socket").apply(ONE, "backend web\n"))
+            asyncio.run(new_running_haproxy(tmp_path / "socket").apply(ONE, "backend web\n"))
 
 
 async def test_server_restored_by_a_reload_is_not_shut_down(
@@ -83,7 +84,7 @@ async def test_server_restored_by_a_reload_is_not_shut_down(
 async def test_draining_server_that_returns_is_enabled_immediately(tmp_path: Path) -> None:
     haproxy = Haproxy(tmp_path / "socket")
     async with await haproxy.start():
-        subject = RunningHaproxy(haproxy.socket)
+        subject = new_running_haproxy(haproxy.socket)
         await subject.apply(ONE, "backend web\n")
         await subject.apply("backend web\n", ONE)
         await subject.drained()
@@ -97,7 +98,7 @@ async def test_weights_change_without_a_reload_and_rise_before_a_server_is_added
     haproxy = Haproxy(tmp_path / "socket")
     split = "backend web\n server 0 10.0.0.2:80 weight 1\n server a 10.0.0.1:80 weight 19 check\n"
     async with await haproxy.start():
-        subject = RunningHaproxy(haproxy.socket)
+        subject = new_running_haproxy(haproxy.socket)
         await subject.apply(ONE, split)
         await subject.apply(split, split.replace("weight 19 ", ""))
     assert haproxy.commands == [
@@ -113,7 +114,9 @@ def test_rejected_command_does_not_block_other_changes(tmp_path: Path) -> None:
         haproxy = Haproxy(tmp_path / "socket")
         async with await haproxy.start():
             with pytest.raises(HaproxyError, match="add server web/b"):
-                await RunningHaproxy(haproxy.socket).apply(ONE, ONE.replace("server a", "server b"))
+                await new_running_haproxy(haproxy.socket).apply(
+                    ONE, ONE.replace("server a", "server b")
+                )
         assert haproxy.commands[-1] == "set server web/a state maint"
 
     asyncio.run(scene())
@@ -139,7 +142,7 @@ async def test_server_is_added_only_where_that_is_known_to_equal_a_reload(
 ) -> None:
     old = layout.format(settings)
     with pytest.raises(HaproxyError, match="web/0 cannot be updated at run time"):
-        await RunningHaproxy(tmp_path / "socket").apply(old, f"{old} server 0 {server}\n")
+        await new_running_haproxy(tmp_path / "socket").apply(old, f"{old} server 0 {server}\n")
 
 
 @pytest.mark.parametrize(
@@ -156,14 +159,16 @@ async def test_other_change_that_differs_from_a_reload_is_not_sent(
     tmp_path: Path, old: str, new: str
 ) -> None:
     with pytest.raises(HaproxyError, match="web/a cannot be updated at run time"):
-        await RunningHaproxy(tmp_path / "s").apply(f"backend web\n{old}", f"backend web\n{new}")
+        await new_running_haproxy(tmp_path / "s").apply(
+            f"backend web\n{old}", f"backend web\n{new}"
+        )
 
 
 async def test_settings_of_other_sections_do_not_require_a_reload(tmp_path: Path) -> None:
     haproxy, others = Haproxy(tmp_path / "socket"), "cache c\n max-age 1\nbackend db\n stick on src"
     async with await haproxy.start():
         added = " server 0 [::1]:80 check inter 1s\n"
-        await RunningHaproxy(haproxy.socket).apply(ONE + others, ONE + added + others)
+        await new_running_haproxy(haproxy.socket).apply(ONE + others, ONE + added + others)
     assert haproxy.commands[0] == "add server web/0 [::1]:80 weight 1 check inter 1s"
 
 
@@ -195,7 +200,7 @@ async def test_change_after_a_reload_goes_to_the_new_process(
     haproxy, config = Haproxy(tmp_path / "socket"), "backend web\n server 0 10.0.0.1:80\n"
     haproxy.pids = [1, 1, 1, 2]
     async with await haproxy.start():
-        subject = RunningHaproxy(haproxy.socket)
+        subject = new_running_haproxy(haproxy.socket)
         await subject.apply(config, "backend web\n")
         async with subject.reloading():
             pass
@@ -219,7 +224,9 @@ def test_one_of_several_servers_is_removed_or_moved_without_a_reload(
 
     async def scene() -> None:
         async with await haproxy.start():
-            await RunningHaproxy(haproxy.socket).apply(f"{common}server b [::1]:80", common + new)
+            await new_running_haproxy(haproxy.socket).apply(
+                f"{common}server b [::1]:80", common + new
+            )
 
     asyncio.run(scene())
     assert haproxy.commands == [command]

@@ -6,7 +6,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from svcmesh.integrations.templates.runner import Job, TemplateRunner
+from svcmesh.integrations.templates.runner import Job
+from tests.builders import new_template_runner
 from tests.svcmesh.integrations.templates.test_runner import Agent
 
 APP_UID = 12345
@@ -15,7 +16,7 @@ APP_UID = 12345
 async def render(directory, target="out", check=""):
     (directory / "in").write_text("new")
     job = Job(directory / "in", directory / target, "true")
-    return await TemplateRunner(Agent(), [job], wait_s=0, check=check).run_once()
+    return await new_template_runner(Agent(), [job], wait_s=0, check=check).run_once()
 
 
 @pytest.mark.parametrize("name", [".out.new", ".out.pending"])

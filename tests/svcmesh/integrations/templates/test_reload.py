@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from svcmesh.integrations.templates.runner import Job, TemplateRunner
+from svcmesh.integrations.templates.runner import Job
+from tests.builders import new_template_runner
 from tests.patience import until
 from tests.svcmesh.integrations.templates.test_runner import Agent, instance, play, wait_for_content
 
@@ -38,7 +39,7 @@ async def test_previous_template_follows_changes_until_a_broken_edit_is_correcte
     (tmp_path / "shared").write_text(SHARED)
     (tmp_path / "in").write_text(MAIN)
     agent, job = Agent(web=[instance("10.0.0.2")]), Job(tmp_path / "in", tmp_path / "out")
-    runner = TemplateRunner(agent, [job], wait_s=0, check="! grep -q invalid %s")
+    runner = new_template_runner(agent, [job], wait_s=0, check="! grep -q invalid %s")
     task = asyncio.create_task(runner.run())
     await wait_for_content(job.target, "1")
     (tmp_path / name).unlink()

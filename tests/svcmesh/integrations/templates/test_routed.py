@@ -7,8 +7,9 @@ from typing import Any
 
 import pytest
 
-from svcmesh.integrations.templates.runner import Job, TemplateRunner
+from svcmesh.integrations.templates.runner import Job
 from svcmesh.integrations.templates.weights import whole_weights
+from tests.builders import new_template_runner
 from tests.svcmesh.integrations.templates.test_runner import Agent, instance
 
 ROUTED = "{% for one in routed('web') %}{{ one.id }}={{ one.weight }} {% endfor %}"
@@ -18,7 +19,7 @@ def render(directory: Path, template: str, runs: int = 1, **answers: Any) -> str
     async def scene() -> None:
         (directory / "in").write_text(template)
         jobs = [Job(directory / "in", directory / "out")]
-        runner = TemplateRunner(Agent(**answers), jobs, wait_s=0)
+        runner = new_template_runner(Agent(**answers), jobs, wait_s=0)
         for _ in range(runs):
             assert await runner.run_once()
 

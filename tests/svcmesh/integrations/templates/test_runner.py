@@ -17,10 +17,11 @@ from svcmesh.client.errors import AgentUnreachableError, RequestRefusedError
 from svcmesh.client.transport import JsonResponse, Transport
 from svcmesh.integrations.templates.dependencies import KEY_REQUESTS_MAX
 from svcmesh.integrations.templates.rendering import TemplateError
-from svcmesh.integrations.templates.runner import Job, TemplateRunner
+from svcmesh.integrations.templates.runner import Job
 from svcmesh.integrations.templates.services import safe_name
 from svcmesh.lib.loop import backoff
 from svcmesh.net.api_connection import ApiConnection
+from tests.builders import new_template_runner
 from tests.interop.processes import wait_until
 from tests.patience import until
 from tests.permissions import create_shared_file, permissions_of
@@ -80,7 +81,7 @@ def play(
         source, target = directory / "in", directory / "out"
         source.write_bytes(b"\xef\xbb\xbf" + template.replace("\n", "\r\n").encode())
         subject = agent()
-        keeper = TemplateRunner(subject, [Job(source, target)], wait_s=0.0, **options)
+        keeper = new_template_runner(subject, [Job(source, target)], wait_s=0.0, **options)
         running = asyncio.create_task(keeper.run())
         try:
             await story(subject, target)
@@ -176,7 +177,7 @@ def test_file_is_kept_if_rendering_or_the_check_fails(
     (tmp_path / "in").write_text(template)
     (tmp_path / "out").write_text("old")
     job = Job(tmp_path / "in", tmp_path / "out")
-    keeper = TemplateRunner(Agent(web=[instance("10.0.0.2")]), [job], wait_s=0.0, **options)
+    keeper = new_template_runner(Agent(web=[instance("10.0.0.2")]), [job], wait_s=0.0, **options)
     assert not asyncio.run(keeper.run_once())
     assert content(tmp_path / "out") == "old"
     assert {file.name for file in tmp_path.iterdir()} == {"in", "out"}
@@ -189,7 +190,9 @@ def test_run_once_reports_whether_the_command_succeeded(
     async def scene() -> bool:
         (tmp_path / "in").write_text(WEB)
         job = Job(tmp_path / "in", tmp_path / "out", command)
-        return await TemplateRunner(Agent(web=[instance("10.0.0.2")]), [job], wait_s=0.0).run_once()
+        return await new_template_runner(
+            Agent(web=[instance("10.0.0.2")]), [job], wait_s=0.0
+        ).run_once()
 
     assert asyncio.run(scene()) is is_well
     assert content(tmp_path / "out") == "10.0.0.2:80\n"
@@ -215,7 +218,9 @@ def test_failing_dependency_does_not_block_other_files(tmp_path: Path) -> None:
         for name, text in (("a", "{{ key('x') }}"), ("b", WEB)):
             (tmp_path / name).write_text(text)
             jobs.append(Job(tmp_path / name, tmp_path / f"{name}.out"))
-        return await TemplateRunner(NoKeys(web=[instance("10.0.0.2")]), jobs, wait_s=0.0).run_once()
+        return await new_template_runner(
+            NoKeys(web=[instance("10.0.0.2")]), jobs, wait_s=0.0
+        ).run_once()
 
     assert not asyncio.run(scene())
     assert content(tmp_path / "a.out") is None
@@ -226,7 +231,7 @@ def test_404_is_not_treated_as_an_empty_service(tmp_path: Path) -> None:
     (tmp_path / "in").write_text(WEB)
     (tmp_path / "out").write_text("old")
     job = Job(tmp_path / "in", tmp_path / "out")
-    assert not asyncio.run(TemplateRunner(Agent(), [job], wait_s=0.0).run_once())
+    assert not asyncio.run(new_template_runner(Agent(), [job], wait_s=0.0).run_once())
     assert content(tmp_path / "out") == "old"
 
 
@@ -237,7 +242,7 @@ def test_the_command_runs_only_when_the_file_has_changed(tmp_path: Path, value: 
     job = Job(tmp_path / "in", tmp_path / "out", f"echo >>'{tmp_path}/runs'")
     for _ in range(2):
         agent = Agent(one=[{"Key": "one", "Value": encoded}])
-        assert asyncio.run(TemplateRunner(agent, [job], wait_s=0.0).run_once())
+        assert asyncio.run(new_template_runner(agent, [job], wait_s=0.0).run_once())
     assert content(tmp_path / "runs") == "\n"
 
 
@@ -245,7 +250,7 @@ def test_a_command_for_several_files_runs_once_when_all_are_written(tmp_path: Pa
     (tmp_path / "in").write_text("text")
     command = f"cat '{tmp_path}/a' '{tmp_path}/b' >>'{tmp_path}/runs'"
     jobs = [Job(tmp_path / "in", tmp_path / name, command) for name in ("a", "b")]
-    assert asyncio.run(TemplateRunner(Agent(), jobs, wait_s=0.0).run_once())
+    assert asyncio.run(new_template_runner(Agent(), jobs, wait_s=0.0).run_once())
     assert content(tmp_path / "runs") == "texttext"
 
 
@@ -255,7 +260,7 @@ def test_only_regular_files_are_written(tmp_path: Path, caplog: pytest.LogCaptur
     pipe = os.pipe()
     for target in tmp_path / "out", Path(f"/dev/fd/{pipe[1]}"):
         job = Job(tmp_path / "in", target)
-        assert not asyncio.run(TemplateRunner(Agent(), [job], wait_s=0.0).run_once())
+        assert not asyncio.run(new_template_runner(Agent(), [job], wait_s=0.0).run_once())
         assert f"cannot update {target}: the target is not a regular file" in caplog.text
     for end in pipe:
         os.close(end)
@@ -266,7 +271,7 @@ def test_command_can_leave_a_background_process(tmp_path: Path) -> None:
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe)
     job = Job(tmp_path / "in", tmp_path / "out", f"cat '{pipe}' & echo done")
-    assert asyncio.run(TemplateRunner(Agent(), [job], wait_s=0.0).run_once())
+    assert asyncio.run(new_template_runner(Agent(), [job], wait_s=0.0).run_once())
     # Opening fails unless there is a reader. The process exits when the pipe is closed.
     wait_until(
         lambda: os.close(os.open(pipe, os.O_WRONLY | os.O_NONBLOCK)) is None,
@@ -296,7 +301,7 @@ def test_template_can_be_read_from_a_pipe(tmp_path: Path) -> None:
     os.write(writes, WEB.encode())
     os.close(writes)
     job = Job(Path(f"/dev/fd/{reads}"), tmp_path / "out")
-    keeper = TemplateRunner(Agent(web=[instance("10.0.0.2")]), [job], wait_s=0.0)
+    keeper = new_template_runner(Agent(web=[instance("10.0.0.2")]), [job], wait_s=0.0)
     os.close(reads)
     assert asyncio.run(keeper.run_once())
     assert content(tmp_path / "out") == "10.0.0.2:80\n"
@@ -335,7 +340,7 @@ async def test_failed_command_or_check_is_retried_without_a_change(
     reload = f"{steps['command']} && cp '{tmp_path}/out' '{tmp_path}/loaded'"
     job = Job(tmp_path / "in", tmp_path / "out", reload)
     task = asyncio.create_task(
-        TemplateRunner(Agent(), [job], wait_s=0.0, check=steps["check"]).run()
+        new_template_runner(Agent(), [job], wait_s=0.0, check=steps["check"]).run()
     )
     await wait_for_content(tmp_path / "loaded", "text")
     await until(lambda: not (tmp_path / ".out.pending").exists())
@@ -348,7 +353,9 @@ def test_next_run_repeats_a_failed_command_until_it_succeeds(
     (tmp_path / "in").write_text("text")
     command = f"echo >>'{tmp_path}/runs'; ! mkdir '{tmp_path}/tried' # http://u:hunter2@lb/"
     job = Job(tmp_path / "in", tmp_path / "out", command)
-    results = [asyncio.run(TemplateRunner(Agent(), [job], wait_s=0.0).run_once()) for _ in range(3)]
+    results = [
+        asyncio.run(new_template_runner(Agent(), [job], wait_s=0.0).run_once()) for _ in range(3)
+    ]
     assert results == [False, True, True]
     assert content(tmp_path / "runs") == "\n\n"
     assert "http://***@lb/: exit status 1" in caplog.text
@@ -360,7 +367,7 @@ def test_missing_directory_is_created_and_a_mount_point_is_overwritten(
     job = Job(tmp_path / "in", tmp_path / "a" / "b" / "out")
     for text in "a long text", "short":
         job.source.write_text(text)
-        assert asyncio.run(TemplateRunner(Agent(), [job], wait_s=0.0).run_once())
+        assert asyncio.run(new_template_runner(Agent(), [job], wait_s=0.0).run_once())
         assert content(job.target) == text
         monkeypatch.setattr(os, "replace", Mock(side_effect=OSError(errno.EBUSY, "busy")))
 
@@ -378,7 +385,7 @@ async def test_keys_are_fetched_in_batches_that_do_not_hold_up_services(tmp_path
     (tmp_path / "a").write_text("{% for n in range(300) %}{{ key('k' ~ n, 'x') }}{% endfor %}")
     (tmp_path / "b").write_text(WEB)
     jobs = [Job(tmp_path / name, tmp_path / f"{name}.out") for name in "ab"]
-    task = asyncio.create_task(TemplateRunner(SlowKeys(web=[]), jobs, wait_s=0.0).run_once())
+    task = asyncio.create_task(new_template_runner(SlowKeys(web=[]), jobs, wait_s=0.0).run_once())
     await wait_for_content(tmp_path / "b.out", "")
     assert len(requested) == KEY_REQUESTS_MAX
     responds.set()
@@ -398,5 +405,7 @@ async def test_keys_are_read_singly_if_acls_forbid_listing_them(
     monkeypatch.setattr("svcmesh.integrations.templates.keys.SINGLE_KEYS_MAX", 0)
     job = Job(tmp_path / "in", tmp_path / "out")
     job.source.write_text("{{ key('app/one', 'default') }}")
-    assert await TemplateRunner(NoListing(one=[{"Value": "eA=="}]), [job], wait_s=0.0).run_once()
+    assert await new_template_runner(
+        NoListing(one=[{"Value": "eA=="}]), [job], wait_s=0.0
+    ).run_once()
     assert content(job.target) == "x"

@@ -16,9 +16,10 @@ import pytest
 
 from svcmesh.client import Client, NoInstanceError
 from svcmesh.client.transport import Transport
-from svcmesh.integrations.templates.runner import Job, TemplateRunner
+from svcmesh.integrations.templates.runner import Job
 from svcmesh.net.api_connection import resolve_api_connection
 from svcmesh.testing import dev_agent
+from tests.builders import new_template_runner
 from tests.interop.processes import PATIENCE_S, Child, fetch, killed_on_exit, wait_until
 
 ROOT, NARROW = (f"{digit * 8}-1111-1111-1111-111111111111" for digit in "12")
@@ -61,7 +62,7 @@ def render(address: str, folder: Path, expression: str, token: str = ROOT) -> by
     async def run() -> bool:
         transport = Transport(resolve_api_connection(address, token=token, environ={}))
         try:
-            return await TemplateRunner(transport, [job], wait_s=0).run_once()
+            return await new_template_runner(transport, [job], wait_s=0).run_once()
         finally:
             await transport.close()
 

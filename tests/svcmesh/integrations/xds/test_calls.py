@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from svcmesh.integrations.xds.calls import MESSAGE_BYTES_MAX, Call, CallError, Connection
 from svcmesh.lib.golang.protobuf import MessageError
-from svcmesh.net.http.limits import ConnectionLimiter
+from tests.builders import new_connection_limiter
 from tests.garbage import track_new_objects
 
 METHOD = "/test/Echo"
@@ -45,7 +45,7 @@ class Client(asyncio.Transport):
 
     def __init__(self, window: int = 65535) -> None:
         self.refused: list[str] = []
-        bounds = ConnectionLimiter()
+        bounds = new_connection_limiter()
         self.subject = Connection({METHOD: Echo}, bounds, set(), self.refused.append)
         self.h2 = h2.connection.H2Connection(h2.config.H2Configuration(header_encoding="utf-8"))
         self.h2.local_settings = h2.settings.Settings(

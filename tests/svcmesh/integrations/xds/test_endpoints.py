@@ -36,12 +36,12 @@ from svcmesh.catalog.view.view import CatalogView
 from svcmesh.config import load_config
 from svcmesh.integrations.xds.calls import CallError
 from svcmesh.integrations.xds.endpoints import PAUSE_SHARE, ServiceEndpoints, Subscription
-from svcmesh.integrations.xds.instances import Instances
 from svcmesh.integrations.xds.messages import endpoint, locality
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.queries.execution import QuerySource
 from svcmesh.queries.failover import Requester
 from svcmesh.queries.result_cache import QueryResult, QueryUnavailableError
+from tests.builders import new_instances, new_service_endpoints
 from tests.patience import until
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls
@@ -62,7 +62,9 @@ def following(
     """Build `ServiceEndpoints` for a catalog. `more` is passed to `Instances`."""
     view, config = view or view_with_web(), load_config({"dev": True}, [])
     sources = {"resolver": None, "queries": FakeAgent().queries, **more}
-    return ServiceEndpoints(config, view, Instances(config, view, readiness=readiness, **sources))
+    return new_service_endpoints(
+        config, view, new_instances(config, view, readiness=readiness, **sources)
+    )
 
 
 def told(

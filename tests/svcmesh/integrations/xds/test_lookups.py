@@ -5,7 +5,7 @@ from asyncio import sleep
 from dnsserver.names import ServiceName
 from dnsserver.records import NOERROR, NXDOMAIN
 from svcmesh.integrations.xds.endpoints import ServiceEndpoints, Subscription
-from svcmesh.integrations.xds.instances import Instances
+from tests.builders import new_instances
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.diagnostics.lookups.cluster import register
 from tests.virtual import run
@@ -19,7 +19,7 @@ def test_subscription_counts_at_its_start_then_once_a_minute_or_more_often_if_em
     async def scenario() -> None:
         agent, counted, db = FakeAgent(), list[object](), ServiceName("db", None, None)
         register(agent, "db")
-        instances = Instances(agent.config, agent.view, None, agent.readiness, agent.queries)
+        instances = new_instances(agent.config, agent.view, None, agent.readiness, agent.queries)
         subject = ServiceEndpoints(
             agent.config, agent.view, instances, lambda *lookup: counted.append(lookup)
         )

@@ -13,8 +13,7 @@ from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import ServiceRecord
 from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.integrations.xds.delta import DeltaStream
-from svcmesh.integrations.xds.endpoints import ServiceEndpoints
-from svcmesh.integrations.xds.instances import TOKEN_S, Instances
+from svcmesh.integrations.xds.instances import TOKEN_S
 from svcmesh.integrations.xds.listeners import ROUTE
 from svcmesh.integrations.xds.messages import CLUSTER, ENDPOINTS, LISTENER, Request
 from svcmesh.integrations.xds.proxies import TYPES, GrpcMaker, Proxies
@@ -25,6 +24,7 @@ from svcmesh.lib.golang.protobuf import message, nested_fields_untrusted, text, 
 from svcmesh.mesh.certificates import with_root
 from svcmesh.mesh.records import ConfigEntry, Intention
 from svcmesh.services.definitions.services import parse_service_definition
+from tests.builders import new_instances, new_service_endpoints
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls
 from tests.virtual import run
@@ -61,7 +61,7 @@ async def register(agent: FakeAgent, *upstreams: object, **more: str) -> None:
 @contextmanager
 def connected(agent: FakeAgent) -> Iterator[Envoy]:
     """Connect a fake Envoy as the sidecar of `web`."""
-    instances = Instances(
+    instances = new_instances(
         agent.config, agent.view, agent.acl_resolver, agent.readiness, agent.queries
     )
     proxies = Proxies(
@@ -204,10 +204,10 @@ def test_non_sidecar_envoy_sees_what_its_token_may_read(
         assert agent.acl_resolver is not None
         await agent.acl_resolver.refresh()
         agent.put_own(ServiceRecord("db", "db", port=5432))
-        instances = Instances(
+        instances = new_instances(
             agent.config, agent.view, agent.acl_resolver, agent.readiness, agent.queries
         )
-        endpoints = ServiceEndpoints(agent.config, agent.view, instances)
+        endpoints = new_service_endpoints(agent.config, agent.view, instances)
         for token, sees in ("of-web", True), ("", False):
             envoy = Envoy()
             envoy.token = token
@@ -255,10 +255,10 @@ def test_unregistered_proxy_keeps_its_listeners_and_reconnects_once_registered(
 ) -> None:
     async def scene() -> None:
         agent, envoy = FakeAgent(), Envoy()
-        instances = Instances(
+        instances = new_instances(
             agent.config, agent.view, agent.acl_resolver, agent.readiness, agent.queries
         )
-        endpoints = ServiceEndpoints(agent.config, agent.view, instances)
+        endpoints = new_service_endpoints(agent.config, agent.view, instances)
         proxies = Proxies(
             agent.local.running,
             agent.view,
@@ -321,7 +321,7 @@ def test_grpc_server_listener_changes_only_when_a_caller_loses_access() -> None:
     async def scene() -> None:
         agent = FakeAgent()
         await agent.mesh.leaves.find("db", "")
-        instances = Instances(
+        instances = new_instances(
             agent.config, agent.view, agent.acl_resolver, agent.readiness, agent.queries
         )
         proxies = Proxies(
@@ -357,8 +357,8 @@ def test_unregistered_sidecar_keeps_its_endpoints(node: str, name: str, is_answe
     async def scene() -> None:
         agent, envoy = FakeAgent(), Envoy()
         view, resolver = agent.view, agent.acl_resolver
-        instances = Instances(agent.config, view, resolver, agent.readiness, agent.queries)
-        endpoints = ServiceEndpoints(agent.config, view, instances)
+        instances = new_instances(agent.config, view, resolver, agent.readiness, agent.queries)
+        endpoints = new_service_endpoints(agent.config, view, instances)
         proxies = Proxies(
             agent.local.running, view, agent.mesh, resolver, instances, node_name="n1"
         )

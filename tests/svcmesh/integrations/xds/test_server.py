@@ -7,9 +7,9 @@ from pathlib import Path
 from svcmesh.config import load_config
 from svcmesh.config.net_settings import tls_settings
 from svcmesh.integrations.xds.server import XdsServer
-from svcmesh.net.http.limits import ConnectionLimiter
 from svcmesh.net.tls.contexts import TlsMaterial
 from svcmesh.telemetry.metrics import Metrics
+from tests.builders import new_connection_limiter
 from tests.patience import until
 from tests.svcmesh.agent.test_integrations import ADDRESS, XdsClient
 from tests.svcmesh.integrations.xds.test_endpoints import following
@@ -33,8 +33,9 @@ async def test_clients_may_connect_by_tls(tmp_path: Path) -> None:
         config,
         following(),
         Metrics(dict, now_utc=0.0),
-        ConnectionLimiter(),
+        new_connection_limiter(),
         TlsMaterial(tls_settings(config)).grpc,
+        proxies=None,
     )
     await subject.start()
     transport, client = await asyncio.get_running_loop().create_connection(

@@ -7,13 +7,14 @@ import pytest
 from svcmesh.acl.denials import missing_rules
 from svcmesh.catalog.records import ServiceRecord
 from svcmesh.integrations.xds.endpoints import ServiceEndpoints
-from svcmesh.integrations.xds.instances import TOKEN_S, Instances
+from svcmesh.integrations.xds.instances import TOKEN_S
 from svcmesh.integrations.xds.messages import CLUSTER, ENDPOINTS, LISTENER, Request
 from svcmesh.integrations.xds.proxies import Proxies
 from svcmesh.integrations.xds.sidecar_failures import DENIAL_KEPT_S, SidecarFailures
 from svcmesh.integrations.xds.stream import DiscoveryStream
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.queries.execution import QuerySource
+from tests.builders import new_instances, new_service_endpoints
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls
 from tests.svcmesh.integrations.xds.test_proxies import Envoy, register
@@ -23,13 +24,13 @@ ALL = frozenset[str]()
 
 
 def xds_of(agent: FakeAgent) -> tuple[ServiceEndpoints, Proxies]:
-    instances = Instances(
+    instances = new_instances(
         agent.config, agent.view, agent.acl_resolver, agent.readiness, agent.queries
     )
     proxies = Proxies(
         agent.local.running, agent.view, agent.mesh, agent.acl_resolver, instances, node_name="n1"
     )
-    return ServiceEndpoints(agent.config, agent.view, instances), proxies
+    return new_service_endpoints(agent.config, agent.view, instances), proxies
 
 
 def test_deleted_token_is_reported_until_the_sidecar_has_a_valid_one(

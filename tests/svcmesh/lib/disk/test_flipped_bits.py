@@ -51,7 +51,9 @@ def test_pool_falls_back_neither_to_plaintext_nor_to_the_lan_key(content, lan_ke
     disk, key = GroupCommitter(DataDir(None)), b"W" * 16
 
     def start(configured):
-        return PoolKeyring(disk, WAN_FILES, configured, setting="encrypt_wan", default=lan_keys)
+        return PoolKeyring(
+            disk, WAN_FILES, configured, setting="encrypt_wan", default=lan_keys, is_persisted=True
+        )
 
     start(key)
     disk.data_dir.commit({WAN_FILES.keyring: content})

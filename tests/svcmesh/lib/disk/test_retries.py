@@ -16,7 +16,7 @@ from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import RETRY_S, GroupCommitter
 from svcmesh.services import last_states
 from svcmesh.services.persistence import load_persisted
-from svcmesh.store.server.peer_discovery import PeerDiscovery
+from tests.builders import new_peer_discovery
 from tests.patience import until
 from tests.svcmesh.lib.disk.faults import FullDisk
 from tests.svcmesh.services.world import Published, local_state, ttl
@@ -120,7 +120,7 @@ def test_unchanged_state_files_are_not_written_again():
 async def test_server_addresses_are_written_again_after_a_failure(tmp_path):
     consensus = SimpleNamespace(raft=SimpleNamespace(members=SimpleNamespace(servers=["id"])))
     servers = [KnownServer("id", "s1", ("127.0.0.1", 8300), 0, ServerLiveness.FAILED)]
-    discovery = PeerDiscovery(consensus, None, list, directory=tmp_path / "raft")
+    discovery = new_peer_discovery(consensus, None, list, directory=tmp_path / "raft")
     await discovery.save_addresses(servers)
     (tmp_path / "raft").mkdir()
     await discovery.save_addresses(servers)

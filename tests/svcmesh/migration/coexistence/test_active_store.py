@@ -6,14 +6,15 @@ import logging
 import pytest
 
 from svcmesh.errors import SvcmeshError
-from svcmesh.migration.coexistence.active_store import ActiveStore, ActiveStoreTracker
+from svcmesh.migration.coexistence.active_store import ActiveStore
 from svcmesh.store.cutover.cutover_state import INITIAL_STATE, CutoverState
 from svcmesh.store.state.cutover_component import CutoverPhase
+from tests.builders import new_active_store_tracker
 from tests.virtual import run
 
 
 def test_consul_is_active_by_default():
-    assert ActiveStoreTracker().current is ActiveStore.CONSUL
+    assert new_active_store_tracker().current is ActiveStore.CONSUL
 
 
 class Harness:
@@ -22,7 +23,7 @@ class Harness:
     def __init__(self, reported: CutoverState | None) -> None:
         self.reported, self.leads = reported, asyncio.Event()
         self.advertised: list[CutoverState] = []
-        self.active_store = ActiveStoreTracker()
+        self.active_store = new_active_store_tracker()
 
         async def lead() -> None:
             await self.leads.wait()
@@ -108,7 +109,7 @@ def test_force_ends_a_pause_and_is_advertised() -> None:
 
 def test_force_fails_outside_a_cutover() -> None:
     async def test() -> None:
-        active_store = ActiveStoreTracker()
+        active_store = new_active_store_tracker()
         active_store.begin(INITIAL_STATE)
         assert not active_store.force()
         active_store.close()

@@ -6,7 +6,7 @@ from random import Random
 
 from svcmesh.migration.coexistence.blocking import ConsulBlockingQueries
 from svcmesh.migration.coexistence.request import ConsulRequest
-from svcmesh.migration.coexistence.servers import ConsulServers
+from tests.builders import new_consul_servers
 from tests.svcmesh.migration.coexistence.consul import FakeRequest, FakeResponse, consul
 
 
@@ -20,7 +20,7 @@ def test_query_succeeds_right_after_the_only_other_client_disconnects() -> None:
             return FakeResponse(b"news")
 
         async with consul(answer) as one:
-            servers = ConsulServers([one.address], Random())
+            servers = new_consul_servers([one.address], Random())
             waiting = ConsulBlockingQueries(servers, Random())
             request = ConsulRequest("GET", "/v1/catalog/services?index=7", waits_s=60.0)
             first = asyncio.create_task(waiting.send(request, 7))

@@ -11,8 +11,8 @@ from msgspec import structs
 
 from svcmesh.migration.coexistence import catalog_sync as module
 from svcmesh.migration.coexistence.catalog_sync import Agent, CatalogSyncer
-from svcmesh.migration.coexistence.servers import ConsulServers
 from svcmesh.services.definitions.services import parse_service_definition
+from tests.builders import new_consul_servers
 from tests.patience import until
 from tests.svcmesh.dns.test_directory import view_with_web
 from tests.svcmesh.migration.coexistence.consul import FakeRequest, FakeResponse, consul
@@ -61,7 +61,7 @@ def test_each_service_is_written_with_its_own_or_the_anonymous_token(
 
     async def main() -> None:
         async with consul(answer) as one:
-            servers = ConsulServers([one.address], Random())
+            servers = new_consul_servers([one.address], Random())
             local = agent({"name": "web", "token": "t"}, {"name": "db"}, {"name": "file"})
             local = structs.replace(local, config_file_token=lambda: "f")
             local.running.configured_services |= {"web", "file"}
@@ -114,7 +114,7 @@ def test_check_with_invalid_utf_8_id_stays_in_the_catalog(
 
     async def main() -> None:
         async with consul(answer) as one:
-            servers, local = ConsulServers([one.address], Random()), agent()
+            servers, local = new_consul_servers([one.address], Random()), agent()
             definition = SimpleNamespace(service_id="", token="", source=None)
             for name in statuses:
                 state = SimpleNamespace(definition=definition, checked_at=1.0)
@@ -146,7 +146,7 @@ def test_response_from_a_non_consul_server_is_logged(
 
     async def main() -> None:
         async with consul(answer) as one:
-            servers = ConsulServers([one.address], Random())
+            servers = new_consul_servers([one.address], Random())
             work = CatalogSyncer(agent(), servers, FakeTracker(), Random())
             running = asyncio.create_task(work.run())
             expected = f"is not a Consul server: its catalog entry for this node is {found}"

@@ -8,13 +8,12 @@ from typing import Any
 from dnsserver import DirectoryFeatures, DnsConfig, DnsCounters, Responder
 from dnsserver.responder import LookUp
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.dns.directory import CatalogDirectory
-from svcmesh.dns.remote import RemoteNames
 from svcmesh.migration.coexistence.active_store import ActiveStore
 from svcmesh.migration.coexistence.dns_directory import CoexistenceDirectory
 from svcmesh.migration.coexistence.dns_lookups import name_methods
 from svcmesh.migration.coexistence.reads import CoexistenceCalls, ConsulReads
 from svcmesh.migration.coexistence.servers import ConsulServers
+from tests.builders import new_catalog_directory, new_consul_servers, new_remote_names
 from tests.dnsserver.fakes import NOW_UTC, Seen, decode, query
 from tests.patience import until
 from tests.svcmesh.dns.test_directory import view_with_web
@@ -73,9 +72,9 @@ class Names:
         calls = CoexistenceCalls(
             None, self.reads, name_methods(self.reads, Random())
         )  # there is no remote datacenter
-        self.others = RemoteNames(calls, only_passing=False, max_stale_s=9, rng=Random())
-        own = CatalogDirectory(view, is_ready=lambda: True, rng=Random(), others=self.others)
-        directory = CoexistenceDirectory(own, self.reads, list)
+        self.others = new_remote_names(calls, only_passing=False, max_stale_s=9, rng=Random())
+        own = new_catalog_directory(view, is_ready=lambda: True, rng=Random(), others=self.others)
+        directory = CoexistenceDirectory(own, self.reads, list, token=str)
         self.responder = Responder(directory, DnsConfig(), DnsCounters(), Random())
 
     async def ask(self, name: str, type_: str = "A") -> Seen:
@@ -91,7 +90,7 @@ def test_lookups_use_consul_until_the_cutover() -> None:
     async def main() -> None:
         catalog = Consul()
         async with consul(catalog.answer) as one:
-            servers = ConsulServers([one.address], Random())
+            servers = new_consul_servers([one.address], Random())
             names = Names(servers, view_with_web())
             # The critical instance is excluded.
             assert (await names.ask("db.service.consul")).answer == [
@@ -122,7 +121,7 @@ def test_change_in_consul_updates_the_cached_result() -> None:
     async def main() -> None:
         catalog = Consul()
         async with consul(catalog.answer) as one:
-            servers = ConsulServers([one.address], Random())
+            servers = new_consul_servers([one.address], Random())
             names = Names(servers, view_with_web())
             await names.ask("db.service.consul")
             await until(lambda: any("index=5" in asked.target for asked in one.requests))
@@ -143,8 +142,8 @@ def test_change_in_consul_updates_the_cached_result() -> None:
 def test_directory_overrides_every_optional_member() -> None:
     async def main() -> None:
         early = object()
-        own = CatalogDirectory(view_with_web(), is_ready=bool, rng=Random(), before_sync=early)
-        directory = CoexistenceDirectory(own, None, list)
+        own = new_catalog_directory(view_with_web(), is_ready=bool, rng=Random(), before_sync=early)
+        directory = CoexistenceDirectory(own, None, list, token=str)
         optional = {name for name in vars(DirectoryFeatures) if not name.startswith("_")}
         assert optional <= {*vars(CoexistenceDirectory), *vars(directory)}
         assert directory.before_sync is early

@@ -18,6 +18,7 @@ from svcmesh.migration.coexistence.http2 import Http2Connection
 from svcmesh.migration.coexistence.request import ConsulRequest
 from svcmesh.migration.coexistence.servers import ConsulServers
 from svcmesh.net.rpc import OutgoingTlsPolicy
+from tests.builders import new_consul_servers
 from tests.svcmesh.migration.coexistence.consul import FakeRequest, FakeResponse, consul
 from tests.svcmesh.net.tls.certificates import make_certificate
 
@@ -138,7 +139,7 @@ def client_for(address: ConsulAddress) -> ConsulServers:
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     shared.set_alpn_protocols(["h2", "http/1.1"])
     rules = OutgoingTlsPolicy(tls=plain, shared_tls=shared)
-    return ConsulServers([address], Random(), rules=lambda: rules)
+    return new_consul_servers([address], Random(), rules=lambda: rules)
 
 
 WAITING = [ConsulRequest("GET", path, waits_s=60.0) for path in ("/a", "/b")]

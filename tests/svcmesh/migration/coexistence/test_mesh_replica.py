@@ -18,7 +18,7 @@ from svcmesh.migration.coexistence import mesh_replica as module
 from svcmesh.migration.coexistence.mesh_replica import FILE, ConsulMesh
 from svcmesh.migration.coexistence.mesh_responses import intentions_untrusted
 from svcmesh.migration.coexistence.reads import ConsulReads
-from svcmesh.migration.coexistence.servers import ConsulServers
+from tests.builders import new_consul_servers
 from tests.patience import until
 from tests.svcmesh.migration.coexistence.consul import FakeConsul, FakeRequest, FakeResponse, consul
 from tests.svcmesh.migration.coexistence.test_proxy import FakeTracker
@@ -76,7 +76,7 @@ class Cluster:
 @asynccontextmanager
 async def replicating(directory: Path, *servers: FakeConsul) -> AsyncIterator[ConsulMesh]:
     disk = DataDir(directory)
-    client = ConsulServers([one.address for one in servers], Random(), is_needed=lambda: False)
+    client = new_consul_servers([one.address for one in servers], Random(), is_needed=lambda: False)
     reads = ConsulReads("dc1", {"dc1": client}, FakeTracker(), lambda: "", Random())
     mesh = ConsulMesh(reads, FakeTracker(), GroupCommitter(disk), "dc1")
     running = asyncio.create_task(mesh.run())

@@ -9,13 +9,12 @@ from typing import Any, cast
 import pytest
 
 from svcmesh.catalog.records import CheckRecord
-from svcmesh.migration.coexistence.active_store import ActiveStoreTracker
 from svcmesh.migration.coexistence.nodes import CoexistenceNodes
 from svcmesh.migration.coexistence.reads import ConsulReads
-from svcmesh.migration.coexistence.servers import ConsulServers
 from svcmesh.services.active import ActiveServices
 from svcmesh.services.checks.alias import NotKnownYetError, OtherNodes
 from svcmesh.services.definitions.checks import Alias, CheckDefinition
+from tests.builders import new_active_store_tracker, new_consul_servers
 from tests.svcmesh.migration.coexistence.consul import FakeRequest, FakeResponse, consul
 
 
@@ -57,8 +56,8 @@ async def test_watched_node_is_kept_up_to_date() -> None:
         return FakeResponse(node("passing"), headers={"X-Consul-Index": "7"})
 
     async with consul(answer) as server:
-        servers = ConsulServers([server.address], Random())
-        active_store = ActiveStoreTracker()
+        servers = new_consul_servers([server.address], Random())
+        active_store = new_active_store_tracker()
         reads = ConsulReads("dc1", {"dc1": servers}, active_store, lambda: "", Random())
         nodes = CoexistenceNodes(Unused(), "dc1", reads, active_store, running("follower"))
         heard = asyncio.Event()
@@ -86,8 +85,8 @@ async def test_unknown_node_has_no_checks() -> None:
         return FakeResponse(status=404)
 
     async with consul(answer) as server:
-        servers = ConsulServers([server.address], Random())
-        active_store = ActiveStoreTracker()
+        servers = new_consul_servers([server.address], Random())
+        active_store = new_active_store_tracker()
         reads = ConsulReads("dc1", {"dc1": servers}, active_store, lambda: "", Random())
         nodes = CoexistenceNodes(Unused(), "dc1", reads, active_store, running(""))
         heard = asyncio.Event()

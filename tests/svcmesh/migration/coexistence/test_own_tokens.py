@@ -4,10 +4,10 @@ import asyncio
 
 from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.acl.authorizer import Authorizer
-from svcmesh.acl.resolver import AclResolver
 from svcmesh.config import load_config
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
+from tests.builders import new_acl_resolver
 from tests.svcmesh.api.test_permissions import Tokens
 
 
@@ -15,7 +15,7 @@ def test_default_authorizer_is_unset_while_tokens_are_resolved_again() -> None:
     async def main() -> None:
         tokens = AgentTokenStore(load_config({"dev": True}, []).acl, GroupCommitter(DataDir(None)))
         resolver, seen = (
-            AclResolver(tokens, Tokens({"anonymous": ""}), node_name="n1"),
+            new_acl_resolver(tokens, Tokens({"anonymous": ""}), node_name="n1"),
             list[Authorizer | None](),
         )
         resolver.listen(lambda: seen.append(resolver.default_authorizer))

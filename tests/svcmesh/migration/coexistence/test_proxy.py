@@ -13,9 +13,9 @@ from svcmesh.migration.coexistence import blocking as waiting_module
 from svcmesh.migration.coexistence import server as server_module
 from svcmesh.migration.coexistence.active_store import ActiveStore, ActiveStoreTracker
 from svcmesh.migration.coexistence.proxy import ConsulProxy
-from svcmesh.migration.coexistence.servers import ConsulServers
 from svcmesh.net.http.messages import ApiError, Request, Response, await_result
 from svcmesh.net.http.routing import split_target
+from tests.builders import new_consul_servers
 from tests.svcmesh.migration.coexistence.consul import FakeConsul, FakeRequest, FakeResponse, consul
 
 LOCAL = Response(b"from here")
@@ -23,6 +23,9 @@ LOCAL = Response(b"from here")
 
 class FakeTracker(ActiveStoreTracker):
     """A tracker whose active store the test sets directly."""
+
+    def __init__(self, current: ActiveStore = ActiveStore.CONSUL) -> None:
+        super().__init__(current)
 
     def become(self, now: ActiveStore) -> None:
         self._set_current(now)
@@ -36,7 +39,7 @@ class Agent:
         self.local_targets: list[str] = []
         self.blocks = asyncio.Event()
         self.servers = {
-            name: ConsulServers(
+            name: new_consul_servers(
                 [one.address],
                 Random(),
                 is_needed=lambda: self.active_store.current is ActiveStore.CONSUL,

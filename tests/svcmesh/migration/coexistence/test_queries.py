@@ -11,9 +11,8 @@ from svcmesh.cluster.wan.topology import DcPlace
 from svcmesh.migration.coexistence.active_store import ActiveStore
 from svcmesh.migration.coexistence.queries import query_methods
 from svcmesh.migration.coexistence.reads import CoexistenceCalls, ConsulReads
-from svcmesh.migration.coexistence.servers import ConsulServers
 from svcmesh.queries.execution import QueryNotFoundError
-from svcmesh.queries.failover import QueryFailover
+from tests.builders import new_consul_servers, new_query_failover
 from tests.svcmesh.migration.coexistence.consul import FakeRequest, FakeResponse, consul
 from tests.svcmesh.migration.coexistence.test_proxy import FakeTracker
 
@@ -41,7 +40,7 @@ async def answer(request: FakeRequest) -> FakeResponse:
 def test_failover_reads_instances_and_executes_queries_in_consul() -> None:
     async def main() -> None:
         async with consul(answer) as remote:
-            servers = ConsulServers([remote.address], Random())
+            servers = new_consul_servers([remote.address], Random())
             reads = ConsulReads(
                 "dc1", {"dc2": servers}, FakeTracker(ActiveStore.SVCMESH), str, Random()
             )
@@ -50,7 +49,7 @@ def test_failover_reads_instances_and_executes_queries_in_consul() -> None:
             async def places() -> list[DcPlace]:
                 return [DcPlace("dc1", ()), DcPlace("dc2", ())]
 
-            failover = QueryFailover(calls, places)
+            failover = new_query_failover(calls, places)
             query = QueryRecord(id="q", name="q", claim=0, service="web", datacenters=("dc2",))
             found = await failover.execute(query, limit=0)
             assert found is not None

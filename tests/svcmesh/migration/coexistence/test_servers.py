@@ -10,6 +10,7 @@ from svcmesh.migration.coexistence import servers as module
 from svcmesh.migration.coexistence.request import ConsulRequest
 from svcmesh.migration.coexistence.server import ConsulUnreachableError
 from svcmesh.migration.coexistence.servers import ConsulOutcomeUnknownError, ConsulServers
+from tests.builders import new_consul_servers
 from tests.svcmesh.migration.coexistence.consul import (
     FakeConsul,
     FakeRequest,
@@ -47,7 +48,7 @@ def client_for(*fakes: FakeConsul) -> ConsulServers:
         def shuffle(self, x: object) -> None:
             pass
 
-    return ConsulServers([one.address for one in fakes], InOrder())
+    return new_consul_servers([one.address for one in fakes], InOrder())
 
 
 def test_response_has_consuls_status_headers_and_body() -> None:
@@ -100,7 +101,9 @@ def test_write_with_unknown_outcome_is_not_retried() -> None:
 def test_write_that_was_not_applied_fails_over() -> None:
     async def main() -> None:
         async with consul(refuse) as full, consul(fine) as good:
-            servers = ConsulServers([await closed_address(), full.address, good.address], Random(1))
+            servers = new_consul_servers(
+                [await closed_address(), full.address, good.address], Random(1)
+            )
             assert (await servers.send(WRITE)).body == b"true"
             assert [one.body for one in good.requests] == [b"1"]
             servers.close()
@@ -145,7 +148,7 @@ async def test_overloaded_server_is_not_reported_as_migrated(
 
 def test_request_fails_if_no_server_is_reachable() -> None:
     async def main() -> None:
-        servers = ConsulServers([await closed_address()], Random())
+        servers = new_consul_servers([await closed_address()], Random())
         for request in (READ, WRITE):
             with pytest.raises(ConsulUnreachableError):
                 await servers.send(request)

@@ -17,8 +17,8 @@ from svcmesh.acl.resolver import AclUnavailableError, ResolvedToken
 from svcmesh.config import load_config
 from svcmesh.migration.coexistence import servers as servers_module
 from svcmesh.migration.coexistence.active_store import ActiveStore
-from svcmesh.migration.coexistence.servers import ConsulServers
 from svcmesh.migration.coexistence.tokens import ConsulTokens
+from tests.builders import new_consul_servers
 from tests.svcmesh.migration.coexistence.consul import FakeConsul, FakeRequest, FakeResponse, consul
 from tests.svcmesh.migration.coexistence.test_proxy import FakeTracker
 
@@ -61,7 +61,7 @@ def run(
     async def main() -> None:
         access, active_store = ConsulAccess(), FakeTracker()
         async with consul(access.answer) as one:
-            servers = ConsulServers([one.address], Random())
+            servers = new_consul_servers([one.address], Random())
             hcl = f'acl {{ down_policy = "{down_policy}", token_ttl = "{ttl}" }}'
             own = MagicMock()
             own.find = AsyncMock(return_value=ResolvedToken("own", EVERYTHING))

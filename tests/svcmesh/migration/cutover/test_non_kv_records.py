@@ -51,7 +51,7 @@ def by_id(record: Record) -> tuple[str, str]:
 async def test_all_acl_records_are_copied_and_unchanged_ones_not_reread(has_acls: bool) -> None:
     with (SAMPLES / "access.snap").open("rb") as file, read_archive_untrusted(file) as archive:
         known = records_to_keep(archive)
-        saved, found = (StateBuilder(BytesIO(), ()) for _ in range(2))
+        saved, found = (StateBuilder(BytesIO(), (), agents=None) for _ in range(2))
         collect_untrusted(read_untrusted(archive.file()), saved)
     consul = Consul(has_acls=has_acls)
     reads: Any = consul

@@ -7,8 +7,7 @@ import pytest
 from svcmesh.errors import SvcmeshError
 from svcmesh.migration.cutover.request import CutoverRequest
 from svcmesh.migration.cutover.rpc import CutoverRpc
-from svcmesh.net.rpc import RpcPool
-from svcmesh.store.forwarding.forwarder import Forwarder
+from tests.builders import new_forwarder, new_rpc_pool
 
 
 @pytest.mark.parametrize("missing", ["svcmesh has no server", None])
@@ -16,7 +15,7 @@ async def test_error_explains_why_there_is_no_leader(missing: str | None) -> Non
     async def why() -> str | None:
         return missing
 
-    forwarder = Forwarder(RpcPool(), list, None, Random(1))
+    forwarder = new_forwarder(new_rpc_pool(), list, None, Random(1))
     calls = CutoverRpc(forwarder, None, lambda: False, why)
     with pytest.raises(SvcmeshError, match=missing or "No cluster leader"):
         await calls.begin(CutoverRequest(token="operator"))

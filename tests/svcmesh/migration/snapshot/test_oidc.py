@@ -49,7 +49,7 @@ def records(config: dict[str, Any], rule: dict[str, Any]) -> list[RawRecord]:
 def converted(
     config: dict[str, Any] | None = None, rule: dict[str, Any] | None = None, *skipped: str
 ) -> StateBuilder:
-    into = StateBuilder(BytesIO(), skipped)
+    into = StateBuilder(BytesIO(), skipped, agents=None)
     collect_untrusted(records(config or {}, rule or {}), into)
     return into
 

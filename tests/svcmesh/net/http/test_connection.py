@@ -14,7 +14,6 @@ from svcmesh.net.http.limits import (
     KEEP_ALIVE_S,
     PIPELINED_MAX,
     STALL_S,
-    ConnectionLimiter,
 )
 from svcmesh.net.http.listeners import TcpAddress
 from svcmesh.net.http.messages import (
@@ -28,6 +27,7 @@ from svcmesh.net.http.messages import (
 )
 from svcmesh.net.http.server import HttpServer
 from svcmesh.net.http.settings import UnixSocketSettings
+from tests.builders import new_connection_limiter
 
 GET = b"GET /a HTTP/1.1\r\nHost: a\r\n\r\n"
 PUT = b"PUT /a HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhello"
@@ -57,7 +57,7 @@ def run(handle: RequestHandler, scenario: Callable[[Peer], Coroutine[None, None,
         server = HttpServer(
             handle,
             lambda _: None,
-            limiter=ConnectionLimiter(),
+            limiter=new_connection_limiter(),
             headers={},
             unix_sockets=UnixSocketSettings(user="", group="", mode=None),
         )

@@ -20,6 +20,7 @@ from svcmesh.net.http.encoding import ApiError
 from svcmesh.net.http.guard import RequestGuard
 from svcmesh.net.http.listeners import TcpAddress, UnixAddress, listen_early
 from svcmesh.net.tls.contexts import TlsMaterial
+from tests.builders import new_http_api
 from tests.networks import OWN_ADDRESS, needs_ipv6
 from tests.svcmesh.api.fakes import FakeAgent, config
 from tests.svcmesh.net.tls.certificates import make_certificate
@@ -53,7 +54,7 @@ def serve(
 ) -> None:
     async def main() -> None:
         tls = TlsMaterial(tls_settings(agent_config))
-        server = HttpApi(FakeAgent(config=agent_config), tls=tls.https)
+        server = new_http_api(FakeAgent(config=agent_config), tls=tls.https)
         [(_, port)] = await server.start([TcpAddress("127.0.0.1", 0, is_tls=True)])
         try:
             await scenario(tls, port)
@@ -125,7 +126,7 @@ def test_request_before_server_start_waits_and_is_served() -> None:
         listen_early([address])
         reader, writer = await asyncio.open_connection(address.host, address.port)
         writer.write(b"GET /v1/status/leader HTTP/1.0\r\n\r\n")
-        server = HttpApi(FakeAgent())
+        server = new_http_api(FakeAgent())
         await server.start([address])
         assert (await reader.read()).startswith(b"HTTP/1.1 200 ")
         writer.close()
@@ -138,7 +139,7 @@ def test_request_before_server_start_waits_and_is_served() -> None:
 @pytest.mark.parametrize("beside", [(), (TcpAddress("127.0.0.1", 0),)])
 def test_the_ipv6_wildcard_serves_both_families(beside: tuple[TcpAddress, ...]) -> None:
     async def main() -> None:
-        server = HttpApi(FakeAgent())
+        server = new_http_api(FakeAgent())
         bound = await server.start([TcpAddress("::", 0), *beside])
         for host, port in (("::1", bound[0][1]), ("127.0.0.1", bound[-1][1])):
             reader, writer = await asyncio.open_connection(host, port)
@@ -161,7 +162,7 @@ def test_unix_socket_has_its_configured_mode_and_is_removed_on_close(tmp_path: P
     )
 
     async def main() -> None:
-        server = HttpApi(FakeAgent(config=given))
+        server = new_http_api(FakeAgent(config=given))
         for _ in range(2):
             await server.start([UnixAddress(path)])
             assert stat.S_IMODE(path.stat().st_mode) == 0o700
@@ -185,10 +186,10 @@ def test_stale_socket_is_replaced_but_a_regular_file_is_not(tmp_path: Path) -> N
 
     with socket.socket(socket.AF_UNIX) as left:
         left.bind(str(path))
-    asyncio.run(main(HttpApi(FakeAgent())))
+    asyncio.run(main(new_http_api(FakeAgent())))
     path.write_text("precious")
     with pytest.raises(OSError, match="in use"):
-        asyncio.run(main(HttpApi(FakeAgent())))
+        asyncio.run(main(new_http_api(FakeAgent())))
     assert path.read_text() == "precious"
 
 
@@ -205,7 +206,7 @@ def test_http_config_blocks_endpoints_restricts_writes_and_adds_headers() -> Non
     )
 
     async def main() -> None:
-        server = HttpApi(FakeAgent(config=given))
+        server = new_http_api(FakeAgent(config=given))
         [(host, port)] = await server.start([TcpAddress("127.0.0.1", 0)])
 
         async def call(method: str, path: str) -> tuple[int, str]:
@@ -248,7 +249,7 @@ def test_cross_origin_post_without_preflight_is_rejected(
 ) -> None:
     shared = 'http_config { response_headers { "Access-Control-Allow-Origin" = "*" } }'
     given = load_config({"dev": True, "hcl": (shared,) if opened else ()}, [])
-    rules = RequestGuard(guard_settings(given))
+    rules = RequestGuard(guard_settings(given), hosts=())
     with nullcontext() if may else pytest.raises(ApiError, match="Cross-origin"):
         rules.check_origin(method, {"host": "127.0.0.1:8500"} | headers)
 
@@ -267,7 +268,7 @@ def test_cross_origin_post_without_preflight_is_rejected(
 def test_writes_are_allowed_only_from_configured_networks(
     networks: tuple[str, ...], client: str | None, may: bool
 ) -> None:
-    rules = RequestGuard(guard_settings(config(**{"allow-write-http-from": networks})))
+    rules = RequestGuard(guard_settings(config(**{"allow-write-http-from": networks})), hosts=())
     rules.check("GET", "/v1/x", client)
     with nullcontext() if may else pytest.raises(ApiError, match="Access is restricted"):
         rules.check("PUT", "/v1/x", client)

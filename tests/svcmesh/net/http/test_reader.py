@@ -25,6 +25,8 @@ def test_dispatch_waits_only_for_short_bodies(fields: str, begins_with_its_head:
         on_request=begun.append,
         fast_path=lambda _: False,
         slow_path_headers=frozenset(),
+        hosts=None,
+        has_tokens=False,
     )
     reader.feed(f"PUT /v1/kv/a HTTP/1.1\r\nHost: n1\r\n{fields}\r\n\r\n".encode())
     assert len(begun) == begins_with_its_head

@@ -8,9 +8,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from svcmesh.net.http.connection import Connection, ServerContext
-from svcmesh.net.http.limits import ConnectionLimiter
 from svcmesh.net.http.messages import DeferredResponse, Request, Response
 from svcmesh.net.http.states import RESPONSE_TRANSITIONS, Event, ReceiveState, ResponseState
+from tests.builders import new_connection_limiter
 
 
 class Wire(asyncio.Transport):
@@ -49,7 +49,7 @@ class Walk:
 
     def __init__(self) -> None:
         self.wire, self.pending = Wire(), list[DeferredResponse]()
-        bounds = ConnectionLimiter()
+        bounds = new_connection_limiter()
         shared = ServerContext(
             self.handle,
             lambda _: None,

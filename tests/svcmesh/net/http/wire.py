@@ -8,6 +8,7 @@ from svcmesh.api import HttpApi
 from svcmesh.catalog.records import NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode
 from svcmesh.net.http.listeners import TcpAddress
+from tests.builders import new_http_api
 from tests.svcmesh.api.fakes import FakeAgent
 
 
@@ -64,7 +65,7 @@ Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 @asynccontextmanager
 async def wired(agent: FakeAgent) -> AsyncIterator[Wire]:
-    api = HttpApi(agent)
+    api = new_http_api(agent)
     ((host, port),) = await api.start([TcpAddress("127.0.0.1", 0)])
     streams = await asyncio.open_connection(host, port)
     wire = Wire(agent, api, (host, port), streams)

@@ -28,7 +28,7 @@ class SimulatedPool:
     """Delivers calls to `handle(host, method, body)`. A hung host handles them once it resumes."""
 
     def __init__(self, handle: Callable[[str, str, Any], Awaitable[object]]) -> None:
-        self.watchdog = Watchdog(cast("RpcPool", self))
+        self.watchdog = Watchdog(cast("RpcPool", self), transferred_at=lambda _: 0.0)
         self.sent: list[tuple[str, str]] = []
         """The host and method of every call."""
         self.hung: set[str] = set()

@@ -5,15 +5,16 @@ import asyncio
 import pytest
 
 from svcmesh.agent.enrollment.messages import Hello
-from svcmesh.net.rpc import RpcPool, RpcRefusedError
+from svcmesh.net.rpc import RpcRefusedError
 from svcmesh.net.rpc.frames import rejection_frame
+from tests.builders import new_rpc_pool
 
 
 @pytest.mark.parametrize("was_waiting", [True, False])
 async def test_rejection_is_logged_only_if_the_connection_began_with_a_certificate(
     was_waiting: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
-    pool = RpcPool()
+    pool = new_rpc_pool()
     pool.awaits_certificate = was_waiting
 
     def reject(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -10,6 +10,7 @@ import pytest
 
 from svcmesh.net.rpc import Methods, RpcClosedError, RpcError, RpcPool, RpcServer, RpcTimeoutError
 from svcmesh.net.rpc.serving import Reply, ServedCalls
+from tests.builders import new_rpc_pool, new_rpc_server
 from tests.svcmesh.net.rpc.wire import raw
 
 Address = tuple[str, int]
@@ -72,9 +73,9 @@ class Caller:
 def run(scenario: Callable[[Callee, Caller, RpcServer], Coroutine[None, None, None]]) -> None:
     async def main() -> None:
         callee = Callee()
-        server = RpcServer(callee.methods)
+        server = new_rpc_server(callee.methods)
         to = await server.start("127.0.0.1", 0)
-        pool = RpcPool()
+        pool = new_rpc_pool()
         try:
             async with asyncio.timeout(60):
                 caller = Caller(pool, to)

@@ -23,6 +23,7 @@ from svcmesh.net.rpc import (
 )
 from svcmesh.net.rpc.errors import RpcClosedError, RpcRefusedError, RpcTimeoutError
 from svcmesh.net.rpc.serving import DEADLINE_S_MAX, seconds_untrusted
+from tests.builders import new_rpc_pool, new_rpc_server
 from tests.networks import needs_ipv6
 from tests.svcmesh.net.rpc.wire import raw
 
@@ -71,9 +72,9 @@ def serve(
     """Run a scenario against a server, then check that a well-behaved client is still served."""
 
     async def main() -> None:
-        server = RpcServer(METHODS, limits=bounds, policy=rules, held_bytes_max=held_bytes_max)
+        server = new_rpc_server(METHODS, limits=bounds, policy=rules, held_bytes_max=held_bytes_max)
         address = await server.start("127.0.0.1", 0)
-        pool = RpcPool()
+        pool = new_rpc_pool()
         try:
             async with asyncio.timeout(60):
                 await scenario(server, address)
@@ -196,7 +197,7 @@ def test_connections_per_address_are_limited() -> None:
         for _, writer in held:
             writer.write(HELLO)
         await until(lambda: len(server.connections) == 3)
-        pool = RpcPool()
+        pool = new_rpc_pool()
         with pytest.raises(RpcRefusedError, match="3 connections already"):
             await pool.call(to, raw("echo", 1), timeout_s=5)
         assert server.counters["refused.connections-of-address"] == 1
@@ -214,7 +215,7 @@ def test_connections_per_address_are_limited() -> None:
 def test_oversized_frames_are_rejected_before_sending() -> None:
     async def scenario(_: RpcServer, to: Address) -> None:
         bounds = RpcLimits(call_bytes_max=1000, frame_bytes_max=1000)
-        pool = RpcPool(limits=bounds)
+        pool = new_rpc_pool(limits=bounds)
         with pytest.raises(RpcRefusedError, match="RPC request is too large"):
             await pool.call(to, raw("echo", b"x" * 1000), timeout_s=5)
         with pytest.raises(RpcError) as raised:
@@ -229,7 +230,7 @@ def test_failing_notification_handler_keeps_the_connection(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def scenario(_: RpcServer, to: Address) -> None:
-        pool = RpcPool()
+        pool = new_rpc_pool()
         pool.notify(to, raw("break", 1))
         assert await pool.call(to, raw("echo", 1), timeout_s=5) == 1
         pool.notify(to, raw("break", 1))
@@ -243,7 +244,7 @@ def test_failing_notification_handler_keeps_the_connection(
 
 def test_large_call_with_few_containers_is_served() -> None:
     async def scenario(_: RpcServer, to: Address) -> None:
-        pool = RpcPool()
+        pool = new_rpc_pool()
         body = [[b"x" * 1000, {"flags": 0}]] * 2000
         assert await pool.call(to, raw("echo", body), timeout_s=5) == body
         await pool.close()
@@ -283,7 +284,7 @@ def dial(
 
     async def main() -> None:
         listener = await asyncio.get_running_loop().create_server(Mute, "127.0.0.1", 0)
-        pool = RpcPool(limits=bounds)
+        pool = new_rpc_pool(limits=bounds)
         try:
             async with asyncio.timeout(60):
                 await scenario(pool, listener.sockets[0].getsockname()[:2])
@@ -442,9 +443,9 @@ def test_untrusted_duration_is_clamped(sent: float, taken: float) -> None:
 
 @needs_ipv6
 async def test_ipv4_caller_on_a_dual_stack_socket_has_an_ipv4_address() -> None:
-    server = RpcServer(METHODS)
+    server = new_rpc_server(METHODS)
     _, port = await server.start("::", 0)
-    pool = RpcPool()
+    pool = new_rpc_pool()
     assert await pool.call(("127.0.0.1", port), raw("echo", 1), timeout_s=5) == 1
     assert server.callers().plain_hosts == ("127.0.0.1",)
     await pool.close()

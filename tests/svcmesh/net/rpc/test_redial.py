@@ -11,6 +11,7 @@ import pytest
 from svcmesh.agent.enrollment.messages import Hello
 from svcmesh.net.rpc import OutgoingTlsPolicy, RpcPool, RpcRefusedError, redial
 from svcmesh.net.rpc.frames import rejection_frame
+from tests.builders import new_rpc_pool
 
 
 def test_delay_starts_after_twenty_rejections_and_doubles_up_to_five_seconds() -> None:
@@ -30,7 +31,7 @@ async def test_rejected_pool_repeats_the_error_without_dialing_until_its_policy_
     monkeypatch.setattr(redial, "UNDELAYED_REDIALS", 2)
     monkeypatch.setattr(redial, "REDIAL_DELAY_S_MIN", 3600.0)
     monkeypatch.setattr("svcmesh.net.rpc.pool.DIAL_TIMEOUT_S", 30.0)
-    pool = RpcPool()
+    pool = new_rpc_pool()
 
     def reject(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(rejection_frame("it has no certificate"))
@@ -75,7 +76,7 @@ async def test_earlier_rejections_are_forgotten_after_an_event_during_a_dial(
     is_reconfigured = event == "a new policy"
     monkeypatch.setattr(redial, "UNDELAYED_REDIALS", 1)
     monkeypatch.setattr(redial, "REDIAL_DELAY_S_MIN", 3600.0)
-    pool, dials = RpcPool(), 0
+    pool, dials = new_rpc_pool(), 0
 
     async def dial(*_: object) -> None:
         nonlocal dials

@@ -25,6 +25,7 @@ from svcmesh.net.rpc import (
 )
 from svcmesh.net.rpc.connection import Connection
 from svcmesh.net.rpc.pool import QUEUED_NOTIFICATIONS_MAX, RECONNECT_DELAY_S
+from tests.builders import new_rpc_pool, new_rpc_server
 from tests.garbage import track_new_objects
 from tests.patience import until
 from tests.svcmesh.net.rpc.wire import raw
@@ -72,7 +73,7 @@ async def served(
     bounds: RpcLimits | None = None,
 ) -> AsyncIterator[tuple[Callee, RpcServer, Address]]:
     callee = Callee()
-    server = RpcServer(callee.methods, limits=bounds)
+    server = new_rpc_server(callee.methods, limits=bounds)
     address = await server.start("127.0.0.1", 0)
     try:
         yield callee, server, address
@@ -86,7 +87,7 @@ Scenario = Callable[[Callee, RpcServer, RpcPool, Address], Coroutine[None, None,
 def run(scenario: Scenario, bounds: RpcLimits | None = None) -> None:
     async def main() -> None:
         async with asyncio.timeout(60), served(bounds) as (callee, server, address):
-            pool = RpcPool()
+            pool = new_rpc_pool()
             try:
                 await scenario(callee, server, pool, address)
             finally:
@@ -176,7 +177,7 @@ def test_notifications_are_queued_while_dialing_up_to_a_limit() -> None:
 def test_closed_connection_leaves_no_reference_cycle() -> None:
     async def scenario(_: Callee, server: RpcServer, __: RpcPool, to: Address) -> None:
         with track_new_objects(Connection) as left:
-            pool = RpcPool()
+            pool = new_rpc_pool()
             assert await pool.call(to, raw("echo", 1), timeout_s=5) == 1
             assert len(left()) == 2
             await pool.close()
@@ -334,7 +335,7 @@ def test_connection_dialed_under_an_old_policy_is_not_used() -> None:
 def test_call_succeeds_whenever_the_policy_changes(changes: str) -> None:
     async def scenario(_: Callee, server: RpcServer, __: RpcPool, to: Address) -> None:
         for turns in range(30):
-            pool = RpcPool()
+            pool = new_rpc_pool()
             calling = asyncio.create_task(pool.call(to, raw("echo", turns), timeout_s=5))
             for _turn in range(turns):
                 await asyncio.sleep(0)

@@ -21,6 +21,7 @@ from svcmesh.net.rpc import (
 from svcmesh.net.rpc.parts import PART_BYTES
 from svcmesh.net.rpc.token_context import TOKEN
 from tests import virtual
+from tests.builders import new_rpc_pool
 from tests.svcmesh.net.rpc.test_misbehaving_peers import Recorder, frame, repeat
 from tests.svcmesh.net.rpc.virtual_network import Host, Network, Wire
 from tests.svcmesh.net.rpc.wire import raw
@@ -40,7 +41,7 @@ def run(scenario: Callable[[RpcPool, Host], Awaitable[None]], wire: Wire) -> Non
     async def main() -> None:
         with pytest.MonkeyPatch.context() as patch:
             host = Network(patch).hosts[SERVER] = Host(METHODS, wire)
-            pool = RpcPool()
+            pool = new_rpc_pool()
             await scenario(pool, host)
             await pool.close()
 

@@ -11,9 +11,9 @@ from svcmesh.net.rpc import (
     OutgoingTlsPolicy,
     RpcError,
     RpcPool,
-    RpcServer,
 )
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
+from tests.builders import new_rpc_pool, new_rpc_server
 from tests.svcmesh.net.rpc.wire import raw
 
 KEY, OTHER = b"k" * 16, b"o" * 16
@@ -32,7 +32,7 @@ def proofs(*keys: bytes, can_all_prove: bool = True) -> ServerAuthenticator:
 
 async def observed_tokens(accept: IncomingTlsPolicy, dial: OutgoingTlsPolicy) -> list[object]:
     """Return the token that the callee sees for three callers, and a server-only call's result."""
-    server, pool = RpcServer(METHODS, policy=accept), RpcPool(policy=dial)
+    server, pool = new_rpc_server(METHODS, policy=accept), RpcPool(policy=dial)
     address = await server.start("127.0.0.1", 0)
     found = []
     try:
@@ -106,7 +106,10 @@ def test_open_connection_is_accepted_once_a_proof_is_no_longer_required() -> Non
     own = ServerAuthenticator(lambda: [KEY], can_all_prove=lambda: not servers_without_key)
 
     async def run() -> None:
-        server, pool = RpcServer(METHODS, policy=IncomingTlsPolicy(proofs=own.expected)), RpcPool()
+        server, pool = (
+            new_rpc_server(METHODS, policy=IncomingTlsPolicy(proofs=own.expected)),
+            new_rpc_pool(),
+        )
         address = await server.start("127.0.0.1", 0)
         try:
             with pytest.raises(RpcError, match="for servers only"):

@@ -10,13 +10,13 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from svcmesh.api import HttpApi
 from svcmesh.config import AgentConfig, load_config
 from svcmesh.config.net_settings import tls_settings
 from svcmesh.errors import ConfigError
 from svcmesh.net.http.listeners import TcpAddress
 from svcmesh.net.rpc import Methods, RpcError, RpcPool, RpcRefusedError, RpcServer
 from svcmesh.net.tls.contexts import TlsMaterial
+from tests.builders import new_http_api, new_rpc_server
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.net.rpc.wire import raw
 from tests.svcmesh.net.tls.certificates import make_certificate
@@ -61,7 +61,7 @@ METHODS = Methods({"echo": echo, "raft": echo}, {}, servers_only=frozenset({"raf
 async def called(
     server_tls: TlsMaterial, caller_tls: TlsMaterial
 ) -> AsyncIterator[tuple[RpcServer, RpcPool, Address]]:
-    server = RpcServer(METHODS, policy=server_tls.incoming_policy())
+    server = new_rpc_server(METHODS, policy=server_tls.incoming_policy())
     pool = RpcPool(policy=caller_tls.outgoing_policy())
     address = await server.start("127.0.0.1", 0)
     try:
@@ -320,7 +320,7 @@ def test_expiring_and_expired_certificates_are_logged(
 
 def serve_https(tls: TlsMaterial, scenario: Callable[[int], Awaitable[None]]) -> None:
     async def main() -> None:
-        server = HttpApi(FakeAgent(), tls=tls.https)
+        server = new_http_api(FakeAgent(), tls=tls.https)
         [(_, port)] = await server.start([TcpAddress("127.0.0.1", 0, is_tls=True)])
         try:
             async with asyncio.timeout(60):

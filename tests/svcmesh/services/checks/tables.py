@@ -9,13 +9,13 @@ from svcmesh.services.checks.table import (
     CheckChanged,
     CheckConfig,
     CheckEffect,
-    CheckTable,
     ServiceExpired,
     StartProbe,
 )
 from svcmesh.services.definitions.checks import CheckDefinition, CheckSource, Ttl
 from svcmesh.services.probes.kind import ProbeResult
 from svcmesh.services.probes.tcp import TcpProbe
+from tests.builders import new_check_table
 
 PASSING, WARNING, CRITICAL = HealthStatus
 
@@ -42,7 +42,7 @@ class Bench:
     """Drives a check table. `outcome(check_id, now)` returns a probe's result, or None to hang."""
 
     def __init__(self, config: CheckConfig | None = None, outcome: Outcome | None = None) -> None:
-        self.table = CheckTable(config or CheckConfig(update_interval_s=0.0), rng=Random(7))
+        self.table = new_check_table(config or CheckConfig(update_interval_s=0.0), rng=Random(7))
         self.now = 1000.0
         self.outcome = outcome or (lambda check_id, now: ProbeResult(PASSING, "ok"))
         self.starts: list[tuple[float, str]] = []

@@ -6,10 +6,12 @@ from random import Random
 import pytest
 
 from svcmesh.services.checks.runner import CheckEvent, CheckRunner
-from svcmesh.services.checks.table import CheckConfig, CheckTable, ServiceExpired
+from svcmesh.services.checks.table import CheckConfig, ServiceExpired
+from svcmesh.services.probes.dialing import Dialer
 from svcmesh.services.probes.kind import ProbeResult
 from svcmesh.services.probes.tcp import TcpProbe
 from tests import virtual
+from tests.builders import new_check_table
 from tests.svcmesh.services.checks.tables import CRITICAL, PASSING, check, ttl_check
 
 
@@ -18,9 +20,9 @@ class Agent:
 
     def __init__(self) -> None:
         self.loop = asyncio.get_running_loop()
-        self.table = CheckTable(CheckConfig(), rng=Random(7))
+        self.table = new_check_table(CheckConfig(), rng=Random(7))
         self.facts: list[CheckEvent] = []
-        self.runner = CheckRunner(self.table, on_fact=self.facts.append)
+        self.runner = CheckRunner(self.table, on_fact=self.facts.append, dialer=Dialer())
 
     def pause(self, seconds: float) -> None:
         assert isinstance(self.loop, virtual.VirtualLoop)

@@ -13,11 +13,11 @@ from svcmesh.services.checks.table import (
     FIRST_RUN_SLOTS,
     FIRST_S_MAX,
     CheckConfig,
-    CheckTable,
     shorten,
 )
 from svcmesh.services.probes.kind import ProbeResult
 from svcmesh.services.probes.tcp import TcpProbe
+from tests.builders import new_check_table
 from tests.memory import retained_bytes
 from tests.svcmesh.services.checks.tables import (
     CRITICAL,
@@ -422,7 +422,7 @@ def test_time_critical_before_a_redefinition_counts_toward_expiry() -> None:
 
 
 def test_removed_checks_retain_no_memory_and_other_checks_keep_their_deadlines() -> None:
-    table = CheckTable(CheckConfig(), rng=Random(1))
+    table = new_check_table(CheckConfig(), rng=Random(1))
     table.put(ttl_check(60.0), now=0.0)
 
     def add_and_remove(number: int) -> None:

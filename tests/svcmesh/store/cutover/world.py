@@ -39,6 +39,7 @@ from svcmesh.store.state.cutover_component import (
     CutoverPhase,
 )
 from svcmesh.store.state.machine import StoreState
+from tests.builders import new_active_store_tracker
 
 LOCK = "lock"
 
@@ -337,7 +338,7 @@ class CoexistenceAgent:
 
     def start(self) -> None:
         self._ended = asyncio.Event()
-        self.active_store = ActiveStoreTracker()
+        self.active_store = new_active_store_tracker()
         self.active_store.wait_for_consul_leader = self._world.consul.lead
         self.active_store.begin(self.disk)
         self._task = asyncio.create_task(

@@ -31,6 +31,7 @@ from svcmesh.store.forwarding.rate import CallRate
 from svcmesh.store.results import NoLeaderError, RateLimitedError, StoreError
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.server.status import GetRaftStatus
+from tests.builders import new_forwarder
 from tests.svcmesh.net.rpc.wire import on_the_wire
 
 SERVERS = [
@@ -57,7 +58,7 @@ class Pool:
 
     @cached_property
     def watchdog(self) -> Watchdog:
-        return Watchdog(cast("RpcPool", self))
+        return Watchdog(cast("RpcPool", self), transferred_at=lambda _: 0.0)
 
     def received_bytes(self, _: tuple[str, int]) -> int:
         return 0
@@ -104,15 +105,15 @@ def follower(leader: str | None) -> Consensus:
     return cast("Consensus", found)
 
 
-def new_forwarder(pool: Pool, consensus: Consensus | None = None) -> Forwarder:
-    return Forwarder(cast("RpcPool", pool), lambda: SERVERS, consensus, Random(1))
+def forwarder_for(pool: Pool, consensus: Consensus | None = None) -> Forwarder:
+    return new_forwarder(cast("RpcPool", pool), lambda: SERVERS, consensus, Random(1))
 
 
 def forward(
     pool: Pool, consensus: Consensus | None = None, *, hops: int = 0, is_write: bool = False
 ) -> object:
     async def main() -> object:
-        on = new_forwarder(pool, consensus)
+        on = forwarder_for(pool, consensus)
         return await on.call(Forwarded(hops), timeout_s=10.0, is_write=is_write)
 
     return asyncio.run(main())
@@ -201,7 +202,7 @@ def test_fast_path_reports_the_same_outcomes(outcome: object, done: type) -> Non
     async def main() -> None:
         results: list[object] = []
         pool = Pool(outcome)
-        assert new_forwarder(pool, follower("s1")).begin_writes([b"w"], results.append)
+        assert forwarder_for(pool, follower("s1")).begin_writes([b"w"], results.append)
         assert pool.called == ["s1"]
         assert [type(result) for result in results] == [done]
 
@@ -212,7 +213,7 @@ def test_fast_path_reports_the_same_outcomes(outcome: object, done: type) -> Non
 def test_fast_path_is_skipped_without_a_remote_leader(leader: str | None) -> None:
     async def main() -> None:
         pool = Pool("answer")
-        assert not new_forwarder(pool, follower(leader)).begin_writes([b"w"], lambda _: None)
+        assert not forwarder_for(pool, follower(leader)).begin_writes([b"w"], lambda _: None)
         assert pool.called == []
 
     asyncio.run(main())
@@ -222,7 +223,7 @@ def test_client_agent_fast_path_obeys_the_rate_limit() -> None:
     async def main() -> None:
         pool, limits = Pool([], []), limited(rpc_rate=1, rpc_max_burst=1)
         rate = CallRate(lambda: limits, now=asyncio.get_running_loop().time())
-        on = Forwarder(cast("RpcPool", pool), lambda: SERVERS[:1], None, Random(1), rate=rate)
+        on = new_forwarder(cast("RpcPool", pool), lambda: SERVERS[:1], None, Random(1), rate=rate)
         assert [on.begin_writes([b"w"], lambda _: None) for _ in range(2)] == [True, False]
         assert len(pool.called) == 1
 
@@ -233,7 +234,7 @@ def test_unsent_write_does_not_count_against_the_rate_limit() -> None:
     async def main() -> None:
         limits = limited(rpc_rate=1, rpc_max_burst=1)
         rate = CallRate(lambda: limits, now=asyncio.get_running_loop().time())
-        on = Forwarder(cast("RpcPool", Pool()), lambda: SERVERS[:1], None, Random(1), rate=rate)
+        on = new_forwarder(cast("RpcPool", Pool()), lambda: SERVERS[:1], None, Random(1), rate=rate)
         assert not on.begin_writes([b"w"], lambda _: None)
         assert rate.try_acquire(asyncio.get_running_loop().time())
 
@@ -252,7 +253,7 @@ def test_new_leader_is_used_immediately() -> None:
     async def main() -> None:
         consensus = cast("Any", follower("s1"))
         pool = Pool([], [])
-        on = new_forwarder(pool, consensus)
+        on = forwarder_for(pool, consensus)
         on.begin_writes([b"w"], lambda _: None)
         consensus.leader = "s2"
         on.begin_writes([b"w"], lambda _: None)
@@ -281,7 +282,9 @@ def test_rate_limited_call_is_rejected_without_contacting_a_server() -> None:
     async def main() -> None:
         pool, none = Pool(), limited(rpc_rate=1, rpc_max_burst=0)
         rate = CallRate(lambda: none, now=0.0)
-        passing_on = Forwarder(cast("RpcPool", pool), lambda: SERVERS, None, Random(1), rate=rate)
+        passing_on = new_forwarder(
+            cast("RpcPool", pool), lambda: SERVERS, None, Random(1), rate=rate
+        )
         with pytest.raises(RateLimitedError):
             await passing_on.call(Forwarded(0), timeout_s=10.0, is_write=True)
         assert pool.called == []
@@ -316,7 +319,7 @@ def test_calls_failures_and_rate_limited_calls_are_counted() -> None:
         limits = limited(rpc_rate=1, rpc_max_burst=2)
         rate = CallRate(lambda: limits, now=asyncio.get_running_loop().time())
         pool = cast("RpcPool", Pool("answer", RpcError("refused", "no")))
-        forwarder = Forwarder(pool, lambda: SERVERS, None, Random(1), rate=rate)
+        forwarder = new_forwarder(pool, lambda: SERVERS, None, Random(1), rate=rate)
         await forwarder.call(Forwarded(0), timeout_s=10.0)
         for error in (StoreError, RateLimitedError):
             with pytest.raises(error):

@@ -21,6 +21,7 @@ from svcmesh.store.state.commands import KvSet
 from svcmesh.store.state.entries import decode_forwarded_untrusted
 from svcmesh.store.state.reads import KvGet
 from tests import virtual
+from tests.builders import new_forwarder
 from tests.svcmesh.net.rpc.simulated_pool import SimulatedPool, outcome_of
 
 SERVERS = [
@@ -40,7 +41,9 @@ class Cluster:
         self.applied: list[str] = []
         self.pool = SimulatedPool(self._handle)
         pool = cast("RpcPool", self.pool)
-        self.client = StoreClient(Forwarder(pool, lambda: SERVERS[:size], None, Random(seed)), None)
+        self.client = StoreClient(
+            new_forwarder(pool, lambda: SERVERS[:size], None, Random(seed)), None
+        )
 
     def write(self, key: str = "k") -> Awaitable[object]:
         return self.client.write(KvSet(key, b"", 0))
@@ -192,7 +195,7 @@ def follower_of_s0(cluster: Cluster, *, last_contact_ms: int) -> tuple[Forwarder
     raft: Any = SimpleNamespace(
         id="s2", leader="s0", is_active=True, last_contact_ms=last_contact_ms
     )
-    return Forwarder(cast("RpcPool", cluster.pool), lambda: SERVERS, raft, Random(1)), raft
+    return new_forwarder(cast("RpcPool", cluster.pool), lambda: SERVERS, raft, Random(1)), raft
 
 
 @pytest.mark.parametrize("next_leader", ["s0", "s1"])

@@ -10,13 +10,13 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
-from svcmesh.net.rpc import RpcError, RpcPool
-from svcmesh.store.forwarding.forwarder import Forwarder
+from svcmesh.net.rpc import RpcError
 from svcmesh.store.forwarding.operator import RaftOperator
 from svcmesh.store.forwarding.operator_messages import TransferLeadership, Transferred
 from svcmesh.store.results import ConsistencyMode, NoLeaderError, StoreError
 from svcmesh.store.server.cluster import RaftCluster
 from svcmesh.store.state.machine import StoreState
+from tests.builders import new_forwarder, new_raft_cluster, new_rpc_pool
 from tests.patience import until
 from tests.svcmesh.net.rpc.wire import handler_of
 from tests.svcmesh.store.server.test_consensus import IDS, Group, group
@@ -40,9 +40,9 @@ async def operating() -> AsyncIterator[tuple[Group, RaftOperator]]:
     """Yield a three-server cluster and the operator interface of its leader."""
     async with group(None) as servers:
         first = await servers.grow()
-        store, pool = StoreState(), RpcPool()
-        forwarder = Forwarder(pool, list, first, Random(1))
-        cluster = RaftCluster(first, store, pool, known_servers, expects=3)
+        store, pool = StoreState(), new_rpc_pool()
+        forwarder = new_forwarder(pool, list, first, Random(1))
+        cluster = new_raft_cluster(first, store, pool, known_servers, expects=3)
         yield servers, RaftOperator(forwarder, cluster, known_servers)
         await pool.close()
 

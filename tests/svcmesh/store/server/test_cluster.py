@@ -6,13 +6,12 @@ from collections.abc import Sequence
 import pytest
 
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
-from svcmesh.net.rpc import RpcPool
 from svcmesh.raft.types import ServerId
 from svcmesh.store.log.disk import MemoryDisk
-from svcmesh.store.server.cluster import SUSPENDED, RaftCluster
-from svcmesh.store.server.consensus import Consensus
+from svcmesh.store.server.cluster import SUSPENDED
 from svcmesh.store.server.transport import PeerTransport
 from svcmesh.store.state.machine import StoreState
+from tests.builders import new_consensus, new_raft_cluster, new_rpc_pool
 from tests.patience import until
 
 OWN = ServerId("own")
@@ -23,11 +22,11 @@ def known(server: str, *, expects: int) -> KnownServer:
 
 
 async def is_leader_after_reconcile(expects: int, servers: Sequence[KnownServer]) -> bool:
-    store, pool = StoreState(), RpcPool()
+    store, pool = StoreState(), new_rpc_pool()
     transport = PeerTransport(OWN, pool, lambda _: None)
-    consensus = Consensus(OWN, store, MemoryDisk(), transport)
+    consensus = new_consensus(OWN, store, MemoryDisk(), transport)
     try:
-        await RaftCluster(consensus, store, pool, lambda: servers, expects=expects).reconcile()
+        await new_raft_cluster(consensus, store, pool, lambda: servers, expects=expects).reconcile()
         if not consensus.has_state:
             return False
         # The server must persist its own vote first.
@@ -63,9 +62,11 @@ def test_suspended_server_does_not_report_lost_quorum() -> None:
     """The advice for lost quorum is `raft recover`, which would split a healthy cluster."""
 
     async def main() -> list[str]:
-        store, pool = StoreState(), RpcPool()
-        consensus = Consensus(OWN, store, MemoryDisk(), PeerTransport(OWN, pool, lambda _: None))
-        cluster = RaftCluster(consensus, store, pool, list, expects=3)
+        store, pool = StoreState(), new_rpc_pool()
+        consensus = new_consensus(
+            OWN, store, MemoryDisk(), PeerTransport(OWN, pool, lambda _: None)
+        )
+        cluster = new_raft_cluster(consensus, store, pool, list, expects=3)
         await consensus.close()
         await pool.close()
         return cluster.problems

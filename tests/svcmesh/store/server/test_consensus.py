@@ -30,6 +30,7 @@ from svcmesh.store.log import snapshots, writer
 from svcmesh.store.log.disk import MemoryDisk, RaftDisk
 from svcmesh.store.server import applying, proposals
 from svcmesh.store.server.consensus import Consensus, NoLeaderError
+from tests.builders import new_consensus
 from tests.patience import until
 
 IDS = [ServerId(f"s{n}") for n in range(3)]
@@ -126,7 +127,7 @@ class Group:
     def start(self, server: ServerId) -> Consensus:
         disk = MemoryDisk() if self._folder is None else RaftDisk(self._folder / server)
         self.machines[server] = Register()
-        running = Consensus(
+        running = new_consensus(
             server, self.machines[server], disk, self.network.link(server), config=self._config
         )
         self.network.servers[server] = running

@@ -6,13 +6,14 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from svcmesh.lib.loop.tasks import BackgroundTasks
-from svcmesh.net.rpc import RpcError, RpcPool
+from svcmesh.net.rpc import RpcError
 from svcmesh.raft.types import ServerId
 from svcmesh.store.log.disk import MemoryDisk
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.server.duplicate_ids import ClaimNodeId, DuplicateIdDetector
 from svcmesh.store.server.transport import PeerTransport
 from svcmesh.store.state.machine import StoreState
+from tests.builders import new_consensus, new_rpc_pool
 from tests.patience import until
 from tests.svcmesh.net.rpc.wire import handler_of
 
@@ -23,9 +24,9 @@ EARLIER = 1
 
 def run(scenario: Callable[[Consensus, DuplicateIdDetector], Awaitable[None]]) -> None:
     async def main() -> None:
-        pool = RpcPool()
+        pool = new_rpc_pool()
         transport = PeerTransport(OWN, pool, lambda _: None)
-        consensus = Consensus(OWN, StoreState(), MemoryDisk(), transport)
+        consensus = new_consensus(OWN, StoreState(), MemoryDisk(), transport)
         try:
             await scenario(consensus, DuplicateIdDetector(consensus, pool, BackgroundTasks()))
         finally:

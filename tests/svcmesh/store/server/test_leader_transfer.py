@@ -51,7 +51,7 @@ def test_one_upgraded_server_requests_transfer_from_older_leader(
 
     async def scenario() -> None:
         newest = LeaderTransfer(
-            cast("Consensus", consensus), cast("RpcPool", calls), version_max=NEW
+            cast("Consensus", consensus), cast("RpcPool", calls), version_max=NEW, ping=None
         )
         for now in (100.0, 100.0 + STEADY_S / 2, 100.0 + STEADY_S, 101.0 + STEADY_S):
             await newest.maybe_request_transfer(servers, now=now)
@@ -77,7 +77,7 @@ def test_follower_replaces_a_leader_that_only_gossip_has_lost(own, failed, last_
     raft = SimpleNamespace(members=Membership.of(set("abc")))
     consensus = SimpleNamespace(id=own, leader="a", raft=raft, last_contact_ms=last_contact_ms)
     calls = Calls()
-    transfer = LeaderTransfer(consensus, calls, version_max=NEW)
+    transfer = LeaderTransfer(consensus, calls, version_max=NEW, ping=None)
     for now in (100.0, 101.0):
         asyncio.run(transfer.maybe_request_transfer(servers, now=now))
     assert calls.asked == ([("a", ["transfer", [own], 1])] if asks else [])

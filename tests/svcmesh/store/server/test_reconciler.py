@@ -11,7 +11,9 @@ def test_leader_probes_new_servers_and_silent_members_but_not_responsive_members
     leader.win_election()
     leader.wait(1.1 * SILENT_S)
     leader.acknowledge_heartbeat(B)
-    reconciler = MembershipReconciler(A, expects=3, new_cluster_id=lambda: ClusterId("cluster"))
+    reconciler = MembershipReconciler(
+        A, expects=3, new_cluster_id=lambda: ClusterId("cluster"), departed=()
+    )
     alive = [KnownServer(id_, id_, (id_, 8300), 3, ServerLiveness.ALIVE) for id_ in (A, B, C, D)]
     reconciler.update_servers(alive, now=leader.now)
     probed = reconciler.servers_to_probe(leader.raft, now=leader.now)

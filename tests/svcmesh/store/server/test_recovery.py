@@ -14,9 +14,9 @@ from svcmesh.net.rpc import RpcPool, RpcRefusedError
 from svcmesh.raft.types import Membership
 from svcmesh.store.results import StoreError
 from svcmesh.store.server.consensus import Consensus
-from svcmesh.store.server.peer_discovery import PeerDiscovery
 from svcmesh.store.server.peers_file import PeersFile
 from svcmesh.store.server.recovery import Recovery
+from tests.builders import new_peer_discovery
 from tests.patience import until
 from tests.svcmesh.net.rpc.wire import on_the_wire
 from tests.svcmesh.store.server.test_consensus import IDS, QUICK, Group
@@ -56,7 +56,7 @@ class Survivor:
 
     def recovery(self) -> Recovery:
         pool = cast("RpcPool", self.ports)
-        discovery = PeerDiscovery(self.consensus, pool, self.servers)
+        discovery = new_peer_discovery(self.consensus, pool, self.servers)
         file = PeersFile.find(self._folder)
         return Recovery(
             self.consensus, pool, file, discovery, has_searched=lambda: self.has_searched
