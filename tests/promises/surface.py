@@ -1,24 +1,21 @@
-"""Describe and compare the public API: Python names, commands, flags and settings.
+"""Describe and compare the public API: Python names, commands, flags, settings and routes."""
 
-To record a release, run `python -m tests.promises.surface > tests/promises/VERSION/surface.json`.
-"""
-
+import asyncio
 import contextlib
 import dataclasses
 import enum
 import importlib
 import inspect
 import io
-import json
 import re
-import sys
 from collections.abc import Iterator
 from typing import Any
 
 from cli.main import main
 from svcmesh.config.settings.agent import SETTINGS
+from tests.svcmesh.api.client import all_endpoints
 
-PACKAGES = ("svcmesh.client", "gossip", "dnsserver")
+PACKAGES = ("svcmesh.client", "svcmesh.testing", "gossip", "dnsserver")
 SHOWN_DUNDERS = ("__enter__", "__aenter__", "__iter__", "__aiter__")
 
 
@@ -90,6 +87,15 @@ def surface() -> dict[str, object]:
     return {"python": python, "commands": commands(), "settings": settings}
 
 
+def routes() -> list[tuple[str, str]]:
+    """Return the method and path of every HTTP route. Call it without a running event loop."""
+
+    async def declared() -> list[tuple[str, str]]:
+        return sorted(all_endpoints())
+
+    return asyncio.run(declared())
+
+
 def breaking_parameter_changes(where: str, old: list, new: list | None) -> Iterator[str]:
     if new is None:
         yield f"{where} can no longer be called as before"
@@ -138,7 +144,3 @@ def breaking_changes(old: dict[str, Any], new: dict[str, Any]) -> Iterator[str]:
             yield from (f"svcmesh {command} -{flag} was removed" for flag in set(flags) - set(now))
     for key in set(old["settings"]) - set(new["settings"]):
         yield f"setting {key} was removed"
-
-
-if __name__ == "__main__":
-    json.dump(surface(), sys.stdout, separators=(",", ":"), sort_keys=True)

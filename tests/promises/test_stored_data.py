@@ -1,0 +1,62 @@
+"""The data directories and snapshots that `stored_data.py` recorded still load completely."""
+
+import json
+import tarfile
+from pathlib import Path
+
+import pytest
+
+from tests.interop.processes import wait_until
+from tests.promises.stored_data import LOCAL_READS, cluster, read, snapshot_request
+
+ARCHIVES = sorted(Path(__file__).parent.glob("*/cluster.tar.gz"))
+
+
+@pytest.fixture(params=ARCHIVES, ids=lambda path: path.parent.name)
+def stored(request, tmp_path):
+    with tarfile.open(request.param) as archive:
+        # Python 3.12 warns without a filter, and 3.11 has none.
+        archive.extraction_filter = lambda member, _: member
+        archive.extractall(tmp_path / "stored")
+    return tmp_path / "stored"
+
+
+def extends(new, old):
+    """Return whether the response `new` equals `old`, except for additional fields."""
+    if isinstance(old, dict) and isinstance(new, dict):
+        return all(key in new and extends(new[key], value) for key, value in old.items())
+    if isinstance(old, list) and isinstance(new, list):
+        return len(old) == len(new) and all(map(extends, new, old))
+    return new == old
+
+
+def expect(agent, path, recorded):
+    wait_until(
+        lambda: extends(read(agent, path), recorded),
+        what=lambda: f"{path} on {agent.name} is {recorded}; got {read(agent, path)}",
+    )
+
+
+@pytest.mark.parametrize(
+    ("new", "is_kept"),
+    [([{"A": 1, "B": 2}], True), ([{"A": 2}], False), ([{}], False), ([], False), (None, False)],
+)
+def test_response_may_only_gain_fields(new, is_kept):
+    assert extends(new, [{"A": 1}]) is is_kept
+
+
+@pytest.mark.interop
+def test_data_directories_give_the_recorded_responses(stored):
+    with cluster(stored) as agents:
+        for name, responses in json.loads((stored / "responses.json").read_text()).items():
+            for path, recorded in responses.items():
+                expect(agents[name], path, recorded)
+
+
+@pytest.mark.interop
+def test_snapshot_gives_the_recorded_responses_in_a_new_cluster(stored, tmp_path):
+    with cluster(tmp_path, ["s1"]) as agents:
+        snapshot_request(agents["s1"], (stored / "backup.snap").read_bytes())
+        for path, recorded in json.loads((stored / "responses.json").read_text())["s1"].items():
+            if path not in LOCAL_READS:
+                expect(agents["s1"], path, recorded)
