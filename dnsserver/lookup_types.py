@@ -56,6 +56,8 @@ class LookupResult(Struct):
     """Set if the result is valid only for the clients in the same group."""
     followed: tuple[tuple[bytes, int], ...] = ()
     """The CNAME and SRV targets that were looked up in the served zones, with response codes."""
+    has_no_instances: bool = False
+    """Whether a service or query name has no instances, but exists because longer names do."""
 
 
 class OutOfZone(Struct, frozen=True):

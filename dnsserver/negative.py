@@ -41,6 +41,13 @@ def negative(
     )
 
 
+def no_instances(request: LookupRequest, zone: Zone) -> LookupResult:
+    """Return NODATA for a name without instances that has longer names below it (RFC 8020)."""
+    result = negative(request, zone, records.NOERROR, None)
+    result.has_no_instances = True
+    return result
+
+
 @lru_cache
 def _soa(zone: Zone, serial: int, name_bytes: int, owner_offset: int) -> bytes:
     """Return an SOA record whose owner is the query name's suffix at byte `owner_offset`."""

@@ -23,6 +23,7 @@ from dnsserver.labels import encode_name
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import NodeId
 from svcmesh.catalog.replica.sync_stages import Sync
+from svcmesh.catalog.view.change_log import ChangeLog
 from svcmesh.catalog.view.coordinates import NodeCoordinates
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.lookups.names import LookupNames
@@ -75,7 +76,7 @@ def loopback_bytes() -> int:
 async def measure_reports(server: Agent, count: int, rows: int, seconds: int) -> None:
     view = CatalogView(local_node_id=NodeId("bench"), datacenter="dc1", index_start=1)
     engine = QueryEngine(view, NodeCoordinates(view, moves=tuple), node_name="", rng=RNG)
-    names = LookupNames(engine, Readiness(Sync.COMPLETE), DnsConfig())
+    names = LookupNames(engine, ChangeLog(started_utc=0), Readiness(Sync.COMPLETE), DnsConfig())
     await asyncio.sleep(2)
     began_cpu_s = server.cpu_s()
     await asyncio.sleep(IDLE_S)

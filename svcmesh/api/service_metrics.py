@@ -24,6 +24,7 @@ _HEADERS: Final = {**BASE_HEADERS, "Content-Type": "text/plain; version=0.0.4; c
 _INSTANCES: Final = "consul_service_instances"
 _AVAILABLE: Final = "consul_service_available"
 _OUTAGE: Final = "consul_service_outage"
+_WITHDRAWN: Final = "consul_service_withdrawn"
 
 
 def add_routes(endpoints: Endpoints) -> None:
@@ -56,7 +57,8 @@ def exposition(services: Mapping[str, ServiceHealth]) -> Generator[None, None, b
     """Render the metrics in the Prometheus text format."""
     instances = [_heading(_INSTANCES, "Registered instances of the service, by status.")]
     available = [_heading(_AVAILABLE, "1 if the name has an answer after its routing policy.")]
-    outages = [_heading(_OUTAGE, "1 if all instances failed, or a name in use has no answer.")]
+    outages = [_heading(_OUTAGE, "1 if the name's instances have failed.")]
+    withdrawn = [_heading(_WITHDRAWN, "1 if the name was withdrawn, but is still looked up.")]
     for service, health in services.items():
         label = f'service="{_escape(service)}"'
         instances.append(
@@ -65,11 +67,14 @@ def exposition(services: Mapping[str, ServiceHealth]) -> Generator[None, None, b
             f'{_INSTANCES}{{{label},status="critical"}} {health.critical}\n'
             f'{_INSTANCES}{{{label},status="maintenance"}} {health.maintenance}\n'
         )
-        for name, has_answer in health.answers.items():
-            available.append(f'{_AVAILABLE}{{{label},name="{_escape(name)}"}} {has_answer:d}\n')
-        outages.append(f"{_OUTAGE}{{{label}}} {health.is_outage:d}\n")
+        for name in dict.fromkeys((*health.answers, *health.outages, *health.withdrawn)):
+            labels = f'{{{label},name="{_escape(name)}"}}'
+            if name in health.answers:
+                available.append(f"{_AVAILABLE}{labels} {health.answers[name]:d}\n")
+            outages.append(f"{_OUTAGE}{labels} {name in health.outages:d}\n")
+            withdrawn.append(f"{_WITHDRAWN}{labels} {name in health.withdrawn:d}\n")
         yield
-    return "".join(instances + available + outages).encode(errors="replace")
+    return "".join(instances + available + outages + withdrawn).encode(errors="replace")
 
 
 def _heading(metric: str, description: str) -> str:

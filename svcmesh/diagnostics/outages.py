@@ -1,31 +1,41 @@
-"""Finds the names that clients ask for, but that have no answer.
+"""Finds the names that clients ask for, but that have no answer, and asks `absence.py` why.
 
 The lookup statistics only nominate names (`lookups/demand.py`). Each is then resolved in this
 agent's catalog, so an outage ends with its repair, and not with the next report of a client.
 """
 
+import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from msgspec import Struct
 
-from dnsserver.names import CONNECT
+from dnsserver.pool import ServicePool
 from svcmesh.acl.authorizer import EVERYTHING
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import RoutingRecord, WeightedTarget
 from svcmesh.catalog.view.change_log import Change, ChangeLog
-from svcmesh.diagnostics.lookups.demand import prepared_query
-from svcmesh.diagnostics.lookups.names import bypass_suffix
+from svcmesh.catalog.view.departures import Departure
+from svcmesh.diagnostics.absence import (
+    Absence,
+    are_targets_withdrawn,
+    best_known,
+    classify,
+    instances_of,
+    lacking_targets,
+)
+from svcmesh.diagnostics.lookups.demand import local_selector, own_departure, prepared_query
 from svcmesh.diagnostics.recent import Recent
 from svcmesh.lib.loop.time_slicing import TimeSlicer, collect, run_sliced
 from svcmesh.queries.execution import QueryEngine
 from svcmesh.queries.selection import Selection
 from svcmesh.routing.names import split_name
-from svcmesh.routing.router import Caller, Routed, Router
-from svcmesh.routing.selectors import Selector
+from svcmesh.routing.router import Caller, Routed, Router, Rows
 
 ASKED_FRESH_S: Final = 2.0
 ASKED_STALE_S: Final = 10.0
+FAILED_DATACENTER_S: Final = 60.0
+"""A datacenter that did not answer for this long before it was removed had failed."""
 
 
 class Unanswered(Struct, frozen=True):
@@ -38,14 +48,21 @@ class Unanswered(Struct, frozen=True):
     """
     service: str
     """Spelled as it is or was registered, because ACL rules grant only their own spelling."""
+    is_withdrawn: bool
+    """Whether its instances were withdrawn on request. Otherwise the name has an outage."""
     routed: Routed | None = None
     """The name's evaluated routing policy, if it has one."""
     departures: Sequence[Change] | None = None
     """If the service has no instance left, their known deregistrations, newest first."""
+    since_utc: float | None = None
+    """When instances last left the name, if that is known."""
 
 
 class Outages:
-    """Resolves the names that `asked_names` returns, each of which comes with its service."""
+    """Resolves the names that `asked_names` returns.
+
+    Each comes with its service, and with the departure of its instances that other agents report.
+    """
 
     def __init__(
         self,
@@ -53,11 +70,13 @@ class Outages:
         log: ChangeLog,
         router: Router,
         readiness: Readiness,
-        asked_names: Callable[[], Awaitable[Sequence[tuple[str, str]]]],
+        asked_names: Callable[[], Awaitable[Sequence[tuple[str, str, Departure | None]]]],
     ) -> None:
         self._engine, self._view = engine, engine.view
         self._log, self._router, self._readiness = log, router, readiness
         self._asked = Recent(asked_names, fresh_s=ASKED_FRESH_S)
+        self._failing_since_at: dict[str, float] = {}
+        """Since when each name in another datacenter has had an outage."""
 
     async def close(self) -> None:
         await self._asked.close()
@@ -70,51 +89,66 @@ class Outages:
         if self._readiness.doubt is not None:
             return []
         found: list[Unanswered] = []
-        policies: list[RoutingRecord] = []
+        policies: dict[RoutingRecord, Departure | None] = {}
         remote: list[str] = []
-        slicer, bypass = TimeSlicer(), bypass_suffix(self._view)
-        for name, service in await self._asked.get(min(age_s_max, ASKED_STALE_S)):
+        slicer, view, log = TimeSlicer(), self._view, self._log
+        for name, service, reported in await self._asked.get(min(age_s_max, ASKED_STALE_S)):
             if slicer.should_pause:
                 await slicer.pause()
-            if (policy := self._view.routing.get(name)) is not None:
-                policies.append(policy)
+            departure = best_known(own_departure(self._engine, log, name, service), reported)
+            if (policy := view.routing.get(name)) is not None:
+                policies[policy] = departure
             elif (query := prepared_query(self._engine, name, service)) is not None:
-                if not await collect(self._view.service(service), Selection.of(query).matches):
-                    found.append(await self._local("", service))
-            elif (selector := _local_selector(name.removesuffix(bypass), service)) is not None:
+                selection = Selection.of(query)
+                rows = await collect(view.service(service), selection.matches_ignoring_health)
+                if not await collect(rows, selection.matches):
+                    found.append(await self._local("", service, rows, departure))
+            elif (selector := local_selector(view, name, service)) is not None:
                 if not await self._router.select(selector, EVERYTHING):
-                    found.append(await self._local(name, service))
+                    rows = instances_of(view, [selector])
+                    found.append(await self._local(name, service, rows, departure))
             elif split_name(name).datacenter:
                 remote.append(name)
-        found += [
-            Unanswered(routed.policy.id, routed.policy.service, routed)
-            for routed in await self._without_answer(policies)
-        ]
-        aliases = [_alias(str(number), name) for number, name in enumerate(remote)]
-        for routed in await self._without_answer(aliases):
-            name = routed.policy.targets[0].name
-            found.append(Unanswered(name, split_name(name).service))
-        return found
+        for routed in await self._without_answer([*policies]):
+            policy = routed.policy
+            is_withdrawn = are_targets_withdrawn(view, log, routed, policies[policy])
+            found.append(Unanswered(policy.id, policy.service, is_withdrawn, routed))
+        return found + await self._remote(remote)
 
     async def _without_answer(self, policies: Sequence[RoutingRecord]) -> list[Routed]:
         results = await self._router.route_all(policies, Caller())
         return [routed for routed in results if not routed.decision.choices]
 
-    async def _local(self, name: str, service: str) -> Unanswered:
+    async def _local(
+        self, name: str, service: str, rows: Rows, departure: Departure | None
+    ) -> Unanswered:
+        # The name has existed. If no agent saw its instances leave, they may have failed.
+        is_withdrawn = classify(rows, departure, self._log) is Absence.WITHDRAWN
+        since_utc = None if rows or departure is None else departure.at_utc or None
         for row in self._view.service_rows(service):
-            return Unanswered(name, row.record.name)
+            return Unanswered(name, row.record.name, is_withdrawn, since_utc=since_utc)
         departures = await run_sliced(self._log.departures(service))
-        return Unanswered(name, self._log.spelling_of(service) or service, departures=departures)
+        service = self._log.spelling_of(service) or service
+        return Unanswered(name, service, is_withdrawn, None, departures, since_utc)
 
-
-def _local_selector(name: str, service: str) -> Selector | None:
-    """Return the selector for a name of `service`, or None if it is in another datacenter."""
-    if name == service:
-        return Selector(service)
-    if name == f"{service}.connect":
-        return Selector(CONNECT + service)
-    tag = name.removesuffix(f".{service}")
-    return None if tag == name else Selector(service, tag)
+    async def _remote(self, names: Sequence[str]) -> list[Unanswered]:
+        """Return those of `names` for which their datacenter has no answer."""
+        aliases = [_alias(str(number), name) for number, name in enumerate(names)]
+        results = await self._without_answer(aliases)
+        found, now = [], asyncio.get_running_loop().time()
+        failing_since_at, self._failing_since_at = self._failing_since_at, {}
+        for routed in results:
+            name, (target,) = routed.policy.targets[0].name, lacking_targets(routed)
+            since_at = failing_since_at.get(name, now)
+            if isinstance(target.result, ServicePool) and not target.result.absence:
+                # The datacenter is no longer known.
+                is_withdrawn = now - since_at < FAILED_DATACENTER_S
+            else:
+                is_withdrawn = are_targets_withdrawn(self._view, self._log, routed)
+            if not is_withdrawn:
+                self._failing_since_at[name] = since_at
+            found.append(Unanswered(name, split_name(name).service, is_withdrawn))
+        return found
 
 
 def _alias(policy_id: str, name: str) -> RoutingRecord:

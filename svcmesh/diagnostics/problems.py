@@ -20,6 +20,8 @@ class Severity(StrEnum):
     """Alternating between healthy and unhealthy (`catalog/view/flapping.py`)."""
     WARNING = "warning"
     """Nothing is unavailable yet."""
+    WITHDRAWN = "withdrawn"
+    """A name that is still looked up has no answer, because of planned work (`absence.py`)."""
     MAINTENANCE = "maintenance"
     """Unavailable because an operator enabled maintenance mode, or scaled a service to zero."""
 

@@ -28,6 +28,7 @@ _STATES: Final = {
     Severity.DEGRADED: "are degraded",
     Severity.FLAPPING: "are flapping",
     Severity.WARNING: "have warnings",
+    Severity.WITHDRAWN: "are withdrawn, but still looked up",
 }
 _ONLY: Final = "its only instance "
 _SOME: Final = " instances "
@@ -37,9 +38,9 @@ def arrange_problems(problems: Iterable[Problem]) -> Generator[None, None, list[
     """Order problems by severity, each followed by the problems that it caused (`Problem.under`).
 
     A group is as severe as its worst member. Ties go to the group with more outages and
-    degradations, then by subject, then to the newest. Problems with the same reason are
-    adjacent (`repeats`). There may be thousands of problems, so this runs in time slices
-    (`lib/loop/time_slicing.py`).
+    degradations, then by subject, then to one with clients, then to the newest. Problems with the
+    same reason are adjacent (`repeats`). There may be thousands of problems, so this runs in time
+    slices (`lib/loop/time_slicing.py`).
     """
     known = sorted(problems, key=_order)
     yield
@@ -128,7 +129,8 @@ _SUBJECTS: Final = {subject: rank for rank, subject in enumerate(Subject)}
 
 def _order(problem: Problem) -> tuple[object, ...]:
     rank = _SEVERITIES[problem.severity]
-    return rank, _SUBJECTS[problem.subject], -(problem.since_utc or 0.0), problem.name
+    newest_first = -(problem.since_utc or 0.0)
+    return rank, _SUBJECTS[problem.subject], not problem.client_count, newest_first, problem.name
 
 
 def _causes(problems: Mapping[Ref, Problem]) -> dict[Ref, Ref]:
@@ -213,7 +215,8 @@ def headline(problems: Sequence[Problem]) -> str:
         if problem.severity is Severity.OUTAGE and problem.under is None
     )
     if others := [*islice(outages, len(same) if first.severity is Severity.OUTAGE else 0, None)]:
-        text += f"; {_names(others)} {'is' if len(others) == 1 else 'are'} down too"
+        names = _names(others, services="other services")
+        text += f"; {names} {'is' if len(others) == 1 else 'are'} down too"
     return text
 
 
@@ -268,6 +271,8 @@ def _describe(problem: Problem) -> str:
     if problem.subject is Subject.SERVICE:
         if problem.severity is Severity.OUTAGE and text.split(" ")[0] not in _VERBS:
             return f"{name} is down"
+        if problem.severity is Severity.WITHDRAWN and text.split(" ")[0] not in _VERBS:
+            return f"{name} is in maintenance, but is still looked up"
         if text.startswith(_ONLY):
             return f"{name} {text.removeprefix(_ONLY)}"
         if _SOME in text:
@@ -296,13 +301,13 @@ def _in_maintenance(problems: Sequence[Problem]) -> str:
     return f"All is well, with {_names(named)} in maintenance" if named else "All is well"
 
 
-def _names(problems: Sequence[Problem]) -> str:
+def _names(problems: Sequence[Problem], services: str = "services") -> str:
     names = list(
         dict.fromkeys(problem.name or subject_label(problem.subject, "") for problem in problems)
     )
     if len(names) <= _NAMES_MAX:
         return " and ".join(names)
-    return f"{len(names)} {'services' if _are_services(problems) else 'others'}"
+    return f"{len(names)} {services if _are_services(problems) else 'others'}"
 
 
 def _are_services(problems: Sequence[Problem]) -> bool:

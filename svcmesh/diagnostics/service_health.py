@@ -10,6 +10,7 @@ from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import HealthStatus, is_maintenance
 from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
 from svcmesh.catalog.view.view import CatalogView
+from svcmesh.diagnostics.absence import is_in_maintenance
 from svcmesh.diagnostics.outages import Unanswered
 from svcmesh.diagnostics.sidecars import served_instances
 from svcmesh.lib.loop.time_slicing import run_sliced
@@ -17,6 +18,8 @@ from svcmesh.routing.router import Caller, Router
 from svcmesh.routing.selectors import is_healthy
 
 ROWS_PER_STEP: Final = 64
+PREPARED_QUERY: Final = "prepared query"
+"""Stands for the names of a service's prepared queries, which the token may not be able to read."""
 
 # What the checks of an instance or node say, as bits. `enum.Flag` is too slow here.
 _WARNING, _CRITICAL, _MAINTENANCE = 1, 2, 4
@@ -33,25 +36,33 @@ class ServiceHealth(Struct, gc=False):
     warning: int = 0
     critical: int = 0
     maintenance: int = 0
-    is_outage: bool = False
-    """Whether all instances have failed, or one of the names is in use and has no answer."""
     answers: dict[str, bool] = {}
-    """Whether each name has an answer: the service's own, and any with a policy or an outage."""
+    """Whether each name has an answer: the service's own, and any that has a policy or that is
+    looked up in vain.
+    """
+    outages: tuple[str, ...] = ()
+    """The names that have an outage. If the service's own name has one, it stands for all."""
+    withdrawn: tuple[str, ...] = ()
+    """The names that were withdrawn on request, and are still looked up."""
 
 
 async def service_health(
     view: CatalogView, router: Router, unanswered: Iterable[Unanswered], result_filter: ResultFilter
 ) -> dict[str, ServiceHealth]:
-    """Return the services that have an instance, a policy or an outage, by lowercase name."""
+    """Return the services with an instance, a policy or an unanswered name, by lowercase name."""
     found = await run_sliced(_count(view, result_filter, only_passing=router.only_passing))
     policies = [row.record for row in view.routing if result_filter.policy(row.record)]
     for routed in await router.route_all(policies, Caller()):
         health = found.setdefault(routed.policy.service.lower(), ServiceHealth())
         health.answers[routed.policy.id] = bool(routed.decision.choices)
-    for one in unanswered:
+    for one in sorted(unanswered, key=lambda one: one.name != one.service.lower()):
         if result_filter.service(one.service):
             health = found.setdefault(one.service.lower(), ServiceHealth())
-            health.is_outage = True
+            name = one.name or PREPARED_QUERY
+            if one.is_withdrawn:
+                health.withdrawn += (name,)
+            elif one.service.lower() not in health.outages:
+                health.outages += (name,)
             if one.name:
                 health.answers[one.name] = False
             if one.departures is not None:
@@ -64,8 +75,7 @@ def _count(
 ) -> Generator[None, None, dict[str, ServiceHealth]]:
     found: dict[str, ServiceHealth] = {}
     may_read, seen = result_filter.instances, 0
-    failed = _CRITICAL | _WARNING if only_passing else _CRITICAL
-    excluded = failed | _MAINTENANCE
+    excluded = _CRITICAL | _MAINTENANCE | (_WARNING if only_passing else 0)
 
     @cache
     def bits_of_node(node: NodeRow) -> int:
@@ -79,8 +89,7 @@ def _count(
                 yield
             if may_read is not None and not may_read(row):
                 continue
-            is_visible, own = True, _bits_of(row.checks)
-            bits = own | bits_of_node(row.node)
+            is_visible, bits = True, _bits_of(row.checks) | bits_of_node(row.node)
             if not bits:
                 health.passing += 1
             elif bits & _MAINTENANCE:
@@ -91,11 +100,11 @@ def _count(
                 health.warning += 1
             if not bits & excluded:
                 has_answer = True
-            # As in `doctor`, an instance's own checks take precedence over those of its node.
-            elif not has_failure and (own & excluded or bits) & failed:
+            elif not has_failure and not is_in_maintenance(row):
                 has_failure = not _is_sidecar_of_unhealthy(row, only_passing=only_passing)
         if is_visible:
-            health.answers[name], health.is_outage = has_answer, has_failure and not has_answer
+            health.answers[name] = has_answer
+            health.outages = (name,) if has_failure and not has_answer else ()
             found[name] = health
     return found
 

@@ -21,7 +21,15 @@ POLICIES_MAX: Final = 10_000
 UNCONFIRMED: Final = "X-Svcmesh-Unconfirmed"
 """The header of the response to a write or deletion that no server has confirmed."""
 
-_READ_ONLY: Final = ("CreateIndex", "ModifyIndex", "Step", "Stages", "Warnings", "DNSTTL")
+_READ_ONLY: Final = (
+    "CreateIndex",
+    "ModifyIndex",
+    "Step",
+    "Stages",
+    "Warnings",
+    "Withdrawn",
+    "DNSTTL",
+)
 """Fields of responses. They are skipped, so that a policy that was read can be written back."""
 
 

@@ -39,6 +39,8 @@ SERIES = {
     'consul_service_outage{job="svcmesh-dc2-services",instance="a"}': ("1x90", "0x90"),
     'consul_service_outage{job="svcmesh-dc2-services",instance="b"}': ("1x90", "0x90"),
     'consul_problems{job="svcmesh-dc2",severity="outage",subject="service"}': ("1x90", "0x90"),
+    'consul_service_withdrawn{job="svcmesh-dc2-services",name="blue.web"}': ("1x90", "0x90"),
+    'consul_problems{job="svcmesh-dc2",severity="withdrawn",subject="service"}': ("1x90", "1x90"),
     'consul_raft_peers{job="svcmesh-dc1"}': ("3x90", "3x90"),
 }
 """Each series' values in an unhealthy and a healthy datacenter, in promtool's notation."""
@@ -81,6 +83,8 @@ def test_alerts_fire_for_an_unhealthy_cluster_and_not_for_a_healthy_one(tmp_path
         {"series": 'consul_service_outage{service="web"}', "values": "1x79 stale"},
     ]
     repaired = {"series": 'consul_service_available{service="web"}', "values": "0x79 1"}
+    idle = {"series": 'consul_service_available{service="web",name="blue.web"}', "values": "0x80"}
+    in_maintenance = {"series": 'consul_service_withdrawn{service="web"}', "values": "0x79 1"}
     one_named = [
         {"series": name, "values": "1x90"}
         for server in ('instance="a"', 'instance="b"')
@@ -102,6 +106,8 @@ def test_alerts_fire_for_an_unhealthy_cluster_and_not_for_a_healthy_one(tmp_path
         scenario([one_named[0], readable, hidden], ["SvcmeshOutage"]),
         scenario(gap, ["SvcmeshServiceOutage"]),
         scenario([*gap, repaired], []),
+        scenario([*gap, repaired, idle], []),
+        scenario([*gap, in_maintenance], []),
         scenario(series(is_unhealthy=True), names - unwatched),
         scenario(series(is_unhealthy=False), []),
         scenario([], unwatched),
@@ -111,6 +117,13 @@ def test_alerts_fire_for_an_unhealthy_cluster_and_not_for_a_healthy_one(tmp_path
     file.write_text(json.dumps({"rule_files": [str(MONITORING / "alerts.yml")], "tests": tests}))
     done = subprocess.run([promtool, "test", "rules", file], capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_top_row_of_the_dashboard_shows_the_present() -> None:
+    # For a range query, Grafana shows the last value of a series that ended long ago.
+    panels = json.loads((MONITORING / "dashboard.json").read_text())["panels"]
+    targets = [one for panel in panels if panel["type"] == "stat" for one in panel["targets"]]
+    assert {one.get("instant") for one in targets} == {True}
 
 
 def test_alerts_and_dashboard_use_metrics_that_a_server_has(tmp_path: Path) -> None:

@@ -419,7 +419,7 @@ def test_five_faults_are_listed_most_severe_first(cluster: Cluster, page: Page) 
             "pay its only instance is down", "n1 no database",
             "web 1 of 2 instances is down", "n2 timeout",
             "mail has a warning", "n2 queue is long",
-            "shop 1 of 2 instances is down", "n2 in maintenance: new disk",
+            "shop 1 of 2 instances is in maintenance", "n2 in maintenance: new disk",
         )
     ]  # fmt: skip
     assert places == sorted(places)

@@ -1,4 +1,4 @@
-"""The web UI shows names without an answer as outages, and fits a phone's first screen."""
+"""The web UI shows names without an answer as outages or withdrawn, and fits a phone."""
 
 import pytest
 
@@ -16,9 +16,12 @@ def agent(tmp_path_factory):
     folder = tmp_path_factory.mktemp("agent")
     with running(Svcmesh("n1", ADDRESS, folder, "-ui", "-server", "-bootstrap-expect=1")) as agent:
         wait_until(lambda: agent.http("/v1/status/leader"), what="a leader")
-        for instance in "web-1", "web-2", "stock-1":
+        for instance in "web-1", "web-2":
             agent.register(ID=instance, Name=instance[:-2], Port=80, Tags=["v1"])
-        agent.http("/v1/agent/service/deregister/stock-1", method="PUT")
+        agent.register(ID="stock-1", Name="stock", Port=80, Check={"TTL": "1h"})
+        agent.register(ID="old-1", Name="old", Port=80)
+        for instance in "stock-1", "old-1":
+            agent.http(f"/v1/agent/service/deregister/{instance}", method="PUT")
         policy = {"Targets": [{"Name": "canary.web", "Weight": 1}], "Failover": ["spare"]}
         agent.http("/v1/routing/web", method="PUT", body=policy)
         yield agent
@@ -38,11 +41,13 @@ def page(agent, tmp_path_factory):
         ("now", ["stock is no longer registered", "web has no answer", "stock (stock-1) on n1"]),
         ("services", ["is no longer registered", "has no answer"]),
         ("services/stock", ["Outage", "stock-1 was deregistered"]),
+        ("services", ["Withdrawn", "old-1 was deregistered on request"]),
+        ("services/old", ["Withdrawn", "is no longer registered"]),
         ("services/web", ["Outage", "canary.web has no healthy instance"]),
     ],
 )
-def test_name_without_an_answer_is_an_outage(agent, page, place, texts):
-    for name in "stock", "web":
+def test_name_without_an_answer_is_an_outage_or_withdrawn(agent, page, place, texts):
+    for name in "stock", "web", "old":
         assert agent.http(f"/v1/health/service/{name}?routed") == []
     page.go(f"{UI}/{place}")
     assert "No services are registered yet" not in page.wait_for(*texts)

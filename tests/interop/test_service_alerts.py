@@ -106,6 +106,7 @@ def test_alert_names_the_service_and_lasts_until_the_repair(cluster, tmp_path, s
             app.http(f"agent/check/fail/service:{name}1", {})
         app.http("routing/misrouted", {"Targets": [{"Name": "canary.misrouted", "Weight": 1}]})
         app.http("agent/service/deregister/retired1", {})
+        leaving.http("agent/check/fail/service:left1", {})
         leaving.cli("leave")
         wait_until(firing, what="an alert fires", within_s=120)
         assert time.monotonic() - began_at >= 60

@@ -60,8 +60,8 @@ def as_backups(problem: Problem) -> Problem:
     """
     if problem.subject is not Subject.SERVICE or problem.name != SERVICE:
         return problem
-    if problem.severity is Severity.MAINTENANCE:
-        return replace(problem, subject=Subject.BACKUPS, name="")
+    if problem.severity in (Severity.WITHDRAWN, Severity.MAINTENANCE):
+        return replace(problem, severity=Severity.MAINTENANCE, subject=Subject.BACKUPS, name="")
     return replace(
         problem,
         severity=Severity.DEGRADED,

@@ -35,7 +35,7 @@ class LookupFacts(Struct, frozen=True):
 
 def with_clients(problem: Problem, facts: LookupFacts, result_filter: ResultFilter) -> Problem:
     """Add the clients that have looked up a service since it went down to the service's problem."""
-    is_down = problem.severity in (Severity.OUTAGE, Severity.MAINTENANCE)
+    is_down = problem.severity in (Severity.OUTAGE, Severity.WITHDRAWN, Severity.MAINTENANCE)
     if not (is_down and problem.subject in (Subject.SERVICE, Subject.ROUTING)):
         return problem
     age_s_max = facts.at_utc - (problem.since_utc or 0.0) + ACCURACY_S

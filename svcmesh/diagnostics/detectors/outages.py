@@ -1,4 +1,4 @@
-"""Reports each name that is in use and has no answer (`diagnostics/outages.py`) as an outage."""
+"""Reports each name that is in use and has no answer (`diagnostics/outages.py`)."""
 
 from collections.abc import Generator, Iterable, Sequence
 from typing import Final
@@ -15,50 +15,57 @@ from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Ref, Sev
 _CLIENTS: Final = "`svcmesh lookups -failed` lists its clients."
 
 
-def with_outages(
+def with_unanswered(
     problems: Iterable[Problem], names: Iterable[Unanswered], result_filter: ResultFilter
 ) -> Generator[None, None, list[Problem]]:
-    """Return the `problems` that checks reveal, and an outage for each name that they miss.
+    """Return the `problems` that checks reveal, and a problem for each name that they miss.
 
-    A service has at most one outage, however many of its names fail.
+    A service has at most one outage, however many of its names fail. A withdrawn name is listed
+    unless the service's own name is listed as withdrawn.
     """
     found = list(problems)
     down = {problem.ref for problem in found if problem.severity is Severity.OUTAGE}
+    withdrawn = set[Ref]()
     positions = {problem.ref: at for at, problem in reversed([*enumerate(found)])}
     # A service's own name is shorter than its other names, and explains them.
     for one in sorted(names, key=lambda one: (not one.name, len(one.name))):
         yield
         ref = Ref(Subject.SERVICE, one.service.lower())
-        if ref in down or not result_filter.service(one.service):
+        listed = withdrawn if one.is_withdrawn else down
+        if ref in listed or not result_filter.service(one.service):
             continue
-        down.add(ref)
+        if not one.is_withdrawn or one.name == ref.name or one.departures is not None:
+            listed.add(ref)
+        severity = Severity.WITHDRAWN if one.is_withdrawn else Severity.OUTAGE
         if one.routed is not None:
-            found.append(unanswered_problem(one.routed, result_filter))
+            found.append(unanswered_problem(one.routed, severity, result_filter))
         elif one.departures is not None:
             readable = [*filter(result_filter.change, one.departures)]
-            found.append(_vanished(one.service, readable))
+            found.append(_vanished(one.service, severity, readable))
         elif one.name == ref.name and ref in positions:
             # The instances are in maintenance or flapping.
-            found[positions[ref]] = replace(found[positions[ref]], severity=Severity.OUTAGE)
+            found[positions[ref]] = replace(found[positions[ref]], severity=severity)
         else:
+            # Date an outage by the service's failing instances, if it has any.
+            is_dated = ref in positions and one.since_utc is None
+            since_utc = found[positions[ref]].since_utc if is_dated else one.since_utc
             what = f"the name {one.name}" if one.name else "a prepared query"
-            text = f"has no healthy instance for {what}, which is still looked up"
+            instance = "instance in service" if one.is_withdrawn else "healthy instance"
+            text = f"has no {instance} for {what}, which is still looked up"
             source = ProblemSource(Subject.SERVICE, one.service)
-            # Date it by the service's failing instances, if it has any.
-            since_utc = found[positions[ref]].since_utc if ref in positions else None
-            found.append(source.problem(Severity.OUTAGE, text, _CLIENTS, since_utc=since_utc))
+            found.append(source.problem(severity, text, _CLIENTS, since_utc=since_utc))
     return found
 
 
-def _vanished(service: str, departures: Sequence[Change]) -> Problem:
+def _vanished(service: str, severity: Severity, departures: Sequence[Change]) -> Problem:
     return ProblemSource(Subject.SERVICE, service).problem(
-        Severity.OUTAGE,
+        severity,
         "is no longer registered, but is still looked up",
         "Register it again, or reconfigure its clients. `svcmesh lookups -failed` lists them.",
         since_utc=departures[0].at_utc if departures else None,
         causes=tuple(
             Cause(
-                f"{one.service_id} was deregistered {one.text}".rstrip(),
+                f"{one.service_id} was deregistered {one.text or 'on request'}",
                 one.node,
                 since_utc=one.at_utc,
             )

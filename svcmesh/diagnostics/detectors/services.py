@@ -2,8 +2,8 @@
 
 The services of a failed node are listed in the node's problem. Such a service gets its own problem
 only if it has no other instance left, or its own checks fail too. A flapping check is reported as
-one continuous problem. A sidecar is reported only if the instance that it serves is healthy. This
-module does no I/O.
+one continuous problem. A sidecar is reported only if the instance that it serves is healthy.
+Maintenance takes precedence over every other check. This module does no I/O.
 """
 
 from collections.abc import Callable, Collection, Container, Generator, Iterable, Mapping, Sequence
@@ -13,6 +13,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from dnsserver.directory import SERVER_SERVICE
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import CheckRecord, HealthStatus, NodeId, is_maintenance
 from svcmesh.catalog.view.change_log import Change, ChangeLog
@@ -20,6 +21,7 @@ from svcmesh.catalog.view.flapping import Flaps
 from svcmesh.catalog.view.health import is_served
 from svcmesh.catalog.view.rows import SERF_CHECK_ID, CheckRow, NodeRow, ServiceRow
 from svcmesh.catalog.view.view import CatalogView
+from svcmesh.diagnostics.absence import is_in_maintenance, is_node_in_maintenance
 from svcmesh.diagnostics.failure_cause import FailureCause
 from svcmesh.diagnostics.problems import Cause, Problem, Ref, Severity, Subject
 from svcmesh.diagnostics.references import addresses_in, services_named
@@ -102,7 +104,7 @@ class CatalogProblems:
             for number, check in enumerate(self._view.checks_in_state(status), 1):
                 if number % SCAN_STEP == 0:
                     yield
-                if check in self._flaps or not self._is_visible(check):
+                if check in self._flaps or not self._is_visible(check) or _is_expected(check):
                     continue
                 if excludes:
                     _add_check(check, self._node_checks, self._instance_checks)
@@ -127,7 +129,7 @@ class CatalogProblems:
             )
             if check is None or flaps.is_out(check.record.status, now_utc=now_utc):
                 continue
-            if self._is_visible(check):
+            if self._is_visible(check) and not _is_expected(check):
                 found[check] = flaps
         return found
 
@@ -195,28 +197,31 @@ class CatalogProblems:
 
     def _service(self, key: str, rows: list[ServiceRow]) -> Generator[None, None, list[Problem]]:
         total = len(list(filter(self._result_filter.instances, self._view.service_rows(key))))
-        out = [row for row in rows if row in self._instance_checks or row.node in self._node_checks]
-        flapping = [row for row in rows if row not in self._instance_checks and row not in out]
-        has_failing_instance_check = any(
-            row in self._instance_checks or row in self._flapping_rows for row in rows
-        )
-        if len(rows) < total and not has_failing_instance_check:
-            return []  # Reported in the nodes' problems.
-        checks = [(check, row) for row in rows for check in self._excluding_checks(row)]
-        is_planned = all(is_maintenance(check.record.id) for check, _ in checks)
-        is_out = len(out) == total
-        if is_planned:
-            severity = Severity.MAINTENANCE
-        elif out:
-            severity = Severity.OUTAGE if is_out else Severity.DEGRADED
+        planned = dict.fromkeys(filter(is_in_maintenance, rows))
+        failing = [row for row in rows if row not in planned]
+        # A node's problem covers its instances, unless their service has no others.
+        is_all = len(rows) == total
+        if failing and (is_all or any(map(self._has_own_problem, failing))):
+            rows = failing
+            out = sum(row in self._instance_checks or row.node in self._node_checks for row in rows)
+            is_out = out + len(planned) == total
+            severity = Severity.DEGRADED if out else Severity.FLAPPING
+            severity = Severity.OUTAGE if is_out else severity
+            text = _describe_unavailable(out, len(rows) - out, total) + _common_host(rows)
+            if planned:
+                text += f", {len(planned)} in maintenance"
+        elif is_all or any(map(self._has_own_problem, planned)):
+            rows, is_out, severity = [*planned], is_all, Severity.MAINTENANCE
+            text = _describe_maintenance(len(rows), total) + _common_host(rows)
         else:
-            severity = Severity.FLAPPING
+            return []
+        checks = [(check, row) for row in rows for check in self._excluding_checks(row)]
         reasons = yield from self._reasons(checks)
         problem = Problem(
             severity,
             Subject.SERVICE,
             rows[0].record.name,
-            _describe_unavailable(len(out), len(flapping), total) + _common_host(rows),
+            text,
             # An outage starts when the last instance fails, any other problem with the first.
             since_utc=reasons.last_utc if is_out else reasons.began_utc,
             causes=reasons.causes,
@@ -227,6 +232,9 @@ class CatalogProblems:
             flapping=self._flapping_instances(checks),
         )
         return [problem]
+
+    def _has_own_problem(self, row: ServiceRow) -> bool:
+        return row in self._instance_checks or row in self._flapping_rows
 
     def _excluding_checks(self, row: ServiceRow) -> Sequence[CheckRow]:
         """Return the checks that exclude an instance from DNS, constantly or intermittently."""
@@ -244,9 +252,7 @@ class CatalogProblems:
         Otherwise return the other services that the most frequent causes mention.
         """
         nodes = {row.node for row in rows}
-        if len(nodes) == 1 and not any(
-            row in self._instance_checks or row in self._flapping_rows for row in rows
-        ):
+        if len(nodes) == 1 and not any(map(self._has_own_problem, rows)):
             return (Ref(Subject.NODE, next(iter(nodes)).key),)
         most = causes[0].count
         names = dict.fromkeys(
@@ -257,10 +263,12 @@ class CatalogProblems:
     def _node(self, node: NodeRow) -> Generator[None, None, Problem]:
         steady = self._node_checks.get(node, [])
         checks = steady or self._flapping_nodes[node]
-        is_planned = all(is_maintenance(check.record.id) for check in checks)
-        text, advice = "is in maintenance" if is_planned else "is not healthy", ""
-        severity = Severity.MAINTENANCE if is_planned else Severity.DEGRADED
-        if any(is_serf_check(check) for check in checks):
+        text, advice, severity = "is not healthy", "", Severity.DEGRADED
+        has_failed = any(map(is_serf_check, checks))
+        # A stopped server weakens the quorum, even if that is planned.
+        if is_node_in_maintenance(node) and not (has_failed and SERVER_SERVICE in node.services):
+            text, severity = "is in maintenance", Severity.MAINTENANCE
+        elif has_failed:
             verdict = self._verdict(node.name, self._result_filter)
             text, advice = NO_AGENT if verdict.is_host_up else SILENT, verdict.advice
         if not steady:
@@ -407,6 +415,17 @@ class CatalogProblems:
         )
 
 
+def _is_expected(check: CheckRow) -> bool:
+    """Return whether a check fails on an instance or node that is in maintenance.
+
+    A failed agent's `serfHealth` check is still reported, because the agent may be a server.
+    """
+    if is_maintenance(check.record.id) or is_serf_check(check):
+        return False
+    row = check.node.services.get(check.record.service_id)
+    return is_node_in_maintenance(check.node) if row is None else is_in_maintenance(row)
+
+
 def _add_check(
     check: CheckRow,
     by_node: dict[NodeRow, list[CheckRow]],
@@ -432,6 +451,14 @@ def _describe_unavailable(out: int, flapping: int, total: int) -> str:
         return f"{flapping} of {total} instances {flaps}"
     more = f", {flapping} more {flaps}" if flapping else ""
     return f"{out} of {total} instances {'is' if out == 1 else 'are'} down{more}"
+
+
+def _describe_maintenance(count: int, total: int) -> str:
+    if count < total:
+        return f"{count} of {total} instances {'is' if count == 1 else 'are'} in maintenance"
+    if total == 1:
+        return "its only instance is in maintenance"
+    return f"{'both' if total == 2 else f'all {total}'} instances are in maintenance"
 
 
 def _common_host(rows: Collection[ServiceRow]) -> str:

@@ -46,7 +46,8 @@ _DNS, _HTTP = Protocol.DNS, Protocol.HTTP
 """Aliases for the query path, because looking up an enum member is slower."""
 
 Key = tuple[Protocol, bytes | str | ServiceName | QueryName, str, int]
-"""The protocol, what was looked up, the client's address, and the outcome as a DNS response code.
+"""The protocol, what was looked up, the client's address, and the outcome as a DNS response code
+or `NO_INSTANCES`.
 
 What was looked up is a DNS name in wire format, an HTTP request target, or a parsed xDS name.
 """

@@ -7,17 +7,22 @@ minutes thus keeps an outage open, while a single `dig` is forgotten before an a
 
 from collections.abc import Generator, Iterable
 from contextlib import suppress
+from itertools import islice
 from typing import Final
 
+from dnsserver.names import CONNECT
 from svcmesh.catalog.records import QueryRecord
 from svcmesh.catalog.view.change_log import ChangeLog
+from svcmesh.catalog.view.departures import Departure, latest
 from svcmesh.catalog.view.view import CatalogView
+from svcmesh.diagnostics.absence import best_known, departure_of, departure_of_query, local_targets
 from svcmesh.diagnostics.lookups.counts import Protocol
 from svcmesh.diagnostics.lookups.messages import ASKED_NAMES_MAX, AskedName
 from svcmesh.diagnostics.lookups.names import QUERY_SUFFIX, bypass_suffix
 from svcmesh.diagnostics.lookups.table import Result, Row
 from svcmesh.queries.definition import QueryError
 from svcmesh.queries.execution import QueryEngine, QueryNotFoundError
+from svcmesh.routing.selectors import Selector
 
 REPORT_DELAY_S: Final = 30
 """How long a repeated failing lookup can take to reach the servers (`reporter.HEARTBEAT_S`)."""
@@ -46,14 +51,44 @@ def find_asked_names(
 ) -> Generator[None, None, list[AskedName]]:
     """Return the failing names that clients still ask for, except those that never existed."""
     found: dict[tuple[str, str], int] = {}
+    reported: dict[tuple[str, str], Departure | None] = {}
     for row in rows:
         yield
         left_s = asking_until_utc(row) - now_utc
         if left_s <= 0 or not (name := _name_to_check(engine, row)):
             continue
         if has_existed(engine.view, log, row, name):
-            found[name, row.service] = max(left_s, found.get((name, row.service), 0))
-    return [AskedName(*key, left_s) for key, left_s in found.items()][:ASKED_NAMES_MAX]
+            key = name, row.service
+            found[key] = max(left_s, found.get(key, 0))
+            reported[key] = latest((row.departure, reported.get(key)))
+    names: list[AskedName] = []
+    for key, left_s in islice(found.items(), ASKED_NAMES_MAX):
+        yield
+        departure = best_known(own_departure(engine, log, *key), reported[key])
+        names.append(AskedName(*key, left_s, departure))
+    return names
+
+
+def own_departure(engine: QueryEngine, log: ChangeLog, name: str, service: str) -> Departure | None:
+    """Return how instances last left a row's name, as far as this agent has seen it."""
+    view = engine.view
+    if (policy := view.routing.get(name)) is not None:
+        return departure_of(log, local_targets(policy, view.datacenter.lower()))
+    if (query := prepared_query(engine, name, service)) is not None:
+        return departure_of_query(view, log, query)
+    selector = local_selector(view, name, service)
+    return None if selector is None else departure_of(log, [selector])
+
+
+def local_selector(view: CatalogView, name: str, service: str) -> Selector | None:
+    """Return the selector for a row's name, or None if the name is in another datacenter."""
+    name = name.removesuffix(bypass_suffix(view))
+    if name == service:
+        return Selector(service)
+    if name == f"{service}.connect":
+        return Selector(CONNECT + service)
+    tag = name.removesuffix(f".{service}")
+    return None if tag == name else Selector(service, tag)
 
 
 def has_existed(view: CatalogView, log: ChangeLog, row: Row, name: str) -> bool:

@@ -5,6 +5,7 @@ from typing import Annotated, Final
 from msgspec import Meta, Struct
 
 from svcmesh.acl.rpc_methods import LenientNodeRpc
+from svcmesh.catalog.view.departures import Departure
 from svcmesh.diagnostics.lookups.table import Text, Time
 
 FAILING_CLIENTS_MAX: Final = 10_000
@@ -58,6 +59,8 @@ class AskedName(Struct, frozen=True, array_like=True, gc=False):
     service: Text
     left_s: Time
     """How much longer the name counts as in use without another lookup."""
+    departure: Departure | None = None
+    """How instances last left the name, as far as the server and its clients' agents know."""
 
 
 class ListAskedNames(LenientNodeRpc[list[AskedName]], frozen=True):

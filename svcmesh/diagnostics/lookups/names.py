@@ -9,12 +9,16 @@ from dnsserver.config import DnsConfig
 from dnsserver.labels import label_text, split_labels
 from dnsserver.names import CONNECT, Name, QueryName, ServiceName, parse_name
 from dnsserver.records import NOERROR, NXDOMAIN, A
+from dnsserver.responder import NO_INSTANCES
 from dnsserver.zones import Zones
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import QueryRecord, RoutingRecord
+from svcmesh.catalog.view.change_log import ChangeLog
+from svcmesh.catalog.view.departures import Departure
 from svcmesh.catalog.view.health import is_passing
 from svcmesh.catalog.view.rows import ServiceRow
 from svcmesh.catalog.view.view import CatalogView
+from svcmesh.diagnostics.absence import departure_of, departure_of_query, local_targets
 from svcmesh.diagnostics.lookups.counts import (
     CONNECT_PATHS,
     QUERY_PATH,
@@ -70,7 +74,10 @@ def is_down(view: CatalogView, service: str) -> bool:
 class LookupNames:
     """Converts the keys of `LookupCounts` to rows, according to the current catalog."""
 
-    def __init__(self, engine: QueryEngine, readiness: Readiness, dns: DnsConfig) -> None:
+    def __init__(
+        self, engine: QueryEngine, log: ChangeLog, readiness: Readiness, dns: DnsConfig
+    ) -> None:
+        self._log = log
         self._engine, self._view, self._readiness = engine, engine.view, readiness
         self._zones = Zones(dns)
         self.service_suffixes = self._zones.by_service_suffix
@@ -126,6 +133,12 @@ class LookupNames:
                 policy, text = None, text + bypass_suffix(self._view)
         service, rows = group.removeprefix(CONNECT), self._view.service_rows
         is_registered = policy is not None or (not is_remote and bool(rows(service) or rows(group)))
+        if rcode == NO_INSTANCES:
+            is_known = policy or self._has_instance(group, tag, query)
+            if not (is_remote or is_known or self._departure(group, tag, policy, query)):
+                # `_tcp.service`, or the end of a dotted tag, exists only as part of longer names.
+                return None
+            rcode = NOERROR if is_remote else NXDOMAIN
         # An HTTP request is counted before its response is known.
         is_answered = rcode == NOERROR and protocol is not _HTTP
         if is_suffix and is_answered and not is_registered:
@@ -161,7 +174,19 @@ class LookupNames:
             first_utc=now_utc,
             last_utc=now_utc,
             pause_s=0,
+            departure=self._departure(group, tag, policy, query)
+            if not is_remote and (hides_outage or result is not _OK)
+            else None,
         )
+
+    def _departure(
+        self, service: str, tag: str | None, policy: RoutingRecord | None, query: QueryRecord | None
+    ) -> Departure | None:
+        if query is not None:
+            return departure_of_query(self._view, self._log, query)
+        if policy is not None:
+            return departure_of(self._log, local_targets(policy, self._datacenter))
+        return self._log.departure(service, tag)
 
     def _has_instance(self, service: str, tag: str | None, query: QueryRecord | None) -> bool:
         """Return whether a name has an instance, healthy or not, and so is not a typo."""

@@ -32,6 +32,10 @@ class Change(IntEnum):
     """The row is new, or has a different result or service."""
 
 
+def _outcome(row: Row) -> tuple[object, ...]:
+    return row.result, row.is_down, row.service, row.departure and row.departure.has_failed
+
+
 class LookupRecorder:
     """Turns the counted lookups into rows. It records nothing until `start` is called."""
 
@@ -122,13 +126,15 @@ class LookupRecorder:
             row.failed += old.failed
             row.first_utc, row.pause_s = old.first_utc, longest_pause_s(old, row)
             row.has_existed |= old.has_existed
+            if row.is_failing:
+                row.departure = row.departure or old.departure
             # If a prepared query was deleted, keep the service that its clients were using.
             row.service = row.service or old.service
             if row.is_remote and row.has_existed and row.result is Result.UNKNOWN:
                 # DNS responds alike for an unknown service and one without healthy instances. This
                 # remote service has existed, so assume the latter.
                 row.result = Result.EMPTY
-            if (row.result, row.is_down, row.service) == (old.result, old.is_down, old.service):
+            if _outcome(row) == _outcome(old):
                 is_resumed = row.is_failing or row.last_utc - old.last_utc >= IDLE_S
                 change = Change.RESUMED if is_resumed else Change.COUNTS
         if change >= self.changes.get(key, change):

@@ -13,7 +13,9 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.view.change_log import ChangeLog
+from svcmesh.catalog.view.departures import Departure
 from svcmesh.config import AgentConfig
+from svcmesh.diagnostics.absence import best_known
 from svcmesh.diagnostics.lookups.demand import find_asked_names
 from svcmesh.diagnostics.lookups.messages import (
     ASKED_NAMES_MAX,
@@ -92,13 +94,14 @@ class LookupStats:
         self._rng, self._wall_clock = rng, wall_clock
         name = self._node_name = config().node_name
         self._recorder = LookupRecorder(
-            LookupNames(engine, readiness, config().dns_server_config())
+            LookupNames(engine, log, readiness, config().dns_server_config())
         )
         self.counts = self._recorder.counts
         self.open_requests: Callable[[], Iterable[tuple[str, str]]] = tuple
         """Returns the target and client of each open blocking query. The HTTP API provides it."""
         self._engine, self._log = engine, log
-        self._asked_until_at: dict[tuple[str, str], float] = {}
+        self._asked: dict[tuple[str, str], tuple[float, Departure | None]] = {}
+        """By name and service, until when it counts as in use, and how its instances left."""
         self._reporter = LookupReporter(
             self._recorder,
             calls,
@@ -167,8 +170,8 @@ class LookupStats:
             return await self.server.failing_clients()
         return await self._ask_server(ListFailingClients(self._node_name))
 
-    async def asked_names(self) -> list[tuple[str, str]]:
-        """Return the failing names that clients still ask for, each with its service.
+    async def asked_names(self) -> list[tuple[str, str, Departure | None]]:
+        """Return the failing names that clients still ask for, each with its service and departure.
 
         A server that has just started lacks reports. Servers therefore ask each other too, and
         a name is remembered until it expires. This sets the current task's ACL token.
@@ -180,12 +183,13 @@ class LookupStats:
             own = await run_sliced(find_asked_names(self._engine, self._log, rows, now_utc=now_utc))
         now = asyncio.get_running_loop().time()
         reported = await self._ask_server(ListAskedNames(self._node_name))
-        known = {key: at for key, at in self._asked_until_at.items() if at > now}
-        for one in (*own, *reported):
+        known = {key: entry for key, entry in self._asked.items() if entry[0] > now}
+        for one in (*reported, *own):
             key = one.name, one.service
-            known[key] = max(known.get(key, now), now + one.left_s)
-        self._asked_until_at = dict(islice(known.items(), ASKED_NAMES_MAX))
-        return sorted(self._asked_until_at)
+            until_at, departure = known.get(key, (now, None))
+            known[key] = max(until_at, now + one.left_s), best_known(one.departure, departure)
+        self._asked = dict(islice(known.items(), ASKED_NAMES_MAX))
+        return [(*key, self._asked[key][1]) for key in sorted(self._asked)]
 
     async def _ask_server(self, request: Rpc[list[T]]) -> list[T]:
         """Return the response of another server, or an empty list if there is none."""

@@ -10,6 +10,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta, Struct
 
+from svcmesh.catalog.view.departures import Departure
 from svcmesh.diagnostics.lookups.counts import Protocol
 from svcmesh.errors import DecodeError
 
@@ -69,6 +70,11 @@ class Row(Struct, array_like=True, gc=False):
     last_utc: Time
     pause_s: Time | None = None
     """The longest pause in the current series of failing lookups. None if it was not recorded."""
+    departure: Departure | None = None
+    """While the lookups fail, how instances last left the name, if the agent has seen that.
+
+    It informs servers that were down at the time, and outlasts the change history.
+    """
 
     @property
     def is_failing(self) -> bool:
@@ -113,6 +119,8 @@ class Snapshot(Struct, array_like=True):
         self.known_since_utc = convert(self.known_since_utc)
         for row in self.rows:
             row.first_utc, row.last_utc = convert(row.first_utc), convert(row.last_utc)
+            if (departure := row.departure) is not None:
+                row.departure = Departure(convert(int(departure.at_utc)), departure.has_failed)
 
 
 class LookupTable:

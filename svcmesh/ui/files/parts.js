@@ -12,6 +12,7 @@ const STATES = {
   failed: ["✕", "Failed"],
   flapping: ["≈", "Flapping"],
   warning: ["!", "Warning"],
+  withdrawn: ["−", "Withdrawn"],
   maintenance: ["‖", "Maintenance"],
   healthy: ["✓", "Healthy"],
   passing: ["✓", "Passing"],

@@ -19,8 +19,11 @@ export const FILTERED = "Instances that your token cannot read are not counted, 
 const KINDS = { targets: "Targets", failover: "Failover", nearest: "Nearest datacenter" };
 
 /** Return the `STEPS` entry of a policy. The agent evaluates policies with the user's token. */
-const stepOf = ({ Step: step }, isFiltered) =>
-  isFiltered && step === "none" ? NONE_VISIBLE : (STEPS[step] ?? ["unknown", step, ""]);
+function stepOf({ Step: step, Withdrawn: isWithdrawn }, isFiltered) {
+  const found = STEPS[step] ?? ["unknown", step, ""];
+  if (isWithdrawn) return ["withdrawn", found[1], "The targets were withdrawn on request."];
+  return isFiltered && step === "none" ? NONE_VISIBLE : found;
+}
 
 /** "5%". A share is rounded to neither 0 nor 100% unless it is exactly that. */
 function percent(share) {
@@ -28,11 +31,12 @@ function percent(share) {
   return `${Number((share * 100).toFixed(isExtreme ? 4 : 1))}%`;
 }
 
-function healthOf(target, isServing) {
+function healthOf(target, isServing, isWithdrawn) {
   if (target.Unreachable)
     return ["failed", isServing ? `unreachable, ${target.Selected} last known` : "unreachable"];
   if (target.Healthy === null) return ["unknown", target.Weight ? "looked up when needed" : "not looked up"];
-  return target.Healthy ? ["healthy", `${target.Healthy} healthy`] : ["critical", "none healthy"];
+  if (target.Healthy) return ["healthy", `${target.Healthy} healthy`];
+  return [isWithdrawn ? "withdrawn" : "critical", "none healthy"];
 }
 
 /** Render a target. `share` is its current share, or null if its stage is not in effect. */
@@ -49,13 +53,13 @@ function target(dc, one, share, [status, ...notes]) {
 const scopeOf = ({ Scope: scope, Selected: selected }) =>
   scope && `${selected} ${scope.startsWith("node ") ? "on" : "in"} ${scope}`;
 
-function targets(dc, all, isActive) {
+function targets(dc, all, isActive, isWithdrawn) {
   const total = all.reduce((sum, one) => sum + one.Weight, 0);
   return all.map((one) => {
     const planned = one.Weight / total;
     const isPlanned = isActive ? Math.abs(one.Share - planned) < 1e-5 : all.length === 1;
     return target(dc, one, isActive ? one.Share : null, [
-      ...healthOf(one, one.Share > 0),
+      ...healthOf(one, one.Share > 0, isWithdrawn),
       isActive && scopeOf(one),
       !isPlanned && `set to ${percent(planned)}`,
     ]);
@@ -68,7 +72,8 @@ function stagesOf(dc, policy) {
   const isOpen = policy.Step === "fail-open";
   const stages = policy.Stages.map((stage) => {
     const isActive = stage.Active && !isOpen;
-    return { title: KINDS[stage.Kind], isActive, rows: targets(dc, stage.Targets, isActive) };
+    const rows = targets(dc, stage.Targets, isActive, policy.Withdrawn);
+    return { title: KINDS[stage.Kind], isActive, rows };
   });
   if (policy.NearestN && !policy.Stages.some((stage) => stage.Kind === "nearest")) {
     stages.push({ title: KINDS.nearest, rows: h("li.about", "No other datacenter is known") });

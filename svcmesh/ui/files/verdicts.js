@@ -17,9 +17,11 @@ export const listsAll = ({ Problems: listed, Counts: counts }) =>
 /** Return the health status that results from `checks`, and the reason. */
 export function healthOf(checks) {
   const critical = checks.filter((one) => one.Status === "critical");
-  const takesPrecedence = (one) => isMaintenance(one) || one.CheckID === "serfHealth";
   const worst =
-    critical.find(takesPrecedence) ?? critical[0] ?? checks.find((one) => one.Status === "warning");
+    critical.find(isMaintenance) ??
+    critical.find((one) => one.CheckID === "serfHealth") ??
+    critical[0] ??
+    checks.find((one) => one.Status === "warning");
   if (!worst) return ["passing", ""];
   if (isMaintenance(worst)) return ["maintenance", worst.Notes];
   if (worst.CheckID === "serfHealth") return ["failed", "the node does not answer"];
@@ -32,7 +34,8 @@ export const serviceProblems = memoize((overview) => {
   const note = (name, one, text) =>
     found.has(name.toLowerCase()) || found.set(name.toLowerCase(), [one.Severity, text]);
   const problems = overview?.Problems ?? [];
-  const isOwn = (one) => one.Subject === "service" || (one.Subject === "routing" && one.Severity === "outage");
+  const isOwn = (one) =>
+    one.Subject === "service" || (one.Subject === "routing" && ["outage", "withdrawn"].includes(one.Severity));
   const bySeverity = (one, other) => RANKS.indexOf(one.Severity) - RANKS.indexOf(other.Severity);
   for (const one of problems.filter(isOwn).sort(bySeverity)) {
     const [cause] = one.Causes;

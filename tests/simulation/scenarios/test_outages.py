@@ -1,4 +1,4 @@
-"""A name that is in use and has no answer is an outage, and unknown is not healthy."""
+"""A name in use without an answer is an outage or withdrawn, and unknown is not healthy."""
 
 import pytest
 
@@ -6,17 +6,24 @@ slow = pytest.mark.slow
 EXPIRING = {"TTL": "1h", "Status": "passing", "DeregisterCriticalServiceAfter": "1m"}
 
 
-def outages(node):
-    """Return the names with an outage, on which `doctor` and both kinds of metrics must agree."""
+def outages(node, state="outage"):
+    """Return the services in a state, on which `doctor` and both kinds of metrics must agree."""
     details = node.get("agent/doctor")["Details"]
-    names = [one["Name"] for one in details if one["Severity"] == "outage" and one["Name"]]
+    names = [one["Name"] for one in details if one["Severity"] == state and one["Name"]]
     lines = node.http("GET", "agent/metrics/services").text.splitlines()
-    alerting = [one for one in lines if one.startswith("consul_service_outage") and one[-1] == "1"]
+    alerting = [
+        one for one in lines if one.startswith(f"consul_service_{state}") and one[-1] == "1"
+    ]
     assert [line.split('"')[1] for line in alerting] == names
     gauges = node.get("agent/metrics")["Gauges"]
-    counted = [one for one in gauges if one["Labels"].get("severity") == "outage"]
+    counted = [one for one in gauges if one["Labels"].get("severity") == state]
     assert sum(one["Value"] for one in counted if one["Labels"]["subject"] != "store") == len(names)
     return names
+
+
+def withdrawn(node):
+    assert outages(node) == []
+    return outages(node, "withdrawn")
 
 
 def keep_asking(cluster, node, seconds, name="web.service"):
@@ -49,7 +56,7 @@ def test_open_blocking_query_counts_as_asking(cluster):
     index = s1.http("GET", "health/service/web").headers["x-consul-index"]
     watch = s1.begin("GET", f"health/service/web?index={index}&wait=80s")
     cluster.advance(75)
-    assert outages(s1) == ["web"]
+    assert withdrawn(s1) == ["web"]
     assert [row["Count"] for row in s1.get("lookups")["Lookups"]] == [2]
     watch.wait()
     cluster.advance(55)
@@ -58,17 +65,17 @@ def test_open_blocking_query_counts_as_asking(cluster):
 
 
 @slow
-def test_outage_after_the_last_host_left_survives_a_server_restart(cluster):
+def test_withdrawal_of_the_last_host_survives_a_server_restart(cluster):
     s1, s2, _, c1, c2 = cluster.start("s1 s2 s3 c1 c2", secure=True)
     c1.register("web", 80)
     cluster.advance(2)
     c1.leave()
     (c3,) = cluster.start("c3")  # This client has never seen the service.
     keep_asking(cluster, c3, 70)
-    assert outages(s1) == outages(c2) == ["web"]
+    assert withdrawn(s1) == withdrawn(c2) == withdrawn(c3) == ["web"]
     s2.restart()
     cluster.wait_until(lambda: s2.http("GET", "agent/metrics/services").status == 200)
-    assert outages(s2) == ["web"]
+    assert withdrawn(s2) == ["web"]
     assert reasons(s2, "web") == ["when its node left"]
     token = s1.put("acl/token", {})["SecretID"]
     hidden = s1.http("GET", "agent/metrics/services", token=token)
@@ -77,13 +84,13 @@ def test_outage_after_the_last_host_left_survives_a_server_restart(cluster):
 
 
 @slow
-def test_agent_without_servers_reports_the_outages_of_its_own_clients(cluster):
+def test_agent_without_servers_reports_the_failing_names_of_its_own_clients(cluster):
     c1, c2 = cluster.start("c1 c2")
     c2.register("web", 80)
     keep_asking(cluster, c1, 3)
     c2.put("agent/service/deregister/web")
     keep_asking(cluster, c1, 6)
-    assert outages(c1) == ["web"]
+    assert withdrawn(c1) == ["web"]
 
 
 @slow
@@ -91,6 +98,11 @@ def test_name_in_another_datacenter_is_an_outage_where_it_is_looked_up(cluster):
     s1, t1 = cluster.start("s1 t1")
     t1.register("web", 80)
     keep_asking(cluster, s1, 6, "web.service.dc2")
+    t1.put("agent/service/deregister/web")
+    keep_asking(cluster, s1, 15, "web.service.dc2")
+    assert withdrawn(s1) == ["web"]
+    t1.register("web", 80)
+    t1.put("agent/check/fail/service:web")
     t1.put("agent/service/deregister/web")
     keep_asking(cluster, s1, 15, "web.service.dc2")
     assert outages(s1) == ["web"]
@@ -155,7 +167,7 @@ def test_duplicate_name_is_not_reported_after_the_agent_stops_or_is_renamed(clus
 
 
 @pytest.mark.parametrize("protocol", ["DNS", "HTTP"])
-def test_redirect_does_not_hide_the_outage_of_a_client_that_bypasses_it(cluster, protocol):
+def test_redirect_does_not_hide_the_failing_lookups_of_a_client_that_bypasses_it(cluster, protocol):
     (s1,) = cluster.start("s1")
     for name in "web", "shop":
         s1.register(name, 80)
@@ -167,13 +179,13 @@ def test_redirect_does_not_hide_the_outage_of_a_client_that_bypasses_it(cluster,
                 s1.dns("web.service.dc1") if protocol == "DNS" else s1.get("health/service/web")
             assert s1.dns("web.service").code == "NOERROR"
             assert s1.get("health/service/web?routed")
-        assert outages(s1) == ["web"] * bypasses
+        assert withdrawn(s1) == ["web"] * bypasses
     s1.register("web", 80)
     assert outages(s1) == []
 
 
 @pytest.mark.parametrize("fault", ["untagged", "deregistered", "left"])
-def test_vanished_tag_is_an_outage_for_a_client_that_never_saw_it(cluster, fault):
+def test_vanished_tag_is_withdrawn_for_a_client_that_never_saw_it(cluster, fault):
     s1, c1 = cluster.start("s1 c1")
     s1.register("db", 80)
     c1.register("db", 80, Tags=["Primary"])
@@ -185,10 +197,10 @@ def test_vanished_tag_is_an_outage_for_a_client_that_never_saw_it(cluster, fault
     else:
         c1.leave()
     keep_asking(cluster, s1, 15, "typo.db.service")
-    assert outages(s1) == []
+    assert withdrawn(s1) == []
     s1.restart()
     keep_asking(cluster, s1, 30, "primary.db.service")
-    assert outages(s1) == ["db"]
+    assert withdrawn(s1) == ["db"]
 
 
 def test_outage_of_a_tag_is_dated_by_the_failing_instance(cluster):

@@ -20,12 +20,14 @@ PATH = "/v1/agent/metrics/services"
 
 
 def samples(answer):
-    """Return the values by service, then by status, name or "outage"."""
+    """Return the values by service, then by status, name, "outage" or "withdrawn"."""
     found = {}
     for family in text_string_to_metric_families(answer.text):
         for one in family.samples:
-            key = one.labels.get("status") or one.labels.get("name") or "outage"
-            found.setdefault(one.labels["service"], {})[key] = one.value
+            kind = one.name.removeprefix("consul_service_")
+            key = {"instances": one.labels.get("status"), "available": one.labels.get("name")}
+            values, key = found.setdefault(one.labels["service"], {}), key.get(kind, kind)
+            values[key] = values.get(key, 0) + one.value
     return found
 
 
@@ -45,7 +47,8 @@ async def test_instances_are_counted_by_status(client, agent, statuses, availabl
         is_planned = status == "maintenance"
         story.fail(node, **{"id": SERVICE_MAINTENANCE_PREFIX} if is_planned else {"status": status})
     counts = {one: statuses.count(one) for one in ("passing", "warning", "critical", "maintenance")}
-    assert samples(await client.get(PATH)) == {"web": counts | {"web": available, "outage": outage}}
+    states = {"web": available, "outage": outage, "withdrawn": 0}
+    assert samples(await client.get(PATH)) == {"web": counts | states}
 
 
 async def test_availability_follows_the_policy(client, agent):

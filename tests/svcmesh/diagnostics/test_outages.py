@@ -10,6 +10,7 @@ from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import NODE_MAINTENANCE, CheckRecord, Kind, QueryRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode, RecordChanged
+from svcmesh.catalog.view.departures import Departure
 from svcmesh.diagnostics.lookups.counts import Protocol
 from svcmesh.diagnostics.lookups.demand import asking_until_utc
 from svcmesh.diagnostics.lookups.table import Result, Row
@@ -27,9 +28,15 @@ async def outages(cluster, authorizer=EVERYTHING):
 
 
 def vanish(agent, name="db"):
+    """Deregister a service while its check fails."""
     deregister(agent, name)
-    change = RecordChanged(HOST, Kind.SERVICE, name, ServiceRecord(name, name), None)
-    agent.changes.note(change, is_synced=True, now_utc=1.0)
+    check = CheckRecord("c", "c", "critical", service_id=name)
+    agent.changes.note(
+        RecordChanged(HOST, Kind.CHECK, "c", None, check),
+        RecordChanged(HOST, Kind.SERVICE, name, ServiceRecord(name, name), None),
+        is_synced=True,
+        now_utc=1.0,
+    )
 
 
 FAULTS = {
@@ -59,7 +66,7 @@ FAULTS = {
         ("misrouted", "/v1/health/service/db?routed", "canary.db has no healthy instance"),
         ("misrouted", "/v1/health/service/db", None),
         ("failing", "replica.db.service", "db: its only instance is down"),
-        ("maintenance", "db.service", "in maintenance"),
+        ("maintenance", "db.service", None),
         ("redirected", "db.service", None),
     ],
 )
@@ -140,7 +147,7 @@ async def test_agent_remembers_the_names_while_no_server_responds(cluster):
     cluster.server.dns("db.service", NXDOMAIN)
     for cluster.is_connected in True, False:
         await sleep(2)
-        assert await cluster.client.stats.asked_names() == [("db", "db")]
+        assert await cluster.client.stats.asked_names() == [("db", "db", Departure(1.0, True))]
 
 
 @in_cluster
@@ -189,7 +196,7 @@ def test_prepared_query_is_judged_by_its_own_criteria(lookup, name):
         health = await service_health(
             agent.view, agent.router, unanswered, ResultFilter(EVERYTHING)
         )
-        assert (health["db"].is_outage, health["db"].answers) == (True, {"db": True})
+        assert (health["db"].outages, health["db"].answers) == (("prepared query",), {"db": True})
         register(agent, "db", "replica")
         assert await outages(cluster) == []
 

@@ -74,7 +74,7 @@ def test_passing_service_blamed_by_several_others_is_reported() -> None:
         ),
         (
             [service("db", at=9), *(service(f"s{number}") for number in range(5))],
-            "db is down; 5 services are down too",
+            "db is down; 5 other services are down too",
         ),
         ([node("n2", "db")], "n2 does not answer"),
         (

@@ -103,19 +103,21 @@ def test_maintenance_sorts_last_even_if_no_instance_is_left(world: World) -> Non
     assert lines(world) == [
         "warning service db: has a warning",
         "warning service web: 1 of 2 instances has a warning",
-        "maintenance service web: 1 of 2 instances is down",
+        "maintenance service web: 1 of 2 instances is in maintenance",
     ]
     assert detect(world)[2].causes[0].text == "in maintenance: disk"
     world.put(N2, check("critical", "web-2", "_service_maintenance:web-2"))
-    assert lines(world)[-1] == "maintenance service web: both instances are down"
+    assert lines(world)[-1] == "maintenance service web: both instances are in maintenance"
 
 
-def test_maintenance_combined_with_a_failure_is_degraded(world: World) -> None:
+def test_instance_in_maintenance_does_not_count_as_down(world: World) -> None:
     world.put(N1, ServiceRecord("web-3", "web", port=81))
     world.put(N1, check("critical", "web-1", "_service_maintenance:web-1"))
     world.put(N1, check("warning", "web-3"))
     world.apply(NodeHealthChanged(N2.node_id, is_alive=False))
-    assert "degraded service web: 2 of 3 instances are down" in lines(world)
+    assert not any(line.startswith("degraded service") for line in lines(world))
+    world.put(N2, check("critical", "web-2"))
+    assert "degraded service web: 1 of 3 instances is down, 1 in maintenance" in lines(world)
     assert not any(line.startswith("warning") for line in lines(world))
 
 

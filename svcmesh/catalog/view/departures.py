@@ -1,0 +1,113 @@
+"""Tracks whether the instances that left a name had failed or were withdrawn on request. No I/O.
+
+A tombstone carries no reason, so each agent judges a removal by the checks that were critical at
+that time. `change_log.py` feeds both classes, and stores the result in its entries.
+"""
+
+from collections.abc import Iterable
+from itertools import takewhile
+from typing import Annotated, Final
+
+from msgspec import Meta, Struct
+
+from svcmesh.catalog.records import is_maintenance
+from svcmesh.lib.loop.bounded_dict import BoundedDict
+
+TOGETHER_S: Final = 10.0
+"""Instances that leave a name within this time count as having been its last ones together."""
+REMOVAL_S: Final = 0.25
+"""The longest time between the removals of an instance's checks and of the instance."""
+NAMES_MAX: Final = 40_000
+
+
+class Departure(Struct, frozen=True, array_like=True, gc=False):
+    """When instances last left a name, by deregistration or by losing a tag, and why."""
+
+    at_utc: Annotated[float, Meta(ge=0, le=2**36)]
+    has_failed: bool
+    """Whether one of them had failed. Otherwise all were withdrawn on request."""
+
+
+def latest(departures: Iterable[Departure | None]) -> Departure | None:
+    """Return the latest of the known departures. A failure wins a tie."""
+    known = (one for one in departures if one is not None)
+    return max(known, key=lambda one: (one.at_utc, one.has_failed), default=None)
+
+
+class Departures:
+    """The latest departure from each service, and from each of its tags."""
+
+    def __init__(self) -> None:
+        self._by_name: BoundedDict[tuple[str, str | None], tuple[Departure, int]]
+        self._by_name = BoundedDict(NAMES_MAX)
+        """By lowercase service and tag, the departure and the number of its change log entry."""
+
+    def of(self, service: str, tag: str | None) -> Departure | None:
+        found = self._by_name.get((service.lower(), tag and tag.lower()))
+        return None if found is None else found[0]
+
+    def note(
+        self, service: str, tag: str | None, new: Departure, *, number: int, registered: int
+    ) -> None:
+        """Record that an instance left a name, in the change log entry `number`.
+
+        `registered` is the number of the entry that registered the instance, or 0 if unknown.
+        """
+        key = service.lower(), tag and tag.lower()
+        old, old_number = self._by_name.get(key, (new, 0))
+        # An instance that was registered after a failure has repaired it.
+        was_with_failed = old.has_failed and not new.has_failed and registered < old_number
+        if not (was_with_failed and new.at_utc - old.at_utc <= TOGETHER_S):
+            self._by_name[key] = new, number
+
+
+class CriticalChecks:
+    """The IDs of the catalog's critical checks, by the instance or node that they belong to.
+
+    A node is identified by its node ID, or by its name if it is external.
+    """
+
+    def __init__(self) -> None:
+        self._ids: dict[tuple[str, str], set[str]] = {}
+        """By node and service ID, which is empty for node checks."""
+        self._removed_utc: dict[tuple[str, str, str], float] = {}
+        """When each check that `discard_later` has kept was removed, oldest first."""
+
+    def add(self, node: str, service_id: str, check_id: str) -> None:
+        self._ids.setdefault((node, service_id), set()).add(check_id)
+        self._removed_utc.pop((node, service_id, check_id), None)
+
+    def discard(self, node: str, service_id: str, check_id: str) -> None:
+        if (ids := self._ids.get((node, service_id))) is not None:
+            ids.discard(check_id)
+            if not ids:
+                del self._ids[node, service_id]
+
+    def discard_later(self, node: str, service_id: str, check_id: str, *, now_utc: float) -> None:
+        """Keep a removed check for `REMOVAL_S`, because its instance may be removed right after."""
+        self._removed_utc[node, service_id, check_id] = now_utc
+
+    def expire(self, *, now_utc: float) -> None:
+        """Discard the checks that were removed at least `REMOVAL_S` ago."""
+        old = takewhile(lambda item: abs(now_utc - item[1]) >= REMOVAL_S, self._removed_utc.items())
+        for key, _ in [*old]:
+            del self._removed_utc[key]
+            self.discard(*key)
+
+    def forget_removed(self, node: str, service_id: str) -> None:
+        """Discard the removed checks of an instance now, because they are not its successor's."""
+        for check_id in self.own(node, service_id):
+            if self._removed_utc.pop((node, service_id, check_id), None) is not None:
+                self.discard(node, service_id, check_id)
+
+    def own(self, node: str, service_id: str) -> list[str]:
+        """Return an instance's critical checks, without those of its node."""
+        return sorted(self._ids.get((node, service_id), ()))
+
+    def of(self, node: str, service_id: str) -> list[str]:
+        """Return the critical checks that exclude an instance, its own first."""
+        return self.own(node, service_id) + (self.own(node, "") if service_id else [])
+
+    def maintenance(self, node: str, service_id: str) -> list[str]:
+        """Return the maintenance checks of an instance and its node."""
+        return [*filter(is_maintenance, self.of(node, service_id))]

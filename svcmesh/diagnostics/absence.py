@@ -1,0 +1,154 @@
+"""Decides why a name has no answer: because of a failure, or on request. No I/O.
+
+`doctor`, `why`, the web UI and the metrics all report the result of `classify`.
+"""
+
+from collections.abc import Iterable, Sequence
+from enum import StrEnum
+from typing import Final
+
+from dnsserver.pool import ServicePool
+from svcmesh.catalog.records import HealthStatus, QueryRecord, RoutingRecord, is_maintenance
+from svcmesh.catalog.view.change_log import ChangeLog
+from svcmesh.catalog.view.departures import Departure, latest
+from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
+from svcmesh.catalog.view.view import CatalogView
+from svcmesh.diagnostics.sidecars import served_instances
+from svcmesh.routing.evaluation import Found, Step, stages_of
+from svcmesh.routing.router import Routed, Rows
+from svcmesh.routing.selectors import Selector
+
+AGREEMENT_S: Final = 5.0
+"""Two agents that date a departure this close together have seen the same one."""
+
+
+class Absence(StrEnum):
+    """Why a name has no answer. The values are sent to other datacenters."""
+
+    OUTAGE = "outage"
+    """Of the instances that last answered, at least one has failed."""
+    WITHDRAWN = "withdrawn"
+    """They are all in maintenance, or were deregistered, left or lost their tag on request."""
+    NOTHING = "nothing"
+    """No instance is known to have had the name."""
+
+
+def classify(
+    instances: Iterable[ServiceRow], departure: Departure | None, log: ChangeLog
+) -> Absence:
+    """Return why a name has no answer.
+
+    `instances` are the name's registered instances, of which none is healthy. `departure` is the
+    latest removal of an instance from the name, if one is known.
+    """
+    withdrawn_utc: float | None = None
+    for row in instances:
+        if not (checks := _maintenance_checks(row)):
+            return Absence.OUTAGE
+        began_utc = log.maintenance_since(row.node.owner, [one.record.id for one in checks])
+        withdrawn_utc = max(began_utc, withdrawn_utc or 0.0)
+    if departure is None:
+        return Absence.NOTHING if withdrawn_utc is None else Absence.WITHDRAWN
+    is_failure_latest = withdrawn_utc is None or departure.at_utc > withdrawn_utc
+    return Absence.OUTAGE if departure.has_failed and is_failure_latest else Absence.WITHDRAWN
+
+
+def are_targets_withdrawn(
+    view: CatalogView, log: ChangeLog, routed: Routed, reported: Departure | None = None
+) -> bool:
+    """Return whether the `lacking_targets` of a policy were withdrawn, and none has failed.
+
+    `reported` is the latest departure from the local targets that other agents know of.
+    """
+    targets = lacking_targets(routed)
+    local = [one.of.selector for one in targets if not one.of.target.datacenter]
+    found = {
+        classify(instances_of(view, local), best_known(departure_of(log, local), reported), log),
+        *(_remote_absence(one) for one in targets if one.of.target.datacenter),
+    }
+    return found - {Absence.NOTHING} == {Absence.WITHDRAWN}
+
+
+def lacking_targets(routed: Routed) -> list[Found[Rows]]:
+    """Return the targets that a policy passed over, because they have too few healthy instances."""
+    decision = routed.decision
+    lacking: list[Found[Rows]] = []
+    for stage, found in decision.reached:
+        if decision.step in (Step.TARGETS, Step.FAILOVER) and stage is decision.stage:
+            break
+        lacking += found
+    return lacking
+
+
+def _remote_absence(target: Found[Rows]) -> str:
+    """Return what another datacenter's `classify` says of a target there."""
+    if not isinstance(target.result, ServicePool):
+        return Absence.OUTAGE
+    return target.result.absence or Absence.NOTHING
+
+
+def is_in_maintenance(row: ServiceRow) -> bool:
+    """Return whether an instance is in maintenance, whatever its other checks say."""
+    return bool(_maintenance_checks(row))
+
+
+def is_node_in_maintenance(node: NodeRow) -> bool:
+    return any(map(_is_maintenance, node.node_checks))
+
+
+def _maintenance_checks(row: ServiceRow) -> list[CheckRow]:
+    """Return the checks that put an instance, or all that it is a sidecar of, into maintenance."""
+    if found := [*filter(_is_maintenance, (*row.checks, *row.node.node_checks))]:
+        return found
+    served = [[*filter(_is_maintenance, one.checks)] for one in served_instances(row)]
+    return [check for checks in served for check in checks] if all(served) else []
+
+
+def _is_maintenance(check: CheckRow) -> bool:
+    return check.record.status == HealthStatus.CRITICAL and is_maintenance(check.record.id)
+
+
+def instances_of(view: CatalogView, selectors: Iterable[Selector]) -> list[ServiceRow]:
+    """Return the instances that any of `selectors` would select if they were healthy."""
+    return [
+        row
+        for selector in selectors
+        for row in view.service_rows(selector.service)
+        if selector.has_tags(row.record.tags)
+    ]
+
+
+def local_targets(policy: RoutingRecord, datacenter: str) -> list[Selector]:
+    """Return the targets and failovers in `datacenter` to which a policy can send traffic."""
+    targets = (one for stage in stages_of(policy, datacenter) for one in stage.targets)
+    return [one.selector for one in targets if one.weight and not one.target.datacenter]
+
+
+def departure_of(log: ChangeLog, selectors: Sequence[Selector]) -> Departure | None:
+    """Return the latest departure from any of `selectors` that this agent has observed."""
+    return latest(log.departure(one.service, one.tag) for one in selectors)
+
+
+def departure_of_query(view: CatalogView, log: ChangeLog, query: QueryRecord) -> Departure | None:
+    """Return the latest departure that can explain why a prepared query selects nothing.
+
+    The history has only the tags of former instances. If a query also has other criteria, and its
+    service still has instances, a departure must be newer than the query.
+    """
+    required = [tag for tag in query.tags or () if not tag.startswith("!")]
+    tags: Sequence[str | None] = required or (None,)
+    found = latest(log.departure(query.service, tag) for tag in tags)
+    has_criteria = (
+        len(query.tags or ()) > len(required[:1]) or query.service_meta or query.node_meta
+    )
+    is_doubtful = has_criteria and view.service_rows(query.service.lower())
+    if found and is_doubtful and found.at_utc < log.query_written_utc(query.id):
+        return None
+    return found
+
+
+def best_known(own: Departure | None, reported: Departure | None) -> Departure | None:
+    """Return the departure that this agent observed, unless another agent knows a later one."""
+    if own is None or (reported is not None and reported.at_utc > own.at_utc + AGREEMENT_S):
+        return reported
+    return own

@@ -1,0 +1,142 @@
+"""A name without an answer is an outage only if one of its last instances failed."""
+
+import pytest
+
+from tests.simulation.scenarios.test_outages import keep_asking, outages, withdrawn
+
+slow = pytest.mark.slow
+BLUE = {"Targets": [{"Name": "blue.web", "Weight": 1}]}
+
+
+def act(cluster, s1, c1, steps):
+    """Run `steps` on the instances `a` and `b` of `web`, which run on `c1`."""
+    actions = {
+        "register": lambda id_: c1.register("web", 80, ID=id_, Tags=["blue"]),
+        "untag": lambda id_: c1.register("web", 80, ID=id_),
+        "fail": lambda id_: c1.put(f"agent/check/fail/service:{id_}"),
+        "deregister": lambda id_: c1.put(f"agent/service/deregister/{id_}"),
+        "maint": lambda id_: c1.put(f"agent/service/maintenance/{id_}?enable=true"),
+        "unmaint": lambda id_: c1.put(f"agent/service/maintenance/{id_}?enable=false"),
+        "maint-host": lambda: c1.put("agent/maintenance?enable=true"),
+        "leave": c1.leave,
+        "kill": lambda: (c1.kill(), cluster.advance(30)),
+        "force-leave": lambda: s1.put("agent/force-leave/c1"),
+        "wait": lambda: cluster.advance(20),
+    }
+    for step in steps.split(", "):
+        name, *arguments = step.split()
+        actions[name](*arguments)
+        cluster.advance(0.5)
+
+
+def assert_state(node, is_outage):
+    assert (outages(node), outages(node, "withdrawn")) == (
+        ["web"] * is_outage,
+        ["web"] * (not is_outage),
+    )
+
+
+@pytest.mark.parametrize(
+    ("steps", "is_outage"),
+    [
+        ("deregister a", False),
+        ("fail a, deregister a", True),
+        ("maint a, fail a", False),
+        ("kill, force-leave", True),
+        *(
+            pytest.param(*case, marks=slow)
+            for case in [
+                ("leave", False),
+                ("fail a, leave", True),
+                ("fail a, maint a", False),
+                ("maint a, fail a, deregister a", False),
+                ("maint a, unmaint a, fail a, deregister a", True),
+                ("maint-host, fail a, kill", False),
+                ("maint a, kill", False),
+                ("maint-host, kill, force-leave", False),
+                ("register b, fail a, deregister a, deregister b", True),
+                ("register b, fail a, deregister a, wait, deregister b", False),
+                ("register b, fail a, deregister a, wait, maint b", False),
+                ("register b, maint b, fail a, deregister a", True),
+                ("register b, maint b, fail a, deregister a, wait, deregister b", True),
+                ("fail a, deregister a, register b, deregister b", False),
+            ]
+        ),
+    ],
+)
+def test_state_of_a_name_follows_its_last_instances(cluster, steps, is_outage):
+    s1, c1 = cluster.start("s1 c1")
+    act(cluster, s1, c1, f"register a, {steps}")
+    keep_asking(cluster, s1, 15)
+    assert_state(s1, is_outage)
+    details = s1.get("agent/doctor")["Details"]
+    assert [one["Clients"] for one in details if one["Name"] == "web"] == [["s1"]]
+    others = [
+        one["Text"] for one in details if one["Subject"] == "node" and one["Severity"] == "degraded"
+    ]
+    assert is_outage or others == ["has no running agent"] * (steps == "maint a, kill")
+
+
+@pytest.mark.parametrize("name", ["blue.web.service", "web.service", "blue.query"])
+@pytest.mark.parametrize(
+    ("steps", "is_outage"),
+    [
+        ("fail a", True),
+        ("untag a", False),
+        pytest.param("deregister a", False, marks=slow),
+        pytest.param("maint a, fail a", False, marks=slow),
+        pytest.param("fail a, deregister a", True, marks=slow),
+    ],
+)
+def test_tag_policy_and_query_are_judged_by_their_own_instances(cluster, name, steps, is_outage):
+    (s1,) = cluster.start("s1")
+    s1.register("web", 81, ID="green", Tags=["green"])
+    s1.put("routing/web", BLUE)
+    s1.http("POST", "query", {"Name": "blue", "Service": {"Service": "web", "Tags": ["blue"]}})
+    act(cluster, s1, s1, "register a")
+    keep_asking(cluster, s1, 3, name)
+    act(cluster, s1, s1, steps)
+    keep_asking(cluster, s1, 15, name)
+    assert_state(s1, is_outage)
+    label = {"blue.query": "prepared query"}.get(name, name.removesuffix(".service"))
+    metric = "outage" if is_outage else "withdrawn"
+    series = f'consul_service_{metric}{{service="web",name="{label}"}} 1'
+    assert series in s1.http("GET", "agent/metrics/services").text
+    assert [row["Failed"] > 0 for row in s1.get("lookups")["Lookups"]] == [True]
+
+
+def test_failover_from_withdrawn_targets_is_planned_work(cluster):
+    (s1,) = cluster.start("s1")
+    s1.register("spare", 81)
+    s1.put("routing/web", BLUE | {"Failover": ["spare"]})
+    act(cluster, s1, s1, "register a, maint a, fail a")
+    assert {one["Severity"] for one in s1.get("agent/doctor")["Details"]} == {"maintenance"}
+    assert s1.get("routing/web?status")["Withdrawn"]
+    act(cluster, s1, s1, "unmaint a")
+    assert not s1.get("routing?status")[0]["Withdrawn"]
+    assert {one["Severity"] for one in s1.get("agent/doctor")["Details"]} == {"outage", "warning"}
+
+
+@slow
+@pytest.mark.parametrize("is_outage", [False, True])
+def test_server_that_was_down_learns_the_cause_from_the_agents_of_the_clients(cluster, is_outage):
+    s1, c1, c2 = cluster.start("s1 c1 c2")
+    failure, withdrawal = "fail a, deregister a", "deregister a"
+    act(cluster, s1, c1, f"register a, {withdrawal if is_outage else failure}, register a, wait")
+    s1.stop()
+    act(cluster, s1, c1, failure if is_outage else withdrawal)
+    s1.start()
+    keep_asking(cluster, c2, 45)
+    assert_state(s1, is_outage)
+
+
+@slow
+def test_stopped_server_in_maintenance_is_still_a_problem(cluster):
+    s1, _, s3 = cluster.start("s1 s2 s3")
+    s3.put("agent/maintenance?enable=true")
+    cluster.advance(1)
+    s3.kill()
+    cluster.advance(40)
+    (problem,) = s1.get("agent/doctor")["Details"]
+    assert (problem["Severity"], problem["Text"]) == ("degraded", "has no running agent")
+    assert withdrawn(s1) == []
