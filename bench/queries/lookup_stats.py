@@ -76,7 +76,12 @@ def loopback_bytes() -> int:
 async def measure_reports(server: Agent, count: int, rows: int, seconds: int) -> None:
     view = CatalogView(local_node_id=NodeId("bench"), datacenter="dc1", index_start=1)
     engine = QueryEngine(view, NodeCoordinates(view, moves=tuple), node_name="", rng=RNG)
-    names = LookupNames(engine, ChangeLog(started_utc=0), Readiness(Sync.COMPLETE), DnsConfig())
+    names = LookupNames(
+        engine,
+        ChangeLog(started_utc=0, stamp_of=lambda _: None),
+        Readiness(Sync.COMPLETE),
+        DnsConfig(),
+    )
     await asyncio.sleep(2)
     began_cpu_s = server.cpu_s()
     await asyncio.sleep(IDLE_S)
