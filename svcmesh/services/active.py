@@ -4,7 +4,6 @@ This module does no disk I/O. Its callers (`local.py`, `configured.py`) handle p
 """
 
 import asyncio
-import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from random import Random
 from types import MappingProxyType
@@ -16,17 +15,21 @@ from svcmesh.catalog.admission import Replacement
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.records import CheckRecord, HealthStatus, Kind, Locality, ServiceRecord
 from svcmesh.services.checks.alias import AliasFollower, CatalogNodes, OtherNodes
-from svcmesh.services.checks.publishing import check_record, log_status_change
+from svcmesh.services.checks.publishing import check_record, log_status, log_tolerated_failure
 from svcmesh.services.checks.runner import CheckEvent, CheckRunner
-from svcmesh.services.checks.table import CheckChanged, CheckConfig, CheckTable, ServiceExpired
+from svcmesh.services.checks.table import (
+    CheckChanged,
+    CheckConfig,
+    CheckTable,
+    FailureTolerated,
+    ServiceExpired,
+)
 from svcmesh.services.damage import damage_failures
 from svcmesh.services.definitions.checks import CheckDefinition
 from svcmesh.services.definitions.services import ServiceDefinition, with_default_locality
 from svcmesh.services.probes.dialing import Dialer
 from svcmesh.services.probes.kind import ProbeResult
 from svcmesh.services.publisher import LocalPublisher
-
-logger = logging.getLogger("agent.checks")
 
 NO_STATES: Final[Mapping[str, ProbeResult]] = MappingProxyType({})
 
@@ -46,13 +49,13 @@ class ActiveServices:
         dialer: Dialer,
         rng: Random,
         on_checked: Callable[[str], object],
-        on_expired: Callable[[str], object],
+        on_expired: Callable[[CheckDefinition], object],
         locality: Locality | None,
     ) -> None:
         """Start with no services or checks.
 
         `on_checked` is called with a check's ID when a new result is published. `on_expired` is
-        called with the ID of a service that was critical for too long and must be deregistered.
+        called with a check that was critical for too long, whose service must be deregistered.
         Services without a locality are published with `locality`.
         """
         self._catalog, self._on_checked, self._on_expired = catalog, on_checked, on_expired
@@ -217,9 +220,9 @@ class ActiveServices:
         self._publisher.publish_waiting()
         self._aliases.check_dropped(check_id, service_id)
 
-    def run_soon(self, check_id: str) -> None:
-        """Run a newly added check early, because its state from before a restart may be stale."""
-        self.table.run_soon(check_id)
+    def verify_soon(self, check_id: str) -> None:
+        """Probe a check whose status was restored after a crash. See `CheckTable.verify_soon`."""
+        self.table.verify_soon(check_id)
         self._runner.apply_effects(())
 
     def report(self, check_id: str, status: HealthStatus, output: str) -> None:
@@ -240,8 +243,8 @@ class ActiveServices:
         match fact:
             case CheckChanged():
                 state = self.table[fact.check_id]
-                if fact.is_status_change:
-                    log_status_change(state)
+                if fact.is_noteworthy:
+                    log_status(state)
                 if state.checked_at is not None:
                     self._on_checked(fact.check_id)
                 service = self.services.get(state.definition.service_id)
@@ -249,13 +252,10 @@ class ActiveServices:
                     check_record(state.definition, service, state.status, state.output)
                 )
                 self._aliases.check_changed(state.definition)
+            case FailureTolerated():
+                log_tolerated_failure(fact.check_id, fact.output)
             case ServiceExpired():
-                logger.warning(
-                    "service %s: check %s has been critical for too long, deregistering it",
-                    fact.service_id,
-                    fact.check_id,
-                )
-                self._on_expired(fact.service_id)
+                self._on_expired(self.table[fact.check_id].definition)
 
 
 def _mark(marked: set[str], name: str, is_marked: bool) -> None:

@@ -55,6 +55,11 @@ class LastState(Struct, frozen=True):
     clean shutdown.
     """
 
+    @property
+    def is_from_crash(self) -> bool:
+        """Whether this is a probe's result that no clean shutdown has saved again."""
+        return bool(self.boot)
+
 
 class PersistedState(Struct, frozen=True):
     """The services, checks and check results loaded from the data directory."""

@@ -16,7 +16,7 @@ PUBLISHED_OUTPUT_CHARS_MAX: Final = 8192
 """Hard limit on published check output, regardless of settings, since every agent stores it."""
 
 LOGGED_OUTPUT_CHARS_MAX: Final = 200
-"""Limit on the first line of output that is logged when a check's status changes."""
+"""Limit on the first line of output that is logged."""
 
 
 def check_record(
@@ -40,7 +40,19 @@ def check_record(
     )
 
 
-def log_status_change(state: CheckState) -> None:
+def log_status(state: CheckState) -> None:
     level = logging.INFO if state.status is HealthStatus.PASSING else logging.WARNING
-    first_line = redact_text(state.output).strip().partition("\n")[0][:LOGGED_OUTPUT_CHARS_MAX]
-    logger.log(level, "check %s is now %s: %s", state.definition.id, state.status.value, first_line)
+    reason = _first_line(state.output)
+    logger.log(level, "check %s is now %s: %s", state.definition.id, state.status.value, reason)
+
+
+def log_tolerated_failure(check_id: str, output: str) -> None:
+    logger.warning(
+        "check %s failed, but has not reached its failure threshold: %s",
+        check_id,
+        _first_line(output),
+    )
+
+
+def _first_line(output: str) -> str:
+    return redact_text(output).strip().partition("\n")[0][:LOGGED_OUTPUT_CHARS_MAX]

@@ -17,6 +17,7 @@ from svcmesh.services.checks.table import (
     CheckChanged,
     CheckEffect,
     CheckTable,
+    FailureTolerated,
     ServiceExpired,
     StartProbe,
 )
@@ -27,7 +28,7 @@ from svcmesh.services.probes.kind import ProbeContext, ProbeResult
 
 logger = logging.getLogger("agent.checks")
 
-CheckEvent = CheckChanged | ServiceExpired
+CheckEvent = CheckChanged | FailureTolerated | ServiceExpired
 
 
 PROBES_MAX: Final = 4096

@@ -103,8 +103,15 @@ class CheckChanged(Struct, frozen=True):
     """Effect: publish a check, because it was added or its status or output changed."""
 
     check_id: str
-    is_status_change: bool = False
-    """Whether the status changed. False if a new check's first result is passing."""
+    is_noteworthy: bool = False
+    """Whether to log the status: it changed, or it is a new check's first and is not passing."""
+
+
+class FailureTolerated(Struct, frozen=True):
+    """Effect: log that a new check's probe failed, although its thresholds preserve its status."""
+
+    check_id: str
+    output: str
 
 
 class ServiceExpired(Struct, frozen=True):
@@ -114,7 +121,7 @@ class ServiceExpired(Struct, frozen=True):
     check_id: str
 
 
-CheckEffect = StartProbe | CancelProbe | CheckChanged | ServiceExpired
+CheckEffect = StartProbe | CancelProbe | CheckChanged | FailureTolerated | ServiceExpired
 
 
 class CheckState(Struct, frozen=True):
@@ -177,6 +184,8 @@ class _Check(Struct, eq=False):
     is_slow: bool = False
     is_new: bool = True
     """Whether the check has had no result or TTL update yet."""
+    is_unconfirmed: bool = False
+    """Whether the status was restored after a crash, and no probe has finished since."""
     heap_at: float = inf
     """The time of this check's earliest entry in the table's heap."""
 
@@ -277,7 +286,7 @@ class CheckTable:
 
         An existing check keeps its state, and also its schedule unless its probe, interval or
         timeout changed. A new check starts with `state`, or else with the status in its definition.
-        A TTL always restarts.
+        A TTL and the time until deregistration always restart.
         """
         old = self._checks.get(definition.id)
         check = _Check(definition, definition.status, now)
@@ -285,6 +294,7 @@ class CheckTable:
             check.status, check.output, check.since = old.status, old.output, old.since
             check.checked_at, check.last_report = old.checked_at, old.last_report
             check.is_new, check.last_result = old.is_new, old.last_result
+            check.is_unconfirmed = old.is_unconfirmed
             check.reasons_at, check.is_output_obsolete = old.reasons_at, old.is_output_obsolete
         elif state is not None:
             check.status, check.output = state.status, self._shortened(definition, state.output)
@@ -302,8 +312,12 @@ class CheckTable:
             self._cancel_run(old)
         return self._drain_effects()
 
-    def run_soon(self, check_id: str) -> None:
-        """Queue a newly added check for an early first run, as its saved state may be stale."""
+    def verify_soon(self, check_id: str) -> None:
+        """Probe a newly added check early, and ignore its failure thresholds for that probe.
+
+        Use this for a status that was restored after a crash, which may also have hit the service.
+        """
+        self._checks[check_id].is_unconfirmed = True
         self._untried.append(check_id)
 
     def remove(self, check_id: str) -> list[CheckEffect]:
@@ -373,6 +387,7 @@ class CheckTable:
             check.run_at = now if is_late else check.next_at
             check.checked_at, check.last_result = now, result.status
             self._apply_thresholds(check, result, now)
+            check.is_unconfirmed = False
             if check.definition.retry_s and check.status is HealthStatus.CRITICAL:
                 check.run_at = max(now, check.started_at + check.definition.retry_s)
             self._arm(check)
@@ -472,8 +487,12 @@ class CheckTable:
         else:
             check.successes, check.failures = 0, check.failures + 1
             before_critical = definition.failures_before_critical
-            if check.failures < before_critical:
+            # Failure thresholds only delay the loss of a good status. They never improve one.
+            is_protected = check.status is not HealthStatus.CRITICAL and not check.is_unconfirmed
+            if is_protected and check.failures < before_critical:
                 if check.failures < (definition.failures_before_warning or before_critical):
+                    if check.is_new and check.failures == 1:
+                        self._effects.append(FailureTolerated(definition.id, result.output))
                     return
                 status = HealthStatus.WARNING
         self._set(check, status, result.output, now)
@@ -484,8 +503,12 @@ class CheckTable:
         if status is not check.status:
             check.status, check.output, check.since = status, output, now
             self._schedule_deregistration(check, now)
-            is_status_change = not check.is_new or status is not HealthStatus.PASSING
-            self._publish(check, is_status_change=is_status_change)
+            is_noteworthy = not check.is_new or status is not HealthStatus.PASSING
+            self._publish(check, is_noteworthy=is_noteworthy)
+        elif status is not HealthStatus.PASSING and (check.is_new or check.is_output_obsolete):
+            # A check starts as critical, so its first failure is not a change of status.
+            check.output = output
+            self._publish(check, is_noteworthy=True)
         elif output != check.output:
             check.output = output
             self._schedule_output(check, now)
@@ -494,12 +517,11 @@ class CheckTable:
     def _schedule_output(self, check: _Check, now: float) -> None:
         """Publish a check's changed output, now or after about `update_interval_s`.
 
-        It is published now for a first failure or a new probe target, and for a new failure reason
-        within the `REASONS_MAX` rate limit.
+        It is published now for a new probe target, and for a new failure reason within the
+        `REASONS_MAX` rate limit.
         """
         wait_s = self._config.update_interval_s
-        is_first_failure = check.is_new and check.status is not HealthStatus.PASSING
-        if wait_s <= 0 or is_first_failure or check.is_output_obsolete:
+        if wait_s <= 0 or check.is_output_obsolete:
             self._publish(check)
             return
         if check.publish_at == inf:
@@ -530,17 +552,15 @@ class CheckTable:
             check.reasons_at = (*check.reasons_at, now)[-REASONS_MAX:]
         self._publish(check)
 
-    def _publish(self, check: _Check, *, is_status_change: bool = False) -> None:
+    def _publish(self, check: _Check, *, is_noteworthy: bool = False) -> None:
         check.published_output, check.publish_at = check.output, inf
-        self._effects.append(CheckChanged(check.definition.id, is_status_change))
+        self._effects.append(CheckChanged(check.definition.id, is_noteworthy))
 
     def _schedule_deregistration(self, check: _Check, now: float) -> None:
         definition = check.definition
         is_watched = definition.deregister_after_s > 0 and definition.service_id
         if is_watched and check.status is HealthStatus.CRITICAL:
-            check.deregister_at = check.since + definition.deregister_after_s
-            # The check may have been critical for longer than its new definition allows.
-            check.deregister_at = max(check.deregister_at, now)
+            check.deregister_at = now + definition.deregister_after_s
         else:
             check.deregister_at = inf
 

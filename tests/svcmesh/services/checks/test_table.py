@@ -179,6 +179,17 @@ def test_dead_targets_do_not_delay_the_others() -> None:
             [PASSING, CRITICAL, CRITICAL, CRITICAL, CRITICAL],
             ["passing", "warning", "critical"],
         ),
+        # A failure never improves a status.
+        ({"failures_before_warning": 1, "failures_before_critical": 4}, [CRITICAL] * 5, []),
+        (
+            {
+                "failures_before_warning": 1,
+                "failures_before_critical": 2,
+                "success_before_passing": 2,
+            },
+            [PASSING, PASSING, CRITICAL, CRITICAL, PASSING, CRITICAL],
+            ["passing", "warning", "critical"],
+        ),
         ({"failures_before_critical": 1}, [PASSING, CRITICAL], ["passing", "critical"]),
     ],
 )
@@ -191,6 +202,36 @@ def test_thresholds_count_consecutive_results(
         bench.run(0.1)
     # New output is published too; the first state is that of the definition.
     assert [status for status, _ in groupby(bench.statuses)][1:] == published
+
+
+@pytest.mark.parametrize(
+    ("restored", "probes", "statuses"),
+    [
+        (PASSING, [CRITICAL], [CRITICAL]),
+        (WARNING, [CRITICAL, CRITICAL], [CRITICAL, CRITICAL]),
+        (PASSING, [PASSING, CRITICAL, CRITICAL, CRITICAL], [PASSING, PASSING, WARNING, CRITICAL]),
+        (CRITICAL, [PASSING, PASSING], [CRITICAL, PASSING]),
+    ],
+)
+@pytest.mark.parametrize("new_interval_s", [None, 10.0, 20.0])
+def test_only_the_first_probe_after_a_crash_ignores_failure_thresholds(
+    restored, probes, statuses, new_interval_s
+) -> None:
+    bench = Bench(outcome=results(*probes))
+    definition = check(
+        failures_before_warning=2, failures_before_critical=3, success_before_passing=2
+    )
+    bench.put(definition, state=ProbeResult(restored, "saved"))
+    bench.table.verify_soon("c")
+    if new_interval_s:
+        bench.put(replace(definition, interval_s=new_interval_s))
+    bench.run(0.001)
+    assert len(bench.starts) == 1
+    found = [bench.table["c"].status]
+    while len(found) < len(probes):
+        bench.run(0.001 + bench.table.next_deadline_at - bench.now)
+        found[len(bench.starts) - 1 :] = [bench.table["c"].status]
+    assert found == statuses
 
 
 # -- time to live -------------------------------------------------------------------------------
@@ -412,12 +453,14 @@ def test_critical_node_check_expires_no_service() -> None:
     assert bench.expired == []
 
 
-def test_time_critical_before_a_redefinition_counts_toward_expiry() -> None:
-    bench = Bench()
-    bench.put(ttl_check(3000.0, service_id="web"))
-    bench.run(100.0)
-    bench.put(ttl_check(3000.0, service_id="web", deregister_after_s=60.0))
-    bench.run(0.1)
+@pytest.mark.parametrize("make", [check, ttl_check])
+def test_registering_again_restarts_the_time_until_deregistration(make) -> None:
+    bench = Bench(outcome=results(CRITICAL))
+    for _ in range(2):
+        bench.put(make(service_id="web", deregister_after_s=60.0))
+        bench.run(59.9)
+    assert bench.expired == []
+    bench.run(0.2)
     assert [service_id for _, service_id in bench.expired] == ["web"]
 
 
