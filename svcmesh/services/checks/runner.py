@@ -122,11 +122,14 @@ async def run_probe(
     """Run a check's probe once. A timeout or `ProbeError` becomes a critical result."""
     probe, timeout_s = definition.probe, definition.timeout_s
     assert probe is not None
+    context = ProbeContext(dialer, output_bytes_max, timeout_s, bytearray())
     try:
         async with asyncio.timeout(timeout_s):
-            return await probe.probe(ProbeContext(dialer, output_bytes_max, timeout_s))
+            return await probe.probe(context)
     except TimeoutError:
         output = probe.timed_out(timeout_s)
+        if context.partial_output:
+            output += f"\n\n{context.partial_output.decode('utf-8', 'replace')}"
     except ProbeError as error:
         output = str(error)
     return ProbeResult(HealthStatus.CRITICAL, output)

@@ -29,6 +29,8 @@ class ProbeContext(NamedTuple):
     """Limit on the output. Longer output is truncated from the start."""
     timeout_s: float
     """The probe is canceled after this long."""
+    partial_output: bytearray
+    """Empty at first. A probe can collect its output here, so that a timeout does not lose it."""
 
 
 class Probe(Protocol):

@@ -34,7 +34,7 @@ class ScriptProbe(Struct, frozen=True):
         from svcmesh.lib.loop.children import managed_child
         from svcmesh.lib.loop.threads import in_thread
 
-        tail, total = bytearray(), 0
+        tail, total = context.partial_output, 0
         try:
             async with managed_child(
                 self.args, stdin=DEVNULL, stdout=PIPE, stderr=STDOUT

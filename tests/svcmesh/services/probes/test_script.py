@@ -80,3 +80,13 @@ async def test_script_with_crlf_line_endings_gets_a_clear_error(tmp_path: Path) 
     script.write_bytes(b"#!/usr/bin/env sh\r\nexit 0\r\n")
     script.chmod(0o755)
     assert "Windows (CRLF) line endings" in (await probe(ScriptProbe((str(script),)))).output
+
+
+async def test_timed_out_script_keeps_the_end_of_its_output() -> None:
+    script = ScriptProbe(("/bin/sh", "-c", "echo connecting to db; exec sleep 600"))
+    for timeout_s in (0.2, 2, 20):  # A busy machine may need longer to start the shell.
+        result = await probe(script, timeout_s=timeout_s, output_bytes_max=6)
+        if "\n" in result.output:
+            break
+    assert result.status == "critical"
+    assert result.output.endswith("s) running check\n\nto db\n")
