@@ -92,7 +92,7 @@ def _interface_flags(environ: Mapping[str, str]) -> Iterator[str]:
             yield from given.split() if given.startswith("-") else [f"-{flag}={given}"]
         elif name := environ.get(variable):
             ipv4 = [address for address in host_addresses() if address.ip.version == 4]
-            found = [address.ip for address in ipv4 if address.name == name]
+            found = [address.ip for address in ipv4 if name in (address.name, address.label)]
             if not found:
                 names = ", ".join(dict.fromkeys(address.name for address in ipv4))
                 raise CommandError(

@@ -1,6 +1,7 @@
 """Address templates on a fake host. The template forms are those used in Consul's guides."""
 
 import pytest
+from msgspec.structs import replace
 
 from svcmesh.config import load_config
 from svcmesh.config.address_templates import expand
@@ -25,7 +26,7 @@ HOST = [
     [
         ("{{ GetPrivateIP }}", "10.1.2.3"),
         ("{{GetPrivateIP}}:8301", "10.1.2.3:8301"),
-        ("{{ GetPrivateIPs }}", "10.1.2.3 172.17.0.1 10.9.0.7 fd00::7"),
+        ("{{ GetPrivateIPs }}", "172.17.0.1 10.9.0.7 10.1.2.3 fd00::7"),
         ("{{ GetPublicIP }}", "203.0.114.9"),
         ('{{ GetInterfaceIP "eth1" }}', "10.9.0.7"),
         ("{{ GetInterfaceIP `eth1` }}", "10.9.0.7"),
@@ -43,7 +44,7 @@ HOST = [
         ('{{ GetAllInterfaces | include "rfc" "1918" | sort "-address" | limit 2 '
          '| join "address" "," }}', "172.17.0.1,10.9.0.7"),
         ('{{ GetAllInterfaces | exclude "name" "docker.*" | include "rfc" "1918" | offset 1 '
-         '| attr "network" }}', "10.9.0.0/16"),
+         '| attr "network" }}', "10.9.0.0"),
         ('{{ GetAllInterfaces | include "size" "16" | sort "name" | attr "name" }}', "docker0"),
         ('{{- GetAllInterfaces | unique "name" | join "name" "," -}}', "lo,docker0,eth0,eth1,ppp0"),
         ("no template", "no template"),
@@ -51,6 +52,31 @@ HOST = [
 )  # fmt: skip
 def test_template_expands_to_the_host_addresses(template: str, text: str) -> None:
     assert expand(template, lambda: HOST, at="bind_addr") == text
+
+
+@pytest.mark.parametrize(
+    ("host", "template", "text"),
+    [
+        ("eth0=10.0.0.9/32 eth0=10.0.0.1/24", "GetPrivateIP", "10.0.0.1"),
+        ("eth0=10.0.0.9/32 eth0=10.0.0.1/24", 'GetInterfaceIP "eth0"', "10.0.0.1"),
+        ("eth0=11.0.0.9/32 eth0=11.0.0.1/24", "GetPublicIP", "11.0.0.1"),
+        ("eth0=10.0.0.1/24 ens5=10.1.0.1/24", 'GetInterfaceIP "^en"', "10.1.0.1"),
+        ("eth0=192.0.2.1/24 eth1=10.1.0.1/25", "GetPrivateIP", "10.1.0.1"),
+        # Consul finds nothing on these hosts.
+        ("eth0=240.0.0.1/24", "GetPrivateIP", "240.0.0.1"),
+        ("eth0=fe80::1/64 eth0=192.0.2.1/24", 'GetInterfaceIP "eth0"', "192.0.2.1"),
+    ],
+)
+def test_template_chooses_among_several_addresses(host: str, template: str, text: str) -> None:
+    addresses = [on_interface(*one.split("=")) for one in host.split()]
+    assert expand(f"{{{{ {template} }}}}", lambda: addresses, at="x") == text
+
+
+def test_address_with_a_label_is_found_by_its_interface_and_by_its_label() -> None:
+    host = [replace(on_interface("eth0", "10.0.0.2/24"), label="eth0:1")]
+    for name in ("eth0", "eth0:1"):
+        for function in ("GetInterfaceIP", "GetPreferredIP `10.0.0.1/24`"):
+            assert expand(f"{{{{ {function} `{name}` }}}}", lambda: host, at="x") == "10.0.0.2"
 
 
 @pytest.mark.parametrize(
