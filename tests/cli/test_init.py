@@ -27,7 +27,7 @@ from svcmesh.net.tls.cluster_ca import ClusterCa, create_cluster_ca
 from tests.cli.conftest import Result, Run, StubApi
 from tests.networks import OWN_ADDRESS
 from tests.patience import until
-from tests.svcmesh.config.hosts import on_interface
+from tests.svcmesh.config.hosts import DOCKER, LOOPBACK, PRIVATE, PUBLIC, PUBLIC_IPV6, on_interface
 
 CA, OTHER = (
     ClusterCa(pair.key, [pair.certificate]) for pair in [create_cluster_ca() for _ in "12"]
@@ -324,13 +324,67 @@ def test_revoking_a_whole_join_token_sends_only_its_id(run: Run, api: StubApi) -
 def test_default_address_names_its_interface_and_a_guess_is_reported(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], join: tuple[str, ...]
 ) -> None:
-    host = [on_interface("eth1", "10.9.0.7/16"), on_interface("vpn0", "10.200.0.5/24")]
+    host = [on_interface("eth1", "10.9.0.7/24"), on_interface("vpn0", "10.200.0.5/16")]
     monkeypatch.setattr(network, "host_addresses", lambda: host)
     monkeypatch.setattr(network, "_source_address", lambda *_: "10.9.0.7")
     bind = network.default_bind(Options(config_dir=Path(), data_dir=Path(), join=join))
-    chosen = "`10.9.0.7/16` `eth1`" if join else "`10.200.0.5/24` `vpn0`"
+    chosen = "`10.9.0.7/24` `eth1`" if join else "`10.200.0.5/16` `vpn0`"
     assert bind == f"{{{{ GetPreferredIP {chosen} }}}}"
     assert ("also has 10.9.0.7" in capsys.readouterr().out) is not bool(join)
+
+
+def default_bind_on(monkeypatch, host, *, source: str = "") -> str:
+    monkeypatch.setattr(network, "host_addresses", lambda: [LOOPBACK, *host])
+    monkeypatch.setattr(network, "_source_address", lambda *_: source)
+    join = ("a",) if source else ()
+    return network.default_bind(Options(config_dir=Path(), data_dir=Path(), join=join))
+
+
+@pytest.mark.parametrize("host", [[PUBLIC], [PUBLIC, DOCKER], [PUBLIC_IPV6], [PUBLIC_IPV6, DOCKER]])
+def test_host_without_a_reachable_private_address_needs_bind(monkeypatch, host) -> None:
+    with pytest.raises(CommandError, match=rf"-bind .*: {host[0].ip} \(eth0\)$"):
+        default_bind_on(monkeypatch, host)
+
+
+@pytest.mark.parametrize(
+    ("host", "source", "bind"),
+    [
+        ([PUBLIC, DOCKER, PRIVATE], "", "{{ GetPreferredIP `10.0.0.5/24` `eth1` }}"),
+        ([on_interface("eth1", "10.0.0.9/32"), PRIVATE], "", "`10.0.0.5/24`"),
+        ([DOCKER], "", "`172.17.0.1/16` `docker0`"),
+        ([PUBLIC, DOCKER], "11.0.0.5", "`11.0.0.5/24` `eth0`"),
+    ],
+)
+def test_reachable_or_only_address_is_chosen_without_asking(
+    monkeypatch, host, source, bind
+) -> None:
+    assert bind in default_bind_on(monkeypatch, host, source=source)
+
+
+def test_host_with_only_loopback_keeps_the_default_address(monkeypatch) -> None:
+    assert default_bind_on(monkeypatch, []) == ""
+
+
+def test_local_bridge_that_leads_to_the_server_is_stored_as_a_fixed_address(monkeypatch) -> None:
+    assert default_bind_on(monkeypatch, [PUBLIC, DOCKER], source="172.17.0.1") == "172.17.0.1"
+
+
+@pytest.mark.parametrize("flag", ["bind", "advertise", "advertise-wan", "client", "data-dir"])
+def test_repeated_command_rejects_a_flag_that_differs_from_the_settings(init: Init, flag) -> None:
+    assert init("-join=a", "-server", token=SERVER_TOKEN).status == 0
+    settings = (init.etc / "svcmesh.hcl").read_text()
+    other = str(init.data / "other") if flag == "data-dir" else "10.9.9.9"
+    result = init("-join=a", "-server", f"-{flag}={other}", token=SERVER_TOKEN)
+    assert result.status == 1
+    assert f"settings: -{flag} is {other}, but the agent uses " in result.err
+    assert (init.etc / "svcmesh.hcl").read_text() == settings
+
+
+def test_repeated_command_accepts_the_stored_values_in_any_form_or_no_flags(init: Init) -> None:
+    assert init("-join=a", "-advertise=10.9.9.9").status == 0
+    template = '-advertise=10.9.9.9{{ GetInterfaceIP "^$" }}'
+    for flags in ([], ["-advertise=10.9.9.9"], [template], ["-data-dir=/var/lib/svcmesh"]):
+        assert "already set up as" in init("-join=a", *flags).out
 
 
 @pytest.mark.parametrize("replication_token", ["", "new"])

@@ -1,8 +1,11 @@
 """The flags and help of `svcmesh init`."""
 
 from pathlib import Path
+from typing import Final
 
 from ...flags import command, flag
+
+DEFAULT_DATA_DIR: Final = "/var/lib/svcmesh"
 
 
 @command()
@@ -22,7 +25,7 @@ def init(
         "path",
     ),
     config_dir: str = flag("Directory for the configuration.", "path", default="/etc/svcmesh.d"),
-    data_dir: str = flag("Directory for the agent's state.", "path", default="/var/lib/svcmesh"),
+    data_dir: str = flag("Directory for the agent's state.", "path", default=DEFAULT_DATA_DIR),
     no_start: bool = flag("Do not start the agent with systemd."),
     forward_dns: bool = flag(
         "Forward the svcmesh and consul domains from systemd-resolved. If its global settings "
@@ -36,8 +39,9 @@ def init(
     ),
     bind: str | None = flag(
         "Address for gossip and RPC. Default: the host's private address, or with -join the "
-        "address from which it reaches the server. If the host loses that address, the agent takes "
-        "its interface's new one.",
+        "address from which it reaches the server. Required if the only private address is on a "
+        "local bridge such as docker0. If the host loses the default address, the agent takes its "
+        "interface's new one.",
         "address",
     ),
     advertise: str | None = flag("Address that other agents use for this one.", "address"),
@@ -55,8 +59,8 @@ def init(
     creates the user svcmesh and installs that unit.
 
     The command writes ordinary configuration files. If it fails or is interrupted, repeat it. Once
-    it has succeeded, repeating it changes nothing, except that you can add -forward-dns. See
-    docs/deployment.md.
+    it has succeeded, repeating it changes nothing, except that you can add -forward-dns. It fails
+    if a flag differs from the stored settings. See docs/deployment.md.
     """
     # Lazy import: not needed for the help or for flag errors.
     from .options import Options

@@ -6,9 +6,10 @@ from errno import EADDRINUSE
 from ipaddress import ip_address
 
 from svcmesh.config import AgentConfig, load_config
-from svcmesh.config.address_templates import expand
-from svcmesh.config.interfaces import host_addresses
+from svcmesh.config.address_templates import private_interfaces
+from svcmesh.config.interfaces import InterfaceAddress, host_addresses
 from svcmesh.config.network import UNIX
+from svcmesh.config.reachability import describe_addresses, reachable_addresses
 from svcmesh.lib.golang.formats import join_host_port, os_reason
 
 from ...errors import CommandError
@@ -21,22 +22,38 @@ def default_bind(options: Options) -> str:
 
     The result is a template that gives the chosen address for as long as the host has it, and then
     its interface's new address.
+
+    Raises:
+        CommandError: Other hosts can reach none of this host's private addresses.
     """
     if options.advertise:
         return "::" if ":" in options.advertise else ""
     addresses = host_addresses()
     chosen = _source_address(*options.servers[0]) if options.join else ""
-    if not chosen:
-        private = expand("{{ GetPrivateIPs }}", lambda: addresses, at="bind_addr").split()
-        chosen, *others = private or [""]
-        if others:
-            echo(
-                f"Using the address {chosen}. This host also has {', '.join(others)}. To choose "
-                "one, use -bind, or edit bind_addr in svcmesh.hcl afterwards."
-            )
+    chosen = chosen or _private_address(addresses)
     for one in addresses:
-        if str(one.ip) == chosen:
+        # If a server is reached through a local bridge, a fixed address shows that it is intended.
+        if str(one.ip) == chosen and not (options.join and one.is_local_bridge):
             return f"{{{{ GetPreferredIP `{chosen}/{one.network.prefixlen}` `{one.name}` }}}}"
+    return chosen
+
+
+def _private_address(addresses: list[InterfaceAddress]) -> str:
+    """Return the best private address, or "" on a host that has only loopback addresses."""
+    reachable = reachable_addresses(addresses)
+    private = [str(one.ip) for one in private_interfaces(reachable or addresses)]
+    if reachable and not private:
+        raise CommandError(
+            "This host has no private address that other hosts can reach. Nothing was changed. "
+            "Repeat the command with -bind and one of its addresses: "
+            + describe_addresses(reachable)
+        )
+    chosen, *others = private or [""]
+    if others:
+        echo(
+            f"Using the address {chosen}. This host also has {', '.join(others)}. To choose "
+            "one, use -bind, or edit bind_addr in svcmesh.hcl afterwards."
+        )
     return chosen
 
 
@@ -63,10 +80,7 @@ def check_addresses(options: Options) -> AgentConfig:
     flags = {
         "data-dir": str(options.data_dir),
         "server": options.is_server,
-        "bind": options.bind or None,
-        "advertise": options.advertise or None,
-        "advertise-wan": options.advertise_wan or None,
-        "client": options.client or None,
+        **options.address_flags,
     }
     config = load_config(flags, [])
     ports, tcp, udp = config.ports, socket.SOCK_STREAM, socket.SOCK_DGRAM

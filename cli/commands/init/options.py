@@ -59,6 +59,17 @@ class Options(Struct, frozen=True, kw_only=True):
         return self.node or platform.node().lower().partition(".")[0]
 
     @property
+    def address_flags(self) -> dict[str, str]:
+        """The address flags that were given, by name. The agent has flags with the same names."""
+        flags = {
+            "bind": self.bind,
+            "advertise": self.advertise,
+            "advertise-wan": self.advertise_wan,
+            "client": self.client,
+        }
+        return {name: value for name, value in flags.items() if value}
+
+    @property
     def servers(self) -> list[Address]:
         """The RPC addresses in `-join` or `-join-wan`."""
         return [_parse_server(text) for text in (*self.join, *self.join_wan)]

@@ -2,6 +2,8 @@
 
 import ipaddress
 
+from msgspec.structs import replace
+
 from svcmesh.config.interfaces import InterfaceAddress
 
 
@@ -13,3 +15,10 @@ def on_interface(
     return InterfaceAddress(
         name, interface.ip, interface.network, frozenset({"up", *flags}), is_default
     )
+
+
+LOOPBACK = on_interface("lo", "127.0.0.1/8", "loopback")
+PUBLIC = on_interface("eth0", "11.0.0.5/24", is_default=True)
+PUBLIC_IPV6 = on_interface("eth0", "2f00:1::5/64", is_default=True)
+PRIVATE = on_interface("eth1", "10.0.0.5/24")
+DOCKER = replace(on_interface("docker0", "172.17.0.1/16"), is_local_bridge=True)

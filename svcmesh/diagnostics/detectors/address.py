@@ -1,0 +1,12 @@
+"""Reports an advertised address at which other hosts cannot reach the agent."""
+
+from collections.abc import Iterable, Iterator
+
+from svcmesh.diagnostics.problems import Problem, ProblemSource, Subject
+
+
+def address_problems(warnings: Iterable[str], name: str) -> Iterator[Problem]:
+    """Yield a problem on node `name` for each warning from `config/reachability.py`."""
+    for warning in warnings:
+        text, _, advice = warning.rpartition(". ")
+        yield ProblemSource(Subject.AGENT, name).warning(text, f"{advice}.")
