@@ -43,6 +43,7 @@ def make_diagnosis(
             make_diagnosis(udp_rtt_s=None, udp_lost=PINGS, datagram_bytes=0),
             ["UDP port 8301 is blocked"],
         ),
+        (make_diagnosis(udp_rtt_s=None), ["advertised address 10.0.0.9 is unreachable"]),
         (make_diagnosis(udp_lost=1), ["1 of 3 UDP pings were lost"]),
         (make_diagnosis(udp_lost=2, datagram_bytes=0), ["2 of 3 UDP pings were lost"]),
         (
@@ -62,7 +63,7 @@ def make_diagnosis(
     ],
 )
 def test_each_network_problem_is_reported_once(diagnosis: Diagnosis, words: list[str]) -> None:
-    problems = network_problems(diagnosis, datagram_bytes=1400)
+    problems = network_problems(diagnosis, datagram_bytes=1400, own_address="10.0.0.9")
     assert len(problems) == len(words)
     for problem, word in zip(problems, words, strict=True):
         assert word in problem
