@@ -54,8 +54,10 @@ def _is_other_than(*harmless: str) -> FeatureTest:
     return lambda value: not is_empty(value) and value not in harmless
 
 
-def _ignored(reason: str, *paths: str, flags: str = "") -> list[UnsupportedSetting]:
-    return _rejected(reason, "", *paths, flags=flags)
+def _ignored(
+    reason: str, *paths: str, flags: str = "", bools: str = ""
+) -> list[UnsupportedSetting]:
+    return _rejected(reason, "", *paths, flags=flags, bools=bools)
 
 
 def _rejected(
@@ -180,11 +182,8 @@ UNSUPPORTED: Final = (
                "wan_ipv6", "advertise_addr_wan_ipv4", "advertise_addr_wan_ipv6"),
     *_rejected("per-agent timeouts are not supported", "set reconnect_timeout",
                "advertise_reconnect_timeout"),
-    # Only `true` matches the behavior of svcmesh.
-    *_rejected("the node ID is random and never derived from the host",
-               "remove it, and set node_id if you need a fixed ID", "disable_host_node_id",
-               is_requested=lambda value: value is False or value == "false",
-               flags="disable-host-node-id", bools="disable-host-node-id"),
+    *_ignored("the node ID is never derived from the host; it is random, unless node_id is set",
+              "disable_host_node_id", flags="disable-host-node-id", bools="disable-host-node-id"),
 )  # fmt: skip
 
 UNSUPPORTED_BY_PATH: Final = {key.path: key for key in UNSUPPORTED}

@@ -49,7 +49,6 @@ def test_harmless_setting_of_current_consul_is_ignored_with_a_warning(
         ({"connect": {"enabled": True, "ca_provider": "vault"}}, "remove it"),
         ({"primary_gateways": ["x"]}, "set retry_join_wan"),
         ({"global_registry": {"enabled": True}}, "remove it"),
-        ({"disable_host_node_id": False}, "set node_id"),
     ],
     ids=lambda one: next(iter(one)) if isinstance(one, dict) else "",
 )
@@ -68,3 +67,8 @@ def test_unsupported_flags_are_handled_like_keys() -> None:
     )
     assert load_error(segment="x").startswith("-segment: ")
     assert load_error(bogus="1") == "flag provided but not defined: -bogus"  # Consul's
+
+
+def test_request_for_a_host_based_node_id_is_only_a_warning(write: Write) -> None:
+    (warning,) = load(write("1.json", {"disable_host_node_id": False})).warnings
+    assert "disable_host_node_id is ignored: the node ID is never derived" in warning
