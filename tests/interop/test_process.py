@@ -1,5 +1,6 @@
 """The agent process: startup output, signal handling and exit status."""
 
+import json
 import signal
 from pathlib import Path
 
@@ -24,6 +25,15 @@ def test_startup_banner_shows_identity_and_addresses(tmp_path: Path) -> None:
     assert rows["Client Addr"] == "[127.0.24.2] (HTTP: 8500, HTTPS: -1, DNS: 8600)"
     assert rows["Cluster Addr"] == "127.0.24.2 (LAN: 8301)"
     assert rows["Encrypt"] == "Gossip: true, TLS-Outgoing: false, TLS-Incoming: false"
+
+
+def test_all_startup_output_is_json_with_log_json(tmp_path: Path) -> None:
+    with running(
+        Svcmesh("n1", "127.0.24.2", tmp_path, "-log-json", "-server", "-bootstrap")
+    ) as agent:
+        wait_until(lambda: "agent running!" in agent.output(), what=agent.output)
+    messages = [json.loads(line)["@message"] for line in agent.output().splitlines()]
+    assert any("Node name: 'n1'" in message for message in messages)
 
 
 @pytest.mark.parametrize(

@@ -204,14 +204,18 @@ def test_syslog_gets_the_lines_with_the_facility(tmp_path: Path) -> None:
         syslog.close()
 
 
-def test_missing_syslog_is_a_configuration_error(
+def test_syslog_that_starts_after_the_agent_gets_the_later_lines(
     root_logger: logging.Logger, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(logs, "SYSLOG_SOCKET", f"{tmp_path}/none")
-    with pytest.raises(ConfigError, match=r"open .*/none: No such file"):
-        set_up_logging(config(syslog=True), AsyncLogSink(Lines()))
-    # Simulate process exit: no half-initialized handler may remain.
-    logging.shutdown()
+    monkeypatch.setattr(logs, "SYSLOG_SOCKET", f"{tmp_path}/log")
+    out = Lines()
+    set_up_logging(config(syslog=True), AsyncLogSink(out))
+    assert f"enable_syslog: {tmp_path}/log does not exist" in out.text()
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as daemon:
+        daemon.bind(f"{tmp_path}/log")
+        root_logger.warning("hello")
+        assert daemon.recv(1000, socket.MSG_DONTWAIT).endswith(b"hello")
+    root_logger.handlers[-1].close()
 
 
 def test_lines_for_the_journal_carry_their_priority(
