@@ -1,6 +1,6 @@
 """The selectors with which address templates filter, sort and format a host's addresses.
 
-They give the same results as go-sockaddr, which `tests/interop/test_address_templates.py` checks.
+They give the same results as go-sockaddr, which an interop test checks with a real Consul.
 Where go-sockaddr would find no address, a few of them accept more.
 """
 
