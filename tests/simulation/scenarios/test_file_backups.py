@@ -34,12 +34,14 @@ def test_backup_of_a_running_agent_restores_over_a_stopped_one(cluster, names, i
     assert agent.doctor() == []
 
 
-def test_log_that_lost_its_end_after_a_clean_stop_prevents_every_start(cluster):
+@pytest.mark.parametrize("lost_file", ["lock", "epoch", "clean-stop"])
+def test_log_that_lost_its_end_after_a_clean_stop_prevents_every_start(cluster, lost_file):
     (s1,) = cluster.start("s1")
     older = (s1.data_dir / "raft/log").read_bytes()
     s1.put("kv/config", "acknowledged")
     s1.stop()
     (s1.data_dir / "raft/log").write_bytes(older)
+    (s1.data_dir / lost_file).unlink()
     for _ in range(3):
         s1.start()
         assert s1.is_stopped

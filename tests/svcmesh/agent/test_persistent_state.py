@@ -21,7 +21,7 @@ from svcmesh.agent.persistent_state import (
     reserve_incarnation,
     reserve_indexes,
 )
-from svcmesh.catalog.view.index_range import RESERVED_MIN, first_index
+from svcmesh.catalog.view.index_range import RESERVED_MIN, first_index, reservation_at
 from svcmesh.cluster.lan.peers import LAN_FILES, SavedPeers, unpack_clocks, unpack_peers
 from svcmesh.config import load_config
 from svcmesh.errors import StorageError
@@ -85,6 +85,11 @@ def test_agents_that_start_from_the_same_saved_index_get_different_higher_ones(s
     firsts = {first_index(saved, Random(seed)) for seed in range(10)}
     assert len(firsts) == 10
     assert min(firsts) > saved
+
+
+@pytest.mark.parametrize(("used", "reserved"), [(0, 2**13), (50_000, 50_000), (10**8, 2**20)])
+def test_reservation_grows_with_the_indexes_that_a_run_has_used(used, reserved):
+    assert reservation_at(7 + used, first=7).last == 7 + used + reserved
 
 
 class Member:

@@ -100,7 +100,7 @@ def test_power_loss_may_drop_any_sectors_of_the_last_write(tmp_path, last):
     sectors = range(0, len(content), SECTOR_BYTES)
     for losses in product([False, True], repeat=len(sectors)):
         if losses[-1] and not losses[0] and losses != tuple(sorted(losses)):
-            continue  # Nothing shows where this write began, so it counts as damage.
+            continue  # Nothing shows where this write began, so the zeros are damage.
         torn = content
         for at, is_lost in zip(sectors, losses, strict=True):
             torn = zeroed(torn, max(at, start), at + SECTOR_BYTES) if is_lost else torn
