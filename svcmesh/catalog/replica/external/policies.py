@@ -5,7 +5,7 @@ from typing import Final
 from svcmesh.catalog.records import NodeId
 
 POLICY_SUFFIX: Final = "/routing"
-"""Agents of 1.2.0 write routing policies as a second origin, whose ID has this suffix."""
+"""Agents of 1.2.0 wrote routing policies as a second origin, whose ID has this suffix."""
 
 IMPORTED_CLOCK: Final = 1
 """The timestamp of a policy from a file of 1.1.0, which has none. It loses to every write."""
