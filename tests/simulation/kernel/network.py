@@ -24,6 +24,8 @@ class Host:
         """The address of a second interface, which has the default route but reaches no host."""
         self.clock_offset_s = 0.0
         """The error of the time of day."""
+        self.on_disk_write = lambda: None
+        """Called after each system call that may have changed a file."""
         self.disk_error = 0
         """`ENOSPC` while the disk is full, and `EROFS` while it is read-only."""
         self.sync_s = SYNC_S

@@ -141,12 +141,23 @@ def _patch_disk():
         free = 0 if disk_error() == errno.ENOSPC else total // 2
         return os.statvfs_result((4096, 4096, total, free, free, total, total, total, 0, 255))
 
+    def observed(real):
+        def call(*args, **options):
+            result = real(*args, **options)
+            if scheduler.process:
+                scheduler.process.host.on_disk_write()
+            return result
+
+        return call
+
     is_synchronous = {}
     os.open, os.pwrite, os.access, os.statvfs = open_file, pwrite, access, statvfs
     os.fsync = os.fdatasync = sync
     os.write = failing(os.write, errno.ENOSPC, errno.EROFS)
     for name in ("replace", "rename", "unlink", "ftruncate"):
         setattr(os, name, failing(getattr(os, name), errno.EROFS))
+    for name in ("open", "write", "pwrite", "replace", "rename", "unlink", "ftruncate"):
+        setattr(os, name, observed(getattr(os, name)))
     # The files of a killed process stay open, so its locks would never be released.
     fcntl.flock = lambda fd, operation: None
 
