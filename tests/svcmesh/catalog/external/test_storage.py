@@ -450,3 +450,18 @@ def test_write_counts_as_shared_if_a_peer_gets_it_much_later(tmp_path: Path) -> 
         dc.assert_everywhere(web=1)
 
     simulate(tmp_path, scenario)
+
+
+def test_held_journal_is_kept_until_its_records_are_on_disk(tmp_path: Path) -> None:
+    async def scenario(dc: Datacenter) -> None:
+        dc.start("s", has_peers=False)
+        await lose_withdrawals(dc, "truncated")
+        full = OSError(errno.ENOSPC, "No space left on device")
+        with patch("svcmesh.lib.disk.journal.replace_file", side_effect=full):
+            dc.start("s", has_peers=False)
+            await asyncio.sleep(SYNC_S)
+            await dc.stop()
+        dc.start("s", has_peers=False)
+        assert dc.policies("s") == {"web": 1}
+
+    simulate(tmp_path, scenario)

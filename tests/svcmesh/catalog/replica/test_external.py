@@ -7,6 +7,7 @@ from svcmesh.catalog.records import Kind, QueryRecord
 from svcmesh.catalog.replica.changes import ClockDrift, RecordChanged
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.errors import CatalogFullError
+from svcmesh.catalog.replica.external.store import WRITERS_FACTOR
 from svcmesh.catalog.view.queries import QueryTable
 from tests.svcmesh.catalog.replica.convergence_checker import converge
 from tests.svcmesh.catalog.replica.replicas import Agent, Cluster, scenario
@@ -301,3 +302,16 @@ def test_batch_over_the_record_limit_is_rejected_atomically() -> None:
     assert not list(replica.external.live())
     replica.put_external(records[:3], now=1.0, wall_ms=1)
     replica.put_external([("db", service("s1", 2))], now=1.0, wall_ms=1)
+
+
+def test_deletion_is_rejected_if_every_peer_would_drop_another_writer() -> None:
+    cluster = Cluster(0, config=ReplicaConfig(external_origins_max=1))
+    *writers, last = (cluster.start(f"n{number}") for number in range(WRITERS_FACTOR + 1))
+    cluster.put_external(writers[0], "db", node_record("db"), service("a", 1))
+    converge(cluster, limit_s=10.0)
+    for version, writer in enumerate(writers, start=2):
+        cluster.put_external(writer, "db", service("a", version))
+        converge(cluster, limit_s=10.0)
+    with pytest.raises(CatalogFullError, match="agent runs"):
+        cluster.delete_external(last, "db", Kind.SERVICE, "a")
+    assert shown_by_all(cluster).keys() == {"a"}

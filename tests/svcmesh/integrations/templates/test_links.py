@@ -42,6 +42,15 @@ async def test_root_follows_a_users_link_only_to_that_users_directory(
     assert await render(tmp_path, target) == (tmp_path / "etc/a/b").exists() == is_followed
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+async def test_root_creates_no_directory_through_a_users_link(tmp_path):
+    (tmp_path / "etc").mkdir()
+    (tmp_path / "out").symlink_to("etc")
+    os.lchown(tmp_path / "out", APP_UID, -1)
+    assert not await render(tmp_path, "out/new/file")
+    assert not [*(tmp_path / "etc").iterdir()]
+
+
 async def test_link_loop_is_logged(tmp_path, caplog):
     (tmp_path / "out").symlink_to(tmp_path / "out")
     assert not await render(tmp_path)

@@ -1,0 +1,23 @@
+"""`why` shows a service that is gone only to a token that may read it."""
+
+import pytest
+
+from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.api.why_former import former_instances
+from svcmesh.catalog.view.change_log import Change, ChangeKind
+from svcmesh.store.state.steps import run_to_completion
+from tests.builders import new_change_log
+from tests.svcmesh.acl.test_name_spellings import authorizer_of
+
+DEREGISTERED = Change(1.0, ChangeKind.DEREGISTERED, "n1", service="web", service_id="web")
+GONE_DURING_A_RESTART = Change(1.0, ChangeKind.TALLY, "", service="web", was_present=True)
+
+
+@pytest.mark.parametrize("change", [DEREGISTERED, GONE_DURING_A_RESTART])
+@pytest.mark.parametrize("readable", ["web", "db"])
+def test_former_instance_needs_service_read(change, readable):
+    log = new_change_log(started_utc=0.0)
+    log.add(change)
+    rules = f'node_prefix "" {{ policy = "read" }} service "{readable}" {{ policy = "read" }}'
+    shown = run_to_completion(former_instances(log, "web", ResultFilter(authorizer_of(rules))))
+    assert shown == ([change] if readable == "web" else [])
