@@ -1,7 +1,7 @@
-"""Points `doctor` on every agent to the agents that fail to publish Kubernetes Services.
+"""Detects agents that fail to publish Kubernetes Services, so that `doctor` names them anywhere.
 
-They announce this in a gossip tag, because an agent whose token may not write `kubernetes-sync`
-cannot appear in the catalog.
+Such an agent sets a gossip tag. It cannot report the failure in the catalog, because the cause may
+be that its token lacks write access to the service `kubernetes-sync`.
 """
 
 from collections.abc import Iterator, Mapping, Sequence

@@ -88,7 +88,7 @@ class ContainerFollower:
         self._died: set[str] = set()
         """Containers that have stopped since the current round of inspections began."""
         self._signaled: set[str] = set()
-        """Containers that Docker has sent a signal, and has not been able to describe since."""
+        """Containers that were sent a signal, and have not been inspected successfully since."""
         self._stream_error = self._sync_error = ""
         if resolver is not None:
             resolver.agent.listen(self._update_all)

@@ -74,8 +74,8 @@ class MembershipReconciler:
     ) -> None:
         """Create the reconciler. `expects` is `bootstrap_expect`; 0 waits to be added.
 
-        A Raft member that gossip does not list has left if its ID is in `departed`. Otherwise it
-        counts as failed, so that no timeout shrinks the cluster beyond what autopilot allows.
+        `departed` has the IDs of servers that left on purpose. Any other Raft member that gossip no
+        longer lists counts as failed, so only autopilot's limits decide whether it is removed.
         """
         self._departed = departed
         self._id, self._expects, self._new_cluster_id, self._version_max = (

@@ -62,7 +62,7 @@ class _Rebuild(Struct):
 
 
 class ExternalStore:
-    """The local replica of all external records: nodes without an agent, and prepared queries.
+    """The local replica of nodes without an agent, prepared queries and routing policies.
 
     `settle` calls `touch(origin, value)` with the new anti-entropy hash of each writer whose
     records changed. This batches the hashing for all writes between two comparisons with peers.
