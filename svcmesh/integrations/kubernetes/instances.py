@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from svcmesh.catalog.records import (
     KUBERNETES_ID_PREFIX,
+    SERVICE_MAINTENANCE_PREFIX,
     CheckRecord,
     HealthStatus,
     Locality,
@@ -49,6 +50,21 @@ _STATE_OF_FRONTEND: Final = {
 class Instance(NamedTuple):
     service: ServiceRecord
     check: CheckRecord
+
+    @property
+    def is_failing(self) -> bool:
+        return self.check.status == HealthStatus.CRITICAL and self.check.id == self.service.id
+
+    def withdrawn(self) -> "Instance":
+        """Return this critical instance in maintenance mode, so that it is not an outage."""
+        check_id = SERVICE_MAINTENANCE_PREFIX + self.service.id
+        return Instance(self.service, replace(self.check, id=check_id, notes=self.check.output))
+
+    def after(self, old: "Instance | None") -> "Instance":
+        """Return this instance as it replaces `old`. Terminating does not end a pod's failure."""
+        if old is None or not old.is_failing or self.check.id == self.service.id:
+            return self
+        return Instance(self.service, replace(self.check, id=self.service.id, notes=""))
 
 
 class Outcome(NamedTuple):
@@ -118,6 +134,9 @@ def instances(
     builder, found = _RecordBuilder(key, service, options, context), {}
     for target in targets:
         instance = builder.build(target, has_ready=has_ready)
+        is_leaving = target.condition in (Condition.DRAINING, Condition.TERMINATING) or not listed
+        if is_leaving and instance.is_failing and not context.is_stale:
+            instance = instance.withdrawn()
         found[instance.service.id] = instance
         yield
 

@@ -14,7 +14,7 @@ from typing import Final
 from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
 from svcmesh.acl.resolver import UNKNOWN, AclResolver
 from svcmesh.catalog.catalog import Catalog
-from svcmesh.catalog.records import HealthStatus, Kind
+from svcmesh.catalog.records import SERVICE_MAINTENANCE_PREFIX, HealthStatus, Kind
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.errors import CatalogFullError
 from svcmesh.config.settings.kubernetes import KubernetesConfig
@@ -70,12 +70,21 @@ def put_instance(catalog: Catalog, instance: Instance) -> None:
         # The check comes first, because a service without checks appears healthy.
         catalog.put_own(instance.check)
         catalog.put_own(instance.service)
+        for check_id in _check_ids(instance.service.id):
+            if check_id != instance.check.id:
+                catalog.delete_own(Kind.CHECK, check_id)
 
 
 def delete_instance(catalog: Catalog, instance_id: str) -> None:
     with catalog.view.one_step():
         catalog.delete_own(Kind.SERVICE, instance_id)
-        catalog.delete_own(Kind.CHECK, instance_id)
+        for check_id in _check_ids(instance_id):
+            catalog.delete_own(Kind.CHECK, check_id)
+
+
+def _check_ids(instance_id: str) -> tuple[str, str]:
+    """Return the IDs that an instance's only check can have."""
+    return instance_id, SERVICE_MAINTENANCE_PREFIX + instance_id
 
 
 class Publisher:
@@ -141,7 +150,8 @@ class Publisher:
             outcome = Outcome({}, str(error))
         if outcome is None:
             return
-        new, reason = outcome
+        reason = outcome.reason
+        new = {id_: one.after(old.get(id_)) for id_, one in outcome.instances.items()}
         count_max, limit = min(
             (len(old) + max(0, self._room()), _TOO_LARGE),
             (

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from svcmesh.catalog.records import Locality, NamedPort, ServiceRecord, TaggedAddress
+from svcmesh.diagnostics.absence import classify
 from tests.svcmesh.integrations.kubernetes.objects import endpoint_slice, node, pod, service
 from tests.svcmesh.integrations.kubernetes.world import World, in_world
 
@@ -232,3 +233,24 @@ async def test_underscores_empty_annotations_and_the_most_tags_are_accepted(worl
     await world.apply(annotated, endpoint_slice("web", pod("10.1.0.1")))
     (record,) = (await world.start()).records("my_web")
     assert (record.weight_passing, record.port, len(record.tags)) == (1, 8080, 2 + 128)
+
+
+@pytest.mark.parametrize("was_ready", [True, False])
+@pytest.mark.parametrize("is_balanced", [True, False])
+def test_terminating_pod_is_withdrawn_unless_it_had_failed(was_ready, is_balanced) -> None:
+    @in_world
+    async def scenario(world: World) -> None:
+        agent, web = await world.start(), service(name="web")
+        if is_balanced:
+            web["spec"]["type"] = "LoadBalancer"
+            web["status"] = {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}
+        await world.apply(web, endpoint_slice("web", pod("10.1.0.1", ready=was_ready)))
+        log, expected = agent.catalog.change_log, "withdrawn" if was_ready else "outage"
+        for pods in [pod("10.1.0.1", ready=False, serving=False, terminating=True)], []:
+            await world.apply(endpoint_slice("web", *pods))
+            rows = agent.view.service("web")
+            assert classify(rows, log.departure("web", None), log) == expected
+        await world.apply(endpoint_slice("web", pod("10.1.0.1")))
+        assert [*agent.health().values()] == ["passing"]
+
+    scenario()
