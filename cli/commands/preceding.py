@@ -68,12 +68,12 @@ def preceding_changes(
 
 
 def lead_time(seconds: float) -> str:
-    """Format how long before a problem a change was made, such as `4 s before`."""
+    """Format how long before a problem a change was made, such as `4 s earlier:`."""
     if seconds < 0:
-        return "same time"
+        return "same time:"
     if seconds < 1:
-        return "<1 s before"
-    return f"{seconds:.0f} s before" if seconds < 60 else f"{seconds // 60:.0f} min before"
+        return "<1 s earlier:"
+    return f"{seconds:.0f} s earlier:" if seconds < 60 else f"{seconds // 60:.0f} min earlier:"
 
 
 def describe_preceding(change: Change, own_name: str, authors: Mapping[str, str]) -> str:

@@ -50,7 +50,7 @@ export function changeLines(context, { one, all, changes, changeCount }) {
   const line = (change) =>
     h(
       "div.before",
-      h("b", h("i.diamond"), change.Seconds < 0 ? "same time" : `${lead(change.Seconds)} before`),
+      h("b", h("i.diamond"), change.Seconds < 0 ? "same time:" : `${lead(change.Seconds)} earlier:`),
       h("span", describe(context, change, all.length > 1 ? null : one.Name)),
     );
   const more = () => {

@@ -85,8 +85,8 @@ async def test_changes_are_ranked_by_contrast_then_proximity(
         ("config/web/pool", "changed", "10", "20"),
     ]
     assert [line.margin + line.text for line in problem_lines([problem])][1:4] == [
-        "        3 min before  port 80 → 81 on a; b has port 80 and is healthy",
-        "        1 min before  version 1 → 2 on a, b",
+        "      3 min earlier:  port 80 → 81 on a; b has port 80 and is healthy",
+        "      1 min earlier:  version 1 → 2 on a, b",
         "                      and 2 more changes: see `svcmesh changes`",
     ]
 
