@@ -1,8 +1,10 @@
 from collections.abc import Iterable
 
+import pytest
 from msgspec.structs import replace
 
 from svcmesh.catalog.records import (
+    CRASH_PREFIX,
     CheckRecord,
     Kind,
     MeshServiceRecord,
@@ -19,7 +21,15 @@ from svcmesh.catalog.replica.changes import (
     RecordChanged,
     ViewChange,
 )
-from svcmesh.catalog.view.change_log import CHANGES_MAX, DETAILED, SPARE, Change, ChangeLog
+from svcmesh.catalog.view.change_log import (
+    CHANGES_MAX,
+    DETAILED,
+    SPARE,
+    Change,
+    ChangeKind,
+    ChangeLog,
+)
+from svcmesh.catalog.view.departures import Departure
 from tests.builders import new_change_log
 
 N1 = OwnNode(NodeId("id-1"))
@@ -153,6 +163,21 @@ def test_external_node_joins_and_leaves_with_its_record() -> None:
 def test_initial_sync_is_not_reported() -> None:
     changes = RecordChanged(N1, Kind.SERVICE, "web-1", None, WEB), of_check(None, CRITICAL)
     assert reported(log_of(*changes, is_synced=False)) == []
+
+
+def test_crash_report_that_arrives_after_the_deregistration_corrects_it() -> None:
+    report = replace(CRITICAL, id=f"{CRASH_PREFIX}web-1", output="status 1")
+    log = log_of(RecordChanged(N1, Kind.SERVICE, "web-1", WEB, None))
+    assert log.departure("web", None) == Departure(200.0, has_failed=False)
+    log.note(RecordChanged(N1, Kind.CHECK, report.id, None, report), is_synced=True, now_utc=203.0)
+    assert log.departure("web", None) == Departure(200.0, has_failed=True)
+    assert reported(log)[0] == "deregistered n1 web after a crash: status 1"
+
+
+@pytest.mark.parametrize(("text", "has_failed"), [("", False), ("automatically", True)])
+def test_deregistration_saved_by_an_earlier_release_is_judged_by_its_text(text, has_failed) -> None:
+    entry = Change(5.0, ChangeKind.DEREGISTERED, "n1", "id-1", "web", "web-1", text=text)
+    assert log_of(earlier=[entry]).departure("WEB", None) == Departure(5.0, has_failed)
 
 
 # -- the history of a check -----------------------------------------------------------------------
