@@ -1,5 +1,6 @@
 """`svcmesh services`: registers and deregisters services with an agent."""
 
+import os
 import re
 from typing import Final
 
@@ -98,6 +99,11 @@ def deregister(
     args: tuple[str, ...],
     client: Client = READER,
     dry_run: bool = flag("List the instances that -filter selects, and change nothing."),
+    failed: str | None = flag(
+        "Report that the instance crashed, so that its absence is an outage. In a systemd unit's "
+        "ExecStop, the default follows $SERVICE_RESULT.",
+        "reason",
+    ),
     filter: str | None = flag(
         "Deregister each of the agent's instances that matches, such as 'Service == \"web\"'.",
         "expression",
@@ -108,8 +114,10 @@ def deregister(
     ),
 ) -> None:
     """Deregister services from an agent, by ID, by a filter, or by the files that define them."""
-    reject_empty(node=node, filter=filter and filter.strip())
+    reject_empty(node=node, failed=failed, filter=filter and filter.strip())
     reject_empty_arguments(args, "FILE")
+    if failed and node:
+        raise CommandError("-failed cannot be combined with -node.")
     if filter and (args or id is not None or node):
         raise CommandError("-filter cannot be combined with files, -id or -node.")
     if dry_run and not filter:
@@ -139,7 +147,7 @@ def deregister(
     errors = []
     for service_id in ids:
         try:
-            _deregister(client, service_id, is_listed=bool(filter))
+            _deregister(client, service_id, failed or _unit_failure(), is_listed=bool(filter))
         except CommandError as error:
             # Continue: an agent with a full disk removes each service, but reports an error.
             errors.append(error.text)
@@ -158,12 +166,22 @@ def exported_services(client: Client = READER, as_json: bool = FORMAT) -> None:
         echo("\n".join(service["Service"] for service in found) or "No exported services found")
 
 
-def _deregister(client: Client, service_id: str, *, is_listed: bool) -> None:
+def _unit_failure() -> str:
+    """Return how the systemd unit that runs this command has failed, or "" if it has not."""
+    result = os.environ.get("SERVICE_RESULT", "success")
+    return "" if result in ("", "success") else f"systemd reported the result {result}"
+
+
+def _deregister(client: Client, service_id: str, failure: str, *, is_listed: bool) -> None:
     # Escape the ID, because a value such as `..` would change the path.
     escaped = path_segment(service_id)
     is_missing = not is_listed and client.is_missing(f"/v1/agent/service/{escaped}")
     with failing(f'Error deregistering service "{service_id}"'):
-        client.send("PUT", f"/v1/agent/service/deregister/{escaped}")
+        client.send(
+            "PUT",
+            f"/v1/agent/service/deregister/{escaped}",
+            [("failed", failure)] if failure else [],
+        )
     # Standard output and the exit code are the same as in Consul, because scripts rely on them.
     echo(f"Deregistered service: {service_id}")
     if is_missing:

@@ -24,6 +24,7 @@ from svcmesh.services.checks.table import (
     FailureTolerated,
     ServiceExpired,
 )
+from svcmesh.services.crashes import CrashReports
 from svcmesh.services.damage import damage_failures
 from svcmesh.services.definitions.checks import CheckDefinition
 from svcmesh.services.definitions.services import ServiceDefinition, with_default_locality
@@ -71,6 +72,7 @@ class ActiveServices:
         self.configured_checks: set[str] = set()
         """IDs of the checks defined in configuration files."""
         self._publisher = LocalPublisher(catalog)
+        self._crashes = CrashReports(catalog)
         self.failed: Final = self._publisher.failed
         """Why a local service or check is missing from the catalog, by record kind and ID."""
         self.orphaned: dict[str, str] = {}
@@ -90,6 +92,7 @@ class ActiveServices:
     async def close(self) -> None:
         """Cancel all probes and alias watches."""
         self._aliases.close()
+        self._crashes.close()
         await self._runner.close()
 
     # -- reading ----------------------------------------------------------------------------
@@ -162,18 +165,21 @@ class ActiveServices:
         self.expect([definition])
         _mark(self.configured_services, definition.id, is_configured)
         with self._catalog.view.one_step():
+            self._crashes.retract(definition.id)
             # Publish the checks first, because a service without checks appears healthy.
             for check in definition.checks:
                 self.put_check(check, states.get(check.id), is_configured=is_configured)
             self.publish(definition.record)
         self._aliases.services_changed()
 
-    def drop_service(self, service_id: str) -> None:
-        """Remove a service and its checks. Do nothing if it does not exist."""
-        if self._services.pop(service_id, None) is None:
+    def drop_service(self, service_id: str, *, failure: str = "") -> None:
+        """Remove a service and its checks, if it exists. `failure` describes a crash."""
+        if (service := self._services.pop(service_id, None)) is None:
             return
         self.configured_services.discard(service_id)
         with self._catalog.view.one_step():
+            if failure:
+                self._crashes.publish(service.record, failure)
             self._publisher.delete(Kind.SERVICE, service_id)
             for check_id in list(self.check_ids(service_id)):
                 self.drop_check(check_id)

@@ -260,3 +260,19 @@ def test_filter_selects_the_instances_to_deregister(run, api, flags, verb, count
     assert (result.status, result.out) == (0, f"{verb} service: w2\n{verb} service: w1\n")
     assert "?filter=Port" in api.requests[0].path
     assert len(api.requests) == count
+
+
+@pytest.mark.parametrize(
+    ("flags", "result", "query"),
+    [
+        (["-failed=oom"], "success", "failed=oom"),
+        ([], "signal", "failed=systemd+reported+the+result+signal"),
+        ([], "success", ""),
+    ],
+)
+def test_deregistration_reports_a_crash(run, api, monkeypatch, flags, result, query):
+    monkeypatch.setenv("SERVICE_RESULT", result)
+    api.answer("/v1/agent/service/web", {})
+    api.answer("/v1/agent/service/deregister/web", "")
+    assert run("services", "deregister", "-id=web", *flags).status == 0
+    assert api.requests[-1].path.partition("?")[2].replace("%20", "+") == query

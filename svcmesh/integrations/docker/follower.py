@@ -6,12 +6,18 @@ and periodically, which repairs the effect of a missed event.
 
 While Docker shuts down, it still sends events, but accepts no requests. So the first task withdraws
 the services of a container that has stopped, without an inspection.
+
+A container has crashed if it exits with an error although Docker was not asked to stop it.
 """
 
 import asyncio
 import logging
+import re
+from collections.abc import Mapping
+from contextlib import suppress
 from http import HTTPStatus
 from ipaddress import ip_address
+from math import inf
 from typing import Final, TypeVar
 
 import msgspec
@@ -26,6 +32,7 @@ from svcmesh.integrations.docker.inspection import SHORT_ID_CHARS, Container, Ne
 from svcmesh.integrations.docker.ports import Placement
 from svcmesh.integrations.docker.registrar import Registrar
 from svcmesh.lib.loop.backoff import retry_delays_s
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.events import is_set_within
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.services.local import LocalState
@@ -54,6 +61,15 @@ RETRY_S: Final = 1.0
 RETRY_S_MAX: Final = 15.0
 """The retry delay doubles up to this while Docker is unavailable."""
 SCAN_INTERVAL_S: Final = 30.0
+STOP_STATUSES: Final = (0, 130, 143)
+"""The exit statuses for success, and by convention after SIGINT and SIGTERM."""
+RELOAD_SIGNALS: Final = ("1", "10", "12")
+"""SIGHUP, SIGUSR1 and SIGUSR2, which do not ask a container to stop."""
+STOPPING_S: Final = 600.0
+"""For this long after any other signal from Docker, a container's exit counts as requested."""
+STOPPING_MAX: Final = 4096
+
+_EXIT_STATUS: Final = re.compile(r"-?[0-9]{1,10}")
 
 T = TypeVar("T")
 
@@ -89,6 +105,8 @@ class ContainerFollower:
         """Containers that have stopped since the current round of inspections began."""
         self._signaled: set[str] = set()
         """Containers that were sent a signal, and have not been inspected successfully since."""
+        self._stopping_at: BoundedDict[str, float] = BoundedDict(STOPPING_MAX)
+        """When Docker last asked each container to stop, since it last started."""
         self._stream_error = self._sync_error = ""
         if resolver is not None:
             resolver.agent.listen(self._update_all)
@@ -138,24 +156,35 @@ class ContainerFollower:
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, RETRY_S_MAX)
 
-    async def _handle_event(self, action: str, short_id: str) -> None:
+    async def _handle_event(
+        self, action: str, short_id: str, details: Mapping[str, object]
+    ) -> None:
         if not action.startswith(EVENTS):
             return
         if action.startswith("die"):
-            await self._stop(short_id)
+            # The second name is Podman's.
+            status = str(details.get("exitCode") or details.get("containerExitCode") or "")
+            await self._stop(short_id, int(status) if _EXIT_STATUS.fullmatch(status) else 0)
         elif action == "kill":
             self._signaled.add(short_id)
+            if details.get("signal") not in RELOAD_SIGNALS:
+                self._stopping_at[short_id] = asyncio.get_running_loop().time()
+        elif action == "start":
+            self._stopping_at.pop(short_id, None)
         self._queued[short_id] = None
         for other in self._applied.values():
             if other.network_owner is not None and other.network_owner.short_id == short_id:
                 self._queued[other.short_id] = None
         self._has_work.set()
 
-    async def _stop(self, short_id: str, *, is_removed: bool = False) -> None:
+    async def _stop(self, short_id: str, exit_status: int = 0, *, is_removed: bool = False) -> None:
+        asked_s_ago = asyncio.get_running_loop().time() - self._stopping_at.get(short_id, -inf)
+        has_crashed = exit_status not in STOP_STATUSES and asked_s_ago > STOPPING_S
+        failure = f"the container exited with status {exit_status}" if has_crashed else ""
         async with self._lock:
             self._died.add(short_id)
             self._applied.pop(short_id, None)
-            await self._registrar.stop(short_id, is_removed=is_removed)
+            await self._registrar.stop(short_id, is_removed=is_removed, failure=failure)
 
     def _update_all(self) -> None:
         """Apply every container again, even if it has not changed."""
@@ -210,7 +239,10 @@ class ContainerFollower:
         )
         running = {one.id[:SHORT_ID_CHARS]: one for one in _decoded(answer, list[_Listed])}
         for short_id in (self._registrar.containers() | self._applied.keys()) - running.keys():
-            await self._stop(short_id)
+            container = None
+            with suppress(SvcmeshError):  # Only the exit status depends on the inspection.
+                container = await self._inspect(short_id)
+            await self._stop(short_id, 0 if container is None else container.state.exit_code)
         for listed in running.values():
             networks = listed.network_settings or NetworkSettings()
             if self._place.address in networks.addresses.values():
@@ -228,7 +260,8 @@ class ContainerFollower:
         if was_signaled:
             self._signaled.discard(short_id)
         if container is None or not container.is_running:
-            await self._stop(short_id, is_removed=container is None)
+            exit_status = 0 if container is None else container.state.exit_code
+            await self._stop(short_id, exit_status, is_removed=container is None)
             return
         if _has_own_loopback(container, self._place):
             self._note_own_container()
@@ -263,17 +296,25 @@ def _has_own_loopback(container: Container, place: Placement) -> bool:
     )
 
 
-def _parse_event(event: object) -> tuple[str, str]:
-    """Return an event's action and its container's short ID, or empty strings."""
+def _parse_event(event: object) -> tuple[str, str, Mapping[str, object]]:
+    """Return an event's action, its container's short ID and its attributes, or empty values."""
     match event:
         case {
             "Type": "network",
             "Action": str(action),
             "Actor": {"Attributes": {"container": str(container)}},
         } | {"Action": str(action), "Actor": {"ID": str(container)}} if container:
-            return action, container[:SHORT_ID_CHARS]
+            return action, container[:SHORT_ID_CHARS], _attributes(event)
         case _:
-            return "", ""
+            return "", "", {}
+
+
+def _attributes(event: object) -> Mapping[str, object]:
+    match event:
+        case {"Actor": {"Attributes": dict(attributes)}}:
+            return attributes
+        case _:
+            return {}
 
 
 def _decoded(answer: bytes, type_: type[T]) -> T:

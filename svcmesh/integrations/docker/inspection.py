@@ -26,6 +26,7 @@ class State(Struct, rename="pascal"):
     restarting: bool = False
     """The container exited and is waiting to restart. Docker also reports it as running."""
     paused: bool = False
+    exit_code: int = 0
     started_utc: datetime | None = field(name="StartedAt", default=None)
     health: Health | None = None
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.simulation.scenarios.test_outages import keep_asking, outages, withdrawn
+from tests.simulation.scenarios.test_outages import keep_asking, outages, reasons, withdrawn
 
 slow = pytest.mark.slow
 BLUE = {"Targets": [{"Name": "blue.web", "Weight": 1}]}
@@ -15,6 +15,7 @@ def act(cluster, s1, c1, steps):
         "untag": lambda id_: c1.register("web", 80, ID=id_),
         "fail": lambda id_: c1.put(f"agent/check/fail/service:{id_}"),
         "deregister": lambda id_: c1.put(f"agent/service/deregister/{id_}"),
+        "crash": lambda id_: c1.put(f"agent/service/deregister/{id_}?failed=status+1"),
         "maint": lambda id_: c1.put(f"agent/service/maintenance/{id_}?enable=true"),
         "unmaint": lambda id_: c1.put(f"agent/service/maintenance/{id_}?enable=false"),
         "maint-host": lambda: c1.put("agent/maintenance?enable=true"),
@@ -42,11 +43,15 @@ def assert_state(node, is_outage):
         ("deregister a", False),
         ("fail a, deregister a", True),
         ("maint a, fail a", False),
+        ("crash a", True),
         ("kill, force-leave", True),
         *(
             pytest.param(*case, marks=slow)
             for case in [
                 ("leave", False),
+                ("maint a, crash a", False),
+                ("crash a, wait, wait", True),
+                ("crash a, register a, deregister a", False),
                 ("fail a, leave", True),
                 ("fail a, maint a", False),
                 ("maint a, fail a, deregister a", False),
@@ -103,6 +108,31 @@ def test_tag_policy_and_query_are_judged_by_their_own_instances(cluster, name, s
     series = f'consul_service_{metric}{{service="web",name="{label}"}} 1'
     assert series in s1.http("GET", "agent/metrics/services").text
     assert [row["Failed"] > 0 for row in s1.get("lookups")["Lookups"]] == [True]
+
+
+def test_crash_is_known_to_an_agent_that_missed_the_broadcast(cluster):
+    s1, c1 = cluster.start("s1 c1")
+    act(cluster, s1, c1, "register a")
+    cluster.isolate(c1)
+    act(cluster, s1, c1, "crash a")
+    cluster.heal()
+    keep_asking(cluster, s1, 15)
+    assert_state(s1, True)
+    assert reasons(s1, "web") == reasons(c1, "web") == ["after a crash: status 1"]
+    assert s1.get("health/state/critical") == []
+    act(cluster, s1, c1, "register a")
+    assert s1.dns("web.service") == ("NOERROR", [80])
+
+
+def test_failed_external_instance_that_is_deregistered_is_an_outage(cluster):
+    (s1,) = cluster.start("s1")
+    instance = {"Node": "db", "Address": "10.9.0.1", "Service": {"Service": "web", "ID": "a"}}
+    for status in "critical", "passing":
+        check = {"CheckID": "c", "Name": "c", "ServiceID": "a", "Status": status}
+        s1.put("catalog/register", instance | {"Check": check})
+        s1.put("catalog/deregister", {"Node": "db"})
+        keep_asking(cluster, s1, 15)
+        assert_state(s1, status == "critical")
 
 
 def test_failover_from_withdrawn_targets_is_planned_work(cluster):

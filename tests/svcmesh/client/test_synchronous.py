@@ -55,6 +55,21 @@ def test_service_is_registered_discovered_and_deregistered(
     assert agent.fake.services == {}
 
 
+@pytest.mark.parametrize(
+    ("error", "crash"),
+    [
+        (ValueError("password=hunter2"), "the process raised ValueError"),
+        (SystemExit(3), "the process exited with an error"),
+        (SystemExit(0), None),
+        (KeyboardInterrupt(), None),
+    ],
+)
+def test_error_in_the_block_is_reported_as_a_crash(agent, client, error, crash) -> None:
+    with pytest.raises(type(error)), client.register(Registration("web", port=80)):
+        raise error
+    assert (agent.fake.services, agent.fake.crash) == ({}, crash)
+
+
 def test_a_prepared_query_is_executed(agent: AgentThread, client: Client) -> None:
     with client.register(Registration("web", port=80)):
         outcome = client.execute("web")

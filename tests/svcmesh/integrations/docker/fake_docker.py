@@ -111,8 +111,9 @@ class Docker:
         del self.containers[one["Id"]]
         await self.tell(one, "die")
 
-    async def tell(self, one: dict[str, Any], action: str) -> None:
-        event = {"Type": "container", "Action": action, "Actor": {"ID": one["Id"]}, "time": 1}
+    async def tell(self, one: dict[str, Any], action: str, **attributes: str) -> None:
+        actor = {"ID": one["Id"], "Attributes": attributes}
+        event = {"Type": "container", "Action": action, "Actor": actor, "time": 1}
         if action in ("connect", "disconnect"):
             actor = {"ID": "e" * 64, "Attributes": {"container": one["Id"]}}
             event |= {"Type": "network", "Actor": actor}

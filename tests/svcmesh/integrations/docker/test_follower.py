@@ -315,3 +315,38 @@ def test_containers_leave_the_catalog_with_a_full_disk(
         assert "container services are not updated" not in caplog.text
 
     play(tmp_path, story)
+
+
+@pytest.mark.parametrize(
+    ("events", "status", "is_crash"),
+    [
+        ("die", 1, True),
+        ("die", 0, False),
+        ("die", 143, False),
+        ("kill:15 kill:9 die", 137, False),
+        ("kill:1 die", 139, True),
+        ("kill:15 start die", 1, True),
+        ("disconnect", 137, True),
+        ("", 1, True),
+    ],
+)
+def test_exit_is_a_crash_unless_it_succeeded_or_was_requested(tmp_path, events, status, is_crash):
+    async def story(docker: Docker, local: LocalState, published: Published) -> None:
+        db = container("db")
+        await docker.put(db)
+        await until(lambda: published.ports)
+        *earlier, last = events.split() or [""]
+        with patch.object(local, "deregister_service", wraps=local.deregister_service) as spy:
+            for action, _, number in (one.partition(":") for one in earlier):
+                await docker.tell(db, action, signal=number)
+            if last != "die":
+                db["State"] |= {"Running": False, "ExitCode": status}
+            if last:
+                await docker.tell(db, last, exitCode=str(status))
+            await until(lambda: spy.called)
+        assert spy.call_args.kwargs == {
+            "failure": f"the container exited with status {status}" * is_crash
+        }
+
+    with patch.object(follower, "SCAN_INTERVAL_S", 30 if events else 0.1):
+        play(tmp_path, story)
