@@ -226,9 +226,9 @@ class ActiveServices:
         self._publisher.publish_waiting()
         self._aliases.check_dropped(check_id, service_id)
 
-    def verify_soon(self, check_id: str) -> None:
-        """Probe a check whose status was restored after a crash. See `CheckTable.verify_soon`."""
-        self.table.verify_soon(check_id)
+    def run_soon(self, check_id: str, *, is_after_crash: bool) -> None:
+        """Run a newly added check early, because its state from before a restart may be stale."""
+        self.table.run_soon(check_id, is_after_crash=is_after_crash)
         self._runner.apply_effects(())
 
     def report(self, check_id: str, status: HealthStatus, output: str) -> None:

@@ -47,7 +47,7 @@ class LastState(Struct, frozen=True):
     status: HealthStatus
     output: str
     expires_utc: float
-    """Unix time in seconds."""
+    """Unix time in seconds. 0 for a probe's result that was taken over from a Consul agent."""
     boot: str = ""
     """The host's boot ID.
 
@@ -57,8 +57,8 @@ class LastState(Struct, frozen=True):
 
     @property
     def is_from_crash(self) -> bool:
-        """Whether this is a probe's result that no clean shutdown has saved again."""
-        return bool(self.boot)
+        """Whether this is a probe's result that neither a clean shutdown nor a takeover saved."""
+        return bool(self.boot and self.expires_utc)
 
 
 class PersistedState(Struct, frozen=True):

@@ -312,12 +312,12 @@ class CheckTable:
             self._cancel_run(old)
         return self._drain_effects()
 
-    def verify_soon(self, check_id: str) -> None:
-        """Probe a newly added check early, and ignore its failure thresholds for that probe.
+    def run_soon(self, check_id: str, *, is_after_crash: bool) -> None:
+        """Queue a newly added check for an early first run, as its saved state may be stale.
 
-        Use this for a status that was restored after a crash, which may also have hit the service.
+        After a crash, which may also have hit the service, that run ignores the failure thresholds.
         """
-        self._checks[check_id].is_unconfirmed = True
+        self._checks[check_id].is_unconfirmed = is_after_crash
         self._untried.append(check_id)
 
     def remove(self, check_id: str) -> list[CheckEffect]:

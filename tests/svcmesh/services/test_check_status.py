@@ -113,6 +113,19 @@ async def test_old_status_is_not_restored_on_a_system_without_boot_ids(monkeypat
     await local.close()
 
 
+async def test_status_taken_over_from_consul_is_probed_early_with_thresholds(
+    monkeypatch, target
+) -> None:
+    monkeypatch.setattr(last_states, "boot_id", lambda: "1234")
+    saved = PersistedState(last_states=[LastState("c", PASSING, "ok", 0.0, "1234")])
+    published = Published()
+    local = local_state(DataDir(None), published)
+    local.load(saved, [], [check(interval_s=3600.0, failures_before_critical=2)])
+    await until(lambda: local.running.table["c"].last_result is CRITICAL)
+    assert published.statuses == {"c": PASSING}
+    await local.close()
+
+
 def test_expiry_spares_a_service_whose_registration_is_being_saved(tmp_path, monkeypatch) -> None:
     async def story(local, published, data_dir) -> None:
         commit = GroupCommitter.commit
