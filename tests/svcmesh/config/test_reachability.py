@@ -4,6 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from svcmesh.config import load_config
+from svcmesh.config.reachability import address_warnings
 from svcmesh.diagnostics.detectors.address import address_problems
 from tests.svcmesh.config.hosts import DOCKER, LOOPBACK, PRIVATE, PUBLIC, PUBLIC_IPV6
 
@@ -58,3 +59,8 @@ def test_unreachable_address_is_a_warning_with_advice(host, flags, text, advice)
 )
 def test_reachable_explicit_or_only_address_causes_no_warning(host, flags) -> None:
     assert warnings(host, flags) == ()
+
+
+def test_address_that_the_host_has_lost_since_startup_causes_no_warning() -> None:
+    config = load_config({"data-dir": "/data"}, [], addresses_of_host=lambda: [PRIVATE])
+    assert address_warnings(config, lambda: [PUBLIC]) == []

@@ -44,6 +44,7 @@ def target(monkeypatch) -> Target:
     ("settings", "output", "message"),
     [
         ({}, "refused\nmore", "check c is now critical: refused"),
+        ({"status": PASSING}, "refused", "check c is now critical: refused"),
         ({}, "", "check c is now critical: "),
         ({"failures_before_critical": 10**6}, "refused", "check c is now critical: refused"),
         (
