@@ -24,6 +24,8 @@ class NamedDifference(Struct, frozen=True):
     remote: Version
     is_missing_locally: bool
     age_s: float
+    lasted_s: float = 0.0
+    """For how much of `age_s` comparisons have confirmed the difference."""
 
 
 class PeerReport(Struct, frozen=True):
@@ -138,4 +140,5 @@ class CatalogConsistency:
             remote=difference.theirs,
             is_missing_locally=difference.we_lack,
             age_s=now - difference.since_at,
+            lasted_s=difference.lasted_s,
         )

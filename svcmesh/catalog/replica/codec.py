@@ -343,7 +343,7 @@ _CURSOR: Final = _pack_cursor, _unpack_cursor
 
 _OTHER_FORMS: Final[dict[int, dict[int, tuple[Callable[[Any], Any], Callable[[Any], Any]]]]] = {
     1: {1: _HASHES},
-    2: {},
+    2: {1: _ROWS},
     3: {0: _HASHES},
     4: {0: _BUCKETS, 1: _ROWS},
     5: {0: _ROWS},

@@ -64,6 +64,11 @@ class Bindings:
         """Return whether the node ID is bound to a member, so that its records are replicated."""
         return node_id in self._by_id
 
+    def has_failed(self, node_id: NodeId) -> bool:
+        """Return whether the node ID is bound to a member that was declared dead."""
+        holder = self._by_id.get(node_id)
+        return holder is not None and not holder.is_alive
+
     def node_id(self, name: str) -> NodeId:
         """Return the node ID that a known member claims."""
         return self._claims[name].node_id

@@ -17,6 +17,8 @@ from svcmesh.catalog.replica.messages import Summary
 
 DIFFERENCES_MAX: Final = 64
 """Maximum number of differences tracked per peer. The earliest are retained."""
+DISAGREEMENT_VALID_S: Final = 300.0
+"""An older disagreement is forgotten. In a large pool, a peer is compared only every few hours."""
 
 
 class Version(NamedTuple):
@@ -39,6 +41,8 @@ class Difference(Struct, frozen=True):
     """The version that the lagging side has been missing since `since_at`."""
     since_at: float
     """Monotonic seconds."""
+    lasted_s: float = 0.0
+    """The time from `since_at` to the latest comparison that found this difference."""
 
     @property
     def we_lack(self) -> bool:
@@ -85,6 +89,12 @@ class ConsistencyTracker:
         """Discard the comparison results for `peer`."""
         self.peers.pop(peer, None)
 
+    def expire(self, *, now: float) -> None:
+        """Discard the disagreements that no comparison has confirmed for `DISAGREEMENT_VALID_S`."""
+        for name, peer in list(self.peers.items()):
+            if not peer.agrees and now - peer.compared_at > DISAGREEMENT_VALID_S:
+                del self.peers[name]
+
     def note_same(self, peer: str, *, now: float) -> None:
         """Record that the peer's catalog matches the local one."""
         self.peers[peer] = PeerAgreement(True, self._since(peer, True, now), now)
@@ -99,12 +109,13 @@ class ConsistencyTracker:
     def note_versions(
         self, peer: str, local: Iterable[Summary], remote: Iterable[Summary], *, now: float
     ) -> None:
-        """Update the differences from `peer`, given both sides' summaries of some buckets."""
+        """Update the differences from `peer`, given both sides' summaries of some buckets.
+
+        If none is known afterward, the peer agrees: the hashes differed only because of failed
+        members, or of writes that have arrived since.
+        """
         old = self.peers.get(peer)
-        if old is None or old.agrees:
-            # The difference was found in a round that the peer started.
-            old = PeerAgreement(False, self._since(peer, False, now), now)
-        differences = dict(old.differences)
+        differences = {} if old is None else dict(old.differences)
         local_by_item, remote_by_item = (
             {item_of(entry): entry for entry in side} for side in (local, remote)
         )
@@ -115,9 +126,11 @@ class ConsistencyTracker:
             )
             if found is not None and len(differences) < DIFFERENCES_MAX:
                 differences[item] = found
-        self.peers[peer] = PeerAgreement(
-            False, old.since_at, now, old.differing_buckets, differences
-        )
+        if not differences:
+            self.note_same(peer, now=now)
+            return
+        since_at, buckets = self._since(peer, False, now), old.differing_buckets if old else 0
+        self.peers[peer] = PeerAgreement(False, since_at, now, buckets, differences)
 
     def _since(self, peer: str, agrees: bool, now: float) -> float:
         old = self.peers.get(peer)
@@ -155,7 +168,9 @@ def _difference(
     found = Difference(item, ours, theirs, ahead, now)
     if known is None or known.we_lack != found.we_lack or ahead > known.lacking <= behind:
         return found
-    return replace(found, lacking=known.lacking, since_at=known.since_at)
+    return replace(
+        found, lacking=known.lacking, since_at=known.since_at, lasted_s=now - known.since_at
+    )
 
 
 def _hash(summary: Summary | None) -> int:

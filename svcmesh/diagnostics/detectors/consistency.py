@@ -12,9 +12,16 @@ CAUSES_MAX: Final = 5
 
 
 def disagreements(report: Report, *, now_utc: float) -> Iterator[Problem]:
-    """Yield a warning for each peer whose catalog has differed for over `DISAGREEMENT_S_MIN`."""
+    """Yield a warning for each peer whose catalog has differed for over `DISAGREEMENT_S_MIN`.
+
+    Only the time between comparisons counts, because a peer may have caught up after the last.
+    """
     for peer in report.peers:
-        if peer.agrees is not False or peer.since_s <= DISAGREEMENT_S_MIN:
+        if peer.agrees is not False or peer.since_s - peer.compared_s <= DISAGREEMENT_S_MIN:
+            continue
+        # While the catalog changes constantly, each comparison can find a new difference.
+        lasting = [one for one in peer.differences if one.lasted_s > DISAGREEMENT_S_MIN]
+        if peer.differences and not lasting:
             continue
         causes = [
             # Round to seconds, so that the timestamp is stable between calls.
@@ -23,7 +30,7 @@ def disagreements(report: Report, *, now_utc: float) -> Iterator[Problem]:
                 node=difference.node,
                 since_utc=round(now_utc - difference.age_s),
             )
-            for difference in peer.differences
+            for difference in lasting
         ]
         yield ProblemSource(Subject.AGENT, peer.name).warning(
             "has a catalog that differs from this agent's",

@@ -321,8 +321,8 @@ ENVELOPE = "a16ec4100f4a0e0e111142228333444455556666cf0000018bcfe56800"
 def test_encoding_matches_earlier_releases(message: CatalogMessage, recorded: str) -> None:
     envelope = Envelope("n", UUIDS.node_id, 1_700_000_000_000, message)
     payload = encode_envelope(envelope)
-    # Earlier releases ignore the appended list `Compare.awaited_servers`.
-    appended = "90" if isinstance(message, Compare) else ""
+    # Earlier releases ignore the fields that were appended since.
+    appended = {Compare: "90c0", Same: "90", Buckets: "c2"}.get(type(message), "")
     assert payload[3:].hex() == ENVELOPE + recorded + appended
     assert decode_envelope_untrusted(payload, bytes_max=BYTES_MAX) == envelope
 

@@ -101,6 +101,23 @@ def test_external_records_are_compared_by_content_hash() -> None:
     assert subject.peers["peer"].differences == {}
 
 
+def test_difference_lasts_from_the_first_comparison_that_found_it_to_the_latest() -> None:
+    subject = ConsistencyTracker()
+    compared(subject, have(1), have(5), 10.0)
+    compared(subject, have(1), have(6), 25.0)
+    assert difference(subject).lasted_s == 15.0
+
+
+def test_old_disagreement_is_forgotten_but_an_agreement_is_not() -> None:
+    subject = ConsistencyTracker()
+    compared(subject, have(1), have(5), 10.0)
+    subject.note_same("other", now=10.0)
+    subject.expire(now=300.0)
+    assert set(subject.peers) == {"peer", "other"}
+    subject.expire(now=320.0)
+    assert set(subject.peers) == {"other"}
+
+
 def test_differences_per_peer_are_bounded() -> None:
     subject = ConsistencyTracker()
     subject.note_different("peer", 1, now=1.0)
