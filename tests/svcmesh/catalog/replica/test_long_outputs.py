@@ -1,0 +1,97 @@
+"""A check's status is published before its long output."""
+
+import pytest
+
+from svcmesh.catalog.records import CheckRecord, HealthStatus, Kind
+from svcmesh.catalog.replica import long_outputs
+from svcmesh.catalog.replica.changes import RecordChanged
+from svcmesh.catalog.replica.config import ReplicaConfig
+from tests.svcmesh.catalog.replica.convergence_checker import converge
+from tests.svcmesh.catalog.replica.replicas import Cluster
+from tests.svcmesh.catalog.replica.rows import check
+
+PASSING, CRITICAL = HealthStatus.PASSING, HealthStatus.CRITICAL
+PAGE = "é" + "x" * 1998
+"""An error page of 2,000 bytes."""
+SHORTENED = f"{PAGE[:255]} ... (shortened from 2000 bytes)"
+TREE = ReplicaConfig(broadcast_peers_max=1)
+
+
+def start(config, size=3):
+    cluster = Cluster(1, config=config)
+    cluster.start_many(size, check("c", PASSING))
+    converge(cluster, limit_s=10.0)
+    cluster.run(15.0)
+    return cluster
+
+
+def results_seen(cluster, viewer):
+    """Return a list that collects each (status, output) that `viewer` sees; None for a deletion."""
+    seen = []
+
+    def watch(agent, effect):
+        if agent is viewer and isinstance(effect, RecordChanged):
+            seen.append(effect.new and (effect.new.status, effect.new.output))
+
+    cluster.watchers.append(watch)
+    return seen
+
+
+def outputs(agent):
+    return [body.output for body in agent.shown.rows().values() if isinstance(body, CheckRecord)]
+
+
+@pytest.mark.parametrize("config", [ReplicaConfig(), TREE], ids=["direct", "tree"])
+def test_status_arrives_with_a_short_output_and_the_rest_follows(config):
+    cluster = start(config)
+    writer, reader, _ = cluster.agents
+    seen = results_seen(cluster, reader)
+    cluster.put(writer, check("c", CRITICAL, PAGE))
+    cluster.run(0.1)
+    cluster.put(writer, check("c", CRITICAL, PAGE))
+    cluster.run(0.1)
+    cluster.put(writer, check("c", CRITICAL, PAGE + "2"))
+    cluster.run(0.5)
+    assert seen == [(CRITICAL, SHORTENED), (CRITICAL, PAGE), (CRITICAL, PAGE + "2")]
+
+
+@pytest.mark.parametrize(
+    ("write", "expected"),
+    [
+        (lambda cluster, agent: cluster.put(agent, check("c", PASSING, "ok")), (PASSING, "ok")),
+        (lambda cluster, agent: cluster.delete(agent, Kind.CHECK, "c"), None),
+    ],
+    ids=["recovery", "deletion"],
+)
+def test_held_output_does_not_undo_a_later_write(write, expected):
+    cluster = start(TREE)
+    writer = cluster.agents[0]
+    seen = results_seen(cluster, writer)
+    cluster.put(writer, check("c", CRITICAL, PAGE))
+    write(cluster, writer)
+    cluster.run(5.0)
+    assert seen == [(CRITICAL, SHORTENED), expected]
+
+
+@pytest.mark.parametrize(("size", "output"), [(1, PAGE), (3, "x" * 700)])
+def test_output_is_not_shortened_without_peers_or_if_it_fits_in_a_datagram(size, output):
+    cluster = start(ReplicaConfig(), size)
+    seen = results_seen(cluster, cluster.agents[0])
+    cluster.put(cluster.agents[0], check("c", CRITICAL, output))
+    assert seen == [(CRITICAL, output)]
+
+
+def test_agents_share_one_rate_for_long_outputs_that_a_status_does_not_wait_for(monkeypatch):
+    monkeypatch.setattr(long_outputs, "POOL_BYTES_PER_S", 10_000)
+    monkeypatch.setattr(long_outputs, "PAUSE_S_PER_PEER", 0.2)
+    cluster = start(TREE, 5)
+    for agent in cluster.agents:
+        cluster.put(agent, *(check(f"c{n}", CRITICAL, PAGE) for n in range(20)))
+    cluster.run(5.0)
+    cluster.put(cluster.agents[0], check("c", CRITICAL, "down"))
+    cluster.run(0.25)
+    shown = outputs(cluster.agents[1])
+    assert "down" in shown
+    assert shown.count(PAGE) + shown.count(SHORTENED) == 100
+    assert 10 < shown.count(PAGE) < 50
+    converge(cluster, limit_s=30.0)
