@@ -16,7 +16,7 @@ from gossip.swim.effects import MessageDropped, OpenTcpPing
 from gossip.swim.events import Emit
 from gossip.swim.piggyback import PacketBuilder
 from gossip.swim.probe import ProbeRound, ProbeStep
-from gossip.swim.relays import ping_indirectly
+from gossip.swim.relays import note_ack, ping_indirectly
 from gossip.swim.state_merge import StateMerger
 from gossip.swim.table import MemberEntry
 from gossip.swim.tcp_ping import REFUSED, TIMEOUT, TcpPinger
@@ -101,12 +101,14 @@ class Prober:
             self._round.handle_stall(now=now)
             self._deadlines.arm(self._timer, self._round.deadline_at, self._handle_round_timer)
 
-    def handle_ack(self, ack: Ack, *, now: float) -> None:
+    def handle_ack(self, ack: Ack, source: Address, *, now: float) -> None:
         """Match an ack to the current probe, a relayed ping or a rejoin check, if any."""
         probe = self._round
         seq_no, payload = ack
         if probe is not None and seq_no == probe.seq_no:
-            if payload and probe.is_direct():
+            if not probe.is_direct():
+                note_ack(self._context, probe.target, source)
+            elif payload:
                 self._ping_answered(probe.target, payload, now - probe.begun_at)
             self.unanswered_count = 0
             self._end_round(-1, now=now)

@@ -4,8 +4,19 @@ from gossip.swim.context import SwimContext
 from gossip.swim.piggyback import PacketBuilder
 from gossip.swim.table import MemberEntry
 from gossip.swim.versions import PMAX_NACK, pmax
-from gossip.types import MemberState, SeqNo
+from gossip.types import Address, MemberName, MemberState, SeqNo
 from gossip.wire.messages import IndirectPing
+
+
+def note_ack(context: SwimContext, target: MemberName, source: Address) -> None:
+    """With `ring_pings`, remember the sender of an ack for a probe of `target`, if it is a relay.
+
+    If a firewall separates groups of members, few members may reach both sides, and random relays
+    would often all fail.
+    """
+    senders = context.table.at(source)
+    if context.config.swim.ring_pings and senders and senders[0].name != target:
+        context.useful_relay = senders[0].name
 
 
 def ping_indirectly(
@@ -13,7 +24,8 @@ def ping_indirectly(
 ) -> list[MemberEntry]:
     """Ask up to `count` random alive members, and at most `indirect_count`, to ping `target`.
 
-    Return the relays that will send a nack if the target does not respond.
+    If there are several, one is the relay that `note_ack` remembered. Return the relays that
+    will send a nack if the target does not respond.
     """
     config, local = context.config.swim, context.local
 
@@ -21,6 +33,9 @@ def ping_indirectly(
         return entry.state == MemberState.ALIVE and entry.name not in (local.node, target.name)
 
     relays = context.table.sample(min(count, config.indirect_count), may_relay)
+    useful = None if context.useful_relay is None else context.table.get(context.useful_relay)
+    if len(relays) > 1 and useful is not None and may_relay(useful) and useful not in relays:
+        relays[0] = useful
     nackers = [relay for relay in relays if config.lifeguard and pmax(relay.vsn) >= PMAX_NACK]
     to, sender = (target.addr, target.port, target.name), (local.addr, local.port, local.node)
     for relay in relays:

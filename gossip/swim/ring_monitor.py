@@ -11,6 +11,9 @@ interval. With the default `probe_timeout_s`, a probe that gets no ack continues
 If the last ping fails too, the monitor suspects the host in its own name and the relay's, and
 `announcer.py` tells every member. Any response ends the probe. That includes a TCP handshake, which
 the kernel completes for a slow or paused process, so such a member is left to Lifeguard.
+
+A host is reported again only after it has responded to a probe. If it refuted the last report but
+still does not respond, the fault is in the path from this member, such as a firewall.
 """
 
 from collections.abc import Iterator
@@ -26,7 +29,7 @@ from gossip.swim.effects import OpenTcpPing
 from gossip.swim.events import Emit
 from gossip.swim.piggyback import PacketBuilder
 from gossip.swim.prober import Prober
-from gossip.swim.relays import ping_indirectly
+from gossip.swim.relays import note_ack, ping_indirectly
 from gossip.swim.slow_members import SlowMembers
 from gossip.swim.state_merge import StateMerger
 from gossip.swim.table import MemberEntry
@@ -92,6 +95,8 @@ class RingMonitor:
         self._probes: dict[MemberName, _RingProbe] = {}
         self._unprobed: Iterator[MemberEntry] = iter(())
         """The successors that have not been probed in this interval, nearest first."""
+        self._reported: set[MemberName] = set()
+        """The successors that have not responded to a probe since they were reported."""
         self._rtt_s = 0.0
         """A decaying maximum of the successors' round-trip times."""
         self._slow = SlowMembers(self._config.probe_interval_s)
@@ -106,13 +111,16 @@ class RingMonitor:
         for probe in list(self._probes.values()):
             self._end(probe)
 
-    def handle_ack(self, seq_no: SeqNo, *, now: float) -> bool:
+    def handle_ack(self, seq_no: SeqNo, source: Address, *, now: float) -> bool:
         """End the probe that an ack belongs to. Return False if there is none."""
         for probe in self._probes.values():
             if seq_no == probe.first_seq_no:
                 self._record_round_trip(probe, now=now)
-            elif seq_no != probe.retry_seq_no:
+            elif seq_no == probe.retry_seq_no:
+                note_ack(self._context, probe.target.name, source)
+            else:
                 continue
+            self._reported.discard(probe.target.name)
             self._end(probe)
             return True
         return False
@@ -130,6 +138,7 @@ class RingMonitor:
         if probe is None:
             return
         if failure != NO_RESPONSE:
+            self._reported.discard(probe.target.name)
             self._end(probe)
             if failure == TIMEOUT:
                 self._slow.record(probe.target.name, now=now)
@@ -157,6 +166,8 @@ class RingMonitor:
             return
         if successors := self._table.successors():
             self._tcp_pinger.check_reachability(successors[0], now=now)
+            if self._reported:
+                self._reported.intersection_update(entry.name for entry in successors)
             self._unprobed = iter(successors)
             self._probe_next(now)
 
@@ -220,8 +231,13 @@ class RingMonitor:
     def _suspect(self, probe: _RingProbe, witness: MemberName, now: float) -> None:
         self._end(probe)
         target = probe.target
-        if target.is_gone or target.incarnation != probe.incarnation:
+        if (
+            target.is_gone
+            or target.incarnation != probe.incarnation
+            or target.name in self._reported
+        ):
             return
+        self._reported.add(target.name)
         accusers = self._context.name, witness
         suspects = [Suspect(probe.incarnation, target.name, accuser) for accuser in accusers]
         for suspect in suspects:

@@ -1,6 +1,7 @@
 """The ring monitor finds silent hosts in bounded time, and leaves slow members alone."""
 
 from dataclasses import replace
+from itertools import product
 from zlib import crc32
 
 import pytest
@@ -261,3 +262,41 @@ def test_suspicion_is_not_repeated_to_a_host_that_was_declared_dead():
     monitor.records_packets = True
     pool.run_for(2)
     assert not [packet for _, packet in monitor.packets if packet.to == target.address]
+
+
+def separate_neighbors(pool, members):
+    """Put a firewall between each of `members` and its successor, so that they form two groups."""
+    for one, other in product(members[::2], members[1::2]):
+        pool.network.block(one.address, other.address)
+        pool.network.block(other.address, one.address)
+
+
+@seeds
+def test_monitor_behind_a_firewall_keeps_the_relay_that_works_and_still_finds_a_dead_host(seed):
+    pool, (hub, *others) = ring(13, seed)
+    separate_neighbors(pool, others)
+    pool.run_for(15)
+    before = announced(pool)
+    hub.events.clear()
+    pool.run_for(15)
+    assert (announced(pool), suspects_of(hub)) == (before, set())
+    others[1].crash(host_too=True)
+    pool.run_for(BOUND_S)
+    assert suspects_of(hub) == {others[1].name}
+
+
+def test_monitor_that_has_found_no_working_relay_reports_its_successor_only_once():
+    pool, (hub, *others) = ring(41)
+    separate_neighbors(pool, others)
+    pool.run_for(6)
+    assert max(member.machine.counters["silent_hosts"] for member in (hub, *others)) == 1
+
+
+def test_host_that_responded_after_a_report_is_reported_again():
+    pool, (_, target, *_) = ring(8)
+    for _ in range(2):
+        isolate(pool, target)
+        pool.run_for(BOUND_S)
+        pool.network.heal()
+        pool.run_for(3)
+    assert announced(pool) == 2
