@@ -8,6 +8,7 @@ from math import inf
 from typing import Annotated, Final, NamedTuple, Protocol
 
 from msgspec import Meta, Struct
+from msgspec.structs import replace
 
 from gossip.serf import distance_s, is_believable
 from gossip.serf.events import Member, MemberStatus
@@ -28,6 +29,8 @@ from svcmesh.net.rpc import AllowedCallers, Rpc
 DATACENTERS_MAX: Final = 4096
 SERVERS_MAX: Final = 4096
 """Per datacenter. A response with more is rejected."""
+PROXY_SHARE: Final = 0.25
+"""A TCP round trip below this share of gossip's estimate is taken to end at a proxy."""
 
 
 class DcServer(Struct, frozen=True):
@@ -141,6 +144,23 @@ def wan_servers(
         for standing, server in found
         if not server.node_id or standing == latest[server.node_id]
     ]
+
+
+def with_measured_distances(
+    servers: Iterable[DcServer], own: str, round_trip_s: Callable[[tuple[str, int], str], float]
+) -> list[DcServer]:
+    """Set the distance of each server outside the datacenter `own` to its measured round trip.
+
+    `round_trip_s(address, datacenter)` returns 0 if there is no connection to measure. The estimate
+    from network coordinates then remains, which takes minutes to become accurate.
+    """
+
+    def measured(server: DcServer) -> DcServer:
+        measured_s = round_trip_s(server.address, server.datacenter)
+        is_proxy = measured_s < PROXY_SHARE * server.distance_s < inf
+        return replace(server, distance_s=measured_s) if measured_s and not is_proxy else server
+
+    return [server if server.datacenter == own else measured(server) for server in servers]
 
 
 def nearest_first(servers: Iterable[DcServer]) -> list[DcServer]:

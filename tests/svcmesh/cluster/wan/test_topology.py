@@ -17,6 +17,7 @@ from svcmesh.cluster.wan.topology import (
     nearest_first,
     places,
     wan_servers,
+    with_measured_distances,
 )
 from svcmesh.errors import DecodeError
 
@@ -165,3 +166,18 @@ def test_malformed_places_are_rejected(value: object) -> None:
 def test_arbitrary_value_decodes_or_raises_decode_error(value: object) -> None:
     with contextlib.suppress(DecodeError):
         ListPlaces.response_untrusted(value)
+
+
+def test_measured_round_trip_replaces_the_estimate_unless_it_ends_at_a_proxy() -> None:
+    estimates_s = {"s.own": 0.001, "s.young": 0.01, "s.proxied": 0.08, "s.unconnected": 0.05}
+    measured_s = {"own": 0.002, "young": 0.09, "proxied": 0.001, "unconnected": 0.0, "new": 0.03}
+    known = servers(*(member(f"s.{name}") for name in measured_s), distances=estimates_s)
+    found = with_measured_distances(known, "own", lambda _, datacenter: measured_s[datacenter])
+    assert datacenters_by_distance(found, "own") == [
+        "own",
+        "new",
+        "unconnected",
+        "proxied",
+        "young",
+    ]
+    assert found[0] == known[0]
