@@ -35,7 +35,7 @@ async def test_discovery_finishes_when_a_peer_responds_or_on_timeout(
             pool=SimpleNamespace(present_count=lambda: len(present)),
         ),
     )
-    both = Joining(config, lan, None, give_up=lambda _: None)
+    both = Joining(config, lan, None, MagicMock(), give_up=lambda _: None)
     assert both.has_searched() is not is_looking
     joiner.has_answer = True
     assert both.has_searched()
@@ -53,7 +53,7 @@ async def test_leave_stops_join_attempts() -> None:
     attempts: list[Sequence[str]] = []
 
     class Gossip:
-        async def join(self, addresses: Sequence[str], *, replay: bool) -> JoinResult:
+        async def join(self, addresses: Sequence[str], **_: object) -> JoinResult:
             attempts.append(addresses)
             return JoinResult(0, ())
 
@@ -64,7 +64,7 @@ async def test_leave_stops_join_attempts() -> None:
     config = load_config({"dev": True, "hcl": hcl}, [])
     pool = cast("GossipPool", SimpleNamespace(gossip=Gossip(), present_count=lambda: 1))
     lan = SimpleNamespace(joiner=new_joiner(pool, replays=False), knew_others=False, pool=pool)
-    both = Joining(config, cast("LanPool", lan), None, give_up=pytest.fail)
+    both = Joining(config, cast("LanPool", lan), None, MagicMock(), give_up=pytest.fail)
     both.retry_join(config)
     await until(lambda: attempts)
     await both.leave()
@@ -87,7 +87,9 @@ def test_start_join_addresses_are_retried_unless_retry_join_is_set(
     lan = SimpleNamespace(joiner=joiner, knew_others=False)
 
     async def main() -> None:
-        Joining(config, cast("LanPool", lan), None, give_up=pytest.fail).retry_join(config)
+        Joining(config, cast("LanPool", lan), None, MagicMock(), give_up=pytest.fail).retry_join(
+            config
+        )
 
     asyncio.run(main())
     assert tuple(joiner.keep_trying.call_args.args[0]) == looked_for
