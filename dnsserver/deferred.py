@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import Coroutine
 
+from dnsserver.query import decode_query_untrusted
 from dnsserver.recursion import Recursors
 from dnsserver.responder import Forward, LookUp, Pending, Resolve, Responder
 
@@ -13,6 +14,7 @@ class DeferredResolver:
 
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[None]] = set()
+        self._is_giving_up = False
 
     def configure(self, responder: Responder, recursors: Recursors) -> None:
         """Set the responder and recursors, also for pending queries. Call before `finish`."""
@@ -27,6 +29,16 @@ class DeferredResolver:
 
     async def finish(self, pending: Pending) -> bytes:
         """Wait for the data that a pending query needs, and return the encoded response."""
+        try:
+            return await self._complete(pending)
+        except asyncio.CancelledError:
+            if not self._is_giving_up:
+                raise
+        return self._responder.fail(
+            decode_query_untrusted(pending.packet) if isinstance(pending, LookUp) else pending.query
+        )
+
+    async def _complete(self, pending: Pending) -> bytes:
         outcome: bytes | Pending = pending
         while not isinstance(outcome, bytes):
             match outcome:
@@ -48,6 +60,19 @@ class DeferredResolver:
                     result = await outcome.awaited.plan()
                     outcome = self._responder.finish_look_up(outcome, result)
         return outcome
+
+    def in_progress(self) -> list[asyncio.Task[None]]:
+        return [*self._tasks]
+
+    async def give_up(self) -> None:
+        """Make `finish` return SERVFAIL for all pending queries, and wait for their tasks."""
+        # A task that is canceled before its first step would send nothing.
+        await asyncio.sleep(0)
+        self._is_giving_up = True
+        try:
+            await self.close()
+        finally:
+            self._is_giving_up = False
 
     async def close(self) -> None:
         """Cancel all pending queries and wait for their tasks to finish."""

@@ -22,6 +22,8 @@ from dnsserver.responder import Pending, Responder
 BACKLOG: Final = 128
 ACCEPT_ITERATIONS: Final = 3
 """Event loop iterations that asyncio needs to set up a connection after accepting it."""
+FIRST_QUERY_S: Final = 0.25
+"""How long a stopping server waits for the first query on a new connection."""
 LENGTH_BYTES: Final = 2
 MESSAGE_BYTES_MAX: Final = QUERY_BYTES_MAX + 1
 """Bytes read from each message. The extra byte reveals that a query is oversized."""
@@ -66,6 +68,7 @@ class TcpListener:
         for _ in range(ACCEPT_ITERATIONS):
             await asyncio.sleep(0)
         self._server.close()
+        self._server = None
 
     def admit(self, connection: "TcpConnection", *, now: float) -> bool:
         """Register a new connection. Return False if at the limit and all others are busy.
@@ -112,7 +115,7 @@ class TcpConnection(asyncio.BufferedProtocol):
         """Whether the next batch is already scheduled on the event loop."""
         self._has_eof = False
         """Whether the client has closed its side; it may still wait for answers."""
-        self._active_at = self._loop.time()
+        self._active_at = self._opened_at = self._loop.time()
         self._timer: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -168,6 +171,12 @@ class TcpConnection(asyncio.BufferedProtocol):
         It is busy if it has deferred queries and the client is reading responses.
         """
         return now if self._pending and self._is_writable else self._active_at
+
+    def is_in_use(self, now: float) -> bool:
+        """Return whether the client waits for a response, or is about to send its first query."""
+        is_new = self._active_at == self._opened_at and now - self._opened_at < FIRST_QUERY_S
+        is_unanswered = self._pending or self._filled or self._transport.get_write_buffer_size()
+        return is_new or bool(is_unanswered)
 
     def abort(self) -> None:
         """Close the connection immediately, discarding unsent data."""

@@ -61,8 +61,12 @@ class UdpListener:
         """Use this responder and these limits, starting with the next batch of queries."""
         self._responder, self._limits, self._limiter = responder, limits, limiter
 
-    def close(self) -> None:
+    def stop_reading(self) -> None:
+        """Leave further queries in the socket. Deferred responses are still sent."""
         asyncio.get_running_loop().remove_reader(self._sock)
+
+    def close(self) -> None:
+        self.stop_reading()
         self._sock.close()
 
     def _read_batch(self) -> None:
