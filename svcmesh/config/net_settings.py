@@ -29,6 +29,25 @@ def http_listeners(config: AgentConfig) -> list[ListenAddress]:
     return found
 
 
+def grpc_listeners(config: AgentConfig) -> list[TcpAddress]:
+    ports = config.ports
+    return [
+        TcpAddress(host, port, is_tls)
+        for port, hosts, is_tls in (
+            (ports.grpc, config.grpc_addrs, False),
+            (ports.grpc_tls, config.grpc_tls_addrs, True),
+        )
+        if port > 0
+        for host in hosts
+    ]
+
+
+def eureka_listeners(config: AgentConfig) -> list[TcpAddress]:
+    port = config.ports.eureka
+    hosts = config.http_addrs if port > 0 else ()
+    return [TcpAddress(host, port) for host in hosts if not host.startswith(UNIX)]
+
+
 def guard_settings(config: AgentConfig) -> GuardSettings:
     http = config.http_config
     return GuardSettings(

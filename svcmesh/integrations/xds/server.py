@@ -6,6 +6,7 @@ import ssl
 from functools import partial
 
 from svcmesh.config import AgentConfig
+from svcmesh.config.net_settings import grpc_listeners
 from svcmesh.integrations.xds import access_log_service, delta, v2
 from svcmesh.integrations.xds.access_log_service import AccessLogStream
 from svcmesh.integrations.xds.calls import Connection, ListenerFactory
@@ -17,7 +18,7 @@ from svcmesh.integrations.xds.stream import DiscoveryStream
 from svcmesh.lib.loop.accepting import start_accepting, stop_accepting
 from svcmesh.net.http.dispatch import Meter
 from svcmesh.net.http.limits import BACKLOG, ConnectionLimiter
-from svcmesh.net.http.listeners import TcpAddress, listening_tcp_socket
+from svcmesh.net.http.listeners import listening_tcp_socket
 
 logger = logging.getLogger("agent.xds")
 
@@ -36,16 +37,7 @@ class XdsServer:
     ) -> None:
         """Create the server without listening. If `proxies` is None, it serves no sidecars."""
         self._endpoints, self._proxies = endpoints, proxies
-        ports = config.ports
-        self._addresses = [
-            TcpAddress(host, port, is_tls)
-            for port, hosts, is_tls in (
-                (ports.grpc, config.grpc_addrs, False),
-                (ports.grpc_tls, config.grpc_tls_addrs, True),
-            )
-            if port > 0
-            for host in hosts
-        ]
+        self._addresses = grpc_listeners(config)
         self._tls, self._handshake_timeout_s = tls, config.limits.https_handshake_timeout_s
         self._listeners: list[asyncio.Server] = []
         self._connections: set[Connection] = set()
