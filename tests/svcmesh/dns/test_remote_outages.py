@@ -288,7 +288,7 @@ async def test_stale_settings_reach_remote_names_and_queries(hcl: str, max_stale
         patch("svcmesh.dns.server.DnsServer"),
     ):
         DnsRuntime(
-            settings, catalog, Mock(), Mock(), resolver=None, external=None, observer=None
+            settings, catalog, Mock(), Mock(), Mock(), resolver=None, external=None, observer=None
         ).reconfigure(settings)
     for component in (
         names,

@@ -28,7 +28,14 @@ async def test_remote_names_are_discarded_when_the_dns_token_changes(change: str
     node = LocalNode("n1", A, "dc1", epoch=1, index_start=1, expects_peers=False)
     catalog = Catalog(node, send=lambda *_: None, raise_epoch=lambda _: None)
     dns = DnsRuntime(
-        settings, catalog, Mock(), RemoteDatacenter(), resolver, external=None, observer=None
+        settings,
+        catalog,
+        Mock(),
+        RemoteDatacenter(),
+        Mock(),
+        resolver,
+        external=None,
+        observer=None,
     )
     try:
         assert await web(dns.others) == [BLUE]
