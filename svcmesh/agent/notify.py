@@ -7,16 +7,16 @@ restarts an agent whose event loop is blocked for that long.
 import asyncio
 import logging
 import os
-import socket
 import subprocess
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final
 
+from svcmesh.lib.kept_sockets import KEPT_SOCKETS
 from svcmesh.lib.loop.backoff import retry_delays_s
 from svcmesh.lib.loop.children import managed_child
+from svcmesh.lib.service_manager import VARIABLE, Notification, is_managed, send_notification
 
-VARIABLE: Final = "NOTIFY_SOCKET"
 POLL_S: Final = 0.1
 RETRY_S_MAX: Final = 1.0
 """Upper limit of the retry delay, which doubles after each failed notification."""
@@ -30,24 +30,20 @@ _UNKNOWN_STATES: Final = (b"", b"unknown", b"offline")
 logger = logging.getLogger("agent")
 
 
-def is_managed() -> bool:
-    """Return whether a service manager expects notifications from this process."""
-    return bool(os.environ.get(VARIABLE))
-
-
 async def notify_service_manager(is_ready: Callable[[], bool]) -> None:
     """Send READY=1 once `is_ready` returns True, then send watchdog pings if they are enabled.
 
-    Return immediately if no service manager expects notifications.
+    The service manager also gets the sockets to keep. Return immediately if there is none.
     """
     if not is_managed():
         return
     while not is_ready():  # noqa: ASYNC110  # time alone may change the answer
         await asyncio.sleep(POLL_S)
-    await _notify("READY=1")
+    for notification in (*KEPT_SOCKETS.notifications_after_start(), Notification("READY=1")):
+        await _notify(notification)
     every_s = watchdog_s(os.environ)
     while every_s is not None:
-        await _notify("WATCHDOG=1")
+        await _notify(Notification("WATCHDOG=1"))
         await asyncio.sleep(every_s)
 
 
@@ -82,27 +78,22 @@ def watchdog_s(environment: Mapping[str, str]) -> float | None:
     return int(time_us) / 2e6 if is_this_process and time_us.isdecimal() and int(time_us) else None
 
 
-async def _notify(message: str) -> None:
+async def _notify(notification: Notification) -> None:
     """Send a notification, retrying until it succeeds. The socket can be full during boot."""
-    address = os.environ[VARIABLE]
-    # An abstract address is written with an @.
-    path = "\0" + address[1:] if address.startswith("@") else address
     last_error, delays_s = "", retry_delays_s(POLL_S, RETRY_S_MAX)
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
-        sock.setblocking(False)
-        while True:
-            try:
-                sock.sendto(message.encode(), path)
-            except OSError as error:
-                reason = error.strerror or str(error)
-                if reason != last_error:
-                    logger.warning(
-                        "cannot notify the service manager (%s=%s): %s; retrying",
-                        VARIABLE,
-                        address,
-                        reason,
-                    )
-                    last_error = reason
-            else:
-                return
-            await asyncio.sleep(next(delays_s))
+    while True:
+        try:
+            send_notification(notification, timeout_s=0)
+        except OSError as error:
+            reason = error.strerror or str(error)
+            if reason != last_error:
+                logger.warning(
+                    "cannot notify the service manager (%s=%s): %s; retrying",
+                    VARIABLE,
+                    os.environ[VARIABLE],
+                    reason,
+                )
+                last_error = reason
+        else:
+            return
+        await asyncio.sleep(next(delays_s))

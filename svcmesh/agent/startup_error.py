@@ -4,9 +4,9 @@ import logging
 import sys
 from typing import Final
 
-from svcmesh.agent.notify import is_managed
 from svcmesh.errors import ConfigError
 from svcmesh.lib.phrases import replace_unprintable
+from svcmesh.lib.service_manager import is_managed
 from svcmesh.telemetry.logs import is_read_by_journal, with_priority
 
 CONFIG_STATUS: Final = 78

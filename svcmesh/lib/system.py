@@ -8,6 +8,7 @@ import this module, and have `gossip/driver/sockets.py` and `dnsserver/system.py
 """
 
 import os
+import select
 import socket
 import sys
 import time
@@ -149,6 +150,15 @@ def signal_group(leader: int, number: int) -> None:
     # For a group that has only zombies, macOS reports EPERM.
     with suppress(ProcessLookupError, PermissionError):
         os.killpg(leader, number)
+
+
+def has_peer_closed(sock: socket.socket) -> bool:
+    """Return whether the peer has closed a connection, even with unread data. Only Linux knows."""
+    if (event := getattr(select, "POLLRDHUP", None)) is None:
+        return False
+    poll = select.poll()
+    poll.register(sock, event)
+    return bool(poll.poll(0))
 
 
 def sync_data(fd: int) -> None:

@@ -13,6 +13,8 @@ from functools import partial
 from http import HTTPStatus
 from typing import Final
 
+from msgspec.structs import replace
+
 from svcmesh.lib.loop.transports import break_transport_cycle, socket_transport
 from svcmesh.net.http.encoding import TEXT_HEADERS
 from svcmesh.net.http.guard import LOOPBACK
@@ -23,6 +25,7 @@ from svcmesh.net.http.limits import (
     KEEP_ALIVE_S,
     LINGER_S,
     PIPELINED_MAX,
+    RECENT_S,
     STALL_S,
     ConnectionLimiter,
 )
@@ -35,6 +38,7 @@ from svcmesh.net.http.messages import (
     Response,
     Stream,
     redact_target,
+    without_waiting,
 )
 from svcmesh.net.http.reader import FastPathKey, InvalidRequestError, RequestReader
 from svcmesh.net.http.states import (
@@ -94,6 +98,8 @@ class ServerContext:
         `HttpServer.check_timeouts` refreshes all three periodically.
         """
         self.connections: set[Connection] = set()
+        self.is_draining = False
+        """Whether each connection closes after its next response."""
 
 
 class Connection(asyncio.Protocol):
@@ -169,6 +175,8 @@ class Connection(asyncio.Protocol):
         if self._shared.limiter.try_acquire(client):
             self._client = client
             self._shared.connections.add(self)
+            if self._shared.is_draining:
+                self.close_after_response()
         else:
             self._reject(HTTPStatus.TOO_MANY_REQUESTS, "Too many connections\n")
             transport.close()
@@ -220,11 +228,33 @@ class Connection(asyncio.Protocol):
             self._drained.set_result(None)
         self._process_queue()
 
+    def close_after_response(self) -> None:
+        """Make the current or next response the last one, and announce that in its headers."""
+        self._transition(Event.ENDED)
+
     def close_gracefully(self) -> None:
         """Close the connection after the current response, or immediately if it is idle."""
-        self._transition(Event.ENDED)
+        self.close_after_response()
         if self._current is None and not self._reader.has_undispatched_request:
             self._transport.close()
+
+    def may_send_request(self, now: float) -> bool:
+        """Return whether the connection is idle, but was opened or used recently."""
+        return self.response_state is ResponseState.ENDING and now - self._last_active_at < RECENT_S
+
+    def stop_waiting(self, request: Request) -> None:
+        """If `request` is a blocking query that still waits, repeat it without the wait.
+
+        It then gets the current result, wherever it was waiting: in this agent, on a server or in
+        another datacenter.
+        """
+        if self._current is not request or self._task is None or self._transport.is_closing():
+            return
+        if request.method != "GET" or request.has_response or request.is_receiving:
+            return
+        if (target := without_waiting(request.target)) != request.target:
+            self._task.cancel()
+            self._handle(replace(request, target=target, body=b""))
 
     def abort(self) -> None:
         """Close the connection immediately, discarding unsent data."""
@@ -343,10 +373,13 @@ class Connection(asyncio.Protocol):
         self._process_queue()
 
     def _start_request(self, request: Request) -> None:
-        self._current = request
         self.response_state = RESPONSE_TRANSITIONS[self.response_state, Event.BEGUN]
         if request.method == "GET":
             self._shared.on_get(request.target, request.remote)
+        self._handle(request)
+
+    def _handle(self, request: Request) -> None:
+        self._current = request
         answer = self._shared.handle(request)
         if isinstance(answer, DeferredResponse):
             self._task = answer
@@ -374,6 +407,7 @@ class Connection(asyncio.Protocol):
         try:
             if not isinstance(answer, IMMEDIATE_RESULTS):
                 answer = await answer
+            request.has_response = True
             match answer:
                 case Response(body=body) if len(body) > CHUNK_BYTES:
                     await self._write_long(request, answer)

@@ -28,8 +28,11 @@ STALL_S: Final = 60.0
 """Maximum time without progress in receiving a request body or sending a response."""
 LINGER_S: Final = 1.0
 """Delay before closing while the client is still sending, so that it receives the response."""
-SHUTDOWN_S: Final = 1.0
+SHUTDOWN_S: Final = 2.0
 """How long responses in progress may take to finish when the server closes."""
+LAST_REQUEST_S: Final = 0.25
+"""How long a draining server waits for a request on a connection that was active recently."""
+RECENT_S: Final = 2.0
 TIMEOUT_CHECK_S: Final = 1.0
 TIMEOUT_CHECK_BATCH: Final = 500
 """Connections checked per round. Checking 10,000 every round would use 2% of a core."""
@@ -38,8 +41,8 @@ CONNECTIONS_MAX: Final = 16_384
 """Maximum open connections. Also capped at half the descriptor limit, for gossip and DNS."""
 CONNECTIONS_PER_CLIENT_MAX: Final = 200
 """Consul's default. Differs from Consul: only the total limit applies to local clients."""
-BACKLOG: Final = 512
-"""Maximum established connections that wait in the kernel to be accepted."""
+BACKLOG: Final = 4096
+"""Maximum established connections that wait in the kernel to be accepted, as during a restart."""
 
 
 class ConnectionLimiter:

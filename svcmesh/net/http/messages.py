@@ -115,6 +115,8 @@ class Request(Struct, eq=False):
     """Whether the response includes its body (not HEAD) and needs no Connection header."""
     expects_continue: bool = False
     """Whether the client waits for `100 Continue` before sending the body."""
+    has_response: bool = False
+    """Whether a task has begun to write the response."""
     _is_discarding: bool = False
     """Whether the response has been sent, so that the rest of the body is discarded."""
     _body_waiter: asyncio.Future[None] | None = None
@@ -318,6 +320,15 @@ def without_parameter(target: str, name: str) -> str:
         return target
     parts = [part for part in _SEPARATOR.split(query) if _name_of(part) != name]
     return path + mark + "&".join(parts) if parts else path
+
+
+def without_waiting(target: str) -> str:
+    """Return a blocking query's target with the shortest wait, and any other target unchanged."""
+    names = map(_name_of, _SEPARATOR.split(target.partition("?")[2]))
+    if {"index", "hash"}.isdisjoint(names):
+        return target
+    # A wait of 0 would select the default of five minutes.
+    return f"{without_parameter(target, 'wait')}&wait=1ms"
 
 
 def redact_target(target: str) -> str:

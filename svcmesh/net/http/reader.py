@@ -141,8 +141,8 @@ class RequestReader:
 
     @property
     def has_undispatched_request(self) -> bool:
-        """Whether a request is waiting for the rest of its body before it is dispatched."""
-        return self.incoming is not None and not self._is_dispatched
+        """Whether a request is waiting for the rest of its head or body before it is dispatched."""
+        return bool(self.url) or (self.incoming is not None and not self._is_dispatched)
 
     def close(self) -> None:
         """Release the connection and the parser to break reference cycles. Do not feed again."""

@@ -2,19 +2,25 @@
 
 import asyncio
 import logging
+import socket
 import ssl
 import time
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
+from math import inf
 from pathlib import Path
 from typing import Final
 
 from svcmesh.errors import ConfigError
-from svcmesh.lib.loop.accepting import start_accepting, stop_accepting
+from svcmesh.lib.kept_sockets import KEPT_SOCKETS
+from svcmesh.lib.loop.accepting import accept_queued, start_accepting, stop_accepting
 from svcmesh.lib.loop.ticks import next_tick_at
+from svcmesh.lib.loop.time_slicing import TimeSlicer
+from svcmesh.lib.system import has_peer_closed
 from svcmesh.net.http.connection import Connection, FastPathLookup, GetObserver, ServerContext
 from svcmesh.net.http.limits import (
     BACKLOG,
+    LAST_REQUEST_S,
     SHUTDOWN_S,
     TIMEOUT_CHECK_BATCH,
     TIMEOUT_CHECK_S,
@@ -83,6 +89,8 @@ class HttpServer:
         self._connect = partial(Connection, self._shared)
         self._unix_sockets = unix_sockets
         self._tls, self._handshake_timeout_s = tls, handshake_timeout_s
+        self._handshake_began_at = -inf
+        """When the last TLS connection was accepted. It counts as one only after its handshake."""
         self._listeners: list[asyncio.Server] = []
         self._unix_paths: list[Path] = []
         self._check_timer: asyncio.TimerHandle | None = None
@@ -98,6 +106,7 @@ class HttpServer:
             OSError: An address cannot be bound.
             ConfigError: The owner or mode of a Unix socket cannot be set.
         """
+        self._shared.is_draining = False
         self._check_periodically()
         bound: list[tuple[str, int]] = []
         try:
@@ -117,26 +126,51 @@ class HttpServer:
         if isinstance(address, UnixAddress):
             sock = listening_unix_socket(address, self._unix_sockets)
             self._unix_paths.append(address.path)
-            return await start_accepting(self._connect, sock, backlog=BACKLOG)
-        assert self._tls is not None or not address.is_tls
-        return await start_accepting(
-            self._connect,
-            listening_tcp_socket(address, others),
-            backlog=BACKLOG,
-            tls=self._tls if address.is_tls else None,
-            handshake_timeout_s=self._handshake_timeout_s,
-        )
+        else:
+            sock = listening_tcp_socket(address, others)
+        if isinstance(address, TcpAddress) and address.is_tls:
+            assert self._tls is not None
+            # A client that has gone away while it was queued cannot have finished its handshake.
+            return await start_accepting(
+                self._connect_tls,
+                sock,
+                backlog=BACKLOG,
+                tls=self._tls,
+                handshake_timeout_s=self._handshake_timeout_s,
+            )
+        try:
+            await accept_queued(self._connect, sock, backlog=BACKLOG, admit=_is_still_wanted)
+        except BaseException:
+            sock.close()
+            raise
+        return await start_accepting(self._connect, sock, backlog=BACKLOG)
+
+    def _connect_tls(self) -> Connection:
+        self._handshake_began_at = asyncio.get_running_loop().time()
+        return self._connect()
+
+    async def drain(self) -> None:
+        """Like `close`, but first wait briefly for the requests that clients are about to send.
+
+        A client cannot tell whether a request was executed if the connection closes at the same
+        moment. After a response with `Connection: close`, it connects again instead.
+        """
+        await self._stop_accepting()
+        loop, connections = asyncio.get_running_loop(), self._shared.connections
+        ends_at = loop.time() + LAST_REQUEST_S
+        while (now := loop.time()) < ends_at and (
+            now - self._handshake_began_at < LAST_REQUEST_S
+            or any(connection.may_send_request(now) for connection in connections)
+        ):
+            await self._pause()
+        await self.close()
 
     async def close(self) -> None:
         """Stop listening, let responses in progress finish, and close all connections.
 
-        Connections are aborted after `SHUTDOWN_S`. Release blocking queries before calling this.
+        Blocking queries return their current result. Connections are aborted after `SHUTDOWN_S`.
         """
-        await stop_accepting(self._listeners)
-        self._listeners.clear()
-        for path in self._unix_paths:
-            path.unlink(missing_ok=True)
-        self._unix_paths.clear()
+        await self._stop_accepting()
         if self._check_timer is not None:
             self._check_timer.cancel()
         loop, connections = asyncio.get_running_loop(), self._shared.connections
@@ -147,7 +181,45 @@ class HttpServer:
             if loop.time() >= ends_at:
                 for connection in connections:
                     connection.abort()
+            await self._pause()
+
+    async def end_blocking_queries(self) -> None:
+        """Make the blocking queries return their current result, and wait briefly for that."""
+        repeated = await self._stop_waiting()
+        loop = asyncio.get_running_loop()
+        ends_at = loop.time() + LAST_REQUEST_S
+        while repeated and loop.time() < ends_at:
             await asyncio.sleep(SHUTDOWN_POLL_S)
+            repeated = [(one, request) for one, request in repeated if one.current is request]
+
+    async def _stop_accepting(self) -> None:
+        listeners, self._listeners = self._listeners, []
+        await stop_accepting(listeners)
+        if not KEPT_SOCKETS.are_held:
+            for path in self._unix_paths:
+                path.unlink(missing_ok=True)
+        self._unix_paths.clear()
+        self._shared.is_draining = True
+        for connection in self._shared.connections:
+            connection.close_after_response()
+
+    async def _pause(self) -> None:
+        await self._stop_waiting()
+        await asyncio.sleep(SHUTDOWN_POLL_S)
+
+    async def _stop_waiting(self) -> list[tuple[Connection, Request]]:
+        """Repeat each blocking query without its wait. Return the unfinished repetitions."""
+        busy = [(one, one.current) for one in self._shared.connections if one.current is not None]
+        # A task that is canceled before its first step would leave its handler unawaited.
+        await asyncio.sleep(0)
+        repeated, slicer = [], TimeSlicer()
+        for connection, request in busy:
+            connection.stop_waiting(request)
+            if (current := connection.current) is not None and current is not request:
+                repeated.append((connection, current))
+            if slicer.should_pause:
+                await slicer.pause()
+        return repeated
 
     def active_requests(self) -> list[Request]:
         """Return the requests that are being handled, at most one per connection."""
@@ -179,3 +251,12 @@ class HttpServer:
         self._check_timer = loop.call_at(
             next_tick_at(TIMEOUT_CHECK_S, now=now), self._check_periodically
         )
+
+
+def _is_still_wanted(sock: socket.socket) -> bool:
+    """Return False for a write whose client has closed the connection while it was queued.
+
+    The client has timed out, and may have sent a newer write elsewhere. A read is harmless, and a
+    client such as netcat closes its side of the connection but still waits for the response.
+    """
+    return not has_peer_closed(sock) or sock.recv(4, socket.MSG_PEEK) == b"GET "

@@ -16,9 +16,11 @@ from yarl import URL
 from svcmesh.api import HttpApi
 from svcmesh.config import AgentConfig, load_config
 from svcmesh.config.net_settings import guard_settings, http_listeners, tls_settings
+from svcmesh.lib.kept_sockets import KEPT_SOCKETS
 from svcmesh.net.http.encoding import ApiError
 from svcmesh.net.http.guard import RequestGuard
-from svcmesh.net.http.listeners import TcpAddress, UnixAddress, listen_early
+from svcmesh.net.http.listeners import TcpAddress, UnixAddress, listen_early, listener_names
+from svcmesh.net.http.settings import UnixSocketSettings
 from svcmesh.net.tls.contexts import TlsMaterial
 from tests.builders import new_http_api
 from tests.networks import OWN_ADDRESS, needs_ipv6
@@ -123,6 +125,7 @@ def test_request_before_server_start_waits_and_is_served() -> None:
         address = TcpAddress(*found.getsockname())
 
     async def main() -> None:
+        KEPT_SOCKETS.keep_only(listener_names([address], UnixSocketSettings()))
         listen_early([address])
         reader, writer = await asyncio.open_connection(address.host, address.port)
         writer.write(b"GET /v1/status/leader HTTP/1.0\r\n\r\n")
@@ -132,7 +135,10 @@ def test_request_before_server_start_waits_and_is_served() -> None:
         writer.close()
         await server.close()
 
-    asyncio.run(main())
+    try:
+        asyncio.run(main())
+    finally:
+        KEPT_SOCKETS.release()
 
 
 @needs_ipv6
