@@ -7,6 +7,8 @@ import pytest
 
 from cli.commands.init import single_file
 from cli.commands.init.single_file import location_problem
+from svcmesh.lib import installation
+from tests.cli.conftest import Run
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="the files must belong to root")
 
@@ -72,3 +74,31 @@ def test_directory_that_the_sandbox_hides_is_rejected() -> None:
 @pytest.mark.parametrize("path", ["/opt/my tools/svcmesh", "/opt/100%/svcmesh", "/opt/$x/svcmesh"])
 def test_path_that_systemd_would_interpret_is_rejected(path: str) -> None:
     assert location_problem(Path(path)) == "its path has spaces or special characters"
+
+
+@pytest.mark.parametrize(
+    ("text", "is_outdated"),
+    [
+        (f"{single_file.UNIT_HEADER}[Service]\n", True),
+        (f"{single_file.UNIT_HEADER}[Service]\nFileDescriptorStoreMax=64\n", False),
+        ("# Written by hand.\n[Service]\n", False),
+        (None, False),
+    ],
+)
+def test_only_an_old_unit_from_init_is_reported(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text: str | None, is_outdated: bool
+) -> None:
+    monkeypatch.setattr(installation, "UNIT_FILE", tmp_path / "unit")
+    if text is not None:
+        (tmp_path / "unit").write_text(text)
+    assert ("-update-unit" in installation.unit_warning()) is is_outdated
+
+
+@pytest.mark.parametrize(
+    ("flags", "complaint"), [((), "needs the single file"), (("-node=a",), "cannot be combined")]
+)
+def test_update_unit_rejects_other_installations_and_flags(
+    run: Run, flags: tuple[str, ...], complaint: str
+) -> None:
+    result = run("init", "-update-unit", *flags)
+    assert (result.status, complaint in result.err) == (1, True)

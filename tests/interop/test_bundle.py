@@ -8,6 +8,7 @@ import re
 import subprocess
 import zipfile
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -70,6 +71,16 @@ def test_init_installs_a_unit_that_survives_a_new_file_and_then_the_package(
         assert machine.shell(f"readlink /proc/{AGENT_PID}/exe").startswith(directory)
         read = ("env", AS_ADMIN, "/srv/svcmesh", "kv", "get", "color")
         wait_until(lambda: machine.run(*read).stdout == "blue\n", what="the key", every_s=0.5)
+
+    # The unit of 1.3.0 lacks this setting.
+    machine.shell("""
+        sed -i /^FileDescriptorStoreMax/d /etc/systemd/system/svcmesh.service
+        systemctl daemon-reload && systemctl restart svcmesh
+    """)
+    journal = partial(machine.shell, "journalctl --unit=svcmesh")
+    wait_until(lambda: "Run `svcmesh init -update-unit`" in journal(), what=journal, every_s=0.5)
+    assert "runs /usr/local/bin/svcmesh" in machine.shell("/srv/svcmesh init -update-unit")
+    assert machine.shell("systemctl show svcmesh --value -p FileDescriptorStoreMax") == "64\n"
 
     # A different checksum stands for a new release, which root has not run yet.
     machine.shell("""

@@ -3,6 +3,7 @@
 from pathlib import Path
 from typing import Final
 
+from ...errors import CommandError
 from ...flags import command, flag
 
 DEFAULT_DATA_DIR: Final = "/var/lib/svcmesh"
@@ -30,6 +31,10 @@ def init(
     forward_dns: bool = flag(
         "Forward the svcmesh and consul domains from systemd-resolved. If its global settings "
         "prevent that, change nothing and name the setting."
+    ),
+    update_unit: bool = flag(
+        "After an upgrade of the single file, replace the systemd unit that init installed with "
+        "that of this release, and do nothing else."
     ),
     node: str | None = flag(
         "Name of this node. Default: the host name in lowercase, up to its first dot.", "name"
@@ -64,23 +69,29 @@ def init(
     """
     # Lazy import: not needed for the help or for flag errors.
     from .options import Options
+    from .single_file import update_unit as replace_unit
     from .steps import set_up
+    from .systemd import UNIT_DIRECTORIES
 
-    set_up(
-        Options(
-            join=join,
-            join_wan=join_wan,
-            server=server,
-            join_token_file=join_token_file or "",
-            config_dir=Path(config_dir).absolute(),
-            data_dir=Path(data_dir).absolute(),
-            no_start=no_start,
-            forward_dns=forward_dns,
-            node=node or "",
-            datacenter=(datacenter or "").lower(),
-            bind=bind or "",
-            advertise=advertise or "",
-            advertise_wan=advertise_wan or "",
-            client=client or "",
-        )
+    options = Options(
+        join=join,
+        join_wan=join_wan,
+        server=server,
+        join_token_file=join_token_file or "",
+        config_dir=Path(config_dir).absolute(),
+        data_dir=Path(data_dir).absolute(),
+        no_start=no_start,
+        forward_dns=forward_dns,
+        node=node or "",
+        datacenter=(datacenter or "").lower(),
+        bind=bind or "",
+        advertise=advertise or "",
+        advertise_wan=advertise_wan or "",
+        client=client or "",
     )
+    if not update_unit:
+        set_up(options)
+    elif options == Options(config_dir=UNIT_DIRECTORIES[0], data_dir=UNIT_DIRECTORIES[1]):
+        replace_unit()
+    else:
+        raise CommandError("-update-unit cannot be combined with other flags")
