@@ -73,11 +73,12 @@ class Members:
         config: SerfConfig,
         *,
         members_max: int,
+        identity_tag: str,
         history: History,
         emit: Callable[[Effect], None],
     ) -> None:
         self._config, self._members_max = config, members_max
-        self._history, self._emit = history, emit
+        self._identity_tag, self._history, self._emit = identity_tag, history, emit
         self.lost = FailedPeers(size_max=config.lost_peers_max)
         self.revision = 0
         """Incremented whenever the data sent in a push/pull changes: the member names, their status
@@ -135,6 +136,10 @@ class Members:
 
     def get(self, name: MemberName) -> MemberRecord | None:
         return self._records.get(name)
+
+    def identity_of(self, member: Member) -> str:
+        """Return the value of the tag that is unique to a member's host, or "" if it has none."""
+        return member.tags.get(self._identity_tag, "")
 
     def newer_ltimes(
         self, ltimes: Mapping[MemberName, LamportTime]
@@ -210,7 +215,8 @@ class Members:
         elif record.member.status == MemberStatus.ALIVE:
             record.member = self._member_of(node, MemberStatus.FAILED)
             self._failed[node.name] = record
-            self.lost.add(node.name, record.member.address, now=now)
+            identity = self.identity_of(record.member)
+            self.lost.add(node.name, record.member.address, identity=identity, now=now)
             self._emit(MemberFailed(record.member))
 
     def handle_join_intent(self, intent: JoinIntent, *, now: float) -> bool:

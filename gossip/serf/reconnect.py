@@ -5,13 +5,14 @@
 
 from collections.abc import Callable, Sequence
 
-from gossip.serf.events import Effect, MemberStatus, PeerFound
+from gossip.serf.events import Effect, Member, MemberStatus, PeerFound
 from gossip.serf.failed_peers import SWEEP_AFTER_S, FailedPeer
-from gossip.serf.members import Members
+from gossip.serf.members import Members, as_member
+from gossip.swim.boundary import ANOTHER_POOL
 from gossip.swim.context import SwimContext
 from gossip.swim.deadlines import Deadline
 from gossip.swim.effects import PushPullFinished
-from gossip.swim.push_pull import ANOTHER_POOL, Expects
+from gossip.swim.push_pull import Expects
 from gossip.types import Address, MemberState, Peer
 from gossip.wire.messages import PushPullNode
 
@@ -80,14 +81,21 @@ class Reconnector:
         self._deadlines.arm(self._next, now + pause_s, self._dial_next)
 
     def _is_same_pool(self, nodes: Sequence[PushPullNode]) -> bool:
-        """Return True if a peer's member list has a live member with a known name and address.
+        """Return True if a peer's member list has a live member that the local one knows.
 
-        IP addresses get reassigned, so the responding peer may belong to an unrelated pool.
+        Names and IP addresses get reassigned, so the responding peer may belong to an unrelated
+        pool. The member's identity must therefore match too, unless it was never known.
         """
-        for node in nodes:
-            record, lost = self._members.get(node.name), self._members.lost.get(node.name)
-            known = {record and record.member.address, lost and lost.address}
-            is_present = MemberState(node.state) in (MemberState.ALIVE, MemberState.SUSPECT)
-            if is_present and Address.from_packed(node.addr, node.port) in known:
-                return True
-        return False
+        return any(
+            self._is_known(as_member(node))
+            for node in nodes
+            if MemberState(node.state) in (MemberState.ALIVE, MemberState.SUSPECT)
+        )
+
+    def _is_known(self, found: Member) -> bool:
+        members = self._members
+        record, lost = members.get(found.name), members.lost.get(found.name)
+        if found.address not in (record and record.member.address, lost and lost.address):
+            return False
+        identity = members.identity_of(record.member) if record else lost and lost.identity
+        return identity in ("", members.identity_of(found))

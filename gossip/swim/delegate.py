@@ -11,6 +11,12 @@ from gossip.wire.messages import PushPullNode
 Admit = Callable[[Sequence[PushPullNode]], str | None]
 """Admission hook: returns the reason to reject the members, or None to accept them (8.4, 12)."""
 
+AdmitPool = Callable[[Sequence[PushPullNode], bool], str | None]
+"""Returns the reason not to merge with the pool that has these members, or None.
+
+The second argument is True if the local member has redialed a failed peer.
+"""
+
 
 class UserRumors(Protocol):
     """The broadcast queues of the layer above SWIM. Their rumors are sent as user messages."""
@@ -48,6 +54,9 @@ class Delegate(Struct, frozen=True, kw_only=True):
     """
     is_same_host: Callable[[bytes, bytes], bool]
     """Returns True if the metadata of two members with the same name identify the same host."""
+    is_other_host: Callable[[bytes, bytes], bool]
+    """Returns True if they identify different hosts. Both hooks return False if that is unknown."""
     restart_grace_s: Callable[[bytes], float] = lambda _: 0.0
     """Returns the restart grace period requested in a member's metadata, or 0 if there is none."""
     admit: Admit | None = None
+    admit_pool: AdmitPool | None = None

@@ -69,9 +69,9 @@ class PacketBuilder:
         self._emit = emit
 
     def send(self, to: Address, message: Ping | IndirectPing | Ack | Nack) -> None:
-        """Send a message, piggybacking as many rumors as fit."""
+        """Send a message, piggybacking as many rumors as fit if `to` is a member's address."""
         body = encode_message(message)
-        if not self._backlog.count:
+        if not (self._backlog.count and self._table.has_address(to)):
             self._emit(make(SendPacket, (to, (body,), False, message)))
             return
         room_bytes = self._room_bytes - _PART_BYTES - len(body)

@@ -76,6 +76,7 @@ class StateMerger:
             context.rumors,
         )
         self._admit, self._is_same_host = delegate.admit, delegate.is_same_host
+        self._is_other_host = delegate.is_other_host
         self._packets, self._tcp_pinger, self._emit = packets, tcp_pinger, emit
         self._moved: dict[MemberName, tuple[Alive, float]] = {}
         """Alive messages from a conflicting address, with arrival times, until the name is free."""
@@ -205,6 +206,16 @@ class StateMerger:
             return
         if (reason := self._alive_drop_reason(alive)) is not None:
             self._emit(MessageDropped(reason, alive.node))
+            return
+        if (
+            entry is not None
+            and not is_proven
+            and source == entry.address
+            and self._is_other_host(entry.meta, alive.meta)
+        ):
+            # The new host at this address may belong to another pool. If it joins this one, the
+            # member that admits it broadcasts the same message.
+            self._emit(MessageDropped(drops.OTHER_HOST, alive.node))
             return
         # Differs from memberlist: the admission hook does not apply to the local member.
         if (

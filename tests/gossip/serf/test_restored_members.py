@@ -17,7 +17,7 @@ def failed(name: MemberName) -> Member:
 
 def restored(*names: MemberName) -> tuple[Members, list[Effect]]:
     effects: list[Effect] = []
-    members = Members(SERF, members_max=9, history=History(), emit=effects.append)
+    members = Members(SERF, members_max=9, identity_tag="", history=History(), emit=effects.append)
     members.restore_failed([(failed(name), 10.0 + at) for at, name in enumerate(names)])
     return members, effects
 
