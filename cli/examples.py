@@ -29,6 +29,10 @@ EXAMPLES: Final = {
         $ svcmesh catalog datacenters
         dc1
     """,
+    "catalog import": """
+        $ svcmesh catalog import saved.journal
+        Imported the external records: 12 written, 1 deleted
+    """,
     "catalog nodes": """
         $ svcmesh catalog nodes
         Node      ID        Address    DC

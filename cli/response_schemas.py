@@ -59,6 +59,7 @@ SHAPES: Final[dict[str, Shape]] = {
     "GET /v1/catalog/nodes": [{"Node": str}],
     "GET /v1/catalog/service/": [{"Node": str}],
     "GET /v1/catalog/services": ({str: [str]}, [{"Service": str}]),
+    "PUT /v1/catalog/import": {"Written": int, "Deleted": int},
     "GET /v1/config/": (None, {"Kind": str}, [{"Kind": str}]),
     "GET /v1/connect/ca/configuration": {"Config": OBJECT},
     "GET /v1/connect/ca/roots": {"Roots": list},

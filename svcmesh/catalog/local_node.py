@@ -25,5 +25,7 @@ class LocalNode(Struct, frozen=True):
     directory: Path | None = None
     """Directory in which to persist external records. None keeps them in memory only."""
     is_server: bool = True
+    selected_cluster: str = ""
+    """The ID of the cluster that a client agent last used, for journals that do not name one."""
     has_run_before: bool = False
     """Whether an earlier run has used `directory`."""

@@ -200,3 +200,16 @@ def test_global_cannot_be_combined_with_node(run: Run, api: StubApi) -> None:
     result = run("catalog", "services", "-global", "-node=n1")
     assert (result.status, api.requests) == (1, [])
     assert "cannot be combined" in result.err
+
+
+def test_import_uploads_the_journal_and_prints_the_counts(run, api, tmp_path):
+    api.answer("/v1/catalog/import", {"Written": 3, "Deleted": 1})
+    (tmp_path / "saved").write_bytes(b"journal")
+    result = run("catalog", "import", str(tmp_path / "saved"))
+    assert result.out == "Imported the external records: 3 written, 1 deleted\n"
+
+
+@pytest.mark.parametrize(("name", "reason"), [("none", "No such file"), ("", "not a regular file")])
+def test_import_names_a_file_that_it_cannot_read(run, tmp_path, name, reason):
+    result = run("catalog", "import", str(tmp_path / name))
+    assert (result.status, reason in result.err, str(tmp_path) in result.err) == (1, True, True)

@@ -84,6 +84,14 @@ class Cluster:
             node.settings |= settings
         return nodes
 
+    def start_unrelated(self, names, **settings):
+        """Start another cluster with the same datacenter name and keys, outside of `nodes`."""
+        own, self.nodes = self.nodes, []
+        try:
+            return self.start(names, **settings)
+        finally:
+            self.nodes = own
+
     def retire(self, node):
         """Remove a host permanently, as the manual says, and update the others' join addresses.
 

@@ -9,6 +9,7 @@ import asyncio
 import logging
 from collections import Counter
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from svcmesh.catalog.records import Kind, QueryRecord
@@ -80,6 +81,16 @@ class TransactionJournal:
             self._journal.commit(values)
             self._count(changes, values)
 
+    def move_to(self, path: Path, changes: Transaction) -> None:
+        """Save the content and `changes` at `path`, and empty the journal. May raise OSError."""
+        content = replay_untrusted(self._journal.values).content
+        content.update(changes)
+        copy = Journal(path)
+        copy.header = HEADER_2
+        copy.replace(content.pack(after=0))
+        self._is_appendable = False
+        self._journal.replace({})
+
     def drop_old_queries(self) -> None:
         """Compact the journal if it may hold superseded prepared queries. May raise OSError."""
         is_unknown = self._journal.values and not self._is_appendable
@@ -134,7 +145,11 @@ class ExternalFile:
         self._datacenter, self._is_server = datacenter, is_server
         self.unshared_ms = self._saved_unshared_ms = replay.content.unshared_ms
         """The value of `Transaction.unshared_ms` for the next commit."""
+        self.cluster_ids = self._saved_cluster_ids = replay.content.cluster_ids
+        """The value of `Transaction.cluster_ids` for the next commit."""
         self._unwritten = Transaction()
+        self._move: tuple[Path, Transaction] | None = None
+        """The arguments of a `TransactionJournal.move_to` that must precede the next commit."""
         self._budget = SendBudget.full(
             CLIENT_COMMITS_PER_S, CLIENT_COMMITS_BURST, now=self._loop.time()
         )
@@ -151,11 +166,23 @@ class ExternalFile:
 
     @property
     def has_unsaved(self) -> bool:
-        is_outdated = self.unshared_ms != self._saved_unshared_ms
+        is_outdated = (
+            self.unshared_ms != self._saved_unshared_ms
+            or self.cluster_ids != self._saved_cluster_ids
+        )
         return is_outdated or self._store.has_unsaved or bool(self._unwritten)
 
     def note_change(self) -> None:
         """Wake the background writer to persist new changes."""
+        self._is_changed.set()
+
+    def set_aside(self, path: Path) -> None:
+        """Schedule moving everything so far to `path`. Later changes start a new journal."""
+        # A commit in another thread may be reading `_unwritten`.
+        changes = Transaction()
+        for part in (self._unwritten, self._take_changes()):
+            changes.update(part)
+        self._move, self._unwritten = (path, changes), Transaction()
         self._is_changed.set()
 
     def forget_past(self) -> None:
@@ -215,10 +242,12 @@ class ExternalFile:
         return is_done
 
     async def _write(self) -> StorageError | None:
-        changes = self._unwritten
-        changes.update(self._store.take_unsaved())
-        changes.datacenter, changes.unshared_ms = self._datacenter, self.unshared_ms
         try:
+            if self._move is not None:
+                await self._thread.run(partial(self._journal.move_to, *self._move))
+                self._move = None
+            changes = self._unwritten
+            changes.update(self._take_changes())
             key_count = self._store.key_count
             await self._thread.run(partial(self._journal.commit, changes, key_count=key_count))
         except OSError as error:
@@ -227,8 +256,15 @@ class ExternalFile:
                 f"{problem}; external records are in memory only until a write succeeds"
             )
             return problem
-        self._unwritten, self._saved_unshared_ms = Transaction(), changes.unshared_ms
+        self._unwritten = Transaction()
+        self._saved_unshared_ms, self._saved_cluster_ids = changes.unshared_ms, changes.cluster_ids
         return None
+
+    def _take_changes(self) -> Transaction:
+        changes = self._store.take_unsaved()
+        changes.datacenter, changes.unshared_ms = self._datacenter, self.unshared_ms
+        changes.cluster_ids = self.cluster_ids
+        return changes
 
     async def _drop_past(self) -> bool:
         """Remove superseded queries that may hold secrets. Return False if the write fails."""

@@ -2,6 +2,11 @@
 
 This module restores the saved records, and tracks whether the agent's own writes have reached a
 peer. `recovery.py` reads the files, and `journal_writer.py` writes the journal.
+
+The journal names the cluster that its records belong to. They are *unverified* until the agent has
+seen a live server with a cluster ID, and are set aside if that cluster is unrelated. Until then
+they are served, and also shared unless the pool has servers without an ID, which may be about to
+form a new cluster.
 """
 
 import asyncio
@@ -14,6 +19,7 @@ from typing import Final
 
 from svcmesh.catalog.external.journal_writer import ExternalFile
 from svcmesh.catalog.external.recovery import Recovery, salvage
+from svcmesh.catalog.external.set_aside import SetAsideJournals
 from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.replica.changes import CatalogEffect
 from svcmesh.catalog.replica.errors import CatalogFullError
@@ -69,6 +75,13 @@ class ExternalStorage:
         self.file = ExternalFile(
             self._journal, replay, replica.external, datacenter=datacenter, is_server=node.is_server
         )
+        self.set_aside = SetAsideJournals(node.directory, epoch=node.epoch)
+        journals = [replay.content, *(held.content for held in self._recovery.held.values())]
+        for content in journals:
+            if node.selected_cluster and not content.cluster_ids:
+                content.cluster_ids = (node.selected_cluster,)
+        self.file.cluster_ids = next(filter(None, (one.cluster_ids for one in journals)), ())
+        self.is_verified = not (self.file.cluster_ids and any(one.rows for one in journals))
         self.is_restoring = True
         """While this is true, the replica must not exchange records with peers."""
         self._steps = self._restore(replay.content)
@@ -100,6 +113,35 @@ class ExternalStorage:
         self._replica.external.restore_versions(saved.versions.values())
         self.is_restoring = False
         self._apply(())
+
+    def note_cluster(self, cluster_ids: tuple[str, ...], *, has_servers: bool) -> bool:
+        """Handle the live servers' cluster IDs. Return True if the records were set aside."""
+        is_foreign = False
+        if cluster_ids and not self.is_verified:
+            self._set_held_aside(cluster_ids)
+            self.is_verified, is_foreign = True, set(cluster_ids).isdisjoint(self.file.cluster_ids)
+        self._replica.withhold_external(has_servers and not self.is_verified)
+        if is_foreign:
+            self._set_records_aside(found=cluster_ids[0])
+        if cluster_ids and cluster_ids != self.file.cluster_ids:
+            self.file.cluster_ids = cluster_ids
+            self.file.note_change()
+        return is_foreign
+
+    def _set_held_aside(self, cluster_ids: tuple[str, ...]) -> None:
+        for path, held in [*self._recovery.held.items()]:
+            if (saved_in := held.content.cluster_ids) and set(cluster_ids).isdisjoint(saved_in):
+                del self._recovery.held[path]
+                self.set_aside.add_held(path, saved_in=saved_in[0], found=cluster_ids[0])
+
+    def _set_records_aside(self, *, found: str) -> None:
+        self.finish_restoring()
+        # First, so that no reader takes the empty catalog for a complete one.
+        self._apply(self._replica.start_over(now=self._now()))
+        if self._replica.external.key_count:
+            saved_in = self.file.cluster_ids[0]
+            self.file.set_aside(self.set_aside.add_current(saved_in=saved_in, found=found))
+            self._apply(self._replica.discard_external())
 
     def recover(self) -> None:
         """Publish what only a held journal has. Call this when the catalog is complete."""

@@ -63,6 +63,8 @@ class Transition(Enum):
     """A peer appears after a period without any, or another agent claims this node's name or ID."""
     FIND_CLUSTER = auto()
     """A peer turns out to belong to a cluster that existed before this agent joined it."""
+    START_OVER = auto()
+    """The agent sets aside the external records that it saved in another cluster."""
     STOP_WAITING = auto()
     """No peer that is still reachable has further records, but the sync is not finished."""
     STAND_ALONE = auto()
@@ -78,6 +80,7 @@ TRANSITIONS: Final[Mapping[Transition, Mapping[Stage, Stage]]] = {
         Stage.COMPLETE: Stage.RESYNCING,
     },
     Transition.FIND_CLUSTER: {Stage.MEETING: Stage.CATCHING_UP},
+    Transition.START_OVER: dict.fromkeys(Stage, Stage.CATCHING_UP),
     Transition.STOP_WAITING: {
         Stage.STARTING: Stage.PARTIAL,
         Stage.CATCHING_UP: Stage.PARTIAL,

@@ -17,6 +17,10 @@ class Failure(str):
         return failure
 
 
+def as_warnings(errors: Mapping[str, str]) -> dict[str, str]:
+    return {component: Failure(error, Severity.WARNING) for component, error in errors.items()}
+
+
 def severity_of(error: str) -> Severity:
     return error.severity if isinstance(error, Failure) else Severity.DEGRADED
 

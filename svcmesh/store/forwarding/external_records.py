@@ -68,9 +68,16 @@ async def replace_all(catalog: Catalog, wanted: Mapping[RecordKey, Body]) -> Non
     Records that look unchanged are written too, so that they win over writes that have not arrived.
     """
     present = dict(await collect(catalog.external_records()))
+    await write_all(catalog, wanted, present.keys() - wanted.keys())
+
+
+async def write_all(
+    catalog: Catalog, wanted: Mapping[RecordKey, Body], deleted: Iterable[RecordKey]
+) -> None:
+    """Delete the external records in `deleted`, then write those in `wanted`."""
 
     def changes() -> Generator[None, None, None]:
-        for key in present.keys() - wanted.keys():
+        for key in deleted:
             catalog.delete_external(key.node, Kind(key.kind), key.id)
             yield
         for kind in IN_ORDER:

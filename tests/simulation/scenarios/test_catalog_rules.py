@@ -233,6 +233,9 @@ def test_new_leader_completes_the_catalog_of_clients_that_wait_for_a_lost_server
     (s2,) = cluster.add("s2", retry_join=[c1.ip])
     s2.start()
     cluster.wait_until(lambda: is_complete(s2, c1, c2))
+    assert resolved(s2, "old") == ["service", "check", "maintenance"]
+    [set_aside] = c2.data_dir.glob("*.set-aside")
+    s2.put("catalog/import", set_aside.read_bytes())
     assert resolved(s2, "old") == [*NAMES]
 
 

@@ -104,6 +104,9 @@ class Member:
     def peers(self) -> list[Peer]:
         return self.known
 
+    def identities(self):
+        return {peer.name: "" for peer in self.known}
+
     def failed(self) -> list[object]:
         return []
 

@@ -92,6 +92,7 @@ SEEDS: dict[str, list[object]] = {
         }
     ],
     "/v1/snapshot": ["no snapshot"],
+    "/v1/catalog/import": ["no journal"],
     "/v1/txn": [
         [KV_OPERATION, {"KV": {"Verb": "get-tree", "Key": "k"}}],
         [

@@ -3,6 +3,7 @@
 import pytest
 
 from svcmesh.api import snapshot
+from svcmesh.api.common import uploads
 from svcmesh.cluster.wan.topology import DcPlace
 from svcmesh.store.forwarding.archive import ArchiveError
 from svcmesh.store.results import ConsistencyMode, NoLeaderError
@@ -46,7 +47,7 @@ async def test_full_disk_during_restore_is_reported(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshot.tempfile, "TemporaryFile", lambda: open("/dev/full", "r+b"))  # noqa: SIM115 -- closed by the handler
-    for size in (10, snapshot.WRITE_CHUNK_BYTES):
+    for size in (10, uploads.WRITE_CHUNK_BYTES):
         answer = await client.put("/v1/snapshot", data=bytes(size))
         text = "failed to store the uploaded snapshot: No space left on device"
         assert (answer.status, answer.text) == (500, text)

@@ -9,6 +9,7 @@ earlier releases stored. `svcmesh/catalog/external/journal_writer.py` does the I
 import zlib
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from itertools import groupby
 from operator import attrgetter
 from typing import Any, Final
@@ -89,6 +90,7 @@ class _Commit(Struct, array_like=True):
     versions: list[SavedVersion]
     datacenter: str
     unshared_ms: Number
+    cluster_ids: tuple[str, ...] = ()
 
 
 class _Batch(Struct, array_like=True):
@@ -105,6 +107,8 @@ class Transaction(Struct):
     datacenter: str = ""
     unshared_ms: int = 0
     """The Unix time of this agent's oldest write that may have reached no peer, or 0."""
+    cluster_ids: tuple[str, ...] = ()
+    """The ID of the cluster that has these records, and those of its predecessors, if known."""
 
     def __bool__(self) -> bool:
         return bool(self.rows or self.versions)
@@ -117,6 +121,7 @@ class Transaction(Struct):
         self.rows |= later.rows
         self.versions |= later.versions
         self.datacenter, self.unshared_ms = later.datacenter, later.unshared_ms
+        self.cluster_ids = later.cluster_ids
 
     def drop_removals(self) -> None:
         """Forget the removed keys, which matter only if the journal has an earlier transaction."""
@@ -147,7 +152,8 @@ class Transaction(Struct):
             rows.append(astuple(row))
             size_bytes += row.size_bytes
         removed = [key for key, row in self.rows.items() if row is None]
-        commit = _Commit(removed, [*self.versions.values()], self.datacenter, self.unshared_ms)
+        versions = [*self.versions.values()]
+        commit = _Commit(removed, versions, self.datacenter, self.unshared_ms, self.cluster_ids)
         batches.append(_pack_batch(rows, commit))
         return {f"{_BATCH}{number}": batch for number, batch in enumerate(batches, after)}
 
@@ -172,6 +178,20 @@ def batches_of(values: Mapping[str, bytes]) -> dict[str, bytes]:
     return {name: value for name, value in values.items() if name.startswith(_BATCH)}
 
 
+def fits_unpacked_untrusted(values: Mapping[str, bytes], *, bytes_max: int) -> bool:
+    """Return whether the batches decompress to at most `bytes_max`, using little memory."""
+    for value in batches_of(values).values():
+        stream = zlib.decompressobj()
+        # `replay_untrusted` reports a damaged batch.
+        with suppress(ValueError, zlib.error):
+            rest = b64decode(value, validate=True)
+            while part := stream.decompress(rest, BATCH_BYTES):
+                rest, bytes_max = stream.unconsumed_tail, bytes_max - len(part)
+                if bytes_max < 0:
+                    return False
+    return True
+
+
 def replay_untrusted(values: Mapping[str, bytes]) -> Replay:
     """Apply a journal's complete transactions in order, and skip unreadable values."""
     if any(name.startswith((_RECORD, _VERSION)) for name in values):
@@ -193,7 +213,8 @@ def replay_untrusted(values: Mapping[str, bytes]) -> Replay:
         if (commit := batch.commit) is not None:
             versions = {version.origin: version for version in commit.versions}
             removed = dict.fromkeys(commit.removed)
-            pending.update(Transaction(removed, versions, commit.datacenter, commit.unshared_ms))
+            state = commit.datacenter, commit.unshared_ms, commit.cluster_ids
+            pending.update(Transaction(removed, versions, *state))
             replay.content.update(pending)
             pending, has_commit = Transaction(), True
     if pending and not has_commit:

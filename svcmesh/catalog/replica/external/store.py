@@ -103,6 +103,10 @@ class ExternalStore:
         for origin in unsettled:
             self._touch(origin, self._space.settle(self._space.logs[origin]))
 
+    def unsettle(self) -> None:
+        """Make the next `settle` recompute the hash of every writer."""
+        self._space.unsettled = dict.fromkeys(self._space.logs)
+
     def log(self, origin: Origin) -> Log | None:
         """Return the external records written by the agent run `origin`, or None if unknown."""
         return self._space.logs.get(origin)
@@ -253,6 +257,24 @@ class ExternalStore:
                 self._clock.witness(entry.clock)
                 space.put(space.log(origin), entry.received(now))
         self._merge_rebuild(space)
+
+    def discard_others(self, origin: Origin) -> None:
+        """Forget all writers except `origin`, without leaving tombstones.
+
+        The unsaved changes then consist of everything that remains.
+        """
+        before, self._space, self._rebuild = self._space, ExternalSpace(), None
+        self.track_changes()
+        if (kept := before.logs.get(origin)) is not None:
+            log = self._space.log(origin, floor=kept.floor)
+            for entry in kept.entries():
+                self._space.put(log, replace(entry))
+            log.advance(0, kept.through)
+            self._note_all(ExternalSpace(), self._space)
+            self._note_version(log)
+        for entry in before.winners():
+            if entry.key not in self._space:
+                self._emit_change(replace(entry, raw=None, body=None), entry)
 
     def versions(self) -> Iterator[SavedVersion]:
         return map(_saved_version, self._space.logs.values())

@@ -47,7 +47,7 @@ def test_restarted_agent_stays_with_the_recovered_cluster() -> None:
 
 
 def test_saved_cluster_without_a_live_server_is_not_waited_for() -> None:
-    assert selected(new_selected_cluster(G), "a", a=of(G), x=of(H)) == {"x"}
+    assert selected(new_selected_cluster(saved=G), "a", a=of(G), x=of(H)) == {"x"}
 
 
 def test_nothing_is_saved_while_the_servers_have_no_cluster_id() -> None:

@@ -82,7 +82,7 @@ async def pool_after(monkeypatch: pytest.MonkeyPatch, *events: Event) -> LanPool
     monkeypatch.setattr(pool, "Gossip", FakeGossip)
     disk = GroupCommitter(DataDir(None))
     lan = LanPool(load_config({"dev": True}, []), disk, "id", MagicMock())
-    await lan.start(MagicMock(), MagicMock())
+    await lan.start(MagicMock(), MagicMock(), None)
     gossip: Any = lan.pool.gossip
     for event in events:
         gossip.tell(event)
@@ -93,7 +93,7 @@ async def test_confirmed_suspicions_reach_the_catalog_view(monkeypatch: pytest.M
     monkeypatch.setattr(pool, "Gossip", FakeGossip)
     lan = LanPool(load_config({"dev": True}, []), GroupCommitter(DataDir(None)), "id", MagicMock())
     catalog = MagicMock(view=MagicMock(suspects=Suspects()))
-    await lan.start(catalog, MagicMock())
+    await lan.start(catalog, MagicMock(), None)
     gossip: Any = lan.pool.gossip
     gossip.tell(SuspicionConfirmed(MemberName("a")))
     gossip.tell(SuspicionConfirmed(MemberName("b")))

@@ -43,6 +43,9 @@ class KnownPool:
     def peers(self) -> list[Peer]:
         return PEERS
 
+    def identities(self):
+        return {peer.name: f"id-{peer.name}" for peer in PEERS}
+
     def accused(self, most: int) -> list[MemberName]:
         return [*self.known][:most]
 

@@ -33,6 +33,7 @@ async def start(pool: GossipPool, name: str, port: int = 0) -> None:
         advertise=address,
         tags={},
         admit=lambda _: None,
+        admit_pool=None,
         on_event=lambda _: None,
     )
 

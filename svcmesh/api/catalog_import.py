@@ -1,0 +1,47 @@
+"""`/v1/catalog/import`: writes the external records of a lost cluster to its replacement."""
+
+import asyncio
+from functools import partial
+from pathlib import Path
+from tempfile import NamedTemporaryFile, TemporaryDirectory
+
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
+from svcmesh.api.common.parameters import check_datacenter
+from svcmesh.api.common.permissions import ACL_WRITE
+from svcmesh.api.common.readiness import wait_for_catalog_sync
+from svcmesh.api.common.uploads import receive_upload
+from svcmesh.api.components import Call
+from svcmesh.catalog.external.set_aside import IMPORT_BYTES_MAX, read_journal_untrusted
+from svcmesh.errors import DecodeError
+from svcmesh.lib.loop.threads import in_thread
+from svcmesh.net.http.messages import ApiError, Response
+from svcmesh.net.http.responses import json_response
+from svcmesh.store.forwarding.external_records import write_all
+
+
+def add_routes(endpoints: Endpoints) -> None:
+    # As for a snapshot, because a prepared query can hold any token.
+    endpoints.add("PUT", "/v1/catalog/import", import_journal, ACL_WRITE, DcForwarding.LOCAL)
+
+
+async def import_journal(call: Call) -> Response:
+    """Repeat the writes and deletions in an uploaded journal, so that they replace older ones."""
+    await check_datacenter(call)
+    catalog, datacenter = call.components.catalog, call.components.config.datacenter
+    try:
+        # A directory, because reading a damaged journal leaves a copy beside it.
+        with TemporaryDirectory() as directory, NamedTemporaryFile(dir=directory) as file:
+            await receive_upload(call, file, what="journal", bytes_max=IMPORT_BYTES_MAX)
+            read = partial(read_journal_untrusted, Path(file.name), datacenter=datacenter)
+            saved = await in_thread(read)
+    except OSError as error:
+        raise ApiError(500, f"failed to store the uploaded journal: {error.strerror}") from error
+    except DecodeError as error:
+        raise ApiError(400, f"Cannot import the file: {error}") from None
+    await wait_for_catalog_sync(call)
+    written = {key: body for key, body in saved.items() if body is not None}
+    stored = ((key, catalog.replica.external.winner(key)) for key in saved.keys() - written.keys())
+    deleted = [key for key, entry in stored if entry is not None and entry.body is not None]
+    await write_all(catalog, written, deleted)
+    await asyncio.shield(catalog.saved())
+    return await json_response(call, {"Written": len(written), "Deleted": len(deleted)})

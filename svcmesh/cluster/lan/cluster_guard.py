@@ -1,0 +1,166 @@
+"""Keeps the LAN pools of unrelated clusters apart, by the cluster IDs in the servers' gossip tags.
+
+Two clusters are *related* if they have the same ID, or if one was recovered from the other. A pool
+without a live server that has an ID merges with any other, so that clusters can form and lost
+servers can be replaced. The catalog is told which cluster the agent is in, because it must not
+share the external records that it saved in an unrelated one (`catalog/external/storage.py`).
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Final
+
+from gossip.serf.events import Member
+from gossip.types import Address
+from svcmesh.catalog.catalog import Catalog
+from svcmesh.cluster.lan.servers import ServerLiveness, known_server
+from svcmesh.cluster.lan.tags import StoreTag, is_wan_member
+from svcmesh.lib.loop.bounded_dict import BoundedDict, RepeatSuppressor
+from svcmesh.lib.loop.timer import DeadlineTimer
+
+logger = logging.getLogger("agent.serf")
+
+JOIN_S: Final = 10.0
+"""How long the servers of an admitted pool count as live before gossip lists them."""
+REPORT_S: Final = 300.0
+"""How long `svcmesh doctor` reports a refusal, and the minimum interval between its log lines."""
+REFUSALS_MAX: Final = 8
+CLUSTER_IDS_MAX: Final = 16
+
+_Servers = Mapping[Address, StoreTag]
+"""Live servers, by gossip address."""
+
+
+class ClusterGuard:
+    """Refuses unrelated clusters, and tells the catalog which cluster the agent is in."""
+
+    def __init__(
+        self,
+        catalog: Catalog,
+        servers: Callable[[], Sequence[Member]],
+        *,
+        address: Address,
+        datacenter: str,
+        on_moved: Callable[[], None],
+    ) -> None:
+        """Create the guard of the agent at `address`.
+
+        `servers` returns the server members. `on_moved` is called if the first cluster that this
+        run finds is unrelated to that of the previous run.
+        """
+        self._catalog, self._servers, self._on_moved = catalog, servers, on_moved
+        self._address, self._datacenter = address, datacenter
+        self._loop = asyncio.get_running_loop()
+        self._joining: dict[Address, StoreTag] = {}
+        """The servers of a pool that was just admitted. Without them, an agent that contacts two
+        pools at once would admit both.
+        """
+        self._joining_timer = DeadlineTimer(self._end_joining)
+        self._has_found_cluster = False
+        self._refusals: BoundedDict[str, tuple[str, float]] = BoundedDict(REFUSALS_MAX)
+        """The description and time of the last refusal, by cluster ID."""
+        self._log_limit = RepeatSuppressor(REPORT_S)
+        self._report_timer = DeadlineTimer(self._report)
+
+    def close(self) -> None:
+        self._joining_timer.close()
+        self._report_timer.close()
+
+    def warnings(self) -> dict[str, str]:
+        """Return the recent refusals, for `svcmesh doctor`."""
+        since = self._loop.time() - REPORT_S
+        texts = [text for text, at in self._refusals.values() if at > since]
+        return {"gossip": " ".join(texts)} if texts else {}
+
+    def admit_pool(self, members: Sequence[Member], is_reconnect: bool) -> str | None:
+        """Return the reason not to merge with the pool that has these members, or None."""
+        offered, own = self._live(members), self._own_servers()
+        # That entry describes an earlier run of this agent.
+        offered.pop(self._address, None)
+        if own_ids := _cluster_ids(own):
+            return None if self._is_replaced_by(offered) else self._refusal(offered, own_ids)
+        # Only a join, which an operator has configured, takes an agent to another cluster.
+        if is_reconnect and (reason := self._refusal(offered, self._catalog.cluster_ids)):
+            return reason
+        if offered:
+            self._joining |= offered
+            self._joining_timer.set(self._loop.time() + JOIN_S)
+            # Gossip is still processing the member list.
+            self._report_timer.set(self._loop.time())
+        return None
+
+    def admit_member(self, member: Member) -> str | None:
+        """Return the reason to reject one member that gossip reports as alive, or None."""
+        offered = self._live([member])
+        # A member may change its cluster ID. `svcmesh doctor` then reports both clusters.
+        if not offered or member.address in (own := self._own_servers()):
+            return None
+        return self._refusal(offered, _cluster_ids(own))
+
+    def note_server(self, member: Member) -> None:
+        """Handle a change of a server member. Call this before the catalog learns of it."""
+        self._joining.pop(member.address, None)
+        self._report()
+
+    def _live(self, members: Iterable[Member]) -> dict[Address, StoreTag]:
+        return {
+            member.address: server.store
+            for member in members
+            if (server := known_server(member))
+            and server.presence is ServerLiveness.ALIVE
+            and member.tags.get("dc") == self._datacenter
+            and not is_wan_member(member)
+        }
+
+    def _own_servers(self) -> _Servers:
+        return self._joining | self._live(self._servers())
+
+    def _is_replaced_by(self, offered: _Servers) -> bool:
+        """Return whether `offered` has a server at the address of each one that has an ID here.
+
+        One of the two lists is then out of date, as after the only server was bootstrapped again.
+        """
+        return all(at in offered for at, tag in self._own_servers().items() if tag.lineage)
+
+    def _refusal(self, offered: _Servers, own_ids: Sequence[str]) -> str | None:
+        offered_ids = _cluster_ids(offered)
+        if not (own_ids and offered_ids and set(own_ids).isdisjoint(offered_ids)):
+            return None
+        refused, own, now = offered_ids[0], own_ids[0], self._loop.time()
+        address = next(at for at, tag in offered.items() if refused in tag.lineage)
+        text = (
+            f"refused to merge with cluster {refused}, which has a server at {address}, because "
+            f"this agent belongs to the unrelated cluster {own}. Remove the other cluster's "
+            "addresses from retry_join. To move this host there instead, run svcmesh leave, empty "
+            "its data_dir, and list only that cluster in retry_join."
+        )
+        self._refusals[refused] = text, now
+        if self._log_limit.is_due(refused, now=now):
+            logger.error("%s", text)
+        return f"the server at {address} is in cluster {refused}, which is unrelated to {own}"
+
+    def _end_joining(self) -> None:
+        self._joining.clear()
+        self._report()
+
+    def _report(self) -> None:
+        catalog, servers = self._catalog, self._own_servers()
+        cluster_ids, own_tag = _cluster_ids(servers), servers.get(self._address)
+        if own_tag is not None and (own_tag.lineage or (len(servers) > 1 and not cluster_ids)):
+            # A server brings its records into a cluster that it has founded, or helps to found.
+            catalog.keep_saved_records()
+        if cluster_ids and not self._has_found_cluster:
+            self._has_found_cluster = True
+            if catalog.cluster_ids and set(cluster_ids).isdisjoint(catalog.cluster_ids):
+                self._on_moved()
+        for cluster_id in cluster_ids:
+            self._refusals.pop(cluster_id, None)
+        catalog.note_cluster(cluster_ids, has_servers=bool(servers.keys() - {self._address}))
+
+
+def _cluster_ids(servers: _Servers) -> tuple[str, ...]:
+    """Return the IDs of the servers' clusters, followed by those of the clusters they replaced."""
+    lineages = sorted(tag.lineage for tag in servers.values() if tag.lineage)
+    ids = [*(lineage[0] for lineage in lineages), *(one for each in lineages for one in each)]
+    return tuple(dict.fromkeys(ids))[:CLUSTER_IDS_MAX]
