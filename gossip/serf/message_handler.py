@@ -11,7 +11,7 @@ from gossip.serf import drops
 from gossip.serf.broadcasts import SerfBroadcasts
 from gossip.serf.coalescing import EventCoalescer
 from gossip.serf.dedup import DedupResult, EventBuffer, QueryBuffer
-from gossip.serf.events import Effect, UserEventReceived, UserPayloadReceived
+from gossip.serf.events import Effect, MemberStatus, UserEventReceived, UserPayloadReceived
 from gossip.serf.internal_queries import InternalQueries
 from gossip.serf.lamport import LamportClock, LamportTimes
 from gossip.serf.members import Members
@@ -183,7 +183,7 @@ class MessageHandler:
         left = set(state.left_members)
         for name in state.left_members:
             ltime = LamportTime(state.status_ltimes.get(name, 0) + 1)
-            self._handle_leave_intent(LeaveIntent(ltime, name), now=now)
+            self._merge_leave(LeaveIntent(ltime, name), now=now)
         for name, ltime in self._members.newer_ltimes(state.status_ltimes):
             if name not in left:
                 self._handle_join_intent(JoinIntent(ltime, name), now=now)
@@ -200,6 +200,19 @@ class MessageHandler:
                 event = UserEvent(slot.ltime, entry.name, entry.payload, False)
                 if self._events.record(event, clock=self.event_clock.time).is_new:
                     self._deliver(event, now=now)
+
+    def _merge_leave(self, intent: LeaveIntent, *, now: float) -> None:
+        """Apply a peer's report that a member has left, unless that member may have returned.
+
+        Differs from Serf, which also applies it to a member that is alive, or keeps it for one that
+        is unknown. The report is not broadcast, so the member would never refute it, and would stay
+        leaving. If the report is true, the member fails, and a later push/pull marks it as left.
+        """
+        record = self._members.get(intent.node)
+        if record is None:
+            self._members.lost.forget(intent.node)
+        elif record.member.status is not MemberStatus.ALIVE or intent.node == self._own_name:
+            self._handle_leave_intent(intent, now=now)
 
     def broadcast_join(self, *, now: float) -> None:
         """Broadcast a join intent for the local member at the current member time (10.5)."""

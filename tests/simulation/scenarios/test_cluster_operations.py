@@ -5,6 +5,8 @@ from base64 import b64encode
 
 import pytest
 
+from tests.simulation.node import FAILED
+
 
 def test_pruned_host_is_a_member_again_when_it_returns(cluster):
     s1, c1 = cluster.start("s1 c1", leave_on_terminate=False)
@@ -175,3 +177,26 @@ def test_data_survives_the_replacement_of_every_server(cluster, secure):
     assert c1.get("kv/color?raw") == "green"
     assert c1.dns("db.node", "A").values == ["192.0.2.1"]
     cluster.wait_until(lambda: c1.doctor() == [])
+
+
+@pytest.mark.slow
+def test_host_that_returns_after_force_leave_does_not_stay_leaving(cluster):
+    s1, c1, c2, c3 = cluster.start("s1 c1 c2 c3", leave_on_terminate=False)
+    for host, witness in (c2, c3), (c3, s1):
+        host.kill()
+        cluster.wait_until(lambda: host.name in witness.members(FAILED))  # noqa: B023
+        cluster.advance(1)
+    s1.put("agent/force-leave/c3")
+    cluster.advance(2)
+    # c1 now knows c3 only from the list of left members that s1 sends it.
+    c1.restart()
+    cluster.advance(2)
+
+    cluster.cut(s1, c3)
+    c3.settings["retry_join"] = []
+    c3.start()
+    cluster.wait_until(lambda: "c1" in c3.members())
+    cluster.advance(1)
+    cluster.heal()
+
+    cluster.wait_until(lambda: c1.members() == ["c1", "c3", "s1"])
