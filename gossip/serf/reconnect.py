@@ -3,7 +3,7 @@
 `failed_peers.py` tracks the peers and chooses the next one to try.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from gossip.serf.events import Effect, Member, MemberStatus, PeerFound
 from gossip.serf.failed_peers import SWEEP_AFTER_S, FailedPeer
@@ -13,7 +13,7 @@ from gossip.swim.context import SwimContext
 from gossip.swim.deadlines import Deadline
 from gossip.swim.effects import PushPullFinished
 from gossip.swim.push_pull import Expects
-from gossip.types import Address, MemberState, Peer
+from gossip.types import Address, MemberName, MemberState, Peer
 from gossip.wire.messages import PushPullNode
 
 Dial = Callable[[Address, Expects, float], int | None]
@@ -46,6 +46,11 @@ class Reconnector:
         at = now + SWEEP_AFTER_S
         if self._next.is_armed and self._next.at > at:
             self._deadlines.arm(self._next, at, self._dial_next)
+
+    def hurry(self, names: Iterable[MemberName], *, now: float) -> None:
+        """Start to redial these failed peers now, one after the other."""
+        self._members.lost.try_next(names)
+        self._deadlines.arm(self._next, now, self._dial_next)
 
     def handle_finished(self, finished: PushPullFinished, *, now: float) -> None:
         """Handle the result of a push/pull if it was a reconnect attempt."""

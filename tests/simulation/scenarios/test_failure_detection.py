@@ -4,6 +4,7 @@ import pytest
 
 from tests.simulation.clients import SERVFAIL
 from tests.simulation.cluster import GOSSIP
+from tests.simulation.node import FAILED
 
 
 def test_services_of_a_crashed_agent_are_excluded_within_seconds(cluster):
@@ -40,3 +41,19 @@ def test_acknowledged_write_survives_a_crash_of_the_leader(cluster, secure):
 
     assert c1.get("kv/color?raw") == t1.get("kv/color?raw&dc=dc1") == "green"
     assert any("s1" in problem for problem in c1.doctor())
+
+
+def test_agent_redials_the_peer_that_it_lost_as_soon_as_another_one_answers(cluster):
+    s1, c1, c2 = cluster.start("s1 c1 c2")
+    for host in s1, c2:
+        host.register(host.name, 80)
+    cluster.advance(4)
+    cluster.isolate(c1)
+    [lost] = cluster.wait_until(lambda: c1.members(FAILED), within_s=20)
+    cluster.advance(4.3)
+
+    cluster.heal()
+
+    for _ in cluster.during(10, every_s=0.5):
+        assert c1.dns(f"{lost}.service").code != "NXDOMAIN"
+    assert c1.dns(f"{lost}.service").values == [80]

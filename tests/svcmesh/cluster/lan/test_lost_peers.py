@@ -48,6 +48,9 @@ class Agent:
     def failed(self):
         return self.machine.failed()
 
+    def reconnect(self, names):
+        self.machine.reconnect(names, now=self.bench.now)
+
     def missing_peers(self) -> list[str]:
         return [member.name for member, _ in self.failed()]
 
