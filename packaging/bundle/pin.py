@@ -55,7 +55,8 @@ def pin_wheels(requirements: list[str], work: Path) -> str:
 def main(work: Path) -> None:
     settings = tomllib.loads((PACKAGING.parent / "pyproject.toml").read_text())
     project = settings["project"]
-    dependencies = project["dependencies"] + project["optional-dependencies"]["template"]
+    extras = project["optional-dependencies"]
+    dependencies = project["dependencies"] + extras["aws"] + extras["template"]
     files = {
         "requirements.txt": pin_wheels(dependencies, work),
         "bundle/build-requirements.txt": pin_wheels(settings["build-system"]["requires"], work),

@@ -3,35 +3,24 @@
 `cluster/lan/auto_join.py` performs the discovery.
 """
 
+import re
 import shlex
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from msgspec import Struct
 
 from gossip.targets import TargetError, split_target
 from svcmesh.errors import ConfigError
+from svcmesh.lib.golang.formats import parse_bool
 
 EXEC: Final = "exec="
 PROVIDER: Final = "provider="
 
-COMMANDS: Final = {
-    "aws": "aws ec2 describe-instances --region {region} --output text "
-    "--filters Name=tag:{tag_key},Values={tag_value} Name=instance-state-name,Values=running "
-    "--query Reservations[].Instances[].PrivateIpAddress",
-    "azure": "az vm list --show-details --output tsv "
-    "--query \"[?tags.{tag_name}=='{tag_value}'].privateIps\"",
-    "gce": "gcloud compute instances list --filter=tags.items={tag_value} "
-    "--format=value(networkInterfaces[0].networkIP)",
-    "digitalocean": "doctl compute droplet list --tag-name {tag_name} --format PrivateIPv4 "
-    "--no-header",
-    "os": 'sh -c "openstack server list --format value --column Networks '
-    "| grep -oE '([0-9]+[.]){{3}}[0-9]+'\"",
-}
-"""Suggested commands that list server addresses with each cloud's CLI.
+ADDRESS_TYPES: Final = ("private_v4", "public_v4", "public_v6")
 
-The placeholders have the names of Consul's cloud auto-join options.
-"""
+_SECRET_OPTIONS: Final = ("secret_access_key", "session_token")
+_OPTION: Final = re.compile(r"([a-z][a-z0-9_]*)=(.*)", re.DOTALL)
 
 
 class Program(Struct, frozen=True):
@@ -50,11 +39,22 @@ class Pods(Struct, frozen=True):
     """Whether to use the address of each pod's host instead of the pod's IP."""
 
 
-class Arguments(dict[str, str]):
-    """A mapping for `format_map` that renders missing keys as uppercase placeholders."""
+class Ec2Instances(Struct, frozen=True):
+    """Selects running EC2 instances by a tag. The fields are go-discover's options for EC2."""
 
-    def __missing__(self, key: str) -> str:
-        return key.upper()
+    tag_key: str
+    tag_value: str
+    region: str = ""
+    """Defaults to the region of the agent's own instance."""
+    addr_type: str = ADDRESS_TYPES[0]
+    access_key_id: str = ""
+    secret_access_key: str = ""
+    session_token: str = ""
+    endpoint: str = ""
+
+    def __repr__(self) -> str:
+        """Omit the credentials."""
+        return f"Ec2Instances({self.tag_key}={self.tag_value})"
 
 
 def without_secrets(text: str) -> str:
@@ -87,13 +87,16 @@ def join_address_problem(address: str, other_ports: Mapping[int, str]) -> str:
     return ""
 
 
-def parse_join_source(text: str, *, at: str) -> Program | Pods | None:
+def parse_join_source(text: str, *, at: str) -> Program | Pods | Ec2Instances | None:
     """Parse an `exec=` or `provider=` join value. Return None for a plain address.
 
     Raises:
         ConfigError: The value is malformed or unsupported. The message names the setting `at`.
     """
     if not text.startswith(EXEC) and PROVIDER not in text:
+        if any(name in text for name in _SECRET_OPTIONS):
+            # As an address, it would be logged.
+            raise ConfigError(f"{at}: a credential must be in the same list item as {PROVIDER}")
         return None
     try:
         words = shlex.split(text.removeprefix(EXEC))
@@ -103,22 +106,86 @@ def parse_join_source(text: str, *, at: str) -> Program | Pods | None:
         if not words:
             raise ConfigError(f"{at}: {EXEC} needs a program that prints addresses")
         return Program(tuple(words))
-    given = Arguments(word.partition("=")[::2] for word in words)
-    provider = given.pop("provider", "")
-    if provider != "k8s":
-        command = COMMANDS.get(provider, "PROGRAM").format_map(given)
+    try:
+        return _parse_provider(words)
+    except ConfigError as error:
+        raise ConfigError(f"{at}: {error}") from None
+
+
+def _parse_provider(words: Sequence[str]) -> Pods | Ec2Instances:
+    options: dict[str, str] = {}
+    for position, word in enumerate(words, 1):
+        if not (option := _OPTION.fullmatch(word)):
+            # Do not quote the word. After a misplaced space, it can be a secret.
+            raise ConfigError(
+                f"word {position} of a {PROVIDER} value is not NAME=VALUE: put no space around "
+                "the equals sign, and double quotes around a value that has spaces"
+            )
+        if option[1] in options:
+            raise ConfigError(f"{option[1]} is given twice in one {PROVIDER} value")
+        options[option[1]] = option[2]
+    match options.pop("provider", ""):
+        case "aws":
+            return _parse_aws(options)
+        case "k8s":
+            return _parse_kubernetes(options)
+        case provider:
+            # Imported lazily: a valid configuration does not need it.
+            from svcmesh.config.cloud_commands import suggested_join_value
+
+            raise ConfigError(
+                f"provider={provider} is not built in: give a program that prints the servers' "
+                f"addresses, such as {suggested_join_value(provider, options)}"
+            )
+
+
+def _parse_aws(options: dict[str, str]) -> Ec2Instances:
+    if (service := options.pop("service", "") or "ec2") != "ec2":
+        raise ConfigError(f"provider=aws supports only service=ec2, not {service}: use {EXEC}")
+    known = Ec2Instances.__struct_fields__
+    if unknown := options.keys() - known:
         raise ConfigError(
-            f"{at}: provider={provider} is not built in: give a program that prints the servers' "
-            f"addresses, such as '{EXEC}{command}'"
+            f"provider=aws does not support {min(unknown)}: it accepts {', '.join(known)}"
         )
-    if unknown := given.keys() - {"namespace", "label_selector", "field_selector", "host_network"}:
+    if not options.get("tag_key") or "tag_value" not in options:
+        raise ConfigError("provider=aws needs tag_key and tag_value")
+    options["addr_type"] = options.get("addr_type") or ADDRESS_TYPES[0]
+    found = Ec2Instances(**options)
+    if found.addr_type not in ADDRESS_TYPES:
         raise ConfigError(
-            f"{at}: provider=k8s does not support {min(unknown)}: it uses the pod's service "
+            f"provider=aws: addr_type is {found.addr_type}: expected {', '.join(ADDRESS_TYPES)}"
+        )
+    has_key = found.access_key_id and found.secret_access_key
+    if not has_key and (found.access_key_id or found.secret_access_key or found.session_token):
+        raise ConfigError(
+            "provider=aws: set both access_key_id and secret_access_key, or no credential at all"
+        )
+    # Imported lazily: most agents do not need it.
+    from importlib.util import find_spec
+
+    if find_spec("botocore") is None:
+        raise ConfigError(
+            "provider=aws needs botocore: install svcmesh with the extra `aws`, as in "
+            "pip install '.[aws]'"
+        )
+    return found
+
+
+def _parse_kubernetes(options: Mapping[str, str]) -> Pods:
+    if unknown := options.keys() - Pods.__struct_fields__:
+        raise ConfigError(
+            f"provider=k8s does not support {min(unknown)}: it uses the pod's service "
             "account, and accepts namespace, label_selector, field_selector and host_network"
         )
+    try:
+        host_network = parse_bool(options.get("host_network") or "false")
+    except ValueError:
+        raise ConfigError(
+            f"provider=k8s: host_network is {options['host_network']}: expected true or false"
+        ) from None
     return Pods(
-        namespace=given.get("namespace") or "default",
-        label_selector=given.get("label_selector", ""),
-        field_selector=given.get("field_selector", ""),
-        host_network=given.get("host_network") == "true",
+        namespace=options.get("namespace") or "default",
+        label_selector=options.get("label_selector", ""),
+        field_selector=options.get("field_selector", ""),
+        host_network=host_network,
     )

@@ -1,8 +1,9 @@
-"""Auto-join: discovers join addresses by running a program or querying Kubernetes."""
+"""Auto-join: discovers join addresses by running a program or querying EC2 or Kubernetes."""
 
 import asyncio
 import logging
 import os
+import sys
 from asyncio.subprocess import DEVNULL, PIPE
 from collections.abc import Sequence
 from functools import partial
@@ -13,7 +14,7 @@ from urllib.parse import quote, urlencode
 import msgspec
 from msgspec import Struct, field
 
-from svcmesh.config.join_sources import Pods, Program, parse_join_source
+from svcmesh.config.join_sources import Ec2Instances, Pods, Program, parse_join_source
 from svcmesh.errors import ConfigError, JoinError
 from svcmesh.lib.files import CREDENTIAL_FILE, read_limited
 from svcmesh.lib.golang.formats import PORT_MAX, join_host_port
@@ -106,28 +107,41 @@ async def find_addresses(places: Sequence[str]) -> list[str]:
                 case None:
                     found.append(place)
                 case Program(command):
-                    found += await _run(command)
+                    found += await _run(command, name=command[0])
+                case Ec2Instances() as instances:
+                    found += await _query_ec2(instances)
                 case Pods() as pods:
                     found += await in_thread(partial(_query_kubernetes, pods))
         except (ConfigError, JoinError) as error:
             problems.append(str(error))
     if problems and not found:
         raise JoinError("; ".join(problems))
+    if problems:
+        logger.warning("auto-join found only some of the addresses: %s", "; ".join(problems))
     return found
 
 
-async def _run(command: Sequence[str]) -> list[str]:
+async def _query_ec2(instances: Ec2Instances) -> list[str]:
+    # -P ignores modules in the working directory. The bundle's Python also runs with -I and -B.
+    flags = ["-P", *["-I"] * sys.flags.isolated, *["-B"] * sys.dont_write_bytecode]
+    command = [sys.executable, *flags, "-m", f"{__package__}.ec2"]
+    return await _run(command, name="provider=aws", stdin=msgspec.json.encode(instances))
+
+
+async def _run(command: Sequence[str], *, name: str, stdin: bytes | None = None) -> list[str]:
+    """Return the words that a program prints. `name` stands for the program in errors."""
+    source = DEVNULL if stdin is None else PIPE
     try:
-        async with managed_child(command, stdin=DEVNULL, stdout=PIPE, stderr=PIPE) as child:
-            out, err = await asyncio.wait_for(child.communicate(), TIMEOUT_S)
+        async with managed_child(command, stdin=source, stdout=PIPE, stderr=PIPE) as child:
+            out, err = await asyncio.wait_for(child.communicate(stdin), TIMEOUT_S)
     except TimeoutError:
-        raise JoinError(f"{command[0]}: timed out after {TIMEOUT_S:g}s") from None
+        raise JoinError(f"{name}: timed out after {TIMEOUT_S:g}s") from None
     except OSError as error:
-        raise JoinError(with_sandbox_hint(f"{command[0]}: {error.strerror}")) from error
+        raise JoinError(with_sandbox_hint(f"{name}: {error.strerror}")) from error
     addresses = out.decode(errors="replace").split()
     if child.returncode or not addresses:
         why = " ".join(err.decode(errors="replace").split()) or "it printed no address"
-        raise JoinError(with_sandbox_hint(f"{command[0]}: exit status {child.returncode}: {why}"))
+        raise JoinError(with_sandbox_hint(f"{name}: exit status {child.returncode}: {why}"))
     return addresses
 
 

@@ -57,6 +57,8 @@ def from_command_line(
         if path == "client_addr" and isinstance(value, list):
             value = " ".join(map(str, value))
         line = f"{name} = {json.dumps(value)}"
+        if path == "retry_join" and "=hidden" in line:
+            line += ' # Replace each "hidden": Consul does not reveal options such as tag_key.'
         yield f"{group} {{ {line} }}" if group else line
 
 

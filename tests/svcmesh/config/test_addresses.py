@@ -17,10 +17,8 @@ def test_retry_join_accepts_exec_and_kubernetes_sources() -> None:
 @pytest.mark.parametrize(
     ("place", "text"),
     [
-        ("provider=aws tag_key=consul tag_value=server",
-         "'exec=aws ec2 describe-instances --region REGION --output text "
-         "--filters Name=tag:consul,Values=server "),
-        ("provider=vsphere", "such as 'exec=PROGRAM'"),
+        ("provider=digitalocean tag_name=consul", '"exec=doctl compute droplet list --tag-name=c'),
+        ("provider=vsphere", 'such as "exec=PROGRAM"'),
         ("provider=k8s kubeconfig=/x", "provider=k8s does not support kubeconfig: it uses the"),
         ("exec=", "exec= needs a program"),
     ],

@@ -24,7 +24,18 @@ def test_program_arguments_are_hidden_in_the_api_and_in_reload_messages(path: st
         assert "10.0.0.1" in shown
 
 
-@pytest.mark.parametrize("text", ["exec=list 'hunter2", "provider=aws secret_access_key='hunter2"])
+@pytest.mark.parametrize(
+    "text",
+    [
+        "exec=list 'hunter2",
+        "provider=aws secret_access_key='hunter2",
+        "provider=aws secret_access_key= hunter2",
+        "provider=aws session_token= AQo/hunter2=",
+        "provider=aws tag_key=a tag_value=b secret_access_key=hunter2",
+        "provider=azure secret_access_key=hunter2",
+        "secret_access_key=hunter2",
+    ],
+)
 def test_error_for_a_malformed_value_hides_its_secrets(text: str) -> None:
     with pytest.raises(ConfigError) as caught:
         parse_join_source(text, at="retry_join")

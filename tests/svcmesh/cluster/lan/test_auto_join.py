@@ -115,3 +115,10 @@ def test_kubernetes_provider_fails_outside_a_pod(monkeypatch: pytest.MonkeyPatch
     monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
     with pytest.raises(JoinError, match="this agent is not running in a Kubernetes pod"):
         found("provider=k8s")
+
+
+def test_failed_source_is_logged_if_other_addresses_remain(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    assert found("exec=false", "10.0.0.1") == ["10.0.0.1"]
+    assert "only some of the addresses: false: exit status 1" in caplog.text
