@@ -155,7 +155,7 @@ $(VENV)/site: pyproject.toml $(PINS)
 	$(call INSTALL,'.[site]' $(PINS:%=--constraint %))
 
 .PHONY: dist deb pins
-dist:  ## Build the single file and the archive of the last commit in dist/. Needs micromamba and binutils.
+dist:  ## Build the single file and the archive of the last commit in dist/, for ARCH. Needs micromamba and binutils.
 	packaging/bundle/build.sh dist
 
 deb: dist  ## Also build the Debian package.

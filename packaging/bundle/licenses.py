@@ -1,4 +1,4 @@
-"""Prints THIRD-PARTY-LICENSES. Run it with the bundle's interpreter: `licenses.py CONDA_PREFIX`."""
+"""Prints THIRD-PARTY-LICENSES. Usage: `licenses.py CONDA_PREFIX SITE_PACKAGES`."""
 
 import json
 import re
@@ -41,13 +41,13 @@ def conda_entries(prefix: Path) -> Iterator[str]:
         yield entry(name, index["version"], source, files)
 
 
-def wheel_entries() -> Iterator[str]:
-    for wheel in sorted(distributions(), key=lambda wheel: wheel.name.lower()):
+def wheel_entries(site: str) -> Iterator[str]:
+    for wheel in sorted(distributions(path=[site]), key=lambda wheel: wheel.name.lower()):
         files = [Path(file.locate()) for file in wheel.files if LICENSE_FILE.search(str(file))]
         source = f"the release {wheel.name} {wheel.version} in the Python Package Index"
         yield entry(wheel.name, wheel.version, source, files)
 
 
 if __name__ == "__main__":
-    sections = [INTRODUCTION, *conda_entries(Path(sys.argv[1])), *wheel_entries()]
+    sections = [INTRODUCTION, *conda_entries(Path(sys.argv[1])), *wheel_entries(sys.argv[2])]
     sys.stdout.buffer.write("\n".join(sections).encode())

@@ -63,6 +63,15 @@ def main(work: Path) -> None:
     }
     for machine, platform in CONDA_PLATFORMS.items():
         files[f"bundle/interpreter-{machine}.txt"] = pin_interpreter(platform, work)
+    # conda-forge builds for arm64 later, so a security fix may be missing there.
+    amd64, arm64 = (
+        files[f"bundle/interpreter-{name}.txt"].splitlines() for name in CONDA_PLATFORMS
+    )
+    for (name, version, *_), (_, other, *_) in zip(
+        map(str.split, amd64), map(str.split, arm64), strict=True
+    ):
+        if version != other:
+            sys.stderr.write(f"Warning: {name} is {version} for amd64, but {other} for arm64\n")
     for name, pins in files.items():
         (PACKAGING / name).write_text(HEADER + pins)
 

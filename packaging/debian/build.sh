@@ -1,6 +1,6 @@
 #!/bin/bash
 # Builds a reproducible Debian package of the last commit, from the archive that packaging/bundle/build.sh made of it.
-# Usage: packaging/debian/build.sh DIRECTORY   (has the archive, and gets the package)
+# Usage: [ARCH=amd64|arm64] packaging/debian/build.sh DIRECTORY   (has the archive, and gets the package)
 set -euo pipefail
 output_dir=$(realpath "$1")
 cd "$(dirname "$0")/../.."
@@ -8,7 +8,7 @@ umask 022
 export SOURCE_DATE_EPOCH LC_ALL=C
 SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
 count=$(git rev-list --count HEAD) revision=$(git rev-parse --short=8 HEAD)
-architecture=$(dpkg --print-architecture)
+. packaging/architecture.sh
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -23,7 +23,7 @@ if grep -qx '## Unreleased' CHANGELOG.md; then
     version+=+git$count.$revision
 fi
 install -d "$root"/{DEBIAN,etc/svcmesh.d/examples} "$root"/usr/{bin,lib/systemd/system} \
-    "$root"/usr/share/{svcmesh,doc,man,bash-completion/completions,zsh/vendor-completions}
+    "$root"/usr/share/{svcmesh,doc,bash-completion/completions,zsh/vendor-completions}
 
 tar -xzf "$archive" -C "$root/usr/lib"
 if [ "$(cat "$root$home"/lib/python3.*/site-packages/svcmesh/REVISION)" != "$revision" ]; then
@@ -36,7 +36,7 @@ ln -s "$home/bin/svcmesh" "$root/usr/bin/svcmesh"
 mv "$root$home/share/doc/svcmesh" "$root/usr/share/doc/"
 ln -s /usr/share/doc/svcmesh "$root$home/share/doc/svcmesh"
 cat LICENSE "$root$home/THIRD-PARTY-LICENSES" >"$root/usr/share/doc/svcmesh/copyright"
-"$root$home/libexec/python3" -I -B packaging/manpages.py "$root/usr/share/man/man1"
+mv "$root$home/share/man" "$root/usr/share/"
 gzip -9n "$root"/usr/share/man/man1/*
 cp packaging/debian/*.service "$root/usr/lib/systemd/system/"
 cp packaging/debian/script-checks.conf "$root/usr/share/svcmesh/"
