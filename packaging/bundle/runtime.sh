@@ -57,6 +57,7 @@ apis=$stdlib/site-packages/botocore/data
 find "$apis" -mindepth 1 -maxdepth 1 -type d ! -name ec2 ! -name signin ! -name sso ! -name sso-oidc ! -name sts -exec rm -r {} +
 ls -d "$apis"/ec2/* | head -n -1 | xargs -d '\n' rm -r
 find "$apis" -name 'examples-*.json' -delete
+rm "$apis/../cacert.pem" # svcmesh trusts the host's CAs.
 find "$stdlib" -name __pycache__ -prune -exec rm -r {} +
 find "$stdlib" \( -name '*.pyi' -o -name '*.pyx' -o -name '*.px[di]' -o -name '*.[ch]' -o -name '*.cpp' \) -delete
 find "$python" "$bundle/lib" -type f \( -name python3 -o -name '*.so' -o -name '*.so.*' \) -print0 |

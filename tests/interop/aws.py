@@ -48,8 +48,10 @@ class Metadata(Handler):
 
 
 @contextlib.contextmanager
-def serving(port, handler):
+def serving(port, handler, tls=None):
     with ThreadingHTTPServer(("127.0.0.1", port), handler) as server:
+        if tls is not None:
+            server.socket = tls.wrap_socket(server.socket, server_side=True)
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         try:
             yield server

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import ssl
 import zipfile
 from pathlib import Path
 from urllib.parse import parse_qs
@@ -14,6 +15,7 @@ from svcmesh.errors import JoinError
 from tests.interop import aws
 from tests.interop.processes import Child, Svcmesh, fetch, killed_on_exit, running, wait_until
 from tests.interop.releases import artifacts
+from tests.svcmesh.net.tls.certificates import make_certificate
 
 pytestmark = pytest.mark.interop
 
@@ -104,6 +106,20 @@ def test_configured_key_and_endpoint_are_used_and_no_process_shows_the_key(ec2, 
     assert "lan.ec2" in ec2.processes
     assert SECRET not in ec2.processes
     assert TOKEN not in ec2.processes
+
+
+def test_endpoint_needs_a_certificate_that_the_host_trusts(metadata, tmp_path, monkeypatch):
+    make_certificate(tmp_path, "ca")
+    make_certificate(tmp_path, "ec2", issuer="ca")
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(tmp_path / "ec2.pem", tmp_path / "ec2.key")
+    place = f"{SERVERS} endpoint=https://localhost:{aws.EC2_PORT}"
+    with aws.serving(aws.EC2_PORT, ScriptedEc2, tls) as server:
+        server.requests, server.responses, server.processes = [], [page(INSTANCE)], ""
+        with pytest.raises(JoinError, match="CERTIFICATE_VERIFY_FAILED"):
+            found(place)
+        monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
+        assert found(place) == ["10.0.0.1"]
 
 
 def test_all_pages_are_read_and_a_throttled_request_is_repeated(ec2):
