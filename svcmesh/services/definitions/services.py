@@ -322,10 +322,12 @@ def field_warnings(record: ServiceRecord) -> list[str]:
 
 
 def dns_warnings(what: str, name: str) -> list[str]:
-    """Return a warning if `name` is not a valid DNS label. `what` is "Service" or "Node"."""
-    if not _DNS_LABEL.fullmatch(name):
+    """Return a warning if `name` cannot be looked up in DNS. `what` is "Service" or "Node"."""
+    # In a service lookup, the part before a dot would be a tag.
+    labels = name.split(".") if what == "Node" else [name]
+    if not all(map(_DNS_LABEL.fullmatch, labels)):
         why = "invalid characters. Valid characters include all alpha-numerics and dashes."
-    elif len(name) > DNS_LABEL_BYTES_MAX:
+    elif max(map(len, labels)) > DNS_LABEL_BYTES_MAX:
         why = f"it being too long. Valid lengths are between 1 and {DNS_LABEL_BYTES_MAX} bytes."
     else:
         return []
