@@ -6,7 +6,8 @@
 """
 
 import sys
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from http.server import BaseHTTPRequestHandler
+from socketserver import ThreadingTCPServer
 from threading import Event
 
 broken = Event()
@@ -38,7 +39,13 @@ class Handler(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
 
+class Server(ThreadingTCPServer):
+    """Unlike `HTTPServer`, this does not look up its own name, which can be slow on macOS."""
+
+    allow_reuse_address = daemon_threads = True
+
+
 if __name__ == "__main__":
     if len(sys.argv) != 4:
         sys.exit(__doc__)
-    ThreadingHTTPServer((sys.argv[2], int(sys.argv[3])), Handler).serve_forever()
+    Server((sys.argv[2], int(sys.argv[3])), Handler).serve_forever()

@@ -6,13 +6,17 @@ Each JSON file in the example's directory configures one agent. Every agent uses
 on its own loopback address and a temporary data directory. For each service with a `check`,
 `demo_service.py` runs at the agent's address. `try.txt` is printed once every agent lists all
 datacenters, and all instances in its own datacenter are passing.
+
+On a system that has only 127.0.0.1, such as macOS, each agent gets its own ports there instead.
 """
 
 import argparse
 import contextlib
 import json
+import re
 import shlex
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
@@ -30,8 +34,60 @@ HERE = Path(__file__).parent
 PROGRAM = [sys.executable, "-m", "svcmesh_cli"]
 START_S = 60.0
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+LOOPBACK = "127.0.0.1"
+DEFAULT_PORTS = {"server": 8300, "serf_lan": 8301, "serf_wan": 8302, "http": 8500, "dns": 8600}
+PORT_STEP = 10
+"""The distance between the ports of two agents that share an address."""
+OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 Config = dict[str, Any]
+
+
+class SharedAddress:
+    """Moves an example to 127.0.0.1. The first agent keeps its ports, and the others move up."""
+
+    def __init__(self, configs: Mapping[str, Config]) -> None:
+        addresses = [config["bind_addr"] for config in configs.values()]
+        self._offsets = {address: PORT_STEP * number for number, address in enumerate(addresses)}
+
+    def move_config(self, config: Config) -> Config:
+        offset = self._offsets[config["bind_addr"]]
+        moved: Config = json.loads(self._move_addresses(json.dumps(config)))
+        moved["bind_addr"] = moved["client_addr"] = LOOPBACK
+        moved["ports"] = {name: port + offset for name, port in DEFAULT_PORTS.items()}
+        for service in moved["services"]:
+            service["port"] += offset
+        for key, port in ("retry_join", "serf_lan"), ("retry_join_wan", "serf_wan"):
+            targets = config.get(key, ())
+            moved[key] = [self._move_addresses(f"{one}:{DEFAULT_PORTS[port]}") for one in targets]
+        return moved
+
+    def move_commands(self, text: str) -> str:
+        # All instances have the same address, so only SRV records tell them apart.
+        text = self._move_addresses(
+            re.sub(r"consul \+short( {4}(?= ))?", "consul SRV +short", text)
+        )
+        return f"This system has only {LOOPBACK}, so each agent uses its own ports.\n{text}"
+
+    def _move_addresses(self, text: str) -> str:
+        """Replace each `ADDRESS:PORT`, and dig's `ADDRESS -p PORT`."""
+
+        def move(found: re.Match[str]) -> str:
+            address, separator, port = found.groups()
+            return f"{LOOPBACK}{separator}{int(port) + self._offsets[address]}"
+
+        return re.sub(r"(127\.\d+\.\d+\.\d+)(:| -p )(\d+)", move, text)
+
+
+def has_address(address: str) -> bool:
+    with socket.socket() as probe, contextlib.suppress(OSError):
+        probe.bind((address, 0))
+        return True
+    return False
+
+
+def http_address(config: Config) -> tuple[str, int]:
+    return config["client_addr"], config.get("ports", DEFAULT_PORTS)["http"]
 
 
 def datacenter(config: Config) -> str:
@@ -40,8 +96,8 @@ def datacenter(config: Config) -> str:
 
 
 def get(config: Config, path: str) -> Any:  # noqa: ANN401  # JSON
-    url = f"http://{config['client_addr']}:8500{path}"
-    with urllib.request.urlopen(url, timeout=1) as response:
+    host, port = http_address(config)
+    with OPENER.open(f"http://{host}:{port}{path}", timeout=1) as response:
         return json.load(response)
 
 
@@ -62,16 +118,14 @@ def is_up(config: Config, configs: Mapping[str, Config]) -> bool:
     return False
 
 
-def command_lines(
-    files: Mapping[str, Path], configs: Mapping[str, Config], data: Path
-) -> Iterator[tuple[str, list[str]]]:
+def command_lines(configs: Mapping[str, Config], data: Path) -> Iterator[tuple[str, list[str]]]:
     """Yield the name and command line of each demo service and agent."""
     for name, config in configs.items():
         for service in config["services"]:
             if "check" in service:
                 arguments = [service["id"], config["bind_addr"], str(service["port"])]
                 yield service["id"], [sys.executable, str(HERE / "demo_service.py"), *arguments]
-        flags = ["-config-file", str(files[name]), "-data-dir", str(data / name)]
+        flags = ["-config-file", str(data / f"{name}.json"), "-data-dir", str(data / name)]
         yield name, [*PROGRAM, "agent", *flags]
 
 
@@ -92,22 +146,29 @@ def wait_until_up(
         time.sleep(0.05)
 
 
+def is_listening(address: tuple[str, int]) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(address) == 0
+
+
 def require_free_ports(configs: Mapping[str, Config]) -> None:
     """Exit if a port is in use. Otherwise, an old process could be mistaken for a new one."""
-    needed = {(config["client_addr"], 8500) for config in configs.values()} | {
+    needed = {http_address(config) for config in configs.values()} | {
         (config["bind_addr"], service["port"])
         for config in configs.values()
         for service in config["services"]
         if "check" in service
     }
-    needed |= {("0.0.0.0", port) for _, port in needed}
+    taken: Mapping[Any, int | None]
     try:
         sockets = psutil.net_connections("tcp4")
     except psutil.AccessDenied:  # On macOS, only root can list them.
-        return
-    taken = {s.laddr: s.pid for s in sockets if s.status == "LISTEN" and s.laddr in needed}
+        taken = dict.fromkeys(filter(is_listening, needed))
+    else:
+        needed |= {("0.0.0.0", port) for _, port in needed}
+        taken = {s.laddr: s.pid for s in sockets if s.status == "LISTEN" and s.laddr in needed}
     lines = [
-        f"{host}:{port} is in use by " + (f"process {pid}" if pid else "another user's process")
+        f"{host}:{port} is in use by " + (f"process {pid}" if pid else "another process")
         for (host, port), pid in sorted(taken.items())
     ]
     if pids := " ".join(map(str, sorted(filter(None, taken.values())))):
@@ -130,12 +191,18 @@ def stop(*_: object) -> None:
 def run(directory: Path, data: Path) -> None:
     """Start the agents and services, print the commands to try, and wait for Ctrl-C."""
     executable = Path(sys.executable).with_name("svcmesh")
-    files = {path.stem: path for path in sorted(directory.glob("*.json"))}
-    configs = {name: json.loads(path.read_text()) for name, path in files.items()}
+    configs = {path.stem: json.loads(path.read_text()) for path in sorted(directory.glob("*.json"))}
+    text = (directory / "try.txt").read_text()
+    if not all(has_address(config["bind_addr"]) for config in configs.values()):
+        shared = SharedAddress(configs)
+        configs = {name: shared.move_config(config) for name, config in configs.items()}
+        text = shared.move_commands(text)
     require_free_ports(configs)
+    for name, config in configs.items():
+        (data / f"{name}.json").write_text(json.dumps(config, indent=2))
     processes: dict[str, subprocess.Popen[bytes]] = {}
     try:
-        for name, command_line in command_lines(files, configs, data):
+        for name, command_line in command_lines(configs, data):
             with (data / f"{name}.log").open("wb") as log:
                 processes[name] = subprocess.Popen(
                     command_line,
@@ -145,7 +212,6 @@ def run(directory: Path, data: Path) -> None:
                     start_new_session=True,
                 )
         wait_until_up(configs, processes, data)
-        text = (directory / "try.txt").read_text()
         command = shlex.join([str(executable)] if executable.exists() else PROGRAM)
         pids = {name: process.pid for name, process in processes.items()}
         print("\n" + text.format(svcmesh=command, pid=pids))
