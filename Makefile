@@ -1,5 +1,5 @@
 # Setup, demo clusters and checks. `make cluster`, `make datacenters` and `make test` require only Debian 12
-# or later. They install a system package only if Python, its venv module or dig is missing, with sudo unless
+# or later; the first two also run on macOS. They install a system package only if Python, its venv module or dig is missing, with sudo unless
 # you are root. `make test-extended` installs many more; see docs/development.md.
 
 # Prefer the system Python: its profile-guided build is about 10% faster than most other builds.
@@ -17,7 +17,8 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # Retry each download once, in case a registry is briefly unavailable.
 TWICE := twice() { "$$@" || { sleep 5; "$$@"; }; }; twice
-PIP_INSTALL := $(TWICE) $(BIN)/pip install --disable-pip-version-check --no-compile
+# The newest release of a dependency may have no wheel for this system, and would then need a compiler.
+PIP_INSTALL := $(TWICE) $(BIN)/pip install --disable-pip-version-check --no-compile --prefer-binary
 NPM_INSTALL := $(TWICE) timeout 120 npm install --no-audit --no-fund --prefix $(VENV)
 CONDA_CREATE := $(TWICE) micromamba create --yes --override-channels --channel conda-forge
 APT_INSTALL := $(shell [ "$$(id -u)" = 0 ] || echo sudo) .ci/install
@@ -95,13 +96,24 @@ $(CONTAINER_TOOLS)/kubernetes/bin/kubectl:
 		kubernetes-server=1.34.3 kubernetes-client=1.34.3 etcd=3.4.16
 	@rm -rf $(CONTAINER_TOOLS)/cache
 
-.PHONY: test-platforms test-windows
+.PHONY: test-platforms test-arm64 test-macos test-windows
 PLATFORM_TOOLS := $(abspath $(VENV))/platforms
 # Runs a command with only a loopback interface, and ends all of its processes with it.
 ISOLATED := PATH=$$PATH:/usr/sbin unshare --net --pid --fork --kill-child --mount-proc sh -c 'ip link set lo up && "$$@"' sh
 
-test-platforms:  ## Test under Wine, in private namespaces. Needs root and micromamba.
-	@.ci/parts test-windows
+test-platforms:  ## Test under QEMU, under Wine and on an imitation of macOS, in private namespaces. Needs root and micromamba.
+	@.ci/parts test-arm64 test-macos test-windows
+
+test-arm64 test-macos: export PATH := $(PATH):/usr/sbin
+
+test-arm64: $(INSTALLED)
+	@$(MAKE) --no-print-directory debian-programs DEBIAN_PROGRAMS='aarch64-linux-gnu-strip:binutils-aarch64-linux-gnu'
+	@tests/platforms/install.sh qemu $(PLATFORM_TOOLS)
+	@$(MAKE) --no-print-directory deb ARCH=arm64
+	PLATFORM_TOOLS=$(PLATFORM_TOOLS) $(PYTEST) -m platforms tests/platforms/test_arm64.py
+
+test-macos: $(INSTALLED) dig
+	$(PYTEST) -m platforms tests/platforms/test_macos.py
 
 test-windows: $(INSTALLED)
 	@PYTHON=$(BIN)/python tests/platforms/install.sh wine $(PLATFORM_TOOLS)

@@ -12,36 +12,8 @@ from tests.cli.conftest import Run
 
 MAIN = "from svcmesh_cli.main import main; sys.exit(main())"
 
-LIKE_MACOS = """
-import asyncio, errno, os, resource, socket, sys, time
-import psutil  # It has its own code for each platform.
-
-socket.TCP_KEEPALIVE = socket.TCP_KEEPIDLE
-for module, names in {
-    socket: "TCP_KEEPIDLE TCP_INFO TCP_USER_TIMEOUT TCP_CORK TCP_QUICKACK MSG_ERRQUEUE MSG_MORE "
-    "SO_PEERCRED SOCK_CLOEXEC SOCK_NONBLOCK",
-    os: "fdatasync getxattr setxattr listxattr sched_getaffinity pidfd_open pipe2 eventfd "
-    "memfd_create posix_fadvise posix_fallocate O_TMPFILE O_PATH",
-    time: "CLOCK_BOOTTIME",
-    resource: "prlimit",
-}.items():
-    for name in names.split():
-        vars(module).pop(name, None)
-
-def hide_proc(event, args):
-    if event in ("open", "os.listdir", "os.scandir") and str(args[0]).startswith("/proc"):
-        raise FileNotFoundError(errno.ENOENT, "No such file or directory", args[0])
-
-def setrlimit(kind, limits):
-    if limits[0] == resource.RLIM_INFINITY:
-        raise ValueError("current limit exceeds maximum limit")
-    files[:] = limits
-
-files = [256, resource.RLIM_INFINITY]
-sys.addaudithook(hide_proc)
-resource.getrlimit, resource.setrlimit = lambda kind: tuple(files), setrlimit
-sys.platform = "darwin"
-"""
+MACOS = Path(__file__).parents[1] / "platforms/like_macos/sitecustomize.py"
+LIKE_MACOS = f"import sys; exec({MACOS.read_text()!r}, {{}})\n"
 
 LIKE_WINDOWS = """
 import asyncio, os, signal, socket, shutil, ssl, sys, tarfile, tempfile, time, uuid

@@ -1,0 +1,33 @@
+"""The fallbacks for macOS and Windows that Linux can run."""
+
+import os
+import signal
+
+from svcmesh.lib import system
+from svcmesh.lib.golang.formats import os_reason
+
+
+def test_signal_to_a_group_of_zombies_is_no_error_on_macos(monkeypatch):
+    calls = []
+
+    def killpg(*arguments):
+        calls.append(arguments)
+        raise PermissionError
+
+    monkeypatch.setattr(os, "killpg", killpg)
+    system.signal_group(7, signal.SIGTERM)
+    assert calls == [(7, signal.SIGTERM)]
+
+
+def test_pread_on_windows_keeps_the_position(tmp_path, monkeypatch):
+    monkeypatch.setattr(system, "IS_WINDOWS", True)
+    (tmp_path / "file").write_bytes(b"0123456789")
+    with (tmp_path / "file").open("rb", buffering=0) as file:
+        file.seek(1)
+        assert system.pread(file.fileno(), 3, 5) == b"567"
+        assert file.read(2) == b"12"
+
+
+def test_winsock_errors_are_described():
+    assert os_reason(ConnectionRefusedError(10061, "No connection")) == "connection refused"
+    assert os_reason(OSError(10065, "The host is unreachable.")) == "the host is unreachable"
