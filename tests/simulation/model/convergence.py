@@ -150,6 +150,11 @@ class Inspection:
 
     def _doctor(self, node):
         expect("doctor-is-quiet", f"doctor on {node}", node.doctor(services=False), [])
+        if node is self._nodes[0]:
+            details = read(node, "agent/doctor").json["Details"]
+            for name in (one["Name"] for one in details if one["Severity"] == "outage"):
+                found = node.dns(f"{name}.service").values
+                expect("no-false-outage", f"the instances of {name}, which is down", found, [])
 
 
 def _alive(node, path):

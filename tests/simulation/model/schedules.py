@@ -61,7 +61,7 @@ def random_schedule(seed):
 
     steps = [f"cluster {' '.join(hosts)} {settings}".strip()]
     steps += [f"write all {host} a {next(numbers)}" for host in rng.sample(hosts, 2)]
-    steps += ["settle", "save s1", "take_image c1"]
+    steps += ["settle", "save s1", "take_image c1", "take_image s1"]
     for _ in range(ROUNDS):
         endings, favored = [], hosts + [rng.choice(hosts)] * 2
         for event in rng.choices(events, k=rng.choice((1, 1, 2, 3, 5))):

@@ -248,3 +248,14 @@ def test_one_hung_peer_does_not_make_an_agent_alone(cluster):
         cluster.advance(12)
         hung.resume()
     assert not [line for line in cluster.log.lines if "lost contact" in line]
+
+
+def test_agent_whose_clock_is_behind_overwrites_a_record_that_it_has_received(cluster):
+    s1, c1 = cluster.start("s1 c1")
+    c1.clock_offset_s = -3600
+    s1.put("catalog/register", {"Node": "db", "Address": "192.0.2.1"})
+    cluster.wait_until(lambda: c1.dns("db.node", "A").values)
+
+    c1.put("catalog/register", {"Node": "db", "Address": "192.0.2.2"})
+
+    assert [agent.dns("db.node", "A").values for agent in (s1, c1)] == [["192.0.2.2"]] * 2
