@@ -23,12 +23,12 @@ AGREEMENT_S: Final = 5.0
 
 
 class Absence(StrEnum):
-    """Why a name has no answer. The values are sent to other datacenters."""
+    """The reason that a name has no answer. The values are sent to other datacenters."""
 
     OUTAGE = "outage"
-    """Of the instances that last answered, at least one has failed."""
+    """At least one of the instances that last answered has failed."""
     WITHDRAWN = "withdrawn"
-    """They are all in maintenance, or were deregistered, left or lost their tag on request."""
+    """The last instances are in maintenance, or were removed from the name on request."""
     NOTHING = "nothing"
     """No instance is known to have had the name."""
 
@@ -58,7 +58,7 @@ def are_targets_withdrawn(
 ) -> bool:
     """Return whether the `lacking_targets` of a policy were withdrawn, and none has failed.
 
-    `reported` is the latest departure from the local targets that other agents know of.
+    `reported` is the latest departure from the local targets that other agents have observed.
     """
     targets = lacking_targets(routed)
     local = [one.of.selector for one in targets if not one.of.target.datacenter]
@@ -81,7 +81,7 @@ def lacking_targets(routed: Routed) -> list[Found[Rows]]:
 
 
 def _remote_absence(target: Found[Rows]) -> str:
-    """Return what another datacenter's `classify` says of a target there."""
+    """Return the result of `classify` for a target, as its own datacenter reported it."""
     if not isinstance(target.result, ServicePool):
         return Absence.OUTAGE
     return target.result.absence or Absence.NOTHING
@@ -148,7 +148,7 @@ def departure_of_query(view: CatalogView, log: ChangeLog, query: QueryRecord) ->
 
 
 def best_known(own: Departure | None, reported: Departure | None) -> Departure | None:
-    """Return the departure that this agent observed, unless another agent knows a later one."""
+    """Return the departure that this agent observed, unless `reported` is clearly later."""
     if own is None or (reported is not None and reported.at_utc > own.at_utc + AGREEMENT_S):
         return reported
     return own

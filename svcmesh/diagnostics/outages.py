@@ -4,8 +4,7 @@ The lookup statistics only nominate names (`lookups/demand.py`). Each is then re
 agent's catalog, so an outage ends with its repair, and not with the next report of a client.
 """
 
-import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final
 
 from msgspec import Struct
@@ -16,6 +15,8 @@ from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import RoutingRecord, WeightedTarget
 from svcmesh.catalog.view.change_log import Change, ChangeLog
 from svcmesh.catalog.view.departures import Departure
+from svcmesh.cluster.wan.health import DcHealth
+from svcmesh.cluster.wan.topology import DATACENTERS_MAX
 from svcmesh.diagnostics.absence import (
     Absence,
     are_targets_withdrawn,
@@ -26,6 +27,7 @@ from svcmesh.diagnostics.absence import (
 )
 from svcmesh.diagnostics.lookups.demand import local_selector, own_departure, prepared_query
 from svcmesh.diagnostics.recent import Recent
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.time_slicing import TimeSlicer, collect, run_sliced
 from svcmesh.queries.execution import QueryEngine
 from svcmesh.queries.selection import Selection
@@ -34,8 +36,6 @@ from svcmesh.routing.router import Caller, Routed, Router, Rows
 
 ASKED_FRESH_S: Final = 2.0
 ASKED_STALE_S: Final = 10.0
-FAILED_DATACENTER_S: Final = 60.0
-"""A datacenter that did not answer for this long before it was removed had failed."""
 
 
 class Unanswered(Struct, frozen=True):
@@ -75,8 +75,12 @@ class Outages:
         self._engine, self._view = engine, engine.view
         self._log, self._router, self._readiness = log, router, readiness
         self._asked = Recent(asked_names, fresh_s=ASKED_FRESH_S)
-        self._failing_since_at: dict[str, float] = {}
-        """Since when each name in another datacenter has had an outage."""
+        self._has_failed: BoundedDict[str, bool] = BoundedDict(DATACENTERS_MAX)
+        """Whether each datacenter's servers had failed when it was last listed."""
+
+    def note_datacenters(self, datacenters: Iterable[DcHealth]) -> None:
+        for one in datacenters:
+            self._has_failed[one.name.lower()] = one.failed_utc is not None
 
     async def close(self) -> None:
         await self._asked.close()
@@ -134,19 +138,14 @@ class Outages:
     async def _remote(self, names: Sequence[str]) -> list[Unanswered]:
         """Return those of `names` for which their datacenter has no answer."""
         aliases = [_alias(str(number), name) for number, name in enumerate(names)]
-        results = await self._without_answer(aliases)
-        found, now = [], asyncio.get_running_loop().time()
-        failing_since_at, self._failing_since_at = self._failing_since_at, {}
-        for routed in results:
+        found = []
+        for routed in await self._without_answer(aliases):
             name, (target,) = routed.policy.targets[0].name, lacking_targets(routed)
-            since_at = failing_since_at.get(name, now)
             if isinstance(target.result, ServicePool) and not target.result.absence:
-                # The datacenter is no longer known.
-                is_withdrawn = now - since_at < FAILED_DATACENTER_S
+                # The datacenter has been removed.
+                is_withdrawn = not self._has_failed.get(target.of.target.datacenter)
             else:
                 is_withdrawn = are_targets_withdrawn(self._view, self._log, routed)
-            if not is_withdrawn:
-                self._failing_since_at[name] = since_at
             found.append(Unanswered(name, split_name(name).service, is_withdrawn))
         return found
 

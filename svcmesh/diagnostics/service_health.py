@@ -37,9 +37,7 @@ class ServiceHealth(Struct, gc=False):
     critical: int = 0
     maintenance: int = 0
     answers: dict[str, bool] = {}
-    """Whether each name has an answer: the service's own, and any that has a policy or that is
-    looked up in vain.
-    """
+    """Whether each name has an answer. A tag is listed if it has a policy or failing lookups."""
     outages: tuple[str, ...] = ()
     """The names that have an outage. If the service's own name has one, it stands for all."""
     withdrawn: tuple[str, ...] = ()

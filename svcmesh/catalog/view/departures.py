@@ -1,7 +1,7 @@
 """Tracks whether the instances that left a name had failed or were withdrawn on request. No I/O.
 
-A tombstone carries no reason, so each agent judges a removal by the checks that were critical at
-that time. `change_log.py` feeds both classes, and stores the result in its entries.
+A tombstone carries no reason, so each agent classifies a removal by the checks that were critical
+at that time. `change_log.py` updates both classes, and stores the result in its entries.
 """
 
 from collections.abc import Iterable
@@ -40,7 +40,7 @@ class Departures:
     def __init__(self) -> None:
         self._by_name: BoundedDict[tuple[str, str | None], tuple[Departure, int]]
         self._by_name = BoundedDict(NAMES_MAX)
-        """By lowercase service and tag, the departure and the number of its change log entry."""
+        """Each departure and the number of its change log entry, by lowercase service and tag."""
 
     def of(self, service: str, tag: str | None) -> Departure | None:
         found = self._by_name.get((service.lower(), tag and tag.lower()))
@@ -69,7 +69,7 @@ class CriticalChecks:
 
     def __init__(self) -> None:
         self._ids: dict[tuple[str, str], set[str]] = {}
-        """By node and service ID, which is empty for node checks."""
+        """Keyed by node and service ID, which is empty for node checks."""
         self._removed_utc: dict[tuple[str, str, str], float] = {}
         """When each check that `discard_later` has kept was removed, oldest first."""
 
@@ -95,7 +95,7 @@ class CriticalChecks:
             self.discard(*key)
 
     def forget_removed(self, node: str, service_id: str) -> None:
-        """Discard the removed checks of an instance now, because they are not its successor's."""
+        """Discard an instance's removed checks now, because its ID is being registered again."""
         for check_id in self.own(node, service_id):
             if self._removed_utc.pop((node, service_id, check_id), None) is not None:
                 self.discard(node, service_id, check_id)

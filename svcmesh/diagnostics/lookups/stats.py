@@ -101,7 +101,7 @@ class LookupStats:
         """Returns the target and client of each open blocking query. The HTTP API provides it."""
         self._engine, self._log = engine, log
         self._asked: dict[tuple[str, str], tuple[float, Departure | None]] = {}
-        """By name and service, until when it counts as in use, and how its instances left."""
+        """The expiry time and the latest departure of each failing name and its service."""
         self._reporter = LookupReporter(
             self._recorder,
             calls,

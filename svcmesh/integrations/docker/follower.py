@@ -66,7 +66,7 @@ STOP_STATUSES: Final = (0, 130, 143)
 RELOAD_SIGNALS: Final = ("1", "10", "12")
 """SIGHUP, SIGUSR1 and SIGUSR2, which do not ask a container to stop."""
 STOPPING_S: Final = 600.0
-"""For this long after any other signal from Docker, a container's exit counts as requested."""
+"""An exit within this time after any other signal from Docker is not a crash."""
 STOPPING_MAX: Final = 4096
 
 _EXIT_STATUS: Final = re.compile(r"-?[0-9]{1,10}")
@@ -162,7 +162,7 @@ class ContainerFollower:
         if not action.startswith(EVENTS):
             return
         if action.startswith("die"):
-            # The second name is Podman's.
+            # Podman uses the second name.
             status = str(details.get("exitCode") or details.get("containerExitCode") or "")
             await self._stop(short_id, int(status) if _EXIT_STATUS.fullmatch(status) else 0)
         elif action == "kill":

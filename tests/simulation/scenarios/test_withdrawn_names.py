@@ -93,7 +93,7 @@ def test_state_of_a_name_follows_its_last_instances(cluster, steps, is_outage):
         pytest.param("fail a, deregister a", True, marks=slow),
     ],
 )
-def test_tag_policy_and_query_are_judged_by_their_own_instances(cluster, name, steps, is_outage):
+def test_state_of_a_tag_policy_or_query_follows_its_own_instances(cluster, name, steps, is_outage):
     (s1,) = cluster.start("s1")
     s1.register("web", 81, ID="green", Tags=["green"])
     s1.put("routing/web", BLUE)
@@ -135,6 +135,55 @@ def test_failed_external_instance_that_is_deregistered_is_an_outage(cluster):
         assert_state(s1, status == "critical")
 
 
+def test_query_that_never_matched_is_not_explained_by_an_earlier_deregistration(cluster):
+    (s1,) = cluster.start("s1")
+    s1.register("web", 81, ID="other")
+    act(cluster, s1, s1, "register a, deregister a")
+    s1.http(
+        "POST", "query", {"Name": "v2", "Service": {"Service": "web", "ServiceMeta": {"v": "2"}}}
+    )
+    keep_asking(cluster, s1, 15, "v2.query")
+    assert_state(s1, True)
+    s1.register("web", 80, ID="a", Meta={"v": "2"})
+    act(cluster, s1, s1, "deregister a")
+    assert_state(s1, False)
+
+
+@slow
+@pytest.mark.parametrize("is_outage", [False, True])
+def test_name_in_a_removed_datacenter_is_an_outage_only_if_that_had_failed(cluster, is_outage):
+    s1, t1 = cluster.start("s1 t1")
+    t1.register("web", 80)
+    keep_asking(cluster, s1, 6, "web.service.dc2")
+    if is_outage:
+        t1.kill()
+        for _ in range(4):
+            keep_asking(cluster, s1, 15, "web.service.dc2")
+            s1.get("agent/metrics")
+        s1.put("agent/force-leave/t1.dc2?wan=1&prune=1")
+    else:
+        t1.leave()
+    keep_asking(cluster, s1, 30, "web.service.dc2")
+    assert s1.get("catalog/datacenters") == ["dc1"]
+    text = s1.http("GET", "agent/metrics/services").text
+    assert f'consul_service_outage{{service="web",name="web.service.dc2"}} {is_outage:d}' in text
+
+
+@slow
+def test_failure_of_a_remote_failover_is_an_outage_despite_local_maintenance(cluster):
+    s1, t1 = cluster.start("s1 t1")
+    t1.register("web", 80)
+    s1.put("routing/web", BLUE | {"Failover": ["web.service.dc2"]})
+    act(cluster, s1, s1, "register a, maint a")
+    t1.put("agent/service/maintenance/web?enable=true")
+    keep_asking(cluster, s1, 15)
+    assert_state(s1, False)
+    t1.put("agent/check/fail/service:web")
+    t1.put("agent/service/maintenance/web?enable=false")
+    keep_asking(cluster, s1, 15)
+    assert_state(s1, True)
+
+
 def test_failover_from_withdrawn_targets_is_planned_work(cluster):
     (s1,) = cluster.start("s1")
     s1.register("spare", 81)
@@ -158,6 +207,17 @@ def test_server_that_was_down_learns_the_cause_from_the_agents_of_the_clients(cl
     s1.start()
     keep_asking(cluster, c2, 45)
     assert_state(s1, is_outage)
+
+
+@slow
+def test_old_failure_does_not_taint_maintenance_that_a_server_missed(cluster):
+    s1, c1 = cluster.start("s1 c1")
+    act(cluster, s1, c1, "register a, crash a, register b, wait")
+    s1.stop()
+    act(cluster, s1, c1, "maint b")
+    s1.start()
+    keep_asking(cluster, c1, 45)
+    assert_state(s1, False)
 
 
 @slow

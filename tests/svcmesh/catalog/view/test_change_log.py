@@ -175,7 +175,9 @@ def test_crash_report_that_arrives_after_the_deregistration_corrects_it() -> Non
 
 
 @pytest.mark.parametrize(("text", "has_failed"), [("", False), ("automatically", True)])
-def test_deregistration_saved_by_an_earlier_release_is_judged_by_its_text(text, has_failed) -> None:
+def test_deregistration_of_an_earlier_release_is_a_failure_if_it_has_a_reason(
+    text, has_failed
+) -> None:
     entry = Change(5.0, ChangeKind.DEREGISTERED, "n1", "id-1", "web", "web-1", text=text)
     assert log_of(earlier=[entry]).departure("WEB", None) == Departure(5.0, has_failed)
 
