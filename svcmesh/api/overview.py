@@ -13,10 +13,12 @@ from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.api.common.authorization import result_filter_of
 from svcmesh.api.common.edits import edits_json, store_edits
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
-from svcmesh.api.common.hash_blocking import with_hash_blocking
+from svcmesh.api.common.hash_blocking import POLL_INTERVAL_S, with_hash_blocking
+from svcmesh.api.common.parameters import flag
 from svcmesh.api.common.permissions import OPEN, checked_by_handler
 from svcmesh.api.components import Call
 from svcmesh.api.problems import list_problems, optional_timestamp
+from svcmesh.catalog.records import HealthStatus
 from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.cluster.lan.servers import ServerLiveness
 from svcmesh.cluster.wan.health import DcHealth
@@ -36,6 +38,10 @@ from svcmesh.net.http.responses import json_response
 from svcmesh.net.http.singleflight import SingleFlight
 
 AGE_S_MAX: Final = 0.5
+REST_S_PER_NODE: Final = 0.0003
+REST_S_PER_FAILURE: Final = 0.005
+REST_S_MAX: Final = 8.0
+"""The pauses that keep a watcher's cost near 3% of a core: about 30 times the CPU time."""
 CHANGES_SHOWN: Final = 100
 CHANGES_MAX: Final = 1000
 SERVICES_SHOWN: Final = 300
@@ -49,11 +55,19 @@ def add_routes(endpoints: Endpoints) -> None:
         Resource.NODE, Resource.SERVICE, Resource.OPERATOR, Resource.AGENT, Resource.ACL,
         Resource.KEY, Resource.INTENTION, Resource.QUERY,
     )  # fmt: skip
-    handler = with_hash_blocking(endpoints.reads, partial(overview, SingleFlight()))
+    handler = with_hash_blocking(endpoints.reads, partial(overview, SingleFlight()), rest_s=_rest_s)
     endpoints.add("GET", "/v1/agent/overview", handler, permission, DcForwarding.ANY)
     handler = with_hash_blocking(endpoints.reads, changes)
     endpoints.add("GET", "/v1/agent/changes", handler, permission, DcForwarding.ANY)
     endpoints.add("GET", "/v1/agent/datacenters", datacenters, OPEN, DcForwarding.LOCAL)
+
+
+def _rest_s(call: Call) -> float:
+    """Return how long a watcher waits beyond the usual interval, because the overview is costly."""
+    view = call.components.view
+    failures = view.count_not_passing(HealthStatus.CRITICAL)
+    wanted_s = REST_S_PER_NODE * len(view.nodes()) + REST_S_PER_FAILURE * failures
+    return min(wanted_s - POLL_INTERVAL_S, REST_S_MAX)
 
 
 async def datacenters(call: Call) -> Response:
@@ -74,22 +88,23 @@ async def datacenters(call: Call) -> Response:
 async def overview(responses: SingleFlight[Response], call: Call) -> Response:
     """Return the cluster's problems, most severe first, and recent changes, filtered by ACLs.
 
-    Requests with the same read access share one response, because every open web UI page polls this
-    endpoint.
+    With `?merge`, many failed nodes are one problem. Requests with the same read access share one
+    response, because every open web UI page polls this endpoint.
     """
     components, request = call.components, call.request
     state = components.view.index, components.changes.last_number, components.readiness.is_ready
     # Changes that `state` does not capture appear within `AGE_S_MAX`.
     time_slot = asyncio.get_running_loop().time() // AGE_S_MAX
     visibility = request.visibility, store_edits(call).visibility
-    cache_key = visibility, request.accepts_gzip, "pretty" in call.params
+    cache_key = visibility, request.accepts_gzip, "pretty" in call.params, flag(call, "merge")
     source = (*state, components.consistency.agrees, time_slot)
     return await responses.get(cache_key, source, partial(_overview, call))
 
 
 async def _overview(call: Call) -> Response:
     components, acl_filter = call.components, result_filter_of(call)
-    problems, listed = await list_problems(call, await components.findings.problems(acl_filter))
+    found = await components.findings.problems(acl_filter, merges_nodes=flag(call, "merge"))
+    problems, listed = await list_problems(call, found)
     facts = await components.findings.recent_facts()
     instances = await run_sliced(count_instances(components.view, acl_filter))
     single = [
@@ -156,6 +171,7 @@ def _datacenter_json(dc: DcHealth) -> dict[str, object]:
         "Servers": dc.servers,
         "Alive": dc.alive,
         "Lost": dc.is_lost and dc.servers > 0,
+        "Leaderless": dc.is_leaderless,
     }
 
 

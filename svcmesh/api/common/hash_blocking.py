@@ -26,11 +26,15 @@ INDEX: Final = "X-Consul-Index"
 
 
 def with_hash_blocking(
-    reads: ReadService, handler: Callable[[Call], Awaitable[Response]]
+    reads: ReadService,
+    handler: Callable[[Call], Awaitable[Response]],
+    *,
+    rest_s: Callable[[Call], float] | None = None,
 ) -> Handler:
     """Wrap `handler` to support blocking queries, using a hash of its response as the index.
 
-    A handler whose body differs on every call must set `X-Consul-Index` itself.
+    A handler whose body differs on every call must set `X-Consul-Index` itself. For an expensive
+    handler, `rest_s` returns how much longer a blocking query waits before each poll.
     """
 
     async def handle(call: Call) -> Response:
@@ -38,6 +42,9 @@ def with_hash_blocking(
         loop = asyncio.get_running_loop()
         deadline_at = loop.time() + wait_s
         while True:
+            if known_index and rest_s is not None and (extra_s := rest_s(call)) > 0:
+                await reads.waiting.next_change((), min(loop.time() + extra_s, deadline_at))
+                await reauthorize(call)
             polled_at = loop.time()
             response = await handler(call)
             index = response.headers.setdefault(INDEX, index_of(response.body))

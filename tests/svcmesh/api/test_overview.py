@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from svcmesh.api.common.hash_blocking import POLL_INTERVAL_S_MIN
 from svcmesh.api.problems import PROBLEMS_SHOWN
-from svcmesh.catalog.records import CheckRecord, Kind, NodeId, ServiceRecord
+from svcmesh.catalog.records import CheckRecord, Kind, NodeId, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import (
     ExternalNode,
     NodeBound,
@@ -61,6 +61,25 @@ async def test_problem_list_is_truncated_but_counts_are_complete(
     answer = (await client.get(OVERVIEW)).json
     assert len(answer["Problems"]) == PROBLEMS_SHOWN
     assert answer["Counts"]["outage"] == PROBLEMS_SHOWN + 1
+
+
+async def test_many_failed_nodes_are_merged_only_on_request(client, agent):
+    for name in "abcdef":
+        agent.view.apply(NodeBound(NodeId(name), name, is_alive=False))
+        agent.change(OwnNode(NodeId(name)), NodeRecord(name, "10.0.0.1", "dc1"))
+    assert len((await client.get(OVERVIEW)).json["Problems"]) == 6
+    (problem,) = (await client.get(f"{OVERVIEW}?merge")).json["Problems"]
+    assert problem["Text"] == "6 nodes do not answer"
+
+
+async def test_costly_overview_delays_only_blocking_queries(client, agent, monkeypatch):
+    monkeypatch.setattr("svcmesh.api.overview.REST_S_PER_FAILURE", 60.0)
+    break_web(agent)
+    watcher = asyncio.create_task(client.get(f"{OVERVIEW}?index=1&wait=300ms"))
+    began_at = asyncio.get_running_loop().time()
+    assert (await client.get(OVERVIEW)).json["Problems"]
+    assert (await watcher).json["Problems"]
+    assert asyncio.get_running_loop().time() - began_at >= 0.3
 
 
 async def test_servers_without_a_leader_are_a_problem(client: Client, agent: FakeAgent) -> None:
@@ -187,7 +206,7 @@ async def test_rtt_change_does_not_change_the_overview_index(
     agent.facts = replace(agent.facts, datacenters=far(20.1))
     index = (await client.get(OVERVIEW)).index
     assert (await client.get("/v1/agent/datacenters")).json[1] == {
-        "Name": "dc2", "Servers": 3, "Alive": 2, "Lost": False, "RttMs": 20.1,
+        "Name": "dc2", "Servers": 3, "Alive": 2, "Lost": False, "Leaderless": False, "RttMs": 20.1,
     }  # fmt: skip
     agent.facts = replace(agent.facts, datacenters=far(20.2))
     await agent.findings.all_problems(age_s_max=0.0)
