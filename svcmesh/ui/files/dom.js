@@ -5,6 +5,7 @@
 
 const SVG = "http://www.w3.org/2000/svg";
 const PROPERTIES = new Set(["checked", "disabled", "selected", "value"]);
+const MANY_CHILDREN = 100;
 const SAFE_LINK = /^(\/|#|\?|https?:\/\/)/i;
 
 /**
@@ -32,6 +33,16 @@ export function draw(parent, ...children) {
 }
 
 function reconcile(parent, wanted, space) {
+  // Usually no child has moved, and thousands of them need not be looked up by key.
+  const nodes = parent.drawnChildren;
+  const isInPlace = (child, place) =>
+    child?.props?.key !== undefined &&
+    child.props.key === nodes[place].key &&
+    child.tag === nodes[place].drawn.tag;
+  if (nodes?.length === wanted.length && wanted.every(isInPlace)) {
+    wanted.forEach((child, place) => update(nodes[place], child));
+    return;
+  }
   const keyed = new Map();
   for (const node of parent.childNodes) {
     if (node.key !== undefined) keyed.set(node.key, node);
@@ -55,6 +66,7 @@ function reconcile(parent, wanted, space) {
     next = next.nextSibling;
     gone.remove();
   }
+  parent.drawnChildren = wanted.length > MANY_CHILDREN ? [...parent.childNodes] : null;
 }
 
 function isLike(node, child) {
@@ -76,6 +88,9 @@ function update(node, child) {
     if (node.data !== text) node.data = text;
     return;
   }
+  // A view can pass the same description again to skip a large part that has not changed.
+  if (node.drawn === child) return;
+  node.drawn = child;
   const { props } = child;
   // Update the children first: a select needs its options before its value can be set.
   reconcile(node, child.children, node.namespaceURI);
@@ -88,6 +103,8 @@ function update(node, child) {
 function set(node, name, value) {
   if (name === "key" || name === "created") return;
   if (name.startsWith("on")) {
+    // Some events, such as `focusin`, have no handler property of their own.
+    if (!(name in node)) node.addEventListener(name.slice(2), (event) => node[name]?.(event));
     node[name] = value ?? null;
   } else if (name === "css") {
     for (const [property, text] of Object.entries(value ?? {})) {
