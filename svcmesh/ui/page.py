@@ -25,6 +25,11 @@ TYPES: Final = {
     ".js": "text/javascript; charset=utf-8",
     ".svg": "image/svg+xml",
 }
+MANUAL_TYPES: Final = {
+    ".md": "text/plain; charset=utf-8",
+    ".svg": "image/svg+xml",
+    ".webp": "image/webp",
+}
 
 POLICY: Final = "; ".join([
     "default-src 'none'",
@@ -85,11 +90,13 @@ class Page:
 
 
 def _manual_page(name: str) -> Response:
+    """Return the Markdown source of a page, which `manual.js` renders, or one of its images."""
     for directory in MANUAL_DIRECTORIES:
-        pages = {page.name: page for page in directory.glob("*.md")}
-        if name in pages and "web-ui.md" in pages:
-            headers = {**HEADERS, "Content-Type": "text/plain; charset=utf-8"}
-            return Response(pages[name].read_bytes(), headers)
+        paths = *directory.glob("*.md"), *directory.glob("images/*")
+        files = {path.relative_to(directory).as_posix(): path for path in paths}
+        if name in files and "web-ui.md" in files and files[name].suffix in MANUAL_TYPES:
+            kind = {"Content-Type": MANUAL_TYPES[files[name].suffix]}
+            return Response(files[name].read_bytes(), {**HEADERS, **DOCUMENT_HEADERS, **kind})
     raise ApiError(404, f"The manual page {name} is not installed")
 
 

@@ -37,7 +37,7 @@ export function follow(onMove) {
     const isPlain =
       event.button === 0 && !event.metaKey && !event.ctrlKey && !event.shiftKey && !event.altKey;
     if (!link || !isPlain || link.target || link.origin !== location.origin) return;
-    if (!link.pathname.startsWith(ROOT) || link.hash) return;
+    if (!link.pathname.startsWith(ROOT) || (link.hash && link.pathname === location.pathname)) return;
     event.preventDefault();
     move(link.href);
   });

@@ -73,9 +73,11 @@ def test_comments_and_indentation_are_stripped_safely() -> None:
         assert all(line.count("`") % 2 == 0 for line in code.splitlines()), path.name
 
 
-def test_only_pages_of_the_manual_are_served_as_text() -> None:
+def test_only_pages_and_images_of_the_manual_are_served() -> None:
     page = get("assets/manual/web-ui.md")
     assert page.body.startswith(b"# Web UI")
     assert page.headers["Content-Type"].startswith("text/plain")
-    with pytest.raises(ApiError):
-        get("assets/manual/../CHANGELOG.md")
+    assert get("assets/manual/images/services.webp").headers["Content-Type"] == "image/webp"
+    for name in ("../CHANGELOG.md", "images/../../README.md", "images/"):
+        with pytest.raises(ApiError):
+            get(f"assets/manual/{name}")
