@@ -15,7 +15,10 @@ from urllib.parse import urlsplit
 
 from tests.interop.processes import PATIENCE_S, require_program
 
-KEYS = {"Enter": 13, "Escape": 27, "ArrowUp": 38, "ArrowDown": 40, "Tab": 9}
+KEYS = {
+    "Tab": 9, "Enter": 13, "Escape": 27, "PageDown": 34, "Home": 36,
+    "ArrowLeft": 37, "ArrowUp": 38, "ArrowRight": 39, "ArrowDown": 40,
+}  # fmt: skip
 
 
 class BrowserError(AssertionError):

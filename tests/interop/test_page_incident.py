@@ -1,7 +1,6 @@
 """Stages an incident with five independent faults, four of them preceded by a change.
 
-The tests share one cluster and run in order. Set `SCREENSHOTS` to a directory to save the overview
-at desktop and phone widths in both themes.
+The tests share one cluster and run in order.
 """
 
 import os
@@ -142,8 +141,6 @@ def test_overview_fits_the_screen(page: Page, width: int, theme: str) -> None:
     page.resize(width)
     page.prefer(is_dark=theme == "dark")
     assert page.run("document.documentElement.scrollWidth") == width
-    if directory := os.environ.get("SCREENSHOTS"):
-        page.screenshot(Path(directory, f"page-{theme}-{width}.webp"))
 
 
 def test_doctor_and_why_print_the_same_changes(incident: Incident) -> None:

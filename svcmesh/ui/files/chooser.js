@@ -1,6 +1,7 @@
-// The datacenter selector in the header, with each datacenter's health.
+// The datacenter selector in the header, and the status of the selected datacenter.
 
 import { h } from "./dom.js";
+import { count, mark } from "./parts.js";
 import { to } from "./router.js";
 
 /** How many path segments to keep when switching datacenters. Other pages fall back to their list. */
@@ -32,11 +33,23 @@ export const serversOf = ({ Servers: servers, Alive: alive }) =>
 
 const away = (one) => (one.RttMs ? `${one.RttMs} ms away` : "");
 
+/** The nouns for a number of problems, where the name of their severity is not enough. */
+const NOUNS = { outage: ["outage"], warning: ["warning"], maintenance: ["in maintenance", "in maintenance"] };
+
+/** Render the number of the most severe problems, as a link to them. `overview` is null if it is unknown. */
+export function status(dc, overview) {
+  const link = (severity, text) =>
+    h("a.status", { href: to(dc, "now"), class: severity }, mark(severity), h("span", text));
+  // The counts are ordered by severity.
+  const [severity, number] = Object.entries(overview?.Counts ?? {}).find(([, one]) => one) ?? [];
+  if (severity) return link(severity, count(number, ...(NOUNS[severity] ?? [severity, severity])));
+  if (!overview || overview.Complete === false) return link("unknown", "Status unknown");
+  return overview.SeesAll ? link("healthy", "Healthy") : link("unknown", "No visible problems");
+}
+
 export function datacenters(at, dc, about) {
   const all = about.datacenters;
-  const own = all.find((one) => one.Name === dc);
-  const name = [dc, own ? [" ", sign(own)] : null];
-  if (all.length < 2) return h("span.dc", name);
+  if (all.length < 2) return h("span.dc", dc);
   const close = ({ currentTarget }) => (currentTarget.closest("details").open = false);
   return h(
     "details.dc",
@@ -45,7 +58,7 @@ export function datacenters(at, dc, about) {
       onfocusout: (event) =>
         event.currentTarget.contains(event.relatedTarget) || (event.currentTarget.open = false),
     },
-    h("summary", { "aria-label": `Datacenter ${dc}: switch datacenter` }, name, " ▾"),
+    h("summary", { "aria-label": `Datacenter ${dc}: switch datacenter` }, dc, " ▾"),
     h(
       "ul",
       all.map((one) =>

@@ -1,6 +1,6 @@
 // Compares the services of all datacenters, differences first, and lists prepared query failover.
 
-import { get } from "./api.js";
+import { get, overviewSource } from "./api.js";
 import { serversOf, sign } from "./chooser.js";
 import { h } from "./dom.js";
 import { byText, chooser, memoize } from "./list.js";
@@ -18,7 +18,7 @@ export function sources() {
     datacenters: { at: "/v1/agent/datacenters" },
     services: { at: "/v1/catalog/services", params: { global: true }, or: [] },
     versions: { load: fetchVersions, everyMs: REFRESH_MS },
-    overview: { at: "/v1/agent/overview", or: null },
+    overview: { ...overviewSource({}), or: null },
     queries: { at: "/v1/query", wait: true, or: [] },
   };
 }

@@ -1,6 +1,6 @@
 // The page of one service instance: whether DNS includes it, and the checks that determine that.
 
-import { path } from "./api.js";
+import { overviewSource, path } from "./api.js";
 import { deregistration, maintenance, notify } from "./actions.js";
 import { h } from "./dom.js";
 import { exclusionsOf, policiesOf, verdictOf } from "./exclusions.js";
@@ -21,7 +21,7 @@ export function sources(context) {
   const { service, node, id } = things(context);
   return {
     node: { at: path`/v1/internal/ui/node/${node}`, params: context.params, wait: true },
-    overview: { at: "/v1/agent/overview", params: context.params, or: null, everyMs: REFRESH_MS },
+    overview: { ...overviewSource(context.params), or: null, everyMs: REFRESH_MS },
     // The why endpoint covers only the agent's own datacenter.
     why: context.isHere && { at: path`/v1/agent/why/service/${id}`, or: null },
     policies: policiesOf(context, service),

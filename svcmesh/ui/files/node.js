@@ -1,12 +1,12 @@
 // The page of one node: its gossip state and history, checks and services.
 
-import { path, put } from "./api.js";
+import { overviewSource, path, put } from "./api.js";
 import { latest } from "./changes.js";
 import { act, maintenance } from "./actions.js";
 import { h } from "./dom.js";
 import { checkList } from "./instance.js";
 import { decode } from "./names.js";
-import { at, copyable, facts, heading, state } from "./parts.js";
+import { at, copyable, facts, failure, heading, state } from "./parts.js";
 import { move, to } from "./router.js";
 import { REFRESH_MS, healthOf, instanceHealth, nodeProblems } from "./verdicts.js";
 
@@ -16,8 +16,8 @@ export const title = name;
 
 export function sources(context) {
   return {
-    node: { at: path`/v1/internal/ui/node/${name(context)}`, params: context.params, wait: true },
-    overview: { at: "/v1/agent/overview", params: context.params, or: null, everyMs: REFRESH_MS },
+    node: { at: path`/v1/internal/ui/node/${name(context)}`, params: context.params, wait: true, or: null },
+    overview: { ...overviewSource(context.params), or: null, everyMs: REFRESH_MS },
     // The why endpoint covers only the agent's own datacenter.
     why: context.isHere && { at: path`/v1/agent/why/${name(context)}`, or: null },
     members: context.isHere && { at: "/v1/agent/members", or: [] },
@@ -27,6 +27,7 @@ export function sources(context) {
 
 export function view(context, { node, overview, why, members = [], changes }) {
   const { dc } = context;
+  if (!node) return absent(context, why, changes);
   const checks = node.Checks.filter((one) => !one.ServiceID);
   const problem = nodeProblems(overview).get(node.Node);
   const [status, text] = problem ?? healthOf(checks);
@@ -46,15 +47,7 @@ export function view(context, { node, overview, why, members = [], changes }) {
       "div.sides",
       h(
         "div",
-        why?.Timeline.length
-          ? [
-              h("h2", "Gossip history"),
-              h(
-                "ol.history",
-                why.Timeline.map((step) => h("li", at(step.At), " ", step.Text)),
-              ),
-            ]
-          : null,
+        gossipHistory(why),
         h("h2", "Services"),
         node.Services.length
           ? h(
@@ -91,11 +84,41 @@ export function view(context, { node, overview, why, members = [], changes }) {
             tags &&
               `${tags.role === "consul" ? "server" : "client"}, ${tags.svcmesh ? `svcmesh ${tags.svcmesh}` : `build ${tags.build}`}`,
           ],
+          ["Region", node.Locality?.Region],
+          ["Zone", node.Locality?.Zone],
           ["ID", node.ID],
           ...Object.entries(node.Meta ?? {}),
         ]),
       ),
       latest(dc, changes),
+    ),
+  ];
+}
+
+/** Render a host that is not in the catalog. Gossip remembers one that has left for a day. */
+function absent(context, why, changes) {
+  const up = ["Nodes", to(context.dc, "nodes")];
+  if (!why) return [heading(name(context), { up }), failure({ status: 404 })];
+  const about =
+    why.Status === "left"
+      ? [state("left"), " It has left the cluster, and its services were removed."]
+      : [
+          state("unknown"),
+          ` It is not in this agent's catalog. Its gossip status is ${why.Status || "unknown"}.`,
+        ];
+  return [
+    heading(name(context), { up, about }),
+    h("div.sides", h("div", gossipHistory(why)), latest(context.dc, changes)),
+  ];
+}
+
+function gossipHistory(why) {
+  if (!why?.Timeline.length) return null;
+  return [
+    h("h2", "Gossip history"),
+    h(
+      "ol.history",
+      why.Timeline.map((step) => h("li", at(step.At), " ", step.Text)),
     ),
   ];
 }

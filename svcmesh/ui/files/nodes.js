@@ -1,95 +1,122 @@
-// All nodes, those with problems first.
+// The map of the cluster, and all nodes, those with problems first.
 
+import { overviewSource } from "./api.js";
 import { h } from "./dom.js";
 import { map, roundTripMs } from "./distances.js";
-import { byText, chooser, headings, list, memoize } from "./list.js";
+import { zoneOf } from "./groups.js";
+import { followHosts, knownHosts } from "./hosts.js";
+import { chooser, headings, list, memoize } from "./list.js";
+import { clusterMap } from "./map.js";
 import { RANKS, heading, state, tools } from "./parts.js";
+import { poller } from "./polling.js";
 import { to } from "./router.js";
-import { listsAll, nodeProblems } from "./verdicts.js";
+import { stateOf } from "./tiles.js";
+import { nodeProblems } from "./verdicts.js";
 
 export const title = () => "Nodes";
 
-export function sources({ isHere, params }) {
-  return {
-    overview: { at: "/v1/agent/overview", params, wait: true },
-    nodes: { at: "/v1/catalog/nodes", params },
-    members: isHere && { at: "/v1/agent/members", or: [] },
-    places: { at: "/v1/coordinate/nodes", params, or: [] },
-    far: { at: "/v1/coordinate/datacenters", or: [] },
-  };
+export function sources(context) {
+  followHosts(context);
+  return { overview: { ...overviewSource(context.params), wait: true } };
 }
 
-const byName = (one, other) => byText(one.name, other.name);
+/** The hosts arrive sorted by name, and sorting is stable. */
 const ORDERS = {
-  "": ["health", (one, other) => one.rank - other.rank || byName(one, other)],
-  name: ["name", byName],
-  distance: [
-    "round trip",
-    (one, other) => (one.rttMs ?? Infinity) - (other.rttMs ?? Infinity) || byName(one, other),
-  ],
+  "": ["health", (one, other) => one.rank - other.rank],
+  name: ["name", () => 0],
+  distance: ["round trip", (one, other) => (one.rttMs ?? Infinity) - (other.rttMs ?? Infinity) || 0],
 };
 
-/** Used for a remote datacenter's members. A constant, so that memoization works. */
+/** The distances between more datacenters than this cannot be drawn legibly. */
+const DISTANCES_MAX = 8;
 const NONE = [];
 
-const rows = memoize((overview, nodes, members, places) => {
-  const member = new Map(members.map((one) => [one.Name, one]));
-  const where = new Map(places.map((one) => [one.Node, one.Coord]));
-  const here = where.get(overview.Node);
-  const unlisted = listsAll(overview) ? "healthy" : "unknown";
-  return nodes.map((node) => {
-    const [severity, text] = nodeProblems(overview).get(node.Node) ?? [unlisted, ""];
-    const tags = member.get(node.Node)?.Tags;
-    const there = where.get(node.Node);
-    return {
-      name: node.Node,
-      address: node.Address,
-      severity,
-      rank: RANKS.indexOf(severity),
-      text,
-      terms: [
-        ...Object.values(node.TaggedAddresses ?? {}),
-        ...Object.entries(node.Meta ?? {}).map((pair) => pair.join("=")),
-      ],
-      role: !tags ? "" : tags.role === "consul" ? "server" : "client",
-      version: tags?.svcmesh ?? "",
-      rttMs: here && there && node.Node !== overview.Node ? roundTripMs(here, there) : null,
-    };
-  });
+const nodeCoordinates = poller("/v1/coordinate/nodes");
+const datacenterCoordinates = poller("/v1/coordinate/datacenters");
+
+/** Map node names to their estimated round-trip time from the node `here`. */
+const roundTrips = memoize((places, here) => {
+  const origin = places.find((one) => one.Node === here)?.Coord;
+  const others = origin ? places.filter((one) => one.Node !== here) : [];
+  return new Map(others.map((one) => [one.Node, roundTripMs(origin, one.Coord)]));
 });
 
-const choose = chooser(ORDERS, (one) =>
-  [one.name, one.address, one.severity, one.text, one.role, one.version, ...one.terms].join(" "),
+const termsByHost = new WeakMap();
+
+/** Return the text in which the filter finds a host. It is cached until the host changes. */
+function termsOf(host) {
+  if (!termsByHost.has(host)) {
+    const fields = { state: stateOf(host), zone: zoneOf(host), region: host.Region, version: host.Version };
+    const pairs = [...Object.entries(fields), ...Object.entries(host.Meta ?? {})].filter(
+      ([, value]) => value,
+    );
+    const addresses = [host.Address, ...(host.OtherAddresses ?? [])];
+    termsByHost.set(
+      host,
+      [host.Name, host.Role, ...addresses, ...pairs.map((pair) => pair.join("="))].join(" "),
+    );
+  }
+  return termsByHost.get(host);
+}
+
+/** Return a host's status and its reason. The overview adds what is wrong with a live host's agent. */
+function statusOf(host, problem) {
+  const own = stateOf(host);
+  if (problem && (own === "alive" || problem[0] === own || problem[0] === "flapping")) return problem;
+  return [own === "alive" ? "healthy" : own, host.Reason ?? ""];
+}
+
+/** A host that has left is no longer a node, so only a filter finds it. */
+const listed = memoize((hosts, isFiltered) =>
+  isFiltered ? hosts : hosts.filter((one) => one.State !== "left"),
 );
 
-export function view(context, { overview, nodes, members = NONE, places, far }) {
-  const { dc, query } = context;
-  const all = rows(overview, nodes, members, places);
+const rows = memoize((hosts, problems, rttsMs) =>
+  hosts.map((host) => {
+    const [severity, text] = statusOf(host, problems.get(host.Name));
+    return { host, severity, text, rank: RANKS.indexOf(severity), rttMs: rttsMs.get(host.Name) };
+  }),
+);
+
+const choose = chooser(ORDERS, (one) => `${termsOf(one.host)} ${one.severity} ${one.text}`);
+const namesIn = memoize((found) => new Set(found.map((one) => one.host.Name)));
+const distances = memoize(map);
+
+function cells({ host, severity, text, rttMs }) {
+  const facts = [host.Role, zoneOf(host), host.Version, rttMs !== undefined && `${rttMs.toFixed(1)} ms away`];
+  return [
+    state(severity),
+    h("strong", host.Name),
+    h("span.wide", host.Address),
+    h("span.more", text || facts.filter(Boolean).join(", ")),
+  ];
+}
+
+export function view(context, { overview }) {
+  const { dc, query, about } = context;
+  const { hosts } = knownHosts();
+  const rttsMs = roundTrips(nodeCoordinates(context).found ?? NONE, overview.Node);
+  const isFiltered = Boolean(query.filter?.trim());
+  const all = rows(listed(hosts ?? NONE, isFiltered), nodeProblems(overview), rttsMs);
   const found = choose(all, query);
+  const isDrawable = about.datacenters.length > 1 && about.datacenters.length <= DISTANCES_MAX;
+  const far = (isDrawable && datacenterCoordinates(context).found) || NONE;
   return [
     heading("Nodes", {
       actions:
         context.isHere &&
         h("button", { onclick: async () => (await import("./doctor.js")).examine() }, "Diagnose"),
     }),
-    far.length > 1 ? h("details", h("summary", "Distances between datacenters"), map(far)) : null,
-    tools(context, ORDERS, found.length, all.length, "node"),
+    h("div", hosts && tools(context, ORDERS, found.length, all.length, "node")),
+    clusterMap(context, overview, isFiltered ? namesIn(found) : null),
+    far.length > 1
+      ? h("details", h("summary", "Distances between datacenters"), distances(far, innerWidth))
+      : null,
     found.length ? headings(["Node", "Status", "Address", "Problem or role"], true) : null,
     list(found, "Nodes", (one) => ({
-      key: one.name,
-      href: to(dc, "nodes", [one.name]),
-      cells: [
-        state(one.severity),
-        h("strong", one.name),
-        h("span.wide", one.address),
-        h(
-          "span.more",
-          one.text ||
-            [one.role, one.version, one.rttMs === null ? "" : `${one.rttMs.toFixed(1)} ms away`]
-              .filter(Boolean)
-              .join(", "),
-        ),
-      ],
+      key: one.host.Name,
+      href: to(dc, "nodes", [one.host.Name]),
+      cells: cells(one),
     })),
   ];
 }

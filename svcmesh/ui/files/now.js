@@ -1,10 +1,25 @@
 // The overview page: current problems with their effects nested under the root cause, or a summary.
+// The map of the cluster stands beside them.
 
+import { overviewSource } from "./api.js";
 import { aftermath, latest } from "./changes.js";
-import { sign } from "./chooser.js";
 import { h } from "./dom.js";
+import { followHosts } from "./hosts.js";
 import { memoize } from "./list.js";
-import { at, count, firstService, heading, linked, mark, serviceOf, since, some, state } from "./parts.js";
+import { clusterMap } from "./map.js";
+import {
+  at,
+  count,
+  firstService,
+  heading,
+  linked,
+  mark,
+  serviceOf,
+  since,
+  some,
+  state,
+  written,
+} from "./parts.js";
 import { addChanges, changeLines, firstChange } from "./preceding.js";
 import { show, to } from "./router.js";
 import { steady } from "./steady.js";
@@ -13,13 +28,15 @@ import { date, now, span } from "./times.js";
 
 export const title = (context, values) => (values ? summary(values.overview) : "Now");
 
-export function sources({ params }) {
-  return { overview: { at: "/v1/agent/overview", params, wait: true } };
+export function sources(context) {
+  followHosts(context);
+  return { overview: { ...overviewSource(context.params), wait: true } };
 }
 
 const hold = steady();
 /** After this many lines, simple problems take one line each. */
 const FULL_LINES = 24;
+const CHANGES_SHOWN = 12;
 
 /** Fill in the fields that older agents omit, such as those in a remote datacenter. */
 const withDefaults = memoize((overview) => ({
@@ -38,28 +55,32 @@ export function view(context, values) {
   const problems = hold.problems(overview.Problems, dc, redraw, isAll);
   const isHealthy = !problems.length;
   const shown = wanted(entries(problems), query).map(addChanges);
-  return [
+  const isWell = isHealthy && overview.SeesAll && overview.Complete !== false;
+  // The map has a column of its own, so that it stays in place when a problem appears.
+  return h(
+    "div.overview",
     h(
-      "div",
-      { class: "first", css: hold.height("first") },
-      heading(h("span", { "aria-live": "polite" }, summary(overview))),
-      cluster(context, overview, isHealthy),
-      isHealthy ? null : timeline(dc, shown, overview.Changes),
-      isHealthy ? null : chips(overview.Counts, query, redraw),
-    ),
-    h(
-      "div.sides",
+      "div.column",
       h(
         "div",
-        overview.SeesAll && overview.Complete !== false && !overview.Counts.outage && isEmpty(overview)
-          ? firstService()
-          : null,
-        isHealthy ? null : list(context, overview, shown),
-        isHealthy || overview.Each.length ? serviceTiles(dc, overview) : null,
+        { class: "first", css: hold.height("first") },
+        heading([
+          isWell && h("span.all-well", { "aria-hidden": "true" }),
+          h("span", { "aria-live": "polite" }, summary(overview)),
+        ]),
+        cluster(overview, isHealthy),
+        isHealthy
+          ? figures(dc, overview)
+          : [timeline(dc, shown, overview.Changes), chips(overview.Counts, query, redraw)],
       ),
-      latest(dc, overview.Changes),
+      overview.SeesAll && overview.Complete !== false && !overview.Counts.outage && isEmpty(overview)
+        ? firstService()
+        : null,
+      isHealthy ? null : list(context, overview, shown),
+      isHealthy || overview.Each.length ? serviceTiles(dc, overview) : null,
     ),
-  ];
+    h("div.column", clusterMap(context, overview), latest(dc, overview.Changes, CHANGES_SHOWN)),
+  );
 }
 
 /** Return whether no service is registered, other than the servers' own. */
@@ -78,38 +99,24 @@ function summary(overview) {
 
 // -- cluster status line ---------------------------------------------------------------------------
 
-function cluster({ isHere, about }, overview, isHealthy) {
+function cluster(overview, isHealthy) {
   const { Problems: problems, Store: store, BackupAt: backup, CertificatesEnd: end } = overview;
   const first = problems[0];
-  const [, ...others] = overview.Datacenters;
-  const away = ({ Name: name }) => {
-    const ms = isHere && about.datacenters.find((one) => one.Name === name)?.RttMs;
-    return ms ? ` ${ms} ms` : "";
-  };
   return h(
     "div.cluster",
-    isHealthy
-      ? h(
-          "span",
-          [
-            count(overview.Services, "service"),
-            count(overview.Instances, "instance"),
-            count(overview.Nodes, "node"),
-          ].join(", "),
-        )
-      : first?.Since &&
-          h(
-            "span",
-            "since ",
-            at(first.Since),
-            ", ",
-            (!problems[1]?.Repeats && firstChange(first)) || since(first.Since),
-          ),
+    !isHealthy &&
+      first?.Since &&
+      h(
+        "span",
+        "since ",
+        at(first.Since),
+        ", ",
+        (!problems[1]?.Repeats && firstChange(first)) || since(first.Since),
+      ),
     store && h("span", "Store ", storeDots(store), " ", leaderStatus(store)),
     isHealthy && aftermath(overview.Changes),
     isHealthy && backup && h("span", "Last backup ", since(backup)),
     isHealthy && end && h("span", "Certificates valid until ", date(end)),
-    others.map((one) => h("span", { key: one.Name }, `${one.Name} `, sign(one), away(one))),
     h("span", agreement(overview)),
     overview.SeesAll ? null : h("span", "Filtered by ACLs"),
   );
@@ -146,6 +153,19 @@ function dots(healthy, out) {
 }
 
 // -- healthy state ---------------------------------------------------------------------------------
+
+/** Render the size of the cluster as large numbers. */
+function figures(dc, { Nodes: nodes, Services: services, Instances: instances, Store: store }) {
+  const figure = (number, noun, href) =>
+    h("li", h("a", { href }, h("b", written(number)), ` ${noun}${number === 1 ? "" : "s"}`));
+  return h(
+    "ul.figures",
+    figure(services, "service", to(dc, "services")),
+    figure(instances, "instance", `${to(dc, "services")}?sort=instances`),
+    figure(nodes, "node", to(dc, "nodes")),
+    store && figure(store.Servers, "server", `${to(dc, "nodes")}?filter=server`),
+  );
+}
 
 function serviceTiles(dc, { Single: single, SingleCount: singles, Each: each, Services: services }) {
   const link = (name) => h("a", { href: to(dc, "services", [name]) }, name);
@@ -243,7 +263,8 @@ function list(context, overview, shown) {
     { "aria-label": "Problems, root cause first", onpointerenter: hold.begin, onpointerleave: hold.end },
     shown.map((entry) => {
       const { one, then } = entry;
-      const isBrief = lines > FULL_LINES && !then.length && one.Causes.length < 2 && !one.Advice && !one.Clients.length;
+      const isBrief =
+        lines > FULL_LINES && !then.length && one.Causes.length < 2 && !one.Advice && !one.Clients.length;
       lines += linesOf(entry);
       return problem(context, entry, overview.RemembersSince, isBrief);
     }),
@@ -326,7 +347,7 @@ function causes(dc, { one, all }) {
         all.some((each) => each.Causes[place]?.Text !== cause.Text),
       ),
     ),
-    rest > 0 ? h("li", `and ${rest} more`) : null,
+    rest > 0 ? h("li.about", `and ${written(rest)} more`) : null,
   );
 }
 
@@ -337,7 +358,7 @@ function details(dc, entry) {
   return [
     causes(dc, entry),
     affectedClients(dc, entry),
-    services.length ? h("p.about", "Runs ", some(services, link)) : null,
+    services.length ? h("p.about", entry.one.Name ? "Runs " : "They run ", some(services, link)) : null,
     advice ? h("p.advice", withCode(advice)) : null,
   ];
 }
@@ -391,14 +412,14 @@ function subject(dc, { Subject: about, Name: name }) {
   return [part && `${part} on `, h("a", { href }, name)];
 }
 
-function reason(dc, { Subject: about }, cause, number, isExample) {
+function reason(dc, { Subject: about, Name: name }, cause, number, isExample) {
   const { Node: node, Service: service, ServiceID: id, Text: text } = cause;
   const href = service ? to(dc, "services", [service, "instances", node, id]) : to(dc, "nodes", [node]);
   return h(
     "li",
     number > 1
       ? [h("a", { href }, `${number} ×`), isExample ? " such as " : " "]
-      : about === "node" || !node
+      : (about === "node" && name) || !node
         ? null
         : [h("a", { href }, node), " "],
     h("span.output", withNames(dc, text, cause.Names)),

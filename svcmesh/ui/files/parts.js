@@ -10,6 +10,8 @@ const STATES = {
   degraded: ["▲", "Degraded"],
   critical: ["✕", "Critical"],
   failed: ["✕", "Failed"],
+  suspected: ["◎", "Suspected"],
+  failing: ["▲", "Failing"],
   flapping: ["≈", "Flapping"],
   warning: ["!", "Warning"],
   withdrawn: ["−", "Withdrawn"],
@@ -18,6 +20,7 @@ const STATES = {
   passing: ["✓", "Passing"],
   over: ["✓", "Resolved"],
   unknown: ["?", "Unknown"],
+  left: ["–", "Left"],
 };
 /** State names, the most severe first. */
 export const RANKS = Object.keys(STATES);
@@ -65,7 +68,7 @@ export function lasting(instant, remembersSince) {
 }
 
 /** "10,000". */
-const written = (number) => String(number).replace(/\B(?=(\d{3})+$)/g, ",");
+export const written = (number) => String(number).replace(/\B(?=(\d{3})+$)/g, ",");
 
 export function count(number, one, many = `${one}s`) {
   return `${written(number)} ${number === 1 ? one : many}`;

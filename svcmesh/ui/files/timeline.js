@@ -42,7 +42,7 @@ function render(dc, rows, changes) {
     const { one, all } = row;
     const [start, severity] = [startOf(row), one.isOver ? "over" : one.Severity];
     const isOnAxis = start >= begin;
-    const name = all.length > 1 ? count(all.length, one.Subject) : one.Name || one.Subject;
+    const name = all.length > 1 ? count(all.length, one.Subject) : one.Name || (one.Subject === "node" ? count(one.CauseCount, "node") : one.Subject);
     return lane(
       [mark(severity), " ", name],
       h("i.bar", { class: `${severity}${isOnAxis ? "" : " earlier"}`, css: place(isOnAxis ? start : begin) }),

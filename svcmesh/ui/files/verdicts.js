@@ -10,10 +10,6 @@ export const REFRESH_MS = 5000;
 /** Return whether ACLs may hide services or nodes from the user. */
 export const isFiltered = (overview) => overview?.SeesAll === false;
 
-/** Return whether the overview lists every problem, so that whatever it omits is healthy. */
-export const listsAll = ({ Problems: listed, Counts: counts }) =>
-  listed.length === Object.values(counts).reduce((sum, one) => sum + one);
-
 /** Return the health status that results from `checks`, and the reason. */
 export function healthOf(checks) {
   const critical = checks.filter((one) => one.Status === "critical");
@@ -42,7 +38,7 @@ export const serviceProblems = memoize((overview) => {
     const reason = cause ? `: ${`${cause.Node} ${summarizeOutput(cause.Text)}`.trim()}` : "";
     note(serviceOf(one.Subject, one.Name), one, one.Text + reason);
   }
-  for (const one of problems) one.Services.forEach((name) => note(name, one, `${one.Name} ${one.Text}`));
+  for (const one of problems) one.Services.forEach((name) => note(name, one, `${one.Name} ${one.Text}`.trim()));
   return found;
 });
 

@@ -1,0 +1,191 @@
+// The map of the cluster: a tile for each host, in a box for each zone, beside the other datacenters.
+
+import { h } from "./dom.js";
+import { grouping, groupingNames, groupsOf, zoneOf } from "./groups.js";
+import { knownHosts } from "./hosts.js";
+import { memoize } from "./list.js";
+import { neighbors } from "./neighbors.js";
+import { count, written } from "./parts.js";
+import { show, to } from "./router.js";
+import { HOST_STATES, describeState, moveFocus, stateOf, symbol, tile, tileAt } from "./tiles.js";
+
+/** The name of each tile size in the style sheet, and the most hosts for which it is used. */
+const SIZES = [
+  ["named", 24],
+  ["large", 200],
+  ["medium", 800],
+  ["small", 2500],
+  ["tiny", Infinity],
+];
+
+/** The name and position of the tile under the pointer or with the focus, or null. */
+let pointed = null;
+
+/** Render the map. `matches` is the set of host names to highlight, or null to show all hosts alike. */
+export function clusterMap(context, overview, matches = null) {
+  const { dc, query, redraw } = context;
+  const { hosts, error } = knownHosts();
+  const [group, leader] = [query.group ?? "", overview.Store?.Leader ?? ""];
+  const point = (event) => {
+    const found = ["pointerover", "focusin"].includes(event.type) && tileAt(event);
+    // The pointer crosses the gaps between tiles, where the tooltip would flicker.
+    if (found ? found.key === pointed?.name : !pointed || event.target.matches(".members")) return;
+    pointed = found ? { name: found.key, visit: context.visit, ...positionOf(found) } : null;
+    // Removing a focused tile causes an event in the middle of drawing.
+    queueMicrotask(redraw);
+  };
+  const onkeydown = (event) => (event.key === "Escape" ? point(event) : moveFocus(event));
+  const shown = pointed?.visit === context.visit && hosts?.find((one) => one.Name === pointed.name);
+  if (!shown) pointed = null;
+  return h(
+    "section.cluster-map",
+    { "aria-label": "Map of the cluster" },
+    h(
+      "div.hosts",
+      h(
+        "div.title",
+        h("h2", dc, " ", hosts && h("span.about", count(hosts.length, "host"))),
+        hosts?.length ? groupChooser(context, namesOf(hosts), group) : null,
+      ),
+      h(
+        "div.groups",
+        {
+          class: [sizeOf(hosts ?? []), matches && "filtered", error && "stale"].filter(Boolean).join(" "),
+          onpointerover: point,
+          onpointerleave: point,
+          onfocusin: point,
+          onfocusout: point,
+          onkeydown,
+        },
+        hosts && boxes(dc, hosts, group, leader, matches),
+      ),
+      hosts?.length ? legend(dc, hosts, group) : null,
+      note(overview, hosts, error),
+    ),
+    neighbors(context, overview),
+    shown && tooltip(shown, shown.Name === leader),
+  );
+}
+
+const sizeOf = (hosts) => SIZES.find(([, most]) => hosts.length <= most)[0];
+const namesOf = memoize(groupingNames);
+const countStates = (hosts) => Map.groupBy(hosts, stateOf);
+
+/** Return the URL of the list of nodes with this filter. */
+const listOf = (dc, filter, group) =>
+  `${to(dc, "nodes")}?${new URLSearchParams({ filter, ...(group && { group }) })}`;
+
+function groupChooser({ query, redraw }, names, group) {
+  const onchange = ({ target }) => {
+    show({ group: target.value });
+    query.group = target.value;
+    redraw();
+  };
+  const option = (name) => h("option", { value: name }, grouping(name).title);
+  return h(
+    "label",
+    "Group by ",
+    h("select", { value: group, onchange }, [...new Set([...names, group])].map(option)),
+  );
+}
+
+const boxes = memoize((dc, hosts, group, leader, matches) => {
+  const groups = groupsOf(hosts, group);
+  const areAllNamed = sizeOf(hosts) === "named";
+  return groups.map(({ key, label, filter, hosts: own }, place) => {
+    // Servers come first, with their names, because a mark would be lost on a tiny tile.
+    const { servers = [], others = [] } = Object.groupBy(own, (one) =>
+      one.Role === "server" ? "servers" : "others",
+    );
+    const first = place === 0 && (servers[0] ?? others[0]);
+    const render = (host) =>
+      tile(dc, host, {
+        isNamed: areAllNamed || host.Role === "server",
+        isLeader: host.Name === leader,
+        isMatch: Boolean(matches?.has(host.Name)),
+        isFirst: host === first,
+      });
+    const states = countStates(own);
+    const worst = ["failed", "suspected", "failing"].find((state) => states.has(state));
+    const isMostlyFailed =
+      2 * (states.get("failed")?.length ?? 0) > own.length - (states.get("left")?.length ?? 0);
+    return h(
+      "div.group",
+      {
+        key,
+        role: "group",
+        "aria-label": label,
+        class: isMostlyFailed && "down",
+        css: { "--share": own.length / hosts.length },
+      },
+      groups.length === 1 && !filter
+        ? null
+        : h(
+            "h3",
+            filter
+              ? h("a", { href: listOf(dc, filter, group), tabindex: -1, title: label }, label)
+              : h("span", label),
+            worst
+              ? h(
+                  "b",
+                  { class: worst, title: HOST_STATES[worst] },
+                  symbol(worst),
+                  written(states.get(worst).length),
+                )
+              : h("span.about", written(own.length)),
+          ),
+      h("div.members", servers.map(render), others.map(render)),
+    );
+  });
+});
+
+const legend = memoize((dc, hosts, group) => {
+  const states = countStates(hosts);
+  const entry = ([state, label]) =>
+    h(
+      "li",
+      { key: state },
+      h(
+        "a",
+        { href: listOf(dc, `state=${state}`, group) },
+        symbol(state),
+        h("b", written(states.get(state).length)),
+        ` ${label}`,
+      ),
+    );
+  return h(
+    "ul.legend",
+    Object.entries(HOST_STATES)
+      .filter(([state]) => states.has(state))
+      .map(entry),
+  );
+});
+
+/** Explain why the map is empty or out of date. */
+function note(overview, hosts, error) {
+  if (error) {
+    const what = hosts ? "These are the last known states" : "The hosts are unknown";
+    return h("p.about", { role: "status" }, `${what}: ${error.message}`);
+  }
+  if (!hosts) return h("p.waiting", "Loading the hosts …");
+  return hosts.length
+    ? null
+    : h("p.about", overview.SeesAll ? "There are no hosts." : "Your token cannot read any host.");
+}
+
+/** Return where a tile's tooltip goes, in pixels from the top left corner of the map. */
+function positionOf(element) {
+  const [box, around] = [element, element.closest(".cluster-map")].map((one) => one.getBoundingClientRect());
+  return { x: box.left - around.left, y: box.bottom - around.top };
+}
+
+function tooltip(host, isLeader) {
+  const facts = [isLeader ? "leader" : host.Role, zoneOf(host), host.Address, host.Version];
+  return h(
+    "div.tooltip",
+    { role: "tooltip", css: { "--x": `${pointed.x}px`, "--y": `${pointed.y}px` } },
+    h("p", symbol(stateOf(host)), h("strong", host.Name), " ", describeState(host)),
+    host.Reason && h("p.reason", host.Reason),
+    h("p.about", facts.filter(Boolean).join(" · ")),
+  );
+}
