@@ -9,6 +9,7 @@ is deleted when they have ended. If it returns before that, it is only enabled a
 
 import asyncio
 import logging
+import math
 import re
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
@@ -38,6 +39,8 @@ DRAINED_S_MAX: Final = 10.0
 ANSWER_BYTES_MAX: Final = 64 * 1024
 NOT_LEAVING: Final = ("Server deleted.", "No such", "Only servers in maintenance mode")
 """Responses that stop deletion attempts: the server is gone, or a reload has restored it."""
+REUSES_CONNECTIONS_SINCE: Final = {(2, 6): 18, (2, 8): 10}
+"""By series before 3.0, the first patch release known to reuse connections to added servers."""
 
 
 class RefusedError(HaproxyError):
@@ -68,6 +71,7 @@ class RunningHaproxy:
         self._draining: asyncio.Task[None] | None = None
         self._lock = asyncio.Lock()
         """Held during a sequence of related commands."""
+        self._has_checked_version = False
 
     async def drained(self) -> None:
         """Wait up to `DRAINED_S_MAX` until all draining servers have been deleted."""
@@ -119,6 +123,20 @@ class RunningHaproxy:
                     errors.append(error)
             if errors:
                 raise errors[0]
+            if after.keys() - current.keys() and not self._has_checked_version:
+                await self._check_version()
+
+    async def _check_version(self) -> None:
+        """Warn if this version of HAProxy does not reuse its connections to added servers."""
+        self._has_checked_version = True
+        if found := re.match(r"(\d+)\.(\d+)\.(\d+)", await self._info("Version")):
+            major, minor, patch = map(int, found.groups())
+            if major < 3 and patch < REUSES_CONNECTIONS_SINCE.get((major, minor), math.inf):
+                logger.warning(
+                    "HAProxy %s may open a new connection for every request to a server that was "
+                    "added without a reload: upgrade to 2.6.18, 2.8.10 or 3.0, or omit -haproxy",
+                    found[0],
+                )
 
     async def _wait_for_reload(self) -> None:
         """Wait until a new process has the socket, because changes to the old one would be lost.
@@ -134,8 +152,13 @@ class RunningHaproxy:
 
     async def _pid(self) -> str:
         """Return the ID of the process that has the socket, or "" if none responds."""
+        return await self._info("Pid")
+
+    async def _info(self, field: str) -> str:
+        """Return a field of `show info`, or "" if HAProxy does not respond."""
         with suppress(HaproxyError):
-            if found := re.search(r"^Pid: (\d+)", await self._request("show info"), re.MULTILINE):
+            info = await self._request("show info")
+            if found := re.search(rf"^{field}: (\S+)", info, re.MULTILINE):
                 return found[1]
         return ""
 

@@ -36,6 +36,7 @@ _RELOAD_OPTIONS: Final = frozenset({"agent-check", "on-marked-down", "on-marked-
 An agent check can undo the change, and `on-marked-*` closes connections. `weight` is among the
 options only if it is inherited or repeated.
 """
+_STATE_FILE: Final = "load-server-state-from-file"
 _WORD: Final = re.compile(r"[A-Za-z0-9_.:,/@%+=()\[\]-]+")
 """The characters allowed in a command argument. None can end a command or start another."""
 
@@ -101,7 +102,11 @@ class HaproxyConfig:
 
     def obstacle_to_changing(self, name: str) -> str:
         """Return the option that rules out setting a server's state or weight, or ""."""
-        inherited = (words for words in self._settings_of(name) if words[0] == "default-server")
+        settings = self._settings_of(name)
+        # The next reload would restore a run-time change, instead of replacing it with the file's.
+        if any(words[0] == _STATE_FILE and words[1:] != ["none"] for words in settings):
+            return _STATE_FILE
+        inherited = (words for words in settings if words[0] == "default-server")
         options = set(self.servers[name].options).union(*inherited)
         return min(options & _RELOAD_OPTIONS, default="")
 

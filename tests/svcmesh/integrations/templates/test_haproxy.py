@@ -12,6 +12,7 @@ from tests.builders import new_running_haproxy
 from tests.patience import until
 
 ONE = "backend web\n    server a 10.0.0.1:80 check\n"
+STATE_FILE = "load-server-state-from-file global"
 
 
 class Haproxy:
@@ -21,6 +22,7 @@ class Haproxy:
         self.socket = socket
         self.commands: list[str] = []
         self.pids: list[int] = []
+        self.version = "3.2.26"
         self.refusal = b"Server still has connections attached to it, cannot remove it.\n"
 
     async def start(self) -> asyncio.Server:
@@ -33,7 +35,8 @@ class Haproxy:
         writer.write(b"New server registered.\n" * command.startswith("add server web/0"))
         writer.write(b"IP changed\n" * (" addr " in command))
         if command == "show info":
-            writer.write(b"Name: HAProxy\nPid: %d\n" % self.pids.pop(0))
+            pid = self.pids.pop(0) if self.pids else 0
+            writer.write(f"Name: HAProxy\nVersion: {self.version}\nPid: {pid}\n".encode())
         writer.close()
 
 
@@ -105,8 +108,25 @@ async def test_weights_change_without_a_reload_and_rise_before_a_server_is_added
         "set server web/a weight 19",
         "add server web/0 10.0.0.2:80 weight 1",
         "set server web/0 state ready",
+        "show info",
         "set server web/a weight 1",
     ]
+
+
+@pytest.mark.parametrize(
+    ("version", "warnings"),
+    [("2.6.12-1+deb12u4", 1), ("2.7.11", 1), ("2.6.18", 0), ("2.8.10", 0), ("3.0.0", 0)],
+)
+async def test_version_that_does_not_reuse_connections_to_added_servers_is_logged_once(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, version: str, warnings: int
+) -> None:
+    haproxy = Haproxy(tmp_path / "socket")
+    haproxy.version = version
+    async with await haproxy.start():
+        subject = new_running_haproxy(haproxy.socket)
+        for _ in range(2):
+            await subject.apply(ONE, f"{ONE} server 0 10.0.0.2:80\n")
+    assert caplog.text.count("a new connection for every request") == warnings
 
 
 def test_rejected_command_does_not_block_other_changes(tmp_path: Path) -> None:
@@ -151,6 +171,7 @@ async def test_server_is_added_only_where_that_is_known_to_equal_a_reload(
         ("server a ::1:80 on-marked-down shutdown-sessions", ""),
         ("default-server agent-check\nserver a ::1:80", "default-server agent-check"),
         ("server a ::1:80 agent-check", "server a ::1:80 agent-check weight 2"),
+        (f"{STATE_FILE}\nserver a ::1:80", STATE_FILE),
         ("server a ::1:80", "server a db.example:80"),
         ("server a ::1:1 backup\nserver b ::1:2", "server b ::1:2\nserver a ::1:1 backup"),
     ],
@@ -206,7 +227,7 @@ async def test_change_after_a_reload_goes_to_the_new_process(
             pass
         await subject.apply("backend web\n", config)
         await subject.drained()
-    assert haproxy.commands[1:-1] == [*["show info"] * 4, "add server web/0 10.0.0.1:80 weight 1"]
+    assert haproxy.commands[1:6] == [*["show info"] * 4, "add server web/0 10.0.0.1:80 weight 1"]
 
 
 @pytest.mark.parametrize(
