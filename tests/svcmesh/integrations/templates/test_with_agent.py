@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from unittest.mock import create_autospec
+from urllib.parse import quote
 from urllib.request import Request
 
 import psutil
@@ -234,3 +235,15 @@ def test_thousands_of_keys_need_few_connections(address, tmp_path) -> None:
         wait_until(lambda: out.read_text().endswith("y"), what=child.output)
         assert psutil.Process(child.process.pid).num_fds() < 200
     assert "WARNING" not in child.output()
+
+
+def test_service_id_cannot_add_lines_or_control_codes_to_the_log(address, tmp_path) -> None:
+    portless = {"Name": "portless", "ID": "a\x1b[2J\nforged"}
+    put_as_root(address, "agent/service/register", portless)
+    try:
+        child = start(address, tmp_path, "{{ servers('portless') }}", "-once")
+        with killed_on_exit(child):
+            assert child.process.wait(PATIENCE_S) == 0
+    finally:
+        put_as_root(address, f"agent/service/deregister/{quote(portless['ID'])}", b"")
+    assert "a?[2J?forged" in child.output()
