@@ -41,8 +41,8 @@ def main() -> None:
         drain_s=1,
     )
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    with Client(options.agent) as client, client.register(registration):
-        print(f"hello is registered and listening on port {server.server_port}", flush=True)
+    with Client(options.agent) as client, client.register(registration, wait=False):
+        print(f"hello is listening on port {server.server_port}", flush=True)
         try:
             server.serve_forever()
         except KeyboardInterrupt:

@@ -17,6 +17,7 @@ PORT = int(os.environ.get("PORT", "8000"))
 # `svcmesh agent -dev`, listen on it here and add it to ALLOWED_HOSTS.
 bind = f"127.0.0.1:{PORT}"
 workers = 2
+threads = 8  # without threads, a worker that stops drops the requests in its queue
 preload_app = True
 
 
@@ -26,7 +27,7 @@ def when_ready(server: Any) -> None:  # noqa: ANN401 -- gunicorn has no type inf
     client = server.svcmesh.enter_context(Client())
     check = {"HTTP": f"http://{bind}/health", "Interval": "2s"}
     shop = Registration("shop", port=PORT, checks=[check], drain_s=5)
-    server.svcmesh.enter_context(client.register(shop))
+    server.svcmesh.enter_context(client.register(shop, wait=False))
 
 
 def on_exit(server: Any) -> None:  # noqa: ANN401

@@ -27,6 +27,7 @@ from registration import shop_registration
 from svcmesh.client import (
     AsyncClient,
     AsyncWatch,
+    ClientError,
     Instance,
     KvEntry,
     LeastPending,
@@ -73,17 +74,21 @@ async def reload_settings(watch: AsyncWatch[KvEntry | None], resources: Resource
 
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
+    """Start a worker, even while the agent is down: uvicorn exits if a worker fails to start."""
     async with (
         AsyncClient() as client,
-        client.picker("hello", LeastPending()) as hello,
+        client.picker("hello", LeastPending(), wait=False) as hello,
         aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=5)) as http,
     ):
         resources = app.state.resources = Resources(hello, http)
-        resources.load_settings(await client.kv.get(SETTINGS_KEY))
+        try:
+            resources.load_settings(await client.kv.get(SETTINGS_KEY, timeout_s=2))
+        except ClientError as error:
+            logger.warning("using the default settings until %s is read: %s", SETTINGS_KEY, error)
         reloading = asyncio.create_task(reload_settings(client.kv.watch(SETTINGS_KEY), resources))
         try:
             # Register last, when the worker is ready. All workers share one instance.
-            async with client.register(shop_registration()):
+            async with client.register(shop_registration(), wait=False):
                 yield
         finally:
             reloading.cancel()

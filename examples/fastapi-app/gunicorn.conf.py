@@ -19,7 +19,7 @@ def when_ready(server: Any) -> None:  # noqa: ANN401 -- gunicorn has no type inf
     # A reload runs this file again, so keep the state on `server` and not in a global variable.
     server.svcmesh = ExitStack()
     client = server.svcmesh.enter_context(Client())
-    server.svcmesh.enter_context(client.register(shop_registration()))
+    server.svcmesh.enter_context(client.register(shop_registration(), wait=False))
 
 
 def on_exit(server: Any) -> None:  # noqa: ANN401

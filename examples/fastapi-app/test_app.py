@@ -5,6 +5,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
 
 import pytest
 from app import SETTINGS_KEY, app
@@ -50,8 +51,18 @@ def test_service_is_registered_while_it_runs(client: Client) -> None:
     # TestClient opens no port, so the HTTP check fails.
     shop = ServiceQuery("shop", health="any")
     with TestClient(app):
-        assert len(client.instances(shop)) == 1
+        wait_until(lambda: len(client.instances(shop)) == 1)
     assert client.instances(shop) == ()
+
+
+def test_worker_starts_while_the_agent_is_down(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("SVCMESH_HTTP_ADDR", "CONSUL_HTTP_ADDR"):
+        monkeypatch.setenv(name, f"unix://{tmp_path}/agent.sock")
+    with TestClient(app) as web:
+        assert web.get("/").json() == {"greeting": "Welcome"}
+        assert web.get("/hello").status_code == 503
 
 
 def test_settings_are_reloaded_unless_invalid(

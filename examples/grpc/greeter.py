@@ -50,8 +50,8 @@ def serve() -> None:
     greeter.port = server.add_insecure_port(f"{AGENT}:0")
     server.start()
     registration = Registration("greeter", port=greeter.port, address=AGENT, ttl_s=10.0)
-    with Client(f"{AGENT}:8500") as client, client.register(registration):
-        print(f"greeter is registered and listening on port {greeter.port}", flush=True)
+    with Client(f"{AGENT}:8500") as client, client.register(registration, wait=False):
+        print(f"greeter is listening on port {greeter.port}", flush=True)
         server.wait_for_termination()
 
 

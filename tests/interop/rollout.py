@@ -77,16 +77,17 @@ class Host:
         recipe = [one.replace("0.0.0.0", address) for one in snippets(heading, address, PAGE)]
         if not drains:
             recipe = [re.sub(r", drain_s=5|ExecStop=.*", "", one) for one in recipe]
-        command = ["gunicorn", "--threads=64", "--timeout=120", "--no-control-socket"]
+        command = ["gunicorn", "--no-control-socket"]  # which the hosts would share
         if server == "gunicorn":
             files = {"app.py": WSGI_APP, "gunicorn.conf.py": recipe[0]}
         elif server == "uvicorn":
             files = {"app.py": recipe[0] + ASGI_ROUTE}
             command = ["uvicorn", f"--host={address}", "--no-access-log"]
+            # On an overloaded machine, uvicorn would kill workers that are still importing.
             command.append("--timeout-worker-healthcheck=120")
         else:
             files = {"app.py": WSGI_APP, "web.hcl": recipe[0]}
-            command.append(f"--bind={address}:8000")
+            command += [f"--bind={address}:8000", "--threads=8"]
             self._unit = recipe[1].replace("/etc/web/", "")
         self._command = [sys.executable, "-m", *command, f"--workers={workers}", "app:app"]
         self._folder.mkdir()
@@ -94,10 +95,16 @@ class Host:
             (self._folder / name).write_text(text)
 
     def start(self, stack: ExitStack) -> None:
+        self.start_server(stack)
+        self.wait_until_passing()
+
+    def start_server(self, stack: ExitStack) -> None:
         self.instance = f"{self._address}/{next(self._generations)}"
         command = [*self._environment, f"INSTANCE={self.instance}", *self._command]
         self._child = Child(command, self._folder / "server.log", cwd=self._folder)
         stack.callback(kill_with_workers, self._child)
+
+    def wait_until_passing(self) -> None:
         self._run_unit("ExecStartPost")
         url = f"http://{self._address}:8500/v1/agent/health/service/id/web-8000"
         wait_until(lambda: fetch(url), what=self._child.output, every_s=1)
@@ -157,7 +164,10 @@ class Load:
         self.reached = defaultdict[str, set[str]](set)
 
     async def run_during(self, work, rate: int) -> None:
-        """Send `rate` requests a second through each route, one of them slow, while `work` runs."""
+        """Send `rate` requests a second through each route while `work` runs.
+
+        Each route has one slow request in progress, so the recipes' threads are never all busy.
+        """
         working = asyncio.create_task(asyncio.to_thread(work))
         async with (
             aiohttp.ClientSession(
@@ -169,8 +179,9 @@ class Load:
             asyncio.TaskGroup() as requests,
         ):
             while not working.done():
-                for route in ROUTES:
-                    is_slow = self.sent[route] % rate == 0
+                for number, route in enumerate(ROUTES):
+                    period = rate * SLOW_S + 1
+                    is_slow = self.sent[route] % period == number * period // len(ROUTES)
                     self.sent[route] += 1
                     self.slow[route] += is_slow
                     requests.create_task(self._request(http, route, SLOW_S * is_slow))
@@ -231,7 +242,7 @@ def roll_out(
             )
 
         def deploy() -> None:
-            wait_until(lambda: load.slow["picker"] >= 4, what="slow requests are in progress")
+            wait_until(lambda: load.slow["picker"], what="slow requests are in progress")
             while True:
                 for host in hosts:
                     host.stop()

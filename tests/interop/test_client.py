@@ -125,11 +125,6 @@ def test_example_programs_register_call_and_deregister(tmp_path: Path) -> None:
             tmp_path / "bad.log",
         )
         with killed_on_exit(good, bad):
-            for child in (good, bad):
-                wait_until(
-                    lambda child=child: "hello is registered" in child.output(),
-                    what="both are registered",
-                )
             wait_until(
                 lambda: len(agent.http("/v1/health/service/hello?passing")) == 2,
                 what="both are passing",

@@ -116,6 +116,8 @@ def test_preloaded_django_workers_follow_a_deregistration(
     settings = (EXAMPLE / "gunicorn.conf.py").read_text().replace("8000", str(port))
     (tmp_path / "gunicorn.conf.py").write_text(prelude + settings)
     flags = ["--timeout=120", "--no-control-socket"]
+    if worker_class == "sync":
+        flags.append("--threads=1")  # with the example's threads, gunicorn would use gthread
     command = ["gunicorn", "--preload", f"--worker-class={worker_class}", *flags]
 
     def ask() -> list[dict]:

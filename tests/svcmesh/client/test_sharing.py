@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from svcmesh.client import AsyncClient, HealthStatus, Registration, sharing
+from svcmesh.client import AgentUnreachableError, AsyncClient, HealthStatus, Registration, sharing
 from svcmesh.client.sharing import LEAVING, Holder, HolderState
 from svcmesh.net.api_connection import parse_address
 from tests.patience import until
@@ -62,6 +62,19 @@ async def command(process: asyncio.subprocess.Process, line: str) -> bytes:
 
 def heartbeats(agent: FakeAgent) -> int:
     return sum("/check/update/" in request for request in agent.requests)
+
+
+async def test_unreachable_agent_is_an_error_only_for_the_first_holder() -> None:
+    async with agent_and_client() as (agent, client):
+        async with client.register(WEB):
+            await agent.stop()
+            async with client.register(WEB) as second:
+                assert isinstance(second.failure, AgentUnreachableError)
+                await agent.start()
+                await until(lambda: second.is_registered)
+            await agent.stop()
+        with pytest.raises(AgentUnreachableError):
+            await client.register(WEB).__aenter__()
 
 
 async def test_service_has_the_worst_status_and_stays_until_the_last_process_leaves() -> None:
