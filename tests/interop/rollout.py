@@ -6,6 +6,7 @@ Two hosts run the service. A third runs HAProxy, nginx and the callers, none of 
 import asyncio
 import os
 import re
+import shlex
 import subprocess
 import sys
 import time
@@ -115,8 +116,10 @@ class Host:
 
     def _run_unit(self, setting: str) -> None:
         for line in re.findall(rf"^{setting}=-?(.*)", self._unit, re.MULTILINE):
-            command = [*self._environment, *line.split()]
-            subprocess.run(command, cwd=self._folder, check=True, stdout=subprocess.DEVNULL)
+            command = [*self._environment, *shlex.split(line)]
+            subprocess.run(
+                command, cwd=self._folder, check=True, stdout=subprocess.DEVNULL, timeout=PATIENCE_S
+            )
 
 
 def start_balancers(stack: ExitStack, folder: Path) -> None:

@@ -1,5 +1,6 @@
 """The recipes of docs/rolling-deployments.md lose no request."""
 
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -18,11 +19,12 @@ def test_no_request_fails_while_every_instance_is_replaced(server: str, tmp_path
     assert [len(instances) for instances in load.reached.values()] == [4, 4, 4, 4]
 
 
-@pytest.mark.parametrize("server", SERVERS[:2])
+@pytest.mark.parametrize("server", SERVERS)
 def test_server_starts_before_its_agent(server: str, tmp_path: Path) -> None:
     host = Host(server, HOSTS[0], 1, tmp_path, drains=True)
     with ExitStack() as stack:
         host.start_server(stack)
         wait_until(lambda: fetch(f"http://{HOSTS[0]}:8000/health"), what="the server responds")
+        passing = stack.enter_context(ThreadPoolExecutor()).submit(host.wait_until_passing)
         stack.enter_context(running(Svcmesh("host", HOSTS[0], tmp_path, "-server", "-bootstrap")))
-        host.wait_until_passing()
+        passing.result()
