@@ -78,6 +78,7 @@ def test_alerts_fire_for_an_unhealthy_cluster_and_not_for_a_healthy_one(tmp_path
         {"series": 'up{job="svcmesh-dc1"}', "values": "1x9 0x80"},
         {"series": 'consul_server_isLeader{job="svcmesh-dc1"}', "values": "1x9 stale"},
     ]
+    retired = {"series": 'consul_server_isLeader{job="svcmesh-dc2"}', "values": "1x9 stale"}
     gap = [
         {"series": 'up{job="svcmesh-dc1"}', "values": "1x90"},
         {"series": 'consul_service_outage{service="web"}', "values": "1x79 stale"},
@@ -111,6 +112,7 @@ def test_alerts_fire_for_an_unhealthy_cluster_and_not_for_a_healthy_one(tmp_path
         scenario(series(is_unhealthy=True), names - unwatched),
         scenario(series(is_unhealthy=False), []),
         scenario([], unwatched),
+        scenario([gap[0], retired], []),
         scenario(all_gone, ["SvcmeshAgentDown", "SvcmeshNoLeader"]),
     ]
     file = tmp_path / "test.json"
