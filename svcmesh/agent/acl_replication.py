@@ -32,6 +32,7 @@ from svcmesh.acl.resolver import AclResolver, AclUnavailableError, UnknownTokenE
 from svcmesh.api.components import AclReplicationStatus
 from svcmesh.cluster.wan.rpc import DatacenterRpc
 from svcmesh.errors import DecodeError, SvcmeshError
+from svcmesh.lib.loop.failure_streak import FailureStreak
 from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.net.rpc import (
     AllowedCallers,
@@ -192,6 +193,7 @@ class AclReplicator:
         self.status = AclReplicationStatus()
         self._failures = 0
         """Number of consecutive failed attempts."""
+        self._streak = FailureStreak()
         self._tried_at = -CHECK_S
 
     @property
@@ -222,7 +224,8 @@ class AclReplicator:
                 self._tried_at = -CHECK_S
             except SvcmeshError as error:
                 if self._store.access.is_leader:
-                    logger.warning("ACL replication from %s failed: %s", self._primary, error)
+                    level = self._streak.record(now=time.monotonic())
+                    logger.log(level, "ACL replication from %s failed: %s", self._primary, error)
                 self._record_failure(str(error))
                 index, pause_s = 0, RETRY_S
             await asyncio.sleep(pause_s)
@@ -241,6 +244,7 @@ class AclReplicator:
 
     def _record_success(self) -> None:
         self.status.failure, self._failures = "", 0
+        self._streak.end()
 
     def _record_failure(self, reason: str) -> None:
         status = self.status

@@ -19,6 +19,7 @@ from svcmesh.acl.token_sync import NOTHING, StateRevision
 from svcmesh.agent.acl_replication import check_secret
 from svcmesh.cluster.wan.rpc import DatacenterRpc
 from svcmesh.errors import SvcmeshError
+from svcmesh.lib.loop.failure_streak import FailureStreak
 from svcmesh.mesh.records import (
     AUTHORITY,
     CertificateAuthority,
@@ -141,18 +142,21 @@ class MeshReplicator:
         The caller must restart this after a local snapshot restore. After a successful round, only
         later changes in the primary are fetched, so the restored records would not be corrected.
         """
-        version, last_error = NOTHING, ""
+        version, failures = NOTHING, FailureStreak()
+        logged: tuple[int, str] | None = None
         while True:
             pause_s = PAUSE_S
             if self._store.is_leader:
                 try:
-                    version, last_error = await self._replicate(version), ""
+                    version, logged = await self._replicate(version), None
+                    failures.end()
                 except SvcmeshError as error:
                     version, pause_s = NOTHING, RETRY_S
-                    if str(error) != last_error:
-                        last_error = str(error)
-                        logger.warning(
-                            "mesh replication from %s failed: %s", self._primary, last_error
+                    level = failures.record(now=time.monotonic())
+                    if (level, str(error)) != logged:
+                        logged = level, str(error)
+                        logger.log(
+                            level, "mesh replication from %s failed: %s", self._primary, error
                         )
             else:
                 version = NOTHING

@@ -15,6 +15,7 @@ from svcmesh.catalog.admission import Replacement
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.records import CheckRecord, HealthStatus, Kind, Locality, ServiceRecord
 from svcmesh.services.checks.alias import AliasFollower, CatalogNodes, OtherNodes
+from svcmesh.services.checks.maintenance import maintenance_id
 from svcmesh.services.checks.publishing import check_record, log_status, log_tolerated_failure
 from svcmesh.services.checks.runner import CheckEvent, CheckRunner
 from svcmesh.services.checks.table import (
@@ -245,12 +246,17 @@ class ActiveServices:
             del self._checks_of[service_id]
         return service_id
 
+    def _is_in_maintenance(self, service_id: str) -> bool:
+        return any(maintenance_id(one) in self._checks_of.get(one, ()) for one in ("", service_id))
+
     def _on_fact(self, fact: CheckEvent) -> None:
         match fact:
             case CheckChanged():
                 state = self.table[fact.check_id]
                 if fact.is_noteworthy:
-                    log_status(state)
+                    # A service may still be starting, or have been stopped for maintenance.
+                    is_planned = self._is_in_maintenance(state.definition.service_id)
+                    log_status(state, is_expected=fact.is_first or is_planned)
                 if state.checked_at is not None:
                     self._on_checked(fact.check_id)
                 service = self.services.get(state.definition.service_id)

@@ -63,6 +63,8 @@ class RpcPool:
         self.watchdog = Watchdog(self, transferred_at=self.transferred_at)
         self.awaits_certificate = False
         """Whether this agent is still waiting for its certificate, so that servers reject it."""
+        self.renews_certificate = False
+        """Whether this agent requests another certificate by itself if a server rejects it."""
         self.certificate_denial = ""
         """The reason code of a denied `auto_encrypt` request. It replaces that of a rejection."""
         self._limits = limits
@@ -318,7 +320,7 @@ class RpcPool:
         backoff.check(now=clock())
         self._backoffs.pop(peer, None)
         try:
-            return await self._open_connection(peer, policy, on_connected)
+            return await self._open_connection(peer, policy, on_connected, backoff)
         except RpcRefusedError as error:
             if policy == self._policy:
                 backoff.record_rejection(error, now=clock())
@@ -326,7 +328,11 @@ class RpcPool:
             raise
 
     async def _open_connection(
-        self, peer: Peer, policy: OutgoingTlsPolicy, on_connected: Callable[[], None]
+        self,
+        peer: Peer,
+        policy: OutgoingTlsPolicy,
+        on_connected: Callable[[], None],
+        backoff: RedialBackoff,
     ) -> Connection:
         """Connect to a peer, verify its certificate name, and wait until it accepts.
 
@@ -341,7 +347,9 @@ class RpcPool:
         tls, names = policy.tls, policy.server_names(datacenter)
         loop = asyncio.get_running_loop()
         # The certificate can arrive during the handshake, which does not use it.
-        rejected = partial(self._rejection_error, to, awaits_certificate=self.awaits_certificate)
+        rejected = partial(
+            self._rejection_error, to, backoff, awaits_certificate=self.awaits_certificate
+        )
         self.counters["dialled"] += 1
         # Any: `create_connection` takes either a socket, or a host and a port.
         target: dict[str, Any] = {"host": host, "port": port}
@@ -399,7 +407,12 @@ class RpcPool:
         return connection
 
     def _rejection_error(
-        self, to: Address, rejection: ConnectionRejection, *, awaits_certificate: bool
+        self,
+        to: Address,
+        backoff: RedialBackoff,
+        rejection: ConnectionRejection,
+        *,
+        awaits_certificate: bool,
     ) -> RpcRefusedError:
         self.counters[f"not_connected.{rejection.reason}"] += 1
         where = join_host_port(*to)
@@ -409,7 +422,9 @@ class RpcPool:
             text = f"no connection to {where}: this agent has no certificate yet (auto_encrypt)"
         else:
             text = f"no connection to {where}: {rejection.text}"
-            self._warnings.warn(where, rejection.reason, text)
+            # A server that has just started rejects certificates from `auto_encrypt` for a moment.
+            if not (is_unwelcome and self.renews_certificate and backoff.is_brief):
+                self._warnings.warn(where, rejection.reason, text)
         reason = self.certificate_denial if is_unwelcome else ""
         return RpcRefusedError(text, is_listening=True, reason=reason or rejection.reason)
 

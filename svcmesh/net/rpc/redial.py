@@ -7,9 +7,11 @@ cost each server several TLS handshakes a second, until an operator repairs the 
 from collections.abc import Iterator
 from copy import copy
 from itertools import chain, repeat
+from logging import WARNING
 from typing import Final
 
 from svcmesh.lib.loop.backoff import retry_delays_s
+from svcmesh.lib.loop.failure_streak import FailureStreak
 from svcmesh.net.rpc.errors import RpcRefusedError
 
 UNDELAYED_REDIALS: Final = 20
@@ -28,9 +30,15 @@ class RedialBackoff:
         )
         self._error: RpcRefusedError | None = None
         self._redial_at = 0.0
+        self._count = 0
+        self._streak = FailureStreak()
+        self.is_brief = True
+        """Whether the rejections have been too few, or have lasted too briefly, to be a fault."""
 
     def record_rejection(self, error: RpcRefusedError, *, now: float) -> None:
         self._error, self._redial_at = error, now + next(self._delays_s)
+        self._count += 1
+        self.is_brief = self._count <= UNDELAYED_REDIALS or self._streak.record(now=now) < WARNING
 
     def check(self, *, now: float) -> None:
         """Raise the last `RpcRefusedError` if it is too early to dial again."""

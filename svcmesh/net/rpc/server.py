@@ -27,7 +27,7 @@ from svcmesh.net.rpc.security import (
 )
 from svcmesh.net.rpc.serving import Methods
 from svcmesh.net.rpc.sockets import keep_alive
-from svcmesh.net.rpc.throttled_log import ThrottledLog
+from svcmesh.net.rpc.throttled_log import ThrottledLog, logger
 
 CONNECTIONS_MAX: Final = 8192
 HELD_BYTES_MAX: Final = 256 * 1024 * 1024
@@ -300,8 +300,21 @@ class RpcServer:
 
     def _record_rejection(self, host: str, rejection: ConnectionRejection) -> None:
         self.counters[f"refused.{rejection.reason}"] += 1
-        self._warnings.warn(
-            host, rejection.reason, f"refused a connection from {host}: {rejection.text}"
+        text = f"refused a connection from {host}: {rejection.text}"
+        if self._is_routine(rejection):
+            logger.debug("%s", text)
+        else:
+            self._warnings.warn(host, rejection.reason, text)
+
+    def _is_routine(self, rejection: ConnectionRejection) -> bool:
+        """Return whether `auto_encrypt` causes this rejection whenever an agent starts.
+
+        A client agent starts without a certificate, and a server without the CA of its clients,
+        which is in the store. If the rejections continue, the client logs them.
+        """
+        policy, reason = self._policy, rejection.reason
+        return policy.enrollment_tls is not None and (
+            reason == "no-certificate" or (reason == "unknown-authority" and not policy.client_ca)
         )
 
     # -- bookkeeping ------------------------------------------------------------------------------

@@ -40,8 +40,9 @@ def check_record(
     )
 
 
-def log_status(state: CheckState) -> None:
-    level = logging.INFO if state.status is HealthStatus.PASSING else logging.WARNING
+def log_status(state: CheckState, *, is_expected: bool) -> None:
+    """Log a check's status. A failure is a warning unless it `is_expected`."""
+    level = logging.INFO if is_expected or state.status is HealthStatus.PASSING else logging.WARNING
     reason = _first_line(state.output)
     logger.log(level, "check %s is now %s: %s", state.definition.id, state.status.value, reason)
 

@@ -105,6 +105,8 @@ class CheckChanged(Struct, frozen=True):
     check_id: str
     is_noteworthy: bool = False
     """Whether to log the status: it changed, or it is a new check's first and is not passing."""
+    is_first: bool = False
+    """Whether this is the first result of a new check."""
 
 
 class FailureTolerated(Struct, frozen=True):
@@ -554,7 +556,9 @@ class CheckTable:
 
     def _publish(self, check: _Check, *, is_noteworthy: bool = False) -> None:
         check.published_output, check.publish_at = check.output, inf
-        self._effects.append(CheckChanged(check.definition.id, is_noteworthy))
+        self._effects.append(
+            CheckChanged(check.definition.id, is_noteworthy, is_noteworthy and check.is_new)
+        )
 
     def _schedule_deregistration(self, check: _Check, now: float) -> None:
         definition = check.definition

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from svcmesh.lib.loop.bounded_dict import RepeatSuppressor
+from svcmesh.lib.loop.failure_streak import FailureStreak
 from svcmesh.raft.cluster_meta import ClusterMeta
 from svcmesh.raft.effects import ClusterMismatchDetected, RoleChanged
 from svcmesh.raft.types import Membership, ServerId
@@ -24,6 +25,8 @@ class ClusterLogger:
         """Start from the current `members`. `name_of` may return the ID if the name is unknown."""
         self._id, self._members, self._name_of = own_id, members, name_of
         self._leader: ServerId | None = None
+        self._leaderless: FailureStreak | None = None
+        """Set from the loss of the leader until there is a new one or a warning was logged."""
         self._mismatch_suppressor = RepeatSuppressor(MISMATCH_LOG_INTERVAL_S)
 
     def log_role_change(self, change: RoleChanged) -> None:
@@ -31,14 +34,19 @@ class ClusterLogger:
         if change.leader == self._leader:
             return
         self._leader = change.leader
+        self._leaderless = FailureStreak() if change.leader is None else None
         if change.leader is None:
-            logger.warning(
-                "no cluster leader, KV and lock requests must wait: term=%d", change.term
-            )
+            logger.info("no cluster leader, KV and lock requests must wait: term=%d", change.term)
         elif change.leader == self._id:
             logger.info("this server is now the leader: term=%d", change.term)
         else:
             logger.info("%s is now the leader: term=%d", self._name_of(change.leader), change.term)
+
+    def warn_if_leaderless(self, *, now: float) -> None:
+        """Warn once if the leader has been missing for longer than an election takes."""
+        if self._leaderless and self._leaderless.record(now=now) == logging.WARNING:
+            self._leaderless = None
+            logger.warning("no cluster leader has been elected: run `svcmesh doctor` for the cause")
 
     def log_mismatch(self, event: ClusterMismatchDetected, own: ClusterMeta, *, now: float) -> None:
         """Log a rate-limited warning that a message from a different cluster was dropped."""

@@ -106,11 +106,12 @@ async def test_requests_do_not_share_the_limit_of_one_way_messages() -> None:
     [b"\0", b"\0\0\0\0", b"\0\0\0\2\x80", b"\0\0\0\1\x05", b"\0\0\0\1\x80" * 2000],
     ids=["short length", "empty", "truncated", "reserved", "too many"],
 )
-async def test_malformed_reply_is_dropped(reply: bytes) -> None:
+async def test_malformed_reply_is_dropped(reply: bytes, caplog: pytest.LogCaptureFixture) -> None:
     bench = Bench(reply)
     bench.sender.request(UP, b"\x80")
     await bench.finish()
     assert (bench.received, bench.counters["dropped.payload-undelivered"]) == ([], 1)
+    assert "WARNING" not in caplog.text
 
 
 @pytest.mark.parametrize("payload", [b"", b"\x05"])

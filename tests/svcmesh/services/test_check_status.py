@@ -62,6 +62,7 @@ def test_first_failure_of_a_new_check_is_logged_once(
             await local.register_check(check(interval_s=0.005, **settings))
             await target.wait_for_probes(3)
 
+    caplog.set_level("INFO")
     target.result = ProbeResult(CRITICAL, output)
     play(tmp_path, story)
     assert [line for line in caplog.messages if line.startswith("check c ")] == [message]
@@ -73,6 +74,7 @@ def test_first_failure_of_a_new_target_is_logged(tmp_path, caplog, target) -> No
             await local.register_check(check("c", TcpProbe(f"127.0.0.1:{port}"), interval_s=0.005))
             await target.wait_for_probes(2)
 
+    caplog.set_level("INFO")
     play(tmp_path, story)
     assert caplog.messages.count("check c is now critical: refused") == 2
 
