@@ -58,6 +58,9 @@ class Request:
     def is_done(self):
         return self._socket.is_at_end
 
+    def cancel(self):
+        self._socket.close()
+
     def wait(self, timeout_s=HTTP_TIMEOUT_S):
         """Run the simulation until the response is complete, and close the connection."""
         with self._socket as sock:
@@ -79,12 +82,32 @@ class Answer(NamedTuple):
 NXDOMAIN, SERVFAIL = Answer("NXDOMAIN", []), Answer("SERVFAIL", [])
 
 
+class Query:
+    """A DNS query in progress."""
+
+    def __init__(self, host, name, record_type):
+        self._socket, self._record_type = UdpSocket(host=host), record_type
+        self._socket.sendto(_encode_query(name, record_type), ("127.0.0.1", 8600))
+
+    def is_done(self):
+        return self._socket.is_readable()
+
+    def cancel(self):
+        self._socket.close()
+
+    def wait(self):
+        """Run the simulation until the response arrives, and close the socket."""
+        with self._socket as sock:
+            if not scheduler.run(DNS_TIMEOUT_S, until=self.is_done):
+                return Answer("TIMEOUT", [])
+            return _decode_response(sock.recv(4096), self._record_type)
+
+
 def resolve(host, name, record_type):
-    with UdpSocket(host=host) as sock:
-        sock.sendto(_encode_query(name, record_type), ("127.0.0.1", 8600))
-        if not scheduler.run(DNS_TIMEOUT_S, until=sock.is_readable):
-            return Answer("TIMEOUT", [])
-        packet = sock.recv(4096)
+    return Query(host, name, record_type).wait()
+
+
+def _decode_response(packet, record_type):
     # dnslib is slow, so hide the authority and additional sections by setting their counts to 0.
     response = dnslib.DNSRecord.parse(packet[:8] + bytes(4) + packet[12:])
     values = (rr.rdata.port if record_type == "SRV" else str(rr.rdata) for rr in response.rr)

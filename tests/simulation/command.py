@@ -1,6 +1,7 @@
 """The commands of `python -m tests.simulation`."""
 
 import os
+import shutil
 import sys
 import tempfile
 import time
@@ -17,6 +18,13 @@ from tests.simulation.kernel.scheduler import scheduler
 from tests.simulation.model import schedules
 from tests.simulation.model.runner import run_schedule
 from tests.simulation.model.soak import exact_schedule, growth_schedule
+from tests.simulation.week import schedules as week_schedules
+
+WEEK = click.option(
+    "--week",
+    type=click.Choice(week_schedules.SETTINGS),
+    help="Schedule planned work instead of faults, on a cluster with these settings.",
+)
 
 
 class Result(NamedTuple):
@@ -31,11 +39,23 @@ class Result(NamedTuple):
         return " ".join(["FAIL" if problems else "ok", figures, *problems])
 
 
+def _run_schedule(cluster, schedule):
+    if not schedule.startswith("week "):
+        return run_schedule(cluster, schedule)
+    promtool = shutil.which("promtool")
+    assert promtool, "the alerting rules need promtool, from Debian's package prometheus"
+    return week_schedules.run_schedule(cluster, schedule, promtool=promtool)
+
+
+def _random_schedule(seed, week):
+    return week_schedules.random_schedule(seed, week) if week else schedules.random_schedule(seed)
+
+
 def simulate(schedule, seed, *, prints_log=False, cpu_s_max=TEST_CPU_S_MAX):
     def run(directory):
         cluster = Cluster(directory, seed)
         try:
-            violations = run_schedule(cluster, schedule)
+            violations = _run_schedule(cluster, schedule)
         except Exception:
             violations = {"step-completes": traceback.format_exc(limit=-3)}
         if prints_log:
@@ -59,13 +79,14 @@ def main():
 @click.option("--first", default=1, help="The first seed.")
 @click.option("--count", default=500, help="The number of seeds.")
 @click.option("--done", type=Path, help="Append results to this file, and skip seeds that passed.")
-def search(first, count, done):
+@WEEK
+def search(first, count, done, week):
     """Run random schedules, and print one line for each seed."""
     lines = done.read_text().splitlines() if done and done.exists() else []
     passed = {line.partition(" ok ")[0] for line in lines}
     has_failed = False
     for seed in range(first, first + count):
-        schedule = schedules.random_schedule(seed)
+        schedule = _random_schedule(seed, week)
         label = f"seed {seed} ({schedule.partition(';')[0].removeprefix('cluster ')})"
         if label in passed:
             continue
@@ -83,9 +104,10 @@ def search(first, count, done):
 @click.argument("schedule", required=False)
 @click.option("--log", is_flag=True, help="Print the steps and the logs of all agents.")
 @click.option("--shrink", is_flag=True, help="First remove the steps that a failure does not need.")
-def replay(seed, schedule, log, shrink):
+@WEEK
+def replay(seed, schedule, log, shrink, week):
     """Run the random schedule of SEED, or SCHEDULE with the timing of SEED."""
-    schedule = schedule or schedules.random_schedule(seed)
+    schedule = schedule or _random_schedule(seed, week)
     if shrink and (violated := simulate(schedule, seed).violations.keys()):
         schedule = schedules.shrink(
             schedule, lambda shorter: violated & simulate(shorter, seed).violations.keys()

@@ -2,6 +2,7 @@
 
 import os
 from base64 import b64encode
+from functools import partial
 from uuid import uuid4
 
 from svcmesh.acl.records import ANONYMOUS
@@ -18,7 +19,7 @@ class Security:
     def __init__(self, cluster):
         self._cluster = cluster
         self.management_token, self._replication_token = str(uuid4()), str(uuid4())
-        self._keys = {pool: b64encode(os.urandom(32)).decode() for pool in ("dc1", "dc2", "wan")}
+        self.keys = {pool: b64encode(os.urandom(32)).decode() for pool in ("dc1", "dc2", "wan")}
         self._ca_file = cluster.directory / "ca.pem"
         self._ca_key_file = cluster.directory / "ca-key.pem"
         ca = create_cluster_ca()
@@ -43,6 +44,9 @@ class Security:
         self._cluster.wait_until(lambda: node.http("GET", "status/leader", token="").json)
         if node.datacenter == PRIMARY:
             self._bootstrap_acls(node)
+        else:
+            status = partial(node.http, "GET", "acl/replication", token="")
+            self._cluster.wait_until(lambda: status().json["ReplicatedIndex"])
         self._cluster.wait_until(lambda: node.http("GET", "connect/ca/roots").status == 200)
         self._create_agent_token(node, node, secret)
         node.stop()
@@ -53,7 +57,7 @@ class Security:
         acl["tokens"] = {"agent": agent_token}
         settings = {
             "primary_datacenter": PRIMARY,
-            "encrypt": self._keys[node.datacenter],
+            "encrypt": self.keys[node.datacenter],
             "ca_file": str(self._ca_file),
             "verify_outgoing": True,
             "verify_server_hostname": True,
@@ -65,7 +69,7 @@ class Security:
             acl["enable_token_replication"] = True
             acl["tokens"]["replication"] = self._replication_token
         return settings | {
-            "encrypt_wan": self._keys["wan"],
+            "encrypt_wan": self.keys["wan"],
             "ca_key_file": str(self._ca_key_file),
             "verify_incoming": True,
             "auto_encrypt": {"allow_tls": True},

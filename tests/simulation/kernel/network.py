@@ -70,6 +70,8 @@ class Network:
         self.udp_loss = 0.0
         """The share of datagrams between hosts that are lost."""
         self.in_flight_count = 0
+        self.routed_count = 0
+        """The packets that hosts have addressed to other hosts, including lost ones."""
         self.digest = 0
         """A hash of the time and destination of all packets so far, to compare two runs."""
 
@@ -77,6 +79,7 @@ class Network:
         """Return the host that a packet from the host `source` reaches, or None if it is lost."""
         if source.has_address(ip):
             return source
+        self.routed_count += 1
         target = self.hosts.get(ip)
         if target is None or not (target.is_up and source.is_up) or source_ip != source.ip:
             return None

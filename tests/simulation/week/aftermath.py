@@ -1,0 +1,72 @@
+"""The invariants that are checked once the planned work is done."""
+
+import re
+
+from tests.simulation.kernel.network import network
+from tests.simulation.log import logger
+
+QUIET_S = 700
+"""A client counts as asking for up to 11 minutes: docs/monitoring.md#what-counts-as-an-outage"""
+IDLE_S = 120
+TRAFFIC_WINDOW_S = 20
+TRAFFIC_GROWTH_MAX = 1.25
+
+ACTIONABLE_WARNINGS = (
+    # Both ask for an agent token, which is step 3 of docs/acl.md#enable-acls-in-a-running-cluster
+    r"set it with `svcmesh acl set-agent-token agent SECRET`",
+    r"refused an RPC from the agent .* anonymous token lacks permission 'node:write'",
+)
+"""Patterns of the warnings that tell the operator to do something."""
+
+
+def measure_traffic(site):
+    """Return the packets per second that the agents send to each other."""
+    before = network.routed_count
+    site.cluster.advance(TRAFFIC_WINDOW_S)
+    return (network.routed_count - before) / TRAFFIC_WINDOW_S
+
+
+def check_traffic(site, idle_rate):
+    for _ in range(IDLE_S // TRAFFIC_WINDOW_S):
+        if (rate := measure_traffic(site)) <= idle_rate * TRAFFIC_GROWTH_MAX:
+            return
+    site.report("traffic-is-idle", f"agents send {rate} packets a second, up from {idle_rate}")
+
+
+def check_doctor(site):
+    for _ in site.cluster.during(QUIET_S, every_s=15):
+        problems = (f"{node}: {text}" for node in site.cluster.nodes for text in _problems(node))
+        if not (problem := next(problems, None)):
+            return
+    site.report("doctor-is-quiet", problem)
+
+
+def _problems(node):
+    """Return everything that `doctor` lists, including what does not change its exit code."""
+    report = node.get("agent/doctor")
+    return [f"{one['Severity']} {one['Name']}: {one['Text']}" for one in report["Details"]] + [
+        f"{member['Node']}: {text}" for member in report["Members"] for text in member["Problems"]
+    ]
+
+
+def check_history(site):
+    for node in site.cluster.nodes:
+        history = node.get("agent/history?since=24h")
+        for out in history["Difference"]["Out"]:
+            if out["IsOut"] or out["Seconds"] > site.downtime_s[out["Name"]]:
+                text = (
+                    f"{node} shows {out}, but it was down for {site.downtime_s[out['Name']]:.0f} s"
+                )
+                site.report("no-invented-downtime", text)
+                for change in node.get(f"agent/changes?service={out['Name']}"):
+                    logger.info("%s", change)
+
+
+def check_log(site):
+    for line in site.cluster.log.lines:
+        if re.match(r" *\S+ \S+ \[(ERROR|CRITICAL)\]", line):
+            site.report("no-error-logged", line)
+        elif re.match(r" *\S+ \S+ \[WARNING\]", line) and not any(
+            re.search(pattern, line) for pattern in ACTIONABLE_WARNINGS
+        ):
+            site.report("warnings-are-actionable", line)
