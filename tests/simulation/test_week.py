@@ -11,7 +11,7 @@ PROMTOOL = shutil.which("promtool")
 slow = pytest.mark.slow
 
 
-@pytest.mark.parametrize(("settings", "seed"), [("default", 2), ("default", 4), ("init", 1)])
+@pytest.mark.parametrize(("settings", "seed"), [("default", 4), ("default", 11), ("init", 7)])
 def test_random_week_violates_no_invariant(cluster, settings, seed):
     assert run_schedule(cluster, random_schedule(seed, settings), promtool=PROMTOOL) == {}
 

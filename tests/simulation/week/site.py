@@ -208,8 +208,11 @@ class Site:
         self.cluster.wait_until(is_healthy)
 
     def retire(self, node):
+        """Let an agent leave for good, and give the others their new join addresses."""
         del self.available_since[node]
         self.cluster.retire(node)
+        for other in self.cluster.nodes if node.is_server else ():
+            other.reload()
 
 
 def _close_accepted(listener):
