@@ -48,7 +48,7 @@ class Reconnector:
             self._deadlines.arm(self._next, at, self._dial_next)
 
     def hurry(self, names: Iterable[MemberName], *, now: float) -> None:
-        """Start to redial these failed peers now, one after the other."""
+        """Start to redial these failed peers now, in sequence."""
         self._members.lost.try_next(names)
         self._deadlines.arm(self._next, now, self._dial_next)
 

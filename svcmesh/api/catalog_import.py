@@ -29,7 +29,7 @@ async def import_journal(call: Call) -> Response:
     await check_datacenter(call)
     catalog, datacenter = call.components.catalog, call.components.config.datacenter
     try:
-        # A directory, because reading a damaged journal leaves a copy beside it.
+        # A directory, because reading a damaged journal creates a second file.
         with TemporaryDirectory() as directory, NamedTemporaryFile(dir=directory) as file:
             await receive_upload(call, file, what="journal", bytes_max=IMPORT_BYTES_MAX)
             read = partial(read_journal_untrusted, Path(file.name), datacenter=datacenter)

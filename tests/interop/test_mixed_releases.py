@@ -1,6 +1,8 @@
 """Agents of this code and of the previous release work together in both directions."""
 
 import base64
+import subprocess
+import sys
 import urllib.error
 import urllib.request
 from contextlib import ExitStack
@@ -163,3 +165,54 @@ def test_log_and_doctor_name_members_that_are_too_old(tmp_path: Path) -> None:
             client.http("/v1/kv/key?dc=dc2", method="PUT", body=1)
         with refused.value as response:
             assert b"127.0.48.4:8300: upgrade all servers" in response.read()
+
+
+def test_upgraded_client_keeps_two_old_clusters_apart(tmp_path: Path) -> None:
+    old = earlier_release(PREVIOUS_RELEASE, tmp_path)
+    staging, production = (
+        Svcmesh(name, f"127.0.48.{number}", tmp_path, "-server", "-bootstrap-expect=1", tree=old)
+        for name, number in (("staging", 1), ("production", 2))
+    )
+
+    def start_client(server, tree):
+        join = (f"-retry-join={server.address}", "-retry-interval=1s")
+        return Svcmesh("c1", "127.0.48.3", tmp_path, *join, tree=tree)
+
+    def wait_for_db(agent, server):
+        def has_address():
+            return agent.http("/v1/catalog/node/db")["Node"]["Address"] == server.address
+
+        wait_until(lambda: agent.http("/v1/catalog/node/db") and has_address(), what=agent.output)
+
+    with running(staging, production):
+        for server in production, staging:
+            wait_until(lambda server=server: server.http("/v1/status/leader"), what=server.output)
+            node = {"Node": "db", "Address": server.address}
+            server.http("/v1/catalog/register", method="PUT", body=node)
+        with running(start_client(staging, old)) as client:
+            wait_for_db(client, staging)
+            wait_until((tmp_path / "c1/cluster-id").exists, what="the selected cluster")
+            client.interrupt()
+
+        with running(start_client(production, None)) as client:
+            wait_for_db(client, production)
+            with pytest.raises(urllib.error.HTTPError) as refused:
+                staging.http(f"/v1/agent/join/{client.address}", method="PUT")
+            with refused.value as response:
+                assert b"unrelated" in response.read()
+            client.interrupt()
+        client.log.unlink()
+        # The previous release reads the files that name the cluster and the node IDs.
+        with running(start_client(production, old)) as client:
+            wait_for_db(client, production)
+            assert "external records on disk: 1" in client.output()
+            assert "[ERROR]" not in client.output()
+            client.interrupt()
+        assert sorted(production.statuses()) == ["c1", "production"]
+
+        with running(start_client(production, None)) as client:
+            wait_for_db(client, production)
+            [path] = (tmp_path / "c1").glob("*.set-aside")
+            command = ["catalog", "import", f"-http-addr={client.address}:8500", path]
+            subprocess.run([sys.executable, "-m", "svcmesh_cli", *command], check=True)
+            wait_for_db(production, staging)

@@ -2,7 +2,7 @@
 
 Two clusters are *related* if they have the same ID, or if one was recovered from the other. A pool
 without a live server that has an ID merges with any other, so that clusters can form and lost
-servers can be replaced. The catalog is told which cluster the agent is in, because it must not
+servers can be replaced. This module also reports the agent's cluster to the catalog, which must not
 share the external records that it saved in an unrelated one (`catalog/external/storage.py`).
 """
 

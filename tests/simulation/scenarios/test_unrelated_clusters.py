@@ -79,7 +79,7 @@ def test_old_pool_does_not_merge_through_a_wiped_host(cluster, has_servers, down
 
 
 @slow
-def test_restarted_pool_remembers_the_node_id_of_a_host_that_moved_meanwhile(cluster):
+def test_restarted_pool_remembers_the_node_id_of_a_host_that_moved_during_the_outage(cluster):
     c2, c1, c9, c7, c8 = two_clusters(cluster, "c2 c1", "c9 c7 c8")
     for host in c9, c7, c8:
         host.power_off()
