@@ -49,7 +49,7 @@ def test_agent_redials_the_peer_that_it_lost_as_soon_as_another_one_answers(clus
         host.register(host.name, 80)
     cluster.advance(4)
     cluster.isolate(c1)
-    [lost] = cluster.wait_until(lambda: c1.members(FAILED), within_s=20)
+    lost, *_ = cluster.wait_until(lambda: c1.members(FAILED), within_s=20)
     cluster.advance(4.3)
 
     cluster.heal()

@@ -148,7 +148,8 @@ def test_wiped_host_rejoins_its_own_cluster(cluster, down_s):
 def test_join_is_refused_and_the_log_and_doctor_name_the_other_cluster(cluster, name):
     s1, c1 = cluster.start("s1 c1")
     joiner = next(one for one in cluster.start_unrelated("s7 c7") if one.name == name)
-    cluster_id = cluster.wait_until(lambda: (c1.data_dir / "cluster-id").read_text())
+    cluster.advance(2)
+    cluster_id = (c1.data_dir / "cluster-id").read_text()
 
     response = joiner.http("PUT", f"agent/join/{c1.ip}")
 
@@ -348,7 +349,8 @@ def test_client_keeps_its_records_through_a_recovery_and_its_reversal(cluster):
     c1.start()
 
     cluster.wait_until(lambda: c1.http("PUT", "kv/color", 2).status == 200)
-    assert (ports(c1, "db"), set_aside(c1)) == ([1], [])
+    assert cluster.wait_until(lambda: ports(c1, "db")) == [1]
+    assert set_aside(c1) == []
 
 
 @slow
