@@ -16,9 +16,9 @@ ADDRESS = Address("10.0.0.1", 8301)
 
 
 class FakeGossip:
-    """A pool whose members behave as their names say: `fine`, `silent`, `failed` or `removed`."""
+    """A pool whose members behave as their names say. Only those named `fine` answer."""
 
-    local = SimpleNamespace(name="self")
+    local = SimpleNamespace(name="self", address=ADDRESS)
 
     def __init__(self, **counts):
         self._members = [
@@ -34,6 +34,9 @@ class FakeGossip:
 
     def failed(self):
         return [(one, 0.0) for one in self._members if one.status is MemberStatus.FAILED]
+
+    def is_suspect(self, name):
+        return name.startswith("suspect")
 
     def seal_key(self, _address):
         return None
@@ -81,6 +84,11 @@ def test_run_ends_at_the_deadline_and_blames_no_untested_member():
         (True, True),
         (False, False),
     }
+
+
+def test_many_suspects_do_not_keep_responsive_members_from_being_tested():
+    members, _ = examine(FakeGossip(suspect=1000, fine=200))
+    assert all(members[f"fine-{n}"].is_tested for n in range(200))
 
 
 def test_member_that_is_removed_during_the_run_is_not_tested():
