@@ -14,7 +14,7 @@ from gossip.config import SerfConfig
 from svcmesh.api.sessions import TTL_S_MAX
 from svcmesh.api.snapshot import FILE_BYTES_MAX
 from svcmesh.api.txn import OPERATIONS_MAX
-from svcmesh.catalog.admission import EXTERNAL, HOST, MAINTENANCE_RESERVE
+from svcmesh.catalog.admission import CLIENT_WRITERS_MAX, EXTERNAL, HOST, MAINTENANCE_RESERVE
 from svcmesh.catalog.records import (
     RECORD_BYTES_MAX,
     ROUTING_LIST_MAX,
@@ -148,7 +148,9 @@ or `{EXTERNAL.setting}` | 400 | `catalog-size` |
 | checks are published in place of services, and `doctor` on that host lists the rest | |
 | External records | {EXTERNAL.records_max:,} | 400 | `catalog-records` |
 | Agent runs that have written external records | {ReplicaConfig().external_origins_max:,}; \
-{WRITERS_FACTOR * ReplicaConfig().external_origins_max:,} for changes and deletions | 400 | |
+{WRITERS_FACTOR * ReplicaConfig().external_origins_max:,} for changes and deletions | 400. \
+From {CLIENT_WRITERS_MAX:,}, further clients pass such writes to the leader, \
+and see them a moment later | |
 | Check output that an agent publishes | {PUBLISHED_OUTPUT_CHARS_MAX:,} characters | shortened | |
 | Reason for maintenance mode | {REASON_CHARS_MAX:,} characters | shortened | |
 

@@ -8,7 +8,7 @@ from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.api.common.authorization import require, result_filter_of
 from svcmesh.api.common.blocking import Read
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
-from svcmesh.api.common.external import amend
+from svcmesh.api.common.external import amend, delegate_write
 from svcmesh.api.common.forwarding import forward_write, remote_datacenter
 from svcmesh.api.common.permissions import CATALOG, NODE_READ, OPEN
 from svcmesh.api.common.readiness import wait_for_catalog_sync
@@ -85,6 +85,8 @@ async def update(call: Call) -> Response:
     if (remote := remote_datacenter(call, datacenter)) is not None:
         return await forward_write(call, remote)
     await wait_for_catalog_sync(call)
+    if (response := await delegate_write(call)) is not None:
+        return response
     view = call.components.view
     row = view.node(name)
     require(call, Resource.NODE, AccessLevel.WRITE, name if row is None else row.name)

@@ -23,6 +23,8 @@ from svcmesh.lib.files import format_size
 
 MAINTENANCE_RESERVE: Final = 512
 """The number of a node's records that registrations cannot use up."""
+CLIENT_WRITERS_MAX: Final = ReplicaConfig().external_origins_max // 2
+"""Once this many agent runs have written external records, the rest of the limit is for servers."""
 
 Replacement = tuple[Body | None, Body | None]
 """A record before and after a write. None means that it does not exist."""
@@ -116,9 +118,19 @@ class Admission:
     """The quotas of the agent with the ID `node_id`."""
 
     def __init__(self, replica: Replica, node_id: NodeId) -> None:
-        self._stored = replica.external
+        self._replica, self._stored = replica, replica.external
         self.host = Quota(HOST, lambda: replica.usage(node_id))
         self.external = Quota(EXTERNAL, replica.external.usage)
+
+    @property
+    def is_short_of_writers(self) -> bool:
+        """Whether this agent run has written no external record, but very many other runs have.
+
+        Every agent keeps each writer's version forever, because it prevents deleted records from
+        returning. Short-lived hosts would therefore use up the limit on writers.
+        """
+        _, written = self._replica.written_external
+        return not written and self._stored.writer_count >= CLIENT_WRITERS_MAX
 
     def set_budgets(self, *, host_bytes: int, external_bytes: int) -> None:
         self.host.limits = replace(self.host.limits, bytes_max=host_bytes)

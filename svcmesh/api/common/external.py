@@ -2,8 +2,28 @@
 
 from collections.abc import Sequence
 
+from svcmesh.api.common.leader import forward_to_leader
+from svcmesh.api.components import Call
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.records import Body, Kind
+from svcmesh.net.http.messages import Response
+from svcmesh.store.results import NoLeaderError, StoreError
+
+
+async def delegate_write(call: Call) -> Response | None:
+    """Let the leader handle a write of external records, if this client should not become a writer.
+
+    Return None if this agent must handle the request, as it also does without a leader. Call this
+    once the catalog has synced. The endpoint's path must be in `LEADER_PATHS`.
+    """
+    components = call.components
+    if components.config.server or not components.catalog.admission.is_short_of_writers:
+        return None
+    try:
+        return await forward_to_leader(call)
+    except (NoLeaderError, StoreError):
+        # The request has had no effect.
+        return None
 
 
 def publish(catalog: Catalog, node_name: str, bodies: Sequence[Body]) -> None:

@@ -31,7 +31,19 @@ from svcmesh.net.rpc import OutcomeUnknownError, RpcError
 from svcmesh.store.results import NoLeaderError
 
 TIMEOUT_S: Final = 10.0
-LEADER_PATHS: Final = ("/v1/acl/", "/v1/connect/", "/v1/config", "/v1/lookups")
+LEADER_PATHS: Final = (
+    "/v1/acl/",
+    "/v1/connect/",
+    "/v1/config",
+    "/v1/lookups",
+    # Writes of external records (`delegate_write` in `external.py`).
+    "/v1/catalog/register",
+    "/v1/catalog/deregister",
+    "/v1/coordinate/update",
+    "/v1/query",
+    "/v1/routing/",
+    "/v1/txn",
+)
 """The paths that a leader serves for other agents. An older leader rejects paths added here."""
 
 

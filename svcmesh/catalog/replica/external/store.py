@@ -91,6 +91,11 @@ class ExternalStore:
         """A hash of all live external records, equal on agents that have the same ones."""
         return self._space.content_hash
 
+    @property
+    def writer_count(self) -> int:
+        """The number of agent runs that have ever written an external record."""
+        return len(self._space.logs)
+
     def usage(self) -> Usage:
         return Usage(len(self._space) - self._space.tombstones, self._space.size_bytes)
 
