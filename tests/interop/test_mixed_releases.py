@@ -216,3 +216,43 @@ def test_upgraded_client_keeps_two_old_clusters_apart(tmp_path: Path) -> None:
             command = ["catalog", "import", f"-http-addr={client.address}:8500", path]
             subprocess.run([sys.executable, "-m", "svcmesh_cli", *command], check=True)
             wait_for_db(production, staging)
+
+
+@pytest.mark.parametrize("is_newcomer_old", [True, False])
+def test_old_and_new_agents_converge_after_a_host_has_vanished(
+    tmp_path: Path, is_newcomer_old: bool
+) -> None:
+    old = earlier_release(PREVIOUS_RELEASE, tmp_path)
+    page = "x" * 2000
+
+    def start(name: str, number: int, is_old: bool) -> Svcmesh:
+        flags = (f"-retry-join={LEADER}", "-retry-interval=1s")
+        agent = Svcmesh(name, f"127.0.48.{number}", tmp_path, *flags, tree=old if is_old else None)
+        stack.enter_context(killed_on_exit(agent))
+        return agent
+
+    def failing_outputs(agent: Svcmesh) -> list[str]:
+        checks = agent.http("/v1/health/state/critical")
+        return [check["Output"] for check in checks if check["CheckID"] == "c"]
+
+    with ExitStack() as stack:
+        agents = [start("old", 1, True), start("new", 2, False)]
+        vanishing = start("vanishing", 3, False)
+        for agent in agents:
+            wait_until(lambda a=agent: len(a.http("/v1/catalog/nodes")) == 3, what=agent.output)
+        vanishing.kill()
+        for agent in agents:
+            wait_until(lambda a=agent: a.http("/v1/health/state/critical"), what="the failure")
+        agents.append(start("newcomer", 4, is_newcomer_old))
+        wait_until(lambda: len(agents[2].http("/v1/catalog/nodes")) >= 3, what=agents[2].output)
+        for agent in agents:
+            agent.http("/v1/agent/check/register", method="PUT", body={"Name": "c", "TTL": "1h"})
+            result = {"Status": "critical", "Output": page}
+            agent.http("/v1/agent/check/update/c", method="PUT", body=result)
+        for agent in agents:
+            wait_until(lambda a=agent: failing_outputs(a) == [page] * 3, what="whole outputs")
+        wait_until(
+            lambda: [peer["Agrees"] for peer in agents[1].http("/v1/agent/consistency")["Peers"]]
+            == [True, True],
+            what="agreement",
+        )
