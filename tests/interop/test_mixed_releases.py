@@ -252,7 +252,9 @@ def test_old_and_new_agents_converge_after_a_host_has_vanished(
         for agent in agents:
             wait_until(lambda a=agent: failing_outputs(a) == [page] * 3, what="whole outputs")
         wait_until(
-            lambda: [peer["Agrees"] for peer in agents[1].http("/v1/agent/consistency")["Peers"]]
-            == [True, True],
+            lambda: (
+                [peer["Agrees"] for peer in agents[1].http("/v1/agent/consistency")["Peers"]]
+                == [True, True]
+            ),
             what="agreement",
         )

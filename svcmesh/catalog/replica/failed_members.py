@@ -18,8 +18,8 @@ from svcmesh.catalog.replica.entries import HASH_MASK
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 
 LATEST_REPORTED: Final = 8
-"""Every report has the members that most recently failed or gained records. A write that one agent
-fetches therefore spreads as fast as that of a live member."""
+"""Every report has the members that most recently failed or gained records. An agent that fetches
+a write therefore passes it on."""
 OTHERS_REPORTED: Final = 8
 """Every report also has this many in turn, so that none is left out. Both fit in one datagram."""
 

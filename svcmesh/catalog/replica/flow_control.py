@@ -5,7 +5,7 @@ has its own queue and its own windows, so a small change never waits for a large
 """
 
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from enum import IntEnum, auto
 from math import inf
 from typing import Final, Generic, TypeVar
@@ -32,6 +32,8 @@ WINDOW_PACKETS: Final = {Lane.DATAGRAM: 32, Lane.STREAM: 2}
 The datagrams of eight children, and their acknowledgments, fit in a receive buffer of Linux's
 default size. Their connections stay far below the limit in `gossip/driver/payloads.py`.
 """
+BYPASS_DIVISOR: Final = 4
+"""A window is this much smaller for each level that was bypassed, which has more recipients."""
 WAITING_PACKETS_MAX: Final = {Lane.DATAGRAM: 4096, Lane.STREAM: 256}
 """Limit on the packets that wait for one window: 4 MiB. Anti-entropy repairs the oldest ones."""
 QUEUED_BYTES_MAX: Final = 4 * 1024 * 1024
@@ -87,37 +89,28 @@ class SendWindow(Generic[T]):
     Invariant: packets wait only while the window is full.
     """
 
-    def __init__(self, lane: Lane) -> None:
+    def __init__(self, lane: Lane, *, bypasses: int) -> None:
         self.acknowledged_at = -inf
         self.is_stalled = False
-        """Whether the peer has stopped acknowledging, so that packets should not wait for it."""
-        self._size, self._used = WINDOW_PACKETS[lane], 0
-        self._waiting: deque[T] = deque(maxlen=WAITING_PACKETS_MAX[lane])
+        """Whether the peer has stopped acknowledging, so that waiting packets need another way."""
+        self._size, self._used = max(1, WINDOW_PACKETS[lane] // BYPASS_DIVISOR**bypasses), 0
+        self.waiting: deque[T] = deque(maxlen=WAITING_PACKETS_MAX[lane])
 
     @property
     def is_idle(self) -> bool:
         return not self._used
 
-    @property
-    def is_full(self) -> bool:
-        return self._used == self._size
-
     def admit(self, packet: T) -> bool:
         """Return True if `packet` may be sent now, and otherwise queue it."""
-        if self.is_full:
-            self._waiting.append(packet)
+        if self._used == self._size:
+            self.waiting.append(packet)
             return False
         self._used += 1
         return True
 
     def release(self) -> T | None:
         """Free the place of a finished packet. Return the waiting packet that takes it, if any."""
-        if self._waiting:
-            return self._waiting.popleft()
+        if self.waiting:
+            return self.waiting.popleft()
         self._used -= 1
         return None
-
-    def take_waiting(self) -> Iterator[T]:
-        """Remove and yield the waiting packets, oldest first."""
-        while self._waiting:
-            yield self._waiting.popleft()

@@ -10,8 +10,8 @@ and then through another agent as well.
 
 A sender has a window for each peer (`flow_control.py`), and so sends no faster than that peer
 acknowledges. A peer that still acknowledges other packets is only busy, or has lost one. It gets a
-retransmission before it is bypassed, because bypassing multiplies the traffic. Packets do not wait
-for a child that has stopped acknowledging.
+retransmission before it is bypassed, because bypassing multiplies the traffic. If a child stops
+acknowledging, its descendants get the waiting packets at once.
 
 A child may not know all of its descendants, for example just after a join. Its acknowledgment
 therefore has a checksum of them. If the sender computes a different one, it bypasses the child too.
@@ -22,7 +22,7 @@ plus `ECHO_ROUND_TRIPS` round-trip times.
 
 An agent that sends datagrams but receives none would bypass every member, and so multiply each of
 its changes. If it receives nothing while it sends to `SILENT_PEERS_MAX` different peers and waits
-for them, it sends each packet only once, until it receives something.
+for them, it neither bypasses nor retransmits, until it receives something.
 
 All of this is best effort, with bounded queues. Anti-entropy repairs whatever is still missing.
 """
@@ -81,12 +81,25 @@ class _Transfer(Struct):
     peer: str
     message: Relay
     lane: Lane
-    bypasses: int
-    """How many levels of descendants were bypassed to reach the peer."""
+    bypassed: "_Transfer | None"
+    """The transfer to the peer's parent, if this one bypasses that parent."""
+    is_passed_on: bool = False
+    """Whether the peer has acknowledged the packet, and knows its descendants."""
     is_bypassed: bool = False
     """Whether the peer's children were sent the packet too."""
     sent_at: list[float] = field(default_factory=list)
     """The time of each attempt."""
+
+    @property
+    def is_needless(self) -> bool:
+        """Whether a bypassed ancestor of the peer has turned out to pass the packet on itself."""
+        bypassed = self.bypassed
+        return bypassed is not None and (bypassed.is_passed_on or bypassed.is_needless)
+
+
+def _levels(bypassed: _Transfer | None) -> int:
+    """Return how many levels of descendants are skipped by bypassing a transfer's peer."""
+    return 0 if bypassed is None else 1 + _levels(bypassed.bypassed)
 
 
 _TransferKey = tuple[int, str]
@@ -206,6 +219,8 @@ class TreeRelay:
         depth = transfer.message.depth
         if depth is not None and ack.checksum != self.tree.subtree(peer, depth).checksum:
             self._bypass_child(transfer, now)
+        else:
+            transfer.is_passed_on = True
 
     def handle_detour(self, detour: Detour) -> None:
         """Send pages to the member `detour.to`, on behalf of an agent that cannot reach it."""
@@ -255,24 +270,30 @@ class TreeRelay:
         # Act as the root. The real one may only have lost a packet, so it gets a copy too.
         if parent in self.tree:
             self._start_transfer([parent], pages, 0, now)
-        self._forward(parent, 0, pages, now, bypasses=0)
+        self._forward(parent, 0, pages, now, bypassed=None)
 
     # -- down -------------------------------------------------------------------------------
 
     def _accept(self, pages: tuple[Page, ...], depth: int, now: float) -> None:
-        self._forward(self._name, depth, pages, now, bypasses=0)
+        self._forward(self._name, depth, pages, now, bypassed=None)
         for page in pages if self._awaiting_echo else ():
             self._awaiting_echo.pop(_identity(page), None)
         self._deliver(pages, now)
 
     def _forward(
-        self, member: str, depth: int, pages: tuple[Page, ...], now: float, *, bypasses: int
+        self,
+        member: str,
+        depth: int,
+        pages: tuple[Page, ...],
+        now: float,
+        *,
+        bypassed: _Transfer | None,
     ) -> None:
         """Send pages to the children of `member`, unless this agent has already done so.
 
-        `depth` is the depth of `member` in the tree. `bypasses` is the number of levels that were
-        bypassed to reach the children. If this agent is one of the children, it also delivers the
-        pages and forwards them to its own children.
+        `depth` is the depth of `member` in the tree, and `bypassed` the transfer to `member` if it
+        is being bypassed. If this agent is one of the children, it also delivers the pages and
+        forwards them to its own children.
         """
         children = list(self.tree.subtree(member, depth).children)
         if not children:
@@ -284,29 +305,20 @@ class TreeRelay:
         if self._name in children:
             children.remove(self._name)
             self._accept(pages, depth + 1, now)
-        self._start_transfer(children, pages, depth + 1, now, bypasses=bypasses)
+        self._start_transfer(children, pages, depth + 1, now, bypassed=bypassed)
 
     def _bypass_child(self, transfer: _Transfer, now: float) -> None:
-        message, bypasses = transfer.message, transfer.bypasses + 1
-        assert message.depth is not None
-        if bypasses <= BYPASSES_MAX and not transfer.is_bypassed:
-            transfer.is_bypassed = True
-            self._forward(transfer.peer, message.depth, message.pages, now, bypasses=bypasses)
+        message = transfer.message
+        if message.depth is None or transfer.is_bypassed or transfer.is_needless:
+            return
+        transfer.is_bypassed = True
+        if _levels(transfer) <= BYPASSES_MAX:
+            self._forward(transfer.peer, message.depth, message.pages, now, bypassed=transfer)
 
     def _send_detour(self, transfer: _Transfer) -> None:
         self._send(
             (self._rng.choice(self._peers()),), Detour(transfer.peer, transfer.message.pages)
         )
-
-    def _divert(self, transfer: _Transfer, now: float) -> None:
-        """Send a packet around a stalled peer, instead of letting it wait for the window."""
-        if transfer.message.depth is None:
-            self._bypass_parent(transfer.peer, transfer.message.pages, now)
-            return
-        self._bypass_child(transfer, now)
-        # Nothing limits the connections of detours, so large pages are left to anti-entropy.
-        if transfer.lane is Lane.DATAGRAM and transfer.peer in self.tree:
-            self._send_detour(transfer)
 
     # -- transmission -----------------------------------------------------------------------
 
@@ -325,29 +337,33 @@ class TreeRelay:
         depth: int | None,
         now: float,
         *,
-        bypasses: int = 0,
+        bypassed: _Transfer | None = None,
     ) -> None:
         message, lane = Relay(next(self._numbers), 0, depth, pages), lane_of(pages, self._config)
         admitted: list[_Transfer] = []
         for peer in peers:
-            transfer, window = _Transfer(peer, message, lane, bypasses), self._window(peer, lane)
-            if window.is_stalled and window.is_full:
-                self._divert(transfer, now)
-            elif window.admit(transfer):
+            transfer = _Transfer(peer, message, lane, bypassed)
+            window = self._windows.get((peer, lane))
+            if window is None:
+                window = self._windows[peer, lane] = SendWindow(lane, bypasses=_levels(bypassed))
+            if window.admit(transfer):
                 admitted.append(transfer)
+            elif window.is_stalled:
+                self._bypass_child(transfer, now)
+                # No window limits detours, so they must not multiply or use up connections.
+                if lane is Lane.DATAGRAM and bypassed is None and peer in self.tree:
+                    self._send_detour(transfer)
         if admitted:
             self._transmit(admitted, now)
-
-    def _window(self, peer: str, lane: Lane) -> SendWindow[_Transfer]:
-        window = self._windows.get((peer, lane))
-        if window is None:
-            window = self._windows[peer, lane] = SendWindow(lane)
-        return window
 
     def _transmit(self, transfers: Sequence[_Transfer], now: float) -> None:
         """Send the same attempt of one packet to several peers, which encodes it only once."""
         message, attempt = transfers[0].message, len(transfers[0].sent_at)
         self._send([one.peer for one in transfers], replace(message, attempt=attempt))
+        self._await_acks(transfers, now)
+
+    def _await_acks(self, transfers: Sequence[_Transfer], now: float) -> None:
+        message, attempt = transfers[0].message, len(transfers[0].sent_at)
         timeout_s = min(self._config.ack_timeout_s + 2 * self._round_trip_s, ACK_TIMEOUT_MAX_S)
         for transfer in transfers:
             transfer.sent_at.append(now)
@@ -360,7 +376,9 @@ class TreeRelay:
         del self._transfers[transfer.message.number, transfer.peer]
         self._drop_finished_deadlines()
         window = self._windows[transfer.peer, transfer.lane]
-        if (following := window.release()) is not None:
+        while (following := window.release()) is not None and following.is_needless:
+            pass
+        if following is not None:
             self._transmit([following], now)
         elif window.is_idle:
             del self._windows[transfer.peer, transfer.lane]
@@ -369,8 +387,14 @@ class TreeRelay:
         self.timeouts += 1
         window, attempts = self._windows[transfer.peer, transfer.lane], len(transfer.sent_at)
         is_silent = window.acknowledged_at < transfer.sent_at[0]
-        if self._hears_no_peer:
+        if transfer.is_needless:
             self._finish(transfer, now)
+        elif self._hears_no_peer:
+            # The fault may be brief, so a packet on its way down keeps its later attempts.
+            if transfer.message.depth is None or attempts == ATTEMPTS_MAX:
+                self._finish(transfer, now)
+            else:
+                self._await_acks([transfer], now)
         elif attempts == 1 and not is_silent:
             self._transmit([transfer], now)
         elif transfer.message.depth is None:
@@ -378,10 +402,12 @@ class TreeRelay:
             self._bypass_parent(transfer.peer, transfer.message.pages, now)
         else:
             self._bypass_child(transfer, now)
-            if is_silent and attempts >= DIRECT_ATTEMPTS:
+            if is_silent and attempts >= DIRECT_ATTEMPTS and not window.is_stalled:
                 window.is_stalled = True
-                for waiting in window.take_waiting():
-                    self._divert(waiting, now)
+                for waiting in list(window.waiting):
+                    self._bypass_child(waiting, now)
+            if window.is_stalled and transfer.peer not in self.tree:
+                window.waiting.clear()
             self._retransmit(transfer, now)
 
     def _retransmit(self, transfer: _Transfer, now: float) -> None:

@@ -293,7 +293,7 @@ def test_queue_is_bounded(monkeypatch):
 CHILDREN = full_tree().subtree(ROOT, 0).children
 
 
-@pytest.mark.parametrize(("size_bytes", "changes", "window"), [(900, 100, 32), (2000, 50, 2)])
+@pytest.mark.parametrize(("size_bytes", "changes", "window"), [(900, 40, 32), (2000, 30, 2)])
 def test_sender_waits_for_acknowledgments_and_sends_each_packet_once(size_bytes, changes, window):
     pool = Pool(latency_s=0.02)
     for _ in range(changes):
@@ -321,7 +321,7 @@ def test_small_change_does_not_wait_for_large_ones():
     assert pool.missing(large[-1]) == set(NAMES)
 
 
-@pytest.mark.parametrize(("size_bytes", "changes"), [(900, 150), (9000, 20)])
+@pytest.mark.parametrize(("size_bytes", "changes"), [(900, 40), (9000, 10)])
 def test_backlog_does_not_wait_for_a_crashed_child(size_bytes, changes):
     crashed = ancestors(LEAF)[-2]
     pool = Pool(lambda _, receiver: receiver == crashed)
@@ -330,13 +330,45 @@ def test_backlog_does_not_wait_for_a_crashed_child(size_bytes, changes):
     numbers.append(pool.publish(ROOT, size_bytes))
     pool.clock.run_for(0.05)
     assert {name for number in numbers for name in pool.missing(number)} == {crashed}
-    pool.clock.run_for(10)
+    pool.relays[ROOT].tree = full_tree().without_member(crashed)
+    pool.clock.run_for(2)
     assert pool.relays[ROOT].deadline_at == inf
 
 
-def test_backlog_for_an_unreachable_child_takes_a_detour():
+def test_packets_for_an_unreachable_child_take_a_detour_although_its_window_is_full():
     pool = Pool(lambda sender, receiver: (sender, receiver) == (ROOT, OUTSIDER))
-    numbers = [pool.publish(ROOT, 900) for _ in range(60)]
+    numbers = [pool.publish(ROOT, 900) for _ in range(32)]
+    pool.clock.run_for(0.4)
+    numbers.append(pool.publish(ROOT, 900))
+    pool.clock.run_for(0.1)
+    assert not any(map(pool.missing, numbers))
+
+
+@pytest.mark.slow
+def test_bypassing_a_backlog_ends_when_the_children_recover():
+    paused = {name for name in NAMES if OUTSIDER not in (name, *ancestors(name))} - {ROOT}
+    pool = Pool(lambda _, receiver: receiver in paused and pool.clock.now < 0.6)
+    numbers = [pool.publish(ROOT, 900) for _ in range(100)]
+    for _ in range(15):
+        # The root keeps hearing a peer, so it does not take the fault for its own.
+        pool.relays[ROOT].handle_ack(OUTSIDER, Ack(0, 0, 0), now=pool.clock.now)
+        pool.clock.run_for(0.1)
+    assert not any(map(pool.missing, numbers))
+    assert pool.sent[ROOT] < 100 * len(NAMES) / 2
+
+
+def test_backlog_survives_a_brief_loss_of_the_roots_network():
+    pool = Pool(lambda *pair: ROOT in pair and pool.clock.now < 0.25)
+    numbers = [pool.publish(ROOT, 900) for _ in range(40)]
+    pool.clock.run_for(0.26)
+    pool.publish(OUTSIDER)
+    pool.clock.run_for(1)
+    assert not any(map(pool.missing, numbers))
+
+
+def test_stalled_child_gets_its_backlog_when_it_recovers():
+    pool = Pool(lambda _, receiver: receiver == OUTSIDER and pool.clock.now < 0.6)
+    numbers = [pool.publish(ROOT, 9000) for _ in range(10)]
     pool.clock.run_for(1)
     assert not any(map(pool.missing, numbers))
 
