@@ -33,7 +33,7 @@ class FailingChecks:
     def __init__(self, crowd: Crowd, options: argparse.Namespace) -> None:
         self.delays_s: list[float] = []
         self.needed_packets = 0
-        """What the root would send if it forwarded each packet as it came, to each child once."""
+        """The number of packets that reach the root, times the number of its children."""
         self._crowd, self._options, self._numbers = crowd, options, count()
         self._children = {*map(number_of, crowd.tree.subtree(crowd.agent_name, 0).children)}
         self._pending: dict[object, tuple[float, set[int]]] = {}

@@ -1,4 +1,4 @@
-"""Measure what a new host costs in a large datacenter, in simulation with CPU time on the clock.
+"""Measure the cost of a new host in a large datacenter, in simulation with CPU time on the clock.
 
 python -m bench.fleet.join --members 1000
 python -m bench.fleet.join --members 5000 --vanished 6000

@@ -62,7 +62,7 @@ class CostedNode(Node):
 
 @dataclass(frozen=True)
 class Cost:
-    """What an agent used in a period. The traffic is the payload in both directions."""
+    """An agent's CPU time in a period, and its traffic without headers in both directions."""
 
     duration_s: float
     cpu_s: float

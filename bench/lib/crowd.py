@@ -77,7 +77,7 @@ class Crowd:
         self.on_relay: Callable[[int, Relay], None] = lambda _, relay: self.apply(relay.pages)
         """Called with a member's number and each packet that it receives along the tree."""
         self._unaware = set(range(size))
-        """The members that gossip has not told about the agent yet."""
+        """The members that have not learned of the agent yet."""
         self._awake: dict[int, Replica] = {}
         self._timers: dict[int, asyncio.TimerHandle] = {}
         self._written = Counter[int]()

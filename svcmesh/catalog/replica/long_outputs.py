@@ -47,7 +47,7 @@ class LongOutputs:
         """When `take_turn` is due, or infinity."""
         self._config, self._peer_count, self._rng = config, peer_count, rng
         self._held: dict[str, CheckRecord] = {}
-        """By check ID, oldest first. Each differs from its published record only in the output."""
+        """Keyed by check ID, oldest first. Only the output differs from the published record."""
         self._budget = SendBudget.full(POOL_BYTES_PER_S, POOL_BYTES_PER_S, now=now)
         self._turn_bytes = TURN_BYTES_MIN
 
