@@ -207,6 +207,19 @@ def until(
     return took | dict.fromkeys((agent.name for agent in waiting), None)
 
 
+def wait_for(condition: Callable[[Agent], object], agent: Agent) -> None:
+    """Wait until `condition` is true for `agent`. A failed request counts as false."""
+
+    def holds(agent: Agent) -> bool:
+        try:
+            return bool(condition(agent))
+        except OSError:
+            return False
+
+    if None in until(holds, [agent], time.monotonic(), 300, 0.2).values():
+        raise SystemExit(f"{agent.name} is not ready:\n{agent.log.read_text()[-2000:]}")
+
+
 def summarize_times(runs: list[Times]) -> dict[str, object]:
     """Return the minimum, median and maximum time, and the median of each run's maximum."""
     known = sorted(t for run in runs for t in run.values() if t is not None)
