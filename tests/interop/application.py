@@ -32,7 +32,7 @@ class Report:
 
 
 class Application:
-    """Sends each request from a new socket. `is_correct` judges the addresses in an answer."""
+    """Sends each request from a new socket. `is_correct` checks the addresses in an answer."""
 
     def __init__(self, agent: str, service: str, is_correct: Callable[[set[str]], bool]) -> None:
         self.report = Report()

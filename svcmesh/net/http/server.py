@@ -90,7 +90,7 @@ class HttpServer:
         self._unix_sockets = unix_sockets
         self._tls, self._handshake_timeout_s = tls, handshake_timeout_s
         self._handshake_began_at = -inf
-        """When the last TLS connection was accepted. It counts as one only after its handshake."""
+        """When the last TLS connection was accepted. During its handshake, it is not tracked."""
         self._listeners: list[asyncio.Server] = []
         self._unix_paths: list[Path] = []
         self._check_timer: asyncio.TimerHandle | None = None
