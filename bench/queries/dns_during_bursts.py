@@ -59,8 +59,8 @@ def get_at_once(agent: Agent, paths: list[str], tls: ssl.SSLContext | None = Non
         for path, (_, writer) in zip(paths, streams, strict=True):
             writer.write(f"GET {path} HTTP/1.0\r\nAccept-Encoding: gzip\r\n\r\n".encode())
         for reader, writer in streams:
-            assert b" 200 " in await reader.readline()
-            await reader.read()
+            response = await reader.read()
+            assert response[9:12] == b"200", response[:500]
             writer.close()
 
     asyncio.run(get_all())
@@ -75,10 +75,11 @@ def bursts(agent: Agent, folder: Path) -> dict[str, Callable[[], None]]:
     tls = ssl.create_default_context(cafile=folder / "cert.pem")
     tls.check_hostname = False
     discovery = [f"/v1/health/service/{name}?stale" for name in SERVICES]
+    peers = ["/v1/status/peers"] * CLIENTS
     return {
         "no burst": partial(time.sleep, 2),
         "Prometheus discovers all services": partial(get_at_once, agent, discovery),
-        f"{CLIENTS} TLS handshakes": partial(get_at_once, agent, ["/"] * CLIENTS, tls),
+        f"{CLIENTS} TLS handshakes": partial(get_at_once, agent, peers, tls),
         f"{CLIENTS} clients read /v1/agent/self": partial(flood, agent, "/v1/agent/self"),
     }
 
