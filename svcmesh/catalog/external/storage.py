@@ -185,10 +185,7 @@ class ExternalStorage:
         if self._now() < max(self._written_at, self._checked_at) + SHARED_CHECK_S:
             return
         self._checked_at = self._now()
-        if self.file.unshared_ms and any(
-            peer is not None and peer.agrees and peer.compared_at > self._written_at
-            for peer in self._replica.peers.values()
-        ):
+        if self._replica.matched_at > self._written_at:
             self.file.unshared_ms = 0
         if self.file.has_unsaved:
             self.file.note_change()

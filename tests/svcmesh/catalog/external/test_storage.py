@@ -465,3 +465,19 @@ def test_held_journal_is_kept_until_its_records_are_on_disk(tmp_path: Path) -> N
         assert dc.policies("s") == {"web": 1}
 
     simulate(tmp_path, scenario)
+
+
+def test_write_is_not_shared_while_a_peer_compares_catalogs_but_lacks_it(tmp_path: Path) -> None:
+    async def scenario(dc: Datacenter) -> None:
+        await dc.boot("c", "c2")
+        receive = dc.running["c2"].receive
+        dc.running["c2"].receive = lambda data, source: b"web" in data or receive(data, source)
+        await dc.set("c", "web")
+        await asyncio.sleep(SYNC_S)
+        assert dc.policies("c2") == {}
+        await dc.stop()
+        await asyncio.sleep(EXPIRED_S)
+        dc.start("c")
+        assert dc.policies("c") == {}
+
+    simulate(tmp_path, scenario)
