@@ -3,6 +3,7 @@
 import asyncio
 from itertools import count
 from typing import Any, cast
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -13,6 +14,7 @@ from svcmesh.catalog.external.confirmation import WriteConfirmation
 from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.records import NodeRecord
 from svcmesh.catalog.replica.relay import TreeRelay
+from svcmesh.errors import StorageError
 from svcmesh.net.rpc import Address, RpcError, RpcPool
 from svcmesh.routing.definition import parse_policy
 from tests import virtual
@@ -146,6 +148,36 @@ def test_policy_is_confirmed_only_if_a_server_has_it() -> None:
         pair.is_responsive.clear()
         pair.writer.put_external("", parse_policy("db", {}))
         assert not await pair.waiting.wait()
+        await pair.close()
+
+    virtual.run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("has_record", "disk_error", "is_saved"),
+    [(True, None, True), (False, None, False), (True, StorageError("full"), False)],
+)
+def test_write_counts_as_saved_on_a_server_only_once_it_is_on_that_disk(
+    has_record, disk_error, is_saved
+) -> None:
+    async def scenario() -> None:
+        pair = Pair()
+        pair.is_responsive.set()
+        await pair.write("earlier")
+        pair.is_lossy, pair.server.flush = not has_record, AsyncMock(side_effect=disk_error)
+        pair.writer.put_external("", parse_policy("web", {}))
+        await asyncio.sleep(0.2)
+        assert await pair.waiting.save_on_server(*pair.writer.replica.written_external) is is_saved
+        await pair.close()
+
+    virtual.run(scenario())
+
+
+def test_empty_write_is_confirmed_only_if_a_server_is_alive() -> None:
+    async def scenario() -> None:
+        pair = Pair()
+        assert await pair.waiting.wait()
+        assert not await WriteConfirmation(pair.writer, pair, list).wait()
         await pair.close()
 
     virtual.run(scenario())

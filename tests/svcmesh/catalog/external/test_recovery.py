@@ -1,0 +1,238 @@
+"""Which journals are held at startup, and which of their records return."""
+
+import asyncio
+import errno
+from types import SimpleNamespace
+from unittest.mock import patch
+
+import pytest
+from msgspec.structs import replace
+
+from svcmesh.catalog.external.recovery import Recovery
+from svcmesh.catalog.records import Kind, NodeRecord
+from svcmesh.catalog.replica.errors import CatalogFullError
+from svcmesh.errors import StorageError
+from svcmesh.routing.definition import parse_policy
+from tests.svcmesh.catalog.datacenter import SYNC_S, simulate
+from tests.svcmesh.catalog.external.test_storage import (
+    EXPIRED_S,
+    JOURNAL_OF_1_2_0,
+    NODE,
+    check_statuses,
+    lose_withdrawals,
+)
+from tests.svcmesh.queries.records import query_record
+
+JOURNAL = "external.journal"
+FULL = OSError(errno.ENOSPC, "No space left on device")
+
+
+def cut_last_write(directory):
+    path = directory / JOURNAL
+    path.write_bytes(b"".join(path.read_bytes().splitlines(keepends=True)[:-1]))
+
+
+async def is_held_after_a_long_stop(dc, name):
+    await dc.stop()
+    await asyncio.sleep(EXPIRED_S)
+    dc.start(name)
+    return not dc.policies(name)
+
+
+def test_confirmation_of_an_earlier_write_does_not_share_a_later_one(tmp_path):
+    async def scenario(dc):
+        catalog = dc.start("c")
+
+        async def confirm_after_another_write():
+            catalog.put_external("", parse_policy("later", {}))
+            return True
+
+        catalog.servers = SimpleNamespace(wait=confirm_after_another_write)
+        await dc.set("c", "web")
+        assert await is_held_after_a_long_stop(dc, "c")
+
+    simulate(tmp_path, scenario)
+
+
+def test_agreement_before_a_write_does_not_share_it(tmp_path):
+    async def scenario(dc):
+        await dc.boot("c", "c2")
+        dc.cut_off.add("c")
+        await dc.set("c", "web")
+        await asyncio.sleep(SYNC_S)
+        assert await is_held_after_a_long_stop(dc, "c")
+
+    simulate(tmp_path, scenario)
+
+
+def test_recovered_write_is_unshared_until_a_peer_has_it(tmp_path):
+    async def scenario(dc):
+        dc.start("c")
+        await dc.set("c", "web")
+        assert await is_held_after_a_long_stop(dc, "c")
+        dc.running["c"].expect_no_peers()
+        await asyncio.sleep(SYNC_S)
+        assert dc.policies("c") == {"web": 1}
+        assert await is_held_after_a_long_stop(dc, "c")
+
+    simulate(tmp_path, scenario)
+
+
+def test_only_server_never_holds_an_intact_journal(tmp_path):
+    async def scenario(dc):
+        dc.start("s")
+        await dc.set("s", "web")
+        assert not await is_held_after_a_long_stop(dc, "s")
+
+    simulate(tmp_path, scenario)
+
+
+def test_stop_with_unsaved_records_is_not_recorded_as_clean(tmp_path):
+    async def scenario(dc):
+        catalog = dc.start("s", has_peers=False)
+        await dc.set("s", "web")
+        with patch("svcmesh.lib.disk.journal.Journal.commit", side_effect=FULL):
+            catalog.put_external("db1", NODE)
+            await dc.stop()
+
+    simulate(tmp_path, scenario)
+    assert not (tmp_path / "s" / "external.checksum").exists()
+
+
+def test_overwritten_line_is_damage_after_a_crash_too(tmp_path):
+    async def scenario(dc):
+        dc.start("s", has_peers=False)
+        await dc.set("s", "web")
+        await dc.set("s", "db")
+        await dc.stop()
+        (tmp_path / "s" / "external.checksum").unlink()
+        path = tmp_path / "s" / JOURNAL
+        lines = [*path.read_bytes().splitlines(keepends=True), b"00000000 unrelated x\n"]
+        path.write_bytes(b"".join([lines[0], lines[-1], *lines[1:-1]]))
+        assert "was damaged" in dc.start("s", has_peers=False).failures()[JOURNAL]
+
+    simulate(tmp_path, scenario)
+
+
+def test_held_journal_is_not_compared_with_the_checksum_of_the_current_one(tmp_path):
+    async def scenario(dc):
+        dc.start("c").put_external("db1", NODE)
+        await dc.set("c", "web")
+        assert await is_held_after_a_long_stop(dc, "c")
+        await dc.set("c", "other")
+        await dc.stop()
+        catalog = dc.start("c", has_peers=False)
+        assert (check_statuses(catalog), catalog.failures()) == ({}, {})
+
+    simulate(tmp_path, scenario)
+
+
+@pytest.mark.parametrize(
+    ("name", "datacenter", "is_kept"), [("s", "dc2", True), ("c", "DC1", True), ("c", "dc2", False)]
+)
+def test_only_a_client_in_another_datacenter_ignores_its_records(
+    tmp_path, name, datacenter, is_kept
+):
+    async def scenario(dc):
+        dc.start(name)
+        await dc.set(name, "web")
+        await dc.stop()
+        dc.start(name, datacenter=datacenter)
+        assert bool(dc.policies(name)) is is_kept
+
+    simulate(tmp_path, scenario)
+
+
+def test_policy_file_of_an_earlier_release_does_not_replace_the_journal(tmp_path):
+    async def scenario(dc):
+        dc.start("c")
+        await dc.set("c", "current")
+        await dc.stop()
+        (tmp_path / "c" / "routing-dc1.journal").write_bytes(JOURNAL_OF_1_2_0)
+        dc.start("c", has_peers=False)
+        assert dc.policies("c") == {"current": 1, "db": 1, "web": 2}
+
+    simulate(tmp_path, scenario)
+
+
+@pytest.mark.parametrize(
+    ("is_damaged", "token", "is_kept"),
+    [(False, "secret", True), (True, "", True), (True, "secret", False)],
+)
+def test_held_query_is_dropped_only_if_it_has_a_token_and_may_have_been_deleted(
+    tmp_path, is_damaged, token, is_kept
+):
+    async def scenario(dc):
+        dc.start("c").put_external("", replace(query_record("q"), token=token))
+        await dc.set("c", "web")
+        await dc.set("c", "last")
+        await dc.stop()
+        if is_damaged:
+            cut_last_write(tmp_path / "c")
+        await asyncio.sleep(EXPIRED_S)
+        catalog = dc.start("c")
+        catalog.expect_no_peers()
+        assert (len([*catalog.view.queries]), "web" in dc.policies("c")) == (is_kept, True)
+
+    simulate(tmp_path, scenario)
+
+
+def test_deletion_that_the_held_journal_had_seen_does_not_drop_its_records(tmp_path):
+    async def scenario(dc):
+        await dc.boot("s", "c")
+        await dc.set("s", "gone")
+        await dc.delete("s", "gone")
+        await asyncio.sleep(SYNC_S)
+        dc.cut_off.add("c")
+        await dc.set("c", "web")
+        await dc.stop("c")
+        await asyncio.sleep(EXPIRED_S)
+        dc.cut_off.clear()
+        await dc.boot("c")
+        dc.assert_everywhere(web=1)
+
+    simulate(tmp_path, scenario)
+
+
+def test_damaged_journal_marks_only_nodes_that_it_adds_and_keeps_its_deletions(tmp_path):
+    async def scenario(dc):
+        await dc.boot("s", "c")
+        dc.running["s"].put_external("old", NodeRecord("old", "192.0.2.1", "dc1"))
+        await asyncio.sleep(SYNC_S)
+        dc.cut_off.add("c")
+        client = dc.running["c"]
+        client.delete_external("old", Kind.NODE, "")
+        client.put_all_external([(name, replace(NODE, name=name)) for name in ("db1", "db2")])
+        await dc.set("c", "web")
+        await dc.set("c", "lost")
+        await dc.stop("c")
+        cut_last_write(tmp_path / "c")
+        await asyncio.sleep(1)
+        dc.running["s"].put_external("db2", replace(NODE, name="db2"))
+        dc.cut_off.clear()
+        await dc.boot("c")
+        stored = {(key.node, key.id) for key, _ in dc.running["s"].external_records()}
+        assert stored == {("", "web"), ("db1", ""), ("db1", "damaged-journal"), ("db2", "")}
+
+    simulate(tmp_path, scenario)
+
+
+def test_records_that_do_not_fit_stay_in_the_held_journal_and_are_reported(tmp_path):
+    async def scenario(dc):
+        dc.start("s", has_peers=False)
+        await lose_withdrawals(dc, "truncated")
+        full = CatalogFullError(1)
+        with patch("svcmesh.catalog.replica.replica.Replica.write_external_at", side_effect=full):
+            assert "cannot recover all" in dc.start("s", has_peers=False).failures()[JOURNAL]
+        await dc.stop()
+        dc.start("s", has_peers=False)
+        assert dc.policies("s") == {"web": 1}
+
+    simulate(tmp_path, scenario)
+
+
+def test_unreadable_journal_prevents_the_start_and_is_named(tmp_path):
+    (tmp_path / "s" / JOURNAL).mkdir(parents=True)
+    recovery = Recovery(tmp_path / "s", node_id="s", datacenter="dc1", is_server=True)
+    with pytest.raises(StorageError, match=f"cannot read .*{JOURNAL}"):
+        recovery.open(epoch=1, expired_ms=0, is_expected=True)
