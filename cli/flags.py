@@ -1,7 +1,7 @@
 """Go-style flags: `-flag`, `--flag`, `-flag=value`, `-flag value` and `-flag=false`.
 
 `GoCommand` rewrites the arguments to click's syntax before click parses them. Flag parsing stops at
-the first positional argument or at `--`.
+`--`, and `arguments.py` decides whether it continues after a positional argument.
 """
 
 import inspect
@@ -14,6 +14,7 @@ import click
 
 from svcmesh.lib.golang.formats import parse_bool, parse_duration
 
+from .arguments import IGNORED, Arguments, warn_of_ignored
 from .errors import CommandError, FlagError, did_you_mean
 from .examples import example_of
 from .manual import expand_manual_paths
@@ -154,11 +155,10 @@ class FlagGroup(NamedTuple):
 
 
 class GoCommand(click.Command):
-    """A command with Go-style flags. `arguments` describes positional arguments in the usage.
+    """A command with Go-style flags. A string in `arguments` stands for `Arguments(usage)`.
 
     The callback receives each flag by name and the positional arguments as `args`. Without an
-    `args` parameter, positional arguments are rejected. Some callbacks ignore `args` because the
-    Consul command does.
+    `args` parameter, positional arguments are rejected, unless `arguments` is `IGNORED`.
     """
 
     def __init__(
@@ -168,7 +168,7 @@ class GoCommand(click.Command):
         callback: Callable[..., int | None],
         help: str | None = None,
         params: Iterable[Flag] = (),
-        arguments: str = "",
+        arguments: str | Arguments = "",
         failure_status: int = 1,
         unsupported: Mapping[str, str] = MappingProxyType({}),
     ) -> None:
@@ -197,7 +197,9 @@ class GoCommand(click.Command):
             params=[*flags, click.Argument(["args"], nargs=-1, type=click.UNPROCESSED)],
             add_help_option=False,
         )
-        self.arguments = arguments
+        self.flags = flags
+        self._flags_by_name = {name: flag for flag in flags for name in flag.names}
+        self.arguments = Arguments(arguments) if isinstance(arguments, str) else arguments
         self._takes_args = "args" in parameters
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -215,19 +217,20 @@ class GoCommand(click.Command):
         """Run the command, appending the usage line to any `FlagError` that it raises."""
         args = ctx.params["args"]
         try:
-            if not self._takes_args:
+            if self.arguments is IGNORED:
+                warn_of_ignored(ctx.params.pop("args"))
+            elif not self._takes_args:
                 check_arguments(ctx.params.pop("args"), most=0)
             for name, group in self._flag_groups.items():
                 ctx.params[name] = group.make(
                     {flag.name: ctx.params.pop(flag.name) for flag in group.flags}
                 )
             return super().invoke(ctx)
-        except FlagError as error:
-            raise self._with_usage(ctx, error) from None
         except CommandError as error:
             error.status = max(error.status, self._failure_status)
-            if late := self._late_flag(args):
-                error.text += f"\n({late} was treated as an argument: put flags before arguments)"
+            error.text += self._hint_about(args)
+            if isinstance(error, FlagError):
+                raise self._with_usage(ctx, error) from None
             raise
 
     def get_help(self, ctx: click.Context) -> str:
@@ -251,7 +254,7 @@ class GoCommand(click.Command):
         return "\n\n".join(parts)
 
     def _usage_line(self, ctx: click.Context) -> str:
-        usage = filter(None, [ctx.command_path, "[options]", self.arguments])
+        usage = filter(None, [ctx.command_path, "[options]", self.arguments.usage])
         return f"Usage: {' '.join(usage)}"
 
     def _with_usage(self, ctx: click.Context, error: FlagError) -> CommandError:
@@ -260,56 +263,84 @@ class GoCommand(click.Command):
         text = f"{error.text}\n\n{self._usage_line(ctx)}\n{more}"
         return CommandError(text, status=max(error.status, self._failure_status))
 
-    def _late_flag(self, args: Sequence[str]) -> str:
-        """Return the first flag that was misplaced among the positional arguments, or "".
+    def _hint_about(self, args: Sequence[str]) -> str:
+        """Return an error suffix if one of the arguments was probably meant as a flag, or ""."""
+        if self.arguments.child_at is not None:
+            if name := self._first_flag(args):
+                return f"\n(-{name} was treated as an argument: put flags before the child command)"
+            return ""
+        for name in map(_flag_name, args[1:]):
+            if name and not self._is_defined(name) and (suggestion := self._suggestion(name)):
+                return f"\n(-{name} is not a flag of this command{suggestion})"
+        return ""
 
-        The flag's value is omitted, because it may be a secret.
-        """
-        names = {name for param in self.params if isinstance(param, Flag) for name in param.names}
-        spelled = {f"{dashes}{name}" for name in names for dashes in ("-", "--")}
-        return next((name for arg in args if (name := arg.partition("=")[0]) in spelled), "")
+    def _is_defined(self, name: str) -> bool:
+        return name in self._flags_by_name or name in self._unsupported or name in HELP_FLAGS
 
-    def _canonical(self, ctx: click.Context, args: Iterable[str]) -> list[str]:
-        flags = {
-            name: param for param in self.params if isinstance(param, Flag) for name in param.names
-        }
-        canonical: list[str] = []
-        rest = list(args)
+    def _first_flag(self, words: Iterable[str]) -> str:
+        """Return the name of the first of this command's flags in `words`, or ""."""
+        return next((name for name in map(_flag_name, words) if name in self._flags_by_name), "")
+
+    def _suggestion(self, name: str) -> str:
+        if name == "json" and "format" in self._flags_by_name:
+            return ". Did you mean -format=json?"
+        return did_you_mean(name, self._flags_by_name, dash="-")
+
+    def _canonical(self, ctx: click.Context, words: Iterable[str]) -> list[str]:
+        """Return the command line in click's syntax: the flags, `--` and the arguments."""
+        flags: list[str] = []
+        args: list[str] = []
+        rest = list(words)
         while rest:
-            if rest[0] == "--":
-                rest.pop(0)
+            word = rest.pop(0)
+            if word == "--":
                 break
-            if not rest[0].startswith("-") or rest[0] == "-":
+            name = _flag_name(word)
+            # After an argument, an unknown flag is another argument, such as the number -5.
+            if name is not None and (not args or self._is_defined(name)):
+                flags += self._read_flag(ctx, word, rest)
+                continue
+            args.append(word)
+            if self.arguments.ends_flags(len(args) - 1, len(rest) + 1):
+                self._warn_of_literal_flag(rest)
                 break
-            name, has_value, value = rest.pop(0).removeprefix("-").removeprefix("-").partition("=")
-            option = flags.get(name)
-            if option is None and name in self._unsupported:
-                if not has_value:
-                    value = rest.pop(0) if rest[:1] == [""] else "true"
-                _reject_if_set(name, value, self._unsupported[name])
-                continue
-            if option is None:
-                if name in HELP_FLAGS:
-                    echo(self.get_help(ctx))
-                    ctx.exit()
-                suggestion = did_you_mean(name, flags, dash="-")
-                raise FlagError(f"flag provided but not defined: -{name}{suggestion}")
-            if option.kind == "bool":
-                is_set = _bool(name, value) if has_value else True
-                canonical.append(f"--{'' if is_set else 'no-'}{name}")
-                continue
+        return [*flags, "--", *args, *rest]
+
+    def _warn_of_literal_flag(self, args: Sequence[str]) -> None:
+        is_data = self.arguments.usage and self.arguments.child_at is None
+        if is_data and (name := self._first_flag(args)):
+            # The flag's value is omitted, because it may be a secret.
+            text = f"-{name} is treated as an argument. To use it as a flag, put it first."
+            echo(f"Warning: {text}", err=True)
+
+    def _read_flag(self, ctx: click.Context, word: str, rest: list[str]) -> list[str]:
+        """Return the flag `word` in click's syntax. A separate value is removed from `rest`."""
+        name, has_value, value = word.removeprefix("-").removeprefix("-").partition("=")
+        option = self._flags_by_name.get(name)
+        if option is None and name in self._unsupported:
             if not has_value:
-                if not rest:
-                    raise FlagError(f"flag needs an argument: -{name}")
-                value = rest.pop(0)
-            canonical.append(f"--{name}={value}")
-        return [*canonical, "--", *rest]
+                value = rest.pop(0) if rest[:1] == [""] else "true"
+            _reject_if_set(name, value, self._unsupported[name])
+            return []
+        if option is None:
+            if name in HELP_FLAGS:
+                echo(self.get_help(ctx))
+                ctx.exit()
+            raise FlagError(f"flag provided but not defined: -{name}{self._suggestion(name)}")
+        if option.kind == "bool":
+            is_set = _bool(name, value) if has_value else True
+            return [f"--{'' if is_set else 'no-'}{name}"]
+        if not has_value:
+            if not rest:
+                raise FlagError(f"flag needs an argument: -{name}")
+            value = rest.pop(0)
+        return [f"--{name}={value}"]
 
 
 def command(
     name: str = "",
     *,
-    arguments: str = "",
+    arguments: str | Arguments = "",
     flags: Sequence[Flag] = (),
     failure_status: int = 1,
     unsupported: Mapping[str, str] = MappingProxyType({}),
@@ -333,6 +364,13 @@ def command(
         )
 
     return make
+
+
+def _flag_name(word: str) -> str | None:
+    """Return the name in `-name`, `--name` or `-name=value`, or None if `word` is not a flag."""
+    if not word.startswith("-") or word == "-":
+        return None
+    return word.removeprefix("-").removeprefix("-").partition("=")[0]
 
 
 def _reject_if_set(name: str, value: str, reason: str) -> None:

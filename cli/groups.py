@@ -10,6 +10,7 @@ import click
 
 from svcmesh.lib.loop.gc_tuning import freezing_new_objects
 
+from .arguments import Arguments
 from .errors import CommandError, did_you_mean
 from .flags import HELP_FLAGS, Flag, GoCommand, command
 from .output import echo
@@ -60,7 +61,7 @@ class LazyGroup(click.Group):
         summary: str,
         name: str = "",
         *,
-        arguments: str = "",
+        arguments: str | Arguments = "",
         flags: Sequence[Flag] = (),
         failure_status: int = 1,
         unsupported: Mapping[str, str] = MappingProxyType({}),

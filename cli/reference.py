@@ -22,8 +22,10 @@ INTRODUCTION: Final = """\
 
 <!-- Generated from the help of the commands by `make docs`. Do not edit. -->
 
-`svcmesh COMMAND -help` prints the same text. Flags go before positional arguments, and can be
-written as `-flag=value` or `-flag value`."""
+`svcmesh COMMAND -help` prints the same text. Flags can be written as `-flag=value` or
+`-flag value`, before or after the arguments. Everything after `--`, or after the name of a child
+command, is an argument. As in Consul, so is a word in the place of a value or search text:
+`kv put KEY -flags=3` stores the text `-flags=3`, with a warning."""
 CLIENT_FLAGS: Final = """\
 ## Client flags
 
@@ -79,7 +81,7 @@ def _client_rows(commands: Iterable[GoCommand]) -> list[str]:
 
 def _describe(path: str, command: GoCommand, client_rows: list[str]) -> Iterator[str]:
     """Yield the paragraphs for one command, naming its client flags without describing them."""
-    yield f"Usage: `{f'{path} [options] {command.arguments}'.strip()}`"
+    yield f"Usage: `{f'{path} [options] {command.arguments.usage}'.strip()}`"
     yield _markdown(inspect.cleandoc(command.help or ""))
     if example := example_of(path):
         yield f"```console\n{example}\n```"

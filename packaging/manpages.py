@@ -56,7 +56,8 @@ def options(command: GoCommand) -> Iterator[str]:
 def describe(command: click.Command, path: str) -> Iterator[str]:
     """Yield the roff sections for a command, or for all subcommands of a group."""
     for name, leaf in walk(command, path):
-        yield f".SH {roff(name.upper())}\n.B {roff(name)}\n[options] {roff(leaf.arguments)}\n.PP"
+        yield f".SH {roff(name.upper())}\n.B {roff(name)}"
+        yield f"[options] {roff(leaf.arguments.usage)}\n.PP"
         yield paragraphs(leaf.help or "")
         if example := example_of(name):
             yield f".SS Example\n.nf\n{roff(example)}\n.fi"

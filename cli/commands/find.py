@@ -3,6 +3,7 @@
 import shlex
 from typing import Final
 
+from ..arguments import ANY_NUMBER, Arguments
 from ..client import READER, Client, Json, failing
 from ..errors import CommandError
 from ..flags import command, flag
@@ -14,7 +15,7 @@ _HEADER: Final = ("Kind", "Name", "Node", "Address", "Status", "Why")
 _ACTION: Final = "action"
 
 
-@command(arguments="TEXT", failure_status=2)
+@command(arguments=Arguments("TEXT", literal_max=ANY_NUMBER), failure_status=2)
 def find(
     args: tuple[str, ...],
     client: Client = READER,

@@ -2,6 +2,7 @@
 
 from contextlib import suppress
 
+from ..arguments import IGNORED
 from ..client import CLIENT, Client, Json, failing
 from ..errors import ApiError
 from ..flags import command
@@ -9,8 +10,8 @@ from ..output import echo
 from ..tables import FORMAT, show
 
 
-@command()
-def info(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORMAT) -> None:
+@command(arguments=IGNORED)
+def info(client: Client = CLIENT, as_json: bool = FORMAT) -> None:
     """Print debugging information for operators."""
     with failing("Error querying agent"):
         agent_self = client.get("/v1/agent/self")

@@ -5,6 +5,7 @@ from uuid import UUID
 
 from svcmesh.lib.phrases import format_count
 
+from ..arguments import Arguments
 from ..client import READER, Client, Json, failing
 from ..errors import ApiError, CommandError
 from ..flags import flag, key_value_pairs, reject_empty_arguments
@@ -14,13 +15,14 @@ from ..tables import FORMAT, print_table, show
 from ..times import age
 
 PATH: Final = "/v1/connect/intentions"
+PAIR: Final = Arguments("SRC DST", literal_max=2)
 
 intention: Final = LazyGroup(
     "intention", purpose="Manage intentions, which allow or deny connections between services."
 )
 
 
-@intention.subcommand("Create an intention", arguments="SRC DST")
+@intention.subcommand("Create an intention", arguments=PAIR)
 def create(
     args: tuple[str, ...],
     client: Client = READER,
@@ -50,9 +52,7 @@ def create(
         echo(f"Created: {source} => {destination} ({action})")
 
 
-@intention.subcommand(
-    "Check whether a connection is allowed", arguments="SRC DST", failure_status=2
-)
+@intention.subcommand("Check whether a connection is allowed", arguments=PAIR, failure_status=2)
 def check(args: tuple[str, ...], client: Client = READER) -> int:
     """Check whether the service SRC is allowed to connect to DST.
 
@@ -125,7 +125,7 @@ def seen(client: Client = READER, as_json: bool = FORMAT) -> None:
 
 
 @intention.subcommand(
-    "Preview which connections an intention would deny", name="try", arguments="SRC DST"
+    "Preview which connections an intention would deny", name="try", arguments=PAIR
 )
 def try_(
     args: tuple[str, ...],

@@ -11,6 +11,7 @@ from svcmesh.lib.golang.urls import key_path
 from svcmesh.lib.json_text import parse_json
 from svcmesh.net.acl_filtering import AclFiltering, keys_permission
 
+from ..arguments import Arguments
 from ..client import READER, Client, Json, NotFoundError, failing
 from ..errors import ApiError, CommandError, FlagError
 from ..flags import check_arguments, flag
@@ -74,7 +75,7 @@ def get(
             print_raw(name + b":" + value if recurse else value)
 
 
-@kv.subcommand("Write a key", arguments="KEY [DATA]")
+@kv.subcommand("Write a key", arguments=Arguments("KEY [DATA]", literal_max=2))
 def put(
     args: tuple[str, ...],
     client: Client = READER,

@@ -5,7 +5,7 @@ from typing import Final
 from svcmesh.lib.golang.urls import path_segment
 
 from ..client import CLIENT, Client, Json, failing, get_agent_self
-from ..errors import CommandError
+from ..errors import CommandError, FlagError
 from ..flags import command, flag, reject_empty
 from ..output import echo
 from ..tables import FORMAT, print_json
@@ -35,6 +35,11 @@ def maint(
     from queries for healthy instances. It persists across agent restarts. Without -enable or
     -disable, list the current maintenance status.
     """
+    if args:
+        raise FlagError(
+            f'Unexpected argument "{args[0]}". Select a service with -service=ID, or another node '
+            "with -node=NAME."
+        )
     if enable or disable:
         reject_empty(service=service, node=node)
     if enable and disable:

@@ -5,6 +5,7 @@ from typing import Final
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.golang.regex import compile_go_regex
 
+from ..arguments import IGNORED
 from ..client import CLIENT, Client, Json, failing
 from ..errors import CommandError
 from ..flags import command, flag
@@ -19,9 +20,8 @@ _STANDARD: Final = ("Node", "Address", "Status", "Type", "Build", "Protocol", "D
 Member = dict[str, Json]
 
 
-@command()
+@command(arguments=IGNORED)
 def members(
-    args: tuple[str, ...],
     client: Client = CLIENT,
     detailed: bool = flag("Show every member's tags."),
     filter: str | None = flag("List only members that match this filter expression."),

@@ -3,6 +3,7 @@
 import sys
 from typing import Final
 
+from ..arguments import IGNORED
 from ..client import CLIENT, Client
 from ..errors import ApiError, CommandError
 from ..flags import command, flag
@@ -12,9 +13,8 @@ SILENCE_S_MAX: Final = 365.0 * 86_400
 """Read timeout, effectively unlimited. An agent that exits closes the connection."""
 
 
-@command()
+@command(arguments=IGNORED)
 def monitor(
-    args: tuple[str, ...],
     client: Client = CLIENT,
     log_level: str = flag("Minimum log level: trace, debug, info, warn or err.", default="info"),
     log_json: bool = flag("Print each line as a JSON object."),

@@ -14,7 +14,7 @@ _SECTIONS: Final = (
 
 
 @command()
-def reload(args: tuple[str, ...], client: Client = CLIENT) -> None:
+def reload(client: Client = CLIENT) -> None:
     """Reload the agent's configuration, like SIGHUP.
 
     The output lists the settings that changed and those that require a restart. If the

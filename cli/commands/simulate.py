@@ -56,9 +56,7 @@ def simulate(
         print_table(("Scenario", "What happens"), rows)
         return None
     if len(args) != 1:
-        raise CommandError(
-            "Specify one scenario after the flags: a file, or a name from `svcmesh simulate -list`"
-        )
+        raise CommandError("Specify one scenario: a file, or a name from `svcmesh simulate -list`")
     directory = None if out is None else _make_directory(out)
     try:
         scenario = _with_overrides(load(args[0]), seeds=seed, members=members, duration=duration)

@@ -7,14 +7,14 @@ from svcmesh import __version__
 from svcmesh.lib.compatibility import reported_version
 from svcmesh.revision import revision
 
+from ..arguments import IGNORED
 from ..errors import CommandError
 from ..flags import command, flag
 from ..output import echo
 
 
-@command()
+@command(arguments=IGNORED)
 def version(
-    args: tuple[str, ...],
     format: str | None = flag("Output format.", "pretty|json", default="pretty"),
 ) -> None:
     """Print the svcmesh version and the supported protocol versions.

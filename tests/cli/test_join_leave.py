@@ -60,6 +60,8 @@ def test_leaving_without_an_agent_is_an_error(run: Run) -> None:
 
 def test_leave_with_arguments_is_rejected_without_leaving(run: Run, api: StubApi) -> None:
     result = run("leave", "extra")
-    assert (result.status, result.err) == (1, "Error found unexpected args: [extra]\n")
-    assert result.out.startswith("Usage: svcmesh leave [options]")
+    assert result.status == 1
+    assert result.err.startswith("Error found unexpected args: [extra]\n")
+    assert "svcmesh force-leave NAME" in result.err
+    assert "Usage: svcmesh leave [options]" in result.err
     assert api.requests == []

@@ -257,24 +257,6 @@ def test_version_json_format(run: Run) -> None:
     assert (result.status, result.err) == (1, "Unknown format: foo\n")
 
 
-@pytest.mark.parametrize(
-    ("args", "late"),
-    [
-        (("why", "n1", "-http-addr=127.0.0.1:1"), "-http-addr"),
-        (("kv", "put", "key", "value", "--flags", "1"), "--flags"),
-    ],
-)
-def test_flag_after_the_arguments_gets_a_hint(run: Run, args: tuple[str, ...], late: str) -> None:
-    result = run(*args)
-    assert result.status == 1
-    last = result.err.splitlines()[-1]
-    assert last == f"({late} was treated as an argument: put flags before arguments)"
-
-
-def test_unknown_flag_after_the_arguments_gets_no_hint(run: Run) -> None:
-    assert "put flags before" not in run("why", "n1", "-nosuchflag").err
-
-
 ESCAPE_TEXT = "evil\x1b[2J\x9b31m"
 
 

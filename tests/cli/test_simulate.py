@@ -76,7 +76,7 @@ def test_builtin_scenarios_are_listed(run: Run) -> None:
     ("args", "complaint"),
     [
         ((), "Specify one scenario"),
-        (("crash", "-seed", "1"), "Specify one scenario after the flags"),
+        (("crash", "split"), "Specify one scenario"),
         (("no-such",), "no scenario or file no-such"),
         (("-seed", "x", "crash"), "-seed: expected an integer"),
         (("-format", "xml", "crash"), "Invalid format: xml"),

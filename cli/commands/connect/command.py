@@ -8,6 +8,7 @@ from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.json_text import parse_json
 from svcmesh.net.api_connection import ApiConnection, PrefixedEnvironment
 
+from ...arguments import Arguments
 from ...client import ACCESS, READER, Client, Json, NotFoundError, failing
 from ...errors import ApiError, CommandError
 from ...flags import flag, reject_empty_arguments
@@ -50,7 +51,7 @@ connect: Final = LazyGroup(
 
 @connect.subcommand(
     "Run Envoy as the sidecar of a service",
-    arguments="[-- ENVOY_ARGUMENT...]",
+    arguments=Arguments("[-- ENVOY_ARGUMENT...]", child_at=0),
     unsupported=UNSUPPORTED_ENVOY_FLAGS,
 )
 def envoy(
@@ -174,7 +175,10 @@ def envoy(
         run_envoy(envoy_binary or "envoy", config, args)
 
 
-@connect.subcommand("Write and renew a service's certificate files", arguments="[-- COMMAND...]")
+@connect.subcommand(
+    "Write and renew a service's certificate files",
+    arguments=Arguments("[-- COMMAND...]", child_at=0),
+)
 def cert(
     args: tuple[str, ...],
     client: Client = READER,

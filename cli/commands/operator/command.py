@@ -5,6 +5,7 @@ from typing import Final
 
 from svcmesh.lib.golang.formats import parse_bool, parse_duration, parse_uint
 
+from ...arguments import IGNORED
 from ...client import CLIENT, READER, Client, Json, NotFoundError, failing
 from ...errors import ApiError, CommandError, FlagError
 from ...flags import Flag, flag
@@ -97,8 +98,8 @@ autopilot: Final = LazyGroup(
 )
 
 
-@raft.subcommand("List the Raft peers")
-def list_peers(args: tuple[str, ...], client: Client = READER) -> None:
+@raft.subcommand("List the Raft peers", arguments=IGNORED)
+def list_peers(client: Client = READER) -> None:
     """List the Raft peers, as reported by the leader or, with -stale, by any server."""
     try:
         found = client.get("/v1/operator/raft/configuration")
@@ -131,7 +132,6 @@ def _leader_hint(client: Client) -> str:
 
 @raft.subcommand("Remove a server from the Raft configuration")
 def remove_peer(
-    args: tuple[str, ...],
     client: Client = READER,
     address: str | None = flag("RPC address and port of the server, as shown by list-peers."),
     id: str | None = flag("ID of the server, as shown by list-peers."),
@@ -155,7 +155,6 @@ def remove_peer(
 
 @raft.subcommand("Transfer leadership to another server")
 def transfer_leader(
-    args: tuple[str, ...],
     client: Client = READER,
     id: str | None = flag("ID of the new leader. Default: the most up-to-date server."),
 ) -> None:
@@ -170,7 +169,7 @@ def transfer_leader(
 
 
 @raft.subcommand("Recover from a permanent loss of quorum")
-def recover(args: tuple[str, ...], client: Client = CLIENT) -> None:
+def recover(client: Client = CLIENT) -> None:
     """Recover the queried server as a single-server cluster after a permanent loss of quorum.
 
     The server keeps all its data. Other servers join it when they start with an empty raft
@@ -182,8 +181,8 @@ def recover(args: tuple[str, ...], client: Client = CLIENT) -> None:
     echo("Recovered as a single-server cluster. Start other servers with an empty raft directory.")
 
 
-@autopilot.subcommand("Show the autopilot configuration")
-def get_config(args: tuple[str, ...], client: Client = READER) -> None:
+@autopilot.subcommand("Show the autopilot configuration", arguments=IGNORED)
+def get_config(client: Client = READER) -> None:
     """Show the autopilot configuration."""
     settings = _settings(client)
     for name in SETTINGS:
@@ -191,7 +190,7 @@ def get_config(args: tuple[str, ...], client: Client = READER) -> None:
 
 
 @autopilot.subcommand("Update the autopilot configuration", flags=[*SETTINGS.values()])
-def set_config(args: tuple[str, ...], client: Client = READER, **flags: object) -> None:
+def set_config(client: Client = READER, **flags: object) -> None:
     """Update the autopilot configuration. Omitted settings are unchanged."""
     given = {name: flags[str(option.name)] for name, option in SETTINGS.items()}
     settings = _settings(client) | {k: v for k, v in given.items() if v is not None}
@@ -204,8 +203,8 @@ def set_config(args: tuple[str, ...], client: Client = READER, **flags: object) 
     echo("Configuration updated!")
 
 
-@autopilot.subcommand("Show the health of each server")
-def state(args: tuple[str, ...], client: Client = READER, as_json: bool = FORMAT) -> None:
+@autopilot.subcommand("Show the health of each server", arguments=IGNORED)
+def state(client: Client = READER, as_json: bool = FORMAT) -> None:
     """Show the health of each server, as reported by the leader."""
     with failing("Error querying Autopilot state"):
         try:
