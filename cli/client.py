@@ -461,46 +461,54 @@ def _access_without_namespace(flags: Mapping[str, object]) -> ApiConnection:
     return access_from_flags(flags)
 
 
-HTTP_FLAGS: Final = tuple(
-    Flag(name, section=HTTP_OPTIONS, metavar=value, help=f"{text} Environment: CONSUL_{variable}.")
-    for name, value, variable, text in (
-        ("ca-file", "path", "CACERT", "CA file for verifying the agent's certificate."),
-        (
-            "ca-path",
-            "path",
-            "CAPATH",
-            "Directory of CA files for verifying the agent's certificate.",
-        ),
-        (
-            "client-cert",
-            "path",
-            "CLIENT_CERT",
-            "Client certificate, for an agent that requires mutual TLS.",
-        ),
-        ("client-key", "path", "CLIENT_KEY", "Private key of the client certificate."),
-        (
-            "tls-server-name",
-            "name",
-            "TLS_SERVER_NAME",
-            "Server name to expect in the agent's certificate.",
-        ),
-        ("token", "value", "HTTP_TOKEN", "ACL token to use for the request."),
-        (
-            "token-file",
-            "path",
-            "HTTP_TOKEN_FILE",
-            "File that contains the ACL token. Overrides -token.",
-        ),
-        (
-            "http-addr",
-            "address",
-            "HTTP_ADDR, and CONSUL_HTTP_SSL=true for HTTPS. Every variable also has a SVCMESH_ "
-            f"form, which takes precedence. Default: {DEFAULT_ADDRESS}",
-            "Address of the agent's HTTP API: host:port, optionally prefixed with http:// or "
-            "https://, or unix:///path.",
-        ),
+def _http_flag(name: str, metavar: str, variable: str, brief: str, help: str) -> Flag:
+    return Flag(
+        name,
+        section=HTTP_OPTIONS,
+        metavar=metavar,
+        brief=f"{brief} (CONSUL_{variable})",
+        help=f"{help} Environment: CONSUL_{variable}.",
     )
-)
+
+
+HTTP_FLAGS: Final = (
+    Flag(
+        "http-addr",
+        section=HTTP_OPTIONS,
+        metavar="address",
+        brief="Agent's host:port, https://host:port or unix:///path (CONSUL_HTTP_ADDR). "
+        f"Default: {DEFAULT_ADDRESS}",
+        help="Address of the agent's HTTP API: host:port, optionally prefixed with http:// or "
+        "https://, or unix:///path. Environment: CONSUL_HTTP_ADDR, and CONSUL_HTTP_SSL=true for "
+        "HTTPS. Every variable also has a SVCMESH_ form, which takes precedence. "
+        f"Default: {DEFAULT_ADDRESS}.",
+    ),
+    _http_flag("token", "value", "HTTP_TOKEN", "ACL token", "ACL token to use for the request."),
+    _http_flag(
+        "token-file", "path", "HTTP_TOKEN_FILE", "File with the ACL token",
+        "File that contains the ACL token. Overrides -token.",
+    ),
+    _http_flag(
+        "ca-file", "path", "CACERT", "CA file for HTTPS",
+        "CA file for verifying the agent's certificate.",
+    ),
+    _http_flag(
+        "ca-path", "path", "CAPATH", "Directory of CA files",
+        "Directory of CA files for verifying the agent's certificate.",
+    ),
+    _http_flag(
+        "client-cert", "path", "CLIENT_CERT", "Certificate for mutual TLS",
+        "Client certificate, for an agent that requires mutual TLS.",
+    ),
+    _http_flag(
+        "client-key", "path", "CLIENT_KEY", "Private key for mutual TLS",
+        "Private key of the client certificate.",
+    ),
+    _http_flag(
+        "tls-server-name", "name", "TLS_SERVER_NAME", "Server name to verify",
+        "Server name to expect in the agent's certificate.",
+    ),
+)  # fmt: skip
 READ_FLAGS: Final = (
     *HTTP_FLAGS,
     Flag(
@@ -511,6 +519,7 @@ READ_FLAGS: Final = (
     Flag(
         "namespace",
         section=HTTP_OPTIONS,
+        brief="Not supported: agents reject it",
         help="Namespace to query. Namespaces are not supported, so agents reject this. "
         "Environment: CONSUL_NAMESPACE, for endpoints that have namespaces in Consul.",
     ),
@@ -518,6 +527,7 @@ READ_FLAGS: Final = (
         "stale",
         kind="bool",
         section=HTTP_OPTIONS,
+        brief="Allow a stale response from any server",
         help="Allow a stale response. Catalog reads are always served locally.",
     ),
 )

@@ -23,6 +23,7 @@ EXAMPLES: Final = {
     """,
     "agent": """
         $ svcmesh agent -dev
+        $ svcmesh agent -data-dir=/var/lib/svcmesh -retry-join=10.0.0.1
         $ svcmesh agent -config-dir=/etc/svcmesh.d
     """,
     "catalog datacenters": """

@@ -5,7 +5,6 @@
 """
 
 import inspect
-import textwrap
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, Final, Literal, NamedTuple, TypeAlias
@@ -16,8 +15,6 @@ from svcmesh.lib.golang.formats import parse_bool, parse_duration
 
 from .arguments import IGNORED, Arguments, warn_of_ignored
 from .errors import CommandError, FlagError, did_you_mean
-from .examples import example_of
-from .manual import expand_manual_paths
 from .output import echo
 
 FlagKind: TypeAlias = Literal["text", "bool", "list"]
@@ -35,8 +32,6 @@ UNSUPPORTED_EVERYWHERE: Final = {
 }
 """Consul flags that every command rejects unless it defines them, with the reason."""
 
-_WIDTH: Final = 72
-
 EXPECTED: Final = {
     "duration": ", expected a duration such as 30s or 5m",
     "int": ", expected an integer",
@@ -50,12 +45,16 @@ class Flag(click.Option):
     `parse` converts the string value and raises ValueError if it is invalid. It is never called
     with an empty string, which counts as an omitted flag. An omitted flag without a default is
     None, or an empty tuple if it is a list.
+
+    `section` is the heading under which the help lists the flag. For the flags that most commands
+    share, `-help` shows `brief`, and only the manual has the full `help`.
     """
 
     def __init__(
         self,
         *names: str,
         help: str,
+        brief: str = "",
         kind: FlagKind = "text",
         section: str = COMMAND_OPTIONS,
         metavar: str = "value",
@@ -76,7 +75,7 @@ class Flag(click.Option):
             type=None if kind == "bool" else str,
             default=default,
         )
-        self.names, self._parse = names, parse
+        self.names, self.brief, self._parse = names, brief, parse
         self.kind, self.section, self.placeholder = kind, section, metavar
 
     def type_cast_value(self, ctx: click.Context, value: object) -> object:
@@ -96,15 +95,6 @@ class Flag(click.Option):
     def value_is_missing(self, value: object) -> bool:
         """Treat an empty string as a missing value."""
         return value in (None, "") or super().value_is_missing(value)
-
-    def usage(self) -> str:
-        """Return this flag's entry in the `-help` output."""
-        value = "" if self.kind == "bool" else f"=<{self.placeholder}>"
-        spellings = [f"  -{name}{value}" for name in self.names]
-        text = textwrap.fill(
-            self.help or "", _WIDTH, initial_indent=" " * 5, subsequent_indent=" " * 5
-        )
-        return "\n".join([*spellings, text])
 
 
 def flag(
@@ -234,40 +224,34 @@ class GoCommand(click.Command):
             raise
 
     def get_help(self, ctx: click.Context) -> str:
-        """Return the usage line, the description, an example and the flags by section."""
-        parts = [self._usage_line(ctx)]
-        # Paths of the manual must stay in one piece, so that they can be copied.
-        wrapper = textwrap.TextWrapper(
-            _WIDTH, "  ", "  ", break_long_words=False, break_on_hyphens=False
-        )
-        parts += [
-            wrapper.fill(paragraph)
-            for paragraph in expand_manual_paths(inspect.cleandoc(self.help or "")).split("\n\n")
-        ]
-        if example := example_of(ctx.command_path):
-            parts += ["Example", textwrap.indent(example, "  ")]
-        for section in (HTTP_OPTIONS, COMMAND_OPTIONS):
-            flags = [p for p in self.params if isinstance(p, Flag) and p.section == section]
-            if flags:
-                parts.append(section)
-            parts += [option.usage() for option in sorted(flags, key=lambda option: option.names)]
-        return "\n\n".join(parts)
+        # Lazy import: most runs print no help.
+        from .help_text import command_help
 
-    def _usage_line(self, ctx: click.Context) -> str:
-        usage = filter(None, [ctx.command_path, "[options]", self.arguments.usage])
-        return f"Usage: {' '.join(usage)}"
+        return command_help(self, ctx.command_path)
+
+    def usage(self, path: str) -> str:
+        """Return the synopsis of the command whose full name is `path`."""
+        return f"{path} [options] {self.arguments.usage}".rstrip()
+
+    def sections(self) -> dict[str, list[Flag]]:
+        """Return the visible flags by heading, in the order of declaration but shared ones last."""
+        sections: dict[str, list[Flag]] = {}
+        for flag in sorted(self.flags, key=lambda flag: flag.section == HTTP_OPTIONS):
+            if flag.section != HIDDEN:
+                sections.setdefault(flag.section, []).append(flag)
+        return sections
 
     def _with_usage(self, ctx: click.Context, error: FlagError) -> CommandError:
         # The full help would push the error message off the screen.
         more = f"All options: {ctx.command_path} -help"
-        text = f"{error.text}\n\n{self._usage_line(ctx)}\n{more}"
+        text = f"{error.text}\n\nUsage: {self.usage(ctx.command_path)}\n{more}"
         return CommandError(text, status=max(error.status, self._failure_status))
 
     def _hint_about(self, args: Sequence[str]) -> str:
         """Return an error suffix if one of the arguments was probably meant as a flag, or ""."""
         if self.arguments.child_at is not None:
-            if name := self._first_flag(args):
-                return f"\n(-{name} was treated as an argument: put flags before the child command)"
+            if late := self._first_flag(args):
+                return f"\n(-{late} was treated as an argument: put flags before the child command)"
             return ""
         for name in map(_flag_name, args[1:]):
             if name and not self._is_defined(name) and (suggestion := self._suggestion(name)):

@@ -1,7 +1,7 @@
 """Command groups that import a command's module only when the command is used."""
 
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from importlib import import_module
 from types import MappingProxyType
 from typing import Final, NamedTuple
@@ -15,6 +15,7 @@ from .errors import CommandError, did_you_mean
 from .flags import HELP_FLAGS, Flag, GoCommand, command
 from .output import echo
 
+UNKNOWN_COMMAND_STATUS: Final = 127
 COMMANDS_PACKAGE: Final = f"{__package__}.commands"
 UNIX_MODULES: Final = frozenset({"fcntl", "grp", "pwd", "resource", "syslog", "termios"})
 UNIX_COMMANDS: Final = frozenset({
@@ -37,8 +38,8 @@ class Lazy(NamedTuple):
 class LazyGroup(click.Group):
     """A command group that imports its subcommands on demand.
 
-    If the subcommand is missing or unknown, the group prints its usage to standard error and exits
-    with `no_command_status`.
+    If the subcommand is missing, the group prints its help to standard error. If it is unknown, the
+    group suggests another. Both exit with `no_command_status`.
     """
 
     def __init__(
@@ -49,11 +50,16 @@ class LazyGroup(click.Group):
         purpose: str,
         no_command_status: int = 1,
         unsupported: Mapping[str, str] = MappingProxyType({}),
+        alternatives: Mapping[str, str] = MappingProxyType({}),
     ) -> None:
-        """Create the group. `unsupported` maps Consul commands to the reason for rejecting them."""
+        """Create the group.
+
+        `unsupported` maps Consul commands to the reason for rejecting them. `alternatives` maps
+        names that users guess to the command line to suggest, without the program's name.
+        """
         super().__init__(name, add_help_option=False)
         self.entries = dict(entries)
-        self._unsupported = unsupported
+        self._unsupported, self._alternatives = unsupported, alternatives
         self._purpose, self._no_command_status = purpose, no_command_status
 
     def subcommand(
@@ -111,12 +117,10 @@ class LazyGroup(click.Group):
             ctx.exit()
         if args and (reason := self._unsupported.get(args[0])):
             raise CommandError(f"{ctx.command_path} {args[0]} is not supported: {reason}")
-        if not args or args[0] not in self.entries:
-            text = self.get_help(ctx)
-            if args and args[0] != "help":
-                # Put the error last, because the list of commands is taller than many terminals.
-                suggestion = did_you_mean(args[0], self.entries)
-                text += f"\n\n{ctx.command_path} has no command {args[0]}{suggestion}"
+        if not args or args[0] == "help":
+            raise CommandError(self.get_help(ctx), status=self._no_command_status)
+        if args[0] not in self.entries:
+            text = f"{self._unknown_command(ctx, args[0])}\n\n{self._short_help(ctx)}"
             raise CommandError(text, status=self._no_command_status)
         path = " ".join([*ctx.command_path.split()[1:], args[0]])
         if path in UNIX_COMMANDS:
@@ -133,18 +137,73 @@ class LazyGroup(click.Group):
 
     def get_help(self, ctx: click.Context) -> str:
         """Return the usage line and the list of subcommands."""
-        width = max(len(name) for name in self.entries)
-        listing = [
-            f"    {name:<{width}}    {self.entries[name].summary}"
-            for name in self.list_commands(ctx)
-        ]
-        if ctx.parent is None:
-            usage = f"{ctx.command_path} [--version] [--help] <command> [<args>]"
-            return "\n".join([f"Usage: {usage}", "", "Available commands are:", *listing])
-        usage = f"{ctx.command_path} <subcommand> [options] [args]"
-        return "\n".join(
-            [f"Usage: {usage}", "", f"  {self._purpose}", "", "Subcommands:", *listing]
+        listing = self._listing({"": self.list_commands(ctx)})
+        return f"{self._usage(ctx)}\n\n  {self._purpose}\n\nSubcommands:\n{listing}"
+
+    def _usage(self, ctx: click.Context) -> str:
+        return f"Usage: {ctx.command_path} <subcommand> [options] [args]"
+
+    def _short_help(self, ctx: click.Context) -> str:
+        return f"{self._usage(ctx)}\nSubcommands: {', '.join(self.list_commands(ctx))}"
+
+    def _listing(self, sections: Mapping[str, Iterable[str]]) -> str:
+        # Lazy import: most runs print no help.
+        from .help_text import command_list
+
+        return command_list(
+            {
+                title: {name: self.entries[name].summary for name in names}
+                for title, names in sections.items()
+            }
         )
+
+    def _unknown_command(self, ctx: click.Context, word: str) -> str:
+        if word.startswith("-"):
+            # The flag's value is omitted, because it may be a secret.
+            name = word.partition("=")[0]
+            return f"{ctx.command_path} has no flag {name}. Put flags after the command's name."
+        suggestion = did_you_mean(word, self.entries)
+        if alternative := self._alternatives.get(word):
+            suggestion = f". Did you mean `{ctx.find_root().command_path} {alternative}`?"
+        return f"{ctx.command_path} has no command {word}{suggestion}"
+
+
+class RootGroup(LazyGroup):
+    """The program itself, whose help lists the commands in sections."""
+
+    def __init__(
+        self,
+        name: str,
+        sections: Mapping[str, Mapping[str, Lazy]],
+        *,
+        purpose: str,
+        epilog: str,
+        unsupported: Mapping[str, str],
+        alternatives: Mapping[str, str],
+    ) -> None:
+        """Create the group. The help has `purpose` before the commands, and `epilog` after them."""
+        super().__init__(
+            name,
+            {name: entry for section in sections.values() for name, entry in section.items()},
+            purpose=purpose,
+            no_command_status=UNKNOWN_COMMAND_STATUS,
+            unsupported=unsupported,
+            alternatives=alternatives,
+        )
+        self.sections, self.epilog = sections, epilog
+
+    def get_help(self, ctx: click.Context) -> str:
+        from .manual import expand_manual_paths
+
+        listing = f"Available commands are:\n{self._listing(self.sections)}"
+        epilog = expand_manual_paths(self.epilog or "")
+        return "\n\n".join([self._usage(ctx), self._purpose, listing, epilog])
+
+    def _usage(self, ctx: click.Context) -> str:
+        return f"Usage: {ctx.command_path} [--version] [--help] <command> [<args>]"
+
+    def _short_help(self, ctx: click.Context) -> str:
+        return f"{self._usage(ctx)}\nAll commands: {ctx.command_path} -help"
 
 
 def refuse_on_windows(subject: str) -> None:

@@ -51,12 +51,6 @@ def walk(command: click.Command, path: str) -> Iterator[tuple[str, GoCommand]]:
         yield path, command
 
 
-def flags(command: GoCommand, section: str) -> list[Flag]:
-    """Return the flags in one section of a command's help, sorted by name."""
-    every = (param for param in command.params if isinstance(param, Flag))
-    return sorted((flag for flag in every if flag.section == section), key=lambda flag: flag.names)
-
-
 def _markdown(text: str) -> str:
     """Escape the characters that Markdown would interpret outside of code spans."""
     return re.sub(r"(`[^`]*`)|[*<]", lambda match: match[1] or f"\\{match[0]}", text)
@@ -75,32 +69,39 @@ def _table(rows: Iterable[str]) -> str:
 
 def _client_rows(commands: Iterable[GoCommand]) -> list[str]:
     """Return the table rows of the connection flags that several commands share."""
-    counts = Counter(_row(flag) for command in commands for flag in flags(command, HTTP_OPTIONS))
-    return sorted(row for row, count in counts.items() if count > 1)
+    shared = (flag for command in commands for flag in command.sections().get(HTTP_OPTIONS, ()))
+    return [row for row, count in Counter(map(_row, shared)).items() if count > 1]
 
 
 def _describe(path: str, command: GoCommand, client_rows: list[str]) -> Iterator[str]:
     """Yield the paragraphs for one command, naming its client flags without describing them."""
-    yield f"Usage: `{f'{path} [options] {command.arguments.usage}'.strip()}`"
+    yield f"Usage: `{command.usage(path)}`"
     yield _markdown(inspect.cleandoc(command.help or ""))
     if example := example_of(path):
         yield f"```console\n{example}\n```"
-    accepted = [*flags(command, COMMAND_OPTIONS), *flags(command, HTTP_OPTIONS)]
-    if rows := [row for flag in accepted if (row := _row(flag)) not in client_rows]:
-        yield _table(rows)
-    if shared := [f"`-{flag.names[0]}`" for flag in accepted if _row(flag) in client_rows]:
+    sections = command.sections()
+    connection = sections.pop(HTTP_OPTIONS, [])
+    if own := [flag for flag in connection if _row(flag) not in client_rows]:
+        sections.setdefault(COMMAND_OPTIONS, []).extend(own)
+    for title, flags in sections.items():
+        if len(sections) > 1:
+            yield f"**{title}**"
+        yield _table(map(_row, flags))
+    if shared := [f"`-{flag.names[0]}`" for flag in connection if flag not in own]:
         yield f"[Client flags](#client-flags): {', '.join(shared)}."
+
+
+def _index(title: str, names: Iterable[str]) -> str:
+    rows = (f"| [{name}](#{name}) | {ROOT.entries[name].summary} |" for name in names)
+    return "\n".join([f"| {title} | Description |", "| --- | --- |", *rows])
 
 
 def reference() -> str:
     """Return the CLI reference, `docs/cli.md`, as Markdown."""
-    index = [
-        f"| [{name}](#{name}) | {ROOT.entries[name].summary} |" for name in sorted(ROOT.entries)
-    ]
     client_rows = _client_rows(command for _, command in walk(ROOT, "svcmesh"))
     parts = [
         INTRODUCTION,
-        "\n".join(["| Command | Description |", "| --- | --- |", *index]),
+        *(_index(title, names) for title, names in ROOT.sections.items()),
         CLIENT_FLAGS,
         _table(client_rows),
     ]

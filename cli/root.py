@@ -3,60 +3,91 @@
 from typing import Final
 
 from .flags import NO_PARTITIONS
-from .groups import Lazy, LazyGroup
+from .groups import Lazy, RootGroup
 
-UNKNOWN_COMMAND_STATUS: Final = 127
+PURPOSE: Final = """\
+svcmesh is a Consul-compatible service discovery system. An agent runs on every
+host, checks the health of its services, and answers DNS and HTTP queries for
+the whole cluster. Most commands talk to the agent on this host.
+
+To try it, run `svcmesh agent -dev`, then `svcmesh members` in another terminal."""
+
+EPILOG: Final = """\
+Flags and examples:  svcmesh <command> -help
+Shell completion:    svcmesh -autocomplete-install
+Tutorial:            docs/tutorial.md"""
 
 COMMANDS: Final = {
-    "acl": Lazy(".acl", "acl", "Manage ACL tokens, policies and roles"),
-    "agent": Lazy(".agent", "agent", "Run an agent"),
-    "catalog": Lazy(".catalog", "catalog", "List nodes, services and datacenters"),
-    "changes": Lazy(".changes", "changes", "Show recent changes in the cluster"),
-    "config": Lazy(".config", "config", "Manage service mesh configuration entries"),
-    "connect": Lazy(".connect.command", "connect", "Manage the service mesh"),
-    "consistency": Lazy(
-        ".consistency", "consistency", "Show whether the agents agree on the catalog"
-    ),
-    "consul-link": Lazy(".consul_link", "consul_link", "Install svcmesh under the name consul too"),
-    "debug": Lazy(".debug", "debug", "Record a debugging archive for operators"),
-    "doctor": Lazy(".doctor", "doctor", "Diagnose problems in the cluster"),
-    "event": Lazy(".event", "event", "Send a user event"),
-    "find": Lazy(".find", "find", "Search nodes, services and keys"),
-    "force-leave": Lazy(".join_leave", "force_leave", "Mark a failed member as left"),
-    "info": Lazy(".info", "info", "Print debugging information for operators"),
-    "init": Lazy(".init", "init", "Set up this host as part of a secure cluster"),
-    "intention": Lazy(".intention", "intention", "Manage service mesh intentions"),
-    "join": Lazy(".join_leave", "join", "Join the agent to a cluster"),
-    "join-token": Lazy(".join_token", "join_token", "Manage the tokens for adding hosts"),
-    "keygen": Lazy(".keygen", "keygen", "Generate a gossip encryption key"),
-    "keyring": Lazy(".keyring", "keyring", "Manage gossip encryption keys"),
-    "kv": Lazy(".kv", "kv", "Read and write the KV store"),
-    "leave": Lazy(".join_leave", "leave", "Leave the cluster gracefully and shut down"),
-    "lock": Lazy(".lock", "lock", "Run a command while holding a lock"),
-    "login": Lazy(".login", "login", "Exchange a JWT for an ACL token"),
-    "logout": Lazy(".login", "logout", "Destroy an ACL token created by login"),
-    "lookups": Lazy(".lookups", "lookups", "Show which clients use a service"),
-    "maint": Lazy(".maint", "maint", "Control node or service maintenance mode"),
-    "members": Lazy(".members", "members", "List the members of the cluster"),
-    "migrate": Lazy(".migrate", "migrate", "Migrate a running Consul cluster to svcmesh"),
-    "monitor": Lazy(".monitor", "monitor", "Stream logs from a running agent"),
-    "operator": Lazy(".operator.command", "operator", "Manage Raft peers and autopilot"),
-    "peering": Lazy(".peering", "peering", "List cluster peerings"),
-    "reload": Lazy(".reload", "reload", "Reload the agent's configuration"),
-    "resolve": Lazy(".resolve", "resolve", "Query the agent's DNS and explain the answer"),
-    "routing": Lazy(".routing", "routing", "Manage which instances a service name returns"),
-    "rtt": Lazy(".rtt", "rtt", "Estimate the round-trip time between two nodes"),
-    "services": Lazy(".services", "services", "Register and deregister services"),
-    "session": Lazy(".session", "session", "Manage sessions"),
-    "simulate": Lazy(".simulate", "simulate", "Simulate a cluster under faults"),
-    "snapshot": Lazy(".snapshot.command", "snapshot", "Save, restore and inspect server snapshots"),
-    "template": Lazy(".template", "template", "Render files from services and keys"),
-    "tls": Lazy(".tls", "tls", "Create certificate authorities and certificates"),
-    "validate": Lazy(".validate", "validate", "Validate configuration files"),
-    "version": Lazy(".version", "version", "Print the version"),
-    "why": Lazy(".why", "why", "Explain the state of a node or service"),
-    "watch": Lazy(".watch", "watch", "Watch for changes and run a command"),
+    "Everyday commands": {
+        "agent": Lazy(".agent", "agent", "Run an agent, the process that runs on every host"),
+        "init": Lazy(".init", "init", "Set up this host as part of a secure cluster"),
+        "members": Lazy(".members", "members", "List the members of the cluster"),
+        "services": Lazy(".services", "services", "Register and deregister services"),
+        "doctor": Lazy(".doctor", "doctor", "Diagnose problems in the cluster"),
+        "catalog": Lazy(".catalog", "catalog", "List nodes, services and datacenters"),
+        "why": Lazy(".why", "why", "Explain why a service or node is up or down"),
+        "maint": Lazy(".maint", "maint", "Take a service or node out of DNS for maintenance"),
+        "kv": Lazy(".kv", "kv", "Read and write the KV store"),
+    },
+    "Troubleshooting": {
+        "changes": Lazy(".changes", "changes", "Show recent changes in the cluster"),
+        "resolve": Lazy(".resolve", "resolve", "Query the agent's DNS and explain the answer"),
+        "lookups": Lazy(".lookups", "lookups", "Show which clients use a service"),
+        "find": Lazy(".find", "find", "Search nodes, services and keys"),
+        "monitor": Lazy(".monitor", "monitor", "Stream logs from a running agent"),
+        "consistency": Lazy(
+            ".consistency", "consistency", "Show whether the agents agree on the catalog"
+        ),
+        "rtt": Lazy(".rtt", "rtt", "Estimate the round-trip time between two nodes"),
+        "info": Lazy(".info", "info", "Show the agent's statistics"),
+        "debug": Lazy(".debug", "debug", "Record an archive for a bug report"),
+    },
+    "Traffic and service mesh": {
+        "routing": Lazy(".routing", "routing", "Manage which instances a service name returns"),
+        "intention": Lazy(".intention", "intention", "Allow or deny connections between services"),
+        "connect": Lazy(
+            ".connect.command", "connect", "Run sidecar proxies and manage the mesh CA"
+        ),
+        "config": Lazy(".config", "config", "Manage service mesh configuration entries"),
+        "peering": Lazy(".peering", "peering", "List cluster peerings"),
+    },
+    "Automation": {
+        "template": Lazy(".template", "template", "Render files from services and keys"),
+        "watch": Lazy(".watch", "watch", "Watch for changes and run a command"),
+        "lock": Lazy(".lock", "lock", "Run a command while holding a lock"),
+        "session": Lazy(".session", "session", "Manage the sessions that hold locks"),
+        "event": Lazy(".event", "event", "Send a user event"),
+    },
+    "Cluster operations": {
+        "join": Lazy(".join_leave", "join", "Join the agent to a cluster"),
+        "leave": Lazy(".join_leave", "leave", "Leave the cluster and stop the agent"),
+        "force-leave": Lazy(".join_leave", "force_leave", "Mark a failed member as left"),
+        "reload": Lazy(".reload", "reload", "Reload the agent's configuration"),
+        "validate": Lazy(".validate", "validate", "Validate configuration files"),
+        "snapshot": Lazy(
+            ".snapshot.command", "snapshot", "Save, restore and inspect server snapshots"
+        ),
+        "operator": Lazy(".operator.command", "operator", "Manage Raft peers and autopilot"),
+    },
+    "Security": {
+        "join-token": Lazy(".join_token", "join_token", "Manage the tokens for adding hosts"),
+        "acl": Lazy(".acl", "acl", "Manage ACL tokens, policies and roles"),
+        "login": Lazy(".login", "login", "Exchange a JWT for an ACL token"),
+        "logout": Lazy(".login", "logout", "Destroy an ACL token created by login"),
+        "keygen": Lazy(".keygen", "keygen", "Generate a gossip encryption key"),
+        "keyring": Lazy(".keyring", "keyring", "Manage gossip encryption keys"),
+        "tls": Lazy(".tls", "tls", "Create certificate authorities and certificates"),
+    },
+    "Migration and other tools": {
+        "migrate": Lazy(".migrate", "migrate", "Migrate a running Consul cluster to svcmesh"),
+        "consul-link": Lazy(
+            ".consul_link", "consul_link", "Install svcmesh under the name consul too"
+        ),
+        "simulate": Lazy(".simulate", "simulate", "Simulate a cluster under faults"),
+        "version": Lazy(".version", "version", "Print the version"),
+    },
 }
+"""The commands under the headings of the help, each with the most common first."""
 
 UNSUPPORTED_COMMANDS: Final = {
     "exec": "svcmesh has no remote execution. Instead, run `svcmesh watch -type=event "
@@ -69,10 +100,27 @@ UNSUPPORTED_COMMANDS: Final = {
 }
 """Unsupported Consul commands, with the reason or an alternative."""
 
-ROOT: Final = LazyGroup(
+ALTERNATIVES: Final = {
+    "completion": "-autocomplete-install",
+    "deregister": "services deregister",
+    "dig": "resolve",
+    "health": "doctor",
+    "list": "catalog services",
+    "logs": "monitor",
+    "nodes": "catalog nodes",
+    "register": "services register",
+    "run": "agent",
+    "start": "agent",
+    "status": "doctor",
+    "stop": "leave",
+}
+"""Names that users know from other programs, with the command to suggest."""
+
+ROOT: Final = RootGroup(
     "svcmesh",
     COMMANDS,
+    purpose=PURPOSE,
+    epilog=EPILOG,
     unsupported=UNSUPPORTED_COMMANDS,
-    purpose="Service discovery by gossip.",
-    no_command_status=UNKNOWN_COMMAND_STATUS,
+    alternatives=ALTERNATIVES,
 )

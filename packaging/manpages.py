@@ -8,9 +8,9 @@ from pathlib import Path
 
 import click
 from svcmesh_cli.examples import example_of
-from svcmesh_cli.flags import COMMAND_OPTIONS, HTTP_OPTIONS, GoCommand
+from svcmesh_cli.flags import GoCommand
 from svcmesh_cli.manual import PAGE
-from svcmesh_cli.reference import flags, subcommands, walk
+from svcmesh_cli.reference import subcommands, walk
 from svcmesh_cli.root import ROOT
 
 from svcmesh import __version__
@@ -43,10 +43,8 @@ def paragraphs(text: str) -> str:
 
 
 def options(command: GoCommand) -> Iterator[str]:
-    for section in (COMMAND_OPTIONS, HTTP_OPTIONS):
-        section_flags = flags(command, section)
-        if section_flags:
-            yield f".SS {section}"
+    for section, section_flags in command.sections().items():
+        yield f".SS {section}"
         for flag in section_flags:
             value = "" if flag.kind == "bool" else rf"=\fI{roff(flag.placeholder)}\fR"
             names = ", ".join(rf"\fB{roff(f'-{name}')}\fR{value}" for name in flag.names)
@@ -71,14 +69,18 @@ def page(name: str, summary: str, body: str) -> str:
 
 def main(directory: Path) -> None:
     directory.mkdir(parents=True, exist_ok=True)
-    listed = []
     for name, command in subcommands(ROOT):
         entry = ROOT.entries[name]
         body = "\n".join(
             [*describe(command, f"svcmesh {name}"), ".SH SEE ALSO", r"\fBsvcmesh\fR(1)"]
         )
         (directory / f"svcmesh-{name}.1").write_text(page(f"svcmesh-{name}", entry.summary, body))
-        listed.append(f".TP\n\\fBsvcmesh\\-{roff(name)}\\fR(1)\n{roff(entry.summary)}")
+    listed = []
+    for title, names in ROOT.sections.items():
+        listed.append(f".SS {title}")
+        for name in names:
+            summary = ROOT.entries[name].summary
+            listed.append(f".TP\n\\fBsvcmesh\\-{roff(name)}\\fR(1)\n{roff(summary)}")
     body = "\n".join([".SH DESCRIPTION", OPENING, ".SH COMMANDS", *listed])
     (directory / "svcmesh.1").write_text(page("svcmesh", "service discovery by gossip", body))
 

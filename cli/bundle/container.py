@@ -22,7 +22,7 @@ from svcmesh.lib.startup_signals import STOP_SIGNALS, exit_on_stop_signals
 from ..errors import CommandError
 from ..main import RELOADING_COMMANDS
 from ..output import echo
-from ..root import COMMANDS, UNSUPPORTED_COMMANDS
+from ..root import ROOT, UNSUPPORTED_COMMANDS
 from .data_dirs import find_data_dir
 from .environment import restore_environment
 from .local_config import LOCAL_CONFIG_LINK, is_written, open_local_config, write_local_config
@@ -58,7 +58,7 @@ def plan_command(args: Sequence[str], environ: Mapping[str, str]) -> Plan:
         flags = [*_local_config_flags(environ), *rest[1:]]
         return Plan([first, "agent", *flags], data_dir=find_data_dir(flags, default=None))
     # Commands such as `find` and `watch` are also the names of programs.
-    is_command = first in COMMANDS or first in UNSUPPORTED_COMMANDS
+    is_command = first in ROOT.entries or first in UNSUPPORTED_COMMANDS
     if not is_command and ("/" in first or shutil.which(first)):
         return Plan([first, *rest], is_svcmesh=False)
     return Plan([str(PROGRAMS / "svcmesh"), first, *rest])

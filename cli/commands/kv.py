@@ -28,7 +28,16 @@ EXACT: Final = ("exact", "")
 """Query parameter that preserves key bytes that are not valid UTF-8."""
 ONE_LEVEL: Final = (("keys", ""), ("separator", "/"))
 
-kv: Final = LazyGroup("kv", purpose="Read and write the KV store.")
+kv: Final = LazyGroup(
+    "kv",
+    purpose="Read and write the KV store.",
+    alternatives={
+        "list": "kv get -keys",
+        "ls": "kv get -keys",
+        "read": "kv get",
+        "rm": "kv delete",
+    },
+)
 
 
 @kv.subcommand("Read a key, or the keys under a prefix", arguments="[KEY or PREFIX]")

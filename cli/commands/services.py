@@ -22,8 +22,9 @@ CHECK_INTERVAL_S: Final = 10.0
 
 services: Final = LazyGroup(
     "services",
-    purpose="Manage the local agent's services. To list all services, use `svcmesh catalog`.",
+    purpose="Manage this agent's services. `svcmesh catalog services` lists all services.",
     unsupported=dict.fromkeys(("export", "imported-services"), NO_PEERING),
+    alternatives=dict.fromkeys(("list", "ls"), "catalog services"),
 )
 
 

@@ -38,8 +38,8 @@ SLOW_TO_IMPORT = (
 )  # fmt: skip
 
 
-@pytest.mark.parametrize("args", [(), ("bogus",), ("help",), ("-bogus",)])
-def test_without_a_known_command_usage_goes_to_stderr_and_the_status_is_127(
+@pytest.mark.parametrize("args", [(), ("help",)])
+def test_without_a_command_usage_goes_to_stderr_and_the_status_is_127(
     run: Run, args: tuple[str, ...]
 ) -> None:
     result = run(*args)
@@ -79,8 +79,8 @@ def test_agent_help_lists_setting_flags(run: Run) -> None:
     assert "Port of the HTTP API. -1 disables it. Default: 8500" in " ".join(out.split())
 
 
-@pytest.mark.parametrize("args", [("catalog",), ("catalog", "bogus"), ("services",)])
-def test_a_group_without_a_known_subcommand_is_an_error(run: Run, args: tuple[str, ...]) -> None:
+@pytest.mark.parametrize("args", [("catalog",), ("services",)])
+def test_a_group_without_a_subcommand_is_an_error(run: Run, args: tuple[str, ...]) -> None:
     result = run(*args)
     assert (result.status, result.out) == (1, "")
     assert result.err.startswith(f"Usage: svcmesh {args[0]} <subcommand> [options] [args]")

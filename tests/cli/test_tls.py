@@ -182,4 +182,4 @@ def test_expired_ca_does_not_sign() -> None:
 def test_without_a_subcommand_usage_is_shown(run: Run, args: tuple[str, ...]) -> None:
     result = run("tls", *args)
     assert (result.status, result.out) == (1, "")
-    assert result.err.startswith("Usage: svcmesh tls")
+    assert "Usage: svcmesh tls" in result.err
