@@ -7,7 +7,7 @@ import json
 import os
 import socket
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from typing import IO, Any, Final, TypeAlias
 from urllib.parse import urlencode
@@ -25,7 +25,7 @@ from svcmesh.net.api_connection import (
 )
 from svcmesh.net.http_response import InvalidResponseError
 
-from .errors import ApiError, CommandError
+from .errors import ApiError, CommandError, NoAgentError
 from .flags import HTTP_OPTIONS, NO_PARTITIONS, Flag, FlagGroup
 from .http_connection import CHUNK_BYTES, Connection, Response
 from .output import echo
@@ -38,6 +38,9 @@ TIMEOUT_S: Final = 60.0
 
 LONG_TIMEOUT_S: Final = 600.0
 """Timeout for snapshot transfers, where the agent may work for minutes before it responds."""
+
+PROBE_TIMEOUT_S: Final = 1.0
+"""Timeout for a connection that only tests whether an agent is listening."""
 
 SHOWN_BYTES: Final = 100
 """How much of an unexpected response body an error message quotes."""
@@ -158,6 +161,14 @@ class Client:
         reason = self.filtering.explain(permission)
         if reason and (is_empty or self.filtering is AclFiltering.REPORTED):
             echo(f"Warning: {reason}", err=True)
+
+    def warn_if_no_agent(self) -> None:
+        """Warn if no agent is running. This is for commands that keep waiting for one."""
+        with suppress(ApiError, CommandError), closing(self._connection(PROBE_TIMEOUT_S)) as probe:
+            try:
+                self._open(probe, "GET", "/")
+            except NoAgentError as error:
+                echo(error.advice, err=True)
 
     def is_missing(self, path: str, query: Parameters = ()) -> bool:
         """Return True if a GET request gets a 404 or an empty list. Other errors give False.
@@ -299,7 +310,12 @@ class Client:
         try:
             connection.open()
         except (OSError, ValueError) as error:  # ValueError: invalid -tls-server-name
-            raise self._failure(method, target, self._dial_failure(error)) from error
+            failure = self._failure(method, target, self._dial_failure(error))
+            if isinstance(error, ConnectionRefusedError | FileNotFoundError):
+                access = self._access
+                address = access.socket_path or join_host_port(access.host, access.port)
+                failure = NoAgentError(str(failure), address)
+            raise failure from error
 
     def _connection(self, timeout_s: float) -> Connection:
         try:

@@ -1,5 +1,6 @@
 """Exceptions raised by CLI commands."""
 
+import sys
 from collections.abc import Iterable
 
 
@@ -17,6 +18,26 @@ class FlagError(CommandError):
 
 class ApiError(Exception):
     """An HTTP API request failed. The message follows the format of Consul's client."""
+
+
+class NoAgentError(ApiError):
+    """No process listens at the agent's address. `advice` says so in plain words."""
+
+    def __init__(self, text: str, address: str) -> None:
+        super().__init__(text)
+        service = ", or see `systemctl status svcmesh`" if sys.platform == "linux" else ""
+        self.advice = (
+            f"No agent is listening at {address}. Is the agent running?\n"
+            f"Start it with `svcmesh agent -dev`{service}.\n"
+            "To use an agent at another address, pass -http-addr or set CONSUL_HTTP_ADDR."
+        )
+
+
+def no_agent_advice(error: BaseException | None) -> str:
+    """Return an error suffix if a `NoAgentError` led to `error`, or else ""."""
+    while error is not None and not isinstance(error, NoAgentError):
+        error = error.__cause__ or error.__context__
+    return "" if error is None else f"\n\n{error.advice}"
 
 
 def did_you_mean(given: str, known: Iterable[str], *, dash: str = "") -> str:

@@ -14,7 +14,7 @@ import click
 from svcmesh.lib.golang.formats import parse_bool, parse_duration
 
 from .arguments import IGNORED, Arguments, warn_of_ignored
-from .errors import CommandError, FlagError, did_you_mean
+from .errors import CommandError, FlagError, did_you_mean, no_agent_advice
 from .output import echo
 
 FlagKind: TypeAlias = Literal["text", "bool", "list"]
@@ -138,7 +138,7 @@ def flag(
 
 
 class FlagGroup(NamedTuple):
-    """A parameter default that adds several shared flags and builds one value from them."""
+    """A parameter default that adds the HTTP API flags and builds a client from them."""
 
     flags: Sequence[Flag]
     make: Callable[[Mapping[str, object]], object]
@@ -204,7 +204,7 @@ class GoCommand(click.Command):
             raise self._with_usage(ctx, error) from None
 
     def invoke(self, ctx: click.Context) -> object:
-        """Run the command, appending the usage line to any `FlagError` that it raises."""
+        """Run the command. Append hints to its errors, and the usage line to a `FlagError`."""
         args = ctx.params["args"]
         try:
             if self.arguments is IGNORED:
@@ -219,6 +219,9 @@ class GoCommand(click.Command):
         except CommandError as error:
             error.status = max(error.status, self._failure_status)
             error.text += self._hint_about(args)
+            # Commands without a client, such as `init`, manage agents and give their own advice.
+            if self._flag_groups:
+                error.text += no_agent_advice(error)
             if isinstance(error, FlagError):
                 raise self._with_usage(ctx, error) from None
             raise

@@ -24,10 +24,6 @@ SAME_ROWS_MAX: Final = 5
 LOOP_LAG_MS_USUAL: Final = 250
 CLOCK_DRIFT_MS_USUAL: Final = 500
 _HEADER: Final = ("Node", "Address", "UDP", "TCP", "Datagram", "Encryption", "Problem")
-NO_AGENT: Final = (
-    "Is the agent running? See `systemctl status svcmesh`, or start one with `svcmesh agent -dev`. "
-    "If it listens on another address, pass -http-addr."
-)
 NO_SERVERS: Final = (
     "This agent knows of no server. Service discovery works without servers, but keys, sessions "
     "and locks do not: start an agent with -server -bootstrap-expect=N, or join one."
@@ -50,7 +46,7 @@ def doctor(client: Client = CLIENT, as_json: bool = FORMAT) -> int:
         report: dict[str, Json] = client.read("/v1/agent/doctor", timeout_s=TIMEOUT_S).value
     except ApiError as error:
         # An HTTP error means that an agent is running, so a port conflict is not the cause.
-        port_users = [NO_AGENT, *_port_users()] if isinstance(error.__cause__, OSError) else ()
+        port_users = _port_users() if isinstance(error.__cause__, OSError) else ()
         raise CommandError(
             "\n".join([f"Error diagnosing the cluster: {error}", *port_users])
         ) from None

@@ -151,9 +151,9 @@ def deregister(
             _deregister(client, service_id, failed or _unit_failure(), is_listed=bool(filter))
         except CommandError as error:
             # Continue: an agent with a full disk removes each service, but reports an error.
-            errors.append(error.text)
+            errors.append(error)
     if errors:
-        raise CommandError("\n".join(errors))
+        raise CommandError("\n".join(error.text for error in errors)) from errors[-1]
 
 
 @services.subcommand("List the services exported to cluster peers")

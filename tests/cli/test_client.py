@@ -196,9 +196,9 @@ def test_command_first_checks_that_the_agent_is_reachable(run: Run, args: tuple[
     name, *rest = args
     result = run(name, "-http-addr=127.0.0.1:1", *rest)
     assert (result.status, result.out) == (1, "")
-    assert result.err == (
+    assert result.err.startswith(
         'Error querying Consul agent: Get "http://127.0.0.1:1/v1/agent/self": '
-        "dial tcp 127.0.0.1:1: connect: connection refused\n"
+        "dial tcp 127.0.0.1:1: connect: connection refused\n\nNo agent is listening"
     )
 
 

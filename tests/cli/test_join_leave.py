@@ -52,9 +52,9 @@ def test_leaving_is_confirmed(run: Run, api: StubApi) -> None:
 def test_leaving_without_an_agent_is_an_error(run: Run) -> None:
     result = run("leave", "-http-addr=127.0.0.1:1")
     assert (result.status, result.out) == (1, "")
-    assert result.err == (
+    assert result.err.startswith(
         'Error leaving: Put "http://127.0.0.1:1/v1/agent/leave": '
-        "dial tcp 127.0.0.1:1: connect: connection refused\n"
+        "dial tcp 127.0.0.1:1: connect: connection refused\n\nNo agent is listening"
     )
 
 

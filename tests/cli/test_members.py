@@ -93,9 +93,9 @@ def test_agent_error_is_reported(run: Run, api: StubApi) -> None:
 def test_connection_error_includes_the_request_url(run: Run) -> None:
     result = run("members", "-http-addr=127.0.0.1:1")
     assert (result.status, result.out) == (1, "")
-    assert result.err == (
+    assert result.err.startswith(
         'Error retrieving members: Get "http://127.0.0.1:1/v1/agent/members?segment=_all": '
-        "dial tcp 127.0.0.1:1: connect: connection refused\n"
+        "dial tcp 127.0.0.1:1: connect: connection refused\n\nNo agent is listening"
     )
 
 
