@@ -19,7 +19,7 @@ from ..groups import LazyGroup
 from ..inputs import read_input
 from ..output import echo, print_raw
 from ..response_schemas import NAMES
-from ..tables import print_json
+from ..tables import FORMAT, print_json
 
 F = TypeVar("F", bound=Callable[..., object])
 
@@ -49,30 +49,40 @@ def get(
     keys: bool = flag("List the keys under the prefix, without their values."),
     recurse: bool = flag("Show all keys under the prefix, with their values."),
     separator: str | None = flag("With -keys, list keys only up to this separator. Default: /."),
+    as_json: bool = FORMAT,
 ) -> None:
-    """Read the value of a key, or the keys under a prefix."""
+    """Read the value of a key, or the keys under a prefix.
+
+    -format=json prints the key as the HTTP API does, with its value in base64. With -recurse or
+    -keys, it prints a list.
+    """
     check_arguments(args, most=1)
     key = _without_slash(args[0] if args else "")
-    if not key and not (recurse or keys):
+    is_listing = recurse or keys
+    if not key and not is_listing:
         raise CommandError("Error! Missing KEY argument")
     try:
         if keys:
             query = [("keys", ""), ("separator", "/" if separator is None else separator), EXACT]
-            names = client.get(key_path(key), query, NAMES)
-            client.warn_of_acls(keys_permission(key), is_empty=not names)
-            for name in names:
-                print_raw(name.encode(errors="surrogateescape"))
-            return
-        query = [("recurse", "")] if recurse else []
-        found = client.get(key_path(key), [*query, EXACT] if recurse or detailed else query)
+            found = client.get(key_path(key), query, NAMES)
+        else:
+            query = [("recurse", "")] if recurse else []
+            shows_names = recurse or detailed or as_json
+            found = client.get(key_path(key), [*query, EXACT] if shows_names else query)
     except NotFoundError:
-        if keys or recurse:
-            client.warn_of_acls(keys_permission(key), is_empty=True)
-            return
-        raise CommandError(f"Error! No key exists at: {key}") from None
+        if not is_listing:
+            raise CommandError(f"Error! No key exists at: {key}") from None
+        found = []
     except ApiError as error:
         raise CommandError(f"Error querying Consul agent: {error}") from None
     client.warn_of_acls(keys_permission(key), is_empty=not found)
+    if as_json:
+        print_json(found if is_listing else next(iter(found), None))
+        return
+    if keys:
+        for name in found:
+            print_raw(name.encode(errors="surrogateescape"))
+        return
     for number, entry in enumerate(found):
         value = (entry["Value"] or "").encode() if base64 else _value(entry)
         if detailed:

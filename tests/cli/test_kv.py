@@ -254,3 +254,17 @@ def test_error_names_the_operation_when_the_agent_is_down(
     assert (result.status, result.out) == (1, "")
     assert result.err.startswith(text)
     assert "connection refused" in result.err
+
+
+def test_get_prints_json(run: Run, api: StubApi) -> None:
+    def printed(*args: str) -> object:
+        return json.loads(run("kv", "get", "-format=json", *args).out)
+
+    found = {"Key": "a", "Value": "/w==", "Flags": 3}
+    api.answer("/v1/kv/a", [found])
+    assert printed("a") == found
+    assert printed("-recurse", "a") == [found]
+    api.answer("/v1/kv/a", ["a"])
+    assert printed("-keys", "a") == ["a"]
+    assert printed("-recurse", "none") == printed("-keys", "none") == []
+    assert run("kv", "get", "-format=json", "none").status == 1

@@ -155,3 +155,10 @@ def test_autopilot_state_explains_a_404_from_consul_servers(run: Run, api: StubA
     result = run("operator", "autopilot", "state", f"-http-addr={api.address}")
     assert result.status == 1
     assert "use `svcmesh migrate status`" in result.err
+
+
+def test_list_peers_prints_json(run: Run, api: StubApi) -> None:
+    server = {"Node": "s1", "ID": "a", "Address": "10.0.0.1:8300", "ProtocolVersion": "3"}
+    servers = [{**server, "Leader": True, "Voter": True}]
+    api.answer("/v1/operator/raft/configuration", {"Servers": servers, "Index": 1})
+    assert json.loads(run("operator", "raft", "list-peers", "-format=json").out) == servers

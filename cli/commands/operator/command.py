@@ -99,7 +99,7 @@ autopilot: Final = LazyGroup(
 
 
 @raft.subcommand("List the Raft peers", arguments=IGNORED)
-def list_peers(client: Client = READER) -> None:
+def list_peers(client: Client = READER, as_json: bool = FORMAT) -> None:
     """List the Raft peers, as reported by the leader or, with -stale, by any server."""
     try:
         found = client.get("/v1/operator/raft/configuration")
@@ -107,6 +107,10 @@ def list_peers(client: Client = READER) -> None:
         text = f"Error getting peers: Failed to retrieve raft configuration: {error}"
         more = ". Use -stale to query any server" if NO_LEADER in str(error) else ""
         raise CommandError(text + (more or _leader_hint(client))) from None
+    show(found["Servers"], _show_peers, as_json=as_json)
+
+
+def _show_peers(servers: list[dict[str, Json]]) -> None:
     rows = [
         (
             server["Node"],
@@ -116,7 +120,7 @@ def list_peers(client: Client = READER) -> None:
             "true" if server["Voter"] else "false",
             server["ProtocolVersion"],
         )
-        for server in found["Servers"]
+        for server in servers
     ]
     echo(table(("Node", "ID", "Address", "State", "Voter", "RaftProtocol"), rows))
 
