@@ -18,6 +18,11 @@ def echo(text: str = "", *, err: bool = False) -> None:
     click.echo(replace_unprintable(text.replace("\r\n", "\n")).encode(), err=err)
 
 
+def echo_lines(*lines: str) -> None:
+    """Print each string as exactly one line, so that a line break in a name cannot forge a line."""
+    echo("\n".join(replace_unprintable(line, keep="\t") for line in lines))
+
+
 def uses_color() -> bool:
     """Return True if standard output is a terminal that should get colors."""
     is_wanted = not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"

@@ -6,7 +6,7 @@ from svcmesh.lib.phrases import format_count, join_truncated
 
 from ..client import CLIENT, Client, Json, failing
 from ..flags import command
-from ..output import echo
+from ..output import echo, echo_lines
 from ..tables import FORMAT, print_table, show
 from ..times import age, age_s, since
 
@@ -43,9 +43,9 @@ def _is_propagating(found: dict[str, Json]) -> bool:
 
 
 def _print(found: dict[str, Json]) -> None:
-    echo(_summary(found))
+    echo_lines(_summary(found))
     if names := found.get("Unreachable"):
-        echo(f"Not compared, because unreachable: {join_truncated(names, NAMES_SHOWN)}")
+        echo_lines(f"Not compared, because unreachable: {join_truncated(names, NAMES_SHOWN)}")
     if found["Peers"]:
         echo()
         print_table(_HEADER, [_row(peer) for peer in found["Peers"]])

@@ -7,7 +7,7 @@ from ..arguments import ANY_NUMBER, Arguments
 from ..client import READER, Client, Json, failing
 from ..errors import CommandError
 from ..flags import command, flag
-from ..output import echo
+from ..output import echo, echo_lines
 from ..tables import FORMAT, print_json, print_table
 
 NO_MATCH_STATUS: Final = 1
@@ -47,7 +47,7 @@ def find(
     if found:
         print_table(_HEADER, [_row(result) for result in found])
     for result in actions:
-        echo(f"{result['Name']}: {_command(result)}")
+        echo_lines(f"{result['Name']}: {_command(result)}")
     shown = {kind: sum(result["Kind"] == kind for result in found) for kind in response["Totals"]}
     for kind, total in response["Totals"].items():
         if total > shown[kind]:

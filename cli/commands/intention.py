@@ -10,7 +10,7 @@ from ..client import READER, Client, Json, failing
 from ..errors import ApiError, CommandError
 from ..flags import flag, key_value_pairs, reject_empty_arguments
 from ..groups import LazyGroup
-from ..output import echo
+from ..output import echo, echo_lines
 from ..tables import FORMAT, print_table, show
 from ..times import age
 
@@ -81,7 +81,7 @@ def match(
     with failing("Error matching the connection"):
         found = client.get(f"{PATH}/match", [("by", by), ("name", args[0])])
     for entry in next(iter(found.values()), None) or ():
-        echo(_line(entry))
+        echo_lines(_line(entry))
 
 
 @intention.subcommand("Show an intention", arguments="SRC DST | ID")
@@ -98,7 +98,7 @@ def get(args: tuple[str, ...], client: Client = READER) -> None:
     ]
     for label, value in rows:
         if value:
-            echo(f"{label + ':':<14}{value}")
+            echo_lines(f"{label + ':':<14}{value}")
 
 
 @intention.subcommand("List all intentions")
@@ -192,9 +192,9 @@ def _print_seen_pair(pair: Json) -> None:
     line = f"{pair['Source'] or '(unknown)'} => {pair['Destination']}"
     if pair["Calls"]:
         line += f"  {format_count(pair['Calls'], 'connection')}, last {age(pair['Last'])} ago"
-    echo(line)
+    echo_lines(line)
     for denial in pair["Refused"]:
-        echo(f"  {describe_denial(denial)}")
+        echo_lines(f"  {describe_denial(denial)}")
 
 
 def describe_denial(denial: Json) -> str:

@@ -17,7 +17,7 @@ from ..errors import ApiError, CommandError, FlagError
 from ..flags import check_arguments, flag
 from ..groups import LazyGroup
 from ..inputs import read_input
-from ..output import echo, print_raw
+from ..output import echo, echo_lines, print_raw
 from ..response_schemas import NAMES
 from ..tables import FORMAT, print_json
 
@@ -225,7 +225,7 @@ def import_(
             query = [("flags", str(flags))] if flags else []
             failure = f"Error! Failed writing data for key {key}"
             _write(client, key, query, data, failure=failure)
-            echo(f"Imported: {key}")
+            echo_lines(f"Imported: {key}")
 
 
 def _parse_export(text: bytes) -> list[tuple[str, int, str]]:

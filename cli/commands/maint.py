@@ -7,7 +7,7 @@ from svcmesh.lib.golang.urls import path_segment
 from ..client import CLIENT, Client, Json, failing, get_agent_self
 from ..errors import CommandError, FlagError
 from ..flags import command, flag, reject_empty
-from ..output import echo
+from ..output import echo, echo_lines
 from ..tables import FORMAT, print_json
 
 NODE_CHECK_ID: Final = "_node_maintenance"
@@ -101,6 +101,6 @@ def _show(node_name: str, checks: dict[str, Json], *, as_json: bool) -> None:
         print_json({"Node": nodes[0] if nodes else None, "Services": services})
         return
     for node in nodes:
-        echo(f"Node:\n  Name:   {node['Name']}\n  Reason: {node['Reason']}\n")
+        echo_lines("Node:", f"  Name:   {node['Name']}", f"  Reason: {node['Reason']}", "")
     for service in services:
-        echo(f"Service:\n  ID:     {service['ID']}\n  Reason: {service['Reason']}\n")
+        echo_lines("Service:", f"  ID:     {service['ID']}", f"  Reason: {service['Reason']}", "")

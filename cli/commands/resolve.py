@@ -22,7 +22,7 @@ from svcmesh.routing.reasons import address_reason, check_reason, has_ip_address
 from ..client import CLIENT, Client, ForbiddenError, Json, NotFoundError, failing, get_agent_self
 from ..errors import ApiError, CommandError
 from ..flags import command
-from ..output import echo
+from ..output import echo_lines
 from ..tables import FORMAT, show, table
 from .routing import describe_policy
 
@@ -137,7 +137,7 @@ def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORM
         ],
         "Notes": [*notes, *_cname_notes(reply, settings)],
     }  # fmt: skip
-    show(found, lambda found: echo("\n".join(_report_lines(found))), as_json=as_json)
+    show(found, lambda found: echo_lines(*_report_lines(found)), as_json=as_json)
 
 
 def _question(args: Sequence[str], domain: str) -> tuple[str, str]:
@@ -435,7 +435,7 @@ def _report_lines(found: Json) -> Iterator[str]:
         rows = [
             (row["Name"], str(row["TTL"]), row["Type"], row["Data"]) for row in found["Answers"]
         ]
-        yield table(("Name", "TTL", "Type", "Data"), rows)
+        yield from table(("Name", "TTL", "Type", "Data"), rows).splitlines()
     if found["Routing"]:
         yield ""
         yield from describe_policy(found["Routing"])
@@ -445,7 +445,7 @@ def _report_lines(found: Json) -> Iterator[str]:
             (row["ServiceID"] or "-", row["Node"], row["Address"], "; ".join(row["Reasons"]) or "-")
             for row in found["Instances"]
         ]
-        yield table(("Instance", "Node", "Address", "Left out because"), shown)
+        yield from table(("Instance", "Node", "Address", "Left out because"), shown).splitlines()
     if found["Notes"]:
         yield ""
         yield from found["Notes"]

@@ -13,7 +13,7 @@ from ..client import READER, Client, failing, require_local_datacenter
 from ..errors import ApiError, CommandError
 from ..flags import flag, key_value_pairs, reject_empty, reject_empty_arguments
 from ..groups import LazyGroup
-from ..output import echo
+from ..output import echo, echo_lines
 from ..tables import FORMAT, print_json
 from .peering import NO_PEERING
 
@@ -90,7 +90,7 @@ def register(
     for service, body in bodies:
         with failing(f'Error registering service "{service}"'):
             client.send("PUT", "/v1/agent/service/register", body=body)
-        echo(f"Registered service: {service}")
+        echo_lines(f"Registered service: {service}")
         for warning in _warnings(body):
             echo(f"Warning: {warning}", err=True)
 
@@ -132,7 +132,7 @@ def deregister(
             raise CommandError("-node requires -id.")
         with failing(f'Error deregistering service "{id}"'):
             client.send("PUT", f"/v1/node/deregister/{path_segment(node)}", [("service", id)])
-        echo(f"Deregistered service: {id} on {node}")
+        echo_lines(f"Deregistered service: {id} on {node}")
         return
     require_local_datacenter(client)
     if args:
@@ -143,7 +143,7 @@ def deregister(
         ids = _matching_ids(client, filter) if filter else [str(id)]
     if dry_run:
         for service_id in ids:
-            echo(f"Would deregister service: {service_id}")
+            echo_lines(f"Would deregister service: {service_id}")
         return
     errors = []
     for service_id in ids:
@@ -184,7 +184,7 @@ def _deregister(client: Client, service_id: str, failure: str, *, is_listed: boo
             [("failed", failure)] if failure else [],
         )
     # Standard output and the exit code are the same as in Consul, because scripts rely on them.
-    echo(f"Deregistered service: {service_id}")
+    echo_lines(f"Deregistered service: {service_id}")
     if is_missing:
         text = f'Nothing was deregistered: this agent has no service with the ID "{service_id}".'
         echo(f"{text}{_deregistration_hint(client, service_id)}", err=True)

@@ -12,7 +12,7 @@ from ..client import READER, Client, Json, failing
 from ..errors import CommandError
 from ..flags import flag, only_argument
 from ..groups import LazyGroup
-from ..output import echo
+from ..output import echo, echo_lines
 from ..tables import FORMAT, print_table, show
 
 NONE: Final = "-"
@@ -112,7 +112,7 @@ def _print(entry: dict[str, Json]) -> None:
         ("CreateIndex", str(entry["CreateIndex"])),
         ("ModifyIndex", str(entry["ModifyIndex"])),
     ):
-        echo(f"{label:<13}{value}")
+        echo_lines(f"{label:<13}{value}")
 
 
 def _print_all(found: list[dict[str, Json]]) -> None:

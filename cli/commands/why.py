@@ -11,7 +11,7 @@ from svcmesh.lib.phrases import join_truncated
 from ..client import CLIENT, Client, ForbiddenError, Json, NotFoundError, failing
 from ..errors import CommandError
 from ..flags import command, flag
-from ..output import echo
+from ..output import echo_lines
 from ..tables import FORMAT, print_json, show
 from ..terminal import Line, print_lines
 from ..times import age, age_s, parse_timestamp, since
@@ -65,7 +65,7 @@ def why(
         lines = list(service_report(found))
     else:
         lines = list(_former_report(args[0], found))
-    show(found, lambda _: echo("\n".join(lines)), as_json=as_json)
+    show(found, lambda _: echo_lines(*lines), as_json=as_json)
     if not as_json and (problems := found.get("Problems")):
         print_lines([Line(), *problem_lines(problems, authors_of(client, problems))])
     return None
@@ -87,17 +87,17 @@ def _explain_connection(client: Client, source: str, destination: str, *, as_jso
     if intention is not None:
         pair = f"{intention['SourceName']} => {intention['DestinationName']}, {intention['Action']}"
         reason = f"intention {intention['ID']} ({pair}), {since(intention['UpdatedAt'])}"
-    echo(f"{source} {'may' if found['Allowed'] else 'may not'} call {destination}: {reason}")
+    echo_lines(f"{source} {'may' if found['Allowed'] else 'may not'} call {destination}: {reason}")
     if change := last_intention_change(client, source, destination):
-        echo(f"  {change}")
+        echo_lines(f"  {change}")
     # Older agents do not send this field.
     if nodes := found.get("UnreachableNodes"):
-        echo(
+        echo_lines(
             f"  This may not be in effect on {join_truncated(nodes, NODES_SHOWN)}: a node that "
             "cannot reach the servers keeps enforcing the intentions that it last received."
         )
     for denial in found["Refused"]:
-        echo(f"  {describe_denial(denial)}")
+        echo_lines(f"  {describe_denial(denial)}")
     return status
 
 

@@ -288,6 +288,29 @@ def test_control_characters_are_replaced_on_terminals_and_in_pipes(
         assert not {"\x1b", "\x9b"} & {*result.out, *result.err}
 
 
+@pytest.mark.parametrize(
+    "line",
+    [
+        "catalog services",
+        "catalog services -tags",
+        "services deregister -filter=x",
+        "services deregister -filter=x -dry-run",
+        "maint",
+    ],
+)
+def test_line_break_in_a_name_does_not_start_a_line(run: Run, api: StubApi, line: str) -> None:
+    name = "web\nforged"
+    api.answer("/v1/catalog/services", {name: [name]})
+    api.answer("/v1/agent/services", {name: {"ID": name, "Service": name}})
+    api.answer("/v1/agent/service/deregister/web%0Aforged", "")
+    api.answer("/v1/agent/self", {"Config": {"Datacenter": "dc1"}})
+    check = {"ServiceID": name, "Notes": name}
+    api.answer("/v1/agent/checks", {f"_service_maintenance:{name}": check})
+    result = run(*line.split())
+    assert "web?forged" in result.out, result
+    assert name not in result.out
+
+
 def test_json_and_raw_values_are_printed_unchanged(run: Run, api: StubApi) -> None:
     api.answer("/v1/catalog/services", {ESCAPE_TEXT: []})
     assert json.loads(run("catalog", "services", "-format=json").out) == {ESCAPE_TEXT: []}

@@ -197,3 +197,8 @@ def test_from_names_the_nodes_that_may_enforce_older_intentions(run: Run, api: S
     found = {"Allowed": False, "Intention": None, "Refused": [], "UnreachableNodes": ["n2"]}
     api.answer("/v1/connect/intentions/why", found)
     assert "This may not be in effect on n2" in run("why", "-from=web", "db").out
+
+
+def test_line_break_in_a_name_does_not_start_a_line(run: Run, api: StubApi) -> None:
+    api.answer("/v1/agent/why/n7", {**FOUND, "Node": "n7\nforged"})
+    assert run("why", "n7").out.startswith("n7?forged has failed")

@@ -11,7 +11,7 @@ from svcmesh.lib.golang.urls import path_segment
 from ...client import READ_FLAGS, Json, client_from_flags, failing
 from ...errors import ApiError, CommandError
 from ...flags import Flag, FlagGroup
-from ...output import echo
+from ...output import echo, echo_lines
 from ...tables import FORMAT, print_json
 from .kinds import GRANT_FIELDS, POLICY, ROLE, TOKEN, Lines, RecordKind
 
@@ -144,7 +144,7 @@ class Records:
             return
         for number, record in enumerate(found):
             if kind.title:
-                echo(f"{record[kind.title]}:")
+                echo_lines(f"{record[kind.title]}:")
                 rest = [
                     (label, value) for label, value in kind.lines(record) if label != kind.title
                 ]
