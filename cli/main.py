@@ -61,12 +61,14 @@ def main(argv: Sequence[str] | None = None) -> int:
         args = ["version"]
     try:
         require_one_release(Path(__file__).parents[1])
+        command: click.Command = ROOT
+        name = "svcmesh"
         if args and args[0] in AUTOCOMPLETE_FLAGS:
-            from .completion import install, uninstall
+            from .completion import autocomplete_install, autocomplete_uninstall
 
-            (uninstall if "uninstall" in args[0] else install)(Path.home())
-            return 0
-        status = ROOT.main(args, prog_name="svcmesh", standalone_mode=False)
+            name += f" {args.pop(0)}"
+            command = autocomplete_uninstall if "uninstall" in name else autocomplete_install
+        status = command.main(args, prog_name=name, standalone_mode=False)
         sys.stdout.flush()
     except CommandError as error:
         echo(error.text, err=True)

@@ -4,7 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.conftest import Run
+from cli.completion import _SERVICE_LISTS
+from cli.reference import walk
+from cli.root import ROOT
+from tests.cli.conftest import Run, StubApi
 
 
 def completed(
@@ -55,6 +58,39 @@ def test_text_after_the_cursor_is_ignored(run: Run, monkeypatch: pytest.MonkeyPa
     assert completed(run, monkeypatch, "svcmesh wa -type=nodes", point=10) == ["watch"]
 
 
+@pytest.mark.parametrize(
+    ("line", "words"),
+    [
+        ("svcmesh why ", ["db", "web"]),
+        ("svcmesh why -service w", ["web"]),
+        ("svcmesh why -format ", []),
+        ("svcmesh intention create web d", ["db"]),
+        ("svcmesh catalog nodes -service w", ["web"]),
+        ("svcmesh maint -enable -service=w", ["web-1"]),
+        ("svcmesh maint -enable ", []),
+        ("svcmesh why -http-addr=127.0.0.1:1 ", []),
+        ("svcmesh why -http-addr 127.0.0.1:1 ", []),
+        ("svcmesh why -token-file=/dev/null w", ["web"]),
+    ],
+)
+def test_service_names_are_completed_if_the_shell_cannot_misread_them(
+    run: Run, api: StubApi, monkeypatch: pytest.MonkeyPatch, line: str, words: list[str]
+) -> None:
+    api.answer("/v1/catalog/services", {"web": [], "db": [], "w;id": [], "w\nx": [], "-x": []})
+    api.answer("/v1/agent/services", {"web-1": {"ID": "web-1", "Service": "web"}})
+    assert completed(run, monkeypatch, line) == words
+
+
+def test_service_lists_name_existing_commands_and_flags() -> None:
+    commands = dict(walk(ROOT, "svcmesh"))
+    for key in _SERVICE_LISTS:
+        path, _, name = key.partition(" -")
+        command = commands[f"svcmesh {path}"]
+        assert (
+            (name,) in [flag.names for flag in command.flags] if name else command.arguments.usage
+        )
+
+
 @pytest.fixture
 def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setenv("HOME", str(tmp_path))
@@ -80,3 +116,11 @@ def test_install_fails_without_a_shell_rc_file(run: Run, home: Path) -> None:
     result = run("-autocomplete-install")
     assert result.status == 1
     assert result.err.startswith("Error installing autocomplete: no .bashrc or .zshrc in ")
+
+
+def test_install_names_the_changed_file_and_its_help_changes_none(run: Run, home: Path) -> None:
+    (home / ".bashrc").write_text("")
+    assert "adds one line to ~/.bashrc" in run("-autocomplete-install", "-help").out
+    assert run("-autocomplete-uninstall").out == ""
+    assert (home / ".bashrc").read_text() == ""
+    assert str(home / ".bashrc") in run("-autocomplete-install").out
