@@ -1,12 +1,22 @@
 """The text that an agent prints at startup, before its log."""
 
+from collections.abc import Iterator
+
 from svcmesh import __version__
 from svcmesh.agent.agent import Agent
+from svcmesh.config import AgentConfig
+from svcmesh.config.net_settings import http_listeners
+from svcmesh.lib.golang.formats import join_host_port
+from svcmesh.net.api_connection import DEFAULT_ADDRESS
+from svcmesh.net.http.listeners import TcpAddress
 from svcmesh.revision import revision
 
 
 def banner(agent: Agent) -> str:
-    """Return the startup banner with the agent's identity and addresses, in Consul's format."""
+    """Return the startup banner with the agent's identity and addresses, in Consul's format.
+
+    In development mode, it omits what does not apply, and shows how to try the agent.
+    """
     config = agent.config
     ports = config.ports
     wan = f", WAN: {ports.serf_wan}" if config.server and ports.serf_wan > 0 else ""
@@ -16,18 +26,53 @@ def banner(agent: Agent) -> str:
         "TLS-Incoming": config.tls.internal_rpc.verify_incoming,
     }
     clients = " ".join(dict.fromkeys(config.http_addrs + config.dns_addrs))
+    client_ports = ", ".join(
+        f"{name}: {port}"
+        for name, port in (("HTTP", ports.http), ("HTTPS", ports.https), ("DNS", ports.dns))
+        if port > 0 or not config.dev
+    )
+    mode = f"Bootstrap: {str(config.bootstrap).lower()}"
+    if config.dev:
+        mode = "development mode"
     rows = {
         "Version": f"'{__version__}'",
         "Revision": f"'{revision()}'",
         "Node ID": f"'{agent.parts.node_id}'",
         "Node name": f"'{config.node_name}'",
         "Datacenter": f"'{config.datacenter}'",
-        "Server": f"{str(config.server).lower()} (Bootstrap: {str(config.bootstrap).lower()})",
-        "Client Addr": f"[{clients}] (HTTP: {ports.http}, HTTPS: {ports.https}, DNS: {ports.dns})",
+        "Server": f"{str(config.server).lower()} ({mode})",
+        "Client Addr": f"[{clients}] ({client_ports})",
         "Cluster Addr": f"{config.advertise_addr} (LAN: {ports.serf_lan}{wan})",
         "Encrypt": ", ".join(
             f"{label}: {str(is_so).lower()}" for label, is_so in encrypted.items()
         ),
     }
-    lines = [f"{label:>18}: {value}" for label, value in rows.items()]
+    lines = _aligned(rows)
+    if config.dev and (steps := dict(first_steps(config))):
+        lines += ["", "==> Try it:", *_aligned(steps)]
     return "\n".join([*lines, "", "==> Log data will now stream in as it occurs:", ""])
+
+
+def first_steps(config: AgentConfig) -> Iterator[tuple[str, str]]:
+    """Yield the labeled URL and commands that reach this agent from its own host."""
+    tcp = (one for one in http_listeners(config) if isinstance(one, TcpAddress))
+    if (http := next(tcp, None)) is not None:
+        address = join_host_port(_reachable(http.host), http.port)
+        url = f"{'https' if http.is_tls else 'http'}://{address}"
+        if config.ui_config.enabled:
+            yield "Web UI", f"{url}/ui/"
+        flag = "" if url == f"http://{DEFAULT_ADDRESS}" else f" -http-addr={url}"
+        yield "Command line", f"svcmesh members{flag}"
+    if config.ports.dns > 0 and config.dns_addrs:
+        # Every server registers the service `consul`, so this name exists from the start.
+        name = f"consul.service.{config.domain.strip('.')}"
+        yield "DNS", f"dig @{_reachable(config.dns_addrs[0])} -p {config.ports.dns} {name}"
+
+
+def _reachable(host: str) -> str:
+    """Return loopback for a wildcard address, and any other address unchanged."""
+    return {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)  # noqa: S104 -- not bound
+
+
+def _aligned(rows: dict[str, str]) -> list[str]:
+    return [f"{label:>18}: {value}" for label, value in rows.items()]

@@ -1,12 +1,21 @@
 """The agent process: startup output, signal handling and exit status."""
 
 import json
+import re
 import signal
+import subprocess
 from pathlib import Path
 
 import pytest
 
-from tests.interop.processes import PATIENCE_S, Svcmesh, killed_on_exit, running, wait_until
+from tests.interop.processes import (
+    PATIENCE_S,
+    Svcmesh,
+    killed_on_exit,
+    require_program,
+    running,
+    wait_until,
+)
 
 pytestmark = pytest.mark.interop
 
@@ -25,6 +34,18 @@ def test_startup_banner_shows_identity_and_addresses(tmp_path: Path) -> None:
     assert rows["Client Addr"] == "[127.0.24.2] (HTTP: 8500, HTTPS: -1, DNS: 8600)"
     assert rows["Cluster Addr"] == "127.0.24.2 (LAN: 8301)"
     assert rows["Encrypt"] == "Gossip: true, TLS-Outgoing: false, TLS-Incoming: false"
+
+
+def test_dev_banner_has_a_working_dig_command_and_stays_json(tmp_path: Path) -> None:
+    with running(Svcmesh("n1", "127.0.24.2", tmp_path, "-dev", "-log-json")) as agent:
+        wait_until(lambda: "agent running!" in agent.output(), what=agent.output)
+        text = "\n".join(json.loads(line)["@message"] for line in agent.output().splitlines())
+        dig = [require_program("dig"), *re.findall(r"DNS: dig (.*)", text)[0].split(), "+short"]
+        wait_until(
+            lambda: subprocess.check_output(dig, text=True) == "127.0.24.2\n", what=agent.output
+        )
+    assert "Web UI: http://127.0.24.2:8500/ui/" in text
+    assert "HTTPS: -1" not in text
 
 
 def test_all_startup_output_is_json_with_log_json(tmp_path: Path) -> None:
