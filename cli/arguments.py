@@ -1,7 +1,7 @@
 """Positional arguments, and whether flags can follow them.
 
-Go's flag parser, and therefore Consul's, stops at the first argument. svcmesh also accepts flags
-after arguments, except where a command line that is valid in Consul would change its meaning.
+Consul stops parsing flags at the first argument. svcmesh also accepts flags after arguments, except
+where a command line that is valid in Consul would change its meaning.
 """
 
 import sys
@@ -35,7 +35,7 @@ class Arguments(NamedTuple):
 
 
 IGNORED: Final = Arguments(literal_max=ANY_NUMBER)
-"""For a command that has no arguments and only reads: it ignores them, as in Consul, and warns."""
+"""Makes a read-only command ignore all arguments, as in Consul, but with a warning."""
 
 
 def warn_of_ignored(args: Sequence[str]) -> None:

@@ -21,7 +21,7 @@ class ApiError(Exception):
 
 
 class NoAgentError(ApiError):
-    """No process listens at the agent's address. `advice` says so in plain words."""
+    """No process listens at the agent's address. `advice` tells the user what to do."""
 
     def __init__(self, text: str, address: str) -> None:
         super().__init__(text)

@@ -24,7 +24,7 @@ def completed(
     ("line", "words"),
     [
         ("svcmesh wat", ["watch"]),
-        ("svcmesh catalog ", ["datacenters", "nodes", "services"]),
+        ("svcmesh catalog ", ["datacenters", "import", "nodes", "services"]),
         ("svcmesh catalog n", ["nodes"]),
         ("svcmesh members -st", ["-status"]),
         ("svcmesh members --det", ["--detailed"]),
