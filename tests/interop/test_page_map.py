@@ -195,8 +195,9 @@ def test_narrow_token_sees_only_its_hosts_and_not_the_failing_service(cluster, v
     cluster.put(cluster.app2, "agent/check/pass/service:db")
 
 
-def test_anonymous_banner_appears_only_while_nothing_is_readable(cluster, visit):
+def test_anonymous_banner_appears_only_on_an_empty_first_page(cluster, visit):
     visit(token="").wait_for("You are browsing anonymously", "Your token cannot read any host")
+    assert "anonymously" not in visit("dc1/nodes", token="").wait_for("cannot read any host")
     anonymous = "acl/token/00000000-0000-0000-0000-000000000002"
     cluster.put(cluster.server, anonymous, Policies=[{"Name": "narrow"}])
     wait_until(lambda: cluster.app1.http("/v1/catalog/nodes"), what="the policy applies")

@@ -8,7 +8,7 @@ const META = "meta.";
 
 const metaOf = ({ Meta: meta }, key) => (meta && Object.hasOwn(meta, key) ? meta[key] : "");
 
-/** Consul has no zones before 1.17, so many clusters keep them in the node metadata. */
+/** Clusters that predate Consul's `locality` often keep their zones in the node metadata. */
 export const zoneOf = (host) => host.Zone || metaOf(host, "zone");
 
 /** The built-in groupings by their name in the URL. `valueOf` returns a host's group, or nothing. */

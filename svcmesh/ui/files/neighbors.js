@@ -10,7 +10,7 @@ import { symbol } from "./tiles.js";
 const ROOMY_MAX = 6;
 const SERVERS_SHOWN = 7;
 
-/** Render the datacenters other than the page's, by name so that they keep their places. */
+/** Render all datacenters except the selected one, sorted by name so that they keep their places. */
 export function neighbors({ dc, isHere, about }, overview) {
   // If no server answers, only the names are known. `about` is too old to supply the rest.
   const all = new Map(about.datacenters.map(({ Name }) => [Name, { Name }]));
