@@ -2,8 +2,8 @@
 
     python -m bench.ui.map --hosts 5000 --seconds 30
 
-One real server has stand-ins for the other hosts (`fleet.py`). Ten hosts a second change: half of
-them fail or recover, and in the others a check does. Both pages with a map are measured, first with
+One real server has stand-ins for the other hosts (`fleet.py`). Every second, five hosts and five
+health checks fail or recover. Both pages with a map are measured, first with
 few problems and then with a third of the hosts failed.
 
 A tab's cost is the agent's CPU usage with the tab minus that without it. The browser's time for a
