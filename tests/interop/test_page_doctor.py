@@ -1,0 +1,40 @@
+"""The web UI's diagnostics dialog, in Chromium."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from tests.interop.browser import Browser
+from tests.interop.processes import Svcmesh, killed_on_exit, wait_until
+
+pytestmark = pytest.mark.interop
+
+
+def member(number: int, *, is_tested: bool) -> dict[str, object]:
+    problem = f"has failed (dial tcp 10.0.0.{number}:8301: i/o timeout)"
+    fields = {"Node": f"gone{number}", "Failed": True, "UdpRttMs": None, "Problems": [problem]}
+    return {**fields, "Tested": is_tested}
+
+
+def test_dialog_groups_failed_members_and_counts_the_untested_ones(tmp_path: Path) -> None:
+    agent = Svcmesh("n1", "127.0.173.1", tmp_path, "-ui")
+    with killed_on_exit(agent), Browser(tmp_path) as browser:
+        agent.wait_until_up()
+        members = [member(number, is_tested=number < 16) for number in range(40)]
+        report = json.dumps({**agent.http("/v1/agent/doctor"), "Members": members})
+        page = browser.open(f"http://{agent.address}:8500/ui/dc1/nodes")
+        page.wait_for("Diagnose")
+        page.run(
+            f"""const real = fetch;
+            window.fetch = async (url, ...rest) => String(url).includes("/agent/doctor")
+                ? Response.json({report})
+                : real(url, ...rest);
+            null"""
+        )
+        page.click("Diagnose")
+        wait_until(
+            lambda: "24 members not tested (24 failed)" in page.text("dialog"), what="report"
+        )
+        assert page.text("dialog").count("has failed") == 1
+        assert "gone0 and 15 more" in page.text("dialog")
