@@ -132,6 +132,21 @@ def test_client_that_contacts_two_clusters_at_once_joins_only_one(cluster):
     assert_apart(cluster, production, staging, seconds=40)
 
 
+@slow
+def test_client_that_redials_one_cluster_while_it_joins_another_is_a_member_of_one(cluster):
+    s1, c1, s7, c7, c8 = two_clusters(cluster)
+    c8.kill()
+    cluster.wait_until(lambda: s7.members(FAILED))
+    point_at(c8, s1)
+    c8.start()
+    cluster.advance(1)
+
+    production, staging = [s1, c1], [s7, c7]
+    assert ["c8" in server.members() for server in (s1, s7)].count(True) == 1
+    (production if "s1" in c8.members() else staging).append(c8)
+    assert_apart(cluster, production, staging, seconds=40)
+
+
 @pytest.mark.parametrize("down_s", [0, pytest.param(60, marks=slow)])
 def test_wiped_host_rejoins_its_own_cluster(cluster, down_s):
     s1, c1, c2 = cluster.start("s1 c1 c2", **STAY)
