@@ -38,10 +38,10 @@ from svcmesh.net.http.responses import json_response
 from svcmesh.net.http.singleflight import SingleFlight
 
 AGE_S_MAX: Final = 0.5
-REST_S_PER_NODE: Final = 0.0003
+REST_S_PER_NODE: Final = 0.0008
 REST_S_PER_FAILURE: Final = 0.005
 REST_S_MAX: Final = 8.0
-"""The pauses that keep a watcher's cost near 3% of a core: about 30 times the CPU time."""
+"""A watcher pauses for about 50 times the overview's CPU time (`bench/ui/map.py`)."""
 CHANGES_SHOWN: Final = 100
 CHANGES_MAX: Final = 1000
 SERVICES_SHOWN: Final = 300
