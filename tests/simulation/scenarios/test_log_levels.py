@@ -76,3 +76,14 @@ def test_failed_replication_is_a_warning_only_if_it_lasts(cluster):
     cluster.cut(s1, t1, RPC)
     cluster.advance(120)
     assert warnings(cluster, "ACL replication") == warnings(cluster, "mesh replication") == {"t1"}
+
+
+@slow
+def test_agents_that_reach_each_other_are_not_isolated_by_a_restarting_peer(cluster):
+    *_, c2 = cluster.start("s1 c1 c2", leave_on_terminate=False, restart_wait="30s")
+    for _ in range(10):
+        c2.stop()
+        cluster.advance(28)
+        c2.start()
+        cluster.advance(1)
+    assert warnings(cluster, "no other agent is reachable") == set()
