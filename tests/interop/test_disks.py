@@ -85,7 +85,7 @@ def test_agent_keeps_running_with_a_full_disk_and_recovers(tmp_path: Path) -> No
             assert f"{disk / 'n1'}: No space left on device" in text
             assert services(agent) == {"before"}, "the failed registration was applied"
             time.sleep(2)
-            assert agent.http("/v1/status/peers") is not None, "the agent stopped serving"
+            assert agent.http("/v1/agent/self"), "the agent stopped serving"
             filler.unlink()
             wait_until(lambda: agent.register(Name="after") is None, what="recovered")
             agent.kill()

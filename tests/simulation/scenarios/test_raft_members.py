@@ -36,6 +36,8 @@ def test_client_without_servers_does_not_report_an_empty_list_of_peers(cluster):
     s1, c1 = cluster.start("s1 c1")
     s1.kill()
     assert c1.http("GET", "status/peers").status == 500
+    c1.restart()
+    assert c1.http("GET", "status/peers").status == 500
 
 
 def test_leader_without_gossip_hands_over_and_no_write_or_session_is_lost(cluster):
