@@ -166,6 +166,7 @@ metadata:
   namespace: svcmesh
 spec:
   minAvailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow  # or pods that are not Ready would block a drain
   selector:
     matchLabels: {app: svcmesh}
 ---

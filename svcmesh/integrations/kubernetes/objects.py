@@ -242,7 +242,8 @@ def _endpoint(found: _Endpoint) -> Endpoint:
     if conditions.ready is not False:
         condition = Condition.READY
     elif conditions.terminating:
-        condition = Condition.DRAINING if conditions.serving else Condition.TERMINATING
+        # Like `ready`, `serving` is true if it is absent.
+        condition = Condition.TERMINATING if conditions.serving is False else Condition.DRAINING
     else:
         condition = Condition.NOT_READY
     # The API server does not validate the reference, and the name becomes part of an ID.

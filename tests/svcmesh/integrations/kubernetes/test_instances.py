@@ -166,6 +166,14 @@ async def test_terminating_pod_is_used_only_while_it_serves_and_none_is_ready(wo
 
 
 @in_world
+async def test_terminating_pod_without_a_serving_condition_is_serving(world: World) -> None:
+    agent = await world.start()
+    terminating = pod("10.1.0.2", ready=False, terminating=True)
+    await world.apply(service(name="web"), endpoint_slice("web", terminating))
+    assert [*agent.health().values()] == ["warning"]
+
+
+@in_world
 async def test_locality_comes_from_the_endpoint_the_node_and_the_agents_region(
     world: World,
 ) -> None:
