@@ -47,6 +47,7 @@ def test_harmless_setting_of_current_consul_is_ignored_with_a_warning(
     [
         ({"serf_lan_allowed_cidrs": ["10.0.0.0/8"]}, "set encrypt"),
         ({"connect": {"enabled": True, "ca_provider": "vault"}}, "remove it"),
+        ({"tls": {"defaults": {"tls_ecdh_curves": "X25519"}}}, "remove it"),
         ({"primary_gateways": ["x"]}, "set retry_join_wan"),
         ({"global_registry": {"enabled": True}}, "remove it"),
     ],
