@@ -66,3 +66,10 @@ def test_join_to_the_wrong_pool_says_which_to_use(cluster, name, target, message
     cluster.start("s1 c1 t1")
     assert message in cluster[name].http("PUT", f"agent/join/{target}").text
     assert cluster[name].members() == ["c1", "s1"]
+
+
+def test_election_after_a_restart_is_no_outage(cluster):
+    (s1,) = cluster.start("s1")
+    s1.restart()
+    assert s1.get("status/leader") == ""
+    assert 'severity="outage"' not in s1.http("GET", "agent/metrics?format=prometheus").text

@@ -13,7 +13,7 @@ from tests.simulation.kernel.scheduler import scheduler
 
 RULES = Path(__file__).parents[3] / "examples/monitoring/alerts.yml"
 SCRAPE_S = 15
-RESPONSE_S = 0.5
+RESPONSE_S = 4
 PATHS = {"": "agent/metrics?format=prometheus", "-services": "agent/metrics/services"}
 """By the suffix of the job's name."""
 
