@@ -22,6 +22,7 @@ from svcmesh_cli.root import ROOT
 import svcmesh.testing.agent
 from svcmesh.client import Client, Registration
 from svcmesh.testing import AgentStartError, dev_agent
+from svcmesh.testing.fixtures import svcmesh_agent, svcmesh_config  # noqa: F401 -- fixtures
 
 pytestmark = [
     pytest.mark.platforms,
@@ -175,7 +176,7 @@ def test_envoy_bootstrap_is_printed(run):
         ("debug -duration=10s -interval=5s -output=report", "report.tar.gz"),
         ("reload", "reload"),
         ("keygen", "="),
-        ("simulate -help", "Usage"),
+        ("simulate -members=8 -out=charts event", "members"),
     ],
 )
 def test_command_works(run, line, expected):
@@ -211,6 +212,11 @@ def test_client_holds_a_lock_and_finds_its_own_service(agent):
         assert wait_until(lambda: json.loads(get(agent, "/v1/health/service/api?passing")))
 
 
+def test_pytest_fixture_gives_the_client_its_own_agent(svcmesh_agent):  # noqa: F811
+    with Client() as client, client.register(Registration("own", port=82)):
+        assert b"own" in get(svcmesh_agent, "/v1/agent/services")
+
+
 @pytest.mark.parametrize("is_external", [False, True])
 def test_dev_agent_leaves_no_process_or_file(is_external, monkeypatch):
     if is_external:
@@ -237,7 +243,7 @@ def test_second_agent_cannot_take_the_ports_of_the_first(agent, run):
     assert f"port {agent.dns_port} (DNS)" in output
 
 
-def test_ctrl_c_stops_an_agent_with_the_default_ports(tmp_path):
+def test_agent_serves_dns_on_every_address_until_ctrl_c(tmp_path):
     # Only a console can send Ctrl-C, so the agent raises the signal itself.
     script = (
         "import os, signal, sys, threading; from svcmesh_cli.main import main;"
@@ -246,10 +252,13 @@ def test_ctrl_c_stops_an_agent_with_the_default_ports(tmp_path):
         "threading.Thread(target=interrupt, daemon=True).start(); sys.exit(main())"
     )
     log = tmp_path / "agent.log"
-    command = [sys.executable, "-P", "-c", script, "agent", "-dev", f"-log-file={tmp_path}/file"]
+    command = [sys.executable, "-P", "-c", script, "agent", "-dev", "-client=0.0.0.0"]
+    command.append(f"-log-file={tmp_path}/file")
     with (
         log.open("wb") as output,
         subprocess.Popen(command, stdin=subprocess.PIPE, stdout=output, stderr=output) as process,
     ):
         wait_until(lambda: b"agent running!" in log.read_bytes() or process.poll() is not None)
+        response = DNSRecord.question("consul.service.consul").send("127.0.0.1", 8600, timeout=30)
+        assert DNSRecord.parse(response).header.qr
     assert (process.returncode, b"signal=SIGINT" in log.read_bytes()) == (0, True), log.read_text()

@@ -2,6 +2,7 @@
 
 import json
 import shlex
+import subprocess
 import sys
 
 import jmespath
@@ -63,6 +64,14 @@ def test_aws_without_botocore_names_the_extra(monkeypatch):
     monkeypatch.setitem(sys.modules, "botocore", None)
     with pytest.raises(ConfigError, match=r"pip install '\.\[aws\]'"):
         parse(TAG)
+
+
+def test_agent_does_not_import_botocore():
+    script = (
+        "import sys; from svcmesh.cluster.lan.auto_join import parse_join_source;"
+        f"parse_join_source({TAG!r}, at='retry_join'); print('botocore' in sys.modules)"
+    )
+    assert subprocess.check_output([sys.executable, "-c", script], text=True) == "False\n"
 
 
 def test_migration_points_out_the_tag_key_that_consul_hides():
