@@ -1,12 +1,14 @@
 """The agent, the CLI and the client, with the parts that macOS and Windows lack removed."""
 
 import json
+import re
 import signal
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+from svcmesh_cli.groups import UNIX_MODULES
 
 from tests.cli.conftest import Run
 
@@ -59,6 +61,24 @@ def test_dev_agent_runs_without_linux_calls_and_proc(run: Run, tmp_path: Path) -
 
 def test_client_imports_without_unix_modules() -> None:
     assert python(f"{LIKE_WINDOWS}from svcmesh.client import *").stderr == ""
+
+
+def test_only_platform_modules_import_what_windows_lacks() -> None:
+    """Many modules are imported on first use, so starting an agent would not reveal this."""
+    unix_import = re.compile(rf"^ *(import|from) ({'|'.join(UNIX_MODULES)})\b", re.MULTILINE)
+    root = Path(__file__).parents[2]
+    found = {
+        path.relative_to(root).as_posix()
+        for package in ("dnsserver", "gossip", "svcmesh")
+        for path in (root / package).rglob("*.py")
+        if unix_import.search(path.read_text())
+    }
+    assert found == {
+        "dnsserver/system.py",
+        "gossip/driver/sockets.py",
+        "svcmesh/client/sharing.py",
+        "svcmesh/lib/system.py",
+    }
 
 
 def test_agent_and_commands_import_without_unix_modules() -> None:
