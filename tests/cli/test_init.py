@@ -418,3 +418,10 @@ def test_join_token_of_a_rotated_ca_is_listed_as_invalid(run: Run, api: StubApi)
     )
     _, old, new = run("join-token", "list").out.splitlines()
     assert (old.split()[2:], new.split()[2:]) == (["invalid", "(CA", "rotated)"], ["never"])
+
+
+def test_pod_repeats_the_command_with_its_new_address(init: Init) -> None:
+    assert init("-join=a", "-bind=127.0.0.3").status == 0
+    assert init("-join=a", "-bind=127.0.0.5").status == 1
+    result = init("-join=a", "-bind=127.0.0.5", "-no-start")
+    assert (result.status, "no longer has the address 127.0.0.3" in result.out) == (0, True)

@@ -57,6 +57,12 @@ def _private_address(addresses: list[InterfaceAddress]) -> str:
     return chosen
 
 
+def is_former_address(bind: str) -> bool:
+    """Return whether a stored `bind_addr` is a specific address that this host no longer has."""
+    address = ip_address(bind)
+    return not address.is_unspecified and all(one.ip != address for one in host_addresses())
+
+
 def _source_address(host: str, port: int) -> str:
     """Return the non-loopback address from which this host reaches `host`, or "" if unknown."""
     with suppress(OSError):
