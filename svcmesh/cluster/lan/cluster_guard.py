@@ -42,13 +42,16 @@ class ClusterGuard:
         *,
         address: Address,
         datacenter: str,
+        is_dev: bool,
         on_moved: Callable[[], None],
     ) -> None:
         """Create the guard of the agent at `address`.
 
         `servers` returns the server members. `on_moved` is called if the first cluster that this
-        run finds is unrelated to that of the previous run.
+        run finds is unrelated to that of the previous run. `is_dev` turns the refusals off: every
+        development agent founds a cluster of its own, and they must be able to join each other.
         """
+        self._is_dev = is_dev
         self._catalog, self._servers, self._on_moved = catalog, servers, on_moved
         self._address, self._datacenter = address, datacenter
         self._loop = asyncio.get_running_loop()
@@ -125,7 +128,7 @@ class ClusterGuard:
 
     def _refusal(self, offered: _Servers, own_ids: Sequence[str]) -> str | None:
         offered_ids = _cluster_ids(offered)
-        if not (own_ids and offered_ids and set(own_ids).isdisjoint(offered_ids)):
+        if self._is_dev or not (own_ids and offered_ids and set(own_ids).isdisjoint(offered_ids)):
             return None
         refused, own, now = offered_ids[0], own_ids[0], self._loop.time()
         address = next(at for at, tag in offered.items() if refused in tag.lineage)
