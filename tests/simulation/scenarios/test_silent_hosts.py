@@ -1,4 +1,4 @@
-"""docs/dns.md: "Suspected nodes"."""
+"""docs/membership.md: "Suspected nodes"."""
 
 import pytest
 

@@ -180,7 +180,7 @@ class Site:
     def stop_agent(self, node):
         """Send SIGTERM to an agent, and return the instances that leave the cluster with it."""
         del self.available_since[node]
-        # docs/cluster-operations.md#stop-restart-or-gracefully-leave
+        # docs/membership.md#stop-restart-or-gracefully-leave
         leaves = node.settings.get("leave_on_terminate", not node.is_server)
         leaves |= node.settings.get("leave_on_shutdown", False)
         withdrawn = [one for one in self.find(node=node) if leaves and one.serves_since < inf]
