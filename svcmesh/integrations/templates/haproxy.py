@@ -40,7 +40,7 @@ ANSWER_BYTES_MAX: Final = 64 * 1024
 NOT_LEAVING: Final = ("Server deleted.", "No such", "Only servers in maintenance mode")
 """Responses that stop deletion attempts: the server is gone, or a reload has restored it."""
 REUSES_CONNECTIONS_SINCE: Final = {(2, 6): 18, (2, 8): 10}
-"""By series before 3.0, the first patch release known to reuse connections to added servers."""
+"""The first release of each 2.x series that is known to reuse connections to added servers."""
 
 
 class RefusedError(HaproxyError):

@@ -103,7 +103,7 @@ class HaproxyConfig:
     def obstacle_to_changing(self, name: str) -> str:
         """Return the option that rules out setting a server's state or weight, or ""."""
         settings = self._settings_of(name)
-        # The next reload would restore a run-time change, instead of replacing it with the file's.
+        # A run-time change would survive the next reload, and override the rendered file.
         if any(words[0] == _STATE_FILE and words[1:] != ["none"] for words in settings):
             return _STATE_FILE
         inherited = (words for words in settings if words[0] == "default-server")

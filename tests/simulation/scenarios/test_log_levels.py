@@ -1,4 +1,4 @@
-"""What planned work causes for a moment is not a warning, but becomes one if it lasts."""
+"""Brief failures during planned work are not logged as warnings, but lasting ones are."""
 
 import pytest
 

@@ -5,7 +5,7 @@ A schedule is a line such as `week default s1 c1 c2; canary; wait 5; reboot; can
     schedules     Builds random schedules, and runs them
     deployments   The events that change a service
     operations    The events that change hosts, agents and security
-    site          The applications, and what has been done to them and to their agents
+    site          Starts and stops applications and agents, and records their expected state
     traffic       Clients that look up services in the background
     monitoring    Scrapes the servers, and applies the shipped alerting rules
     aftermath     The invariants that are checked at the end

@@ -1,4 +1,4 @@
-"""Scrapes the servers as examples/monitoring/prometheus.yml does, and checks that nobody is paged.
+"""Scrapes the servers as examples/monitoring/prometheus.yml does, and checks for critical alerts.
 
 Prometheus's own `promtool` applies the shipped rules to the samples, so no rule is repeated here.
 """
@@ -15,7 +15,7 @@ RULES = Path(__file__).parents[3] / "examples/monitoring/alerts.yml"
 SCRAPE_S = 15
 RESPONSE_S = 4
 PATHS = {"": "agent/metrics?format=prometheus", "-services": "agent/metrics/services"}
-"""By the suffix of the job's name."""
+"""The metrics path for each suffix of a job's name."""
 
 _SAMPLE = re.compile(r"^(\w+)(?:\{(.*)\})? (\S+)$", re.MULTILINE)
 
@@ -25,7 +25,7 @@ class Monitoring:
         self._site = site
         self._used_metrics = set(re.findall(r"\bconsul_\w+", RULES.read_text()))
         self._samples = defaultdict(dict)
-        """By series and by the number of the scrape."""
+        """The values of each series, keyed by the number of the scrape."""
         self._count, self._started_at = 0, scheduler.now
         self._scrape()
 

@@ -16,7 +16,7 @@ WAITS_S = (0.1, 1, 1, 3, 8, 20, 80)
 """The longest outlasts the minute that an outage needs to raise an alert."""
 EVENTS_PER_SEED = 5
 UNAVAILABLE = {"default": {"rotate_key", "rotate_tokens"}, "init": {"enable_acls"}}
-"""By settings, the events that would do nothing."""
+"""The events that would do nothing with each kind of settings."""
 
 
 def random_schedule(seed, settings):

@@ -49,13 +49,13 @@ class Site:
         self.names = []
         """The DNS names that clients look up, such as `blue.api.service`."""
         self.policies = {}
-        """By service, when each of its routing policies was set, and the tags that it selects."""
+        """Each service's routing policies so far: when each was set, and the tags it selects."""
         self.starting = Counter()
         """The services whose first instance is starting."""
         self.downtime_s = Counter()
-        """By service or node name, for how long it was stopped without being removed."""
+        """For how long each node was really down. Planned work takes no service down."""
         self.available_since = {}
-        """By node, when its agent started. It is absent while the agent is being stopped."""
+        """When each running agent started. An agent is removed as soon as it is told to stop."""
         self.scraped = set()
         """The servers that have been added to Prometheus's targets."""
         self.token = ""
@@ -208,7 +208,7 @@ class Site:
         self.cluster.wait_until(is_healthy)
 
     def retire(self, node):
-        """Let an agent leave for good, and give the others their new join addresses."""
+        """Remove a host permanently, and reload the remaining agents' join addresses."""
         del self.available_since[node]
         self.cluster.retire(node)
         for other in self.cluster.nodes if node.is_server else ():
