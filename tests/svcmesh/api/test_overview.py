@@ -108,7 +108,7 @@ async def test_overview_omits_local_servers_while_consul_is_authoritative(
 async def test_catalog_divergence_and_foreign_servers_are_problems(
     client: Client, agent: FakeAgent
 ) -> None:
-    difference = NamedDifference("n3", False, Version(1, 4), Version(1, 9), True, 12.0)
+    difference = NamedDifference("n3", False, Version(1, 4), Version(1, 9), True, 12.0, 11.0)
     fresh = PeerReport("n4", False, 1.0, 1.0, 1, (difference,))
     agent.consistency.peers = (PeerReport("n2", False, 12.0, 1.0, 1, (difference,)), fresh)
     agent.store.servers = [KnownServer("a", "n1", ("127.0.0.9", 8300), 1, ServerLiveness.ALIVE)]

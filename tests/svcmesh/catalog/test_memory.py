@@ -7,7 +7,7 @@ from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.records import CheckRecord, Kind, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica import bodies
 from svcmesh.catalog.replica.bodies import decode_body_untrusted, encode_body
-from svcmesh.catalog.view import change_log
+from svcmesh.catalog.view import change_log, departures
 from tests.memory import retained_bytes
 
 NODE = LocalNode("n1", "a" * 8, "dc1", epoch=1, index_start=1, expects_peers=False)
@@ -19,6 +19,7 @@ async def test_deleted_service_with_a_check_retains_under_200_bytes(
     # A short change history, so that the warm-up fills it.
     monkeypatch.setattr(change_log, "CHANGES_MAX", 20)
     monkeypatch.setattr(change_log, "SPARE", 2)
+    monkeypatch.setattr(departures, "NAMES_MAX", 20)
     # Sharing strings uses a cache that the warm-up is too short to fill.
     monkeypatch.setattr(bodies, "shared_text", str)
     catalog = Catalog(NODE, send=lambda *_: None, raise_epoch=lambda _: None)
