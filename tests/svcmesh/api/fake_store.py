@@ -118,6 +118,7 @@ class FakeStoreParts:
         self.operator = FakeOperator()
         self.snapshots = FakeSnapshots()
         self.is_server = False
+        self.server = None
         self.servers: list[KnownServer] = []
         self.leader: ServerId | None = None
         self.failure: Exception | None = None
