@@ -48,8 +48,13 @@ class Reconnector:
             self._deadlines.arm(self._next, at, self._dial_next)
 
     def hurry(self, names: Iterable[MemberName], *, now: float) -> None:
-        """Start to redial these failed peers now, in sequence."""
-        self._members.lost.try_next(names)
+        """Start to redial these failed peers now, one after another.
+
+        The order is random, because after a network outage all members redial the same peers.
+        """
+        shuffled = list(names)
+        self._rng.shuffle(shuffled)
+        self._members.lost.try_next(shuffled)
         self._deadlines.arm(self._next, now, self._dial_next)
 
     def handle_finished(self, finished: PushPullFinished, *, now: float) -> None:
