@@ -22,7 +22,8 @@ async def monitor(call: Call) -> Stream:
         lines = call.components.logs.open(level, as_json=as_json, on_overflow=call.request.abort)
     except KeyError:
         raise ApiError(400, f"Bad request: Unknown log level: {level}") from None
-    return Stream(_chunks(lines), {**BASE_HEADERS, "Content-Type": "text/plain; charset=utf-8"})
+    headers = {**BASE_HEADERS, "Content-Type": "text/plain; charset=utf-8"}
+    return Stream(_chunks(lines), headers, is_endless=True)
 
 
 async def _chunks(stream: LogStream) -> AsyncGenerator[bytes, None]:

@@ -233,9 +233,11 @@ class Connection(asyncio.Protocol):
         self._transition(Event.ENDED)
 
     def close_gracefully(self) -> None:
-        """Close the connection after the current response, or immediately if it is idle."""
+        """Close the connection after the current response, or now if it has none that will end."""
         self.close_after_response()
-        if self._current is None and not self._reader.has_undispatched_request:
+        current = self._current
+        is_idle = current is None and not self._reader.has_undispatched_request
+        if is_idle or (current is not None and current.has_endless_response):
             self._transport.close()
 
     def may_send_request(self, now: float) -> bool:
@@ -463,7 +465,7 @@ class Connection(asyncio.Protocol):
             await self._write_chunk(body[start : start + CHUNK_BYTES])
 
     async def _write_stream(self, request: Request, stream: Stream) -> None:
-        size_bytes = stream.size_bytes
+        size_bytes, request.has_endless_response = stream.size_bytes, stream.is_endless
         is_chunked = size_bytes is None and not request.is_http10
         request.keeps_alive &= is_chunked or size_bytes is not None
         headers = stream.headers | ({"Transfer-Encoding": "chunked"} if is_chunked else {})

@@ -54,6 +54,8 @@ class Stream(Struct, frozen=True):
     headers: dict[str, str]
     size_bytes: int | None = None
     """The total body size, or None if it is not known in advance."""
+    is_endless: bool = False
+    """Whether the body never ends by itself, so that a stopping server need not wait for it."""
 
 
 class ClientConnection(Protocol):
@@ -117,6 +119,7 @@ class Request(Struct, eq=False):
     """Whether the client waits for `100 Continue` before sending the body."""
     has_response: bool = False
     """Whether a task has begun to write the response."""
+    has_endless_response: bool = False
     _is_discarding: bool = False
     """Whether the response has been sent, so that the rest of the body is discarded."""
     _body_waiter: asyncio.Future[None] | None = None

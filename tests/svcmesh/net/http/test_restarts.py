@@ -3,7 +3,7 @@
 import asyncio
 import socket
 import sys
-from collections.abc import Iterator
+from collections.abc import AsyncGenerator, Iterator
 from pathlib import Path
 
 import pytest
@@ -214,3 +214,19 @@ async def test_two_servers_cannot_share_a_kept_socket(address) -> None:
     server = await start(address, immediate)
     with pytest.raises(OSError, match="in use"):
         await server.start([address])
+
+
+@pytest.mark.usefixtures("patient")
+def test_endless_response_does_not_delay_the_stop() -> None:
+    async def lines() -> AsyncGenerator[bytes, None]:
+        yield b"first line"
+        await asyncio.Event().wait()
+
+    async def scenario(peer: Peer) -> None:
+        peer.writer.write(GET)
+        await peer.reader.readuntil(b"first line")
+        async with asyncio.timeout(server_module.SHUTDOWN_S / 2):
+            await peer.server.drain()
+        assert await peer.reader.read() == b"\r\n"
+
+    run(lambda _: Stream(lines(), {}, is_endless=True), scenario)
