@@ -61,6 +61,17 @@ def test_nameserver_answers_an_srv_query(tmp_path):
     assert [str(one.rdata) for one in response.ar] == ["192.0.2.1"]
 
 
+def test_pool_nameserver_resolves_another_member(tmp_path):
+    with killed_on_exit(member := example("member.py", tmp_path / "a", "a", "0")):
+        address = wait_for_line(member, "MemberJoined a (.+)")
+        server = example("pool_nameserver.py", tmp_path / "b", "b", "0", address)
+        with killed_on_exit(server):
+            port = int(wait_for_line(server, "listening on port (.+)"))
+            question = DNSRecord.question("a.node.example")
+            response = DNSRecord.parse(question.send("127.0.0.1", port, timeout=60))
+    assert [str(one.rdata) for one in response.rr] == ["127.0.0.1"]
+
+
 @pytest.mark.parametrize(("package", "name"), [(gossip, "Gossip"), (dnsserver, "DnsServer")])
 def test_help_describes_the_public_names(package, name):
     assert set(package.__all__) <= set(dir(package))

@@ -1,0 +1,34 @@
+"""Serve a gossip pool's members by DNS. Usage: pool_nameserver.py NAME DNS_PORT [HOST:PORT ...]"""
+
+import asyncio
+import contextlib
+import sys
+
+from dnsserver import DnsConfig, DnsServer, MemoryDirectory
+from gossip import Address, Event, Gossip, GossipConfig, MemberEvent, MemberStatus
+
+
+async def main(name: str, dns_port: str, *peers: str) -> None:
+    directory = MemoryDirectory()
+
+    def publish(event: Event) -> None:
+        if isinstance(event, MemberEvent):
+            if event.member.status is MemberStatus.ALIVE:
+                directory.add_node(event.member.name, event.member.address.host)
+            else:
+                directory.remove_node(event.member.name)
+
+    bind = Address("127.0.0.1", 0)
+    async with (
+        await Gossip.create(GossipConfig(), name=name, bind=bind, on_event=publish) as pool,
+        DnsServer(directory, DnsConfig(domain="example.")) as server,
+    ):
+        if peers and not (result := await pool.join(peers)).contacted:
+            sys.exit(f"cannot join: {result.errors}")
+        await server.start([("127.0.0.1", int(dns_port))])
+        print("listening on port", server.addresses[0][1], flush=True)
+        await asyncio.Event().wait()
+
+
+with contextlib.suppress(KeyboardInterrupt):
+    asyncio.run(main(*sys.argv[1:]))
