@@ -1,13 +1,15 @@
 """MkDocs hooks that turn pages written for a Git host into a self-contained site.
 
 Files outside docs/ that the manual links to, such as examples and the release notes, become pages
-below `repository/`.
+below `repository/`. The README is the home page, in place of the index that the tabs already show.
 """
 
+import html
 import os
 import re
 from pathlib import Path
 
+from console_blocks import commands
 from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files, InclusionLevel
 from mkdocs.structure.pages import Page
@@ -16,6 +18,13 @@ ROOT = Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs"
 LINK = re.compile(r"(?<=\]\()(?!https?:)[^)#\s]+")
 """The path of a relative Markdown link, without its anchor."""
+README = ROOT / "README.md"
+ASSETS = (ROOT / "svcmesh/ui/files/icon.svg", ROOT / "packaging/site/site.css")
+BUTTONS = """
+[Quickstart](docs/quickstart.md){ .md-button .md-button--primary }
+[Tutorial](docs/tutorial.md){ .md-button }
+[Migrate from Consul](docs/migration.md){ .md-button }
+"""
 
 
 def on_config(config: MkDocsConfig) -> None:
@@ -28,8 +37,10 @@ def on_config(config: MkDocsConfig) -> None:
 
 
 def on_files(files: Files, config: MkDocsConfig) -> None:
-    """Add a page for each linked file or directory outside docs/."""
-    pending = sorted(DOCS.glob("*.md"))
+    """Add the assets, and a page for each linked file or directory outside docs/."""
+    for asset in ASSETS:
+        files.append(File.generated(config, f"assets/{asset.name}", abs_src_path=str(asset)))
+    pending = [README, *sorted(DOCS.glob("*.md"))]
     while pending:
         page = pending.pop()
         for link in LINK.findall(page.read_text()):
@@ -51,17 +62,42 @@ def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
     if page.file.abs_src_path is None:
         return markdown
     directory = Path(page.file.abs_src_path).parent
+    if page.is_homepage:
+        markdown, directory = home_page(), ROOT
+        page.meta["hide"] = ["navigation", "toc"]
 
     def relink(link: re.Match[str]) -> str:
         return os.path.relpath(site_path(directory / link[0]), Path(page.file.src_uri).parent)
 
     # MkDocs adjusts only the paths of Markdown images.
-    picture = r'(?s)<picture>.*?<img src="(.+?)" alt="(.+?)">.*?</picture>'
-    return indent_lists(LINK.sub(relink, re.sub(picture, r"![\2](\1)", markdown)))
+    picture = r'(?s)<picture>.*?srcset="(.+?)".*?<img src="(.+?)" alt="(.+?)">.*?</picture>'
+    markdown = re.sub(picture, r"![\3](\2#only-light)![\3](\1#only-dark)", markdown)
+    return indent_lists(LINK.sub(relink, markdown))
+
+
+def on_page_content(content: str, page: Page, **_: object) -> str:
+    """Give each console block the attribute `data-copy`, which the theme's copy button prefers."""
+
+    def add_commands(block: re.Match[str]) -> str:
+        text = html.unescape(re.sub(r"<[^>]*>", "", block[2]))
+        return f'{block[1]} data-copy="{html.escape(commands(text))}">{block[2]}'
+
+    content = re.sub(
+        r'(?s)(<div class="language-console highlight")>(.*?</div>)', add_commands, content
+    )
+    return f'<div class="home">{content}</div>' if page.is_homepage else content
+
+
+def home_page() -> str:
+    """Return the README with buttons below its introduction, and without its list of pages."""
+    text = README.read_text().partition("\n## Documentation\n")[0]
+    return text.replace("\n## ", f"{BUTTONS}\n## ", 1)
 
 
 def site_path(path: Path) -> str:
     path = path.resolve()
+    if path == README:
+        return "README.md"
     if path.is_relative_to(DOCS):
         return path.relative_to(DOCS).as_posix()
     return f"repository/{path.relative_to(ROOT).as_posix().removesuffix('.md')}.md"
