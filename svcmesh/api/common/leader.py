@@ -1,4 +1,4 @@
-"""Forwarding of ACL and service mesh requests to the Raft leader.
+"""Forwarding of requests to the Raft leader, mostly those for ACLs and the service mesh.
 
 Writes to replicated records are sent to the primary datacenter. Requests are packed as in
 `forwarding.py`, and the receiving server authorizes them again.
@@ -123,7 +123,9 @@ async def forward_to_leader(call: Call) -> Response:
     """Forward the request to the Raft leader and return its response.
 
     Raises:
-        ApiError: There is no leader, or the outcome of a write is unknown.
+        NoLeaderError, StoreError: The request has had no effect.
+        OutcomeUnknownError: A write may or may not have been applied.
+        ApiError: The request or the response is malformed.
     """
     index, wait_s = wait_options(call)
     pending = call.components.store.access.forward(

@@ -33,6 +33,7 @@ SHUTDOWN_S: Final = 2.0
 LAST_REQUEST_S: Final = 0.25
 """How long a draining server waits for a request on a connection that was active recently."""
 RECENT_S: Final = 2.0
+"""How long after its opening or last use a connection counts as recently active."""
 TIMEOUT_CHECK_S: Final = 1.0
 TIMEOUT_CHECK_BATCH: Final = 500
 """Connections checked per round. Checking 10,000 every round would use 2% of a core."""
