@@ -63,7 +63,7 @@ def _power_cycle(site, node):
 
 
 def autoscale(site):
-    # docs/deployment.md#node-names-and-autoscaling
+    # docs/cluster-operations.md#node-names-and-autoscaling
     ephemeral = {"leave_on_shutdown": True} if site.cluster.security else {}
     nodes = [_add_host(site, "c", **ephemeral) for _ in range(site.rng.randint(1, 2))]
     site.deploy("web", nodes)
