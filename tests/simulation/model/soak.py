@@ -18,6 +18,7 @@ SHARED_TYPES = (type, ModuleType, CodeType, logging.Logger, Process, Thread, Soc
 
 SMALL_LIMITS = {
     "dnsserver.responder": {"CACHE_BYTES_MAX": 16 * 1024},
+    "svcmesh.catalog.view.departures": {"NAMES_MAX": 50},
     "svcmesh.net.http.cache": {"CACHE_BYTES_MAX": 64 * 1024},
     "svcmesh.store.log.snapshots": {
         "SNAPSHOT_ENTRIES": 50,
