@@ -1,6 +1,7 @@
 # Setup, demo clusters and checks. `make cluster`, `make datacenters` and `make test` require only Debian 12
-# or later; the first two also run on macOS. They install a system package only if Python, its venv module or dig is missing, with sudo unless
-# you are root. `make test-extended` installs many more; see docs/development.md.
+# or later; the first two also run on macOS. They install a system package only if Python, its venv module or
+# dig is missing, with sudo unless you are root. `make test-extended` installs many more; see
+# docs/development.md.
 
 # Prefer the system Python: its profile-guided build is about 10% faster than most other builds.
 PYTHON ?= $(firstword $(wildcard /usr/bin/python3.11) python3)
@@ -55,7 +56,8 @@ quick: $(INSTALLED)  ## Run the quick tests.
 	$(PYTEST) -n 4 --dist worksteal
 
 slow: $(INSTALLED)  ## Run the tests that take several seconds or more each.
-	$(PYTEST) -n 2 --dist worksteal -m "slow and not interop"
+	$(PYTEST) -n 2 --dist worksteal -m "slow and not interop and not alone"
+	$(PYTEST) -m alone
 
 # Interop tests mostly wait, so they benefit from more workers than cores. They use fixed addresses, so they can run
 # in parallel only if each worker can have its own network namespace.

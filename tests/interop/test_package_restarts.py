@@ -96,6 +96,7 @@ def application_on(host: Host, reports: dict[str, Report]) -> Iterator[None]:
             reports[host.name] = Report(**json.loads(application.communicate()[0]))
 
 
+@pytest.mark.alone
 def test_rolling_restart_and_upgrade_fail_no_lookup_on_any_host(
     tmp_path: Path, cache: pytest.Cache
 ) -> None:
