@@ -139,6 +139,7 @@ def test_text_outside_the_code_page_is_printed(run):
 def test_certificate_files_are_written_and_replaced(run):
     run("tls ca create")
     run("tls cert create -server")
+    Path("mesh").mkdir()
     for _ in range(2):
         run("connect cert -service=web -dir=mesh -once")
     files = list(Path().rglob("*.pem"))
@@ -149,6 +150,12 @@ def test_certificate_files_are_written_and_replaced(run):
 def test_validate_reads_a_file_with_windows_line_endings(run):
     Path("agent.hcl").write_bytes(b'data_dir = "data" # a comment\r\nbind_addr = "127.0.0.1"\r\n')
     assert "valid" in run("validate agent.hcl")
+
+
+def test_doctor_reports_only_that_the_mesh_has_no_acls(run):
+    output = run("doctor", status=2)
+    assert "access control: is disabled" in output
+    assert "1 problem" in output
 
 
 def test_envoy_bootstrap_is_printed(run):
@@ -167,7 +174,6 @@ def test_envoy_bootstrap_is_printed(run):
     [
         ("members", "alive"),
         ("info", "raft"),
-        ("doctor", "No problems"),
         ("changes", "test"),
         ("catalog nodes", "test"),
         ("operator raft list-peers", "leader"),
