@@ -5,9 +5,9 @@ import re
 from tests.simulation.kernel.network import network
 from tests.simulation.log import logger
 
-QUIET_S = 700
+WITHDRAWN_S = 700
 """A client counts as asking for up to 11 minutes: docs/monitoring.md#what-counts-as-an-outage"""
-IDLE_S = 120
+SETTLE_S = 120
 TRAFFIC_WINDOW_S = 20
 TRAFFIC_GROWTH_MAX = 1.25
 
@@ -27,18 +27,29 @@ def measure_traffic(site):
 
 
 def check_traffic(site, idle_rate):
-    for _ in range(IDLE_S // TRAFFIC_WINDOW_S):
+    for _ in range(SETTLE_S // TRAFFIC_WINDOW_S):
         if (rate := measure_traffic(site)) <= idle_rate * TRAFFIC_GROWTH_MAX:
             return
     site.report("traffic-is-idle", f"agents send {rate} packets a second, up from {idle_rate}")
 
 
 def check_doctor(site):
-    for _ in site.cluster.during(QUIET_S, every_s=15):
-        problems = (f"{node}: {text}" for node in site.cluster.nodes for text in _problems(node))
-        if not (problem := next(problems, None)):
-            return
-    site.report("doctor-is-quiet", problem)
+    cluster, started_at = site.cluster, site.cluster.now
+    # A host that goes down twice without leaving or maintenance is flapping for ten minutes:
+    # docs/web-ui.md#problems
+    rebooted = tuple(f"flapping {name}:" for name, count in site.reboots.items() if count > 1)
+    while problems := [
+        f"{text} (on {node})"
+        for node in cluster.nodes
+        for text in _problems(node)
+        if not text.startswith(rebooted)
+    ]:
+        for problem in problems:
+            limit_s = WITHDRAWN_S if problem.startswith("withdrawn ") else SETTLE_S
+            if cluster.now - started_at > limit_s:
+                site.report("doctor-is-quiet", problem)
+                return
+        cluster.advance(20)
 
 
 def _problems(node):

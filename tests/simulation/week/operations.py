@@ -23,6 +23,7 @@ def reboot(site):
     site.stop(*running)
     _power_cycle(site, node)
     site.start(*running)
+    site.reboots[node.node_name] += 1
 
 
 def maintain_host(site):

@@ -54,6 +54,8 @@ class Site:
         """The services whose first instance is starting."""
         self.downtime_s = Counter()
         """For how long each node was really down. Planned work takes no service down."""
+        self.reboots = Counter()
+        """How often each node was rebooted without maintenance mode."""
         self.available_since = {}
         """When each running agent started. An agent is removed as soon as it is told to stop."""
         self.scraped = set()
