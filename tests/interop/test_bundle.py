@@ -95,8 +95,8 @@ def test_init_installs_a_unit_that_survives_a_new_file_and_then_the_package(
     assert_runs_from("/var/lib/svcmesh/.cache/svcmesh/")
 
     manual = (ROOT / "docs/backup-recovery.md").read_text()
-    (add_backup_unit,) = re.findall(r"\$ (tar .*-snapshot.service .*\n.*)", manual)
-    machine.shell(f"cd {dist}; {add_backup_unit.replace('amd64', '*')}")
+    (add_backup_unit,) = re.findall(r"\$ (svcmesh version .*)\n *\$ (.*-snapshot.service)", manual)
+    machine.shell("\n".join(("PATH=/usr/local/bin:$PATH", *add_backup_unit)))
 
     (package,) = dist.glob("*.deb")
     assert "Delete /usr/local/bin/svcmesh" in machine.shell(f"dpkg --no-triggers -i {package}")
