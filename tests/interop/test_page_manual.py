@@ -39,7 +39,9 @@ def test_no_markup_is_left_and_every_link_has_its_target(tmp_path):
             rendered[url] = page.run(RENDERED)
         assert page.errors == []
 
-    assert [found for one in rendered.values() for found in MARKUP.findall(one["prose"])] == []
+    # The settings reference shows the empty choice as two literal backticks.
+    texts = [one["prose"].replace("empty (``)", "") for one in rendered.values()]
+    assert [found for text in texts for found in MARKUP.findall(text)] == []
     targets = {f"{url}#{name}" for url, one in rendered.items() for name in one["ids"]}
     links = {link for one in rendered.values() for link in one["links"] if link.startswith(base)}
     assert links - targets - rendered.keys() == set()
