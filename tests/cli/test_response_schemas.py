@@ -39,6 +39,7 @@ QUERYING_COMMANDS = (
     "acl templated-policy read -name=t",
     "acl token delete -id=1", "acl token list", "acl token read -self", "acl token update -id=1",
     "catalog datacenters", "catalog nodes", "catalog services", "catalog services -node=n",
+    "catalog import {file}",
     "catalog services -global", "changes", "config delete -kind=k -name=n", "config list -kind=k",
     "config read -kind=k -name=n", "config write {file}", "connect ca get-config",
     "connect ca set-config -config-file={file}", "connect cert -service=web -dir={folder}",
