@@ -7,7 +7,6 @@ from svcmesh.agent.agent import Agent
 from svcmesh.config import AgentConfig
 from svcmesh.config.net_settings import http_listeners
 from svcmesh.lib.golang.formats import join_host_port
-from svcmesh.net.api_connection import DEFAULT_ADDRESS
 from svcmesh.net.http.listeners import TcpAddress
 from svcmesh.revision import revision
 
@@ -55,6 +54,9 @@ def banner(agent: Agent) -> str:
 
 def first_steps(config: AgentConfig) -> Iterator[tuple[str, str]]:
     """Yield the labeled URL and commands that reach this agent from its own host."""
+    # Lazy import: only a development agent needs it.
+    from svcmesh.net.api_connection import DEFAULT_ADDRESS
+
     tcp = (one for one in http_listeners(config) if isinstance(one, TcpAddress))
     if (http := next(tcp, None)) is not None:
         address = join_host_port(_reachable(http.host), http.port)
