@@ -54,7 +54,8 @@ def restarted(monkeypatch: pytest.MonkeyPatch, *servers: DcServer) -> wan.WanPoo
     monkeypatch.setattr(wan, "wan_servers", lambda *_, **__: [*servers])
     state = MagicMock(known_peers=[SimpleNamespace(name="s1.dc2")])
     config = MagicMock(node_name="s1", datacenter="dc1")
-    pool = wan.WanPool(config, MagicMock(), MagicMock(), MagicMock(), state, MagicMock())
+    calls = MagicMock(**{"round_trip_s.return_value": 0.0})
+    pool = wan.WanPool(config, MagicMock(), MagicMock(), MagicMock(), state, calls)
     pool.pool.missing_peers.return_value = ["s1.dc2"]
     return pool
 
