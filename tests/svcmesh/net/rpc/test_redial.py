@@ -94,3 +94,15 @@ async def test_earlier_rejections_are_forgotten_after_an_event_during_a_dial(
     # After the second dial, the peer gets a first dial and one undelayed redial again.
     assert dials == 4
     await pool.close()
+
+
+@pytest.mark.parametrize(
+    ("count", "pause_s", "is_brief"), [(100, 0.01, True), (3, 3600, True), (40, 1, False)]
+)
+def test_rejections_are_a_fault_only_if_they_are_many_and_lasting(count, pause_s, is_brief) -> None:
+    backoff = redial.RedialBackoff()
+    for number in range(count):
+        backoff.record_rejection(
+            RpcRefusedError("rejected", is_listening=True), now=number * pause_s
+        )
+    assert backoff.is_brief is is_brief
