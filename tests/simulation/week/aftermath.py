@@ -75,9 +75,11 @@ def check_history(site):
 
 def check_log(site):
     for line in site.cluster.log.lines:
-        if re.match(r" *\S+ \S+ \[(ERROR|CRITICAL)\]", line):
+        at, _, level, text = line.split(maxsplit=3)
+        if level in ("[ERROR]", "[CRITICAL]"):
             site.report("no-error-logged", line)
-        elif re.match(r" *\S+ \S+ \[WARNING\]", line) and not any(
-            re.search(pattern, line) for pattern in ACTIONABLE_WARNINGS
-        ):
-            site.report("warnings-are-actionable", line)
+        elif level == "[WARNING]" and not any(re.search(one, text) for one in ACTIONABLE_WARNINGS):
+            # The lookups that this reports have really failed.
+            is_about_wan = "is not responding to lookups" in text
+            if not (is_about_wan and site.had_no_server(float(at), float(at))):
+                site.report("warnings-are-actionable", line)

@@ -37,17 +37,17 @@ class Monitoring:
                 target = f'job="svcmesh-{node.datacenter}{suffix}",instance="{node}"'
                 request = node.begin("GET", path) if node.is_up and node.is_listening() else None
                 scheduler.after(
-                    RESPONSE_S, self._record, target, request, self._count, set(site.starting)
+                    RESPONSE_S, self._record, target, request, self._count, scheduler.now
                 )
         self._count += 1
 
-    def _record(self, target, request, number, starting):
+    def _record(self, target, request, number, sent_at):
         response = request.wait() if request and request.is_done() else None
         if request:
             request.cancel()
         is_up = response is not None and response.status == 200
         self._samples[f"up{{{target}}}"][number] = str(int(is_up))
-        starting |= set(self._site.starting)
+        starting = [name for name, until in self._site.starting_until.items() if until >= sent_at]
         for name, labels, value in _SAMPLE.findall(response.text if is_up else ""):
             if name in self._used_metrics:
                 series = f"{name}{{{','.join(filter(None, (target, labels)))}}}"

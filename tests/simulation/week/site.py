@@ -16,6 +16,8 @@ DRAIN_S = 5
 """Both as in docs/rolling-deployments.md"""
 PROPAGATION_S = 1.0
 """How long a change may take to reach the other agents."""
+RECONNECT_S = 5.0
+"""How long a server that has started may take to reach the other datacenters."""
 
 
 @dataclass(eq=False)
@@ -50,8 +52,10 @@ class Site:
         """The DNS names that clients look up, such as `blue.api.service`."""
         self.policies = {}
         """Each service's routing policies so far: when each was set, and the tags it selects."""
-        self.starting = Counter()
-        """The services whose first instance is starting."""
+        self.starting_until = {}
+        """Until when each service's first instance was starting. Infinite while it is."""
+        self._wan_gaps = []
+        """The start and end of each restart of the only server of a datacenter."""
         self.downtime_s = Counter()
         """For how long each node was really down. Planned work takes no service down."""
         self.reboots = Counter()
@@ -109,16 +113,16 @@ class Site:
     @contextmanager
     def first_start(self, *instances):
         """Note which of the services, or of their tags, have nothing but `instances` to answer."""
-        services = Counter(
+        services = [
             one.service
             for one in instances
             if all(other.serves_since == inf for other in self.find(one.service, tag=one.tag))
             or one.node.datacenter != "dc1"
-        )
-        self.starting += services
+        ]
+        self.starting_until |= dict.fromkeys(services, inf)
         yield
         self.cluster.advance(PROPAGATION_S)
-        self.starting -= services
+        self.starting_until |= dict.fromkeys(services, scheduler.now)
 
     def register(self, one):
         check = {"TCP": f"127.0.0.1:{one.port}", "Interval": f"{CHECK_INTERVAL_S}s"}
@@ -188,6 +192,8 @@ class Site:
         withdrawn = [one for one in self.find(node=node) if leaves and one.serves_since < inf]
         for one in withdrawn:
             one.serves_since = inf
+        if self.cluster.servers(node.datacenter) == [node]:
+            self._wan_gaps.append([scheduler.now, inf])
         node.stop()
         return withdrawn
 
@@ -195,10 +201,17 @@ class Site:
         """Start an agent, and wait as in docs/cluster-operations.md#rolling-upgrade"""
         node.start()
         self.admit(node)
+        if self.cluster.servers(node.datacenter) == [node]:
+            self._wan_gaps[-1][1] = scheduler.now + RECONNECT_S
         peers = self.cluster.agents(node.datacenter)
         self.cluster.wait_until(lambda: all(node.node_name in one.members() for one in peers))
         if node.is_server:
             self.wait_for_autopilot(node.datacenter)
+
+    def had_no_server(self, since, until):
+        """Return whether a datacenter's only server was restarting at any time in a period."""
+        # Requests between datacenters need a server on each side: docs/datacenters.md#failures
+        return any(began_at <= until and since <= ended_at for began_at, ended_at in self._wan_gaps)
 
     def wait_for_autopilot(self, datacenter="dc1"):
         servers = self.cluster.servers(datacenter)

@@ -60,7 +60,8 @@ class Traffic:
         else:
             request.cancel()
             problem = "timed out"
-        if problem:
+        is_remote = _parse(lookup.name, lookup.node)[2] != lookup.node.datacenter
+        if problem and not (is_remote and site.had_no_server(lookup.sent_at, scheduler.now)):
             where = f"on {lookup.node} at {lookup.sent_at:.1f} s"
             site.report("lookups-succeed", f"the lookup of {lookup.name} {where} {problem}")
         return True
