@@ -46,6 +46,8 @@ SLOW_ROUND_TRIPS: Final = 3
 SLOW_FORWARD_S: Final = 1.5
 SLOW_FORWARD_ROUND_TRIPS: Final = 5
 """The same for a local server, which may itself need to try a second remote server."""
+STARTUP_S: Final = 1.5
+STARTUP_RETRY_S: Final = 0.1
 WAIT_S_MIN: Final = 0.01
 LINK_TIMEOUT_S: Final = 0.25
 """The timeout for asking a local server about its link to a datacenter."""
@@ -110,6 +112,7 @@ class DatacenterRpc:
             lost_servers=lost_servers,
             topology=topology,
         )
+        self._starting_until = -inf
         self._keepalive = KeepaliveMonitor(pool, self._router, self.counters)
         self.writer: Final = Writer(self._router, self._keepalive, self.counters)
         self._reported: BoundedDict[str, tuple[float, float]] = BoundedDict(DATACENTERS_MAX)
@@ -204,6 +207,19 @@ class DatacenterRpc:
 
         `ends_at` is the deadline in event loop time.
         """
+        while True:
+            try:
+                return await self._read_from_any_server(request, ends_at)
+            except UnreachableError:
+                if self._loop.time() + STARTUP_RETRY_S >= min(self._starting_until, ends_at):
+                    raise
+            await asyncio.sleep(STARTUP_RETRY_S)
+
+    def note_startup(self) -> None:
+        """Retry reads for `STARTUP_S`, while the agent joins its pools and gets a certificate."""
+        self._starting_until = self._loop.time() + STARTUP_S
+
+    async def _read_from_any_server(self, request: Request, ends_at: float) -> object:
         list_targets = partial(self._router.next_hops, request.datacenter)
         attempt = partial(self._read, request, ends_at)
         try:

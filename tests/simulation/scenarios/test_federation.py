@@ -208,3 +208,12 @@ def test_datacenter_stays_listed_while_one_of_its_servers_has_not_left(cluster):
 
     s1.put("agent/force-leave/t2.dc2?wan=1")
     assert s1.get("catalog/datacenters") == ["dc1"]
+
+
+@pytest.mark.parametrize("secure", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_remote_lookup_waits_for_an_agent_that_has_just_started(cluster, secure):
+    s1, c1, t1 = cluster.start("s1 c1 t1", secure=secure)
+    t1.register("web", 80, Check=None)
+    for node in c1, s1:
+        node.restart()
+        assert node.dns("web.service.dc2") == ("NOERROR", [80])
