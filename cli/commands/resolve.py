@@ -65,7 +65,9 @@ def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORM
     address. For a service, the output lists every instance and the reasons why any are excluded.
     If the name has a routing policy, it also shows the step in effect and each target's share.
 
-    The query uses TCP, which has the largest response size limit.
+    The query uses TCP, which has the largest response size limit. It counts in `svcmesh lookups`,
+    but the command's HTTP requests do not. The response is for the agent's ACL token for DNS, and
+    the policy's steps are for your token. A note says if DNS may use a different step.
     """
     if not 1 <= len(args) <= 2:
         raise CommandError("Expected a name, optionally followed by a record type")

@@ -27,13 +27,14 @@ from svcmesh.catalog.replica.external.store import WRITERS_FACTOR
 from svcmesh.catalog.view.change_log import CHANGES_MAX, DETAILED
 from svcmesh.diagnostics.history.log_file import FILE_BYTES_MAX as HISTORY_BYTES_MAX
 from svcmesh.diagnostics.history.recorder import RETENTION_S, WRITE_S
-from svcmesh.diagnostics.lookups import collector, counts, messages, table
+from svcmesh.diagnostics.lookups import collector, counts, demand, messages, table
 from svcmesh.dns.remote_codec import INSTANCES_MAX
-from svcmesh.integrations.kubernetes import annotations, api, publisher
+from svcmesh.integrations.kubernetes import annotations, api, port_renames, publisher
 from svcmesh.integrations.xds.calls import MESSAGE_BYTES_MAX, UNSENT_BYTES_MAX
 from svcmesh.integrations.xds.endpoints import FOLLOWED_MAX
 from svcmesh.integrations.xds.stream import NAMES_MAX
 from svcmesh.lib import files
+from svcmesh.lib.disk import group_commit
 from svcmesh.lib.files import format_size
 from svcmesh.lib.filters.compiler import REGEXES_MAX
 from svcmesh.lib.filters.parser import DEPTH_MAX, EXPRESSION_CHARS_MAX
@@ -49,6 +50,7 @@ from svcmesh.services.definitions.services import (
     META_PAIRS_MAX,
     META_VALUE_BYTES_MAX,
 )
+from svcmesh.store.forwarding.forwarder import HOLD_FROM_MS, HOLD_UNTIL_MS
 
 FILES: Final = (
     ("configuration, services, config entries, ACL rules, `peers.json`", files.CONFIG_FILE),
@@ -208,6 +210,8 @@ less the agent's own services \
 | treated as an outage of the API server |
 | Time without a byte from the API server | {api.SILENCE_S_MAX:.0f} s \
 | treated as an outage of the API server |
+| Time for which instances stay unchanged while a Service's port is being renamed \
+| {port_renames.WAIT_S:.0f} s | endpoints that lack the port are skipped |
 
 ## Lookup statistics
 
@@ -232,6 +236,32 @@ less the agent's own services \
 
 [`KnownSince` or `NoReport`](lookups.md#when-unused-can-be-trusted) shows when a limit \
 has affected a registered service.
+
+A client whose lookups fail keeps a name's [outage or withdrawal]\
+(monitoring.md#what-counts-as-an-outage) open until it has stopped asking.
+It has stopped after twice its longest pause between lookups plus {demand.REPORT_DELAY_S} s: \
+at least {demand.ASKING_S_MIN} s, and at most {demand.ASKING_S_MAX // 60} minutes.
+A job that runs less often therefore raises no alert. Open blocking queries and xDS streams keep
+asking.
+
+## Waits and retries
+
+| Situation | What happens |
+| --- | --- |
+| A change is in effect, but could not be saved | It is retried \
+every {group_commit.RETRY_S:.0f} s, and at shutdown |
+| A follower has not heard from the leader for {HOLD_FROM_MS / 1000:g} s \
+| It holds requests, because an election is likely, until it hears from a leader or the silence \
+has lasted {HOLD_UNTIL_MS / 1000:g} s |
+| A local server hangs | Writes to other datacenters are delayed for about five seconds, \
+until that is detected |
+| The connection breaks during a write to another datacenter | The agent asks the remote server \
+about the write, and repeats it only if the first copy can never be applied |
+| No remote server that sees a majority of its datacenter responds | Servers that are known \
+to have failed are not waited for, and at most two others for about a second each |
+| A server has just started | It reports an unknown datacenter as unreachable until the other \
+local servers have told it which datacenters exist. If it knew another datacenter before, or its \
+`retry_join_wan` is failing, that lasts until it reaches one |
 
 ## Change history on disk
 

@@ -61,11 +61,17 @@ def init(
     the commands that add more hosts. Those need a join token (see `svcmesh join-token`).
 
     Run as root from the single file, on a host with systemd but without svcmesh.service, it also
-    creates the user svcmesh and installs that unit.
+    creates the user svcmesh and installs that unit. It does so only with the default directories,
+    and without -no-start.
 
     The command writes ordinary configuration files. If it fails or is interrupted, repeat it. Once
     it has succeeded, repeating it changes nothing, except that you can add -forward-dns. It fails
     if a flag differs from the stored settings. See docs/deployment.md.
+
+    The node name must not belong to a live or failed member, a Raft peer, an external node or the
+    node identity of an ACL token. On a host that joins again, the command replaces the stored
+    gossip keys and an agent token from `svcmesh acl set-agent-token`. It also replaces such a
+    replication token if it writes a new one. Other tokens stay.
     """
     # Lazy import: not needed for the help or for flag errors.
     from .options import Options

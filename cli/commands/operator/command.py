@@ -179,6 +179,9 @@ def recover(client: Client = CLIENT) -> None:
     The server keeps all its data. Other servers join it when they start with an empty raft
     directory. Writes that only the lost servers had are lost. Recovery is rejected if other servers
     appear to be alive or have newer data; the error says what was found and what to do.
+
+    A server without a leader accepts the ACL tokens on its disk, even after a restart, but only for
+    this command and for diagnostics.
     """
     with failing("Error recovering the store"):
         client.send("PUT", "/v1/operator/raft/recover")

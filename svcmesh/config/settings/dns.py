@@ -47,11 +47,17 @@ class DnsConfig:
     enable_truncate: bool = setting("dns_config.enable_truncate", BOOL, False, reloadable=True,
         doc="Set the TC flag when records are omitted from a UDP response.")
     only_passing: bool = setting("dns_config.only_passing", BOOL, False, reloadable=True,
-        doc="Also exclude instances that have a check in the warning state.")
+        doc="Also exclude instances that have a check in the warning state. The Python client's "
+            "picker ignores this for a name without a routing policy.")
     omit_suspected_nodes: bool = setting("dns_config.omit_suspected_nodes", BOOL, True,
         reloadable=True,
         doc="Omit a node's instances from DNS, prepared queries, xDS and routed lists as soon as "
             "two agents suspect that it has failed, instead of when it is declared failed. "
+            "Suspected instances stay if a caller could use no others: the last with an IPv4 "
+            "address in A responses, the last with an IPv6 address in AAAA responses, and "
+            "elsewhere the last with an IP address and a port. In `?routed` without a policy, so "
+            "do the last without a warning. gRPC and Envoy may close their idle connections to an "
+            "omitted instance. "
             "Not available in Consul.")
     enable_additional_node_meta_txt: bool = setting(
         "dns_config.enable_additional_node_meta_txt", BOOL, True, reloadable=True,

@@ -31,7 +31,9 @@ class GossipLanConfig:
         doc="Multiplier for the number of times that a gossip message is sent.")
     ring_pings: bool = setting("gossip_lan.ring_pings", BOOL, True,
         doc="Also ping one fixed member in every probe interval, and tell all agents at once if "
-            "its host is silent. Without this, a dead host receives traffic for several seconds.")
+            "its host is silent. Without this, a dead host receives traffic for several seconds, "
+            "until two agents have probed it at random. A longer gossip_lan.probe_interval or "
+            "gossip_lan.probe_timeout also delays the report.")
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

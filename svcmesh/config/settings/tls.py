@@ -83,7 +83,9 @@ class TlsConfig:
             "Without cert_file, the server signs and renews its own certificate with it.")
     requests_certificate: bool = setting("auto_encrypt.tls", BOOL, False,
         doc="On a client agent, obtain and renew the certificate for RPC from the servers. "
-            "Enables verify_outgoing. Requires ca_file, and an agent token with `node:write`.")
+            "Enables verify_outgoing. Requires ca_file, and an agent token with `node:write`. "
+            "A certificate that a wrong clock has made invalid is replaced once the clocks are "
+            "correct.")
     issues_certificates: bool = setting("auto_encrypt.allow_tls", BOOL, False,
         doc="On a server, issue certificates to client agents that set auto_encrypt.tls. Enables "
             "connect.enabled. Requires cert_file or ca_key_file.")
