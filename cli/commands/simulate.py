@@ -43,7 +43,7 @@ def simulate(
     SCENARIO is a TOML or JSON file (docs/simulator.md), or the name of a built-in scenario. Flags
     override the scenario's values. The same scenario and seed always give the same result.
 
-    Three gossip settings exist only in scenarios. A higher suspicion_max_mult makes an unconfirmed
+    Some gossip settings exist only in scenarios. A higher suspicion_max_mult makes an unconfirmed
     suspicion last longer. A higher crash_floor_s gives a restarting process more time before
     refused connections mark it as failed. A higher push_pull_interval_s repairs missed updates
     later, with less traffic.

@@ -262,6 +262,10 @@ to have failed are not waited for, and at most two others for about a second eac
 | A server has just started | It reports an unknown datacenter as unreachable until the other \
 local servers have told it which datacenters exist. If it knew another datacenter before, or its \
 `retry_join_wan` is failing, that lasts until it reaches one |
+| The host loses the agent's [address](cluster-operations.md#which-address-the-agent-chooses), \
+whether private, public or IPv6 | If it was on an interface with a default route, the agent waits \
+for an address on that interface, or on another with a default route. It therefore does not \
+switch to a bridge such as `docker0` while its uplink is down |
 
 ## Change history on disk
 
