@@ -21,6 +21,7 @@ ADDRESS_TYPES: Final = ("private_v4", "public_v4", "public_v6")
 
 _SECRET_OPTIONS: Final = ("secret_access_key", "session_token")
 _OPTION: Final = re.compile(r"([a-z][a-z0-9_]*)=(.*)", re.DOTALL)
+_PROVIDER_NAME: Final = re.compile(r"""(?<![^\s"'])provider=["']?([\w-]*)""")
 
 
 class Program(Struct, frozen=True):
@@ -62,11 +63,11 @@ def without_secrets(text: str) -> str:
 
     These are the arguments of a program, and the options of any provider but Kubernetes.
     """
-    words = text.removeprefix(EXEC).split()
     if text.startswith(EXEC):
+        words = text.removeprefix(EXEC).split()
         return text if len(words) < 2 else f"{EXEC}{words[0]} hidden"
-    provider = next((word for word in words if word.startswith(PROVIDER)), None)
-    return text if provider in (None, f"{PROVIDER}k8s") else f"{provider} hidden"
+    provider = _PROVIDER_NAME.search(text)
+    return text if provider is None or provider[1] == "k8s" else f"{PROVIDER}{provider[1]} hidden"
 
 
 def join_address_problem(address: str, other_ports: Mapping[int, str]) -> str:
@@ -121,9 +122,17 @@ def _parse_provider(words: Sequence[str]) -> Pods | Ec2Instances:
                 f"word {position} of a {PROVIDER} value is not NAME=VALUE: put no space around "
                 "the equals sign, and double quotes around a value that has spaces"
             )
-        if option[1] in options:
-            raise ConfigError(f"{option[1]} is given twice in one {PROVIDER} value")
-        options[option[1]] = option[2]
+        name, value = option.groups()
+        has_secret = any(f"{secret}=" in value for secret in _SECRET_OPTIONS)
+        if has_secret or (name == "provider" and "=" in value):
+            # Later errors would quote the value.
+            raise ConfigError(
+                f"the value of {name} contains other options: separate options with spaces, and "
+                "put no quotes around several of them"
+            )
+        if name in options:
+            raise ConfigError(f"{name} is given twice in one {PROVIDER} value")
+        options[name] = value
     match options.pop("provider", ""):
         case "aws":
             return _parse_aws(options)

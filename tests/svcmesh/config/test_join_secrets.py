@@ -34,12 +34,23 @@ def test_program_arguments_are_hidden_in_the_api_and_in_reload_messages(path: st
         "provider=aws tag_key=a tag_value=b secret_access_key=hunter2",
         "provider=azure secret_access_key=hunter2",
         "secret_access_key=hunter2",
+        '"provider=aws tag_key=a tag_value=b secret_access_key=hunter2"',
+        '"provider=aws tag_key=a tag_value=b secret_access_key=hunter2',
+        '"provider=os password=hunter2"',
+        "provider=aws,tag_key=a,tag_value=b,secret_access_key=hunter2",
+        "provider=aws,secret_access_key='hunter2",
+        "provider=aws tag_key=a tag_value=b addr_type=public_v4,secret_access_key=hunter2",
     ],
 )
 def test_error_for_a_malformed_value_hides_its_secrets(text: str) -> None:
     with pytest.raises(ConfigError) as caught:
         parse_join_source(text, at="retry_join")
     assert "hunter2" not in str(caught.value)
+
+
+@pytest.mark.parametrize("provider", ["provider=aws", '"provider=aws"', 'provider="aws"'])
+def test_options_are_hidden_however_the_provider_is_quoted(provider: str) -> None:
+    assert without_secrets(f"{provider} secret_access_key=hunter2") == "provider=aws hidden"
 
 
 @pytest.mark.parametrize("text", ["exec=list", "provider=k8s namespace=mesh", "host:8301"])
