@@ -8,6 +8,7 @@ from typing import Final
 from svcmesh.api.common.authorization import result_filter_of
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.permissions import CATALOG
+from svcmesh.api.common.readiness import wait_for_catalog_sync
 from svcmesh.api.components import AgentComponents, Call
 from svcmesh.catalog.records import Locality
 from svcmesh.diagnostics.hosts import Host, HostStatus, HostTable, status_of
@@ -39,6 +40,7 @@ class HostMap:
         A cursor is valid only in the process that issued it, for the same permissions, and until
         the agent loses or regains all its peers. Any other cursor gets the whole list.
         """
+        await wait_for_catalog_sync(call)
         components, acl_filter = call.components, result_filter_of(call)
         self._scan = self._scan or Recent(partial(self._refresh, components), fresh_s=AGE_S_MAX)
         table = await self._scan.get(AGE_S_MAX)

@@ -18,7 +18,7 @@ CATALOG_PATHS = (
     "catalog/nodes", "catalog/services", "catalog/service/web", "catalog/node/n1",
     "catalog/node-services/n1", "health/service/web?passing", "health/node/n1",
     "health/checks/web", "health/state/any", "coordinate/nodes", "internal/ui/services",
-    "internal/ui/nodes", "query", "query/web/execute", "query/web/explain",
+    "internal/ui/nodes", "agent/map", "query", "query/web/execute", "query/web/explain",
 )  # fmt: skip
 AGENT_PATHS = ("agent/self", "agent/services", "agent/members", "agent/checks", "agent/overview")
 
