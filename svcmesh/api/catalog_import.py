@@ -11,9 +11,11 @@ from svcmesh.api.common.permissions import ACL_WRITE
 from svcmesh.api.common.readiness import wait_for_catalog_sync
 from svcmesh.api.common.uploads import receive_upload
 from svcmesh.api.components import Call
+from svcmesh.catalog.admission import growth_of
 from svcmesh.catalog.external.set_aside import IMPORT_BYTES_MAX, read_journal_untrusted
 from svcmesh.errors import DecodeError
 from svcmesh.lib.loop.threads import in_thread
+from svcmesh.lib.loop.time_slicing import collect
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
 from svcmesh.store.forwarding.external_records import write_all
@@ -40,8 +42,11 @@ async def import_journal(call: Call) -> Response:
         raise ApiError(400, f"Cannot import the file: {error}") from None
     await wait_for_catalog_sync(call)
     written = {key: body for key, body in saved.items() if body is not None}
-    stored = ((key, catalog.replica.external.winner(key)) for key in saved.keys() - written.keys())
-    deleted = [key for key, entry in stored if entry is not None and entry.body is not None]
-    await write_all(catalog, written, deleted)
+    stored = dict(await collect(catalog.external_records()))
+    deleted = [key for key, body in saved.items() if body is None and key in stored]
+    replacements = ((stored.get(key), body) for key, body in saved.items())
+    # Check the limits first, so that an import that does not fit changes nothing.
+    with catalog.admission.external.reserve(await in_thread(partial(growth_of, replacements))):
+        await write_all(catalog, written, deleted)
     await asyncio.shield(catalog.saved())
     return await json_response(call, {"Written": len(written), "Deleted": len(deleted)})

@@ -7,7 +7,9 @@ import errno
 import shutil
 
 import pytest
+from msgspec.structs import replace
 
+from svcmesh.catalog import admission
 from tests.simulation.clients import NXDOMAIN
 from tests.simulation.node import FAILED
 
@@ -397,6 +399,30 @@ def test_import_after_a_restore_keeps_the_writes_since_the_snapshot(cluster, swi
     for agent in s2, c1, c2:
         assert {name: ports(agent, name) for name in expected} == expected
         assert agent.dns("deleted.service") == NXDOMAIN
+
+
+@pytest.mark.parametrize("limit", ["size", "records"])
+def test_import_beyond_a_limit_changes_nothing(cluster, monkeypatch, limit):
+    [s1] = cluster.start("s1")
+    [s2] = cluster.start_unrelated("s2")
+    for server in s1, s2:
+        register(server, "old", 1)
+    s1.put("catalog/deregister", {"Node": "old"})
+    register(s1, "db", 1)
+    replacing = (s1.data_dir / "external.journal").read_bytes()
+    register(s1, "cache", 1)
+    growing = (s1.data_dir / "external.journal").read_bytes()
+    if limit == "size":
+        s2.settings["limits"] = {"catalog_max_external_size": 1}
+    else:
+        monkeypatch.setattr(admission, "EXTERNAL", replace(admission.EXTERNAL, records_max=2))
+    s2.restart()
+
+    response = s2.http("PUT", "catalog/import", growing)
+    assert (response.status, "all external records" in response.text) == (400, True)
+    assert list(s2.get("catalog/services")) == ["consul", "old"]
+
+    assert s2.put("catalog/import", replacing) == {"Written": 2, "Deleted": 2}
 
 
 def test_import_rejects_anything_but_an_intact_journal_of_the_datacenter(cluster, monkeypatch):
