@@ -134,6 +134,17 @@ def test_lost_data_directory_of_another_agent_is_reported(cluster: Cluster, page
     page.wait_for("n2 cannot write its data_dir")
 
 
+def test_datacenters_tell_maintenance_from_a_failure(cluster: Cluster, page: Page) -> None:
+    for agent in cluster.n1, cluster.far:
+        for name in "batch-idle", "batch-down":
+            agent.register(Name=name, Port=82, Check=CHECK | {"Status": "critical"})
+        agent.http("/v1/agent/service/maintenance/batch-idle?enable=true", method="PUT")
+    visit(page, "datacenters?filter=batch", "batch-idle", "batch-down")
+    severities = "[...document.querySelectorAll('td strong')].map((one) => one.className)"
+    expected = ["outage", "outage", "maintenance", "maintenance"]
+    wait_until(lambda: page.run(severities) == expected, what=page.text)
+
+
 def test_datacenters_show_versions_and_what_is_unknown(cluster: Cluster, page: Page) -> None:
     cluster.far.register(Name="orders", Port=81, Meta={"version": "2.2.0"})
     visit(page, "datacenters", "1 of 1 2.1.0", "1 of 1 2.2.0", "none")

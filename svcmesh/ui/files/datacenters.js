@@ -18,6 +18,7 @@ export function sources() {
     datacenters: { at: "/v1/agent/datacenters" },
     services: { at: "/v1/catalog/services", params: { global: true }, or: [] },
     versions: { load: fetchVersions, everyMs: REFRESH_MS },
+    planned: { load: fetchPlanned, everyMs: REFRESH_MS },
     overview: { ...overviewSource({}), or: null },
     queries: { at: "/v1/query", wait: true, or: [] },
   };
@@ -26,40 +27,59 @@ export function sources() {
 const REFRESH_MS = 10000;
 const REMOTE_MS = 2000;
 
-/** Fetch each datacenter's versions by service. A datacenter that does not respond in time is omitted. */
-async function fetchVersions(signal) {
+/** Return `convert(response)` by datacenter. A datacenter that does not respond in time is omitted. */
+async function fetchFromAll({ at, params }, convert, signal) {
   const found = new Map();
   const fetchFrom = async ({ Name: dc }) => {
     const limited = AbortSignal.any([signal, AbortSignal.timeout(REMOTE_MS)]);
-    const { value } = await get("/v1/catalog/details", { dc }, limited);
-    found.set(dc, new Map(value.map((one) => [one.Name.toLowerCase(), one.Versions.join(", ")])));
+    const { value } = await get(at, { ...params, dc }, limited);
+    found.set(dc, convert(value));
   };
   const { value: datacenters } = await get("/v1/agent/datacenters", {}, signal);
   await Promise.allSettled(datacenters.filter((one) => !one.Lost).map(fetchFrom));
   return found;
 }
 
+const versionsOf = (services) =>
+  new Map(services.map((one) => [one.Name.toLowerCase(), one.Versions.join(", ")]));
+
+/** Return the lowercase names of the services that are in maintenance, and have no failure besides. */
+function plannedOf({ Problems: problems }) {
+  const affected = (...severities) =>
+    problems
+      .filter((one) => severities.includes(one.Severity))
+      .flatMap((one) => (one.Subject === "service" ? [one.Name] : one.Services))
+      .map((name) => name.toLowerCase());
+  const failing = new Set(affected("outage", "degraded", "flapping"));
+  return new Set(affected("maintenance", "withdrawn").filter((name) => !failing.has(name)));
+}
+
+const fetchVersions = (signal) => fetchFromAll({ at: "/v1/catalog/details" }, versionsOf, signal);
+const fetchPlanned = (signal) => fetchFromAll(overviewSource({}), plannedOf, signal);
+
 const SHOWN = 200;
 
 /** One row per service, with a cell per datacenter, whether the known cells differ, and a severity rank. */
-const rows = memoize((services, datacenters, versionsByDc) =>
+const rows = memoize((services, datacenters, versionsByDc, plannedByDc) =>
   services.map(({ Service: name, Datacenters: places }) => {
     const cells = datacenters.map(({ Name: dc, Lost: isLost }) => ({
       dc,
       isLost,
       counts: places.find((one) => one.Datacenter === dc),
       version: versionsByDc.get(dc)?.get(name),
+      isPlanned: plannedByDc.get(dc)?.has(name),
       // Only the datacenter itself can confirm that it does not have the service.
       isAbsent: versionsByDc.get(dc)?.has(name) === false,
     }));
-    const there = cells.filter((one) => one.counts && !one.isLost).map((one) => one.counts);
-    const out = there.filter((one) => one.Healthy < one.Instances);
+    const there = cells.filter((one) => one.counts && !one.isLost);
+    const out = there.filter((one) => one.counts.Healthy < one.counts.Instances);
+    const failing = out.filter((one) => !one.isPlanned).map((one) => one.counts);
     const versions = new Set(cells.map((one) => one.version).filter(Boolean));
     return {
       name,
       cells,
       isDifferent: out.length > 0 || cells.some((one) => one.isAbsent) || versions.size > 1,
-      rank: there.some((one) => !one.Healthy) ? 0 : out.length ? 1 : versions.size > 1 ? 2 : 3,
+      rank: failing.some((one) => !one.Healthy) ? 0 : failing.length ? 1 : versions.size > 1 ? 2 : 3,
     };
   }),
 );
@@ -69,12 +89,12 @@ const ORDERS = {
 };
 const choose = chooser(ORDERS, (one) => one.name);
 
-function cell(name, { dc, isLost, isAbsent, counts, version }) {
+function cell(name, { dc, isLost, isAbsent, isPlanned, counts, version }) {
   if (!counts) return h("td.about", isAbsent ? "none" : "unknown");
   const { Instances: all, Healthy: healthy } = counts;
   const text = `${healthy} of ${all}`;
   if (isLost) return h("td.about", `last known: ${text}`);
-  const severity = healthy ? "degraded" : "outage";
+  const severity = isPlanned ? "maintenance" : healthy ? "degraded" : "outage";
   return h(
     "td",
     h(
@@ -86,7 +106,7 @@ function cell(name, { dc, isLost, isAbsent, counts, version }) {
   );
 }
 
-export function view(context, { datacenters, services, versions, overview, queries }) {
+export function view(context, { datacenters, services, versions, planned, overview, queries }) {
   const { dc, query, redraw } = context;
   const names = datacenters.map((one) => one.Name);
   const failing = queries.filter(failover);
@@ -101,7 +121,7 @@ export function view(context, { datacenters, services, versions, overview, queri
       ),
     ];
   }
-  const all = rows(services, datacenters, versions);
+  const all = rows(services, datacenters, versions, planned);
   const differing = all.filter((one) => one.isDifferent);
   const isAll = Boolean(query.all) || !differing.length;
   const found = choose(isAll ? all : differing, query);
