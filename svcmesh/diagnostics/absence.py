@@ -46,6 +46,8 @@ def classify(
         if not (checks := _maintenance_checks(row)):
             return Absence.OUTAGE
         began_utc = log.maintenance_since(row.node.owner, [one.record.id for one in checks])
+        if not log.has_answered(row.node.owner, row.record.id, maintenance_utc=began_utc):
+            began_utc = 0.0  # The instance has not repaired an earlier failure.
         withdrawn_utc = max(began_utc, withdrawn_utc or 0.0)
     if departure is None:
         return Absence.NOTHING if withdrawn_utc is None else Absence.WITHDRAWN

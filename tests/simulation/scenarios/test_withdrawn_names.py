@@ -20,6 +20,8 @@ def act(cluster, s1, c1, steps):
         "unmaint": lambda id_: c1.put(f"agent/service/maintenance/{id_}?enable=false"),
         "maint-host": lambda: c1.put("agent/maintenance?enable=true"),
         "leave": c1.leave,
+        "start": c1.start,
+        "restart": c1.restart,
         "kill": lambda: (c1.kill(), cluster.advance(30)),
         "force-leave": lambda: s1.put("agent/force-leave/c1"),
         "wait": lambda: cluster.advance(20),
@@ -65,6 +67,9 @@ def assert_state(node, is_outage):
                 ("register b, maint b, fail a, deregister a", True),
                 ("register b, maint b, fail a, deregister a, wait, deregister b", True),
                 ("fail a, deregister a, register b, deregister b", False),
+                ("crash a, register b, wait, maint-host, restart", False),
+                ("register b, crash a, wait, maint-host, restart, wait, restart", False),
+                ("crash a, register b, wait, maint-host, deregister b, register b", False),
             ]
         ),
     ],
@@ -227,6 +232,27 @@ def test_old_failure_does_not_taint_maintenance_that_a_server_missed(cluster):
     s1.start()
     keep_asking(cluster, c1, 45)
     assert_state(s1, False)
+
+
+@slow
+@pytest.mark.parametrize(
+    "steps",
+    [
+        "deregister b, register b, deregister b",
+        "deregister b, register b, leave",
+        "restart",
+        "restart, wait, restart",
+        "leave, wait, start",
+    ],
+)
+def test_work_on_a_host_in_maintenance_does_not_end_an_outage(cluster, steps):
+    s1, c1, c2 = cluster.start("s1 c1 c2")
+    act(cluster, s1, c1, "register a")
+    act(cluster, s1, c2, "register b, maint-host, wait")
+    act(cluster, s1, c1, "crash a, wait")
+    act(cluster, s1, c2, steps)
+    keep_asking(cluster, s1, 15)
+    assert_state(s1, True)
 
 
 @slow
