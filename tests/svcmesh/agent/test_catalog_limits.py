@@ -1,13 +1,14 @@
 """A real agent rejects growth beyond the catalog's limits, and nothing else."""
 
 import asyncio
+from unittest.mock import MagicMock
 
 import pytest
 from msgspec.structs import replace
 
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.acl.result_filter import ResultFilter
-from svcmesh.catalog.admission import EXTERNAL, HOST, Quota, growth_of
+from svcmesh.catalog.admission import EXTERNAL, HOST, Admission, Quota, growth_of
 from svcmesh.catalog.replica.bodies import encode_body
 from svcmesh.catalog.replica.entries import Usage
 from svcmesh.config import load_config
@@ -158,3 +159,9 @@ async def test_warning_from_three_quarters_of_the_external_records():
             "external records use 3 of 4 catalog records; "
             'the largest share is the service "db" on rds'
         ) in [problem.text for problem in problems]
+
+
+def test_each_configured_budget_applies_to_its_own_quota():
+    admission = Admission(MagicMock(), "n1")
+    admission.set_budgets(host_bytes=1000, external_bytes=2000)
+    assert (admission.host.limits.bytes_max, admission.external.limits.bytes_max) == (1000, 2000)

@@ -2,6 +2,7 @@
 
 import asyncio
 from itertools import count
+from types import SimpleNamespace
 from typing import Any, cast
 from unittest.mock import AsyncMock
 
@@ -16,6 +17,7 @@ from svcmesh.catalog.records import NodeRecord
 from svcmesh.catalog.replica.relay import TreeRelay
 from svcmesh.errors import StorageError
 from svcmesh.net.rpc import Address, RpcError, RpcPool
+from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.routing.definition import parse_policy
 from tests import virtual
 from tests.svcmesh.net.rpc.wire import handler_of, on_the_wire
@@ -178,6 +180,29 @@ def test_empty_write_is_confirmed_only_if_a_server_is_alive() -> None:
         pair = Pair()
         assert await pair.waiting.wait()
         assert not await WriteConfirmation(pair.writer, pair, list).wait()
+        await pair.close()
+
+    virtual.run(scenario())
+
+
+def test_one_server_is_enough_and_none_receives_the_callers_token() -> None:
+    async def scenario() -> None:
+        pair, tokens = Pair(), set()
+        pair.is_responsive.set()
+
+        async def call(address, *args, **options):
+            tokens.add(TOKEN.get())
+            if address == ("dead", 1):
+                raise RpcError("refused", "no")
+            return await pair.call(address, *args, **options)
+
+        servers = [("server", ("host", 1)), ("dead", ("dead", 1))]
+        waiting = WriteConfirmation(pair.writer, SimpleNamespace(call=call), lambda: servers)
+        TOKEN.set("secret")
+        pair.writer.put_external("", parse_policy("web", {}))
+        assert await waiting.wait()
+        assert tokens == {None}
+        await waiting.close()
         await pair.close()
 
     virtual.run(scenario())

@@ -12,6 +12,7 @@ from svcmesh.catalog.external.recovery import Recovery
 from svcmesh.catalog.records import Kind, NodeRecord
 from svcmesh.catalog.replica.errors import CatalogFullError
 from svcmesh.errors import StorageError
+from svcmesh.lib.disk.journal import Journal
 from svcmesh.routing.definition import parse_policy
 from tests.svcmesh.catalog.datacenter import SYNC_S, simulate
 from tests.svcmesh.catalog.external.test_storage import (
@@ -21,6 +22,7 @@ from tests.svcmesh.catalog.external.test_storage import (
     check_statuses,
     lose_withdrawals,
 )
+from tests.svcmesh.lib.disk.faults import Disk, failing
 from tests.svcmesh.queries.records import query_record
 
 JOURNAL = "external.journal"
@@ -236,3 +238,58 @@ def test_unreadable_journal_prevents_the_start_and_is_named(tmp_path):
     recovery = Recovery(tmp_path / "s", node_id="s", datacenter="dc1", is_server=True)
     with pytest.raises(StorageError, match=f"cannot read .*{JOURNAL}"):
         recovery.open(epoch=1, expired_ms=0, is_expected=True)
+
+
+def test_start_durably_removes_the_checksum_before_the_journal_changes(tmp_path):
+    (tmp_path / "external.checksum").write_bytes(b"1")
+    recovery = Recovery(tmp_path, node_id="s", datacenter="dc1", is_server=True)
+    with failing(Disk(0, OSError)) as disk:
+        recovery.open(epoch=1, expired_ms=0, is_expected=False)
+    assert disk.calls[:3] == ["unlink", "open", "fsync"]
+
+
+def test_second_damage_marks_a_node_again_after_the_operator_removed_the_check(tmp_path):
+    async def scenario(dc):
+        dc.start("s", has_peers=False)
+        await lose_withdrawals(dc, "truncated")
+        server = dc.start("s", has_peers=False)
+        await asyncio.sleep(1)
+        server.delete_external("db1", Kind.CHECK, "damaged-journal")
+        await dc.set("s", "kept")
+        await dc.set("s", "lost")
+        await dc.stop()
+        cut_last_write(tmp_path / "s")
+        assert check_statuses(dc.start("s", has_peers=False)) == {"damaged-journal": "critical"}
+
+    simulate(tmp_path, scenario)
+
+
+def test_journal_of_an_earlier_release_is_not_compared_with_a_stale_checksum(tmp_path):
+    async def scenario(dc):
+        dc.start("s", has_peers=False)
+        await dc.set("s", "current")
+        await dc.stop()
+        (tmp_path / "s" / JOURNAL).write_bytes(JOURNAL_OF_1_2_0)
+        assert dc.start("s", has_peers=False).failures() == {}
+
+    simulate(tmp_path, scenario)
+
+
+@pytest.mark.parametrize(
+    ("name", "shared", "is_held"),
+    [("c", None, True), ("c", 2**62, False), ("c2", None, False), ("s", None, False)],
+)
+def test_policy_file_of_an_earlier_release_is_held_only_for_an_own_unshared_write(
+    tmp_path, name, shared, is_held
+):
+    (tmp_path / name).mkdir()
+    path = tmp_path / name / "routing-dc1.journal"
+    path.write_bytes(JOURNAL_OF_1_2_0)
+    if shared:
+        journal = Journal(path)
+        journal.load()
+        journal.commit({"shared": b"%d" % shared})
+    node_id = "c" if name == "s" else name
+    recovery = Recovery(path.parent, node_id=node_id, datacenter="dc1", is_server=name == "s")
+    recovery.open(epoch=1, expired_ms=2**50, is_expected=True)
+    assert bool(recovery.held) is is_held

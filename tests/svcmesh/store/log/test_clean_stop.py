@@ -5,7 +5,9 @@ from contextlib import closing
 import pytest
 
 from svcmesh.raft.types import HardState, Membership, SnapshotMeta
+from svcmesh.store.log.clean_stop import CleanStop, LogEnd
 from svcmesh.store.log.disk import CorruptLogError, RaftDisk
+from tests.svcmesh.lib.disk.faults import Disk, failing
 from tests.svcmesh.store.log.test_disk import entry, loaded, save
 
 
@@ -80,3 +82,13 @@ def test_log_that_was_set_aside_is_not_missed(tmp_path, is_moved):
             disk.rewrite(HardState(), [])
         disk.record_clean_stop()
     assert loaded(tmp_path).entries == ()
+
+
+@pytest.mark.parametrize("step", ["write", "remove"])
+def test_record_of_a_clean_stop_changes_durably(tmp_path, step):
+    record, end = CleanStop(tmp_path), LogEnd(1, False, 1, 1)
+    record.write(end)
+    with failing(Disk(0, OSError)) as disk:
+        record.write(end) if step == "write" else record.remove()
+    changed_at = disk.calls.index("replace" if step == "write" else "unlink")
+    assert "fsync" in disk.calls[changed_at:]
