@@ -87,9 +87,10 @@ def tcp_info(sock: socket.socket, size_bytes: int) -> bytes:
 
 def undelivered_bytes(sock: socket.socket) -> int:
     """Return how many written bytes a TCP peer has not acknowledged. Only Linux knows; else 0."""
-    if sys.platform != "linux":
-        return 0
-    return int.from_bytes(fcntl.ioctl(sock, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
+    count = bytes(4)
+    if sys.platform == "linux":
+        count = fcntl.ioctl(sock, termios.TIOCOUTQ, count)
+    return int.from_bytes(count, sys.byteorder)
 
 
 def lock_file(fd: int, *, is_shared: bool) -> None:
