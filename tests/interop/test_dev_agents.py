@@ -15,7 +15,9 @@ def test_dev_agents_merge_with_each_other_but_a_real_server_refuses_them(tmp_pat
     server = Svcmesh("s1", "127.0.0.4", tmp_path, "-server", "-bootstrap-expect=1")
     with running(first, second, server):
         for agent in first, second, server:
-            wait_until(lambda one=agent: one.http("/v1/kv/key", method="PUT"), what=agent.output)
+            wait_until(
+                lambda one=agent: "belongs to Raft cluster" in one.output(), what=agent.output
+            )
         second.register(Name="web", Port=80)
 
         first.http(f"/v1/agent/join/{second.address}", method="PUT")
