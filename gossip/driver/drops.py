@@ -5,13 +5,17 @@ from collections import Counter, deque
 from math import inf
 from typing import Final
 
+from gossip.serf.drops import LATE_ANSWER
 from gossip.swim.drops import TCP_PING_ONLY
 
 LOG_INTERVAL_S: Final = 10.0
 """Minimum interval between log lines about dropped messages."""
 _DETAIL_CHARACTERS_MAX: Final = 120
-_UNDELIVERED: Final = frozenset({"payload-undelivered", "payload-for-nobody"})
-"""Normal while a peer restarts or leaves. Failure detection reports a longer absence."""
+_ORDINARY: Final = frozenset({"payload-undelivered", "payload-for-nobody", LATE_ANSWER})
+"""Normal while a peer restarts or leaves, or when a new one answers a query that has ended.
+
+Failure detection reports a longer absence, and a query's result shows who did not answer.
+"""
 _TCP_ONLY_COUNT: Final = 3
 _TCP_ONLY_S: Final = 20.0
 """Probes that only TCP answers are logged from this many in this time.
@@ -40,7 +44,7 @@ class DropLog:
         if reason == TCP_PING_ONLY:
             self._tcp_only_at.append(now)
         is_isolated = reason == TCP_PING_ONLY and now - self._tcp_only_at[0] > _TCP_ONLY_S
-        if is_isolated or reason in _UNDELIVERED:
+        if is_isolated or reason in _ORDINARY:
             logger.debug("%s: %s, %a", reason, source, detail[:_DETAIL_CHARACTERS_MAX])
             return
         self._since_line[reason] += 1

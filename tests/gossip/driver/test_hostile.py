@@ -208,3 +208,11 @@ def test_a_flood_of_drops_writes_one_line_per_interval(caplog: pytest.LogCapture
     assert [record.levelname for record in caplog.records] == ["WARNING"] * 3
     assert "bad-body: 40000" in caplog.records[1].getMessage()
     assert all(record.getMessage().isprintable() for record in caplog.records)
+
+
+@pytest.mark.parametrize("reason", ["payload-undelivered", "serf-late-answer"])
+def test_ordinary_drop_is_counted_without_a_warning(reason, caplog) -> None:
+    counters: Counter[str] = Counter()
+    with caplog.at_level(logging.INFO):
+        DropLog(counters).record(reason, now=1.0, source="x")
+    assert (counters, caplog.records) == ({f"dropped.{reason}": 1}, [])
