@@ -37,7 +37,8 @@ def find_recent_changes(
     At most `KEYS_MAX` keys are returned. Changes that `key_audit` no longer retains are omitted.
     """
     found: list[RecentKeys] = []
-    for count, (key, index, changed_ms, accessor) in enumerate(key_audit.since(since_ms)):
+    newest = key_audit.since(since_ms, count_max=KEYS_MAX)
+    for count, (key, index, changed_ms, accessor) in enumerate(newest):
         row = keys.row(key)
         if row is None:
             kind = DELETED
@@ -45,8 +46,6 @@ def find_recent_changes(
             created_ms, _ = key_audit.find("", row[CREATE_INDEX])
             kind = CREATED if created_ms >= since_ms else CHANGED
         found.append(RecentKeys(key, kind, changed_ms, accessor, index))
-        if len(found) == KEYS_MAX:
-            break
         if count % KEYS_PER_STEP == 0:
             yield
     # Keys removed by a large recursive delete have no per-key metadata.
