@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from svcmesh.catalog.external.recovery import Recovery
 from svcmesh.catalog.records import Kind, NodeRecord
+from svcmesh.catalog.replica.entries import RecordKey
 from svcmesh.catalog.replica.errors import CatalogFullError
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.journal import Journal
@@ -19,6 +20,7 @@ from tests.svcmesh.catalog.external.test_storage import (
     EXPIRED_S,
     JOURNAL_OF_1_2_0,
     NODE,
+    WEB,
     check_statuses,
     lose_withdrawals,
 )
@@ -293,3 +295,13 @@ def test_policy_file_of_an_earlier_release_is_held_only_for_an_own_unshared_writ
     recovery = Recovery(path.parent, node_id=node_id, datacenter="dc1", is_server=name == "s")
     recovery.open(epoch=1, expired_ms=2**50, is_expected=True)
     assert bool(recovery.held) is is_held
+
+
+def test_damage_check_is_dated_just_after_the_recovered_writes(tmp_path):
+    async def scenario(dc):
+        dc.start("s", has_peers=False)
+        await lose_withdrawals(dc, "truncated")
+        stamp = dc.start("s", has_peers=False).replica.external.stamp
+        assert stamp(RecordKey("db1", Kind.CHECK, "damaged-journal")).clock == stamp(WEB).clock + 1
+
+    simulate(tmp_path, scenario)
