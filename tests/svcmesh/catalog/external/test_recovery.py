@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+from functools import partial
 from types import SimpleNamespace
 from unittest.mock import patch
 
@@ -9,9 +10,12 @@ import pytest
 from msgspec.structs import replace
 
 from svcmesh.catalog.external.recovery import Recovery
+from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.records import Kind, NodeRecord
 from svcmesh.catalog.replica.entries import RecordKey
 from svcmesh.catalog.replica.errors import CatalogFullError
+from svcmesh.catalog.replica.external.hlc import COUNTER_BITS
+from svcmesh.catalog.replica.external.journal_format import replay_untrusted
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.journal import Journal
 from svcmesh.routing.definition import parse_policy
@@ -305,3 +309,62 @@ def test_damage_check_is_dated_just_after_the_recovered_writes(tmp_path):
         assert stamp(RecordKey("db1", Kind.CHECK, "damaged-journal")).clock == stamp(WEB).clock + 1
 
     simulate(tmp_path, scenario)
+
+
+def restart_with(dc, name, **fields):
+    """Start an agent whose `LocalNode` has these further fields."""
+    with patch("tests.svcmesh.catalog.datacenter.LocalNode", partial(LocalNode, **fields)):
+        return dc.start(name, has_peers=False)
+
+
+def test_client_that_remembers_peers_holds_its_journal_without_join_addresses(tmp_path, caplog):
+    async def scenario(dc):
+        dc.start("c")
+        await dc.set("c", "web")
+        await dc.stop()
+        await asyncio.sleep(EXPIRED_S)
+        restart_with(dc, "c", known=["c2"])
+
+    simulate(tmp_path, scenario)
+    assert "is outdated" in caplog.text
+
+
+@pytest.mark.parametrize(("saved", "expected"), [((), ("selected",)), (("own",), ("own",))])
+def test_journal_without_a_cluster_id_belongs_to_the_selected_cluster(tmp_path, saved, expected):
+    async def scenario(dc):
+        dc.start("c").note_cluster(saved, has_servers=bool(saved))
+        await dc.set("c", "web")
+        await dc.stop()
+        assert restart_with(dc, "c", selected_cluster="selected").cluster_ids == expected
+
+    simulate(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_records_from_before_a_downgrade_are_damaged_if_their_journal_is(tmp_path, is_damaged):
+    async def scenario(dc):
+        dc.start("s")
+        await dc.set("s", "web")
+
+    simulate(tmp_path, scenario)
+    path = tmp_path / "s" / JOURNAL
+    damage = b"00000000 unrelated x\n" * is_damaged
+    path.write_bytes(JOURNAL_OF_1_2_0 + damage + path.read_bytes().partition(b"\n")[2])
+    recovery = Recovery(path.parent, node_id="s", datacenter="dc1", is_server=True)
+    recovery.open(epoch=2, expired_ms=0, is_expected=True)
+    held = [replay for file, replay in recovery.held.items() if "downgrade" in file.name]
+    assert [replay.is_damaged for replay in held] == [is_damaged]
+
+
+def test_oldest_unshared_policy_of_an_earlier_release_decides(tmp_path):
+    def two_own_writes(values):
+        replay = replay_untrusted(values)
+        for at_ms, row in zip((1000, 3000), replay.content.rows.values(), strict=True):
+            row.node_id, row.clock = "c/routing", at_ms << COUNTER_BITS
+        return replay
+
+    (tmp_path / JOURNAL).write_bytes(JOURNAL_OF_1_2_0)
+    recovery = Recovery(tmp_path, node_id="c", datacenter="dc1", is_server=False)
+    with patch("svcmesh.catalog.external.recovery.replay_untrusted", two_own_writes):
+        recovery.open(epoch=1, expired_ms=2000, is_expected=True)
+    assert recovery.held
