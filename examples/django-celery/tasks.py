@@ -1,6 +1,7 @@
 """Celery tasks. Run a worker with `celery -A tasks worker`.
 
-Messages and results are files in `$CELERY_DIR`, so the example needs no broker.
+Messages and results are files in `$CELERY_DIR`, so the example needs no broker. Use a real one in
+production: a worker exits if it reads a file that is still being written.
 """
 
 import os

@@ -26,9 +26,16 @@ EXAMPLE = Path(__file__).parents[2] / "examples" / "django-celery"
 PICK_IN_PARENT = "import discovery\ndiscovery.read_stock()\n"
 PATCH = "from gevent import monkey\nmonkey.patch_all()\n"
 
+# Celery's file transport creates a message's file before it writes it, and a worker that reads the
+# empty file exits. So the messages are written elsewhere, and then moved into the queue.
 SEND_TASKS = """
 import json, sys, tasks
+(outbox := tasks.directory / "outbox").mkdir(exist_ok=True)
+tasks.app.conf.broker_transport_options["data_folder_out"] = str(outbox)
 results = [getattr(tasks, sys.argv[1]).delay() for _ in range(int(sys.argv[2]))]
+assert len(messages := sorted(outbox.iterdir())) == len(results)
+for message in messages:
+    message.rename(tasks.directory / "queue" / message.name)
 print(json.dumps([result.get(float(sys.argv[3]), interval=0.05) for result in results]))
 """
 
