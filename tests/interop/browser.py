@@ -116,6 +116,8 @@ class Page:
         self._host = urlsplit(url).netloc
         self.errors: list[str] = []
         """Console errors, exceptions and requests to other hosts."""
+        self.may_fail: list[str] = []
+        """A request whose URL contains one of these texts may fail without adding to `errors`."""
         self.requests: list[str] = []
         self.in_flight: dict[str, str] = {}
         """URLs of the pending requests, by request ID."""
@@ -131,11 +133,11 @@ class Page:
             case "Runtime.consoleAPICalled" if params["type"] in ("error", "warning", "assert"):
                 self.errors.append(str(params["args"]))
             case "Log.entryAdded" if params["entry"]["level"] == "error":
-                entry = params["entry"]
+                text, url = params["entry"]["text"], params["entry"].get("url", "")
                 # A 403 or 404 from the API is a normal response, but browsers log it as an error.
-                is_expected = any(f"status of {one}" in entry["text"] for one in (403, 404))
-                if not is_expected or "/v1/" not in entry.get("url", ""):
-                    self.errors.append(f"{entry['text']} {entry.get('url', '')}")
+                is_normal = "/v1/" in url and any(f"status of {one}" in text for one in (403, 404))
+                if not is_normal and not any(part in url for part in self.may_fail):
+                    self.errors.append(f"{text} {url}")
             case "Network.requestWillBeSent":
                 url = params["request"]["url"]
                 self.requests.append(url)

@@ -148,8 +148,8 @@ def test_datacenters_tell_maintenance_from_a_failure(cluster: Cluster, page: Pag
 def test_datacenters_show_versions_and_what_is_unknown(cluster: Cluster, page: Page) -> None:
     cluster.far.register(Name="orders", Port=81, Meta={"version": "2.2.0"})
     visit(page, "datacenters", "1 of 1 2.1.0", "1 of 1 2.2.0", "none")
+    page.may_fail.append("dc=dc2")  # Until the datacenter is known to be unreachable.
     with killed_on_exit(cluster.far):
         pass
     text = visit(page, "datacenters?all=yes", "unreachable", "last known: 1 of 1", "unknown")
     assert "none" not in text
-    page.errors.clear()  # Requests to dc2 fail until it is known to be unreachable.

@@ -86,7 +86,8 @@ def visit(browser, cluster):
     base = f"http://{cluster.app1.address}:8500/ui/"
     page = browser.open(f"{base}dc1/manual")
 
-    def visit(path="", token=ROOT):
+    def visit(path="", token=ROOT, may_fail=()):
+        page.may_fail += may_fail
         wait_until(lambda: page.read("location.href").startswith(base), what="the agent's origin")
         page.run(f"sessionStorage.token = '{token}'; window.isOld = true")
         page.go(base + path)
@@ -256,8 +257,10 @@ def test_lost_datacenter_turns_unreachable(cluster, visit):
 
 def test_map_stays_live_without_servers_and_other_datacenters_are_unknown(cluster, visit):
     cluster.server.kill()
-    page = visit()
+    page = visit(may_fail=["/v1/acl/token/self"])
     wait_for_tile(page, "server", "server, server, failed")
     cluster.put(cluster.app2, "agent/maintenance?enable=true&reason=upgrade")
     wait_for_tile(page, "app-2", "in maintenance, upgrade")
     wait_until(lambda: page.text(".neighbors a") == "dc2\nunknown", what=page.text)
+    wait_until(lambda: page.text(".who"), what="the request for the token's name fails")
+    assert page.text(".who") == "Token name unavailable"
