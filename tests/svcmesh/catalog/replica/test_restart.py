@@ -56,11 +56,15 @@ def test_restart_with_the_same_records_causes_no_changes(seed: int, is_noticed: 
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_changes_after_a_restart_are_applied_atomically(seed: int) -> None:
+@pytest.mark.parametrize("has_left", [False, True])
+def test_changes_after_a_restart_are_applied_atomically(seed: int, has_left: bool) -> None:
     with scenario(seed):
         cluster = Cluster(seed, config=ReplicaConfig(page_bytes=1024), link=Link(loss=0.2))
         agents = cluster.start_many(3, *(service(f"s{n}") for n in range(80)))
         converge(cluster, limit_s=60.0)
+        if has_left:
+            cluster.leave(agents[0])
+            cluster.run(5.0)
         steps: dict[str, set[float]] = {}
 
         def watch(agent: Agent, effect: CatalogEffect) -> None:

@@ -38,7 +38,8 @@ def run_until_synced(cluster: Cluster, agent: Agent, *, limit_s: float = 30.0) -
 
 
 def run_until_midway(cluster: Cluster, agent: Agent) -> None:
-    cluster.run_until(lambda: bool(agent.shown.services("old")), limit_s=5.0)
+    old = cluster.agents[0]
+    cluster.run_until(lambda: len(agent.replica.records(old.node_id)) > 1, limit_s=5.0)
     assert not agent.is_ready
 
 
