@@ -44,7 +44,7 @@ from svcmesh.net.rpc import (
     seconds_untrusted,
 )
 from svcmesh.store.forwarding.acl import AclStore
-from svcmesh.store.forwarding.forwarder import for_rpc
+from svcmesh.store.forwarding.forwarder import for_rpc, wait_limit_s
 from svcmesh.store.state.acl_component import AclComponent
 from svcmesh.store.state.commands import AclDelete, AclSet
 from svcmesh.store.state.steps import Steps
@@ -132,9 +132,9 @@ class AclReplicationEndpoint:
         """The RPC methods that servers in other datacenters may call."""
         return {**ListDigests.handled_by(self.digests), **FetchRecords.handled_by(self.records)}
 
-    async def digests(self, request: ListDigests, _: float) -> Digests:
+    async def digests(self, request: ListDigests, timeout_s: float) -> Digests:
         """Wait for a change, then list the global records' digests."""
-        wait_s = seconds_untrusted(request.wait_s, max_s=WAIT_S)
+        wait_s = seconds_untrusted(request.wait_s, max_s=min(WAIT_S, wait_limit_s(timeout_s)))
         await self._check(request.secret)
         part = await for_rpc(
             self._access.wait(lambda now: now.global_index != request.index, wait_s=wait_s)

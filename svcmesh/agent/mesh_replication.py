@@ -33,7 +33,7 @@ from svcmesh.mesh.serving import MeshEndpoint, MeshStore, packed_update
 from svcmesh.mesh.state import wait_for
 from svcmesh.mesh.table import MeshTable
 from svcmesh.net.rpc import AllowedCallers, ErrorCode, Result, Rpc, RpcError, RpcMethods
-from svcmesh.store.forwarding.forwarder import for_rpc
+from svcmesh.store.forwarding.forwarder import for_rpc, wait_limit_s
 
 logger = logging.getLogger("mesh")
 
@@ -89,7 +89,7 @@ class PrimaryMesh:
             **SignIntermediate.handled_by(self._certify),
         }
 
-    async def _copy(self, request: PollPrimaryMesh, _: float) -> bytes:
+    async def _copy(self, request: PollPrimaryMesh, timeout_s: float) -> bytes:
         await self._check(request.secret)
         revision: StateRevision = (request.index, request.changed_ms)
         # A lagging follower would move the secondary back to older records.
@@ -98,7 +98,8 @@ class PrimaryMesh:
             await self._endpoint.authority()
         except SvcmeshError as error:
             raise RpcError(ErrorCode.UNSIGNED, str(error)) from error
-        await wait_for(self._store, lambda table: table.revision != revision, wait_s=WAIT_S)
+        wait_s = min(WAIT_S, wait_limit_s(timeout_s))
+        await wait_for(self._store, lambda table: table.revision != revision, wait_s=wait_s)
         return await packed_update(self._store, revision)
 
     async def _certify(self, request: SignIntermediate, _: float) -> str:

@@ -7,6 +7,9 @@ A read is sent to at most two servers, the second if the first fails or is slow.
 attempts do not count toward this limit. Unresponsive servers are tried last for a while. If all
 servers have only just stopped responding, they are retried briefly (`server_failures.py`), because
 one may merely be busy. `read_order.py` describes the choice of a server for catalog reads.
+
+A blocking query can outlast a rolling restart of all servers. It therefore starts over, with the
+same deadline, whenever it loses a server that had been responding while the query waited.
 """
 
 import asyncio
@@ -53,6 +56,10 @@ LINK_TIMEOUT_S: Final = 0.25
 """The timeout for asking a local server about its link to a datacenter."""
 LINK_VALID_S: Final = 10.0
 """A client agent asks for a datacenter's round-trip time again after this long."""
+
+
+class _InterruptedError(Exception):
+    """A server stopped while a blocking query was waiting on it."""
 
 
 class Calls(Protocol):
@@ -210,6 +217,8 @@ class DatacenterRpc:
         while True:
             try:
                 return await self._read_from_any_server(request, ends_at)
+            except _InterruptedError:
+                continue
             except UnreachableError:
                 if self._loop.time() + STARTUP_RETRY_S >= min(self._starting_until, ends_at):
                     raise
@@ -245,12 +254,14 @@ class DatacenterRpc:
         failed = {*self._router.failed(request.datacenter), *self._keepalive.down(servers)}
         order = ReadOrder(servers, failed)
         pending: dict[asyncio.Task[object], Attempt] = {}
+        sent_at: dict[ServerAddress, float] = {}
         failure: SvcmeshError = UnreachableError()
         is_next_due = True
         try:
             while True:
                 if is_next_due and order.has_next:
                     attempt = order.next()
+                    sent_at[attempt.to] = self._loop.time()
                     pending[self._loop.create_task(self._send(attempt, request, ends_at))] = attempt
                 if not pending:
                     raise failure
@@ -271,6 +282,12 @@ class DatacenterRpc:
                     failure, was_sent = self._classify_failure(attempt.to, error)
                     if not was_sent:
                         order.note_unsent(attempt)
+                    elif (
+                        request.waits_s
+                        and isinstance(error, RpcClosedError)
+                        and self._keepalive.has_answered(attempt.to, since=sent_at[attempt.to])
+                    ):
+                        raise _InterruptedError
         finally:
             for task, (to, *_) in pending.items():
                 task.cancel()

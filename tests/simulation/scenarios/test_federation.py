@@ -217,3 +217,37 @@ def test_remote_lookup_waits_for_an_agent_that_has_just_started(cluster, secure)
     for node in c1, s1:
         node.restart()
         assert node.dns("web.service.dc2") == ("NOERROR", [80])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("restarted", ["t1 t2 t3 t1 t2 t3", "s1 s2 s3 s1 s2 s3"])
+def test_remote_blocking_query_outlasts_rolling_restarts(cluster, restarted):
+    cluster.start("s1 s2 s3 c1 t1" if restarted.startswith("s") else "s1 c1 t1 t2 t3")
+    c1 = cluster["c1"]
+    c1.put("kv/color?dc=dc2", "blue")
+    index = c1.get("kv/color?dc=dc2")[0]["ModifyIndex"]
+    query = c1.begin("GET", f"kv/color?dc=dc2&index={index}&wait=5m")
+
+    for name in restarted.split():
+        cluster.advance(7)
+        cluster[name].restart()
+    assert not query.is_done(), query.wait()
+    cluster.advance(5)
+    c1.put("kv/color?dc=dc2", "green")
+
+    assert query.wait().json[0]["ModifyIndex"] > index
+
+
+@pytest.mark.slow
+def test_replication_does_not_fail_while_the_primary_servers_restart(cluster):
+    *servers, _ = cluster.start("s1 s2 s3 t1", secure=True)
+    # A query that is sent again after more than ten seconds has less time left than its wait.
+    cluster.advance(10)
+    before = len(cluster.log.lines)
+
+    for server in servers:
+        server.restart()
+        cluster.advance(3)
+    cluster.advance(70)
+
+    assert [line for line in cluster.log.lines[before:] if "replication from" in line] == []
