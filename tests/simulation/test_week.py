@@ -4,8 +4,10 @@ import shutil
 
 import pytest
 
-from tests.simulation.week import schedules
+from tests.simulation.kernel.scheduler import scheduler
+from tests.simulation.week import aftermath, schedules
 from tests.simulation.week.schedules import EVENTS, random_schedule, run_schedule
+from tests.simulation.week.site import Site
 
 PROMTOOL = shutil.which("promtool")
 slow = pytest.mark.slow
@@ -36,3 +38,20 @@ def test_crash_violates_the_invariants(cluster, monkeypatch):
     assert violations.keys() == {
         *("lookups-succeed", "no-outage", "no-critical-alert", "warnings-are-actionable")
     }
+
+
+def test_traffic_that_does_not_return_to_idle_violates_an_invariant(cluster):
+    site = Site(cluster)
+    _, c1 = cluster.start("s1 c1")
+    cluster.advance(10)
+    idle_rate = aftermath.measure_traffic(site)
+    aftermath.check_traffic(site, idle_rate)
+    assert site.violations == {}
+
+    def send_event():
+        scheduler.after(0.5, send_event)
+        c1.begin("PUT", "event/fire/chatter")
+
+    send_event()
+    aftermath.check_traffic(site, idle_rate)
+    assert site.violations.keys() == {"traffic-is-idle"}
