@@ -1,6 +1,5 @@
 """`/v1/agent/check...`: the health checks registered with this agent."""
 
-import asyncio
 from typing import NamedTuple
 
 from svcmesh.api.common import selectors
@@ -88,17 +87,14 @@ async def check_results(call: Call) -> Response:
 async def register(call: Call) -> Response:
     """Register or replace a health check, and respond once it is persisted."""
     body = await read_json(call.request)
+    definition = with_token(call, parse_check_definition(body, where="", strict=True))
+    call.request.must_finish = True
     try:
-        await asyncio.shield(_register(call, body))
+        require_check_write(call, definition.id, definition)
+        await call.components.local.register_check(definition)
     except UnknownServiceError as error:
         raise ApiError(404, f'ServiceID "{error.service_id}" does not exist') from error
     return empty_response()
-
-
-async def _register(call: Call, body: object) -> None:
-    definition = with_token(call, parse_check_definition(body, where="", strict=True))
-    require_check_write(call, definition.id, definition)
-    await call.components.local.register_check(definition)
 
 
 async def deregister(call: Call) -> Response:
@@ -106,7 +102,8 @@ async def deregister(call: Call) -> Response:
     if not call.rest:
         raise ApiError(500, "CheckID missing")
     require_check_write(call, call.rest)
-    await asyncio.shield(call.components.local.deregister_check(call.rest))
+    call.request.must_finish = True
+    await call.components.local.deregister_check(call.rest)
     return empty_response()
 
 
@@ -150,5 +147,6 @@ async def _report(call: Call, status: HealthStatus, output: str) -> Response:
         # Current clients register again if they find the first sentence, older ones the second.
         text = f'Unknown check ID "{check_id}". CheckID "{check_id}" does not have associated TTL'
         raise ApiError(404, text)
-    await asyncio.shield(local.report(check_id, status, output))
+    call.request.must_finish = True
+    await local.report(check_id, status, output)
     return empty_response()

@@ -1,7 +1,8 @@
 """The server side of one HTTP connection, which responds to requests in order.
 
 A response that is available immediately is written without a task. Work on any other response is
-canceled when the connection closes. Size limits and timeouts are in `limits.py`.
+canceled when the connection closes, unless its handler has set `Request.must_finish`. Size limits
+and timeouts are in `limits.py`.
 """
 
 import asyncio
@@ -183,8 +184,7 @@ class Connection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Cancel the response in progress and release the connection's resources."""
-        if self._task is not None:
-            self._task.cancel()
+        self._abandon_request()
         if self._client is not None:
             self._shared.limiter.release(self._client)
             self._shared.connections.discard(self)
@@ -192,9 +192,14 @@ class Connection(asyncio.Protocol):
         self._transition(Event.CUT)
         # Break reference cycles, because the garbage collector skips long-lived objects
         # (`lib/loop/gc_tuning.py`).
-        self._current = self._task = None
         self._reader.close()
         break_transport_cycle(self._receiver)
+
+    def _abandon_request(self) -> None:
+        """Forget the request in progress, and cancel its handler unless that must finish."""
+        if self._task is not None and not (self._current and self._current.must_finish):
+            self._task.cancel()
+        self._current = self._task = None
 
     def data_received(self, data: bytes) -> None:
         """Parse received bytes and start handling the requests in them."""
@@ -409,6 +414,8 @@ class Connection(asyncio.Protocol):
         try:
             if not isinstance(answer, IMMEDIATE_RESULTS):
                 answer = await answer
+            if self._current is not request:
+                return
             request.has_response = True
             match answer:
                 case Response(body=body) if len(body) > CHUNK_BYTES:
@@ -529,8 +536,7 @@ class Connection(asyncio.Protocol):
             return
         self._transition(Event.CUT)
         if self._task is not None:
-            self._task.cancel()
-            self._current = self._task = None
+            self._abandon_request()
         body = text or f"{status} {status.phrase}"
         head = format_response_head(status, TEXT_HEADERS, len(body))
         self._transport.write(b"%sConnection: close\r\n\r\n%s" % (head, body.encode()))

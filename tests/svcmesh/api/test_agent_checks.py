@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from svcmesh.services.definitions.checks import CheckDefinition
 from svcmesh.services.probes.http import HttpProbe
 from svcmesh.services.probes.tcp import TcpProbe
-from tests.svcmesh.api.client import Client, run
+from tests.svcmesh.api.client import Client, run, serving
 from tests.svcmesh.api.fakes import FakeAgent
 
 REGISTER, REGISTER_CHECK = "/v1/agent/service/register", "/v1/agent/check/register"
@@ -523,3 +523,36 @@ async def test_only_a_containers_check_accepts_heartbeats_to_a_numbered_id(clien
     body = {"Name": "web", "Meta": meta, "Check": {"TTL": "1m"}}
     await client.put("/v1/agent/service/register", body)
     assert (await client.put("/v1/agent/check/pass/service:web:1")).status == status
+
+
+@pytest.mark.parametrize(
+    ("path", "body", "method"),
+    [
+        ("service/register", {"Name": "db"}, "register_service"),
+        ("service/deregister/web", None, "deregister_service"),
+        ("service/maintenance/web?enable=true", None, "set_maintenance"),
+        ("maintenance?enable=true", None, "set_maintenance"),
+        ("check/register", {"Name": "disk", "TTL": "1h"}, "register_check"),
+        ("check/deregister/service:web", None, "deregister_check"),
+        ("check/pass/service:web", None, "report"),
+    ],
+)
+async def test_local_write_finishes_after_its_client_disconnects(path, body, method, monkeypatch):
+    agent, begun, resumed = FakeAgent(), asyncio.Event(), asyncio.Event()
+    is_canceled = asyncio.get_running_loop().create_future()
+
+    async def slow_write(*_, **__):
+        begun.set()
+        try:
+            await resumed.wait()
+        finally:
+            is_canceled.set_result(not resumed.is_set())
+
+    async with serving(agent) as client:
+        await client.put(REGISTER, {"Name": "web", "Check": {"TTL": "1h"}})
+        monkeypatch.setattr(agent.local, method, slow_write)
+        request = asyncio.create_task(client.put(f"/v1/agent/{path}", body))
+        await begun.wait()
+        request.cancel()
+    resumed.set()
+    assert not await is_canceled

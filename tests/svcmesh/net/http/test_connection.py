@@ -280,6 +280,28 @@ def test_handler_is_canceled_on_disconnect() -> None:
     run(forever, scenario)
 
 
+def test_handler_that_must_finish_outlives_its_connection(caplog) -> None:
+    begun, resumed, ended = asyncio.Event(), asyncio.Event(), asyncio.Event()
+
+    async def write(request: Request) -> HandlerResult:
+        request.must_finish = True
+        begun.set()
+        await resumed.wait()
+        ended.set()
+        return Response(b"too late")
+
+    async def scenario(peer: Peer) -> None:
+        peer.writer.write(GET)
+        await begun.wait()
+        peer.writer.write_eof()
+        assert await peer.reader.read() == b""
+        resumed.set()
+        await ended.wait()
+
+    run(write, scenario)
+    assert not caplog.records
+
+
 @pytest.mark.parametrize(
     ("sent", "patience_s"),
     [(b"", KEEP_ALIVE_S), (GET, KEEP_ALIVE_S), (GET[:-2], HEAD_S), (PUT[:-1], STALL_S)],
