@@ -104,6 +104,11 @@ class JsonFields:
             for key, inner in self._checked(value, dict, "object", "").items()
         }
 
+    @property
+    def is_finished(self) -> bool:
+        """Whether every field that is present has been read."""
+        return not self._unread
+
     def finish(self, *, misplaced: Mapping[str, str] | None = None) -> None:
         """Reject the fields that have not been read, as unknown.
 
@@ -149,6 +154,8 @@ class JsonFields:
 
     def first_nonempty(self, *keys: str) -> str:
         """Consume the given fields. Return the name of the first nonempty one, or ""."""
+        if not self._unread:
+            return ""
         found = [self._unread.pop(_normalize_key(key, self._snake), ("", None)) for key in keys]
         return next((key for key, value in found if not is_empty(value)), "")
 

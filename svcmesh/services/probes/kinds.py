@@ -28,6 +28,8 @@ KINDS: Final[tuple[type[Probe], ...]] = (
 """In order of precedence if a definition specifies several, as in Consul."""
 
 _FIELDS: Final = {kind: fields(cast("type[Struct]", kind)) for kind in KINDS}
+_TYPES: Final = {info.encode_name: info.type for infos in _FIELDS.values() for info in infos}
+"""The type of each field. Probe types share some fields, which must be read only once."""
 DEFAULT_TRUE: Final = frozenset(
     info.encode_name for infos in _FIELDS.values() for info in infos if info.default is True
 )
@@ -46,9 +48,9 @@ def read_probes(given: JsonFields) -> list[Probe]:
     Raises:
         FieldError: A field is missing or has the wrong type.
     """
-    # Read each field once, because probe types share some fields.
-    types = {info.encode_name: info.type for kind in KINDS for info in _FIELDS[kind]}
-    values = {key: _READERS[type_](given, key) for key, type_ in types.items()}
+    if given.is_finished:
+        return []
+    values = {key: _READERS[type_](given, key) for key, type_ in _TYPES.items()}
     # `ScriptArgs` is an alias of `Args`, as in Consul.
     script_args = given.strings("ScriptArgs")
     values["Args"] = values["Args"] or script_args
