@@ -35,9 +35,6 @@ _PORT_ATTEMPTS_MAX: Final = 50
 
 _REPORT: Final = Struct("=IB")
 """The first fields of Linux's `sock_extended_err`: the errno and its origin."""
-_NOTHING: Final = bytes(4)
-"""The result of `FIONREAD` when no datagram is queued."""
-
 SockAddr = tuple[str, int] | tuple[str, int, int, int]
 
 
@@ -116,7 +113,12 @@ def listen(bind: Address, family: AddressFamily) -> tuple[socket.socket, socket.
 
 def is_drained(sock: socket.socket) -> bool:
     """Return True if no datagram is queued, and False if one is or the system cannot tell."""
-    return sys.platform != "win32" and fcntl.ioctl(sock, termios.FIONREAD, _NOTHING) == _NOTHING
+    if sys.platform == "win32":
+        return False
+    # With an immutable buffer, `ioctl` would raise and catch an exception internally.
+    size = bytearray(4)
+    fcntl.ioctl(sock, termios.FIONREAD, size)
+    return not any(size)
 
 
 def enable_icmp_errors(sock: socket.socket) -> None:

@@ -5,6 +5,7 @@
 
 from collections.abc import Mapping
 from enum import Enum, auto
+from functools import cached_property
 from typing import Final
 
 
@@ -35,7 +36,7 @@ class Stage(Enum):
     RESYNCING = auto()
     """It had synced, and is fetching what was written while it had no contact."""
 
-    @property
+    @cached_property
     def sync(self) -> Sync:
         if self in (Stage.STANDALONE, Stage.COMPLETE):
             return Sync.COMPLETE

@@ -4,8 +4,8 @@ A tombstone carries no reason, so each agent classifies a removal by the checks 
 at that time. `change_log.py` updates both classes, and stores the result in its entries.
 """
 
+from collections import OrderedDict
 from collections.abc import Iterable
-from itertools import takewhile
 from typing import Annotated, Final
 
 from msgspec import Meta, Struct
@@ -70,7 +70,7 @@ class CriticalChecks:
     def __init__(self) -> None:
         self._ids: dict[tuple[str, str], set[str]] = {}
         """Keyed by node and service ID, which is empty for node checks."""
-        self._removed_utc: dict[tuple[str, str, str], float] = {}
+        self._removed_utc: OrderedDict[tuple[str, str, str], float] = OrderedDict()
         """When each check that `discard_later` has kept was removed, oldest first."""
 
     def add(self, node: str, service_id: str, check_id: str) -> None:
@@ -89,8 +89,10 @@ class CriticalChecks:
 
     def expire(self, *, now_utc: float) -> None:
         """Discard the checks that were removed at least `REMOVAL_S` ago."""
-        old = takewhile(lambda item: abs(now_utc - item[1]) >= REMOVAL_S, self._removed_utc.items())
-        for key, _ in [*old]:
+        while self._removed_utc:
+            key, removed_utc = next(iter(self._removed_utc.items()))
+            if abs(now_utc - removed_utc) < REMOVAL_S:
+                return
             del self._removed_utc[key]
             self.discard(*key)
 
@@ -99,6 +101,10 @@ class CriticalChecks:
         for check_id in self.own(node, service_id):
             if self._removed_utc.pop((node, service_id, check_id), None) is not None:
                 self.discard(node, service_id, check_id)
+
+    def has_any(self, node: str, service_id: str) -> bool:
+        """Return whether an instance or its node has a critical check."""
+        return (node, service_id) in self._ids or (node, "") in self._ids
 
     def own(self, node: str, service_id: str) -> list[str]:
         """Return an instance's critical checks, without those of its node."""

@@ -46,8 +46,9 @@ class _CheckpointSelector(WatchedSelector):
     def select(self, timeout: float | None = None) -> list[tuple[SelectorKey, int]]:
         events = super().select(timeout)
         self.due_at, self.scheduled_count = monotonic() + PATIENCE_S, 0
-        for position in reversed(range(STRIDE, len(events), STRIDE)):
-            events.insert(position, self.checkpoint)
+        if len(events) > STRIDE:
+            for position in reversed(range(STRIDE, len(events), STRIDE)):
+                events.insert(position, self.checkpoint)
         return events
 
 
