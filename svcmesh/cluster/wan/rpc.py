@@ -19,6 +19,8 @@ from functools import partial
 from math import inf
 from typing import Final, Protocol
 
+from msgspec.structs import replace
+
 from svcmesh.cluster.wan.errors import NoPathError, NoServersError, UnreachableError
 from svcmesh.cluster.wan.keepalive import KeepaliveMonitor
 from svcmesh.cluster.wan.messages import NOT_DONE, Cancel, GetLink, Link, Request, from_rpc
@@ -251,6 +253,9 @@ class DatacenterRpc:
         self, request: Request, ends_at: float, servers: Sequence[ServerAddress]
     ) -> object:
         """Send a read, hedging to a second server if needed, and return the first response."""
+        # A client agent may have sent the same read through another local server as well. With a
+        # shared ID, that server's `Cancel` would end this read too.
+        request = replace(request, id=new_request_id())
         failed = {*self._router.failed(request.datacenter), *self._keepalive.down(servers)}
         order = ReadOrder(servers, failed)
         pending: dict[asyncio.Task[object], Attempt] = {}

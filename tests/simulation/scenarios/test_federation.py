@@ -251,3 +251,19 @@ def test_replication_does_not_fail_while_the_primary_servers_restart(cluster):
     cluster.advance(70)
 
     assert [line for line in cluster.log.lines[before:] if "replication from" in line] == []
+
+
+@pytest.mark.slow
+def test_leaving_server_does_not_cancel_the_queries_that_another_took_over(cluster):
+    s1, _, *clients, t1 = cluster.start("s1 s2 c1 c2 c3 c4 c5 c6 t1")
+    t1.put("kv/color", "blue")
+    index = t1.get("kv/color")[0]["ModifyIndex"]
+    path = f"kv/color?dc=dc2&index={index}&wait=60s"
+    queries = [client.begin("GET", path) for client in clients]
+    cluster.advance(5)
+
+    s1.leave()
+    t1.put("kv/color", "green")
+    cluster.advance(2)
+
+    assert [query.is_done() and query.wait().status for query in queries] == [200] * len(clients)
