@@ -4,8 +4,11 @@
         python -m bench.catalog.deployment --bin PROGRAM --agents 100'
 
 Traffic is read from the loopback interface, so the script needs its own network namespace. Each
-replacement registers an instance with a check on one host and deregisters one on another. The
-fleet's idle cost is measured first and subtracted. Consul can be measured in the same way.
+replacement registers an instance with a check on one host and deregisters one on another. Consul
+can be measured in the same way.
+
+The fleet's idle cost is subtracted. It can exceed the deployment's own cost, and it falls for
+minutes after a pool has formed, so it is the mean of measurements before and after the deployment.
 """
 
 import argparse
@@ -57,15 +60,21 @@ def propagation(agents: list[Agent], rng: Random) -> dict[str, object]:
     return summarize_times(runs)
 
 
+def idle_rates(agents: list[Agent], duration_s: float) -> tuple[float, float]:
+    """Return the CPU seconds and the bytes that the idle fleet uses per second."""
+    meter = Meter(agents)
+    time.sleep(duration_s)
+    took_s, cpu_s, sent_bytes = meter.read()
+    return cpu_s / took_s, sent_bytes / took_s
+
+
 def measure(agents: list[Agent], options: argparse.Namespace) -> dict[str, object]:
     rng, count = Random(1), options.replacements
     hosts = [rng.choice(agents) for _ in range(count)]
     for number, host in enumerate(hosts):
         register(host, number)
     time.sleep(options.settle)
-    meter = Meter(agents)
-    time.sleep(options.idle)
-    idle_s, idle_cpu_s, idle_bytes = meter.read()
+    before = idle_rates(agents, options.idle)
     rss_mb = statistics.median(agent.rss_mb() for agent in agents)
 
     meter = Meter(agents)
@@ -76,12 +85,15 @@ def measure(agents: list[Agent], options: argparse.Namespace) -> dict[str, objec
         host.http(f"/v1/agent/service/deregister/app-{number}", "PUT")
     time.sleep(DRAIN_S)
     took_s, cpu_s, sent_bytes = meter.read()
+    after = idle_rates(agents, options.idle)
+    idle_cpu, idle_bytes = map(statistics.mean, zip(before, after, strict=True))
     return {
-        "idle_cpu_percent": round(100 * idle_cpu_s / idle_s / len(agents), 3),
-        "idle_kb_per_s": round(idle_bytes / idle_s / len(agents) / 1000, 3),
+        "idle_cpu_percent": [round(100 * cpu / len(agents), 3) for cpu, _ in (before, after)],
+        "busy_cpu_percent": round(100 * cpu_s / took_s / len(agents), 3),
+        "idle_kb_per_s": round(idle_bytes / len(agents) / 1000, 3),
         "rss_mb": round(rss_mb, 1),
-        "cpu_ms_per_replacement": round(1000 * (cpu_s - idle_cpu_s * took_s / idle_s) / count, 1),
-        "kb_per_replacement": round((sent_bytes - idle_bytes * took_s / idle_s) / count / 1000, 1),
+        "cpu_ms_per_replacement": round(1000 * (cpu_s - idle_cpu * took_s) / count, 1),
+        "kb_per_replacement": round((sent_bytes - idle_bytes * took_s) / count / 1000, 1),
         "single_registration": propagation(agents, rng),
     }
 
@@ -98,7 +110,7 @@ def main() -> None:
         default=100,
         help="seconds to wait before measuring, while new members are still being probed by TCP",
     )
-    parser.add_argument("--idle", type=float, default=60, help="seconds to measure the idle cost")
+    parser.add_argument("--idle", type=float, default=30, help="seconds of each idle measurement")
     options = parser.parse_args()
     with running(options.agents, Program(options.bin, servers=3)) as agents:
         wait_for_each_other(agents, limit_s=400)
