@@ -78,7 +78,7 @@ async def measure_reports(server: Agent, count: int, rows: int, seconds: int) ->
     engine = QueryEngine(view, NodeCoordinates(view, moves=tuple), node_name="", rng=RNG)
     names = LookupNames(
         engine,
-        ChangeLog(started_utc=0, stamp_of=lambda _: None),
+        ChangeLog(started_utc=0),
         Readiness(Sync.COMPLETE),
         DnsConfig(),
     )

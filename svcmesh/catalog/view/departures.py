@@ -1,7 +1,7 @@
 """Tracks whether the instances that left a name had failed or were withdrawn on request. No I/O.
 
 A tombstone carries no reason, so each agent classifies a removal by the checks that were critical
-at that time. `change_log.py` updates both classes, and stores the result in its entries.
+at that time. The change log (`change_log.py`) stores the result in its entries.
 """
 
 from collections import OrderedDict
