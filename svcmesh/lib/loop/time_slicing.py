@@ -82,13 +82,13 @@ class TimeSlicer:
     @property
     def should_pause(self) -> bool:
         """Whether the time slice is used up. Cheap enough to check after every row."""
-        if perf_counter() < self._ends_at:
+        if (now := perf_counter()) < self._ends_at:
             return False
         if self._is_new and _current_scheduler().try_acquire():
             self._ends_at += SLICE_S
             self._is_new = False
-            return False
-        return True
+        # A long first step can have used up the slice that was just granted.
+        return now >= self._ends_at
 
     async def pause(self) -> None:
         """Yield to the event loop and to other long computations, then start a new time slice."""
