@@ -27,6 +27,7 @@ from svcmesh.config import load_config
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.lib.loop.time_slicing import TimeSlicer
 from tests import virtual
 from tests.patience import until
 
@@ -169,6 +170,39 @@ async def test_changed_members_are_saved_on_notification() -> None:
         await until(
             lambda: run.disk.load(LAN_FILES.peers, unpack_peers) == SavedPeers(run.member.known)
         )
+
+
+@pytest.fixture
+def one_step_per_slice(monkeypatch):
+    monkeypatch.setattr(TimeSlicer, "should_pause", True)
+
+
+@pytest.mark.usefixtures("one_step_per_slice")
+async def test_event_loop_runs_between_the_steps_of_a_save():
+    run, events = Run(), []
+
+    def peers():
+        asyncio.get_running_loop().call_soon(events.append, "other work")
+        return []
+
+    run.member.peers = peers
+    run.member.identities = lambda: events.append("identities") or {}
+    await run.state.save()
+    assert events == ["other work", "identities"]
+
+
+@pytest.mark.usefixtures("one_step_per_slice")
+async def test_save_in_progress_does_not_undo_a_later_one(monkeypatch):
+    run = Run()
+    run.member.known = [Peer(MemberName("n2"), Address("10.0.0.2", 8301))]
+    earlier = asyncio.create_task(run.state.save())
+    await asyncio.sleep(0)
+    # The later save finishes in one slice, and the peer has left since the earlier one read it.
+    monkeypatch.setattr(TimeSlicer, "should_pause", False)
+    run.member.known, run.state.has_left = [], True
+    await run.state.save()
+    await earlier
+    assert run.disk.load(LAN_FILES.peers, unpack_peers) == SavedPeers([], has_left=True)
 
 
 async def test_next_index_block_is_reserved_before_the_current_one_runs_out() -> None:

@@ -12,6 +12,8 @@ from gossip.swim.history import Reason, StateChange, Step
 from gossip.types import Address, Incarnation, LamportTime, MemberName, Peer
 from svcmesh.cluster.lan.peers import LAN_FILES, UNKNOWN_PEERS, PoolState
 from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.loop.time_slicing import run_sliced
+from tests import virtual
 
 PEERS = [
     Peer(MemberName("n1"), Address("127.0.0.1", 8301)),
@@ -66,12 +68,16 @@ class KnownPool:
         self.recalled = failed
 
 
+def planned(state, *, has_left):
+    return virtual.run(run_sliced(state.plan(has_left=has_left)))
+
+
 def run_once(root: Path, *failed: str, has_left: bool) -> None:
     """Persist the state of a run with these failed members."""
     data_dir = DataDir(root)
     state = pool_state(data_dir)
     state.follow(cast("Gossip", KnownPool(*failed)))
-    data_dir.commit(state.plan(has_left=has_left))
+    data_dir.commit(planned(state, has_left=has_left))
     data_dir.close()
 
 
@@ -123,7 +129,7 @@ def test_peer_whose_address_this_agent_now_has_is_dialed_at_the_former_one(tmp_p
     state = pool_state(data_dir)
     state.follow(cast("Gossip", KnownPool()))
     state.note_joined(former)
-    data_dir.commit(state.plan(has_left=False))
+    data_dir.commit(planned(state, has_left=False))
     data_dir.close()
     state = pool_state(DataDir(tmp_path))
     assert state.peers_to_dial(former) == PEERS
