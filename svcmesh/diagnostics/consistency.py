@@ -119,6 +119,12 @@ class CatalogConsistency:
             unreachable=self._unreachable(),
         )
 
+    def differing_peers(self) -> list[PeerReport]:
+        """Return only the peers of `report` that differ, which is much cheaper in a large pool."""
+        now, compared = self._clock(), self._replica.peers.items()
+        differing = [(name, peer) for name, peer in compared if peer and not peer.agrees]
+        return [self._peer(name, peer, now) for name, peer in sorted(differing)]
+
     def _peer(self, name: str, peer: PeerAgreement | None, now: float) -> PeerReport:
         if peer is None:
             return PeerReport(name, None, 0.0, 0.0, 0, ())

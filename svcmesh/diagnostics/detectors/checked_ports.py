@@ -38,9 +38,8 @@ def find_port_mismatches(view: CatalogView) -> Generator[None, None, list[PortMi
     This scans the whole catalog, in time slices (`lib/loop/time_slicing.py`).
     """
     found: list[PortMismatch] = []
-    for number, name in enumerate(dict.fromkeys(map(str.lower, view.service_tags())), 1):
-        if number % STEP == 0:
-            yield
+    for name in dict.fromkeys(map(str.lower, view.service_tags())):
+        yield  # One service can have thousands of instances.
         rows = view.service_rows(name)
         if len(rows) > 1 and len({row.record.port for row in rows}) > 1:
             found += yield from _mismatches(list(rows))

@@ -1,9 +1,9 @@
 """Detects peers whose catalog differs from this agent's."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 
-from svcmesh.diagnostics.consistency import Report
+from svcmesh.diagnostics.consistency import PeerReport
 from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Subject
 
 DISAGREEMENT_S_MIN: Final = 10.0
@@ -11,12 +11,12 @@ DISAGREEMENT_S_MIN: Final = 10.0
 CAUSES_MAX: Final = 5
 
 
-def disagreements(report: Report, *, now_utc: float) -> Iterator[Problem]:
+def disagreements(peers: Iterable[PeerReport], *, now_utc: float) -> Iterator[Problem]:
     """Yield a warning for each peer whose catalog has differed for over `DISAGREEMENT_S_MIN`.
 
     Only the time between comparisons counts, because a peer may have caught up after the last.
     """
-    for peer in report.peers:
+    for peer in peers:
         if peer.agrees is not False or peer.since_s - peer.compared_s <= DISAGREEMENT_S_MIN:
             continue
         # While the catalog changes constantly, each comparison can find a new difference.

@@ -65,5 +65,7 @@ def test_lagging_replica_reports_the_difference_until_repaired() -> None:
     assert difference.remote.sequence > difference.local.sequence
     assert difference.is_missing_locally
     assert subject.lag_s == difference.age_s
+    assert subject.differing_peers() == [peer]
     cluster.run(3.0)
     assert subject.report().agrees
+    assert subject.differing_peers() == []

@@ -3,7 +3,7 @@
 import pytest
 
 from svcmesh.catalog.replica.peer_consistency import Version
-from svcmesh.diagnostics.consistency import NamedDifference, PeerReport, Report
+from svcmesh.diagnostics.consistency import NamedDifference, PeerReport
 from svcmesh.diagnostics.detectors.consistency import disagreements
 
 
@@ -24,5 +24,5 @@ def test_warning_needs_a_lasting_difference(since_s, compared_s, lasted_s, warne
         for one in lasted_s
     )
     peer = PeerReport("peer", False, since_s, compared_s, 1, differences)
-    problems = disagreements(Report(False, since_s, 0, 0, True, (peer,)), now_utc=1000)
+    problems = disagreements([peer], now_utc=1000)
     assert [[cause.node for cause in problem.causes] for problem in problems] == warned_of
