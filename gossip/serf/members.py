@@ -318,8 +318,12 @@ class Members:
         self._left.pop(name, None)
 
 
+@lru_cache(maxsize=8192)
 def as_member(node: PushPullNode) -> Member:
-    """Convert a SWIM node to a Serf member. Invalid tags become an empty mapping."""
+    """Convert a SWIM node to a Serf member. Invalid tags become an empty mapping.
+
+    Cached because an admission hook gets the whole member list of a push/pull at once.
+    """
     status = _STATUSES[MemberState(node.state)]
     try:
         return _member_untrusted(node, status)

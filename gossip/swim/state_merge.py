@@ -51,6 +51,8 @@ MERGE_BATCH_MAX: Final = 100
 """Changed entries merged per push/pull batch: a few milliseconds of work, including the layers
 above.
 """
+MERGE_SCAN_MAX: Final = 1024
+"""Entries compared per push/pull batch, whether or not they have changed."""
 
 _state_of = attrgetter("state")
 
@@ -141,16 +143,16 @@ class StateMerger:
         """
         lookup, own_name, rumors = self._table.get, self._context.name, self._rumors
         changed = 0
-        for node in nodes:
+        for compared, node in enumerate(nodes, 1):
             entry = lookup(node.name)
             if entry is None or not entry.agrees_with(node) or node.name == own_name:
                 self._handle_node(node, now=now, source=source)
                 changed += 1
-                if changed == MERGE_BATCH_MAX:
-                    return True
             elif rumors.is_about(node.name):
                 self._mark_known(entry, source)
             # Most entries need no work, because both sides already agree.
+            if changed == MERGE_BATCH_MAX or compared == MERGE_SCAN_MAX:
+                return True
         return False
 
     def _handle_node(self, node: PushPullNode, *, now: float, source: Address | None) -> None:

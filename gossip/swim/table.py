@@ -138,7 +138,9 @@ class MemberTable:
     def nodes(self) -> tuple[PushPullNode, ...]:
         """Return all entries in push/pull format, sorted so that equal tables compare equal."""
         if self._nodes is None:
-            self._nodes = tuple(sorted([entry.as_node() for entry in self._ring]))
+            # Names are unique, and much faster to compare than whole nodes.
+            entries = map(self._by_name.__getitem__, sorted(self._by_name))
+            self._nodes = tuple([entry.as_node() for entry in entries])
         return self._nodes
 
     def get(self, name: MemberName) -> MemberEntry | None:

@@ -5,6 +5,7 @@ import logging
 import socket
 from collections import Counter
 from collections.abc import Callable
+from dataclasses import replace
 from random import Random
 
 import pytest
@@ -14,13 +15,15 @@ from gossip.driver import streams as streams_module
 from gossip.driver.drops import LOG_INTERVAL_S, DropLog
 from gossip.types import MemberName, SeqNo
 from gossip.wire import Progress, StreamDecoder, StreamEncoder, encode_message
-from gossip.wire.messages import Ack, ErrorReply, Ping, StreamMessage, UserMessage
+from gossip.wire.messages import Ack, ErrorReply, Ping, PushPull, StreamMessage, UserMessage
 from tests.gossip.driver.pool import (
+    FAST,
     FAST_NO_CRASH_EVIDENCE,
     Witness,
     open_descriptors,
     started,
 )
+from tests.gossip.machines import node
 from tests.gossip.wire.compressing import compressed
 from tests.gossip.wire.vectors import PACKETS, VECTORS
 from tests.patience import until
@@ -148,6 +151,18 @@ def test_a_large_stream_does_not_stall_the_loop() -> None:
             assert len(a.events) > 0
 
     assert max_lines_per_iteration(main) < 200_000  # decoding in one step would take a million
+
+
+def test_large_member_list_is_decoded_for_admission_in_several_steps():
+    request = encoded(PushPull(True, tuple(node(number, 77) for number in range(6000))))
+
+    async def main(watch):
+        config = replace(FAST, swim=replace(FAST.swim, tcp_timeout_s=60.0))
+        async with started("a", config=config, admit=lambda members: str(len(members))) as a:
+            watch()
+            assert reply_of(await talk(a, request)) == ErrorReply("6000")
+
+    assert max_lines_per_iteration(main) < 100_000  # one step would take over 250,000
 
 
 async def test_member_can_still_join_after_garbage_on_both_ports() -> None:

@@ -7,7 +7,7 @@ import pytest
 from gossip.serf.events import Member, MemberJoined, MemberStatus
 from gossip.swim.effects import OpenPushPull, PushPullFinished
 from gossip.swim.push_pull import push_pull_scale
-from gossip.swim.state_merge import MERGE_BATCH_MAX
+from gossip.swim.state_merge import MERGE_BATCH_MAX, MERGE_SCAN_MAX
 from gossip.swim.table import MemberEntry
 from gossip.types import MemberName, MemberState
 from gossip.wire.messages import Alive, ErrorReply, PushPull
@@ -80,6 +80,16 @@ def test_large_state_is_merged_in_batches_before_the_join_finishes() -> None:
     newer = bench.machine.member(name(3 * MERGE_BATCH_MAX - 1))
     assert newer is not None
     assert newer.incarnation == 7
+
+
+def test_large_state_is_compared_in_batches_even_if_little_has_changed():
+    bench = Bench(members=MERGE_SCAN_MAX)
+    known = bench.exchange(PushPull(False, ())).nodes
+    bench.effects.clear()
+    bench.exchange(PushPull(False, (*known, node(2 * MERGE_SCAN_MAX))))
+    assert of_type(MemberJoined, bench.effects) == []
+    joined = of_type(MemberJoined, bench.run_for(0.01))
+    assert [event.member.name for event in joined] == [name(2 * MERGE_SCAN_MAX)]
 
 
 def test_identical_states_skip_the_per_member_merge(
