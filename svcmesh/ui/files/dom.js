@@ -21,7 +21,7 @@ export function h(name, ...given) {
   const hasProps = given[0]?.constructor === Object && !given[0].tag;
   const { class: more, ...props } = hasProps ? given.shift() : {};
   if (kind || more) props.class = [kind, more].filter(Boolean).join(" ");
-  return { tag, props, children: given.flat(Infinity) };
+  return { tag, props, children: given.some(Array.isArray) ? given.flat(Infinity) : given };
 }
 
 /** Update the DOM children of `parent` to match `children`, preserving the focus where possible. */
@@ -32,19 +32,28 @@ export function draw(parent, ...children) {
   if (focused !== document.activeElement && parent.contains(focused)) focused.focus({ preventScroll: true });
 }
 
-function reconcile(parent, wanted, space) {
-  // Usually no child has moved, and thousands of them need not be looked up by key.
-  const nodes = parent.drawnChildren;
+/**
+ * Update a long list of children if none has moved, and return whether that was the case. This compares
+ * descriptions, which is much faster than visiting thousands of DOM nodes.
+ */
+function updateInPlace(parent, wanted) {
+  const drawn = parent.drawnChildren;
   const isInPlace = (child, place) =>
-    child?.props?.key !== undefined &&
-    child.props.key === nodes[place].key &&
-    child.tag === nodes[place].drawn.tag;
-  if (nodes?.length === wanted.length && wanted.every(isInPlace)) {
-    wanted.forEach((child, place) => update(nodes[place], child));
-    return;
-  }
+    child === drawn[place] ||
+    (child?.props?.key !== undefined &&
+      child.props.key === drawn[place]?.props?.key &&
+      child.tag === drawn[place].tag);
+  if (drawn?.length !== wanted.length || !wanted.every(isInPlace)) return false;
+  wanted.forEach((child, place) => child === drawn[place] || update(parent.childNodes[place], child));
+  parent.drawnChildren = wanted;
+  return true;
+}
+
+function reconcile(parent, wanted, space) {
+  if (updateInPlace(parent, wanted)) return;
   const keyed = new Map();
-  for (const node of parent.childNodes) {
+  // This is several times as fast as iterating over `childNodes`.
+  for (let node = parent.firstChild; node; node = node.nextSibling) {
     if (node.key !== undefined) keyed.set(node.key, node);
   }
   if (keyed.size) {
@@ -66,7 +75,7 @@ function reconcile(parent, wanted, space) {
     next = next.nextSibling;
     gone.remove();
   }
-  parent.drawnChildren = wanted.length > MANY_CHILDREN ? [...parent.childNodes] : null;
+  parent.drawnChildren = wanted.length > MANY_CHILDREN ? wanted : null;
 }
 
 function isLike(node, child) {
@@ -94,9 +103,9 @@ function update(node, child) {
   const { props } = child;
   // Update the children first: a select needs its options before its value can be set.
   reconcile(node, child.children, node.namespaceURI);
-  for (const name of Object.keys({ ...node.given, ...props })) {
-    if (node.given[name] !== props[name]) set(node, name, props[name]);
-  }
+  const { given } = node;
+  for (const name in given) if (!(name in props) && given[name] !== undefined) set(node, name, undefined);
+  for (const name in props) if (given[name] !== props[name]) set(node, name, props[name]);
   node.given = props;
 }
 
@@ -108,7 +117,7 @@ function set(node, name, value) {
     node[name] = value ?? null;
   } else if (name === "css") {
     for (const [property, text] of Object.entries(value ?? {})) {
-      node.style.setProperty(property, text);
+      if (node.given.css?.[property] !== text) node.style.setProperty(property, text);
     }
   } else if (PROPERTIES.has(name)) {
     if (node[name] !== value) node[name] = value ?? "";

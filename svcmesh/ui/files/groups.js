@@ -47,10 +47,12 @@ export function groupingNames(hosts) {
 export function groupsOf(hosts, name) {
   const { title, valueOf } = grouping(name);
   // Zones in different regions may have the same name.
-  const hasRegions = valueOf === zoneOf && new Set(hosts.map((one) => one.Region).filter(Boolean)).size > 1;
-  const labelOf = (host) =>
-    valueOf(host) && (hasRegions && host.Region ? `${host.Region} / ` : "") + valueOf(host);
-  const byLabel = Map.groupBy(hosts, (host) => labelOf(host) || "");
+  const someRegion = hosts.find((one) => one.Region)?.Region;
+  const hasRegions = valueOf === zoneOf && hosts.some((one) => one.Region && one.Region !== someRegion);
+  const byLabel = Map.groupBy(hosts, (host) => {
+    const value = valueOf(host) || "";
+    return value && hasRegions && host.Region ? `${host.Region} / ${value}` : value;
+  });
   const labels = [...byLabel.keys()].filter(Boolean).sort(byText);
   const groups = labels.slice(0, GROUPS_MAX).map((label) => {
     const [first] = byLabel.get(label);

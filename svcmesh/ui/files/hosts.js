@@ -68,13 +68,13 @@ function fromCatalog({ Node: name, Address, Meta, Locality, Checks: checks, Serv
 /** Return the sorted `hosts` with `changes` applied. It is the same array if there are none. */
 function merged(hosts, changes) {
   if (hosts && !changes.length) return hosts;
-  const byName = new Map(hosts?.map((one) => [one.Name, one]));
-  const isNew = (one) => !byName.has(one.Name);
-  const needsSorting = changes.some(isNew);
-  for (const one of changes) {
-    if (one.Removed) byName.delete(one.Name);
-    else byName.set(one.Name, one);
-  }
-  const all = [...byName.values()];
-  return needsSorting ? all.sort((one, other) => byText(one.Name, other.Name)) : all;
+  const pending = new Map(changes.map((one) => [one.Name, one]));
+  const updated = (hosts ?? []).map((one) => {
+    const change = pending.get(one.Name);
+    if (change) pending.delete(one.Name);
+    return change ?? one;
+  });
+  // The remaining changes are new hosts.
+  const all = updated.concat([...pending.values()]).filter((one) => !one.Removed);
+  return pending.size ? all.sort((one, other) => byText(one.Name, other.Name)) : all;
 }

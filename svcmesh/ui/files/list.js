@@ -65,14 +65,14 @@ let collator = null;
 /** Return a function that sorts items and keeps those whose `text` has every word of the filter. */
 export function chooser(orders, text) {
   // Sort first, so that typing in the filter does not sort again.
-  const sorted = memoize((items, order) =>
-    items.toSorted(order).map((item) => ({ item, text: text(item).toLowerCase() })),
-  );
+  const sorted = memoize((items, order) => items.toSorted(order));
+  const textsOf = memoize((items) => items.map((item) => text(item).toLowerCase()));
   const chosen = memoize((items, filter, order) => {
     const words = filter.toLowerCase().split(/\s+/).filter(Boolean);
-    return sorted(items, order)
-      .filter((one) => words.every((word) => one.text.includes(word)))
-      .map((one) => one.item);
+    const all = sorted(items, order);
+    if (!words.length) return all;
+    const texts = textsOf(all);
+    return all.filter((_, place) => words.every((word) => texts[place].includes(word)));
   });
   return (items, { filter = "", sort = "" }) => chosen(items, filter, (orders[sort] ?? orders[""])[1]);
 }

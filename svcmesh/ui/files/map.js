@@ -1,6 +1,6 @@
 // The map of the cluster: a tile for each host, in a box for each zone, beside the other datacenters.
 
-import { h } from "./dom.js";
+import { draw, h } from "./dom.js";
 import { grouping, groupingNames, groupsOf, zoneOf } from "./groups.js";
 import { knownHosts } from "./hosts.js";
 import { memoize } from "./list.js";
@@ -21,9 +21,20 @@ const SIZES = [
 /** The name and position of the tile under the pointer or with the focus, or null. */
 let pointed = null;
 
+/** The arguments of the last call of `clusterMap`. */
+let lastArguments = null;
+
+/** Redraw the map, if there is one, without the rest of the page. */
+export function redrawMap() {
+  const section = document.querySelector(".cluster-map");
+  // The previous page stays visible while the next one loads.
+  if (section && !lastArguments[0].visit.aborted) draw(section, clusterMap(...lastArguments).children);
+}
+
 /** Render the map. `matches` is the set of host names to highlight, or null to show all hosts alike. */
 export function clusterMap(context, overview, matches = null) {
-  const { dc, query, redraw } = context;
+  lastArguments = [context, overview, matches];
+  const { dc, query } = context;
   const { hosts, error } = knownHosts();
   const [group, leader] = [query.group ?? "", overview.Store?.Leader ?? ""];
   const point = (event) => {
@@ -32,11 +43,13 @@ export function clusterMap(context, overview, matches = null) {
     if (found ? found.key === pointed?.name : !pointed || event.target.matches(".members")) return;
     pointed = found ? { name: found.key, visit: context.visit, ...positionOf(found) } : null;
     // Removing a focused tile causes an event in the middle of drawing.
-    queueMicrotask(redraw);
+    queueMicrotask(redrawMap);
   };
   const onkeydown = (event) => (event.key === "Escape" ? point(event) : moveFocus(event));
   const shown = pointed?.visit === context.visit && hosts?.find((one) => one.Name === pointed.name);
   if (!shown) pointed = null;
+  const groups = hosts ? boxes(dc, hosts, group, leader, matches) : [];
+  const size = sizeOf(hosts?.length ?? 0);
   return h(
     "section.cluster-map",
     { "aria-label": "Map of the cluster" },
@@ -50,16 +63,16 @@ export function clusterMap(context, overview, matches = null) {
       h(
         "div.groups",
         {
-          class: [sizeOf(hosts ?? []), matches && "filtered", error && "stale"].filter(Boolean).join(" "),
+          class: [size, matches && "filtered", error && "stale"].filter(Boolean).join(" "),
           onpointerover: point,
           onpointerleave: point,
           onfocusin: point,
           onfocusout: point,
           onkeydown,
         },
-        hosts && boxes(dc, hosts, group, leader, matches),
+        groups.map((one) => one.element),
       ),
-      hosts?.length ? legend(dc, hosts, group) : null,
+      hosts?.length ? legend(dc, groups, group) : null,
       note(overview, hosts, error),
     ),
     neighbors(context, overview),
@@ -67,9 +80,8 @@ export function clusterMap(context, overview, matches = null) {
   );
 }
 
-const sizeOf = (hosts) => SIZES.find(([, most]) => hosts.length <= most)[0];
+const sizeOf = (hostCount) => SIZES.find(([, most]) => hostCount <= most)[0];
 const namesOf = memoize(groupingNames);
-const countStates = (hosts) => Map.groupBy(hosts, stateOf);
 
 /** Return the URL of the list of nodes with this filter. */
 const listOf = (dc, filter, group) =>
@@ -89,58 +101,84 @@ function groupChooser({ query, redraw }, names, group) {
   );
 }
 
+/** Each group's last rendering by its key. Most changes leave all but one group as they were. */
+let drawnBoxes = new Map();
+
+const isSame = (one, other) =>
+  one.length === other.length && one.every((each, place) => each === other[place]);
+
+/** Return each group as `{element, states}`: its box, and its hosts by state. */
 const boxes = memoize((dc, hosts, group, leader, matches) => {
   const groups = groupsOf(hosts, group);
-  const areAllNamed = sizeOf(hosts) === "named";
-  return groups.map(({ key, label, filter, hosts: own }, place) => {
-    // Servers come first, with their names, because a mark would be lost on a tiny tile.
-    const { servers = [], others = [] } = Object.groupBy(own, (one) =>
-      one.Role === "server" ? "servers" : "others",
-    );
-    const first = place === 0 && (servers[0] ?? others[0]);
-    const render = (host) =>
-      tile(dc, host, {
-        isNamed: areAllNamed || host.Role === "server",
-        isLeader: host.Name === leader,
-        isMatch: Boolean(matches?.has(host.Name)),
-        isFirst: host === first,
-      });
-    const states = countStates(own);
-    const worst = ["failed", "suspected", "failing"].find((state) => states.has(state));
-    const isMostlyFailed =
-      2 * (states.get("failed")?.length ?? 0) > own.length - (states.get("left")?.length ?? 0);
-    return h(
-      "div.group",
-      {
-        key,
-        role: "group",
-        "aria-label": label,
-        class: isMostlyFailed && "down",
-        css: { "--share": own.length / hosts.length },
-      },
-      groups.length === 1 && !filter
-        ? null
-        : h(
-            "h3",
-            filter
-              ? h("a", { href: listOf(dc, filter, group), tabindex: -1, title: label }, label)
-              : h("span", label),
-            worst
-              ? h(
-                  "b",
-                  { class: worst, title: HOST_STATES[worst] },
-                  symbol(worst),
-                  written(states.get(worst).length),
-                )
-              : h("span.about", written(own.length)),
-          ),
-      h("div.members", servers.map(render), others.map(render)),
-    );
+  const earlier = drawnBoxes;
+  drawnBoxes = new Map();
+  return groups.map((one, place) => {
+    const view = {
+      dc,
+      group,
+      leader,
+      matches,
+      total: hosts.length,
+      isFirst: place === 0,
+      isOnly: groups.length === 1,
+    };
+    const given = [one.label, one.filter, ...Object.values(view)];
+    let drawn = earlier.get(one.key);
+    if (!drawn || !isSame(drawn.given, given) || !isSame(drawn.hosts, one.hosts)) {
+      const states = Map.groupBy(one.hosts, stateOf);
+      drawn = { given, hosts: one.hosts, states, element: box(one, states, view) };
+    }
+    drawnBoxes.set(one.key, drawn);
+    return drawn;
   });
 });
 
-const legend = memoize((dc, hosts, group) => {
-  const states = countStates(hosts);
+function box({ key, label, filter, hosts }, states, { dc, group, leader, matches, total, isFirst, isOnly }) {
+  // Servers come first, with their names, because a mark would be lost on a tiny tile.
+  const isServer = (one) => one.Role === "server";
+  const ordered = hosts.filter(isServer).concat(hosts.filter((one) => !isServer(one)));
+  const areAllNamed = sizeOf(total) === "named";
+  const render = (host, place) =>
+    tile(dc, host, {
+      isNamed: areAllNamed || isServer(host),
+      isLeader: host.Name === leader,
+      isMatch: Boolean(matches?.has(host.Name)),
+      isFirst: isFirst && place === 0,
+    });
+  const worst = ["failed", "suspected", "failing"].find((state) => states.has(state));
+  const isMostlyFailed =
+    2 * (states.get("failed")?.length ?? 0) > hosts.length - (states.get("left")?.length ?? 0);
+  return h(
+    "div.group",
+    {
+      key,
+      role: "group",
+      "aria-label": label,
+      class: isMostlyFailed && "down",
+      css: { "--share": hosts.length / total },
+    },
+    isOnly && !filter
+      ? null
+      : h(
+          "h3",
+          filter
+            ? h("a", { href: listOf(dc, filter, group), tabindex: -1, title: label }, label)
+            : h("span", label),
+          worst
+            ? h(
+                "b",
+                { class: worst, title: HOST_STATES[worst] },
+                symbol(worst),
+                written(states.get(worst).length),
+              )
+            : h("span.about", written(hosts.length)),
+        ),
+    h("div.members", ordered.map(render)),
+  );
+}
+
+const legend = memoize((dc, groups, group) => {
+  const countOf = (state) => groups.reduce((sum, one) => sum + (one.states.get(state)?.length ?? 0), 0);
   const entry = ([state, label]) =>
     h(
       "li",
@@ -149,14 +187,14 @@ const legend = memoize((dc, hosts, group) => {
         "a",
         { href: listOf(dc, `state=${state}`, group) },
         symbol(state),
-        h("b", written(states.get(state).length)),
+        h("b", written(countOf(state))),
         ` ${label}`,
       ),
     );
   return h(
     "ul.legend",
     Object.entries(HOST_STATES)
-      .filter(([state]) => states.has(state))
+      .filter(([state]) => countOf(state))
       .map(entry),
   );
 });

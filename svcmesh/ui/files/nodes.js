@@ -41,22 +41,13 @@ const roundTrips = memoize((places, here) => {
   return new Map(others.map((one) => [one.Node, roundTripMs(origin, one.Coord)]));
 });
 
-const termsByHost = new WeakMap();
-
-/** Return the text in which the filter finds a host. It is cached until the host changes. */
-function termsOf(host) {
-  if (!termsByHost.has(host)) {
-    const fields = { state: stateOf(host), zone: zoneOf(host), region: host.Region, version: host.Version };
-    const pairs = [...Object.entries(fields), ...Object.entries(host.Meta ?? {})].filter(
-      ([, value]) => value,
-    );
-    const addresses = [host.Address, ...(host.OtherAddresses ?? [])];
-    termsByHost.set(
-      host,
-      [host.Name, host.Role, ...addresses, ...pairs.map((pair) => pair.join("="))].join(" "),
-    );
-  }
-  return termsByHost.get(host);
+/** Return the text in which the filter finds a row. */
+function termsOf({ host, severity, text }) {
+  const fields = { state: stateOf(host), zone: zoneOf(host), region: host.Region, version: host.Version };
+  const pairs = [...Object.entries(fields), ...Object.entries(host.Meta ?? {})].filter(([, value]) => value);
+  const addresses = [host.Address, ...(host.OtherAddresses ?? [])];
+  const words = [host.Name, host.Role, ...addresses, ...pairs.map((pair) => pair.join("=")), severity, text];
+  return words.join(" ");
 }
 
 /** Return a host's status and its reason. The overview adds what is wrong with a live host's agent. */
@@ -71,14 +62,24 @@ const listed = memoize((hosts, isFiltered) =>
   isFiltered ? hosts : hosts.filter((one) => one.State !== "left"),
 );
 
+/** The last row of each host, which is reused until the host or its problem changes. */
+const rowsByHost = new WeakMap();
+
 const rows = memoize((hosts, problems, rttsMs) =>
   hosts.map((host) => {
-    const [severity, text] = statusOf(host, problems.get(host.Name));
-    return { host, severity, text, rank: RANKS.indexOf(severity), rttMs: rttsMs.get(host.Name) };
+    const problem = problems.get(host.Name);
+    let row = rowsByHost.get(host);
+    if (!row || row.problem !== problem) {
+      const [severity, text] = statusOf(host, problem);
+      row = { host, problem, severity, text, rank: RANKS.indexOf(severity), rttMs: undefined, terms: null };
+      rowsByHost.set(host, row);
+    }
+    row.rttMs = rttsMs.get(host.Name);
+    return row;
   }),
 );
 
-const choose = chooser(ORDERS, (one) => `${termsOf(one.host)} ${one.severity} ${one.text}`);
+const choose = chooser(ORDERS, (row) => (row.terms ??= termsOf(row)));
 const namesIn = memoize((found) => new Set(found.map((one) => one.host.Name)));
 const distances = memoize(map);
 

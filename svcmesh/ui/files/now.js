@@ -6,7 +6,7 @@ import { aftermath, latest } from "./changes.js";
 import { h } from "./dom.js";
 import { followHosts } from "./hosts.js";
 import { memoize } from "./list.js";
-import { clusterMap } from "./map.js";
+import { clusterMap, redrawMap } from "./map.js";
 import {
   at,
   count,
@@ -29,7 +29,7 @@ import { date, now, span } from "./times.js";
 export const title = (context, values) => (values ? summary(values.overview) : "Now");
 
 export function sources(context) {
-  followHosts(context);
+  followHosts({ ...context, redraw: redrawMap });
   return { overview: { ...overviewSource(context.params), wait: true } };
 }
 
