@@ -1,24 +1,30 @@
 """Measure the web UI's map of a large datacenter, in the browser and in the agent. Needs root.
 
-    python -m bench.ui.map --hosts 5000 --seconds 30
+    python -m bench.ui.map --hosts 5000 --seconds 12
 
 One real server has stand-ins for the other hosts (`fleet.py`). Every second, five hosts and five
 health checks fail or recover. Both pages with a map are measured, first with
-few problems and then with a third of the hosts failed.
+few problems and then with a third of the hosts failed. A run takes under three minutes.
 
-A tab's cost is the agent's CPU usage with the tab minus that without it. The browser's time for a
-change is the CPU time of its main thread. DNS is queried every 10 ms in a phase of its own. Besides
-the longest wait, the result has the most CPU time that the agent's event loop used during one wait,
-which other load on the machine does not inflate.
+A tab's cost is the agent's CPU usage with the tab minus that without it. During both measurements,
+DNS is queried every 10 ms, and a peer exchanges the member list with the agent. Besides the longest
+wait, the result has the most CPU time that the agent's event loop used during one wait, which other
+load on the machine does not inflate. The browser's time for a change is the CPU time of its main
+thread.
 """
 
 import argparse
+import gc
 import socket
+import statistics
 import tempfile
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from itertools import count
 from pathlib import Path
+from typing import NamedTuple
 
 from dnslib import DNSRecord
 
@@ -26,12 +32,16 @@ from bench.lib.agents import cpu_s
 from bench.lib.namespace import enter_namespace
 from bench.ui.browser import worked_ms
 from bench.ui.fleet import ZONES, Fleet, check_of, running_fleet, zone_of
+from gossip.config import PoolConfig
+from gossip.wire import StreamEncoder
+from gossip.wire.messages import PushPull
 from tests.interop.browser import Browser, Page
 from tests.interop.processes import wait_until
 
 CHANGES_PER_S = 10
 CHANGING_HOSTS = 50
 PROBE_S = 0.01
+SETTLE_S = 8
 PAGES = {"first page": "", "Nodes": "dc1/nodes"}
 
 FIRST_MAP = """new Promise((resolve) => {
@@ -71,17 +81,36 @@ class Churn:
             self._stand_ins.fail(host, by=self._witness)
 
 
-def agent_percent(fleet: Fleet, churn: Churn, duration_s: float) -> float:
-    """Return the agent's CPU usage during the churn, in percent of a core."""
-    before_s, began_at = cpu_s(fleet.agent.process.pid), time.monotonic()
-    churn.run(duration_s)
-    return 100 * (cpu_s(fleet.agent.process.pid) - before_s) / (time.monotonic() - began_at)
+class AgentLoad(NamedTuple):
+    percent: float
+    """CPU usage, in percent of a core."""
+    wait_ms: float
+    """The longest wait for a DNS response."""
+    loop_ms: float
+    """The most CPU time that the event loop used during one wait."""
+
+    def dns(self) -> str:
+        return f"DNS waits {self.wait_ms:.0f} ms ({self.loop_ms:.0f} ms of CPU)"
 
 
-def longest_dns_wait_ms(fleet: Fleet, churn: Churn, duration_s: float) -> tuple[float, float]:
-    """Return the longest wait for a DNS response, and the agent's most CPU time during one."""
-    query = DNSRecord.question("server-1.node.consul").pack()
-    schedstat = Path(f"/proc/{fleet.agent.process.pid}/schedstat")
+def exchange_member_list(fleet: Fleet, *, age_s: float) -> None:
+    """Fetch the agent's member list by push/pull, and send it back `age_s` later, as a peer."""
+
+    def exchange(request: bytes) -> bytes:
+        with socket.create_connection((fleet.agent.address, 8301)) as peer:
+            peer.sendall(request)
+            return b"".join(iter(partial(peer.recv, 1 << 20), b""))
+
+    encoder = StreamEncoder(PoolConfig(), None, new_nonce=bytes)
+    members = exchange(b"".join(encoder.encode(PushPull(False, ()), dialled=True)))
+    time.sleep(age_s)
+    assert len(exchange(members)) > len(members) / 2, "the agent refused the member list"
+
+
+def agent_load(fleet: Fleet, churn: Churn, duration_s: float) -> AgentLoad:
+    """Measure the agent during the churn."""
+    query, pid = DNSRecord.question("server-1.node.consul").pack(), fleet.agent.process.pid
+    schedstat = Path(f"/proc/{pid}/schedstat")
     waits_ms, worked = list[float](), list[float]()
 
     def loop_ms() -> float:
@@ -94,10 +123,14 @@ def longest_dns_wait_ms(fleet: Fleet, churn: Churn, duration_s: float) -> tuple[
         waits_ms.append(1000 * (time.monotonic() - sent_at))
         worked.append(loop_ms() - before_ms)
 
-    with socket.socket(type=socket.SOCK_DGRAM) as client:
+    before_s, began_at = cpu_s(pid), time.monotonic()
+    with socket.socket(type=socket.SOCK_DGRAM) as client, ThreadPoolExecutor() as threads:
         client.settimeout(10)
+        exchanged = threads.submit(exchange_member_list, fleet, age_s=duration_s / 4)
         churn.run(duration_s, probe)
-    return max(waits_ms), max(worked)
+        exchanged.result()
+    percent = 100 * (cpu_s(pid) - before_s) / (time.monotonic() - began_at)
+    return AgentLoad(percent, max(waits_ms), max(worked))
 
 
 def browser_ms_per_change(fleet: Fleet, page: Page) -> list[float]:
@@ -112,14 +145,12 @@ def browser_ms_per_change(fleet: Fleet, page: Page) -> list[float]:
             change(host)
             time.sleep(2)
             found.append(worked_ms(page) - before_ms)
-    return sorted(found)
+    return found
 
 
 def measure(fleet: Fleet, churn: Churn, browser: Browser, duration_s: float) -> None:
     size = len(fleet.hosts) + 1
-    alone = agent_percent(fleet, churn, duration_s)
-    wait_ms, loop_ms = longest_dns_wait_ms(fleet, churn, duration_s / 2)
-    print(f"  no tab: agent {alone:.1f}%; DNS waits {wait_ms:.0f} ms ({loop_ms:.0f} ms of CPU)")
+    loads = dict[str, AgentLoad]()
     for name, path in PAGES.items():
         page = browser.open("about:blank")
         page.call("Network.setCacheDisabled", cacheDisabled=True)
@@ -133,23 +164,30 @@ def measure(fleet: Fleet, churn: Churn, browser: Browser, duration_s: float) -> 
             f"  {name}: usable after {usable_ms:.0f} ms "
             f"(CPU: browser {worked_ms(page):.0f} ms, agent {agent_ms:.0f} ms)"
         )
-        time.sleep(3)
+        # A user's tab does not report each request to the developer tools.
+        page.call("Network.disable")
+        time.sleep(2)
         changes_ms = browser_ms_per_change(fleet, page)
-        percent = agent_percent(fleet, churn, duration_s) - alone
-        wait_ms, loop_ms = longest_dns_wait_ms(fleet, churn, duration_s / 2)
         print(
-            f"    a change costs the browser {changes_ms[len(changes_ms) // 2]:.0f} ms, "
-            f"at most {changes_ms[-1]:.0f}; the tab costs the agent {percent:.1f}%; "
-            f"DNS waits {wait_ms:.0f} ms ({loop_ms:.0f} ms of CPU)"
+            f"    a change costs the browser {statistics.median(changes_ms):.0f} ms, "
+            f"at most {max(changes_ms):.0f}"
         )
+        loads[name] = agent_load(fleet, churn, duration_s)
         page.close()
+    # This comes last, so that what remains of the work on joins and failures counts against a tab.
+    alone = agent_load(fleet, churn, duration_s)
+    print(f"  no tab: agent {alone.percent:.1f}%; {alone.dns()}")
+    for name, load in loads.items():
+        print(
+            f"  {name}: the tab costs the agent {load.percent - alone.percent:.1f}%; {load.dns()}"
+        )
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n", 1)[0])
     parser.add_argument("--hosts", type=int, default=5000)
     parser.add_argument(
-        "--seconds", type=float, default=30, help="of each measurement of the agent"
+        "--seconds", type=float, default=12, help="of each measurement of the agent"
     )
     options = parser.parse_args()
     enter_namespace()
@@ -159,11 +197,12 @@ def main() -> None:
         Browser(Path(folder)) as browser,
     ):
         churn = Churn(fleet)
-        churn.run(options.seconds)  # Let the gossip about the joins die down.
+        gc.freeze()  # A long collection in this process would count as a wait for DNS.
+        churn.run(SETTLE_S)
         print(f"{options.hosts} hosts, {CHANGES_PER_S} changes a second")
         measure(fleet, churn, browser, options.seconds)
         fleet.fail_zone(ZONES[1])
-        churn.run(options.seconds)
+        churn.run(SETTLE_S)
         print("With a failed zone")
         measure(fleet, churn, browser, options.seconds)
 
