@@ -141,6 +141,11 @@ class Members:
         """Return the value of the tag that is unique to a member's host, or "" if it has none."""
         return member.tags.get(self._identity_tag, "")
 
+    def status_ltimes(self) -> dict[MemberName, LamportTime]:
+        """Return the Lamport time of each member's last join or leave intent, sorted by name."""
+        ltimes = {name: record.status_ltime for name, record in self._records.items()}
+        return {name: ltimes[name] for name in sorted(ltimes)}
+
     def newer_ltimes(
         self, ltimes: Mapping[MemberName, LamportTime]
     ) -> list[tuple[MemberName, LamportTime]]:

@@ -147,7 +147,7 @@ class MessageHandler:
         if basis != self._state_basis:
             state = SerfState(
                 self.member_clock.time,
-                dict(sorted((r.member.name, r.status_ltime) for r in self._members)),
+                self._members.status_ltimes(),
                 self._members.left_names,
                 self.event_clock.time,
                 self._events.slots(),

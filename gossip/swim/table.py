@@ -3,10 +3,12 @@
 `state_merge.py` decides when an entry changes.
 """
 
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import lru_cache
 from heapq import nsmallest
+from operator import attrgetter
 from random import Random
 from typing import Final
 from zlib import crc32
@@ -16,6 +18,7 @@ from gossip.wire.messages import Alive, PushPullNode
 
 GONE = (MemberState.DEAD, MemberState.LEFT)
 _ALIVE = MemberState.ALIVE
+_name_of = attrgetter("name")
 
 SUCCESSORS_MAX: Final = 8
 """The longest run of silent hosts on the hash ring that one member detects."""
@@ -120,7 +123,9 @@ class MemberTable:
         """Cached result of `successors`, or None if it may have changed."""
         self.present = 0
         self._nodes: tuple[PushPullNode, ...] | None = None
-        """Cached result of `nodes`, or None if an entry has changed since."""
+        """Cached result of `nodes`, or None if an entry has been added or removed since."""
+        self._changed: set[MemberEntry] = set()
+        """The entries that are out of date in `_nodes`."""
 
     def __len__(self) -> int:
         """Return the node count, called n in the protocol specification."""
@@ -139,9 +144,20 @@ class MemberTable:
         """Return all entries in push/pull format, sorted so that equal tables compare equal."""
         if self._nodes is None:
             # Names are unique, and much faster to compare than whole nodes.
-            entries = map(self._by_name.__getitem__, sorted(self._by_name))
-            self._nodes = tuple([entry.as_node() for entry in entries])
+            nodes = sorted([entry.as_node() for entry in self._by_name.values()], key=_name_of)
+        elif self._changed:
+            nodes = list(self._nodes)
+            for entry in self._changed:
+                nodes[bisect_left(nodes, entry.name, key=_name_of)] = entry.as_node()
+        else:
+            return self._nodes
+        self._changed.clear()
+        self._nodes = tuple(nodes)
         return self._nodes
+
+    def _note_change(self, entry: MemberEntry) -> None:
+        if self._nodes is not None and self._by_name.get(entry.name) is entry:
+            self._changed.add(entry)
 
     def get(self, name: MemberName) -> MemberEntry | None:
         return self._by_name.get(name)
@@ -183,7 +199,7 @@ class MemberTable:
 
     def set_state(self, entry: MemberEntry, state: MemberState, *, now: float) -> None:
         """Set a member's state and record the time of the change."""
-        self._nodes = None
+        self._note_change(entry)
         if entry.is_gone != (state in GONE):
             self._invalidate_successors(entry)
         self.present -= not entry.is_gone
@@ -191,17 +207,17 @@ class MemberTable:
         self.present += not entry.is_gone
 
     def set_incarnation(self, entry: MemberEntry, incarnation: Incarnation) -> None:
-        self._nodes = None
+        self._note_change(entry)
         entry.incarnation = incarnation
 
     def update(self, entry: MemberEntry, alive: Alive) -> None:
         """Copy the versions, metadata and incarnation from `alive`, but not the address."""
-        self._nodes = None
+        self._note_change(entry)
         entry.vsn, entry.meta, entry.incarnation = alive.vsn, alive.meta, alive.incarnation
 
     def move(self, entry: MemberEntry, addr: bytes, port: int) -> None:
         """Change a member's address."""
-        self._nodes = None
+        self._note_change(entry)
         self._unindex_address(entry)
         entry.move(addr, port)
         self._index_address(entry)

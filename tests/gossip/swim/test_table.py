@@ -4,6 +4,7 @@ from random import Random
 
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from gossip.swim.table import MemberEntry, MemberTable
 from gossip.types import Address, Incarnation, MemberState
@@ -135,3 +136,24 @@ def test_lookup_by_address_follows_members_that_move(moves: list[tuple[int, int]
         expected = [each.name for each in entries.values() if each.address == where]
         assert sorted(each.name for each in table.at(where)) == expected
         assert table.has_address(where) == bool(expected)
+
+
+@given(st.lists(st.tuples(st.sampled_from("aimsu"), st.integers(1, 12), st.booleans())))
+def test_cached_member_list_matches_the_entries_after_any_changes(steps):
+    table = table_of()
+    for number, (action, member, is_read) in enumerate(steps, 2):
+        found = table.get(name(member))
+        if found is None:
+            table.add(entry(member))
+        elif action == "i":
+            table.set_incarnation(found, Incarnation(number))
+        elif action == "m":
+            table.move(found, found.addr, number)
+        elif action == "u":
+            table.update(found, replace(found.as_alive(), meta=b"%d" % number))
+        else:
+            state = MemberState.ALIVE if action == "a" else MemberState.DEAD
+            table.set_state(found, state, now=0.0)
+        if is_read:
+            assert list(table.nodes()) == sorted(each.as_node() for each in table)
+        probed(table, 1, forget_before=1.0)
