@@ -20,6 +20,7 @@ from svcmesh.net.rpc.frames import Body
 from svcmesh.net.rpc.redial import RedialBackoff
 from svcmesh.net.rpc.security import (
     ENROLLMENT,
+    HUNG_UP,
     ConnectionRejection,
     OutgoingTlsPolicy,
     dns_names,
@@ -423,7 +424,11 @@ class RpcPool:
         else:
             text = f"no connection to {where}: {rejection.text}"
             # A server that has just started rejects certificates from `auto_encrypt` for a moment.
-            if not (is_unwelcome and self.renews_certificate and backoff.is_brief):
+            may_be_starting = is_unwelcome and self.renews_certificate and backoff.is_brief
+            # A peer that stops during the handshake also hangs up without a reason, but only once.
+            has_hung_up = rejection.reason == "hung-up" or rejection.text.startswith(HUNG_UP)
+            may_be_stopping = has_hung_up and not backoff.has_rejections
+            if not (may_be_starting or may_be_stopping):
                 self._warnings.warn(where, rejection.reason, text)
         reason = self.certificate_denial if is_unwelcome else ""
         return RpcRefusedError(text, is_listening=True, reason=reason or rejection.reason)

@@ -35,6 +35,10 @@ class RedialBackoff:
         self.is_brief = True
         """Whether the rejections have been too few, or have lasted too briefly, to be a fault."""
 
+    @property
+    def has_rejections(self) -> bool:
+        return self._count > 0
+
     def record_rejection(self, error: RpcRefusedError, *, now: float) -> None:
         self._error, self._redial_at = error, now + next(self._delays_s)
         self._count += 1

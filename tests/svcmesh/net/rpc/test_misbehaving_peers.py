@@ -340,6 +340,16 @@ def test_call_is_refused_if_the_server_never_sends_ready(answer: bytes, text: st
     dial(answer, scenario, RpcLimits())
 
 
+def test_hanging_up_is_a_warning_only_if_it_repeats(caplog) -> None:
+    async def scenario(pool: RpcPool, to: Address) -> None:
+        for is_repeated in (False, True):
+            with pytest.raises(RpcRefusedError):
+                await pool.call(to, raw("echo", 1), timeout_s=5)
+            assert ("no connection to" in caplog.text) is is_repeated
+
+    dial(frame(4, "leaving", ""), scenario, RpcLimits())
+
+
 class Recorder(asyncio.Transport):
     """A fake transport that records the written bytes."""
 
