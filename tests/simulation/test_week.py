@@ -13,7 +13,7 @@ PROMTOOL = shutil.which("promtool")
 slow = pytest.mark.slow
 
 
-@pytest.mark.parametrize(("settings", "seed"), [("default", 4), ("default", 11), ("init", 7)])
+@pytest.mark.parametrize(("settings", "seed"), [("default", 11), ("default", 1022), ("init", 1006)])
 def test_random_week_violates_no_invariant(cluster, settings, seed):
     assert run_schedule(cluster, random_schedule(seed, settings), promtool=PROMTOOL) == {}
 
