@@ -38,7 +38,7 @@ from svcmesh.net.http.responses import json_response
 from svcmesh.net.http.singleflight import SingleFlight
 
 AGE_S_MAX: Final = 0.5
-REST_S_PER_NODE: Final = 0.0008
+REST_S_PER_NODE: Final = 0.0014
 REST_S_PER_FAILURE: Final = 0.005
 REST_S_MAX: Final = 8.0
 """A watcher pauses for about 50 times the overview's CPU time (`bench/ui/map.py`)."""

@@ -68,7 +68,8 @@ class CapacityMonitor:
         quotas = [("", catalog.replica.external.usage(), catalog.admission.external.limits)]
         for number, node in enumerate([*catalog.view.nodes()], 1):
             if node.node_id is not None:
-                limits = replace(HOST, bytes_max=budgets.get(node.name, HOST.bytes_max))
+                budget = budgets.get(node.name)
+                limits = HOST if budget is None else replace(HOST, bytes_max=budget)
                 quotas.append((node.name, catalog.replica.usage(node.node_id), limits))
             if number % STEP == 0:
                 yield

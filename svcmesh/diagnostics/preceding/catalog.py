@@ -191,18 +191,23 @@ class CatalogChanges:
         """
         if not history or history[-1].at_utc < self.window.since_utc:
             return
+        # Most histories have a single entry, and one service can have thousands of them.
+        volatile = self._volatile(history) if len(history) > 1 else ()
+        for change in history:
+            if change.at_utc >= self.window.since_utc and self._filter.change(change):
+                edits = _edits_of(change)
+                if volatile:
+                    edits = tuple(edit for edit in edits if _identity(edit) not in volatile)
+                if edits:
+                    yield _Step(change, edits)
+
+    def _volatile(self, history: Sequence[Change]) -> set[object]:
+        """Return the `_identity` of each field that changes constantly in `history`."""
         times = defaultdict[object, list[float]](list)
         for change in history:
             for edit in _edits_of(change):
                 times[_identity(edit)].append(change.at_utc)
-        volatile = {
-            value for value, times_utc in times.items() if self.window.is_volatile(times_utc)
-        }
-        for change in history:
-            if change.at_utc >= self.window.since_utc and self._filter.change(change):
-                edits = tuple(edit for edit in _edits_of(change) if _identity(edit) not in volatile)
-                if edits:
-                    yield _Step(change, edits)
+        return {value for value, times_utc in times.items() if self.window.is_volatile(times_utc)}
 
     def _pair_replacements(self, steps: list[_Step]) -> list[_Step]:
         """Turn instances that replaced others of a different version into version changes.
