@@ -12,9 +12,11 @@ minutes after a pool has formed, so it is the mean of measurements before and af
 """
 
 import argparse
+import itertools
 import json
 import statistics
 import time
+from collections import deque
 from pathlib import Path
 from random import Random
 
@@ -69,31 +71,41 @@ def idle_rates(agents: list[Agent], duration_s: float) -> tuple[float, float]:
 
 
 def measure(agents: list[Agent], options: argparse.Namespace) -> dict[str, object]:
-    rng, count = Random(1), options.replacements
-    hosts = [rng.choice(agents) for _ in range(count)]
-    for number, host in enumerate(hosts):
-        register(host, number)
-    time.sleep(options.settle)
-    before = idle_rates(agents, options.idle)
-    rss_mb = statistics.median(agent.rss_mb() for agent in agents)
+    """Run the deployments, with an idle period before and after each. Return each one's figures."""
+    rng, numbers, count = Random(1), itertools.count(), options.replacements
+    running_instances = deque[tuple[Agent, int]]()
 
-    meter = Meter(agents)
-    began_at = time.monotonic()
-    for number, host in enumerate(hosts):
-        time.sleep(max(0, began_at + number / options.rate - time.monotonic()))
-        register(rng.choice(agents), count + number)
-        host.http(f"/v1/agent/service/deregister/app-{number}", "PUT")
-    time.sleep(DRAIN_S)
-    took_s, cpu_s, sent_bytes = meter.read()
-    after = idle_rates(agents, options.idle)
-    idle_cpu, idle_bytes = map(statistics.mean, zip(before, after, strict=True))
+    def start_instance() -> None:
+        running_instances.append((rng.choice(agents), next(numbers)))
+        register(*running_instances[-1])
+
+    for _ in range(count):
+        start_instance()
+    time.sleep(options.settle)
+    idle = [idle_rates(agents, options.idle)]
+    rss_mb = statistics.median(agent.rss_mb() for agent in agents)
+    busy_percent, cpu_ms, sent_kb = [], [], []
+    for _ in range(options.runs):
+        meter, began_at = Meter(agents), time.monotonic()
+        for step in range(count):
+            time.sleep(max(0, began_at + step / options.rate - time.monotonic()))
+            start_instance()
+            host, number = running_instances.popleft()
+            host.http(f"/v1/agent/service/deregister/app-{number}", "PUT")
+        time.sleep(DRAIN_S)
+        took_s, cpu_s, sent_bytes = meter.read()
+        idle.append(idle_rates(agents, options.idle))
+        idle_cpu, idle_bytes = map(statistics.mean, zip(*idle[-2:], strict=True))
+        busy_percent.append(round(100 * cpu_s / took_s / len(agents), 3))
+        cpu_ms.append(round(1000 * (cpu_s - idle_cpu * took_s) / count, 1))
+        sent_kb.append(round((sent_bytes - idle_bytes * took_s) / count / 1000, 1))
     return {
-        "idle_cpu_percent": [round(100 * cpu / len(agents), 3) for cpu, _ in (before, after)],
-        "busy_cpu_percent": round(100 * cpu_s / took_s / len(agents), 3),
-        "idle_kb_per_s": round(idle_bytes / len(agents) / 1000, 3),
+        "idle_cpu_percent": [round(100 * cpu / len(agents), 3) for cpu, _ in idle],
+        "idle_kb_per_s": [round(sent / len(agents) / 1000, 3) for _, sent in idle],
+        "busy_cpu_percent": busy_percent,
         "rss_mb": round(rss_mb, 1),
-        "cpu_ms_per_replacement": round(1000 * (cpu_s - idle_cpu * took_s) / count, 1),
-        "kb_per_replacement": round((sent_bytes - idle_bytes * took_s) / count / 1000, 1),
+        "cpu_ms_per_replacement": cpu_ms,
+        "kb_per_replacement": sent_kb,
         "single_registration": propagation(agents, rng),
     }
 
@@ -102,6 +114,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--bin", default=Program.command)
     parser.add_argument("--agents", type=int, default=100)
+    parser.add_argument("--runs", type=int, default=3, help="deployments in the same pool")
     parser.add_argument("--replacements", type=int, default=200)
     parser.add_argument("--rate", type=float, default=10, help="replacements per second")
     parser.add_argument(
@@ -113,8 +126,9 @@ def main() -> None:
     parser.add_argument("--idle", type=float, default=30, help="seconds of each idle measurement")
     options = parser.parse_args()
     with running(options.agents, Program(options.bin, servers=3)) as agents:
-        wait_for_each_other(agents, limit_s=400)
-        print(json.dumps(measure(agents, options), indent=1))
+        # Frequent polls would compete with the starting agents for the cores.
+        wait_for_each_other(agents, limit_s=400, pause_s=5)
+        print(json.dumps(measure(agents, options)))
 
 
 if __name__ == "__main__":

@@ -170,7 +170,7 @@ def running(count: int, program: Program) -> Iterator[list[Agent]]:
                 agent.kill()
 
 
-def wait_for_each_other(agents: list[Agent], limit_s: float = 120.0) -> Times:
+def wait_for_each_other(agents: list[Agent], limit_s: float = 120.0, pause_s: float = 0.1) -> Times:
     """Wait until every agent lists all agents as alive.
 
     Return each agent's time in seconds, measured from the start of the first agent.
@@ -180,7 +180,7 @@ def wait_for_each_other(agents: list[Agent], limit_s: float = 120.0) -> Times:
     def sees_all_alive(agent: Agent) -> bool:
         return list(agent.members().values()).count(1) == count
 
-    took = until(sees_all_alive, agents, agents[0].started_at, limit_s, 0.1)
+    took = until(sees_all_alive, agents, agents[0].started_at, limit_s, pause_s)
     if None in took.values():
         raise SystemExit(f"the agents did not form a cluster in time: {took}")
     return took
