@@ -279,3 +279,12 @@ async def test_cache_control_durations_must_be_integer_seconds(client: Client, p
     for header in ("max-age=", "Max-Age=1.5", "x, stale-if-error=1m", "max-age=" + "9" * 20):
         answer = await client.get(path, **{"Cache-Control": header})
         assert (answer.status, answer.text) == (400, "Invalid Cache-Control header."), header
+
+
+async def test_query_by_node_id_wakes_when_that_node_appears() -> None:
+    agent = with_services()
+    node = NodeRecord("e", "10.0.0.9", "dc1", id="fe1a0a52-0d5b-4d5e-9d53-1b7a4f0c2e11")
+    async with serving(agent) as client, asyncio.timeout(20):
+        task = await waiting(client, "/v1/catalog/node/fe1a")
+        agent.change(ExternalNode("e"), node)
+        assert (await task).json["Node"]["Node"] == "e"
