@@ -1,6 +1,7 @@
 """The invariants that hold once the faults have ended and the agents have caught up."""
 
 import asyncio
+import re
 import time
 
 from cryptography import x509
@@ -152,8 +153,11 @@ class Inspection:
         expect("doctor-is-quiet", f"doctor on {node}", node.doctor(services=False), [])
         if node is self._nodes[0]:
             details = read(node, "agent/doctor").json["Details"]
-            for name in (one["Name"] for one in details if one["Severity"] == "outage"):
-                found = node.dns(f"{name}.service").values
+            for outage in (one for one in details if one["Severity"] == "outage"):
+                # The outage may be of one name of the service, such as that in another datacenter.
+                named = re.search(r"for the name (\S+),", outage["Text"])
+                name = named[1] if named else f"{outage['Name']}.service"
+                found = node.dns(name).values
                 expect("no-false-outage", f"the instances of {name}, which is down", found, [])
 
 
