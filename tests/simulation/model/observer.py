@@ -64,6 +64,11 @@ class Observer:
             self._state.report("linearizable", text)
         self._kv_clients = KvClients(self._cluster.nodes) if starts_another else None
 
+    def restart_store_watchers(self):
+        for watcher in self._watchers:
+            if watcher.path.startswith(("kv/", "session/")):
+                watcher.restart()
+
     def run_clients(self, duration_s):
         # Most wrong results follow an event closely, so the pauses start short.
         cluster = self._cluster

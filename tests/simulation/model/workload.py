@@ -49,6 +49,10 @@ class Watcher:
         self._agents = agents
         self._request = self._process = None
 
+    def restart(self):
+        """Forget the index, and ignore the response to the query in progress."""
+        self.index, self._request = 0, None
+
     def poll(self):
         if self._request and (self._request.is_done() or not self._process.is_alive):
             response, self._request = self._request.wait(0), None
