@@ -117,7 +117,7 @@ class Page:
         self.errors: list[str] = []
         """Console errors, exceptions and requests to other hosts."""
         self.may_fail: list[str] = []
-        """A request whose URL contains one of these texts may fail without adding to `errors`."""
+        """A request whose URL contains one of these strings may fail without adding to `errors`."""
         self.requests: list[str] = []
         self.in_flight: dict[str, str] = {}
         """URLs of the pending requests, by request ID."""
