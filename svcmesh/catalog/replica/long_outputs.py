@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from svcmesh.catalog.records import Body, CheckRecord
 from svcmesh.catalog.replica.config import ReplicaConfig
+from svcmesh.catalog.replica.entries import Entry
 from svcmesh.catalog.replica.messages import Page
 from svcmesh.lib.loop.send_budget import SendBudget
 
@@ -56,18 +57,16 @@ class LongOutputs:
 
         If nothing but the output has changed, the result is the `published` record.
         """
-        if not self._is_long(check):
+        if not self.is_long(check):
             self.discard(check.id)
             return check
         self._held[check.id] = check
         if self.turn_at == inf:
             self._turn_bytes = TURN_BYTES_MIN
             self._schedule(now)
-        if isinstance(published, CheckRecord) and replace(published, output=check.output) == check:
+        if isinstance(published, CheckRecord) and differs_only_in_output(check, published):
             return published
-        output = _encoded(check.output)
-        start = output[:SHORT_BYTES].decode(errors="ignore")
-        return replace(check, output=f"{start} ... (shortened from {len(output)} bytes)")
+        return shortened(check)
 
     def discard(self, check_id: str) -> None:
         """Forget the held record of a check, if any, because a later write replaces it."""
@@ -79,8 +78,7 @@ class LongOutputs:
             len(entry.raw or b"")
             for page in pages
             for entry in page.entries
-            if isinstance(entry.body, CheckRecord)
-            and len(_encoded(entry.body.output)) > LONG_BYTES_IN_TREE
+            if has_long_output(entry)
         )
         self._budget.spend(size_bytes, now=now)
 
@@ -98,7 +96,8 @@ class LongOutputs:
         self._schedule(now)
         return due
 
-    def _is_long(self, check: CheckRecord) -> bool:
+    def is_long(self, check: CheckRecord) -> bool:
+        """Return whether the output of `check` would delay its status in a pool of this size."""
         peers = self._peer_count()
         is_small = peers <= self._config.broadcast_peers_max
         bytes_max = LONG_BYTES_IN_SMALL_POOL if is_small else LONG_BYTES_IN_TREE
@@ -107,6 +106,23 @@ class LongOutputs:
     def _schedule(self, now: float) -> None:
         pause_s = self._rng.random() * self._peer_count() * PAUSE_S_PER_PEER
         self.turn_at = self._budget.free_at(now=now) + pause_s if self._held else inf
+
+
+def has_long_output(entry: Entry) -> bool:
+    """Return whether `entry` is a check with an output that is long in a large pool."""
+    body = entry.body
+    return isinstance(body, CheckRecord) and len(_encoded(body.output)) > LONG_BYTES_IN_TREE
+
+
+def differs_only_in_output(check: CheckRecord, other: CheckRecord) -> bool:
+    return replace(other, output=check.output) == check
+
+
+def shortened(check: CheckRecord) -> CheckRecord:
+    """Return `check` with only the start of its output."""
+    output = _encoded(check.output)
+    start = output[:SHORT_BYTES].decode(errors="ignore")
+    return replace(check, output=f"{start} ... (shortened from {len(output)} bytes)")
 
 
 def _encoded(output: str) -> bytes:
