@@ -1,7 +1,8 @@
 """The queues and send windows of the broadcast tree (`relay.py`). No I/O.
 
 Pages that fit in a datagram and larger ones, which need TCP, travel in separate *lanes*. Each lane
-has its own queue and its own windows, so a small change never waits for a large record.
+has its own queue and its own windows, so a small change never waits for a large record. Long check
+outputs count as large even if they fit in a datagram, because thousands of them can come at once.
 """
 
 from collections import deque
@@ -13,6 +14,7 @@ from typing import Final, Generic, TypeVar
 from svcmesh.catalog.replica.broadcast import ENVELOPE_BYTES, RELAYED_BYTES_MAX
 from svcmesh.catalog.replica.codec import encoded_bytes
 from svcmesh.catalog.replica.config import ReplicaConfig
+from svcmesh.catalog.replica.long_outputs import has_long_output
 from svcmesh.catalog.replica.messages import Page
 from svcmesh.catalog.replica.paging import PAGE_BYTES, size_bytes
 
@@ -41,9 +43,15 @@ QUEUED_BYTES_MAX: Final = 4 * 1024 * 1024
 
 
 def lane_of(pages: Sequence[Page], config: ReplicaConfig) -> Lane:
-    """Return `STREAM` if any of the pages is too large for a datagram."""
+    """Return `STREAM` if a page is too large for a datagram, or all have only long outputs."""
     bytes_max = config.datagram_bytes_max - ENVELOPE_BYTES + PAGE_BYTES
-    return Lane.STREAM if any(size_bytes(page) > bytes_max for page in pages) else Lane.DATAGRAM
+    if any(size_bytes(page) > bytes_max for page in pages) or all(map(_has_only_outputs, pages)):
+        return Lane.STREAM
+    return Lane.DATAGRAM
+
+
+def _has_only_outputs(page: Page) -> bool:
+    return bool(page.entries) and all(map(has_long_output, page.entries))
 
 
 class PageQueue:

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from svcmesh.catalog.records import NodeId
+from svcmesh.catalog.records import HealthStatus, NodeId
 from svcmesh.catalog.replica import flow_control, relay
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.entries import Entry, Origin, RecordKey
@@ -15,6 +15,7 @@ from svcmesh.catalog.replica.messages import Ack, Detour, Page, Pages, Relay
 from svcmesh.catalog.replica.relay import TreeRelay
 from svcmesh.catalog.replica.tree import BroadcastTree
 from svcmesh.simulate.clock import VirtualClock
+from tests.svcmesh.catalog.replica.rows import check
 
 NAMES = [f"n{n}" for n in range(150)]
 LATENCY_S = 0.001
@@ -61,10 +62,10 @@ class Pool:
         one.tree = full_tree()
         return one
 
-    def publish(self, name, size_bytes=0):
+    def publish(self, name, size_bytes=0, body=None):
         self._changes += 1
         number = self._changes
-        entry = Entry(RecordKey("", "c", "check"), number, bytes(size_bytes), None)
+        entry = Entry(RecordKey("", "c", "check"), number, bytes(size_bytes), body)
         entries = (entry,) if size_bytes else ()
         page = Page(False, Origin(NodeId(name), 1), 0, 0, number - 1, number, False, entries)
         self.relays[name].submit([page], now=self.clock.now)
@@ -319,6 +320,16 @@ def test_small_change_does_not_wait_for_large_ones():
     pool.clock.run_for(0.3)
     assert not pool.missing(small)
     assert pool.missing(large[-1]) == set(NAMES)
+
+
+def test_status_does_not_wait_for_long_outputs_that_fit_in_a_datagram():
+    pool = Pool(latency_s=0.02)
+    failed = check("c", HealthStatus.CRITICAL, "x" * 700)
+    outputs = [pool.publish(LEAF, 800, failed) for _ in range(500)]
+    status = pool.publish(LEAF, 400, check("c", HealthStatus.CRITICAL, "x" * 300))
+    pool.clock.run_for(0.3)
+    assert not pool.missing(status)
+    assert pool.missing(outputs[-1]) == set(NAMES)
 
 
 @pytest.mark.parametrize(("size_bytes", "changes"), [(900, 40), (9000, 10)])
