@@ -8,7 +8,7 @@ all of a peer's external records (a "rebuild") and merges them as an OR-set with
 version of the entry's log; otherwise that side has deleted it.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from functools import lru_cache
 from math import inf
 
@@ -161,20 +161,29 @@ class ExternalStore:
         return self._clock.tick(wall_ms=wall_ms)
 
     def write(
-        self, origin: Origin, records: Sequence[WrittenRecord], *, now: float, wall_ms: int
-    ) -> None:
-        """Store this agent's writes of external records under its next sequence numbers.
+        self,
+        origin: Origin,
+        records: Sequence[WrittenRecord],
+        *,
+        now: float,
+        wall_ms: int,
+        spaced: Container[RecordKey] = (),
+    ) -> list[Entry]:
+        """Store this agent's writes under its next sequence numbers, and return their entries.
 
-        Deleting a node or a service also writes its marker (`markers.py`).
+        Deleting a node or a service also writes its marker (`markers.py`). The sequence number
+        before the write of each key in `spaced` is left unused.
 
         Raises:
             CatalogFullError: There would be too many records or writers. Nothing is changed.
         """
-        self._write(origin, records, lambda: self._clock.tick(wall_ms=wall_ms), now=now)
+        return self._write(
+            origin, records, lambda: self._clock.tick(wall_ms=wall_ms), spaced, now=now
+        )
 
     def write_at(self, origin: Origin, record: WrittenRecord, clock: int, *, now: float) -> None:
         """Like `write`, but with the timestamp `clock`, so that any later write wins."""
-        self._write(origin, [record], lambda: min(clock, READING_MAX), now=now)
+        self._write(origin, [record], lambda: min(clock, READING_MAX), (), now=now)
         self._clock.witness(clock)
 
     def _write(
@@ -182,22 +191,25 @@ class ExternalStore:
         origin: Origin,
         records: Sequence[WrittenRecord],
         next_clock: Callable[[], int],
+        spaced: Container[RecordKey],
         *,
         now: float,
-    ) -> None:
+    ) -> list[Entry]:
         markers = [marker_key(key) for key, raw, _ in records if raw is None]
         records = [*records, *((key, None, None) for key in markers if key is not None)]
         self._make_room(origin, records)
         log = self._space.log(origin)
-        entries = [
-            Entry(key, seq, raw, body, next_clock(), received_at=now)
-            for seq, (key, raw, body) in enumerate(records, log.through + 1)
-        ]
+        entries: list[Entry] = []
+        seq = log.through
+        for key, raw, body in records:
+            seq += 2 if key in spaced else 1
+            entries.append(Entry(key, seq, raw, body, next_clock(), received_at=now))
         if not self._extend(log, entries):
             for entry in entries:
                 self._put(log, entry)
-        log.advance(log.through, log.through + len(entries))
+        log.advance(log.through, seq)
         self._note_version(log)
+        return entries
 
     def _make_room(self, origin: Origin, records: Sequence[WrittenRecord]) -> None:
         """Purge tombstones if this agent's write needs their room, or raise `CatalogFullError`."""

@@ -6,6 +6,7 @@ from svcmesh.catalog.records import CheckRecord, HealthStatus, Kind
 from svcmesh.catalog.replica import long_outputs
 from svcmesh.catalog.replica.changes import RecordChanged
 from svcmesh.catalog.replica.config import ReplicaConfig
+from svcmesh.simulate.network import Link
 from tests.svcmesh.catalog.replica.convergence_checker import converge
 from tests.svcmesh.catalog.replica.replicas import Cluster
 from tests.svcmesh.catalog.replica.rows import check
@@ -18,7 +19,8 @@ TREE = ReplicaConfig(broadcast_peers_max=1)
 
 
 def start(config, size=3):
-    cluster = Cluster(1, config=config)
+    # A constant latency keeps packets in order, so that a reader sees every write.
+    cluster = Cluster(1, config=config, link=Link(latency_s_min=0.001, latency_s_max=0.001))
     cluster.start_many(size, check("c", PASSING))
     converge(cluster, limit_s=10.0)
     cluster.run(15.0)
