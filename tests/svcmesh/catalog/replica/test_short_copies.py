@@ -161,3 +161,11 @@ def test_agents_converge_on_the_last_whole_result_despite_loss(config, seed):
             cluster.run(rng.choice([0.002, 0.05]))
         converge(cluster, limit_s=60.0)
         assert result(cluster.agents[0]) == last
+
+
+def test_output_that_fits_in_a_datagram_has_no_copy_in_a_small_pool():
+    cluster = start(ReplicaConfig())
+    seen = results_seen(cluster, cluster.agents[1])
+    write(cluster, cluster.agents[0], CRITICAL, "x" * 700)
+    cluster.run(1.0)
+    assert seen == [(CRITICAL, "x" * 700)]
