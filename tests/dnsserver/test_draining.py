@@ -80,13 +80,16 @@ def test_first_query_of_an_accepted_connection_is_answered(monkeypatch) -> None:
 
 @pytest.mark.parametrize("is_tcp", [False, True])
 async def test_successor_answers_what_arrives_after_the_drain(is_tcp: bool) -> None:
-    kept: dict[int, socket.socket] = {}
+    kept: dict[tuple, socket.socket] = {}
     with ExitStack() as stack:
 
         def bind(address, kind, *, is_dual):
-            if kind not in kept:
-                kept[kind] = stack.enter_context(bind_socket(address, kind, is_dual=is_dual))
-            return kept[kind].dup()
+            # Port 0 always gets a new socket, since the server retries if the TCP port is taken.
+            sock = kept.get((address, kind))
+            if sock is None:
+                sock = stack.enter_context(bind_socket(address, kind, is_dual=is_dual))
+                kept[sock.getsockname(), kind] = sock
+            return sock.dup()
 
         old, new = (DnsServer(web_directory(), DnsConfig()) for _ in range(2))
         async with old, new:
