@@ -1,10 +1,10 @@
 """Lets the status of an external node's check overtake its long output. No I/O.
 
-An agent holds back the long outputs of its own checks (`long_outputs.py`). It cannot do that with
-an external record, which must be complete on disk when the write is acknowledged. It therefore
-stores the whole record at once, and broadcasts a *short copy* ahead of it.
+An agent holds back the long outputs of its own checks (`replica/long_outputs.py`). It cannot do
+that with an external record, which must be complete on disk when the write is acknowledged. It
+therefore stores the whole record at once, and broadcasts a *short copy* ahead of it.
 
-The copy has the record's timestamp and the sequence number before the record's, which the writer
+The copy has the same timestamp as the record, and the preceding sequence number, which the writer
 leaves unused. To other agents, it is an ordinary write that the whole record replaces. No write
 sorts between the two, so both win or lose against the same writes.
 """
