@@ -22,6 +22,7 @@ from tests.svcmesh.catalog.replica.test_long_outputs import (
     results_seen,
     start,
 )
+from tests.svcmesh.catalog.replica.test_persistence import Disk
 
 both_modes = pytest.mark.parametrize("config", [ReplicaConfig(), TREE], ids=["direct", "tree"])
 
@@ -88,7 +89,7 @@ def test_new_service_does_not_overtake_its_critical_check(config):
 def test_whole_output_loses_to_a_write_that_replaced_its_copy(writer_index):
     cluster = start(ReplicaConfig())
     writer, other = cluster.agents[writer_index], cluster.agents[1 - writer_index]
-    # The other agent's next timestamp is then the lowest one above the copy's.
+    # With a slow clock, the other agent's write is only one tick later than the copy.
     other.wall_offset_s = -60.0
     writer.accepts_streams = other.accepts_streams = False
     write(cluster, writer, CRITICAL, PAGE)
@@ -169,3 +170,23 @@ def test_output_that_fits_in_a_datagram_has_no_copy_in_a_small_pool():
     write(cluster, cluster.agents[0], CRITICAL, "x" * 700)
     cluster.run(1.0)
     assert seen == [(CRITICAL, "x" * 700)]
+
+
+def test_whole_output_replaces_a_saved_copy_after_both_agents_crash():
+    cluster = Cluster(1)
+    agents = [cluster.start(name, saved={}) for name in ("writer", "reader")]
+    converge(cluster, limit_s=10.0)
+    for agent in agents:
+        agent.accepts_streams = False
+    write(cluster, agents[0], CRITICAL, PAGE)
+    cluster.run(0.1)
+    assert result(agents[1]) == (CRITICAL, SHORTENED)
+    disks = [Disk(), Disk()]
+    for agent, disk in zip(agents, disks, strict=True):
+        disk.pull(agent)
+        cluster.crash(agent)
+    reader = cluster.restart(agents[1], saved=disks[1].content())
+    assert result(reader) == (CRITICAL, SHORTENED)
+    cluster.restart(agents[0], saved=disks[0].content())
+    converge(cluster, limit_s=30.0)
+    assert result(reader) == (CRITICAL, PAGE)
