@@ -2,6 +2,6 @@
 
 from typing import Final
 
-__version__: Final = "1.4.0"
+__version__: Final = "1.5.0"
 
 __all__ = ["__version__"]
