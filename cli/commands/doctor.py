@@ -17,8 +17,8 @@ from .problems import problem_lines
 
 UNHEALTHY_STATUS: Final = 2
 """Exit code if problems were found. Exit code 1 means that the agent could not be queried."""
-TIMEOUT_S: Final = 600.0
-"""An agent answers within seconds, but one of 1.3.0 takes minutes if many members have failed."""
+TIMEOUT_S: Final = 120.0
+"""An agent needs about ten seconds if thousands of members have failed."""
 SAME_ROWS_MAX: Final = 5
 """More members with the same problem share one row of the table."""
 LOOP_LAG_MS_USUAL: Final = 250
@@ -105,8 +105,7 @@ def _own_health(report: dict[str, Json]) -> str:
 
 
 def _tested(members: list[dict[str, Json]]) -> list[dict[str, Json]]:
-    # Agents of 1.3.0 test every member, and omit the field.
-    return [member for member in members if member.get("Tested", True)]
+    return [member for member in members if member["Tested"]]
 
 
 def _summary(count: int, members: list[dict[str, Json]], hidden: int) -> str:

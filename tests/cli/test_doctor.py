@@ -15,6 +15,7 @@ FINE = {
     "TcpRttMs": 1.1,
     "TcpError": "",
     "Encryption": "17f2598d",
+    "Tested": True,
     "Problems": [],
 }
 SICK = {

@@ -1,8 +1,8 @@
 """Tracks differences that anti-entropy cannot repair, to avoid rechecking them every second.
 
-For example, an agent of 1.3.0 also compares the records of failed members, which a peer that joined
-later ignores. If comparing two fingerprints twice finds nothing to fetch, the pair is ignored for a
-while. Any new record changes one of the fingerprints.
+For example, one agent has the records of a member that the other does not know yet. If comparing
+two fingerprints twice finds nothing to fetch, the pair is ignored for a while. Any new record
+changes one of the fingerprints.
 """
 
 from typing import Final

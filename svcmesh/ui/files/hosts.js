@@ -49,7 +49,7 @@ async function fetchChanges(params, since, signal) {
     return await get("/v1/agent/map", { ...params, since }, signal);
   } catch (error) {
     if (error.status !== 404) throw error;
-    // A datacenter that runs release 1.3 or earlier has only its catalog to offer.
+    // A datacenter that runs Consul has only its catalog to offer.
     const { value, chars } = await get("/v1/internal/ui/nodes", params, signal);
     return { value: { Full: true, Cursor: "", Hosts: value.map(fromCatalog) }, chars };
   }

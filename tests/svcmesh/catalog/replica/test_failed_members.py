@@ -28,7 +28,7 @@ def record_messages(cluster):
 
 
 def ignore_live_fingerprint(agent):
-    """Make `agent` compare as release 1.3.0 does, in the rounds that its peers start."""
+    """Make `agent` compare failed members too, in the rounds that its peers start."""
     handle = agent.replica.handle_envelope
 
     def handle_envelope(envelope, **arguments):
