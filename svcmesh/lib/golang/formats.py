@@ -21,12 +21,10 @@ _FALSE: Final = frozenset({"0", "f", "F", "FALSE", "false", "False"})
 _UNIT_S: Final = {
     "ns": 1e-9, "us": 1e-6, "µs": 1e-6, "μs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0,
 }  # fmt: skip
-_DURATION_PART: Final = re.compile(r"(\d+\.?\d*|\.\d+)(ns|us|µs|μs|ms|s|m|h)")
-_DURATION: Final = re.compile(rf"[+-]?(?:{_DURATION_PART.pattern})+")
 _WINSOCK_ERRORS_MIN: Final = 10_000
 _NANOSECONDS_MAX: Final = 2**63
 """The smallest duration that overflows Go's `time.Duration`."""
-_NUMBER_AND_UNIT: Final = re.compile(r"(\d+\.?\d*|\.\d+)([^\d.]*)")
+_NUMBER_AND_UNIT: Final = re.compile(r"([0-9]+\.?[0-9]*|\.[0-9]+)([^0-9.]*)")
 _TIMESTAMP: Final = re.compile(
     r"(?P<whole>\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(?P<digits>\d+))?(?P<zone>Z|[+-]\d\d:\d\d)",
     re.ASCII,
@@ -84,12 +82,17 @@ def parse_duration(text: str) -> float:
     """
     if text in {"0", "+0", "-0"}:
         return 0.0
-    if not _DURATION.fullmatch(text):
-        raise ValueError(f'time: {_duration_problem(text)} duration "{shorten(text)}"')
-    total_s = sum(float(count) * _UNIT_S[unit] for count, unit in _DURATION_PART.findall(text))
-    if total_s * 1e9 >= _NANOSECONDS_MAX:
-        raise ValueError(f'time: invalid duration "{shorten(text)}"')
-    return -total_s if text.startswith("-") else total_s
+    total_s, position = 0.0, int(text.startswith(("+", "-")))
+    problem = "invalid"
+    while part := _NUMBER_AND_UNIT.match(text, position):
+        count, unit = part.groups()
+        if unit not in _UNIT_S:
+            problem = f'unknown unit "{shorten(unit)}" in' if unit else "missing unit in"
+            break
+        total_s, position = total_s + float(count) * _UNIT_S[unit], part.end()
+        if position == len(text) and total_s * 1e9 < _NANOSECONDS_MAX:
+            return -total_s if text.startswith("-") else total_s
+    raise ValueError(f'time: {problem} duration "{shorten(text)}"')
 
 
 def join_host_port(host: str, port: int) -> str:
@@ -114,18 +117,6 @@ def error_list(problems: Sequence[str]) -> str:
     """Format errors like hashicorp/go-multierror, without its two trailing newlines."""
     count = f"{len(problems)} error{'s' if len(problems) > 1 else ''} occurred:"
     return "\n".join([count, *(f"\t* {problem}" for problem in problems)])
-
-
-def _duration_problem(text: str) -> str:
-    remaining = text.lstrip("+-") if len(text) > 1 else text
-    while part := _NUMBER_AND_UNIT.match(remaining):
-        unit = part[2]
-        if not unit:
-            return "missing unit in"
-        if unit not in _UNIT_S:
-            return f'unknown unit "{shorten(unit)}" in'
-        remaining = remaining[part.end() :]
-    return "invalid"
 
 
 def format_duration(seconds: float) -> str:

@@ -96,3 +96,11 @@ def test_an_ipv6_address_is_in_brackets_before_a_port() -> None:
 def test_error_list_counts_and_lists_errors() -> None:
     assert error_list(["a"]) == "1 error occurred:\n\t* a"
     assert error_list(["a", "b"]) == "2 errors occurred:\n\t* a\n\t* b"
+
+
+@pytest.mark.parametrize(
+    "text", ["1111111111s" * 14 + "!", "1" * 100_000, "1s" * 100_000 + "1"], ids=len
+)
+def test_long_invalid_duration_is_rejected_without_backtracking(text):
+    with pytest.raises(ValueError, match=r"time: (unknown|missing) unit"):
+        parse_duration(text)
