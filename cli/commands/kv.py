@@ -2,12 +2,12 @@
 
 import base64
 import binascii
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, TypeVar
 
 from svcmesh.lib.files import KV_EXPORT, KV_VALUE
-from svcmesh.lib.golang.urls import key_path
+from svcmesh.lib.golang.urls import key_path, typed_key
 from svcmesh.lib.json_text import parse_json
 from svcmesh.net.acl_filtering import AclFiltering, keys_permission
 
@@ -57,7 +57,7 @@ def get(
     -keys, it prints a list.
     """
     check_arguments(args, most=1)
-    key = _without_slash(args[0] if args else "")
+    key = typed_key(args[0] if args else "")
     is_listing = recurse or keys
     if not key and not is_listing:
         raise CommandError("Error! Missing KEY argument")
@@ -133,7 +133,11 @@ def put(
     elif release:
         query.append(("release", session or ""))
         success_text, failure_text = "Lock released on", "Error! Did not release lock"
-    is_done = _write(client, key, query, data, failure="Error! Failed writing data")
+    failure = "Error! Failed writing data"
+    if key.startswith("/"):
+        raise CommandError(f"{failure}: Invalid key. Key must not begin with a '/': {key}")
+    with failing(failure):
+        is_done = client.send("PUT", key_path(key), query, data)
     if not is_done and failure_text:
         raise CommandError(failure_text)
     echo(f"Success! {success_text}: {key}")
@@ -153,7 +157,7 @@ def delete(
     """
     expected = _unsigned("modify-index", modify_index)
     check_arguments(args, most=1)
-    key = _without_slash(args[0] if args else "")
+    key = typed_key(args[0] if args else "")
     if recurse and args == ("",):
         raise CommandError('Error! KEY must not be empty. To delete all keys, pass "/"')
     if not key and not (recurse and args):
@@ -186,7 +190,7 @@ def delete(
 def export(args: tuple[str, ...], client: Client = READER) -> None:
     """Export the keys under a prefix as JSON, in the format that `kv import` reads."""
     check_arguments(args, most=1)
-    key = _without_slash(args[0] if args else "")
+    key = typed_key(args[0] if args else "")
     found: Json = []
     with failing("Error querying Consul agent"), suppress(NotFoundError):
         found = client.get(key_path(key), [EXACT, ("recurse", "")])
@@ -223,8 +227,8 @@ def import_(
         for key, flags, value in rows:
             data = _from_base64(value.encode(), f"Error base 64 decoding value for key {key}")
             query = [("flags", str(flags))] if flags else []
-            failure = f"Error! Failed writing data for key {key}"
-            _write(client, key, query, data, failure=failure)
+            with failing(f"Error! Failed writing data for key {key}"):
+                client.send("PUT", key_path(key), query, data)
             echo_lines(f"Imported: {key}")
 
 
@@ -247,25 +251,6 @@ def _parse_export(text: bytes) -> list[tuple[str, int, str]]:
         row = JsonFields(entry, DecodeOptions(where=f'{where} (key "{key}")'))
         rows.append((key, row.integer("flags"), row.string("value")))
     return rows
-
-
-def _write(
-    client: Client,
-    key: str,
-    query: Sequence[tuple[str, str]],
-    data: bytes,
-    *,
-    failure: str,
-) -> bool:
-    if key.startswith("/"):
-        raise CommandError(f"{failure}: Invalid key. Key must not begin with a '/': {key}")
-    with failing(failure):
-        return bool(client.send("PUT", key_path(key), query, data))
-
-
-def _without_slash(key: str) -> str:
-    """Strip one leading slash, as Consul does. Use two for a key that starts with a slash."""
-    return key.removeprefix("/")
 
 
 def _unsigned(name: str, text: str | None) -> int:

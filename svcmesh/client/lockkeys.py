@@ -11,10 +11,11 @@ from typing import Any, Final, Protocol
 from svcmesh.client.errors import LockConflictError
 from svcmesh.client.kv_entries import KvEntry, read_entries
 from svcmesh.client.transport import Transport
-from svcmesh.lib.golang.urls import key_path
+from svcmesh.lib.golang.urls import join_key, key_path
 
 MUTEX_FLAGS: Final = 0x2DDCCBC058A50C18
 SEMAPHORE_FLAGS: Final = 0xE0F69A2BAA414DE0
+LOCK_NAME: Final = ".lock"
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,8 +158,8 @@ class SemaphoreKeys:
     behavior = "delete"
 
     def __init__(self, kv: Kv, prefix: str, limit: int, value: bytes = b"") -> None:
-        self.path = f"{prefix.rstrip('/')}/.lock"
-        self._prefix = f"{prefix.rstrip('/')}/"
+        self.path = join_key(prefix, LOCK_NAME)
+        self._prefix = self.path.removesuffix(LOCK_NAME)
         self._kv, self._limit, self._value = kv, limit, value
 
     async def attempt(self, session: str) -> Attempt:

@@ -268,3 +268,9 @@ def test_get_prints_json(run: Run, api: StubApi) -> None:
     assert printed("-keys", "a") == ["a"]
     assert printed("-recurse", "none") == printed("-keys", "none") == []
     assert run("kv", "get", "-format=json", "none").status == 1
+
+
+def test_import_keeps_the_leading_slash_of_an_exported_key(run: Run, api: StubApi) -> None:
+    api.answer("/v1/kv/%2Flead", True)
+    assert run("kv", "import", '[{"key": "/lead", "value": ""}]').out == "Imported: /lead\n"
+    assert api.paths() == ["/v1/kv/%2Flead"]

@@ -150,3 +150,16 @@ def test_signal_terminates_the_child_and_releases_the_lock(
         command.communicate(timeout=DEADLINE_S)
         assert not pipe.is_held
     assert agent.fake.keys == {}
+
+
+@pytest.mark.parametrize("limit", [1, 2])
+@pytest.mark.parametrize("prefix", ["lk/test/", "//lk//test", "lk/./other/../test"])
+def test_every_spelling_of_a_prefix_uses_the_same_key(
+    agent: AgentThread, run: Run, prefix: str, limit: int
+) -> None:
+    async def occupy() -> None:
+        agent.fake.write(HELD)
+
+    agent.do(occupy)
+    result = run("lock", f"-http-addr={agent.fake.address}", f"-n={limit}", prefix, "true")
+    assert f": {HELD}: the key does not belong to a " in result.err

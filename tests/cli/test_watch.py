@@ -313,3 +313,19 @@ def test_key_fields_are_in_consul_cli_order(run: Run, api: StubApi) -> None:
     assert list(key_result.items()) == list(expected.items())
     (prefix_result,) = json.loads(run("watch", "-type=keyprefix", "-prefix=w/").out)
     assert list(prefix_result.items()) == list({**expected, "Session": "s"}.items())
+
+
+@pytest.mark.parametrize(
+    ("kind", "given", "path"),
+    [
+        ("key", "-key=/app/version", "/v1/kv/app/version"),
+        ("key", "-key=//app", "/v1/kv/%2Fapp"),
+        ("keyprefix", "-prefix=/", "/v1/kv/?recurse="),
+        ("keyprefix", "-prefix=/app/", "/v1/kv/app/?recurse="),
+    ],
+)
+def test_watched_key_loses_one_leading_slash(
+    run: Run, api: StubApi, kind: str, given: str, path: str
+) -> None:
+    assert run("watch", f"-type={kind}", given).status == 0
+    assert api.paths()[-1] == path

@@ -12,7 +12,7 @@ from msgspec import Struct
 
 from svcmesh.client.instances import Json
 from svcmesh.integrations.templates.dependencies import Dependency, DependencyReader, in_datacenter
-from svcmesh.lib.golang.urls import key_path
+from svcmesh.lib.golang.urls import key_path, typed_key
 from svcmesh.net.acl_filtering import keys_permission
 
 SINGLE_KEYS_MAX: Final = 150
@@ -34,7 +34,7 @@ class KeyFunctions:
         self._reader = reader
 
     def key(self, name: str, default: str | None = None, dc: str = "") -> str:
-        if entry := self._entry(name.removeprefix("/"), dc):
+        if entry := self._entry(typed_key(name), dc):
             return _value(entry)
         if default is None and not self._reader.missing:
             raise LookupError(f"key {name} does not exist and has no default")

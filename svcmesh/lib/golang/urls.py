@@ -1,5 +1,6 @@
 """URL escaping compatible with Go's net/url, which accepts spaces and non-ASCII characters."""
 
+import posixpath
 import re
 from typing import Final
 from urllib.parse import quote, unquote_to_bytes
@@ -51,6 +52,19 @@ def key_path(key: str) -> str:
     escaped = f"/{quote(key, safe='/', errors='surrogateescape')}"
     # Escape `//` and `/.`, which path normalization would otherwise remove.
     return "/v1/kv" + escaped.replace("//", "/%2F").replace("/.", "/%2E")
+
+
+def typed_key(text: str) -> str:
+    """Return the KV key or prefix that a user means by `text`: as in Consul, without a leading `/`.
+
+    Only one slash is removed, so `//a` addresses the key `/a`.
+    """
+    return text.removeprefix("/")
+
+
+def join_key(prefix: str, name: str) -> str:
+    """Return the key `name` under `prefix`, cleaned like Go's `path.Join`, with no leading `/`."""
+    return posixpath.normpath(f"{prefix}/{name}").lstrip("/")
 
 
 def escaped_query(query: str) -> str:

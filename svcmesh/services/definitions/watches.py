@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from svcmesh.errors import ConfigError
 from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields
-from svcmesh.lib.golang.urls import key_path, path_segment
+from svcmesh.lib.golang.urls import key_path, path_segment, typed_key
 
 Json = Any
 """A decoded JSON value from an API response. It is not validated here."""
@@ -152,7 +152,7 @@ def watch_request(kind: str, parameters: Parameters) -> WatchRequest:
 
 
 def _key(parameters: Parameters) -> WatchRequest:
-    key = parameters.text("key")
+    key = typed_key(parameters.text("key"))
     if not key:
         raise ConfigError("Must specify a single key to watch")
     return WatchRequest(key_path(key), shape=_shape_pair)
@@ -162,7 +162,7 @@ def _key_prefix(parameters: Parameters) -> WatchRequest:
     prefix = parameters.text("prefix")
     if not prefix:
         raise ConfigError("Must specify a single prefix to watch")
-    return WatchRequest(key_path(prefix), (("recurse", ""),), _shape_pairs)
+    return WatchRequest(key_path(typed_key(prefix)), (("recurse", ""),), _shape_pairs)
 
 
 def _service(parameters: Parameters) -> WatchRequest:
