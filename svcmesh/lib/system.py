@@ -146,13 +146,6 @@ def maximize_descriptor_limit() -> None:
             resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, MACOS_OPEN_MAX), hard))
 
 
-def signal_group(leader: int, number: int) -> None:
-    """Send a signal to a child's process group, unless all of its processes have exited."""
-    # For a group that has only zombies, macOS reports EPERM.
-    with suppress(ProcessLookupError, PermissionError):
-        os.killpg(leader, number)
-
-
 def has_peer_closed(sock: socket.socket) -> bool:
     """Return whether the peer has closed a connection, even with unread data. Only Linux knows."""
     if (event := getattr(select, "POLLRDHUP", None)) is None:
@@ -173,13 +166,3 @@ def open_descriptor_count() -> int:
         with suppress(FileNotFoundError):
             return len(os.listdir(directory))
     return 0
-
-
-def has_exited(pid: int) -> bool:
-    """Return whether a child process has exited, without blocking.
-
-    The child is not reaped, so its ID stays reserved, except on macOS before Python 3.13.
-    """
-    if (waitid := getattr(os, "waitid", None)) is None:
-        return os.waitpid(pid, os.WNOHANG)[0] != 0
-    return waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None

@@ -11,6 +11,7 @@ import pytest
 
 from tests.cli.conftest import Run
 from tests.interop.processes import wait_until
+from tests.jobs import CleanupJob
 from tests.patience import DEADLINE_S
 from tests.pipes import LivenessPipe
 from tests.svcmesh.client.fakes import AgentThread
@@ -163,3 +164,12 @@ def test_every_spelling_of_a_prefix_uses_the_same_key(
     agent.do(occupy)
     result = run("lock", f"-http-addr={agent.fake.address}", f"-n={limit}", prefix, "true")
     assert f": {HELD}: the key does not belong to a " in result.err
+
+
+def test_job_under_a_shell_finishes_its_cleanup(agent: AgentThread, tmp_path: Path) -> None:
+    job = CleanupJob(tmp_path)
+    command = started("lk/test", job.command)
+    wait_until(job.has_started, what="the job runs")
+    command.terminate()
+    command.communicate(timeout=DEADLINE_S)
+    assert job.has_cleaned_up()

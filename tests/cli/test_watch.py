@@ -10,6 +10,7 @@ import pytest
 
 from tests.cli.conftest import Run, StubApi
 from tests.interop.processes import wait_until
+from tests.jobs import CleanupJob
 from tests.pipes import LivenessPipe
 
 NODES = "/v1/catalog/nodes"
@@ -329,3 +330,13 @@ def test_watched_key_loses_one_leading_slash(
 ) -> None:
     assert run("watch", f"-type={kind}", given).status == 0
     assert api.paths()[-1] == path
+
+
+def test_job_under_a_shell_finishes_its_cleanup(api: StubApi, tmp_path: Path) -> None:
+    api.answer(NODES, [], index=5)
+    job = CleanupJob(tmp_path)
+    args = ["watch", f"-http-addr={api.address}", "-type=nodes", job.command]
+    with subprocess.Popen([sys.executable, "-m", "svcmesh_cli", *args]) as watch:
+        wait_until(job.has_started, what="the job runs")
+        watch.terminate()
+    assert job.has_cleaned_up()

@@ -1,22 +1,7 @@
 """The fallbacks for macOS and Windows that Linux can run."""
 
-import os
-import signal
-
 from svcmesh.lib import system
 from svcmesh.lib.golang.formats import os_reason
-
-
-def test_signal_to_a_group_of_zombies_is_no_error_on_macos(monkeypatch):
-    calls = []
-
-    def killpg(*arguments):
-        calls.append(arguments)
-        raise PermissionError
-
-    monkeypatch.setattr(os, "killpg", killpg)
-    system.signal_group(7, signal.SIGTERM)
-    assert calls == [(7, signal.SIGTERM)]
 
 
 def test_pread_on_windows_keeps_the_position(tmp_path, monkeypatch):

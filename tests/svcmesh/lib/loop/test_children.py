@@ -10,6 +10,8 @@ import pytest
 
 from svcmesh.lib.loop import children
 from svcmesh.lib.loop.children import managed_child, raise_descriptor_limit, start_child
+from tests.jobs import CleanupJob
+from tests.patience import until
 
 
 @pytest.fixture(autouse=True)
@@ -58,3 +60,10 @@ def test_child_gets_variables_with_any_name(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setenv("app.mode", "on")
     raise_descriptor_limit()
     assert asyncio.run(output("printenv", "app.mode")) == "on\n"
+
+
+async def test_job_under_a_shell_finishes_its_cleanup_after_sigterm(tmp_path) -> None:
+    job = CleanupJob(tmp_path)
+    async with managed_child(["sh", "-c", job.command], grace_s=60):
+        await until(job.has_started)
+    assert job.has_cleaned_up()

@@ -1,0 +1,55 @@
+import os
+import signal
+import subprocess
+import time
+
+import pytest
+
+from svcmesh.lib.process_groups import stop_processes
+from tests.patience import DEADLINE_S
+
+
+@pytest.fixture
+def sent(monkeypatch):
+    """Record signals instead of sending them, as for a group of another user's processes."""
+    numbers = []
+
+    def kill(_, number):
+        numbers.append(number)
+        raise PermissionError
+
+    monkeypatch.setattr(os, "kill", kill)
+    monkeypatch.setattr(os, "listdir", lambda _: [])
+    return numbers
+
+
+def test_without_a_grace_period_only_sigkill_is_sent(sent):
+    assert [*stop_processes(-7, grace_s=0)] == []
+    assert sent == [signal.SIGKILL]
+
+
+def test_group_that_outlasts_the_grace_period_is_killed_when_it_ends(sent, monkeypatch):
+    pauses = []
+    monkeypatch.setattr(time, "monotonic", lambda: sum(pauses))
+    pauses.extend(stop_processes(-7, grace_s=4.99))
+    assert sum(pauses) == pytest.approx(4.99)
+    assert [number for number in sent if number] == [signal.SIGTERM, signal.SIGKILL]
+
+
+def test_group_is_killed_if_the_caller_stops_waiting(sent):
+    pauses = stop_processes(-7, grace_s=600)
+    next(pauses)
+    pauses.close()
+    assert sent[-1] == signal.SIGKILL
+
+
+@pytest.mark.parametrize("is_reaped", [False, True])
+def test_wait_ends_when_the_group_is_empty_or_has_only_zombies(is_reaped):
+    with subprocess.Popen(["sleep", "600"], start_new_session=True) as child:
+        waited_s = 0
+        for pause_s in stop_processes(-child.pid, grace_s=600):
+            assert (waited_s := waited_s + pause_s) < DEADLINE_S
+            if is_reaped:
+                child.wait()
+            time.sleep(pause_s)
+    assert child.returncode == -signal.SIGTERM
