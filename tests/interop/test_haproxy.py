@@ -1,6 +1,8 @@
 """HAProxy tracks instances through SRV records, configured as in the manual."""
 
+import shlex
 import subprocess
+import sys
 import urllib.error
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -10,7 +12,7 @@ from typing import ClassVar
 
 import pytest
 
-from tests.interop.manual import snippet
+from tests.interop.manual import PAGE, snippet, snippets
 from tests.interop.processes import (
     Child,
     Svcmesh,
@@ -34,7 +36,6 @@ defaults
     timeout connect 1s
     timeout client 5s
     timeout server 5s
-    option redispatch
 frontend front
     bind {ADDRESS}:{FRONT}
     default_backend web
@@ -131,3 +132,31 @@ def test_haproxy_servers_track_the_instances_of_a_service(
     agent.http("/v1/agent/service/deregister/web-1", method="PUT")
     agent.http("/v1/agent/service/deregister/web-2", method="PUT")
     wait_for_instances({0}, "no instances")
+
+
+def test_blue_green_switch_on_shared_hosts_fails_no_request(
+    agent: Svcmesh, haproxy: Child, backends: list[Backend]
+) -> None:
+    (recipe,) = snippets("Blue-green", ADDRESS, PAGE.with_name("routing-recipes.md"))
+    prepare, switch = (shlex.split(line, comments=True) for line in recipe.splitlines())
+    blue, green = {backends[0].port}, {backends[1].port, backends[2].port}
+
+    def apply(command: list[str], wanted: set[int]) -> set[int]:
+        """Run a command, and return all that responds until the traffic has moved."""
+        seen = set[int]()
+
+        def has_moved() -> bool:
+            seen.update(ports := reached())
+            return ports == wanted
+
+        environment = {"CONSUL_HTTP_ADDR": f"{ADDRESS}:8500"}
+        subprocess.run([sys.executable, "-m", *command], env=environment, check=True)
+        wait_until(has_moved, what=haproxy.output, every_s=0.01)
+        return seen
+
+    for port in blue | green:
+        tag = "blue" if port in blue else "green"
+        agent.register(Name="web", ID=f"web-{port}", Port=port, Tags=[tag])
+    apply(prepare, blue)
+    for command, wanted in [(switch, green), (prepare, blue)] * 3:
+        assert apply(command, wanted) <= blue | green, haproxy.output()
