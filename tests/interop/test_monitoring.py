@@ -16,6 +16,7 @@ pytestmark = pytest.mark.interop
 MONITORING = Path(__file__).parents[2] / "examples/monitoring"
 ADDRESS = "127.0.45.2"
 SERVERS = 3
+STORE_OUTAGE = 'consul_problems{job="svcmesh-dc1",severity="outage",subject="store"}'
 
 SERIES = {
     'up{job="svcmesh-dc1",instance="a"}': ("0x90", "1x90"),
@@ -31,7 +32,7 @@ SERIES = {
     'consul_agent_tls_cert_expiry{instance="a"}': ("0x90", "8640000x90"),
     'consul_agent_disk_free_bytes{instance="a"}': ("1000x90", "1000000000x90"),
     'consul_agent_disk_total_bytes{instance="a"}': ("2000000000x90", "2000000000x90"),
-    'consul_problems{job="svcmesh-dc1",severity="outage",subject="service"}': ("1x90", "0x90"),
+    STORE_OUTAGE: ("1x90", "0x90"),
     'consul_problems{job="svcmesh-dc1",severity="warning",subject="agent"}': ("1x90", "0x90"),
     'consul_problems{job="svcmesh-dc1",severity="degraded",subject="backups"}': ("1x90", "0x90"),
     'up{job="svcmesh-dc2-services"}': ("1x90", "1x90"),
@@ -101,6 +102,12 @@ def test_alerts_fire_for_an_unhealthy_cluster_and_not_for_a_healthy_one(tmp_path
         'instance="a"}',
         "values": "1x90",
     }
+    leader_unscraped = [
+        {"series": 'up{job="svcmesh-dc1",instance="a"}', "values": "0x90"},
+        {"series": 'up{job="svcmesh-dc1",instance="b"}', "values": "1x90"},
+        {"series": 'consul_server_isLeader{job="svcmesh-dc1",instance="b"}', "values": "0x90"},
+    ]
+    no_quorum = {"series": STORE_OUTAGE, "values": "1x90"}
     tests = [
         scenario(one_named, ["SvcmeshServiceOutage"]),
         scenario([*one_named, hidden], ["SvcmeshServiceOutage", *["SvcmeshOutage"] * 2]),
@@ -109,11 +116,16 @@ def test_alerts_fire_for_an_unhealthy_cluster_and_not_for_a_healthy_one(tmp_path
         scenario([*gap, repaired], []),
         scenario([*gap, repaired, idle], []),
         scenario([*gap, in_maintenance], []),
-        scenario(series(is_unhealthy=True), names - unwatched),
+        scenario(series(is_unhealthy=True), names - unwatched - {"SvcmeshNoServerScraped"}),
         scenario(series(is_unhealthy=False), []),
         scenario([], unwatched),
         scenario([gap[0], retired], []),
-        scenario(all_gone, ["SvcmeshAgentDown", "SvcmeshNoLeader"]),
+        scenario(all_gone, ["SvcmeshAgentDown", "SvcmeshNoServerScraped"]),
+        scenario(leader_unscraped[1:], ["SvcmeshNoLeader"]),
+        scenario(leader_unscraped, ["SvcmeshAgentDown"]),
+        scenario(
+            [*leader_unscraped, no_quorum], ["SvcmeshAgentDown", "SvcmeshNoLeader", "SvcmeshOutage"]
+        ),
     ]
     file = tmp_path / "test.json"
     file.write_text(json.dumps({"rule_files": [str(MONITORING / "alerts.yml")], "tests": tests}))

@@ -131,8 +131,9 @@ def test_only_failures_are_critical_and_last_until_the_repair(cluster, tmp_path,
         register(app, "rolling", str(generation))
         app.http(f"agent/service/deregister/rolling{generation - 1}", {})
         time.sleep(1)
-        # The only server's restart leaves the cluster without a leader.
-        return [name for name in alerts("critical") if name != "SvcmeshNoLeader"]
+        # The only server's restart leaves the cluster without a server, and then without a leader.
+        expected = ("SvcmeshNoServerScraped", "SvcmeshNoLeader")
+        return [name for name in alerts("critical") if name not in expected]
 
     def are_targets_up():
         return {one["health"] for one in prometheus("targets")["activeTargets"]} == {"up"}
