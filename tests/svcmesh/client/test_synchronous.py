@@ -6,6 +6,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -67,6 +68,25 @@ def test_service_is_registered_discovered_and_deregistered(
 def test_error_in_the_block_is_reported_as_a_crash(agent, client, error, crash) -> None:
     with pytest.raises(type(error)), client.register(Registration("web", port=80)):
         raise error
+    assert (agent.fake.services, agent.fake.crash) == ({}, crash)
+
+
+class HaltServer(BaseException):
+    """The exception with which gunicorn's master process stops after a failure."""
+
+    exit_status = 3
+
+
+@pytest.mark.parametrize(
+    ("handled", "crash"), [(HaltServer, "the process exited with an error"), (StopIteration, None)]
+)
+def test_close_in_the_exit_hook_of_gunicorn_reports_a_crash(agent, client, handled, crash) -> None:
+    stack = ExitStack()
+    stack.enter_context(client.register(Registration("web", port=80)))
+    try:
+        raise handled
+    except handled:
+        stack.close()
     assert (agent.fake.services, agent.fake.crash) == ({}, crash)
 
 
