@@ -8,12 +8,12 @@ from enum import StrEnum
 from typing import Final
 
 from dnsserver.pool import ServicePool
-from svcmesh.catalog.records import HealthStatus, QueryRecord, RoutingRecord, is_maintenance
+from svcmesh.catalog.records import QueryRecord, RoutingRecord
 from svcmesh.catalog.view.change_log import ChangeLog
 from svcmesh.catalog.view.departures import Departure, latest
-from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
+from svcmesh.catalog.view.maintenance import maintenance_checks
+from svcmesh.catalog.view.rows import ServiceRow
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.diagnostics.sidecars import served_instances
 from svcmesh.routing.evaluation import Found, Step, stages_of
 from svcmesh.routing.router import Routed, Rows
 from svcmesh.routing.selectors import Selector
@@ -43,9 +43,9 @@ def classify(
     """
     withdrawn_utc: float | None = None
     for row in instances:
-        if not (checks := _maintenance_checks(row)):
+        if not (checks := maintenance_checks(row.node, row.record.id)):
             return Absence.OUTAGE
-        began_utc = log.maintenance_since(row.node.owner, [one.record.id for one in checks])
+        began_utc = log.maintenance_since(row.node.owner, checks)
         if not log.has_answered(row.node.owner, row.record.id, maintenance_utc=began_utc):
             began_utc = 0.0  # The instance has not repaired an earlier failure.
         withdrawn_utc = max(began_utc, withdrawn_utc or 0.0)
@@ -87,27 +87,6 @@ def _remote_absence(target: Found[Rows]) -> str:
     if not isinstance(target.result, ServicePool):
         return Absence.OUTAGE
     return target.result.absence or Absence.NOTHING
-
-
-def is_in_maintenance(row: ServiceRow) -> bool:
-    """Return whether an instance is in maintenance, whatever its other checks say."""
-    return bool(_maintenance_checks(row))
-
-
-def is_node_in_maintenance(node: NodeRow) -> bool:
-    return any(map(_is_maintenance, node.node_checks))
-
-
-def _maintenance_checks(row: ServiceRow) -> list[CheckRow]:
-    """Return the checks that put an instance, or all that it is a sidecar of, into maintenance."""
-    if found := [*filter(_is_maintenance, (*row.checks, *row.node.node_checks))]:
-        return found
-    served = [[*filter(_is_maintenance, one.checks)] for one in served_instances(row)]
-    return [check for checks in served for check in checks] if all(served) else []
-
-
-def _is_maintenance(check: CheckRow) -> bool:
-    return check.record.status == HealthStatus.CRITICAL and is_maintenance(check.record.id)
 
 
 def instances_of(view: CatalogView, selectors: Iterable[Selector]) -> list[ServiceRow]:

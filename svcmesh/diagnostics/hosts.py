@@ -17,7 +17,8 @@ from gossip.serf.events import Member, MemberStatus
 from gossip.serf.restart_grace import AWAY_TAG
 from gossip.types import MemberName
 from svcmesh.acl.result_filter import ResultFilter
-from svcmesh.catalog.records import NODE_MAINTENANCE, HealthStatus, NodeRecord, is_maintenance
+from svcmesh.catalog.records import NODE_MAINTENANCE, HealthStatus, NodeRecord
+from svcmesh.catalog.view.maintenance import is_planned
 from svcmesh.catalog.view.rows import CheckRow, NodeRow
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.lan.tags import is_server
@@ -189,15 +190,12 @@ def status_of(
 
 def _status_of_checks(checks: Sequence[CheckRow]) -> HostStatus:
     """Return the state of a live host. Instances in maintenance mode do not affect it."""
-    planned = {check.record.service_id for check in checks if is_maintenance(check.record.id)}
     for status, state in (
         (HealthStatus.CRITICAL, HostState.FAILING),
         (HealthStatus.WARNING, HostState.WARNING),
     ):
         found = [
-            check.record
-            for check in checks
-            if check.record.status == status and check.record.service_id not in planned
+            one.record for one in checks if one.record.status == status and not is_planned(one)
         ]
         if found:
             first, *others = found

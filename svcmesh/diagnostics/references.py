@@ -10,8 +10,8 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 
 from svcmesh.catalog.view.rows import NodeRow
+from svcmesh.catalog.view.sidecars import upstreams_at
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.diagnostics.sidecars import upstreams_at
 
 _NAME: Final = r"(?<![\w.-])(?P<host>\w[\w.-]*)"
 _PORT: Final = r"(?P<port>\d{1,5})\b(?![:.]\d)"

@@ -7,12 +7,12 @@ from typing import Final
 from msgspec import Struct
 
 from svcmesh.acl.result_filter import ResultFilter
-from svcmesh.catalog.records import HealthStatus, is_maintenance
+from svcmesh.catalog.records import HealthStatus
+from svcmesh.catalog.view.maintenance import is_in_maintenance
 from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
+from svcmesh.catalog.view.sidecars import served_instances
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.diagnostics.absence import is_in_maintenance
 from svcmesh.diagnostics.outages import Unanswered
-from svcmesh.diagnostics.sidecars import served_instances
 from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.routing.router import Caller, Router
 from svcmesh.routing.selectors import is_healthy
@@ -22,7 +22,7 @@ PREPARED_QUERY: Final = "prepared query"
 """Stands for the names of a service's prepared queries, which the token may not be able to read."""
 
 # What the checks of an instance or node say, as bits. `enum.Flag` is too slow here.
-_WARNING, _CRITICAL, _MAINTENANCE = 1, 2, 4
+_WARNING, _CRITICAL = 1, 2
 _BITS: Final[Mapping[str, int]] = {
     HealthStatus.PASSING.value: 0,
     HealthStatus.CRITICAL.value: _CRITICAL,
@@ -73,7 +73,7 @@ def _count(
 ) -> Generator[None, None, dict[str, ServiceHealth]]:
     found: dict[str, ServiceHealth] = {}
     may_read, seen = result_filter.instances, 0
-    excluded = _CRITICAL | _MAINTENANCE | (_WARNING if only_passing else 0)
+    excluded = _CRITICAL | (_WARNING if only_passing else 0)
 
     @cache
     def bits_of_node(node: NodeRow) -> int:
@@ -88,9 +88,10 @@ def _count(
             if may_read is not None and not may_read(row):
                 continue
             is_visible, bits = True, _bits_of(row.checks) | bits_of_node(row.node)
+            is_planned = bits & _CRITICAL and is_in_maintenance(row)
             if not bits:
                 health.passing += 1
-            elif bits & _MAINTENANCE:
+            elif is_planned:
                 health.maintenance += 1
             elif bits & _CRITICAL:
                 health.critical += 1
@@ -98,7 +99,7 @@ def _count(
                 health.warning += 1
             if not bits & excluded:
                 has_answer = True
-            elif not has_failure and not is_in_maintenance(row):
+            elif not has_failure and not is_planned:
                 has_failure = not _is_sidecar_of_unhealthy(row, only_passing=only_passing)
         if is_visible:
             health.answers[name] = has_answer
@@ -110,8 +111,7 @@ def _count(
 def _bits_of(checks: Iterable[CheckRow]) -> int:
     bits = 0
     for check in checks:
-        bit = _BITS.get(check.record.status, _WARNING)
-        bits |= _MAINTENANCE if bit == _CRITICAL and is_maintenance(check.record.id) else bit
+        bits |= _BITS.get(check.record.status, _WARNING)
     return bits
 
 

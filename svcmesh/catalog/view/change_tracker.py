@@ -54,7 +54,9 @@ from svcmesh.catalog.view.edits import (
     service_edits,
 )
 from svcmesh.catalog.view.rows import SERF_CHECK_ID
+from svcmesh.catalog.view.sidecars import served_id
 from svcmesh.catalog.view.versions import version_of
+from svcmesh.catalog.view.view import CatalogView
 from svcmesh.lib.golang.formats import format_duration
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 
@@ -69,9 +71,11 @@ TAG_LETTERS_MAX: Final = 63
 class ChangeTracker:
     """Writes the history of the catalog's nodes, services and checks to `log`."""
 
-    def __init__(self, log: ChangeLog, *, stamp_of: Callable[[RecordKey], Stamp | None]) -> None:
+    def __init__(
+        self, log: ChangeLog, view: CatalogView, *, stamp_of: Callable[[RecordKey], Stamp | None]
+    ) -> None:
         """`stamp_of` returns the writer of an external record or of its deletion, if known."""
-        self._log, self._stamp_of = log, stamp_of
+        self._log, self._view, self._stamp_of = log, view, stamp_of
         self._deregistered: BoundedDict[Subject, ServiceRecord] = BoundedDict(DEREGISTERED_MAX)
         self._critical = CriticalChecks()
         self._names: dict[NodeId, str] = {}
@@ -154,7 +158,7 @@ class ChangeTracker:
             new=new,
             is_new=is_new,
             was_present=was_present,
-            maintenance_utc=self._maintenance_utc(OwnNode(node_id), ""),
+            maintenance_utc=self._maintenance_utc(OwnNode(node_id), "", ""),
         )
         self._log.add(change)
 
@@ -201,11 +205,11 @@ class ChangeTracker:
 
     def _with_health(self, entry: Change, owner: Owner) -> Change:
         """Add to an instance's entry whether the instance is failing or in maintenance."""
-        instance = node_key(owner), entry.service_id
-        if maintenance := self._critical.maintenance(*instance):
-            since_utc = self._log.maintenance_since(owner, maintenance)
+        since_utc = self._maintenance_utc(owner, entry.service_id, entry.served_id)
+        if since_utc is not None:
             return replace(entry, has_failed=False, maintenance_utc=since_utc)
-        failing, report_id = self._critical.of(*instance), CRASH_PREFIX + entry.service_id
+        failing = self._critical.of(node_key(owner), entry.service_id)
+        report_id = CRASH_PREFIX + entry.service_id
         if report_id in failing and (report := next(self._log.of(owner, report_id), None)):
             entry = replace(entry, text=f"after a crash: {report.text}")
         return replace(entry, has_failed=bool(failing))
@@ -269,6 +273,7 @@ class ChangeTracker:
             lost_tags=lost_tags,
             writer=self._writer(change),
             has_failed=False if is_departure else None,
+            served_id=served_id(service, self._view.node(node)),
         )
         self._log.add(
             self._with_health(entry, change.owner) if is_departure and is_critical else entry
@@ -295,6 +300,7 @@ class ChangeTracker:
             has_failed = SERF_CHECK_ID in self._critical.own(left.node_id, "")
             text = "when its failed node was removed" if has_failed else "when its node left"
             entry = replace(entry, text=text, is_new=False, lost_tags=_lost_tags(service, None))
+            entry = replace(entry, served_id=served_id(service, None))
             self._log.add(self._with_health(entry, owner))
 
     def _explain_deregistration(self, owner: Owner, check: CheckRecord, at_utc: float) -> None:
@@ -374,7 +380,11 @@ class ChangeTracker:
             if was_present and known == after:
                 return
         node = self._name(owner)
-        maintenance_utc = self._maintenance_utc(owner, check.service_id)
+        row = (
+            node_row.services.get(check.service_id) if (node_row := self._view.node(node)) else None
+        )
+        served = served_id(row.record, row.node) if row else ""
+        maintenance_utc = self._maintenance_utc(owner, check.service_id, served)
         self._log.add(
             Change(
                 at_utc,
@@ -394,6 +404,7 @@ class ChangeTracker:
                 writer=self._writer(change),
                 maintenance_utc=None if is_maintenance(check.id) else maintenance_utc,
                 is_starting=is_starting,
+                served_id=served,
             )
         )
 
@@ -402,9 +413,9 @@ class ChangeTracker:
         entry = self._log.last(subject)
         return "" if entry is None else entry.new
 
-    def _maintenance_utc(self, owner: Owner, service_id: str) -> float | None:
+    def _maintenance_utc(self, owner: Owner, service_id: str, served: str) -> float | None:
         """Return since when an instance or its node is in maintenance, or None if it is not."""
-        maintenance = self._critical.maintenance(node_key(owner), service_id)
+        maintenance = self._critical.maintenance(node_key(owner), service_id, served)
         return self._log.maintenance_since(owner, maintenance) if maintenance else None
 
     def _writer(self, change: RecordChanged) -> str:

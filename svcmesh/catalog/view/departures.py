@@ -6,11 +6,12 @@ at that time. The change log (`change_log.py`) stores the result in its entries.
 
 from collections import OrderedDict
 from collections.abc import Iterable
+from functools import partial
 from typing import Annotated, Final
 
 from msgspec import Meta, Struct
 
-from svcmesh.catalog.records import is_maintenance
+from svcmesh.catalog.view.maintenance import maintenance_of
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 
 TOGETHER_S: Final = 10.0
@@ -114,6 +115,6 @@ class CriticalChecks:
         """Return the critical checks that exclude an instance, its own first."""
         return self.own(node, service_id) + (self.own(node, "") if service_id else [])
 
-    def maintenance(self, node: str, service_id: str) -> list[str]:
-        """Return the maintenance checks of an instance and its node."""
-        return [*filter(is_maintenance, self.of(node, service_id))]
+    def maintenance(self, node: str, service_id: str, served_id: str) -> list[str]:
+        """Apply `maintenance_of` to an instance that may be the sidecar of `served_id`."""
+        return maintenance_of(service_id, filter(None, [served_id]), partial(self.own, node))

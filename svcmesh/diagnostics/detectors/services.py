@@ -19,13 +19,13 @@ from svcmesh.catalog.records import CheckRecord, HealthStatus, NodeId, is_mainte
 from svcmesh.catalog.view.change_log import Change, ChangeLog
 from svcmesh.catalog.view.flapping import Flaps
 from svcmesh.catalog.view.health import is_served
+from svcmesh.catalog.view.maintenance import is_in_maintenance, is_planned, maintenance_checks
 from svcmesh.catalog.view.rows import SERF_CHECK_ID, CheckRow, NodeRow, ServiceRow
+from svcmesh.catalog.view.sidecars import served_instances
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.diagnostics.absence import is_in_maintenance, is_node_in_maintenance
 from svcmesh.diagnostics.failure_cause import FailureCause
 from svcmesh.diagnostics.problems import Cause, Problem, Ref, Severity, Subject
 from svcmesh.diagnostics.references import addresses_in, services_named
-from svcmesh.diagnostics.sidecars import served_instances
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.services.checks.output_summary import normalize_cause, summarize_output
@@ -266,7 +266,7 @@ class CatalogProblems:
         text, advice, severity = "is not healthy", "", Severity.DEGRADED
         has_failed = any(map(is_serf_check, checks))
         # A stopped server weakens the quorum, even if that is planned.
-        if is_node_in_maintenance(node) and not (has_failed and SERVER_SERVICE in node.services):
+        if maintenance_checks(node) and not (has_failed and SERVER_SERVICE in node.services):
             text, severity = "is in maintenance", Severity.MAINTENANCE
         elif has_failed:
             verdict = self._verdict(node.name, self._result_filter)
@@ -420,10 +420,7 @@ def _is_expected(check: CheckRow) -> bool:
 
     A failed agent's `serfHealth` check is still reported, because the agent may be a server.
     """
-    if is_maintenance(check.record.id) or is_serf_check(check):
-        return False
-    row = check.node.services.get(check.record.service_id)
-    return is_node_in_maintenance(check.node) if row is None else is_in_maintenance(row)
+    return is_planned(check) and not (is_maintenance(check.record.id) or is_serf_check(check))
 
 
 def _add_check(

@@ -9,9 +9,10 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from svcmesh.acl.result_filter import ResultFilter
-from svcmesh.catalog.records import HealthStatus, is_maintenance
+from svcmesh.catalog.records import HealthStatus
 from svcmesh.catalog.view.change_log import Change, ChangeKind, ChangeLog
 from svcmesh.catalog.view.edits import TAGS, VERSION, Edit, service_values, shorten
+from svcmesh.catalog.view.maintenance import is_in_maintenance
 from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.preceding.changes import PrecedingChange, Proximity, Window
@@ -80,7 +81,7 @@ class CatalogChanges:
         for row in [*filter(self._filter.instances, self._view.service_rows(self._problem.name))]:
             instance, checks = (row.node.key, row.record.id), (*row.checks, *row.node.node_checks)
             failing = [check for check in checks if check.record.status != HealthStatus.PASSING]
-            if instance in named or not all(is_maintenance(check.record.id) for check in failing):
+            if instance in named or (failing and not is_in_maintenance(row)):
                 self._failing[instance] = row
                 self._widen_window(failing)
             elif not failing:

@@ -6,7 +6,7 @@ from functools import lru_cache
 import orjson
 from msgspec import Struct
 
-from svcmesh.catalog.records import PROXY_KIND, MeshServiceRecord
+from svcmesh.catalog.records import PROXY_KIND, MeshServiceRecord, ServiceRecord
 from svcmesh.catalog.view.rows import NodeRow, ServiceRow
 
 
@@ -26,6 +26,16 @@ def served_instances(row: ServiceRow) -> list[ServiceRow]:
         return [instance] if instance is not row else []
     name = record.stands_for.lower()
     return [each for each in services.values() if each.record.name.lower() == name != ""]
+
+
+def served_id(record: ServiceRecord, node: NodeRow | None) -> str:
+    """Return the ID of the one instance that a sidecar serves or has served, or ""."""
+    if not isinstance(record, MeshServiceRecord):
+        return ""
+    if (declared := _parse(record.proxy).instance_id) or node is None:
+        return declared
+    rows = served_instances(ServiceRow(node, record))
+    return rows[0].record.id if len(rows) == 1 else ""
 
 
 def upstreams_at(node: NodeRow, port: int) -> Iterator[str]:

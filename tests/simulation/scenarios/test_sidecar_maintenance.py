@@ -1,0 +1,37 @@
+"""A sidecar is in maintenance while the instance that it serves is."""
+
+from tests.simulation.scenarios.test_downtime import downtime
+from tests.simulation.scenarios.test_outages import keep_asking, withdrawn
+
+SIDECAR = {"SidecarService": {"Checks": [{"Name": "alias", "AliasService": "web"}]}}
+
+
+def start(cluster):
+    (s1,) = cluster.start("s1")
+    s1.register("web", 80, Connect=SIDECAR)
+    cluster.advance(6)
+    return s1
+
+
+def set_maintenance(cluster, node, enable):
+    node.put(f"agent/service/maintenance/web?enable={enable}")
+    cluster.advance(3)
+
+
+def test_maintenance_of_a_service_with_a_sidecar_is_reported_as_no_failure(cluster):
+    s1 = start(cluster)
+    for _ in range(4):
+        set_maintenance(cluster, s1, "true")
+        assert [host["State"] for host in s1.get("agent/map")["Hosts"]] == ["alive"]
+        series = 'consul_service_instances{service="web-sidecar-proxy",status="maintenance"} 1'
+        assert series in s1.http("GET", "agent/metrics/services").text
+        set_maintenance(cluster, s1, "false")
+    assert s1.get("agent/doctor")["Details"] == downtime(s1) == []
+
+
+def test_sidecar_that_is_deregistered_during_maintenance_is_withdrawn(cluster):
+    s1 = start(cluster)
+    set_maintenance(cluster, s1, "true")
+    s1.put("agent/service/deregister/web")
+    keep_asking(cluster, s1, 6, "web-sidecar-proxy.service")
+    assert withdrawn(s1) == ["web-sidecar-proxy"]
