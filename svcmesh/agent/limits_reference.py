@@ -15,6 +15,7 @@ from svcmesh.api.sessions import TTL_S_MAX
 from svcmesh.api.snapshot import FILE_BYTES_MAX
 from svcmesh.api.txn import OPERATIONS_MAX
 from svcmesh.catalog.admission import CLIENT_WRITERS_MAX, EXTERNAL, HOST, MAINTENANCE_RESERVE
+from svcmesh.catalog.external.set_aside import IMPORT_BYTES_MAX
 from svcmesh.catalog.records import (
     RECORD_BYTES_MAX,
     ROUTING_LIST_MAX,
@@ -40,6 +41,7 @@ from svcmesh.lib.filters.compiler import REGEXES_MAX
 from svcmesh.lib.filters.parser import DEPTH_MAX, EXPRESSION_CHARS_MAX
 from svcmesh.net.http import limits as http
 from svcmesh.net.http.routing import PARAMETERS_MAX
+from svcmesh.net.rpc import RpcLimits
 from svcmesh.net.rpc.server import CONNECTIONS_MAX as CALLERS_MAX
 from svcmesh.routing.definition import POLICIES_MAX
 from svcmesh.services.checks.maintenance import REASON_CHARS_MAX
@@ -104,6 +106,7 @@ unless that column names a different metric.
 | no limit, or `limits.rpc_rate` | 429 | `rpc-rate` |
 | Session TTL | {TTL_S_MAX / 3600:.0f} h | 500 | `session-ttl` |
 | Snapshot to restore | {format_size(FILE_BYTES_MAX)} | 413 | `snapshot` |
+| Journal for `catalog import` | {format_size(IMPORT_BYTES_MAX)} | 413 | `snapshot` |
 | Total size of a service or check | {format_size(RECORD_BYTES_MAX)} | 400 | `record` |
 | Checks per service | {CHECKS_MAX} | 400 | `checks` |
 | Service `Meta` | {META_PAIRS_MAX} pairs, {META_KEY_BYTES_MAX} bytes per key, \
@@ -131,6 +134,14 @@ unless that column names a different metric.
 | RESOURCE_EXHAUSTED | `xds.refused` `unread` |
 | RPC connections to a server | {CALLERS_MAX:,} | connection rejected \
 | `rpc.refused` `connections` |
+| Pending reads from one agent to one server, including those that a server forwards for others \
+| {RpcLimits().reads_max:,} | another server is tried, then 500 | |
+| Pending RPCs of any kind from one agent to one server | {RpcLimits().calls_max:,} | 500 | |
+| Response from a server to another agent | {format_size(RpcLimits().response_bytes_max)}, or \
+{format_size(RpcLimits().frame_bytes_max)} if either runs 1.4 | 500 \
+| `rpc.dropped` `answer-too-large` |
+| Time for which an agent reads none of a server's responses | {RpcLimits().stall_s:.0f} s \
+| connection closed | `rpc.dropped` `stalled` |
 
 ## Size of the catalog
 

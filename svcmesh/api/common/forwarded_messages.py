@@ -48,3 +48,7 @@ class LeaderRequest(Rpc[PackedResponse], frozen=True):
 
     request: PackedRequest
     hops: int
+
+    @property
+    def is_read(self) -> bool:
+        return self.request.method == "GET"

@@ -226,21 +226,17 @@ def forwarded_error(error: SvcmeshError) -> SvcmeshError:
     return error
 
 
-def pack_response(response: Response, run: str, *, is_write: bool = False) -> PackedResponse:
-    """Pack an HTTP response for RPC, replacing an oversized one with a 500 error.
-
-    `run` identifies the responding server process.
-    """
-    content = response.body
-    if len(content) > ANSWER_BYTES_MAX:
-        text = (
-            f"The response has {len(content)} bytes, but the limit between datacenters is "
-            f"{ANSWER_BYTES_MAX}: send the request to an agent in the target datacenter\n"
-        )
-        if is_write:
-            text = f"The server {UNCONFIRMED}. {text}"
-        return PackedResponse(500, dict(TEXT_HEADERS), text.encode(), run)
-    return PackedResponse(response.status, response.headers, content, run)
+def limit_size(response: PackedResponse, *, is_write: bool) -> PackedResponse:
+    """Replace a response that is too large for another datacenter with a 500 error."""
+    if len(response.content) <= ANSWER_BYTES_MAX:
+        return response
+    text = (
+        f"The response has {len(response.content)} bytes, but the limit between datacenters is "
+        f"{ANSWER_BYTES_MAX}: send the request to an agent in the target datacenter\n"
+    )
+    if is_write:
+        text = f"The server {UNCONFIRMED}. {text}"
+    return PackedResponse(500, dict(TEXT_HEADERS), text.encode(), response.run)
 
 
 def unpack_request_untrusted(packed: PackedRequest) -> Request:

@@ -1,11 +1,12 @@
 """One RPC connection: reading, writing, flow control and shutdown.
 
 `frames.py` has the wire format, `outgoing.py` tracks outgoing calls, and `serving.py` runs incoming
-calls. `progress.py` and `parts.py` handle large frames on slow links.
+calls. `progress.py` and `parts.py` handle large frames.
 
 No input from the peer raises an exception: a malformed, oversized or unfinished frame closes the
-connection. A peer that stops reading uses bounded memory: this side stops reading its calls,
-rejects new outgoing calls, drops notifications, and eventually disconnects.
+connection. A response waits, unpacked, until the connection has room. If the peer stops reading,
+this side stops reading its calls, rejects new outgoing calls, drops notifications, and eventually
+disconnects.
 
 | state | activity | next state | trigger |
 | --- | --- | --- | --- |
@@ -31,7 +32,7 @@ from svcmesh.lib.loop.callbacks import Done, resolve_future
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.lib.loop.transports import break_transport_cycle, socket_transport
-from svcmesh.net.rpc.errors import ErrorCode, RpcError, RpcRefusedError
+from svcmesh.net.rpc.errors import ErrorCode, RpcError, RpcRefusedError, RpcTimeoutError
 from svcmesh.net.rpc.frames import (
     LENGTH,
     LONG_BYTES,
@@ -43,14 +44,15 @@ from svcmesh.net.rpc.frames import (
     has_long_list,
     is_call,
     is_response,
+    measure_incrementally,
     pack_control,
-    pack_incrementally,
+    pack_in_pieces,
     unpack_incrementally,
     unpack_untrusted,
 )
 from svcmesh.net.rpc.outgoing import PendingCalls
 from svcmesh.net.rpc.packing import pack
-from svcmesh.net.rpc.parts import PART_BYTES, PartAssembler, PartSender
+from svcmesh.net.rpc.parts import PART_BYTES, UNSENT_BYTES_MAX, PartAssembler, SendQueue
 from svcmesh.net.rpc.progress import LARGE_WRITE_BYTES, TransferProgress, send_state
 from svcmesh.net.rpc.security import HUNG_UP
 from svcmesh.net.rpc.serving import DEADLINE_S_MAX, NO_METHODS, Methods, ServedCalls
@@ -63,6 +65,8 @@ LEAVING_S_MAX: Final = DEADLINE_S_MAX
 """How long calls in progress may take to finish once `LEAVING_S` has elapsed."""
 LARGE_BYTES: Final = 256 * 1024
 """The buffer size above which a connection is checked against the server's memory limit."""
+URGENT_BYTES: Final = 1024
+"""Responses up to this size, such as those to writes and renewals, never wait for room."""
 REASON_SHOWN_MAX: Final = 200
 """Maximum characters of a peer's rejection reason that are included in errors."""
 
@@ -94,16 +98,21 @@ class RpcLimits(Struct, frozen=True, kw_only=True):
 
     frame_bytes_max: int = 16 * 1024 * 1024
     """Maximum size of a frame from the accepting side, normally a response."""
+    response_bytes_max: int = 4 * 1024 * 1024 * 1024
+    """Replaces `frame_bytes_max` for responses in parts, if the dialer accepts large ones."""
     call_bytes_max: int = 4 * 1024 * 1024
     """Maximum size of a frame from the dialer. Far below 22 * 2^24, which would look like TLS."""
     call_containers_max: int = 20_000
     """Maximum lists and maps in a frame from the dialer. Each takes 1 byte packed, 100 unpacked."""
-    calls_max: int = 4096
-    """Maximum concurrent incoming calls. Further calls are rejected."""
-    waiting_max: int = 16_384
-    """Maximum outgoing calls that are waiting for a response."""
+    calls_max: int = 24_000
+    """Maximum concurrent calls in each direction, including those whose response waits for room."""
+    reads_max: int = 20_000
+    """No read is sent while this many calls are pending, which leaves the rest to writes.
+
+    It exceeds the limit of HTTP connections, so the clients of one agent cannot reach it.
+    """
     unsent_bytes_max: int = 32 * 1024 * 1024
-    """Maximum size of the write buffer. Frames that do not fit are not sent."""
+    """Maximum size of the write buffer. Calls and notifications that do not fit are not sent."""
     paused_bytes: int = 1024 * 1024
     """The write buffer size at which the acceptor pauses reading, until a quarter remains."""
     stall_s: float = 30.0
@@ -155,18 +164,24 @@ class Connection(asyncio.Protocol):
         self._unwritten: list[bytes] = []
         self._unwritten_bytes = self._written_bytes = 0
         self.progress: Final = TransferProgress()
-        self._outgoing_parts: PartSender | None = None
-        """None unless the peer accepts frames in parts."""
+        self._queue = SendQueue(
+            write=self._write_queued,
+            unsent_bytes=self._unsent_bytes,
+            on_idle=self._close_when_idle,
+            on_stalled=partial(self.drop, "stalled"),
+            stall_s=limits.stall_s,
+        )
+        self._sends_parts = False
+        """Whether the peer accepts frames in parts."""
         self._incoming_parts: PartAssembler | None = None
         """None unless this side accepts frames in parts."""
-        self._waiting = PendingCalls(
-            limits.waiting_max, self._counters, self.progress, on_ended=self._close_when_idle
-        )
+        self._waiting = PendingCalls(self._counters, self.progress, on_ended=self._close_when_idle)
         self._served = ServedCalls(
             methods,
             limits.calls_max,
             counters=self._counters,
-            respond=self._respond,
+            try_respond=self._try_respond,
+            respond_later=self._respond_later,
             on_ended=self._close_when_idle,
         )
         self._sends_tokens = True
@@ -180,9 +195,11 @@ class Connection(asyncio.Protocol):
         """Completes when the peer accepts or rejects the connection."""
         self._tasks = BackgroundTasks()
         self._large_responses = 0
-        """The number of large responses that are being packed or unpacked incrementally."""
+        """The number of large responses that are being unpacked incrementally."""
         self.state = State.NEW
         """Read-only outside this class."""
+        self.drop_reason = ""
+        """Why the connection was aborted, if the peer caused it. Read-only outside this class."""
         self._timers: dict[str, asyncio.TimerHandle] = {}
         """Running timeouts, by name."""
 
@@ -214,9 +231,7 @@ class Connection(asyncio.Protocol):
     @property
     def held_bytes(self) -> int:
         """Bytes buffered for this peer: an incomplete incoming frame plus unsent output."""
-        transport = self._transport
-        unsent = 0 if transport is None else transport.get_write_buffer_size()
-        return self._unfinished_bytes + self._unwritten_bytes + self._parts_bytes + unsent
+        return self._unfinished_bytes + self._buffered_bytes
 
     @property
     def _unfinished_bytes(self) -> int:
@@ -249,12 +264,18 @@ class Connection(asyncio.Protocol):
         self._sends_tokens = False
 
     def accept_parts(self) -> None:
-        """Ask the peer to send large frames in parts. Older agents ignore the request."""
+        """Ask the peer to send large frames in parts, and to accept them."""
         self._incoming_parts = PartAssembler(
             frame_bytes_max=self._bytes_in_max,
             held_bytes_max=self._limits.unsent_bytes_max,
         )
         self._send_control(ControlMessage.PARTS)
+
+    def accept_large_responses(self) -> None:
+        """Ask a trusted peer for responses in parts, up to `response_bytes_max`."""
+        limit = self._limits.response_bytes_max
+        self._incoming_parts = PartAssembler(frame_bytes_max=limit, held_bytes_max=limit)
+        self._send_control(ControlMessage.LARGE)
 
     def prove(self, respond: Callable[[str], str]) -> None:
         """Prove to the peer that this agent is a server, by sending `respond(challenge)`.
@@ -267,23 +288,36 @@ class Connection(asyncio.Protocol):
     # -- calling ----------------------------------------------------------------------------------
 
     async def call(
-        self, method: str, body: Body, *, timeout_s: float, grace_s: float = 0.0
+        self,
+        method: str,
+        body: Body,
+        *,
+        timeout_s: float,
+        grace_s: float = 0.0,
+        is_read: bool = False,
     ) -> Body:
         """Call a method on the peer and return its response.
 
-        The peer is given `timeout_s`, and this side waits `grace_s` longer for the response.
+        The peer is given `timeout_s`, and this side waits `grace_s` longer for the response. With
+        `is_read`, the peer is told if this side stops waiting, so that it can cancel the call.
 
         Raises:
             RpcError: The peer responded with an error.
             RpcRefusedError: The call was not sent.
             RpcClosedError, RpcTimeoutError: The outcome of the call is unknown.
         """
+        if is_read and len(self._waiting) >= self._limits.reads_max:
+            raise RpcRefusedError("too many pending RPC reads")
         response: asyncio.Future[Body] = self._loop.create_future()
         call_id = self.start_call(
             method, body, partial(resolve_future, response), timeout_s=timeout_s, grace_s=grace_s
         )
         try:
             return await response
+        except (asyncio.CancelledError, RpcTimeoutError):
+            if is_read:
+                self._send_control(ControlMessage.CANCEL, str(call_id))
+            raise
         finally:
             self._waiting.discard(call_id)
             # Break the cycle through the exception's traceback, which would keep `self` alive.
@@ -307,6 +341,8 @@ class Connection(asyncio.Protocol):
         Raises:
             RpcRefusedError: The call was not sent, and `done` will not be called.
         """
+        if len(self._waiting) >= self._limits.calls_max:
+            raise RpcRefusedError("too many pending RPC calls")
         call_id = self._waiting.add(done, method, timeout_s + grace_s)
         frame = [FrameType.CALL, call_id, method, body, int(timeout_s * 1000)]
         try:
@@ -361,7 +397,7 @@ class Connection(asyncio.Protocol):
 
     def _close_when_idle(self) -> None:
         if self.state is State.ENDING and not (
-            self._waiting or self._served or self._large_responses or self._parts_bytes
+            self._waiting or self._served or self._large_responses or self._queue.waiting_bytes
         ):
             self.close()
 
@@ -406,6 +442,7 @@ class Connection(asyncio.Protocol):
     def drop(self, reason: str) -> None:
         """Abort the connection and increment the `dropped.REASON` counter."""
         self._counters[f"dropped.{reason}"] += 1
+        self.drop_reason = reason
         self._incoming.clear()
         self._incoming_parts = None
         self.abort()
@@ -417,8 +454,10 @@ class Connection(asyncio.Protocol):
         return self._transport is None or self._transport.is_closing()
 
     @property
-    def _parts_bytes(self) -> int:
-        return 0 if self._outgoing_parts is None else self._outgoing_parts.held_bytes
+    def _buffered_bytes(self) -> int:
+        """The output that is packed, but that the kernel has not accepted yet."""
+        transport = self._transport
+        return self._unwritten_bytes + (transport.get_write_buffer_size() if transport else 0)
 
     def _send(self, frame: list[Body], token: str | None = None) -> None:
         """Queue a call or notification frame, or raise `RpcRefusedError` if it cannot be sent.
@@ -430,62 +469,58 @@ class Connection(asyncio.Protocol):
         packed = pack(frame)
         if len(packed) > self._bytes_out_max:
             raise RpcRefusedError(f"RPC request is too large: {len(packed)} bytes")
-        parts = self._outgoing_parts if token is not None and len(packed) > PART_BYTES else None
-        if not self._has_room(len(packed) + (0 if parts is None else parts.held_bytes)):
+        in_parts = self._sends_parts and token is not None and len(packed) > PART_BYTES
+        unsent = self._buffered_bytes + (self._queue.waiting_bytes if in_parts else 0)
+        if unsent + len(packed) > self._limits.unsent_bytes_max:
             self._counters["dropped.unsent"] += 1
             raise RpcRefusedError("RPC send buffer is full: the peer is not reading")
-        if parts is None:
+        if in_parts:
+            # The peer uses the token that is current when the call is complete.
+            send_token = partial(self._send_token, token)
+            self._queue.add([packed], len(packed), in_parts=True, before_last=send_token)
+        else:
             self._send_token(token)
             self._write(packed)
-        else:
-            # The peer uses the token that is current when the call is complete.
-            parts.add(packed, before_last=partial(self._send_token, token))
 
     def _send_token(self, token: str | None) -> None:
         if token is not None and token != self._sent_token and self._sends_tokens:
             self._send_control(ControlMessage.TOKEN, token)
             self._sent_token = token
 
-    def _respond(self, frame: list[Body], *, flush: bool = False) -> None:
-        """Send a response frame.
-
-        If the send buffer is full, drop the connection, so that the peer's call fails quickly.
-        """
+    def _try_respond(self, frame: list[Body], flush: bool) -> bool:
+        """Write a response if it is small and there is room. Otherwise return False."""
         if self._is_closing:
-            return
-        if has_long_list(frame):
-            self._spawn(self._respond_incrementally(frame))
-            return
-        self._write_response(frame, pack(frame))
+            return True
+        if has_long_list(frame) or len(packed := pack(frame)) > min(
+            PART_BYTES, self._bytes_out_max
+        ):
+            return False
+        if len(packed) > URGENT_BYTES and self._buffered_bytes >= UNSENT_BYTES_MAX:
+            return False
+        self._write(packed)
         if flush:
             self._flush()
+        return True
 
-    async def _respond_incrementally(self, frame: list[Body]) -> None:
-        packed = await run_sliced(pack_incrementally(frame))
-        if not self._is_closing:
-            self._write_response(frame, packed)
-
-    def _write_response(self, frame: list[Body], packed: bytes) -> None:
-        if len(packed) > self._bytes_out_max:
-            self._counters["dropped.answer-too-large"] += 1
-            limit = self._bytes_out_max
-            text = f"the response has {len(packed)} bytes, which exceeds the RPC limit of {limit}"
-            packed = pack([FrameType.ERROR, frame[1], ErrorCode.TOO_LARGE, text])
-        if self._outgoing_parts is not None and len(packed) > PART_BYTES and is_response(packed):
-            if self._has_room(self._parts_bytes + len(packed)):
-                self._outgoing_parts.add(packed)
-                if self._parts_bytes > LARGE_BYTES:
-                    self._on_large(self)
-                return
-            self._counters["dropped.answer-too-large"] += 1
-            text = "too many large responses are waiting for the link between the datacenters"
-            packed = pack([FrameType.ERROR, frame[1], ErrorCode.TOO_LARGE, text])
-        if not self._has_room(len(packed)):
-            self.drop("unsent")
+    async def _respond_later(self, frame: list[Body]) -> None:
+        """Send a response of any size once it is the smallest that waits and there is room."""
+        size, limit = await run_sliced(measure_incrementally(frame)), self._bytes_out_max
+        if self._transport is None or self._is_closing:
             return
-        self._write(packed)
+        if size > limit:
+            self._counters["dropped.answer-too-large"] += 1
+            text = f"the response has {size} bytes, which exceeds the RPC limit of {limit}"
+            self._write(pack([FrameType.ERROR, frame[1], ErrorCode.TOO_LARGE, text]))
+            return
+        is_backlogged = self._queue.waiting_bytes > self._limits.paused_bytes
+        if is_backlogged and not self._is_dialer and self._unsent_bytes() >= UNSENT_BYTES_MAX:
+            # Only until the peer has read one more part, so its writes do not wait for the backlog.
+            self._transport.pause_reading()
+        in_parts = self._sends_parts and size > PART_BYTES and frame[0] == FrameType.RESPONSE
+        await self._queue.send(pack_in_pieces(frame), size, in_parts=in_parts)
 
-    def _write_part(self, packed: bytes) -> None:
+    def _write_queued(self, packed: bytes) -> None:
+        self._resume_reading()
         self._write(packed)
         self._flush()
 
@@ -495,13 +530,6 @@ class Connection(asyncio.Protocol):
     def _send_control(self, name: str, text: str = "") -> None:
         if not self._is_closing:
             self._write(pack_control(name, text))
-
-    def _has_room(self, size: int) -> bool:
-        assert self._transport is not None
-        unsent = self._transport.get_write_buffer_size() + self._unwritten_bytes
-        if unsent > LARGE_BYTES:
-            self._on_large(self)
-        return unsent + size <= self._limits.unsent_bytes_max
 
     def _write(self, packed: bytes) -> None:
         # Batch all frames of one event loop iteration into one system call and one TLS record.
@@ -520,6 +548,8 @@ class Connection(asyncio.Protocol):
                 self.progress.note_large_write(transport)
         self._unwritten.clear()
         self._unwritten_bytes = 0
+        if not self._is_dialer and self._buffered_bytes > LARGE_BYTES:
+            self._on_large(self)
 
     # -- asyncio.Protocol -------------------------------------------------------------------------
 
@@ -544,9 +574,11 @@ class Connection(asyncio.Protocol):
             self._cancel_timeout(name)
         self._fail_greeting(exc)
         self.progress.close()
-        if self._outgoing_parts is not None:
-            self._outgoing_parts.close()
-        self._outgoing_parts = self._incoming_parts = None
+        if isinstance(exc, TimeoutError) and self._queue.waiting_bytes:
+            # The kernel has a stall timeout of its own (`sockets.py`), which can expire first.
+            self.drop("stalled")
+        self._queue.close()
+        self._incoming_parts = None
         if not self._large_responses:
             self._waiting.close()
         self._served.cancel()
@@ -562,6 +594,9 @@ class Connection(asyncio.Protocol):
     def resume_writing(self) -> None:
         """Cancel the stall timeout and resume reading after the write buffer has drained."""
         self._cancel_timeout("stalled")
+        self._resume_reading()
+
+    def _resume_reading(self) -> None:
         if not self._is_dialer and not self._is_closing and self.state is not State.ENDING:
             assert self._transport is not None
             self._transport.resume_reading()
@@ -664,16 +699,14 @@ class Connection(asyncio.Protocol):
                 self._fail_greeting(RpcRefusedError(f'the peer refused the connection: "{reason}"'))
                 self._transition(State.ENDING)
                 self.close()
-            case ControlMessage.PARTS if self._outgoing_parts is None:
+            case ControlMessage.PARTS if not self._sends_parts:
+                self._sends_parts = True
                 if not self._is_dialer:
                     self.accept_parts()
-                self._outgoing_parts = PartSender(
-                    write=self._write_part,
-                    unsent_bytes=self._unsent_bytes,
-                    on_idle=self._close_when_idle,
-                    on_stalled=partial(self.drop, "stalled"),
-                    stall_s=self._limits.stall_s,
-                )
+            case ControlMessage.LARGE if not self._is_dialer:
+                self._sends_parts, self._bytes_out_max = True, self._limits.response_bytes_max
+            case ControlMessage.CANCEL:
+                self._served.cancel_call(text)
             case ControlMessage.LEAVING:
                 self.leave()
             case _:

@@ -102,6 +102,14 @@ class Rpc(RpcMessage, Generic[Result], frozen=True):
     neither checked nor copied.
     """
 
+    @property
+    def is_read(self) -> bool:
+        """Whether this is a client's read, which may block for long.
+
+        Reads never take a connection's last slots, and end on the server when their caller leaves.
+        """
+        return False
+
     @classmethod
     def response_untrusted(cls, body: Body) -> Result:
         """Validate and convert a received response. If its type is None, ignore its content.

@@ -5,7 +5,6 @@ The package docstring lists the frame types. `connection.py` handles connections
 
 import struct
 from collections.abc import Generator, Iterator
-from itertools import islice
 from typing import Any, Final
 
 import msgpack
@@ -25,9 +24,11 @@ SMALL_BYTES: Final = 8 * 1024
 
 LONG_BYTES: Final = 256 * 1024
 """Responses larger than this are unpacked incrementally."""
-LONG_ITEMS: Final = 5000
-"""Responses that contain a longer list than this are packed incrementally."""
-ITEMS_PER_STEP: Final = 200
+LONG_ITEMS: Final = 256
+"""Responses that contain a longer list than this are never packed in one step."""
+ITEMS_PER_STEP: Final = 100
+PIECE_BYTES: Final = 64 * 1024
+"""The most that `pack_in_pieces` copies into one piece from a list or from bytes."""
 
 
 class FrameType:
@@ -51,11 +52,14 @@ class ControlMessage:
     TOKEN: Final = "token"  # noqa: S105 -- not a secret
     SERVER: Final = "server"
     PARTS: Final = "parts"
+    LARGE: Final = "large"
+    CANCEL: Final = "cancel"
 
 
 _FIXARRAY_SIZES: Final = 16
 _FIXARRAY, _LONG_ARRAYS = 0x90, (0xDC, 0xDD)
 """msgpack array markers: fixarray, to which the length is added, and array 16 and array 32."""
+_BIN_32: Final = b"\xc6"
 _CALL_PREFIX: Final = bytes((_FIXARRAY + 5, FrameType.CALL))
 _RESPONSE_PREFIX: Final = bytes((_FIXARRAY + 3, FrameType.RESPONSE))
 
@@ -93,28 +97,43 @@ def _as_packed(value: Body) -> Body:
     return astuple(value) if config.array_like and config.tag is None else value
 
 
-def pack_incrementally(parts: list[Body]) -> Generator[None, None, bytes]:
-    """Pack a frame in short steps. Long lists are copied, so they may change between steps."""
-    packed: list[bytes] = []
-    yield from _pack_next(parts, packed)
-    return b"".join(packed)
+def pack_in_pieces(value: Body) -> Iterator[bytes]:
+    """Pack a value lazily, so that a slow reader holds one piece instead of a copy of the value.
 
-
-def _pack_next(value: Body, packed: list[bytes]) -> Generator[None, None, None]:
-    if not has_long_list(value):
-        packed.append(pack(value))
-        return
+    Large bytes are yielded as they are. Lists are copied, so they may change between pieces.
+    """
     value = _as_packed(value)
-    packed.append(msgpack.Packer().pack_array_header(len(value)))
-    if len(value) < _FIXARRAY_SIZES:
-        for item in value:
-            yield from _pack_next(item, packed)
-        return
-    remaining = iter(tuple(value))
-    while items := list(islice(remaining, ITEMS_PER_STEP)):
-        # Strip this batch's own array header.
-        packed.append(pack(items)[1 if len(items) < _FIXARRAY_SIZES else 3 :])
+    if isinstance(value, bytes) and len(value) > PIECE_BYTES:
+        yield from (_BIN_32 + LENGTH.pack(len(value)), value)
+    elif isinstance(value, list | tuple):
+        items = tuple(value)
+        yield msgpack.Packer(buf_size=8).pack_array_header(len(items))
+        for start in range(0, len(items), ITEMS_PER_STEP):
+            batch = items[start : start + ITEMS_PER_STEP]
+            if len(items) < _FIXARRAY_SIZES:
+                for item in batch:
+                    yield from pack_in_pieces(item)
+            elif packed := _pack_if_small(batch):
+                # Strip this batch's own array header.
+                yield packed[1 if len(batch) < _FIXARRAY_SIZES else 3 :]
+            else:
+                for item in batch:
+                    yield from (one,) if (one := _pack_if_small(item)) else pack_in_pieces(item)
+    else:
+        yield pack(value)
+
+
+def _pack_if_small(value: Body) -> bytes | None:
+    return packed if len(packed := pack(value)) <= PIECE_BYTES else None
+
+
+def measure_incrementally(value: Body) -> Generator[None, None, int]:
+    """Return the packed size of a value, computed in short steps."""
+    size_bytes = 0
+    for piece in pack_in_pieces(value):
+        size_bytes += len(piece)
         yield
+    return size_bytes
 
 
 def pack_control(name: str, text: str = "") -> bytes:

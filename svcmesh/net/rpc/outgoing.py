@@ -10,7 +10,7 @@ from math import inf
 from typing import Final, NamedTuple
 
 from svcmesh.lib.loop.callbacks import Done
-from svcmesh.net.rpc.errors import RpcClosedError, RpcRefusedError, RpcTimeoutError
+from svcmesh.net.rpc.errors import RpcClosedError, RpcTimeoutError
 from svcmesh.net.rpc.frames import Body
 from svcmesh.net.rpc.progress import TRANSFER_S_MAX, TransferProgress
 
@@ -28,7 +28,7 @@ class _PendingCall(NamedTuple):
 
 
 class PendingCalls:
-    """The outgoing calls on one connection that await a response, at most `count_max`.
+    """The outgoing calls on one connection that await a response.
 
     A call's timeout restarts whenever a slow transfer advances, because the call or its response
     may be that transfer, or be queued behind it.
@@ -36,13 +36,12 @@ class PendingCalls:
 
     def __init__(
         self,
-        count_max: int,
         counters: Counter[str],
         progress: TransferProgress,
         on_ended: Callable[[], None],
     ) -> None:
         """`on_ended` is called whenever a call completes or is abandoned."""
-        self._count_max, self._counters, self._on_ended = count_max, counters, on_ended
+        self._counters, self._on_ended = counters, on_ended
         self._loop = asyncio.get_running_loop()
         self._progress = progress
         self._last_id = 0
@@ -57,13 +56,7 @@ class PendingCalls:
         return len(self._waiting)
 
     def add(self, done: Done, method: str, timeout_s: float) -> int:
-        """Register a pending call and return its ID.
-
-        Raises:
-            RpcRefusedError: Too many calls are already pending.
-        """
-        if len(self._waiting) >= self._count_max:
-            raise RpcRefusedError("too many pending RPC calls")
+        """Register a pending call and return its ID."""
         self._last_id += 1
         ends_at = self._loop.time() + timeout_s
         self._waiting[self._last_id] = _PendingCall(done, ends_at, method, timeout_s)

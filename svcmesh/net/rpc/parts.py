@@ -1,15 +1,19 @@
-"""Sends large calls and responses in parts, so that other frames can overtake them.
+"""Queues large frames until the connection has room, and sends them in parts.
 
-On a slow link, a whole frame would delay every other frame until it has arrived. The sender keeps
-the socket's queue short instead, and always continues the frame that has the least left to send.
+A whole frame would delay every other frame until it has arrived. The sender keeps the socket's
+queue short instead, and always continues the frame that has the least left to send.
 """
 
 import asyncio
-from collections.abc import Callable
-from heapq import heappop, heappush
+from bisect import bisect_left, insort
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import count
 from typing import Final, NamedTuple
 
+from svcmesh.lib.loop.callbacks import resolve_future
+from svcmesh.lib.loop.tasks import BackgroundTasks
+from svcmesh.lib.loop.time_slicing import TimeSlicer
 from svcmesh.net.rpc.frames import FrameError, FrameType
 from svcmesh.net.rpc.packing import pack
 
@@ -27,12 +31,13 @@ class _Waiting(NamedTuple):
 
     left_bytes: int
     frame_id: int
-    packed: bytes
+    parts: Iterator[tuple[bytes, bool]]
+    """The packed parts, each with whether it is the last. They are packed on demand."""
     before_last: Callable[[], None]
 
 
-class PartSender:
-    """The large frames that wait to be sent on one connection."""
+class SendQueue:
+    """The frames that wait to be sent on one connection."""
 
     def __init__(
         self,
@@ -43,62 +48,114 @@ class PartSender:
         on_stalled: Callable[[], None],
         stall_s: float,
     ) -> None:
-        """Create a sender with nothing to send.
+        """Create an empty queue.
 
         Args:
             write: Writes one packed frame to the socket.
             unsent_bytes: Returns how many of the written bytes have not left this host.
             on_idle: Called when the last part has been written.
-            on_stalled: Called when no part could be written for `stall_s`.
+            on_stalled: Called when frames are waiting and the peer has read nothing for `stall_s`.
             stall_s: See `on_stalled`.
         """
         self._write, self._unsent_bytes = write, unsent_bytes
         self._on_idle, self._on_stalled, self._stall_s = on_idle, on_stalled, stall_s
-        self._loop = asyncio.get_running_loop()
         self._waiting: list[_Waiting] = []
-        """A heap."""
+        """Sorted."""
         self._frame_ids = count()
-        self.held_bytes = 0
-        """The total size of the waiting frames. Read-only outside this class."""
-        self._timer: asyncio.Handle | None = None
-        self._written_at = 0.0
+        self.waiting_bytes = 0
+        """The packed size of all that is left to send. Read-only outside this class."""
+        self._sending: asyncio.Task[None] | None = None
 
-    def add(self, packed: bytes, before_last: Callable[[], None] = lambda: None) -> None:
-        """Queue a packed frame. `before_last` is called just before its last part is written."""
-        heappush(self._waiting, _Waiting(len(packed), next(self._frame_ids), packed, before_last))
-        self.held_bytes += len(packed)
-        if self._timer is None:
-            self._written_at = self._loop.time()
-            self._timer = self._loop.call_soon(self._send, POLL_S_MIN)
+    def add(
+        self,
+        pieces: Iterable[bytes],
+        size_bytes: int,
+        *,
+        in_parts: bool,
+        before_last: Callable[[], None],
+    ) -> _Waiting:
+        """Queue the frame that `pieces` form. `before_last` runs just before its end is written."""
+        frame_id = next(self._frame_ids)
+        parts = _split(frame_id, pieces) if in_parts else _join(pieces)
+        frame = _Waiting(size_bytes, frame_id, parts, before_last)
+        self._insert(frame)
+        if self._sending is None:
+            self._sending = BackgroundTasks().spawn(self._send_waiting())
+        return frame
+
+    async def send(self, pieces: Iterable[bytes], size_bytes: int, *, in_parts: bool) -> None:
+        """Queue a frame and wait until it is written. Canceling discards it unless it has begun."""
+        written: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        done = partial(resolve_future, written, None)
+        frame = self.add(pieces, size_bytes, in_parts=in_parts, before_last=done)
+        try:
+            await written
+        finally:
+            position = bisect_left(self._waiting, frame)
+            if self._waiting[position : position + 1] == [frame]:
+                self._pop(position)
 
     def close(self) -> None:
-        """Discard the waiting frames."""
-        if self._timer is not None:
-            self._timer.cancel()
-        self._waiting.clear()
-        self.held_bytes = 0
+        """Discard the waiting frames. The queue is unusable afterwards."""
+        if self._sending is not None:
+            self._sending.cancel()
+        self._waiting, self.waiting_bytes, self._sending = [], 0, None
+        # Break the reference cycle with the connection (`lib/loop/gc_tuning.py`).
+        del self._write, self._unsent_bytes, self._on_idle, self._on_stalled
 
-    def _send(self, poll_s: float) -> None:
-        now = self._loop.time()
-        while self._waiting and self._unsent_bytes() < UNSENT_BYTES_MAX:
-            frame = heappop(self._waiting)
-            start = len(frame.packed) - frame.left_bytes
-            is_last = frame.left_bytes <= PART_BYTES
-            if is_last:
-                self.held_bytes -= len(frame.packed)
-                frame.before_last()
+    def _insert(self, frame: _Waiting) -> None:
+        insort(self._waiting, frame)
+        self.waiting_bytes += frame.left_bytes
+
+    def _pop(self, position: int) -> _Waiting:
+        self.waiting_bytes -= self._waiting[position].left_bytes
+        return self._waiting.pop(position)
+
+    async def _send_waiting(self) -> None:
+        clock, slicer = asyncio.get_running_loop().time, TimeSlicer()
+        read_at, unsent_before, poll_s = clock(), 0, POLL_S_MIN
+        while self._waiting:
+            unsent = self._unsent_bytes()
+            if unsent < max(unsent_before, UNSENT_BYTES_MAX):
+                read_at = clock()
+            unsent_before = unsent
+            if unsent < UNSENT_BYTES_MAX:
+                self._write_next()
+                poll_s = POLL_S_MIN
+                if slicer.should_pause:
+                    await slicer.pause()
+            elif clock() - read_at < self._stall_s:
+                await asyncio.sleep(poll_s)
+                slicer, poll_s = TimeSlicer(), min(2 * poll_s, POLL_S_MAX)
             else:
-                heappush(self._waiting, frame._replace(left_bytes=frame.left_bytes - PART_BYTES))
-            part = frame.packed[start : start + PART_BYTES]
-            self._write(pack([FrameType.PART, frame.frame_id, part, is_last]))
-            self._written_at, poll_s = now, POLL_S_MIN
-        if not self._waiting:
-            self._timer = None
-            self._on_idle()
-        elif now - self._written_at >= self._stall_s:
-            self._on_stalled()
+                self._on_stalled()
+                return
+        self._sending = None
+        self._on_idle()
+
+    def _write_next(self) -> None:
+        frame = self._pop(0)
+        part, is_last = next(frame.parts)
+        if is_last:
+            frame.before_last()
         else:
-            self._timer = self._loop.call_later(poll_s, self._send, min(2 * poll_s, POLL_S_MAX))
+            # A list may have grown since it was measured.
+            self._insert(frame._replace(left_bytes=max(1, frame.left_bytes - PART_BYTES)))
+        self._write(part)
+
+
+def _join(pieces: Iterable[bytes]) -> Iterator[tuple[bytes, bool]]:
+    yield b"".join(pieces), True
+
+
+def _split(frame_id: int, pieces: Iterable[bytes]) -> Iterator[tuple[bytes, bool]]:
+    part = bytearray()
+    for piece in (memoryview(one) for one in pieces):
+        while len(piece) > (room := PART_BYTES - len(part)):
+            yield pack([FrameType.PART, frame_id, part + piece[:room], False]), False
+            part, piece = bytearray(), piece[room:]
+        part += piece
+    yield pack([FrameType.PART, frame_id, part, True]), True
 
 
 class PartAssembler:

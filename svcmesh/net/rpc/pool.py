@@ -113,7 +113,11 @@ class RpcPool:
             connection = await self._connected(peer, timeout_s=timeout_s)
             timeout_s = ends_at - loop.time()
         response = await connection.call(
-            request.METHOD, request.body(), timeout_s=max(0.001, timeout_s), grace_s=grace_s
+            request.METHOD,
+            request.body(),
+            timeout_s=max(0.001, timeout_s),
+            grace_s=grace_s,
+            is_read=request.is_read,
         )
         return request.response_untrusted(response)
 
@@ -400,6 +404,8 @@ class RpcPool:
                 connection.accept_parts()
                 if tls is None:
                     connection.withhold_tokens()
+            elif not policy.is_enrollment:
+                connection.accept_large_responses()
             if policy.prove is not None:
                 connection.prove(policy.prove)
         except BaseException:

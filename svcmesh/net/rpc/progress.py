@@ -27,19 +27,25 @@ class TransferProgress:
         self._loop = asyncio.get_running_loop()
         self.transferred_at = -inf
         """When a slow transfer last advanced. Read-only outside this class."""
-        self._receiving_since = inf
+        self._receiving_since, self._incomplete_at = inf, -inf
+        self._is_receiving = False
         self._sampling: asyncio.TimerHandle | None = None
         self._has_new_write = False
         self._acknowledged_bytes_goal = 0
         """The count of acknowledged bytes at which all large writes have been delivered."""
 
     def note_received(self, *, is_incomplete: bool) -> None:
-        """Record that data arrived. `is_incomplete` means that it ended within a frame."""
+        """Record that data arrived. `is_incomplete` means that it ended within a frame.
+
+        Large frames that follow each other closely count as one transfer.
+        """
+        was_receiving, self._is_receiving = self._is_receiving, is_incomplete
         if not is_incomplete:
-            self._receiving_since = inf
             return
         now = self._loop.time()
-        self._receiving_since = min(self._receiving_since, now)
+        if not was_receiving and now - self._incomplete_at >= SLOW_S:
+            self._receiving_since = now
+        self._incomplete_at = now
         if now - self._receiving_since >= SLOW_S:
             self.transferred_at = now
 

@@ -40,6 +40,11 @@ ACCEPT_PAUSE_S: Final = 0.5
 ENROLLMENT_S: Final = 15.0
 """The maximum lifetime of an enrollment connection, whose peer is not authenticated."""
 ENROLLMENT_LIMITS: Final = RpcLimits(call_bytes_max=8192, call_containers_max=8, calls_max=1)
+DROP_WARNINGS: Final = {
+    "stalled": "it has stopped reading its responses",
+    "memory": "the buffers of all RPC connections are full, and it uses the most",
+}
+"""Log messages by the reason for aborting a connection. Other reasons are only counted."""
 
 
 class Callers(Struct, frozen=True):
@@ -212,6 +217,8 @@ class RpcServer:
             self.connections.discard(connection)
             self._plain.pop(connection, None)
             self._forget_address(host)
+            if why := DROP_WARNINGS.get(reason := connection.drop_reason):
+                self._warnings.warn(host, reason, f"closed the connection from {host}: {why}")
 
         try:
             first = await self._first_byte(sock, host, policy)

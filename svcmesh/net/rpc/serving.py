@@ -3,8 +3,9 @@
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping
-from typing import Final, Protocol
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from functools import partial
+from typing import Any, Final
 
 from msgspec import Struct, field
 
@@ -51,15 +52,11 @@ class Methods(Struct, frozen=True):
 NO_METHODS: Final = Methods()
 
 
-class SendResponse(Protocol):
-    """Sends a response frame. With `flush`, it is written immediately instead of batched."""
-
-    def __call__(self, frame: list[Body], /, *, flush: bool = False) -> None: ...
-
-
 class ServedCalls:
     """Runs the incoming RPC calls of one peer, at most `count_max` at a time.
 
+    A call counts until its response is written. `try_respond` writes a response frame at once,
+    unbatched if its second argument is True, or returns False if the frame needs `respond_later`.
     `on_ended` is called after each call finishes.
     """
 
@@ -69,11 +66,13 @@ class ServedCalls:
         count_max: int,
         *,
         counters: Counter[str],
-        respond: SendResponse,
-        on_ended: Callable[[], None],
+        try_respond: Callable[[list[Body], bool], bool],
+        respond_later: Callable[[list[Body]], Coroutine[Any, Any, None]],
+        on_ended: Callable[[], object],
     ) -> None:
         self._methods, self._count_max = methods, count_max
-        self._counters, self._respond, self._on_ended = counters, respond, on_ended
+        self._counters, self._on_ended = counters, on_ended
+        self._try_respond, self._respond_later = try_respond, respond_later
         self.is_server = True
         """Whether the peer may call server-only methods, and any method without a token."""
         self.is_proof_waived: Callable[[], bool] = lambda: False
@@ -83,6 +82,8 @@ class ServedCalls:
         self.token = ""
         """The ACL token for the peer's calls. Empty if the peer has sent none."""
         self._working: set[asyncio.Task[None]] = set()
+        self._tasks_by_id: dict[str, asyncio.Task[None]] = {}
+        """The latest task of each call ID, in the form in which `cancel` messages name it."""
         self._replying: set[object] = set()
         """Markers for the calls in progress on a fast path.
 
@@ -109,10 +110,7 @@ class ServedCalls:
         CALLER.set(self.caller)
         if not self._serve_directly(call_id, method, body):
             seconds_left = seconds_untrusted(timeout_s, max_s=DEADLINE_S_MAX)
-            loop = asyncio.get_running_loop()
-            task = loop.create_task(self._work(call_id, call(body, seconds_left)))
-            self._working.add(task)
-            task.add_done_callback(self._on_task_done)
+            self._start(call_id, self._work(call_id, partial(call, body, seconds_left)))
 
     def handle_notification(self, method: str, body: Body) -> None:
         """Run the handler for a one-way notification. Errors are logged, not sent to the peer."""
@@ -126,12 +124,28 @@ class ServedCalls:
                 # A failing handler must not let an untrusted peer break the connection.
                 self._log_failure("note")
 
+    def cancel_call(self, call_id: str) -> None:
+        """Cancel a call that the peer no longer waits for. It gets no response."""
+        if (task := self._tasks_by_id.get(call_id)) is not None:
+            task.cancel()
+
     def cancel(self) -> None:
         """Cancel all calls in progress, because the connection has closed."""
         for task in self._working:
             task.cancel()
         # Break the reference cycle with the connection (`lib/loop/gc_tuning.py`).
-        self._respond = self._on_ended = _ignore
+        self._try_respond = self._on_ended = _ignore
+        del self._respond_later
+
+    def _start(self, call_id: int, work: Coroutine[Any, Any, None]) -> None:
+        key = str(call_id)
+        task = self._tasks_by_id[key] = asyncio.get_running_loop().create_task(work)
+        self._working.add(task)
+        task.add_done_callback(partial(self._on_task_done, key))
+
+    def _respond(self, frame: list[Body], *, flush: bool = False) -> None:
+        if not self._try_respond(frame, flush):
+            self._start(frame[1], self._respond_later(frame))
 
     def _serve_directly(self, call_id: int, method: str, body: Body) -> bool:
         direct = self._methods.direct.get(method)
@@ -161,9 +175,11 @@ class ServedCalls:
             self._replying.discard(call)
         return is_handled
 
-    async def _work(self, call_id: int, work: Awaitable[Body]) -> None:
+    async def _work(self, call_id: int, work: Callable[[], Awaitable[Body]]) -> None:
         try:
-            self._respond([FrameType.RESPONSE, call_id, await work])
+            frame = [FrameType.RESPONSE, call_id, await work()]
+            if not self._try_respond(frame, False):
+                await self._respond_later(frame)
         except RpcError as error:
             self._respond_error(call_id, error.code, error.text)
         except Exception:
@@ -176,7 +192,9 @@ class ServedCalls:
         self._counters[f"failed.{kind}"] += 1
         logger.exception("unexpected error in an RPC %s handler", kind)
 
-    def _on_task_done(self, task: "asyncio.Task[None]") -> None:
+    def _on_task_done(self, key: str, task: "asyncio.Task[None]") -> None:
+        if self._tasks_by_id.get(key) is task:
+            del self._tasks_by_id[key]
         self._working.discard(task)
         self._on_ended()
 
@@ -195,5 +213,6 @@ class ServedCalls:
         return False
 
 
-def _ignore(_: object = None, *, flush: bool = False) -> None:
+def _ignore(*_: object) -> bool:
     """Do nothing. This replaces the callbacks after the connection has closed."""
+    return True

@@ -43,6 +43,10 @@ class RunQuery(SelfAuthorizingRpc[QueryResponse], frozen=True):
     wait_s: float
     hops: int
 
+    @property
+    def is_read(self) -> bool:
+        return True
+
 
 class RenewSession(SelfAuthorizingRpc[PackedSession | None], frozen=True):
     """Resets a session's TTL on the leader. The response is the session, if it exists."""

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from svcmesh.api.common.forwarded_messages import LeaderRequest, PackedRequest, PackedResponse
+from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.store.forwarding.acl import AclStore
 from svcmesh.store.results import NoLeaderError
 from tests import virtual
@@ -106,3 +107,13 @@ async def test_follower_that_is_elected_serves_its_pending_request(path, is_elec
 
         agent.store.is_leader, agent.store.forward = False, forward
         assert (await client.get(f"/v1/{path}?token={ROOT}")).status == status
+
+
+async def test_size_limit_between_datacenters_does_not_apply_to_the_leader(monkeypatch):
+    monkeypatch.setattr("svcmesh.api.common.forwarding.ANSWER_BYTES_MAX", 10)
+    agent = agent_with_acls()
+    await with_tokens(agent)
+    TOKEN.set(ROOT)
+    response = await new_http_api(agent).serve_agent(REQUEST, 10)
+    assert response.status == 200
+    assert b"global-management" in response.content

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
-from svcmesh.net.rpc import Connection, RpcError
+from svcmesh.net.rpc import Connection
 from tests.svcmesh.cluster.wan.virtual_datacenters import Datacenters, address, now, run
 from tests.svcmesh.net.rpc.virtual_network import Wire
 from tests.svcmesh.net.rpc.wire import raw
@@ -106,12 +106,10 @@ def test_large_write_does_not_take_other_requests_down(agent: str) -> None:
     run(scenario, Wire(0.1, FOUR_MBIT / 4))
 
 
-def test_too_many_large_responses_fail_alone() -> None:
+def test_large_responses_wait_for_the_link() -> None:
     async def scenario(world: Datacenters) -> None:
         reads = [world.read("a", 12 * MIB) for _ in range(3)]
-        *arrived, refused = await asyncio.gather(*reads, return_exceptions=True)
-        assert arrived == [12 * MIB, 12 * MIB]
-        assert isinstance(refused, RpcError)
+        assert await asyncio.gather(*reads) == [12 * MIB] * 3
 
     run(scenario, Wire(0.1, 10 * FOUR_MBIT))
 

@@ -134,15 +134,25 @@ def test_unanswered_call_fails_on_timeout_or_disconnect() -> None:
     run(scenario)
 
 
+async def unexpected(frame: list[Any]) -> None:
+    pytest.fail(f"a small response was deferred: {frame}")
+
+
 def test_repeated_call_id_does_not_evade_the_concurrency_limit() -> None:
     async def main() -> None:
         callee, counters, sent = Callee(), Counter[str](), list[list[Any]]()
 
-        def answer(frame: list[Any], **_: bool) -> None:
+        def answer(frame: list[Any], _: bool) -> bool:
             sent.append(frame)
+            return True
 
         served = ServedCalls(
-            callee.methods, 2, counters=counters, respond=answer, on_ended=lambda: None
+            callee.methods,
+            2,
+            counters=counters,
+            try_respond=answer,
+            respond_later=unexpected,
+            on_ended=lambda: None,
         )
         for _ in range(5):
             served.serve(1, "do", "later", 5.0)
@@ -161,7 +171,8 @@ def test_direct_call_leaves_no_reference_cycle() -> None:
             Callee().methods,
             1,
             counters=Counter(),
-            respond=lambda _, **__: None,
+            try_respond=lambda *_: True,
+            respond_later=unexpected,
             on_ended=lambda: None,
         )
         gc.collect()

@@ -10,7 +10,7 @@ from svcmesh.net.rpc.frames import (
     LONG_ITEMS,
     FrameError,
     has_long_list,
-    pack_incrementally,
+    pack_in_pieces,
     unpack_incrementally,
 )
 from svcmesh.store.forwarding.messages import QueryResponse
@@ -42,14 +42,14 @@ def test_incremental_unpacking_round_trips(value: object) -> None:
 def test_incremental_packing_produces_the_same_bytes(count: int) -> None:
     frame = [1, 7, [None, {"a": ()}, [("key", number) for number in range(count)], "end"]]
     assert has_long_list(frame) == (count > LONG_ITEMS)
-    assert run_to_completion(pack_incrementally(frame)) == msgpack.packb(frame)
+    assert b"".join(pack_in_pieces(frame)) == msgpack.packb(frame)
 
 
 def test_long_list_in_a_struct_is_packed_incrementally() -> None:
     rows = [("key", number) for number in range(LONG_ITEMS + 1)]
     frame = [1, 7, QueryResponse(9, rows, True, 0)]
     assert has_long_list(frame)
-    assert run_to_completion(pack_incrementally(frame)) == msgpack.packb([1, 7, [9, rows, True, 0]])
+    assert b"".join(pack_in_pieces(frame)) == msgpack.packb([1, 7, [9, rows, True, 0]])
 
 
 def test_truncated_frame_is_rejected() -> None:

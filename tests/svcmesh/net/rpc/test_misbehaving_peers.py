@@ -145,14 +145,17 @@ def test_peer_that_never_reads_is_paused_and_then_dropped() -> None:
         _, writer = await asyncio.open_connection(*to)
         writer.transport.pause_reading()
         writer.write(HELLO)
-        peak_bytes = 0
+        peak_bytes, is_paused = 0, False
         while not server.counters["dropped.stalled"]:
             if writer.transport.get_write_buffer_size() < 1_000_000:
                 writer.write(frame(0, 1, "echo", b"x" * 20_000, 60_000))
+            else:
+                is_paused = True
             peak_bytes = max([peak_bytes, *(one.held_bytes for one in server.connections)])
             await asyncio.sleep(0)
-        # Reading was paused well before the buffer reached its limit.
-        assert 100_000 < peak_bytes < 1_500_000
+        # The server stopped reading calls, and packed few of the responses that it could not send.
+        assert is_paused
+        assert 0 < peak_bytes < 200_000
         assert server.counters["dropped.unsent"] == 0
         await until(lambda: not server.connections)
         writer.transport.abort()
@@ -160,17 +163,20 @@ def test_peer_that_never_reads_is_paused_and_then_dropped() -> None:
     serve(scenario, bounds=bounds)
 
 
-def test_responses_that_overflow_the_send_buffer_close_the_connection() -> None:
+def test_peer_that_leaves_its_responses_unread_is_dropped_with_a_warning(caplog) -> None:
     async def scenario(server: RpcServer, to: Address) -> None:
         _, writer = await asyncio.open_connection(*to)
         writer.transport.pause_reading()
         writer.write(HELLO)
         for call_id in range(100):
             writer.write(frame(0, call_id, "repeat", 500_000, 60_000))
-        await until(lambda: server.counters["dropped.unsent"])
+        while "closed the connection from 127.0.0.1: it has stopped reading" not in caplog.text:
+            assert all(one.held_bytes < 600_000 for one in server.connections)
+            await asyncio.sleep(0.001)
+        assert server.counters["dropped.stalled"] == 1
         writer.transport.abort()
 
-    serve(scenario, bounds=RpcLimits(unsent_bytes_max=2_000_000))
+    serve(scenario, bounds=RpcLimits(stall_s=0.1))
 
 
 def test_largest_memory_consumer_is_dropped_at_the_server_limit() -> None:
@@ -223,7 +229,7 @@ def test_oversized_frames_are_rejected_before_sending() -> None:
         assert raised.value.code == "too-large"
         await pool.close()
 
-    serve(scenario, bounds=RpcLimits(frame_bytes_max=1000))
+    serve(scenario, bounds=RpcLimits(frame_bytes_max=1000, response_bytes_max=1000))
 
 
 def test_failing_notification_handler_keeps_the_connection(
@@ -368,6 +374,9 @@ class Recorder(asyncio.Transport):
         self.closed = True
 
     abort = close
+
+    def resume_reading(self) -> None:
+        """Do nothing."""
 
     def get_write_buffer_size(self) -> int:
         return 0

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from svcmesh.net.rpc.frames import (
     LONG_ITEMS,
-    pack_incrementally,
+    pack_in_pieces,
     unpack_incrementally,
     unpack_untrusted,
 )
@@ -24,10 +24,7 @@ def test_non_utf8_strings_round_trip(said: object) -> None:
 
 def test_large_response_with_a_non_utf8_string_round_trips() -> None:
     frame = [1, 7, ["\udcff", *["plain"] * LONG_ITEMS]]
-    assert (
-        run_to_completion(unpack_incrementally(run_to_completion(pack_incrementally(frame))))
-        == frame
-    )
+    assert run_to_completion(unpack_incrementally(b"".join(pack_in_pieces(frame)))) == frame
 
 
 def test_older_version_decodes_everything_except_the_non_utf8_string() -> None:

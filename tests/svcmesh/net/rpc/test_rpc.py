@@ -257,13 +257,15 @@ def test_peer_that_does_not_read_uses_bounded_memory() -> None:
         body = b"x" * 100_000
         packed = msgpack.packb([0, 1, "echo", body, 1000])
         frame = struct.pack(">I", len(packed)) + packed
-        while not server.counters["dropped.unsent"]:
-            writer.write(frame)
+        while not server.counters["dropped.stalled"]:
+            if writer.transport.get_write_buffer_size() < 1_000_000:
+                writer.write(frame)
+            assert all(one.held_bytes < 1_000_000 for one in server.connections)
             await asyncio.sleep(0)
         assert await pool.call(to, raw("echo", 1), timeout_s=5) == 1
         writer.transport.abort()
 
-    run(scenario, RpcLimits(unsent_bytes_max=1_000_000))
+    run(scenario, RpcLimits(stall_s=0.1))
 
 
 def test_calls_over_the_limit_are_rejected_and_the_others_complete() -> None:

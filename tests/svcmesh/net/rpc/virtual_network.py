@@ -136,6 +136,9 @@ class Socket(asyncio.Transport):
     def pause_reading(self) -> None:
         """Do nothing."""
 
+    def resume_reading(self) -> None:
+        """Do nothing."""
+
     def setsockopt(self, *_: int) -> None:
         """Do nothing."""
 
