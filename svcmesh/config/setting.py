@@ -88,7 +88,13 @@ class Setting(Struct, frozen=True):
     is_secret: bool = False
     """Whether to mask the value in logs and reload reports."""
     aliases: tuple[str, ...] = ()
-    """Alternative keys for this setting from older or newer Consul versions."""
+    """Alternative keys from other Consul versions. Only those with a dot are newer than `path`."""
+
+    @property
+    def keys(self) -> list[str]:
+        """All keys of this setting, newest first."""
+        newer = [alias for alias in self.aliases if "." in alias]
+        return [*newer, self.path, *(alias for alias in self.aliases if alias not in newer)]
 
     @property
     def is_list(self) -> bool:

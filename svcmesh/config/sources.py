@@ -46,6 +46,12 @@ GROUPS: Final = OWN_GROUPS | UNSUPPORTED_GROUPS | {ENTRIES}
 DEFINITIONS: Final = ("service", "services", "check", "checks", "watches", ENTRIES)
 """Top-level keys that hold definitions rather than settings."""
 
+_IMPLIED: Final = {
+    "acl_datacenter": "acl.enabled",
+    "acl_replication_token": "acl.enable_token_replication",
+}
+"""Legacy keys that also turn on a setting, as in Consul, unless the same file sets it."""
+
 
 class ConfigSource(Struct):
     """The settings and definitions from one file, one `-hcl` fragment or the command line."""
@@ -162,6 +168,8 @@ class _FileReader:
     def __init__(self) -> None:
         self.source = ConfigSource()
         self.problems: list[str] = []
+        self._keys: dict[str, str] = {}
+        """The key from which each setting has its value, by setting path."""
 
     def walk(self, obj: Mapping[str, object], *, prefix: str) -> None:
         for key, raw in obj.items():
@@ -205,14 +213,19 @@ class _FileReader:
         except ConfigError as error:
             self.problems.append(str(error))
             return
-        if at == "acl_datacenter":
-            # As in Consul, this legacy key also enables ACLs unless the newer keys override it.
-            self.source.values = {"acl.enabled": True, setting.path: value} | self.source.values
-            return
-        before = self.source.values.get(setting.path)
+        values = self.source.values
+        if at in _IMPLIED:
+            values.setdefault(_IMPLIED[at], True)
+        before = values.get(setting.path)
+        # As in Consul, the newer of two keys takes precedence, wherever it is in the file.
+        newer, older = sorted((at, self._keys.get(setting.path, at)), key=setting.keys.index)
         if isinstance(before, tuple) and isinstance(value, tuple):
             value = (*before, *value)
-        self.source.values[setting.path] = value
+        elif newer != older and before != value:
+            self.source.warnings.append(f"{older} is ignored: {newer} takes precedence")
+            if at == older:
+                return
+        values[setting.path], self._keys[setting.path] = value, newer
 
     def _unknown(self, prefix: str, key: str, path: str) -> None:
         if path in DEFINITIONS:
