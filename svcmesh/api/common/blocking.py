@@ -7,14 +7,14 @@ for all concurrent requests.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Hashable, Mapping
 from random import Random
 from typing import Final
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from svcmesh.api.common.authorization import filtered_header, is_still_authorized, reauthorize
+from svcmesh.api.common.foreign_indexes import ForeignIndexes
 from svcmesh.api.common.parameters import ReadOptions, read_options
 from svcmesh.api.common.readiness import (
     UnknownResultError,
@@ -26,7 +26,6 @@ from svcmesh.api.components import Call
 from svcmesh.catalog.readiness import Doubt, Readiness
 from svcmesh.catalog.view.topics import COORDINATES, Topic
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.time_slicing import run_sliced, try_run_inline
 from svcmesh.net.http.blocking import BlockingQueries, Waiter
 from svcmesh.net.http.cache import CachedResponse, QueryKey, ResponseCache, Topics, query_key_of
@@ -47,10 +46,6 @@ EMPTY_RESULTS: Final = frozenset({b"[]", b"{}", b"null", b'{"Node":null,"Service
 EMPTY_BYTES_MAX: Final = 64
 """The maximum size of one of `EMPTY_RESULTS`, with the whitespace that `?pretty` adds."""
 
-FOREIGN_WAIT_S: Final = 1.0
-"""The longest wait of a query that repeats the index of another agent or another query."""
-FOREIGN_QUERIES_MAX: Final = 16_384
-
 CACHED: Final = {"X-Cache": "HIT", "Age": "0"}
 
 
@@ -62,6 +57,11 @@ def read_headers(call: Call, options: ReadOptions, index: int) -> dict[str, str]
         **contact(call).headers,
         **(CACHED if options.is_cached else {}),
     }
+
+
+def client_of(call: Call) -> Hashable:
+    """Return a value that is the same for all requests of one watcher."""
+    return call.request.remote, query_key_of(call.request)
 
 
 class Read(Struct, frozen=True):
@@ -95,8 +95,7 @@ class ReadService:
         self.fragments = RowJsonCache()
         view.listen(lambda rows, _: self.fragments.invalidate(rows))
         self._large_builds = SingleFlight[Response]()
-        self._foreign_queries: BoundedDict[int, int] = BoundedDict(FOREIGN_QUERIES_MAX)
-        """The index last returned to each query with a foreign index, by the query's hash."""
+        self.foreign = ForeignIndexes(rng)
 
     def close(self) -> None:
         """Complete all pending blocking queries immediately."""
@@ -112,31 +111,17 @@ class ReadService:
         read = endpoint(call)
         if not options.index or read.respond:
             return self.build(call, options, read)
-        current = self._view.topic_index(read.topics)
-        if options.index != self._view.index:
-            options = self.paced(call, options, current)
-        # Any other index is outdated, or is another agent's and cannot be compared.
-        if options.index not in (current, self._view.index) or self.waiting.is_closed:
+        current, now = self._view.topic_index(read.topics), asyncio.get_running_loop().time()
+        options = self.foreign.to_local(
+            options, current, source=read.topics, client=client_of(call), now=now
+        )
+        if options.index != current or self.waiting.is_closed:
             return self.build(call, options, read)
         jitter_s = self._rng.uniform(0, options.wait_s / 16)
-        deadline_at = asyncio.get_running_loop().time() + options.wait_s + jitter_s
+        deadline_at = now + options.wait_s + jitter_s
         query = _BlockingQuery(self, call, endpoint, options, read.topics, deadline_at)
         self.waiting.add(query)
         return query
-
-    def paced(self, call: Call, options: ReadOptions, current: int) -> ReadOptions:
-        """Return `options`, changed to block briefly if the client would otherwise spin.
-
-        `current` is the index of the result. A higher one comes from another agent or query, and
-        gets a response at once. But a client behind a round-robin load balancer sends it again
-        and again. Lower indexes need no pause, because each such cycle includes a higher one.
-        """
-        if options.index > current:
-            key = hash((call.request.remote, query_key_of(call.request), options.index))
-            if self._foreign_queries.get(key) == current:
-                return replace(options, index=current, wait_s=min(options.wait_s, FOREIGN_WAIT_S))
-            self._foreign_queries[key] = current
-        return options
 
     def build(
         self, call: Call, options: ReadOptions, read: Read
@@ -153,6 +138,14 @@ class ReadService:
         # Read the index first. A concurrent change then makes the data newer than its index, never
         # older.
         index = self._view.topic_index(read.topics)
+        alias = self.foreign.to_client(options, index, source=read.topics)
+        response = self._shared_response(call, options, read, index)
+        return response if alias == index else _with_index(response, alias)
+
+    def _shared_response(
+        self, call: Call, options: ReadOptions, read: Read, index: int
+    ) -> Response | Awaitable[Response]:
+        """Return the response at the current `index`, which identical queries may share."""
         topics, built_at_index, cache_key = read.topics, index, None
         is_cacheable = read.is_cacheable and self._readiness.is_whole
         if "near" in call.params:
@@ -211,6 +204,11 @@ class ReadService:
         )
 
 
+async def _with_index(response: Response | Awaitable[Response], index: int) -> Response:
+    shared = response if isinstance(response, Response) else await response
+    return Response(shared.body, {**shared.headers, "X-Consul-Index": str(index)})
+
+
 def _unless_empty(steps: Steps, doubt: Doubt, call: Call) -> Steps:
     """Run the encoding `steps`, and raise `UnknownResultError` if the result is empty."""
     body = yield from steps
@@ -239,8 +237,8 @@ class _BlockingQuery(Waiter):
         self._reads, self._call, self._endpoint, self._options = reads, call, endpoint, options
 
     def is_authorized(self) -> bool:
-        """Return True if the token's read access has not changed while the query was blocked."""
-        return is_still_authorized(self._call)
+        """Return True if the query needs no alias, and its token's access has not changed."""
+        return not self._options.index_min and is_still_authorized(self._call)
 
     def resume(self) -> None:
         """Stop blocking and respond to the request."""

@@ -51,6 +51,8 @@ class ReadOptions(Struct, frozen=True):
     consistency: str = "leader"
     """The mode reported in the response. Catalog reads use local memory in every mode."""
     is_cached: bool = False
+    index_min: int = 0
+    """The lowest index that a catalog response may have (`foreign_indexes.py`)."""
 
 
 _READ_PARAMETERS: Final = frozenset({"index", "wait", "cached", "stale", "consistent", "max_stale"})

@@ -21,7 +21,7 @@ from svcmesh.api.common.authorization import (
     reauthorize,
     result_filter_of,
 )
-from svcmesh.api.common.blocking import Endpoint, Read, ReadService, read_headers
+from svcmesh.api.common.blocking import Endpoint, Read, ReadService, client_of, read_headers
 from svcmesh.api.common.parameters import flag, read_options
 from svcmesh.api.common.readiness import require_no_doubt, wait_for_catalog_sync
 from svcmesh.api.common.rows import health_json
@@ -101,17 +101,21 @@ class RoutedLists:
     async def _respond(self, call: Call) -> HandlerResult:
         view, router, waiting = call.components.view, call.components.router, self._reads.waiting
         options, clock = read_options(call), asyncio.get_running_loop().time
-        started_at = clock()
+        foreign, client, deadline_at = self._reads.foreign, client_of(call), None
         await wait_for_catalog_sync(call)
         while (policy := _policy(call)) is not None:
             topics = router.topics(policy, call.request.remote)
             seen = view.topic_index(topics)
             version = seen, call.components.readiness.doubt, clock() // REMOTE_POLL_S
             found = await self._list(call, policy, version)
-            options = self._reads.paced(call, options, found.index)
-            deadline_at = started_at + options.wait_s
+            if deadline_at is None:
+                options = foreign.to_local(
+                    options, found.index, source=client, client=client, now=clock()
+                )
+                deadline_at = clock() + options.wait_s
             if found.index != options.index or waiting.is_closed or clock() >= deadline_at:
-                headers = read_headers(call, options, found.index)
+                index = foreign.to_client(options, found.index, source=client)
+                headers = read_headers(call, options, index)
                 return Response(found.body, {**JSON_HEADERS, **headers, **found.headers})
             if view.topic_index(topics) == seen:
                 poll_at = clock() + REMOTE_POLL_S if found.uses_remote else deadline_at

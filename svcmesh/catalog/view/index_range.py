@@ -3,6 +3,7 @@
 A blocking query waits only if it has exactly the current index. A run therefore needs indexes that
 no earlier run and no other agent is likely to have returned, but not high ones. They stay below
 2^31 for 100,000 starts, because some clients have 32-bit fields for them.
+`api/common/foreign_indexes.py` serves the clients that come with a higher index.
 
 `agent/persistent_state.py` saves the reservations. This module does no I/O.
 """

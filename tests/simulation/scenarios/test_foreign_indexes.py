@@ -18,8 +18,8 @@ def test_watch_behind_a_round_robin_load_balancer_does_not_spin(cluster, path):
     started_at, index = cluster.now, 0
     for agent in islice(cycle(agents), 11):
         index = watch(agent, path, index)
-    # Five requests have the higher agent's index, and the first of them returns at once.
-    assert 4 <= cluster.now - started_at < 5
+    # The first request has no index, and each agent answers at most one more at once.
+    assert 8 <= cluster.now - started_at < 11
 
 
 def test_repeated_foreign_index_does_not_delay_a_change(cluster):
@@ -37,7 +37,7 @@ def test_repeated_foreign_index_does_not_delay_a_change(cluster):
 @pytest.mark.parametrize("event", ["stop", "kill", "replace", "upgrade"])
 def test_watch_sees_a_change_on_a_restarted_or_replaced_agent(cluster, event):
     (s1, c1), path = cluster.start("s1 c1"), "health/service/web?passing"
-    before = watch(c1, path)
+    before = watch(c1, path, 2**29)
     c1.kill() if event == "kill" else c1.stop()
     if event == "replace":
         c1.wipe()
@@ -49,5 +49,24 @@ def test_watch_sees_a_change_on_a_restarted_or_replaced_agent(cluster, event):
     started_at, response = cluster.now, c1.http("GET", f"{path}&index={before}&wait=1m")
     assert cluster.now - started_at < 10
     assert len(response.json) == 1
-    lowest = before if event in ("stop", "kill") else 0
+    lowest = 0 if event == "upgrade" else before
     assert lowest < int(response.headers["x-consul-index"]) < 2**31
+
+
+@pytest.mark.parametrize("path", ["health/service/web?passing", "health/service/web?routed"])
+def test_watcher_with_a_foreign_index_blocks_again_and_sees_the_next_change(cluster, path):
+    (s1,) = cluster.start("s1")
+    s1.register("web", 80)
+    s1.put("routing/web", {"Targets": [{"Name": "web", "Weight": 1}]})
+    own, alias = watch(s1, path), watch(s1, path, 2**30)
+    assert own < 2**30 < alias
+    assert s1.http("GET", f"{path}&index={alias}&wait=5s").index == alias
+
+    blocked = [s1.begin("GET", f"{path}&index={index}") for index in (own, alias, own, alias)]
+    cluster.advance(5)
+    assert not any(request.is_done() for request in blocked)
+    s1.register("web", 81)
+    responses = [request.wait(1) for request in blocked]
+    assert {response.json[0]["Service"]["Port"] for response in responses} == {81}
+    assert [response.index for response in responses] == [watch(s1, path), alias + 1] * 2
+    assert own < watch(s1, path) < own + 10

@@ -88,7 +88,8 @@ async def test_blocking_query_gauge_excludes_internal_watches() -> None:
             return count
 
         assert await waiting() == 0
-        target = f"/v1/catalog/nodes?index={agent.view.index}"
+        index = (await client.get("/v1/catalog/nodes")).index
+        target = f"/v1/catalog/nodes?index={index}"
         queries = [asyncio.create_task(client.get(target)) for _ in range(3)]
         async with asyncio.timeout(30):
             while await waiting() != len(queries):

@@ -36,7 +36,7 @@ async def test_query_with_another_agents_index_returns_at_once() -> None:
         foreign = agent.view.index
         agent.change(OWN, ServiceRecord(id="other", name="other"))
         answer = await client.get(f"/v1/health/service/web?index={foreign}&wait=5m")
-    assert answer.index < foreign
+    assert answer.index > foreign
 
 
 async def test_a_query_sleeps_through_changes_of_other_services() -> None:
