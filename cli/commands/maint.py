@@ -34,6 +34,9 @@ def maint(
     Maintenance mode registers a critical check, which excludes the node or service from DNS and
     from queries for healthy instances. It persists across agent restarts. Without -enable or
     -disable, list the current maintenance status.
+
+    With -for, a service's maintenance also outlives its deregistration, and applies again when the
+    same ID and name are registered.
     """
     if args:
         raise FlagError(
@@ -86,7 +89,7 @@ def maint(
 
 def _checks_of(client: Client, node: str, dc_query: list[tuple[str, str]]) -> dict[str, Json]:
     with failing("Error getting checks"):
-        found = client.get(f"/v1/health/node/{path_segment(node)}", dc_query)
+        found = client.get(f"/v1/health/node/{path_segment(node)}", [*dc_query, ("retained", "")])
     return {check["CheckID"]: check for check in found}
 
 

@@ -77,13 +77,18 @@ def ingress(call: Call) -> Read:
 
 
 def node(call: Call) -> Read:
-    """List the health checks of a node and of its services."""
-    name, view = call.rest, call.components.view
+    """List the health checks of a node and of its services.
+
+    `?retained`, which Consul lacks, adds the maintenance checks of deregistered instances.
+    """
+    name, view, adds_retained = call.rest, call.components.view, flag(call, "retained")
     keep = all_of(result_filter_of(call).checks, row_filter(call, selectors.CHECK))
 
     def build() -> Rows:
         found = view.node(name)
         rows = () if found is None else tuple(found.all_checks())
+        if found is not None and adds_retained:
+            rows += tuple(row for row in found.checks.values() if row.is_retained)
         return Rows(rows, check_json, keep=keep)
 
     return Read((node_checks_topic(name),), build)

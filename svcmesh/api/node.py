@@ -16,13 +16,14 @@ from svcmesh.api.common.parameters import enables_maintenance
 from svcmesh.api.common.permissions import CATALOG
 from svcmesh.api.common.readiness import wait_for_catalog_sync
 from svcmesh.api.components import Call
-from svcmesh.catalog.records import HealthStatus
+from svcmesh.catalog.records import HealthStatus, ServiceRecord
 from svcmesh.catalog.view.rows import SERF_CHECK_ID, NodeRow
 from svcmesh.cluster.remote_commands.command import Action, RemoteCommand, RemoteCommandError
 from svcmesh.lib.golang.formats import parse_duration
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import empty_response
 from svcmesh.net.rpc import ErrorCode
+from svcmesh.services.checks.maintenance import maintenance_id
 from svcmesh.services.definitions.external import Deregistration
 from svcmesh.services.external import plan_deregistration
 
@@ -78,9 +79,9 @@ async def _target(call: Call) -> tuple[NodeRow, str]:
     await wait_for_catalog_sync(call)
     service_id = call.param("service") or ""
     node = call.components.view.node(call.rest)
-    service = None if node is None else node.services.get(service_id)
+    service = None if node is None else _owner(node, service_id)
     if service is not None:
-        require_all(call, service_permissions(service.record))
+        require_all(call, service_permissions(service))
     else:
         require(call, Resource.NODE, AccessLevel.WRITE, call.rest if node is None else node.name)
     if node is None:
@@ -88,6 +89,13 @@ async def _target(call: Call) -> tuple[NodeRow, str]:
     if service_id and service is None:
         raise ApiError(404, f'No service registered with ID "{service_id}" on {node.name}')
     return node, service_id
+
+
+def _owner(node: NodeRow, service_id: str) -> ServiceRecord | None:
+    """Return the service that holds an ID, by its registration or by retained maintenance."""
+    if (check := node.checks.get(maintenance_id(service_id))) is not None and check.is_retained:
+        return ServiceRecord(service_id, check.record.service_name)
+    return node.services[service_id].record if service_id in node.services else None
 
 
 def _has_failed(node: NodeRow) -> bool:

@@ -4,6 +4,7 @@ This module does no disk I/O. Its callers (`local.py`, `configured.py`) handle p
 """
 
 import asyncio
+import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from random import Random
 from types import MappingProxyType
@@ -15,7 +16,7 @@ from svcmesh.catalog.admission import Replacement
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.records import CheckRecord, HealthStatus, Kind, Locality, ServiceRecord
 from svcmesh.services.checks.alias import AliasFollower, CatalogNodes, OtherNodes
-from svcmesh.services.checks.maintenance import maintenance_id
+from svcmesh.services.checks.maintenance import ends_utc_of, maintenance_id, retained_for
 from svcmesh.services.checks.publishing import check_record, log_status, log_tolerated_failure
 from svcmesh.services.checks.runner import CheckEvent, CheckRunner
 from svcmesh.services.checks.table import (
@@ -27,11 +28,13 @@ from svcmesh.services.checks.table import (
 )
 from svcmesh.services.crashes import CrashReports
 from svcmesh.services.damage import damage_failures
-from svcmesh.services.definitions.checks import CheckDefinition
+from svcmesh.services.definitions.checks import CheckDefinition, Maintenance
 from svcmesh.services.definitions.services import ServiceDefinition, with_default_locality
 from svcmesh.services.probes.dialing import Dialer
 from svcmesh.services.probes.kind import ProbeResult
 from svcmesh.services.publisher import LocalPublisher
+
+logger = logging.getLogger("agent.services")
 
 NO_STATES: Final[Mapping[str, ProbeResult]] = MappingProxyType({})
 
@@ -52,16 +55,19 @@ class ActiveServices:
         rng: Random,
         on_checked: Callable[[str], object],
         on_expired: Callable[[CheckDefinition], object],
+        on_maintenance: Callable[[str], object],
         locality: Locality | None,
     ) -> None:
         """Start with no services or checks.
 
         `on_checked` is called with a check's ID when a new result is published. `on_expired` is
         called with a check that was critical for too long, whose service must be deregistered.
+        `on_maintenance` is called with the ID of a maintenance check that a registration or a
+        deregistration has changed or removed.
         Services without a locality are published with `locality`.
         """
         self._catalog, self._on_checked, self._on_expired = catalog, on_checked, on_expired
-        self._locality = locality
+        self._on_maintenance, self._locality = on_maintenance, locality
         self._loop = asyncio.get_running_loop()
         self._services: dict[str, ServiceDefinition] = {}
         self.services: Final[Mapping[str, ServiceDefinition]] = self._services
@@ -121,6 +127,19 @@ class ActiveServices:
         """Return the check IDs of a service, or of the node for "", in registration order."""
         return iter(self._checks_of.get(service_id, ()))
 
+    def removable_check_ids(self, service_id: str) -> list[str]:
+        """Return the IDs of the checks that end with a service's registration."""
+        ids = self.check_ids(service_id)
+        return [one for one in ids if not ends_utc_of(self.table[one].definition)]
+
+    def owner(self, service_id: str) -> ServiceRecord | None:
+        """Return the service that holds an ID, by its registration or by retained maintenance."""
+        if service_id in self.services:
+            return self.services[service_id].record
+        check = self._maintenance(service_id)
+        name = "" if check is None else retained_for(check)
+        return ServiceRecord(service_id, name) if name else None
+
     def check_record(self, check_id: str) -> CheckRecord:
         """Return a check's current record, including output that is not yet published.
 
@@ -167,6 +186,7 @@ class ActiveServices:
         _mark(self.configured_services, definition.id, is_configured)
         with self._catalog.view.one_step():
             self._crashes.retract(definition.id)
+            self.inherit_maintenance(definition)
             # Publish the checks first, because a service without checks appears healthy.
             for check in definition.checks:
                 self.put_check(check, states.get(check.id), is_configured=is_configured)
@@ -174,7 +194,7 @@ class ActiveServices:
         self._aliases.services_changed()
 
     def drop_service(self, service_id: str, *, failure: str = "") -> None:
-        """Remove a service and its checks, if it exists. `failure` describes a crash."""
+        """Remove a service, if it exists, and its removable checks. `failure` describes a crash."""
         if (service := self._services.pop(service_id, None)) is None:
             return
         self.configured_services.discard(service_id)
@@ -182,10 +202,35 @@ class ActiveServices:
             if failure:
                 self._crashes.publish(service.record, failure)
             self._publisher.delete(Kind.SERVICE, service_id)
-            for check_id in list(self.check_ids(service_id)):
+            for check_id in self.removable_check_ids(service_id):
                 self.drop_check(check_id)
+            if (check := self._maintenance(service_id)) is not None:
+                self._retain(check, service.name)
             self._publisher.publish_waiting()
         self._aliases.services_changed()
+
+    def inherit_maintenance(self, service: ServiceDefinition) -> None:
+        """Apply the maintenance retained for a new service's ID, or end it if the name differs."""
+        if (check := self._maintenance(service.id)) is None or not (name := retained_for(check)):
+            return
+        if name == service.name:
+            logger.warning(
+                "service %s: still in maintenance from its previous registration: %s",
+                *(service.id, check.notes),
+            )
+            self._retain(check, "")
+        else:
+            logger.warning("service %s: maintenance ended, because it was for %s", service.id, name)
+            self.drop_check(check.id)
+            self._on_maintenance(check.id)
+
+    def _retain(self, check: CheckDefinition, name: str) -> None:
+        self.put_check(replace(check, source=Maintenance(ends_utc_of(check), retained_for=name)))
+        self._on_maintenance(check.id)
+
+    def _maintenance(self, service_id: str) -> CheckDefinition | None:
+        check_id = maintenance_id(service_id)
+        return self.table[check_id].definition if check_id in self.table else None
 
     def publish(self, record: ServiceRecord) -> None:
         """Publish a service. If it exceeds a catalog limit, add it to `failed` instead."""

@@ -35,8 +35,22 @@ COPY_DELAY_S: Final = 1.0
 SERVICES_SHOWN: Final = 5
 
 _NEVER_EXPIRES: Final = Ttl(100 * 365 * 24 * 3600.0)
-_DECODER: Final = msgspec.msgpack.Decoder(list[tuple[str, str, float]])
-"""The service ID, the reason and the expiry time of each maintenance check."""
+
+
+class _Copied(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
+    """A maintenance check in `MAINTENANCE_FILE`."""
+
+    service_id: str
+    reason: str
+    ends_utc: float
+    retained_for: str = ""
+
+    def check(self) -> CheckDefinition:
+        source = Maintenance(self.ends_utc, self.retained_for)
+        return replace(maintenance_check(self.service_id, self.reason), source=source)
+
+
+_DECODER: Final = msgspec.msgpack.Decoder(list[_Copied])
 
 
 def damage_check(service_id: str) -> CheckDefinition:
@@ -52,10 +66,7 @@ def damage_check(service_id: str) -> CheckDefinition:
 
 def protective_checks(data_dir: DataDir, service_ids: Iterable[str]) -> list[CheckDefinition]:
     """Return the checks to add after damage: one for each service, and the maintenance checks."""
-    return [damage_check(service_id) for service_id in service_ids] + [
-        replace(maintenance_check(service_id, reason), source=Maintenance(ends_utc))
-        for service_id, reason, ends_utc in _load_copy(data_dir)
-    ]
+    return [*map(damage_check, service_ids), *(one.check() for one in _load_copy(data_dir))]
 
 
 def damage_failures(table: CheckTable) -> dict[str, str]:
@@ -88,7 +99,7 @@ class MaintenanceCopy:
         self._is_due = False
         checks = (self._table[check_id].definition for check_id in self._table)
         current = [
-            (check.service_id, check.notes, check.source.ends_utc)
+            _Copied(check.service_id, check.notes, check.source.ends_utc, check.source.retained_for)
             for check in checks
             if isinstance(check.source, Maintenance)
         ]
@@ -98,5 +109,5 @@ class MaintenanceCopy:
             self._committer.save({MAINTENANCE_FILE: content})
 
 
-def _load_copy(data_dir: DataDir) -> list[tuple[str, str, float]]:
+def _load_copy(data_dir: DataDir) -> list[_Copied]:
     return data_dir.load(MAINTENANCE_FILE, verified(_DECODER.decode)) or []

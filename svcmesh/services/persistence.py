@@ -104,11 +104,13 @@ def check_plan(check_id: str, definition: CheckDefinition | None) -> FileChanges
     match definition:
         case None:
             content = None
-        case CheckDefinition(source=Maintenance(ends_utc)):
+        case CheckDefinition(source=Maintenance(ends_utc, retained_for)):
             content = {"Maintenance": True, "ServiceID": definition.service_id}
             content["Notes"] = definition.notes
             if ends_utc:
                 content["EndsUtc"] = ends_utc
+            if retained_for:
+                content["RetainedFor"] = retained_for
         case _:
             content = check_to_json(definition)
     return {f"{CHECKS}/{_digest(check_id)}": _encoded(content)}
@@ -136,7 +138,8 @@ def _parse_check(raw: bytes, where: str) -> CheckDefinition:
     fields = JsonFields(content, DecodeOptions(where))
     if fields.boolean("Maintenance"):
         found = maintenance_check(fields.string("ServiceID"), fields.string("Notes"))
-        return replace(found, source=Maintenance(fields.number("EndsUtc")))
+        source = Maintenance(fields.number("EndsUtc"), fields.string("RetainedFor"))
+        return replace(found, source=source)
     found = parse_check_definition(content, where=where, strict=False)
     # Only sidecars have a check with this name, however it was registered.
     return with_listening_defaults(found)

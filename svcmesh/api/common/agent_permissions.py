@@ -25,8 +25,8 @@ def require_service_write(
     Raises:
         ApiError: 403 if a permission is missing.
     """
-    if (existing := call.components.local.running.services.get(service_id)) is not None:
-        require_all(call, service_permissions(existing.record))
+    if (existing := call.components.local.running.owner(service_id)) is not None:
+        require_all(call, service_permissions(existing))
     if new is not None:
         require_all(call, service_permissions(new.record))
         for check in new.checks:
@@ -86,7 +86,7 @@ def _require_alias_target_read(call: Call, check: CheckDefinition) -> None:
 
 
 def _require_owner_write(call: Call, service_id: str) -> None:
-    if service_id in call.components.local.running.services:
+    if call.components.local.running.owner(service_id) is not None:
         require_service_write(call, service_id)
     else:
         require(call, Resource.NODE, AccessLevel.WRITE, call.components.config.node_name)

@@ -448,13 +448,17 @@ class ShownRows:
         if self._listeners:
             self._touched_rows[row] = None
 
-    def _touch_check(self, row: CheckRow) -> None:
+    def touch_check_list(self, row: CheckRow) -> None:
+        """Record that a check changed at the current index, without touching any instance."""
         node = row.node
         row.modify_index = node.checks_index = self._indexes[Part.CHECKS] = self.index
         self._is_changed = True
         if self._is_watched:
             self._touch(CHECKS, (Part.NODE_CHECKS, node.key))
-        service_id = row.record.service_id
+
+    def _touch_check(self, row: CheckRow) -> None:
+        self.touch_check_list(row)
+        node, service_id = row.node, row.record.service_id
         if service_id:
             self._touch_service_checks(node.services[service_id])
         else:

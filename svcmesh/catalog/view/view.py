@@ -380,6 +380,8 @@ class CatalogView:
             self._rows.replace_check(row, record)
         else:
             row.record = record
+        if node.is_shown and row.is_retained:
+            self._rows.touch_check_list(row)
 
     def _remove_check(self, node: NodeRow, check_id: str) -> None:
         row = node.checks.pop(check_id, None)
@@ -387,6 +389,8 @@ class CatalogView:
             return
         if node.is_shown and row.is_attached:
             self._rows.hide_check(row)
+        elif node.is_shown and row.is_retained:
+            self._rows.touch_check_list(row)
         service_id = row.record.service_id
         left = tuple(other for other in node.checks_by_service[service_id] if other is not row)
         if left:

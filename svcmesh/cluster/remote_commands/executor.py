@@ -45,10 +45,10 @@ class CommandExecutor:
     def _authorize(
         self, command: RemoteCommand, token: ResolvedToken, resolver: AclResolver
     ) -> None:
-        service = self._local.running.services.get(command.service_id)
+        service = self._local.running.owner(command.service_id)
         needs = [RequiredAccess(Resource.NODE, AccessLevel.WRITE, self._node_name)]
         if service is not None:
-            needs = service_permissions(service.record)
+            needs = service_permissions(service)
         if (need := token.authorizer.first_missing(needs)) is not None:
             what = f"{command.action} of {command.service_id or 'the node'}, sent via another agent"
             raise RemoteCommandError(ErrorCode.DENIED, resolver.deny(token, need, what))

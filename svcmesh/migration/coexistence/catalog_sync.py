@@ -36,6 +36,7 @@ from svcmesh.net.http.encoding import json_bytes, replace_surrogates
 from svcmesh.net.rpc.token_context import ANONYMOUS
 from svcmesh.services.active import ActiveServices
 from svcmesh.services.checks.alias import OtherNodes
+from svcmesh.services.checks.maintenance import retained_for
 from svcmesh.services.definitions.checks import Alias, Maintenance, Ttl
 from svcmesh.services.definitions.services import ServiceDefinition
 
@@ -251,6 +252,8 @@ class CatalogSyncer:
         for check_id in running.table:
             state = running.table[check_id]
             definition = state.definition
+            if retained_for(definition):
+                continue  # Consul rejects a check whose service is missing.
             of_service = services.get(replace_surrogates(definition.service_id))
             fallback = configured if check_id in running.configured_checks else default
             token = definition.token or (fallback if of_service is None else of_service.token)

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.lib.golang.urls import path_segment
 from svcmesh.migration.host.consul_dir import ConsulState
+from svcmesh.services.checks.maintenance import retained_for
 from svcmesh.services.definitions.check_parsing import check_to_json
 from svcmesh.services.definitions.checks import Alias, CheckDefinition, Maintenance, Ttl
 from svcmesh.services.definitions.consul_versions import too_new_for
@@ -49,7 +50,8 @@ def changes_since(
     """Yield the requests that turn the Consul agent's saved state into svcmesh's `local` state."""
     states = {state.check_id: state for state in local.last_states}
     services = {service.id: service for service in local.services}
-    checks = {check.id: _as_last_seen(check, states.get(check.id)) for check in local.checks}
+    attached = (check for check in local.checks if not retained_for(check))
+    checks = {check.id: _as_last_seen(check, states.get(check.id)) for check in attached}
     old_services = {service.id: service.record for service in consul.services}
     old_checks = {check.id: check for check in consul.checks}
     removed = old_services.keys() - services.keys()

@@ -1,4 +1,8 @@
-"""Maintenance mode: a critical check that an operator puts on the node or on a service."""
+"""Maintenance mode: a critical check that an operator puts on the node or on a service.
+
+Maintenance with an end time is *retained* when its instance is deregistered, so that the service
+can be restarted during a repair. It applies again to a registration with the same ID and name.
+"""
 
 from datetime import UTC, datetime
 from typing import Final
@@ -36,6 +40,16 @@ def maintenance_check(service_id: str, reason: str, *, ends_utc: float = 0.0) ->
         notes=notes[:REASON_CHARS_MAX],
         service_id=service_id,
     )
+
+
+def ends_utc_of(check: CheckDefinition) -> float:
+    """Return when a maintenance check expires, or 0 if it never does or is another check."""
+    return check.source.ends_utc if isinstance(check.source, Maintenance) else 0.0
+
+
+def retained_for(check: CheckDefinition) -> str:
+    """Return the name of the deregistered service whose maintenance `check` is, or ""."""
+    return check.source.retained_for if isinstance(check.source, Maintenance) else ""
 
 
 def _minute(at_utc: float) -> str:

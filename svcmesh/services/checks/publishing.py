@@ -6,6 +6,7 @@ from typing import Final
 from svcmesh.catalog.records import CheckRecord, HealthStatus
 from svcmesh.lib.golang.strings import valid_utf8
 from svcmesh.lib.redaction import redact_text
+from svcmesh.services.checks.maintenance import retained_for
 from svcmesh.services.checks.table import CheckState
 from svcmesh.services.definitions.checks import CheckDefinition
 from svcmesh.services.definitions.services import ServiceDefinition
@@ -31,7 +32,7 @@ def check_record(
         output=valid_utf8(redact_text(output)[:PUBLISHED_OUTPUT_CHARS_MAX]),
         notes=check.notes,
         service_id=check.service_id,
-        service_name="" if service is None else service.name,
+        service_name=retained_for(check) if service is None else service.name,
         service_tags=() if service is None else service.record.tags,
         type=check.type,
         interval=check.interval,

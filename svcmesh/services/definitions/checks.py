@@ -53,6 +53,8 @@ class Maintenance(Struct, frozen=True):
 
     ends_utc: float = 0.0
     """Unix time at which the check is removed automatically. 0 means never."""
+    retained_for: str = ""
+    """While the check outlives the registration of its instance, the name of that service."""
 
 
 CheckSource = Probe | Ttl | Alias | Maintenance

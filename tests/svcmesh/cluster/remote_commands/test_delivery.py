@@ -38,6 +38,7 @@ class Local:
         proxy = MeshServiceRecord(id="proxy", name="web", stands_for="db")
         records = ServiceRecord(id="web-1", name="web"), proxy
         self.services = {record.id: ServiceDefinition(record) for record in records}
+        self.owner = {record.id: record for record in records}.get
         self.done: list[tuple[object, ...]] = []
 
     async def set_maintenance(self, service_id: str, reason: str | None, **more: float) -> None:

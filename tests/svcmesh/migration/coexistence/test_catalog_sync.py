@@ -11,6 +11,7 @@ from msgspec import structs
 
 from svcmesh.migration.coexistence import catalog_sync as module
 from svcmesh.migration.coexistence.catalog_sync import Agent, CatalogSyncer
+from svcmesh.services.definitions.checks import CheckDefinition, Maintenance
 from svcmesh.services.definitions.services import parse_service_definition
 from tests.builders import new_consul_servers
 from tests.patience import until
@@ -155,3 +156,24 @@ def test_response_from_a_non_consul_server_is_logged(
             servers.close()
 
     asyncio.run(main())
+
+
+async def test_maintenance_of_a_deregistered_instance_is_not_sent(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(module, "COMPARE_S", 0.01)
+
+    async def answer(request: FakeRequest) -> FakeResponse:
+        return FakeResponse(b"null" if request.method == "GET" else b"true")
+
+    async with consul(answer) as one:
+        servers, local = new_consul_servers([one.address], Random()), agent()
+        check = CheckDefinition("retained", "", Maintenance(4e9, "web"), service_id="web")
+        local.running.table[check.id] = SimpleNamespace(definition=check, checked_at=None)
+        local.running.check_record = str
+        local = structs.replace(local, check=lambda name: {"CheckID": name, "ServiceID": "web"})
+        running = asyncio.create_task(CatalogSyncer(local, servers, FakeTracker(), Random()).run())
+        await until(lambda: sum("/health/" in request.target for request in one.requests) > 1)
+        running.cancel()
+        servers.close()
+        assert not any(b"retained" in request.body for request in one.requests)

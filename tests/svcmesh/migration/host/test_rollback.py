@@ -7,6 +7,7 @@ from svcmesh.catalog.records import HealthStatus
 from svcmesh.migration.host.consul_dir import ConsulState, read_consul_dir
 from svcmesh.migration.host.rollback import ReplayRequest, changes_since
 from svcmesh.services.checks.maintenance import maintenance_check
+from svcmesh.services.definitions.checks import Maintenance
 from svcmesh.services.definitions.services import parse_service_definition, sidecar_of
 from svcmesh.services.persistence import LastState, PersistedState
 from tests.svcmesh.migration.host.recorded import write_consul_dir
@@ -117,3 +118,8 @@ def test_unexpired_ttl_states_are_replayed(consul: ConsulState) -> None:
         ("check/update/service%3Aworker-7", {"Status": "warning", "Output": "slow"}),
         ("check/update/of-a-file", {"Status": "passing", "Output": ""}),
     ]
+
+
+def test_maintenance_of_a_deregistered_instance_is_not_replayed() -> None:
+    retained = replace(maintenance_check("gone", "why"), source=Maintenance(4e9, "web"))
+    assert changes(ConsulState(""), PersistedState((), (retained,))) == []
