@@ -3,7 +3,7 @@
 import socket
 from functools import partial
 
-from dnsserver.binding import Address, bind_socket, is_dual_stack
+from dnsserver.binding import Address, bind_socket, enlarge_receive_buffer, is_dual_stack
 from svcmesh.config import AgentConfig
 from svcmesh.lib.kept_sockets import KEPT_SOCKETS, socket_name
 
@@ -20,4 +20,8 @@ def dns_socket_names(config: AgentConfig) -> list[str]:
 def take_dns_socket(address: Address, kind: socket.SocketKind, *, is_dual: bool) -> socket.socket:
     """Return the kept socket for `address`, or else bind one. See `bind_socket`."""
     bind = partial(bind_socket, address, kind, is_dual=is_dual)
-    return KEPT_SOCKETS.take(socket_name(kind, *address, is_dual=is_dual), bind)
+    sock = KEPT_SOCKETS.take(socket_name(kind, *address, is_dual=is_dual), bind)
+    if kind == socket.SOCK_DGRAM:
+        # The system's limit may have been raised since a kept socket was bound.
+        enlarge_receive_buffer(sock)
+    return sock
