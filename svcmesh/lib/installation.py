@@ -30,12 +30,12 @@ def unit_from_init() -> str:
 
 
 def unit_warning() -> str:
-    """Return advice if the unit from `svcmesh init` is too old to keep the agent's sockets."""
+    """Return advice if the unit from `svcmesh init` is too old to keep and close the sockets."""
     unit = unit_from_init()
-    if not unit or "FileDescriptorStoreMax=" in unit:
+    if not unit or "RestartForceExitStatus=" in unit:
         return ""
     return (
-        f"{UNIT_FILE} is from an earlier release, so lookups fail while this agent restarts. "
+        f"{UNIT_FILE} is from an earlier release, so lookups can fail while the agent restarts. "
         "Run `svcmesh init -update-unit` as root"
     )
 

@@ -10,7 +10,10 @@ inherits the sockets in one of two ways:
 If the agent cannot start, an open socket is worse than a closed one, because a resolver waits for
 its timeout before it tries its next server. So each start that inherits sockets leaves a *marker*
 with systemd until it has succeeded. The last permitted attempt takes the sockets back from systemd,
-and they close with that process, however it fails.
+and they close with that process, however it fails. A failure before `inherit` cannot be counted, so
+the unit retries only the exit status that the agent uses afterward (`RETRY_STATUS`).
+
+systemd returns sockets only to the process that it starts. An agent behind a wrapper stores none.
 """
 
 import os
@@ -19,7 +22,7 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from typing import Final
 
-from svcmesh.lib.service_manager import Notification, is_managed, send_notification
+from svcmesh.lib.service_manager import Notification, is_main_process, is_managed, send_notification
 from svcmesh.lib.system import unix_socket
 
 FAILED_STARTS_MAX: Final = 3
@@ -69,7 +72,7 @@ class KeptSockets:
             else:
                 sock.set_inheritable(False)
                 self._held[name] = sock
-        if not (self._held and is_managed()):
+        if not (self._held and is_main_process()):
             return
         if attempt < FAILED_STARTS_MAX:
             # Only a descriptor can be stored, so the marker is a socket without an address.
@@ -115,7 +118,7 @@ class KeptSockets:
     def notifications_after_start(self) -> list[Notification]:
         """Return the messages that store the sockets and reset the count of failed starts."""
         stored = [_storing(name, sock) for name, sock in self._held.items()]
-        return [*stored, _removing(_MARKER)] if stored else []
+        return [*stored, _removing(_MARKER)] if stored and is_main_process() else []
 
     def pass_to_exec(self) -> None:
         """Let the program that replaces this process inherit the sockets."""
@@ -142,6 +145,10 @@ def _passed_descriptors() -> Iterator[tuple[int, str]]:
     pid, names, _ = (os.environ.pop(f"LISTEN_{key}", "") for key in ("PID", "FDNAMES", "FDS"))
     if pid == own_pid and names:
         yield from enumerate(names.split(":"), _FIRST_FD)
+    elif names:
+        # They were passed to a wrapper. While systemd holds them, no agent can bind the addresses.
+        for name in names.split(":"):
+            _try_to_send(_removing(name))
     pid, *entries = os.environ.pop(EXEC_VARIABLE, "").split(":")
     if pid == own_pid:
         for entry in entries:

@@ -8,6 +8,8 @@ from typing import Final, NamedTuple
 from svcmesh.lib.system import unix_socket
 
 VARIABLE: Final = "NOTIFY_SOCKET"
+RETRY_STATUS: Final = 75
+"""EX_TEMPFAIL from sysexits.h, with which the agent asks its unit for a restart."""
 
 
 class Notification(NamedTuple):
@@ -20,6 +22,15 @@ class Notification(NamedTuple):
 def is_managed() -> bool:
     """Return whether a service manager expects notifications from this process."""
     return bool(os.environ.get(VARIABLE))
+
+
+def is_main_process() -> bool:
+    """Return whether a service manager has started this process itself, not through a wrapper.
+
+    Before version 248, systemd names the process that it has started only for the watchdog.
+    """
+    started = os.environ.get("SYSTEMD_EXEC_PID") or os.environ.get("WATCHDOG_PID")
+    return is_managed() and started in (None, str(os.getpid()))
 
 
 def send_notification(notification: Notification, *, timeout_s: float) -> None:

@@ -231,6 +231,21 @@ def test_invalid_configuration_exits_with_78_under_systemd(
     assert run("agent", "-config-file=bad.json").status == 78
 
 
+def test_only_failures_of_the_agent_itself_ask_systemd_for_a_restart(
+    run: Run, folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    late_address = "agent", "-data-dir=data", '-bind={{ GetInterfaceIP "late0" }}'
+    assert run(*late_address).status == 1
+    monkeypatch.setenv("NOTIFY_SOCKET", str(folder / "socket"))
+    result = run(*late_address)
+    assert (result.status, "bind_addr" in result.err) == (75, True)
+    assert run("agent", "-log-levle=debug").status == 1
+
+    monkeypatch.setattr("cli.commands.agent.load_config", lambda *_: 1 / 0)
+    result = run("agent")
+    assert (result.status, "ZeroDivisionError" in result.err) == (75, True)
+
+
 def test_doctor_without_an_agent_says_how_to_start_one(run: Run) -> None:
     assert "Is the agent running?" in run("doctor", "-http-addr=127.0.0.1:1").err
 

@@ -80,7 +80,8 @@ def test_path_that_systemd_would_interpret_is_rejected(path: str) -> None:
     ("text", "is_outdated"),
     [
         (f"{single_file.UNIT_HEADER}[Service]\n", True),
-        (f"{single_file.UNIT_HEADER}[Service]\nFileDescriptorStoreMax=64\n", False),
+        (f"{single_file.UNIT_HEADER}[Service]\nFileDescriptorStoreMax=64\n", True),
+        (f"{single_file.UNIT_HEADER}[Service]\nRestartForceExitStatus=75\n", False),
         ("# Written by hand.\n[Service]\n", False),
         (None, False),
     ],

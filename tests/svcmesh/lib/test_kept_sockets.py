@@ -4,10 +4,12 @@ import os
 import socket
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
 
+from svcmesh.dns import sockets as dns_sockets
 from svcmesh.lib import service_manager
 from svcmesh.lib.kept_sockets import EXEC_VARIABLE, FAILED_STARTS_MAX, KeptSockets, socket_name
 from svcmesh.lib.service_manager import send_notification
@@ -57,6 +59,8 @@ class Manager:
 @pytest.fixture
 def manager(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Manager]:
     monkeypatch.setenv(service_manager.VARIABLE, str(tmp_path / "notify"))
+    for variable in "SYSTEMD_EXEC_PID", "WATCHDOG_PID":
+        monkeypatch.delenv(variable, raising=False)
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notifications:
         notifications.bind(str(tmp_path / "notify"))
         notifications.setblocking(False)
@@ -103,3 +107,40 @@ def test_descriptors_for_another_process_are_ignored_and_hidden_from_children(
 def test_names_stay_the_same_between_releases() -> None:
     assert socket_name(socket.SOCK_DGRAM, "127.0.0.1", 53, is_dual=False) == "udp-127.0.0.1-53"
     assert socket_name(socket.SOCK_STREAM, "::", 8500, is_dual=True) == "tcp-__-8500-dual"
+
+
+@pytest.mark.parametrize("variable", ["SYSTEMD_EXEC_PID", "WATCHDOG_PID"])
+def test_only_the_process_that_systemd_started_stores_sockets(
+    manager: Manager, monkeypatch: pytest.MonkeyPatch, variable: str
+) -> None:
+    monkeypatch.setenv(variable, str(os.getppid()))
+    manager.run("a")
+    assert manager.stored_names() == []
+    monkeypatch.setenv(variable, str(os.getpid()))
+    manager.run("a")
+    assert manager.stored_names() == ["a"]
+
+
+def test_sockets_that_were_passed_to_a_wrapper_are_removed_from_the_store(
+    manager: Manager, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    manager.run("a")
+    monkeypatch.setenv("LISTEN_PID", str(os.getppid()))
+    monkeypatch.setenv("LISTEN_FDNAMES", "a")
+    KeptSockets().inherit()
+    assert manager.stored_names() == []
+
+
+def test_kept_dns_socket_gets_the_receive_buffer_of_a_new_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    option, kept = (socket.SOL_SOCKET, socket.SO_RCVBUF), KeptSockets()
+    monkeypatch.setattr(dns_sockets, "KEPT_SOCKETS", kept)
+    name = socket_name(socket.SOCK_DGRAM, "127.0.0.1", 0, is_dual=False)
+    with socket.socket(type=socket.SOCK_DGRAM) as old:
+        old.setsockopt(*option, 4096)
+        kept.keep_only([name])
+        kept.hold(name, lambda: old)
+        take = partial(dns_sockets.take_dns_socket, ("127.0.0.1", 0), old.type, is_dual=False)
+        with take(), take() as new:
+            assert old.getsockopt(*option) == new.getsockopt(*option)
