@@ -1,7 +1,6 @@
 """Finds advertised addresses at which other hosts cannot reach the agent.
 
-The agent starts anyway, so these are warnings. Each must end with a sentence of advice, which
-`svcmesh doctor` shows on its own line.
+The agent starts anyway, so these are warnings.
 """
 
 import re
@@ -10,6 +9,7 @@ from ipaddress import ip_address
 from typing import Final
 
 from svcmesh.config.address_templates import HostAddresses
+from svcmesh.config.advice import ConfigWarning
 from svcmesh.config.interfaces import InterfaceAddress
 from svcmesh.config.settings.agent import AgentConfig
 
@@ -30,7 +30,7 @@ def describe_addresses(addresses: Iterable[InterfaceAddress]) -> str:
     return ", ".join(f"{address.ip} ({address.name})" for address in addresses)
 
 
-def address_warnings(config: AgentConfig, host_addresses: HostAddresses) -> list[str]:
+def address_warnings(config: AgentConfig, host_addresses: HostAddresses) -> list[ConfigWarning]:
     """Return the warnings about the LAN and WAN addresses.
 
     `host_addresses` is called only if the LAN address was chosen automatically.
@@ -39,33 +39,36 @@ def address_warnings(config: AgentConfig, host_addresses: HostAddresses) -> list
     return [warning for warning in warnings if warning]
 
 
-def _automatic_address_warning(config: AgentConfig, host_addresses: HostAddresses) -> str:
+def _automatic_address_warning(
+    config: AgentConfig, host_addresses: HostAddresses
+) -> ConfigWarning | None:
     path = "advertise_addr" if config.values.get("advertise_addr") else "bind_addr"
     is_detected = path == "bind_addr" and ip_address(config.bind_addr).is_unspecified
     if not (is_detected or _CHOOSING_FUNCTION.search(str(config.values[path]))):
-        return ""
+        return None
     addresses = host_addresses()
     own = next((one for one in addresses if str(one.ip) == config.advertise_addr), None)
     others = reachable_addresses(addresses)
     if own is None or not others or not (own.is_local_bridge or own.ip.is_loopback):
-        return ""
+        return None
     place = f"the local bridge {own.name}" if own.is_local_bridge else "the loopback interface"
-    return (
+    return ConfigWarning(
         f"the automatically chosen address {own.ip} is on {place}, which other hosts cannot "
-        f"reach; this host also has {describe_addresses(others)}. Set {path} to the address that "
-        "other agents should use, and restart the agent"
+        f"reach; this host also has {describe_addresses(others)}",
+        f"Set {path} to the address that other agents should use, and restart the agent",
     )
 
 
-def _wan_rpc_warning(config: AgentConfig) -> str:
+def _wan_rpc_warning(config: AgentConfig) -> ConfigWarning | None:
     """Warn if other datacenters are sent to an address that has WAN gossip but no RPC listener."""
     address = config.advertise_addr_wan
     is_wan_member = config.server and config.ports.serf_wan > 0
     is_served = ip_address(config.bind_addr).is_unspecified or address == config.bind_addr
     if not is_wan_member or is_served or address != config.serf_wan_addr:
-        return ""
-    return (
+        return None
+    wildcard = "::" if ":" in address else "0.0.0.0"  # noqa: S104 -- not bound
+    return ConfigWarning(
         f"other datacenters send requests to port {config.ports.server} of the serf_wan address "
-        f"{address}, but that port is open only on bind_addr {config.bind_addr}. Set bind_addr to "
-        f"{'::' if ':' in address else '0.0.0.0'} and advertise_addr to {config.advertise_addr}"  # noqa: S104 -- not bound
+        f"{address}, but that port is open only on bind_addr {config.bind_addr}",
+        f"Set bind_addr to {wildcard} and advertise_addr to {config.advertise_addr}",
     )

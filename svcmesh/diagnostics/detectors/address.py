@@ -2,11 +2,11 @@
 
 from collections.abc import Iterable, Iterator
 
+from svcmesh.config.advice import ConfigWarning
 from svcmesh.diagnostics.problems import Problem, ProblemSource, Subject
 
 
-def address_problems(warnings: Iterable[str], name: str) -> Iterator[Problem]:
+def address_problems(warnings: Iterable[ConfigWarning], name: str) -> Iterator[Problem]:
     """Yield a problem on node `name` for each warning from `config/reachability.py`."""
-    for warning in warnings:
-        text, _, advice = warning.rpartition(". ")
+    for text, advice in warnings:
         yield ProblemSource(Subject.AGENT, name).warning(text, f"{advice}.")

@@ -4,13 +4,14 @@ from collections.abc import Iterator, Sequence
 
 from msgspec import Struct
 
+from svcmesh.config.advice import ConfigWarning
 from svcmesh.diagnostics.problems import Problem, ProblemSource, Subject
 
 
 class HardeningFacts(Struct, frozen=True, kw_only=True):
     """The security settings and sandbox of one agent."""
 
-    gaps: Sequence[str] = ()
+    gaps: Sequence[ConfigWarning] = ()
     """Warnings from `config/security.py`."""
     sandbox_drop_in: str = ""
     """The drop-in that relaxes the systemd sandbox; empty outside the sandbox."""
@@ -21,8 +22,7 @@ class HardeningFacts(Struct, frozen=True, kw_only=True):
 def hardening_problems(facts: HardeningFacts, name: str) -> Iterator[Problem]:
     """Yield the warnings about security settings and the systemd sandbox on node `name`."""
     agent = ProblemSource(Subject.AGENT, name)
-    for gap in facts.gaps:
-        text, _, advice = gap.rpartition(". ")
+    for text, advice in facts.gaps:
         yield agent.warning(text, f"{advice}.")
     # Failures alone are not enough to report: a handler that writes to the private /tmp succeeds.
     if facts.sandbox_drop_in and facts.program_count:

@@ -12,9 +12,9 @@ TEMPLATE = "{{ GetPrivateIP }}"
 SERVER = {"server": True, "bind": "10.0.0.5", "serf-wan-bind": "11.0.0.5"}
 
 
-def warnings(host, flags) -> tuple[str, ...]:
+def configured(host, flags):
     flags = {"data-dir": "/data", "node": "n1", **flags}
-    return load_config(flags, [], addresses_of_host=lambda: [LOOPBACK, *host]).warnings
+    return load_config(flags, [], addresses_of_host=lambda: [LOOPBACK, *host])
 
 
 @pytest.mark.parametrize(
@@ -34,7 +34,9 @@ def warnings(host, flags) -> tuple[str, ...]:
     ],
 )
 def test_unreachable_address_is_a_warning_with_advice(host, flags, text, advice) -> None:
-    [problem] = address_problems(warnings(host, flags), "n1")
+    config = configured(host, flags)
+    [problem] = address_problems(address_warnings(config, lambda: [LOOPBACK, *host]), "n1")
+    assert [f"{one}." for one in config.warnings] == [f"{problem.text}. {problem.advice}"]
     assert text in problem.text
     assert problem.advice.startswith(advice)
 
@@ -58,7 +60,7 @@ def test_unreachable_address_is_a_warning_with_advice(host, flags, text, advice)
     ],
 )
 def test_reachable_explicit_or_only_address_causes_no_warning(host, flags) -> None:
-    assert warnings(host, flags) == ()
+    assert configured(host, flags).warnings == ()
 
 
 def test_address_that_the_host_has_lost_since_startup_causes_no_warning() -> None:

@@ -37,4 +37,4 @@ def test_server_with_certificates_warns_if_tls_is_optional(text: str, missing: l
 )
 def test_unprotected_gossip_causes_a_warning(text: str, settings: list[str]) -> None:
     gaps = gossip_gaps(configured(text), has_gossip_key=KEY in text)
-    assert [one.split()[0] for one in gaps] == settings
+    assert [one.text.split()[0] for one in gaps] == settings

@@ -1,6 +1,7 @@
 import pytest
 
 from svcmesh.config import load_config
+from svcmesh.config.advice import ConfigWarning
 from svcmesh.config.security import server_tls_gaps
 from svcmesh.diagnostics.detectors.hardening import HardeningFacts, hardening_problems
 
@@ -13,9 +14,10 @@ def test_sandbox_is_reported_only_if_programs_run_in_it() -> None:
     assert "/relax.conf" in problem.advice
 
 
-def test_last_sentence_of_a_security_gap_becomes_the_advice() -> None:
-    (problem,) = hardening_problems(HardeningFacts(gaps=["encrypt is not set. Set it"]), "n1")
-    assert (problem.text, problem.advice) == ("encrypt is not set", "Set it.")
+def test_advice_of_a_security_gap_can_have_several_sentences() -> None:
+    gap = ConfigWarning("encrypt is not set", "Set it. Then restart")
+    (problem,) = hardening_problems(HardeningFacts(gaps=[gap]), "n1")
+    assert (problem.text, problem.advice) == ("encrypt is not set", "Set it. Then restart.")
 
 
 @pytest.mark.parametrize("role", ["client", "server"])

@@ -1,0 +1,13 @@
+"""A warning about settings that are accepted, with advice that `svcmesh doctor` shows apart."""
+
+from typing import NamedTuple
+
+
+class ConfigWarning(NamedTuple):
+    """What is wrong and what to do about it. Neither ends with a period."""
+
+    text: str
+    advice: str
+
+    def __str__(self) -> str:
+        return f"{self.text}. {self.advice}"
