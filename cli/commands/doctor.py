@@ -12,6 +12,7 @@ from ..errors import ApiError, CommandError
 from ..flags import command
 from ..tables import FORMAT, print_table, show
 from ..terminal import Line, print_lines
+from ..times import since
 from .preceding import authors_of
 from .problems import problem_lines
 
@@ -68,6 +69,10 @@ def _port_users() -> list[str]:
 def _print(client: Client, report: dict[str, Json]) -> None:
     members = report["Members"]
     if summary := report.get("Summary"):
+        first: dict[str, Json] = next(iter(report["Details"]), {})
+        if first.get("Subject") == "zone" and first["Since"]:
+            # Only the client knows its time zone.
+            summary += f", {since(first['Since'])}"
         print_lines([*map(Line, f"{summary}.".splitlines()), Line()])
     if details := report["Details"]:
         lines = problem_lines(details, authors_of(client, details))

@@ -26,8 +26,8 @@ from svcmesh.diagnostics.cluster_summary import count_instances, last_backup_utc
 from svcmesh.diagnostics.detectors.backups import SERVICE as BACKUPS
 from svcmesh.diagnostics.detectors.store import StoreFacts
 from svcmesh.diagnostics.findings import Facts
+from svcmesh.diagnostics.headline import headline
 from svcmesh.diagnostics.problems import Severity
-from svcmesh.diagnostics.root_cause import headline
 from svcmesh.lib.domains import display_domain
 from svcmesh.lib.golang.formats import format_rfc3339
 from svcmesh.lib.loop.time_slicing import run_sliced
@@ -88,8 +88,8 @@ async def datacenters(call: Call) -> Response:
 async def overview(responses: SingleFlight[Response], call: Call) -> Response:
     """Return the cluster's problems, most severe first, and recent changes, filtered by ACLs.
 
-    With `?merge`, many failed nodes are one problem. Requests with the same read access share one
-    response, because every open web UI page polls this endpoint.
+    With `?merge`, a failed zone or many failed nodes are one problem. Requests with the same read
+    access share one response, because every open web UI page polls this endpoint.
     """
     components, request = call.components, call.request
     state = components.view.index, components.changes.last_number, components.readiness.is_ready
@@ -110,8 +110,8 @@ async def _overview(call: Call) -> Response:
     single = [
         name for name, count in instances.items() if count == 1 and name not in BUILT_IN_SERVICES
     ]
-    # The per-service list is sent only while there are no problems other than maintenance.
-    is_healthy = all(problem.severity is Severity.MAINTENANCE for problem in problems)
+    # The per-service list is sent only while there are no problems other than planned work.
+    is_healthy = all(problem.is_planned for problem in problems)
     view, name = components.view, components.config.node_name
     changes = filter(acl_filter.change, components.changes.latest())
     body = {

@@ -80,6 +80,7 @@ def problem_json(problem: Problem, before: tuple[PrecedingChange, ...]) -> dict[
         "Subject": problem.subject,
         "Name": problem.name,
         "Text": problem.text,
+        "IsPredicate": problem.is_predicate,
         "Since": optional_timestamp(problem.since_utc),
         "Causes": [_cause_json(cause) for cause in problem.causes],
         "CauseCount": problem.cause_count,

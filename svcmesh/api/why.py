@@ -28,10 +28,11 @@ from svcmesh.catalog.view.queries import QueryRow
 from svcmesh.catalog.view.rows import ServiceRow
 from svcmesh.cluster.lan import suspicion_text
 from svcmesh.diagnostics.doctor import MemberReport, MemberStatusReport
+from svcmesh.diagnostics.headline import headline
 from svcmesh.diagnostics.instances import ExplainedCheck, ExplainedInstance
 from svcmesh.diagnostics.problems import Problem, Ref, Severity, Subject, format_problem
 from svcmesh.diagnostics.redaction import redact_node
-from svcmesh.diagnostics.root_cause import causal_chain, headline
+from svcmesh.diagnostics.root_cause import causal_chain
 from svcmesh.lib.golang.formats import format_rfc3339
 from svcmesh.lib.loop.time_slicing import collect, run_sliced
 from svcmesh.net.http.lists import Rows
@@ -104,7 +105,7 @@ async def doctor(call: Call) -> Response:
     # Unhealthy services and nodes do not make the cluster itself unhealthy.
     is_healthy = all(
         problem.severity is Severity.MAINTENANCE
-        or problem.subject in (Subject.SERVICE, Subject.ROUTING, Subject.NODE)
+        or problem.subject in (Subject.SERVICE, Subject.ROUTING, Subject.ZONE, Subject.NODE)
         for problem in problems
     )
     body = {

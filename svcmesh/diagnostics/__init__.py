@@ -1,8 +1,9 @@
 """Diagnostics: the list of cluster problems, and the `why`, `doctor` and `consistency` reports.
 
-`findings.py` builds the list, and `root_cause.py` links each problem to its cause and writes a
-one-line headline. `svcmesh doctor`, the web UI, `why`, metrics and alerts all show this list and
-detect nothing themselves. To add a detector:
+`findings.py` builds the list, `root_cause.py` links each problem to its cause, and `headline.py`
+summarizes them in one line. They decide by the fields of `Problem`, never by its wording.
+`svcmesh doctor`, the web UI, `why`, metrics and alerts all show this list and detect nothing
+themselves. To add a detector:
 
 1. Write a module in `detectors/` with a frozen `Struct` of facts, and a function without I/O
    that takes the facts and a `ResultFilter` and yields each `Problem` with advice. Format node

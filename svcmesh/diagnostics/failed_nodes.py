@@ -1,43 +1,92 @@
-"""Merges the problems of many failed nodes into one, so that a report stays readable. No I/O."""
+"""Merges the problems of a failed zone, or of many failed nodes, into one. No I/O."""
 
-from collections import Counter
-from collections.abc import Sequence
+from collections import Counter, defaultdict
+from collections.abc import Generator, Iterable, Mapping, Sequence
 from typing import Final
 
 from msgspec.structs import replace
 
-from svcmesh.diagnostics.detectors.services import NO_AGENT, SILENT
-from svcmesh.diagnostics.problems import Problem, Severity, Subject
+from svcmesh.catalog.records import NodeRecord
+from svcmesh.diagnostics.problems import Problem, Ref, Severity, Subject
 
 SEPARATE_MAX: Final = 5
-"""Up to this many failed nodes keep a problem each."""
+"""Up to this many failed nodes keep a problem each, unless their zone is down."""
+ZONE_FAILURES_MIN: Final = 3
+"""A zone is down if at least this many of its nodes have failed, and they are the majority."""
 NAMED_MAX: Final = 3
-"""The number of nodes, the latest failures first, that the merged problem lists as causes."""
+"""The number of nodes, the latest failures first, that a merged problem lists as causes."""
 
 ADVICE: Final = (
     "`svcmesh members -status=failed` lists them, and `svcmesh why NODE` explains a failure. Nodes "
     "that are gone permanently expire after reconnect_timeout, or with `svcmesh force-leave`."
 )
+ZONE_ADVICE: Final = (
+    "Check the zone's power and network, or the provider's status. "
+    "`svcmesh members -status=failed` lists the hosts."
+)
 
 
-def merge_failed_nodes(problems: Sequence[Problem]) -> list[Problem]:
-    """Replace the problems of failed nodes with one, if there are more than `SEPARATE_MAX`.
+def merge_failed_nodes(
+    problems: Sequence[Problem], members: Iterable[NodeRecord]
+) -> Generator[None, None, list[Problem]]:
+    """Merge the failed nodes of each zone that is down, and the rest if there are many.
 
-    Problems that blamed one of those nodes blame the merged problem instead.
+    `members` are all nodes with an agent that the caller can read. A problem that blamed merged
+    nodes blames the merged problems instead, first the one that has most of those nodes.
     """
-    failed = [problem for problem in problems if _is_failed_node(problem)]
-    if len(failed) <= SEPARATE_MAX:
+    failed = {one.name: one for one in problems if one.is_host_up is not None}
+    if len(failed) < ZONE_FAILURES_MIN:
         return list(problems)
-    merged, refs = _merged(failed), {problem.ref for problem in failed}
-    return [merged] + [
-        replace(problem, blames=tuple(merged.ref if ref in refs else ref for ref in problem.blames))
-        for problem in problems
-        if not _is_failed_node(problem)
-    ]
+    zones = defaultdict[str, list[str]](list)
+    for member in members:
+        zones[_zone_of(member)].append(member.name)
+        yield
+    merged: list[tuple[Problem, list[Problem]]] = []
+    for zone, names in zones.items():
+        count = sum(name in failed for name in names)
+        # The only zone of a datacenter explains nothing.
+        if zone and len(zones) > 1 and count >= max(ZONE_FAILURES_MIN, len(names) // 2 + 1):
+            lost = [failed.pop(name) for name in names if name in failed]
+            merged.append((_zone_problem(zone, lost, len(names)), lost))
+    if len(failed) > SEPARATE_MAX:
+        merged.append((_merged([*failed.values()]), [*failed.values()]))
+    refs = {node.ref: problem.ref for problem, nodes in merged for node in nodes}
+    found = [problem for problem, _ in merged]
+    for problem in problems:
+        if problem.is_host_up is None or problem.ref not in refs:
+            found.append(_with_merged_blames(problem, refs))
+        yield
+    return found
 
 
-def _is_failed_node(problem: Problem) -> bool:
-    return problem.subject is Subject.NODE and problem.text in (SILENT, NO_AGENT)
+def describe_failures(failed: Sequence[Problem]) -> str:
+    """Return the predicate for several failed nodes, such as `do not answer`."""
+    without_agent = sum(bool(problem.is_host_up) for problem in failed)
+    if without_agent == len(failed):
+        return "have no running agent"
+    return "do not answer" + (f" (no running agent on {without_agent})" if without_agent else "")
+
+
+def _zone_of(node: NodeRecord) -> str:
+    """Return a name that identifies the node's zone, or "" if it has none."""
+    if node.locality is None or not node.locality.zone:
+        # Clusters that predate Consul's `locality` often keep their zones in the node metadata.
+        return node.meta.get("zone", "")
+    region, zone = node.locality.region, node.locality.zone
+    return zone if zone.startswith(region) else f"{region}/{zone}"
+
+
+def _with_merged_blames(problem: Problem, refs: Mapping[Ref, Ref]) -> Problem:
+    blames = Counter(refs.get(ref, ref) for ref in problem.blames)
+    return replace(problem, blames=tuple(ref for ref, _ in blames.most_common()))
+
+
+def _zone_problem(zone: str, failed: Sequence[Problem], size: int) -> Problem:
+    hosts = f"{len(failed)} of {size} hosts"
+    problem = replace(_merged(failed), subject=Subject.ZONE, name=zone, is_predicate=True)
+    if all(node.is_host_up for node in failed):
+        return replace(problem, text=f"has no running agent on {hosts}")
+    return replace(problem, text=f"is down: {hosts}", advice=ZONE_ADVICE)
 
 
 def _merged(failed: Sequence[Problem]) -> Problem:
@@ -47,17 +96,12 @@ def _merged(failed: Sequence[Problem]) -> Problem:
         Severity.DEGRADED,
         Subject.NODE,
         "",
-        _describe(Counter(problem.text for problem in failed)),
-        since_utc=latest[-1].since_utc,
+        f"{len(failed)} nodes {describe_failures(failed)}",
+        # The median, because a few of the nodes may have failed long before, for other reasons.
+        since_utc=latest[len(latest) // 2].since_utc,
         causes=causes,
         more_causes=len(failed) - len(causes),
         services=tuple(sorted({name for problem in failed for name in problem.services})),
         advice=ADVICE,
+        instance_count=sum(problem.instance_count for problem in failed),
     )
-
-
-def _describe(counts: Counter[str]) -> str:
-    if not counts[SILENT]:
-        return f"{counts.total()} nodes have no running agent"
-    text = f"{counts.total()} nodes do not answer"
-    return f"{text} (no running agent on {counts[NO_AGENT]})" if counts[NO_AGENT] else text

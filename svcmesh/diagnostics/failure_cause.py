@@ -37,7 +37,14 @@ class FailureCause(Struct, frozen=True):
     text: str
     advice: str = f"Check that its host is up and its agent is running. {FORCE_LEAVE_ADVICE}"
     is_host_up: bool = False
-    """True if the host refused a connection to the gossip port, so only its agent is down."""
+    """True if only the agent is known to be down: it said so, or its host refused a connection."""
+
+
+ANNOUNCED_STOP: Final = FailureCause(
+    "its agent announced its stop, and has not returned yet",
+    f"If its host is rebooting, wait. Otherwise start the agent. {FORCE_LEAVE_ADVICE}",
+    is_host_up=True,
+)
 
 
 def explain_failure(steps: Sequence[StateChange], result_filter: ResultFilter) -> FailureCause:

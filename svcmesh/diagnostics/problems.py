@@ -27,12 +27,14 @@ class Severity(StrEnum):
 
 
 class Subject(StrEnum):
-    """The type of thing that has a problem. Problems of equal severity sort in this order."""
+    """The type of thing that has a problem. Problems that affect as much sort in this order."""
 
     STORE = "store"
     SERVICE = "service"
     ROUTING = "routing"
     """A routing policy."""
+    ZONE = "zone"
+    """A zone in which most nodes have failed (`failed_nodes.py`)."""
     NODE = "node"
     """A node, as seen by its checks and by other agents."""
     DNS = "dns"
@@ -79,6 +81,10 @@ class Cause(Struct, frozen=True):
     """Other services that `text` refers to by address."""
     peers: tuple[str, ...] = ()
     """Addresses in `text` other than the checked instance's own, whether registered or not."""
+    has_reason: bool = True
+    """False if `text` only says that a check has no output."""
+    is_node_failure: bool = False
+    """True if gossip has declared the agent of `node` failed."""
 
 
 class Problem(Struct, frozen=True):
@@ -118,11 +124,26 @@ class Problem(Struct, frozen=True):
     client_count: int = 0
     is_listed_first: bool = False
     """True if this problem may be the real cause of all others, whatever their severity."""
+    is_predicate: bool = False
+    """True if the subject and `text` form a sentence without a colon: `n1 has little space`."""
+    is_unconfirmed: bool = False
+    """True if only the problems that blame the subject suggest that it has one."""
+    summary: str = ""
+    """The headline's clause for this problem, if that is not its subject and `text`."""
+    instance_count: int = 0
+    """Number of service instances that the problem affects, which orders equally severe ones."""
+    is_host_up: bool | None = None
+    """For a node whose agent has failed, whether its host still responds. Otherwise None."""
 
     @property
     def ref(self) -> Ref:
         """The key by which other problems refer to this problem's subject."""
         return Ref(self.subject, self.name.lower())
+
+    @property
+    def is_planned(self) -> bool:
+        """Whether the problem results from planned work."""
+        return self.severity in (Severity.WITHDRAWN, Severity.MAINTENANCE)
 
     @property
     def cause_count(self) -> int:
@@ -137,6 +158,9 @@ class _ProblemDetails(TypedDict, total=False):
     causes: tuple[Cause, ...]
     more_causes: int
     is_listed_first: bool
+    is_predicate: bool
+    summary: str
+    blames: tuple[Ref, ...]
 
 
 class ProblemSource(NamedTuple):
@@ -164,6 +188,8 @@ def subject_label(subject: str, name: str) -> str:
     """Return a label for a problem's subject, such as `DNS on n1`. It may be empty."""
     if subject == Subject.ROUTING:
         return f"routing policy {name}"
+    if subject == Subject.ZONE:
+        return f"zone {name}"
     return " on ".join(filter(None, (_SUBJECT_LABELS.get(subject, ""), name)))
 
 

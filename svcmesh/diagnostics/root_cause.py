@@ -1,4 +1,4 @@
-"""Links problems to their root causes, orders them, and summarizes them in a headline.
+"""Links problems to their root causes, and orders them.
 
 A service whose failing checks mention a second service is nested under that service's problem. A
 service that ran only on a failed node is nested under the node's problem. This module does no I/O.
@@ -6,41 +6,26 @@ service that ran only on a failed node is nested under the node's problem. This 
 
 from collections import defaultdict
 from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
-from itertools import islice, takewhile
 from typing import Final
 
 from msgspec.structs import replace
 
-from svcmesh.diagnostics.detectors.services import NO_REASON
-from svcmesh.diagnostics.problems import Problem, Ref, Severity, Subject, subject_label
-from svcmesh.diagnostics.redaction import HIDDEN
-from svcmesh.diagnostics.references import addresses_in
+from svcmesh.diagnostics.problems import Problem, Ref, Severity, Subject
 from svcmesh.services.checks.output_summary import normalize_cause
 
 _UNAVAILABLE: Final = (Severity.OUTAGE, Severity.DEGRADED)
+_HOSTS: Final = (Subject.NODE, Subject.ZONE)
 _DEPENDENTS_MIN: Final = 2
 """A service with passing checks is reported if at least this many failing services blame it."""
-_IS_BLAMED: Final = "is blamed"
-_NAMES_MAX: Final = 2
-_VERBS: Final = frozenset({"cannot", "does", "has", "is", "keeps", "may", "runs"})
-"""A problem text that starts with one of these words follows its subject without a colon."""
-_STATES: Final = {
-    Severity.DEGRADED: "are degraded",
-    Severity.FLAPPING: "are flapping",
-    Severity.WARNING: "have warnings",
-    Severity.WITHDRAWN: "are withdrawn, but still looked up",
-}
-_ONLY: Final = "its only instance "
-_SOME: Final = " instances "
 
 
 def arrange_problems(problems: Iterable[Problem]) -> Generator[None, None, list[Problem]]:
     """Order problems by severity, each followed by the problems that it caused (`Problem.under`).
 
-    A group is as severe as its worst member. Ties go to the group with more outages and
-    degradations, then by subject, then to one with clients, then to the newest. Problems with the
-    same reason are adjacent (`repeats`). There may be thousands of problems, so this runs in time
-    slices (`lib/loop/time_slicing.py`).
+    A group is as severe as its worst member. Ties go to the group that affects more (`_impact`),
+    then by subject, then to one with clients, then to the newest. Problems with the same reason
+    are adjacent (`repeats`). There may be thousands of problems, so this runs in time slices
+    (`lib/loop/time_slicing.py`).
     """
     known = sorted(problems, key=_order)
     yield
@@ -98,7 +83,7 @@ def _reason(problem: Problem) -> object:
         return None
     if problem.subject is not Subject.SERVICE:
         # A node's entry lists its services, so nodes stay separate.
-        return None if problem.subject is Subject.NODE else (problem.text, problem.advice, texts)
+        return None if problem.subject in _HOSTS else (problem.text, problem.advice, texts)
     # Client libraries describe the same unreachable address in different words.
     reasons = tuple(cause.peers[:1] or normalize_cause(cause.text) for cause in problem.causes)
     return (reasons, problem.advice) if reasons else None
@@ -119,8 +104,19 @@ def causal_chain(problems: Sequence[Problem], ref: Ref) -> list[Problem]:
 
 def _group_order(group: Sequence[Problem]) -> tuple[object, ...]:
     severity = min(_SEVERITIES[problem.severity] for problem in group)
-    affected = sum(problem.severity in _UNAVAILABLE for problem in group[1:])
-    return not group[0].is_listed_first, severity, -affected, *_order(group[0])
+    largest_first = [-count for count in _impact(group)]
+    return not group[0].is_listed_first, severity, largest_first, *_order(group[0])
+
+
+def _impact(group: Sequence[Problem]) -> tuple[int, ...]:
+    """Count what a group affects: the store, whole services, instances, and other subjects."""
+    outages = [problem for problem in group if problem.severity is Severity.OUTAGE]
+    return (
+        sum(problem.subject is Subject.STORE for problem in outages),
+        len(outages),
+        sum(problem.instance_count for problem in group),
+        sum(problem.severity in _UNAVAILABLE for problem in group[1:]),
+    )
 
 
 _SEVERITIES: Final = {severity: rank for rank, severity in enumerate(Severity)}
@@ -138,7 +134,7 @@ def _causes(problems: Mapping[Ref, Problem]) -> dict[Ref, Ref]:
     hosts = {
         Ref(Subject.SERVICE, name.lower()): ref
         for ref, problem in problems.items()
-        if problem.subject is Subject.NODE and problem.severity is not Severity.WARNING
+        if problem.subject in _HOSTS and problem.severity is not Severity.WARNING
         for name in problem.services
     }
     under: dict[Ref, Ref] = {}
@@ -168,7 +164,7 @@ def _blamed_healthy_services(problems: Sequence[Problem]) -> Iterator[Problem]:
     listed |= {
         Ref(Subject.SERVICE, name.lower())
         for problem in problems
-        if problem.subject is Subject.NODE
+        if problem.subject in _HOSTS
         for name in problem.services
     }
     dependents = defaultdict[Ref, list[Problem]](list)
@@ -185,130 +181,9 @@ def _blamed_healthy_services(problems: Sequence[Problem]) -> Iterator[Problem]:
             Severity.DEGRADED,
             Subject.SERVICE,
             next((name for name in sorted(spelled) if name.lower() == ref.name), ref.name),
-            f"{_IS_BLAMED} by {len(others)} failing services, although its own checks pass",
+            f"is blamed by {len(others)} failing services, although its own checks pass",
             since_utc=min(known, default=None),
             advice="They may depend on something that its checks do not test.",
+            is_predicate=True,
+            is_unconfirmed=True,
         )
-
-
-# -- headline -----------------------------------------------------------------------------------
-
-
-def headline(problems: Sequence[Problem]) -> str:
-    """Summarize the result of `arrange_problems` in one sentence; empty without problems."""
-    if not problems:
-        return ""
-    first = problems[0]
-    if first.severity is Severity.MAINTENANCE:
-        return _in_maintenance(problems)
-    if first.is_listed_first:
-        # The other problems may not be real.
-        return _describe(first)
-    same = [
-        first,
-        *takewhile(lambda problem: problem.repeats and problem.under is None, problems[1:]),
-    ]
-    text = _describe_first(problems, same)
-    outages = (
-        problem
-        for problem in problems
-        if problem.severity is Severity.OUTAGE and problem.under is None
-    )
-    if others := [*islice(outages, len(same) if first.severity is Severity.OUTAGE else 0, None)]:
-        names = _names(others, services="other services")
-        text += f"; {names} {'is' if len(others) == 1 else 'are'} down too"
-    return text
-
-
-def _describe_first(problems: Sequence[Problem], same: Sequence[Problem]) -> str:
-    """Return the headline's main clause, which describes the first of `problems`.
-
-    `same` holds that problem and those listed with it for the same reason. If they are several
-    services, describe them together. Otherwise also name the services that the first problem
-    affects.
-    """
-    first = problems[0]
-    group = [first]
-    for problem in problems[1:]:
-        if problem.under is None:
-            break
-        if problem.subject is Subject.SERVICE:
-            group.append(problem)
-    if len(same) > 1 and first.severity is Severity.OUTAGE and first.subject is Subject.SERVICE:
-        return f"{_names(same)} are down{_shared_cause(same)}"
-    if len(same) > 1 and first.subject is Subject.SERVICE:
-        return f"{_names(same)} {_STATES[first.severity]}{_shared_cause(same)}"
-    text = _describe(first)
-    down = [problem for problem in group[1:] if problem.severity is Severity.OUTAGE]
-    if len(group) == 1 or first.text.startswith(_IS_BLAMED):
-        return text
-    if first.severity is Severity.FLAPPING:
-        return f"{text}, affecting {_names(group[1:])}"
-    if not down:
-        return f"{text}, affecting {_names(group[1:])}"
-    if first.subject is Subject.SERVICE:
-        return f"{text}, taking down {_names(down)}"
-    root, *others = down
-    if others and all(problem.under == root.ref for problem in others):
-        return f"{text}: {root.name} is down, taking down {_names(others)}"
-    return f"{text}, taking down {_names(down)}"
-
-
-def _shared_cause(same: Sequence[Problem]) -> str:
-    """Return a headline suffix that states the cause shared by the service problems in `same`."""
-    cause = same[0].causes[0]
-    if cause.text == NO_REASON:
-        return ": their checks give no reason"
-    texts = {problem.causes[0].text for problem in same}
-    if len({(normalize_cause(text), addresses_in(text)) for text in texts}) == 1:
-        return f": {cause.text}"
-    return f": their checks report {cause.peers[0]}" if cause.peers else " with similar errors"
-
-
-def _describe(problem: Problem) -> str:
-    """Describe a problem in one clause, without its causes."""
-    name, text = problem.name, problem.text
-    if problem.subject is Subject.SERVICE:
-        if problem.severity is Severity.OUTAGE and text.split(" ")[0] not in _VERBS:
-            return f"{name} is down"
-        if problem.severity is Severity.WITHDRAWN and text.split(" ")[0] not in _VERBS:
-            return f"{name} is in maintenance, but is still looked up"
-        if text.startswith(_ONLY):
-            return f"{name} {text.removeprefix(_ONLY)}"
-        if _SOME in text:
-            return text.replace(_SOME, f"{_SOME}of {name} ", 1)
-    if problem.subject is Subject.STORE:
-        text, *_ = text.split(": ")
-        return f"The store {text}" if text.split(" ")[0] in _VERBS else text
-    return _with_subject(problem)
-
-
-def _with_subject(problem: Problem) -> str:
-    """Join a problem's subject and text into a sentence."""
-    label, text = subject_label(problem.subject, problem.name), problem.text
-    starts_with_verb = text.split(" ", 1)[0] in _VERBS
-    if not label and not starts_with_verb:
-        return text[:1].upper() + text[1:]
-    label, separator = label or HIDDEN, " " if starts_with_verb else ": "
-    if not problem.name or not label.startswith(problem.name):
-        label = label[:1].upper() + label[1:]
-    return f"{label}{separator}{text}"
-
-
-def _in_maintenance(problems: Sequence[Problem]) -> str:
-    # An agent that lists an idle Kubernetes Service is not in maintenance itself.
-    named = [one for one in problems if one.under is None and one.subject is not Subject.AGENT]
-    return f"All is well, with {_names(named)} in maintenance" if named else "All is well"
-
-
-def _names(problems: Sequence[Problem], services: str = "services") -> str:
-    names = list(
-        dict.fromkeys(problem.name or subject_label(problem.subject, "") for problem in problems)
-    )
-    if len(names) <= _NAMES_MAX:
-        return " and ".join(names)
-    return f"{len(names)} {services if _are_services(problems) else 'others'}"
-
-
-def _are_services(problems: Sequence[Problem]) -> bool:
-    return all(problem.subject is Subject.SERVICE for problem in problems)

@@ -85,7 +85,7 @@ def access_problems(facts: AclFacts, result_filter: ResultFilter, name: str) -> 
         )
     if ids := facts.invalidated_join_tokens:
         yield _ACCESS.warning(
-            "join tokens that the rotation of the CA has invalidated: "
+            "join tokens that no longer work, because they were created for a different CA: "
             + format_names(ids if result_filter.may_read(Resource.ACL) else (), count=len(ids)),
             "Give hosts that still use them new tokens, then run `svcmesh join-token revoke ID`.",
         )

@@ -50,6 +50,7 @@ def agent_problems(facts: AgentFacts, name: str) -> Iterator[Problem]:
         yield agent.warning(
             "keeps falling behind (event loop lag)",
             "Its host may be short of CPU or memory.",
+            is_predicate=True,
         )
     if abs(facts.clock_drift_s) > CLOCK_DRIFT_S_MAX:
         ahead = "ahead of" if facts.clock_drift_s > 0 else "behind"
@@ -61,6 +62,7 @@ def agent_problems(facts: AgentFacts, name: str) -> Iterator[Problem]:
         yield agent.warning(
             "keeps missing gossip probe acks, or being suspected by other agents",
             "Run `svcmesh doctor` on its host to test the network path to each agent.",
+            is_predicate=True,
         )
 
 

@@ -60,7 +60,7 @@ def as_backups(problem: Problem) -> Problem:
     """
     if problem.subject is not Subject.SERVICE or problem.name != SERVICE:
         return problem
-    if problem.severity in (Severity.WITHDRAWN, Severity.MAINTENANCE):
+    if problem.is_planned:
         return replace(problem, severity=Severity.MAINTENANCE, subject=Subject.BACKUPS, name="")
     return replace(
         problem,
@@ -68,6 +68,8 @@ def as_backups(problem: Problem) -> Problem:
         subject=Subject.BACKUPS,
         name="",
         text="are not being saved",
+        is_predicate=True,
+        summary="",
         advice=(
             f"Check `journalctl -u {SERVICE}` on that host. If the snapshot agent was retired, run "
             f"`svcmesh services deregister -id={SERVICE}` there."

@@ -89,4 +89,5 @@ def port_problems(
             "Clients connect to the advertised port. Verify it in the service's registration.",
             causes=tuple(causes[:CAUSES_MAX]),
             more_causes=len(causes[CAUSES_MAX:]),
+            is_predicate=True,
         )

@@ -37,4 +37,5 @@ def disagreements(peers: Iterable[PeerReport], *, now_utc: float) -> Iterator[Pr
             since_utc=round(now_utc - peer.since_s),
             causes=tuple(causes[:CAUSES_MAX]),
             more_causes=max(0, len(causes) - CAUSES_MAX),
+            is_predicate=True,
         )

@@ -15,6 +15,7 @@ def datacenter_problems(datacenters: Sequence[DcHealth]) -> Iterator[Problem]:
                 "has no leader",
                 "Its keys, sessions and locks are unavailable. To find the cause, run "
                 "`svcmesh doctor` on one of its servers.",
+                is_predicate=True,
             )
         if not datacenter.servers or not datacenter.is_lost:
             continue
@@ -26,4 +27,5 @@ def datacenter_problems(datacenters: Sequence[DcHealth]) -> Iterator[Problem]:
             "Check its servers, and ports 8300 and 8302 between the datacenters.",
             since_utc=datacenter.failed_utc,
             causes=(Cause(datacenter.why or silent),),
+            is_predicate=True,
         )

@@ -74,4 +74,5 @@ def definition_problems(
             "Correct the definition, and register it again.",
             causes=tuple(causes[:CAUSES_MAX]),
             more_causes=len(causes[CAUSES_MAX:]),
+            is_predicate=True,
         )

@@ -146,10 +146,14 @@ def reported_disk_problems(disks: Mapping[str, str], own_name: str) -> Iterator[
             continue  # `host_problems` has the details.
         agent = ProblemSource(Subject.AGENT, name)
         if code == DiskCode.LOW:
-            yield agent.warning("has little free space on the disk of its data_dir", _LOW_ADVICE)
+            yield agent.warning(
+                "has little free space on the disk of its data_dir", _LOW_ADVICE, is_predicate=True
+            )
         else:
             reason = "is full" if code == DiskCode.FULL else "is read-only or failing"
-            yield agent.degraded(f"cannot write its data_dir: the disk {reason}", _FAILING_ADVICE)
+            yield agent.degraded(
+                f"cannot write its data_dir: the disk {reason}", _FAILING_ADVICE, is_predicate=True
+            )
 
 
 def host_problems(facts: HostFacts, name: str) -> Iterator[Problem]:
@@ -182,9 +186,11 @@ def host_problems(facts: HostFacts, name: str) -> Iterator[Problem]:
         yield agent.warning(
             f"has {facts.files_open} of at most {facts.files_max} files open (one per connection)",
             advice,
+            is_predicate=True,
         )
     elif facts.files_max < DESCRIPTORS_MIN and not IS_WINDOWS:  # There, the limit is fixed.
         yield agent.warning(
             f"may open only {facts.files_max} files, and each blocking query's connection uses one",
             advice,
+            is_predicate=True,
         )

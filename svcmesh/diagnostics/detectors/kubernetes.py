@@ -28,4 +28,5 @@ def kubernetes_problems(
             yield ProblemSource(Subject.AGENT, node).warning(
                 "has a problem publishing Kubernetes Services",
                 "Run `svcmesh doctor` against that agent, or see its log, for the reason.",
+                is_predicate=True,
             )

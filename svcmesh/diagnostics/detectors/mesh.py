@@ -47,6 +47,7 @@ def mesh_problems(
         yield store.degraded(
             f"has a service mesh CA that cannot sign certificates: {facts.signing_problem}",
             NEW_SIGNER,
+            is_predicate=True,
         )
     # Replication immediately replaces an intermediate CA that was imported from Consul. If one is
     # still in use, replication has not run.
@@ -57,6 +58,7 @@ def mesh_problems(
             "intermediate CA from Consul that expires on "
             f"{datetime.fromtimestamp(ends, UTC):%Y-%m-%d}",
             NEW_SIGNER,
+            is_predicate=True,
         )
     for service, expires_s_utc in facts.overdue:
         if not result_filter.may_read(Resource.SERVICE, service):
@@ -67,17 +69,22 @@ def mesh_problems(
             f"has not renewed the leaf certificate of service {service}: its connections fail "
             f"after {expires:%Y-%m-%d %H:%M} UTC",
             "Any server can sign a new certificate. Check this agent's log for the error.",
+            is_predicate=True,
         )
     if facts.root_expires_s_utc and facts.root_expires_s_utc - now_utc < ROOT_DAYS * 86400:
         expires = datetime.fromtimestamp(facts.root_expires_s_utc, UTC)
         yield store.warning(
             f"has a service mesh root certificate that expires on {expires:%Y-%m-%d}",
             "This root was imported. Replace it with `svcmesh connect ca set-config`.",
+            is_predicate=True,
         )
     if facts.age_s > STALE_S:
-        yield agent.warning("is using stale intentions: no server has confirmed them recently")
+        yield agent.warning(
+            "is using stale intentions: no server has confirmed them recently", is_predicate=True
+        )
     if facts.is_open:
         yield ProblemSource(Subject.ACCESS).warning(
             "is disabled: any client of an agent can get a certificate for any service",
             "Enable ACLs, or let only trusted hosts reach the HTTP API.",
+            is_predicate=True,
         )

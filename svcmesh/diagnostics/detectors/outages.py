@@ -53,7 +53,9 @@ def with_unanswered(
             instance = "instance in service" if one.is_withdrawn else "healthy instance"
             text = f"has no {instance} for {what}, which is still looked up"
             source = ProblemSource(Subject.SERVICE, one.service)
-            found.append(source.problem(severity, text, _CLIENTS, since_utc=since_utc))
+            found.append(
+                source.problem(severity, text, _CLIENTS, since_utc=since_utc, is_predicate=True)
+            )
     return found
 
 
@@ -71,4 +73,5 @@ def _vanished(service: str, severity: Severity, departures: Sequence[Change]) ->
             )
             for one in departures[:CAUSES_MAX]
         ),
+        is_predicate=True,
     )

@@ -71,4 +71,5 @@ def contact_problems(
             f"{_ADVICE.get(reason, _TLS)} "
             f"{_IMPACT if is_store_authoritative else _IMPACT_BEFORE_CUTOVER}",
             causes=causes,
+            is_predicate=is_one,
         )

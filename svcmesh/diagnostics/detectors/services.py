@@ -6,7 +6,16 @@ one continuous problem. A sidecar is reported only if the instance that it serve
 Maintenance takes precedence over every other check. This module does no I/O.
 """
 
-from collections.abc import Callable, Collection, Container, Generator, Iterable, Mapping, Sequence
+from collections.abc import (
+    Callable,
+    Collection,
+    Container,
+    Generator,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from itertools import chain
 from typing import Final
 
@@ -15,7 +24,7 @@ from msgspec.structs import replace
 
 from dnsserver.directory import SERVER_SERVICE
 from svcmesh.acl.result_filter import ResultFilter
-from svcmesh.catalog.records import CheckRecord, HealthStatus, NodeId, is_maintenance
+from svcmesh.catalog.records import CheckRecord, HealthStatus, NodeId, NodeRecord, is_maintenance
 from svcmesh.catalog.view.change_log import Change, ChangeLog
 from svcmesh.catalog.view.flapping import Flaps
 from svcmesh.catalog.view.health import is_served
@@ -23,7 +32,7 @@ from svcmesh.catalog.view.maintenance import is_in_maintenance, is_planned, main
 from svcmesh.catalog.view.rows import SERF_CHECK_ID, CheckRow, NodeRow, ServiceRow
 from svcmesh.catalog.view.sidecars import served_instances
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.diagnostics.failure_cause import FailureCause
+from svcmesh.diagnostics.failure_cause import ANNOUNCED_STOP, FailureCause
 from svcmesh.diagnostics.problems import Cause, Problem, Ref, Severity, Subject
 from svcmesh.diagnostics.references import addresses_in, services_named
 from svcmesh.lib.golang.formats import join_host_port
@@ -39,7 +48,6 @@ STEP: Final = 50
 SCAN_STEP: Final = 500
 """Number of checks to scan before yielding to the event loop."""
 SILENT: Final = "does not answer"
-NO_AGENT: Final = "has no running agent"
 NO_REASON: Final = "its check gives no reason"
 
 
@@ -195,6 +203,11 @@ class CatalogProblems:
             for check in (*self._node_checks.get(node, ()), *self._flapping_nodes.get(node, ()))
         ]
 
+    def members(self) -> Iterator[NodeRecord]:
+        """Iterate over the nodes that have an agent, and that the caller can read."""
+        nodes = filter(self._result_filter.nodes, [*self._view.nodes()])
+        yield from (node.body for node in nodes if node.is_own and node.is_shown)
+
     def _service(self, key: str, rows: list[ServiceRow]) -> Generator[None, None, list[Problem]]:
         total = len(list(filter(self._result_filter.instances, self._view.service_rows(key))))
         planned = dict.fromkeys(filter(is_in_maintenance, rows))
@@ -207,34 +220,42 @@ class CatalogProblems:
             is_out = out + len(planned) == total
             severity = Severity.DEGRADED if out else Severity.FLAPPING
             severity = Severity.OUTAGE if is_out else severity
-            text = _describe_unavailable(out, len(rows) - out, total) + _common_host(rows)
-            if planned:
-                text += f", {len(planned)} in maintenance"
+            count, state = _describe_unavailable(out, len(rows) - out)
+            suffix = f", {len(planned)} in maintenance" if planned else ""
         elif is_all or any(map(self._has_own_problem, planned)):
             rows, is_out, severity = [*planned], is_all, Severity.MAINTENANCE
-            text = _describe_maintenance(len(rows), total) + _common_host(rows)
+            count, state, suffix = len(rows), "in maintenance", ""
         else:
             return []
+        name = rows[0].record.name
+        predicate = f"{'is' if count == 1 else 'are'} {state}{_common_host(rows)}{suffix}"
+        instances = _describe_instances(count, total)
         checks = [(check, row) for row in rows for check in self._excluding_checks(row)]
         reasons = yield from self._reasons(checks)
         problem = Problem(
             severity,
             Subject.SERVICE,
-            rows[0].record.name,
-            text,
+            name,
+            f"{instances} {predicate}",
             # An outage starts when the last instance fails, any other problem with the first.
             since_utc=reasons.last_utc if is_out else reasons.began_utc,
             causes=reasons.causes,
             more_causes=reasons.more,
             about=_about(rows),
-            blames=self._blamed(reasons.causes, rows),
+            blames=self._blamed(reasons.causes, rows, is_out=is_out),
             changes=self._changes(checks),
             flapping=self._flapping_instances(checks),
+            summary=f"{instances} of {name} {predicate}" if total > 1 else f"{name} {predicate}",
+            instance_count=len(rows),
         )
         return [problem]
 
     def _has_own_problem(self, row: ServiceRow) -> bool:
         return row in self._instance_checks or row in self._flapping_rows
+
+    def _is_lost_with_node(self, row: ServiceRow) -> bool:
+        checks = self._node_checks.get(row.node, ())
+        return any(map(is_serf_check, checks)) and not self._has_own_problem(row)
 
     def _excluding_checks(self, row: ServiceRow) -> Sequence[CheckRow]:
         """Return the checks that exclude an instance from DNS, constantly or intermittently."""
@@ -245,15 +266,24 @@ class CatalogProblems:
             or self._flapping_nodes[row.node]
         )
 
-    def _blamed(self, causes: Sequence[Cause], rows: Sequence[ServiceRow]) -> tuple[Ref, ...]:
+    def _blamed(
+        self, causes: Sequence[Cause], rows: Sequence[ServiceRow], *, is_out: bool
+    ) -> tuple[Ref, ...]:
         """Return the likely root causes of the problem of a service's unavailable instances `rows`.
 
         If they are all on one node and none of their own checks excludes them, return that node.
+        Return the failed nodes if they explain all of an outage, or half of a lesser problem.
         Otherwise return the other services that the most frequent causes mention.
         """
         nodes = {row.node for row in rows}
         if len(nodes) == 1 and not any(map(self._has_own_problem, rows)):
             return (Ref(Subject.NODE, next(iter(nodes)).key),)
+        lost = [row.node for row in rows if self._is_lost_with_node(row)]
+        if len(lost) == len(rows) or (not is_out and 2 * len(lost) >= len(rows)):
+            # `causes` starts with the latest failure.
+            latest = [cause.node.lower() for cause in causes if cause.is_node_failure]
+            keys = dict.fromkeys([*latest, *(node.key for node in lost)])
+            return tuple(Ref(Subject.NODE, key) for key in keys)
         most = causes[0].count
         names = dict.fromkeys(
             name for cause in causes if cause.count == most for name in cause.names
@@ -264,16 +294,21 @@ class CatalogProblems:
         steady = self._node_checks.get(node, [])
         checks = steady or self._flapping_nodes[node]
         text, advice, severity = "is not healthy", "", Severity.DEGRADED
-        has_failed = any(map(is_serf_check, checks))
+        has_failed, is_host_up = any(map(is_serf_check, steady)), None
         # A stopped server weakens the quorum, even if that is planned.
         if maintenance_checks(node) and not (has_failed and SERVER_SERVICE in node.services):
             text, severity = "is in maintenance", Severity.MAINTENANCE
         elif has_failed:
             verdict = self._verdict(node.name, self._result_filter)
-            text, advice = NO_AGENT if verdict.is_host_up else SILENT, verdict.advice
+            is_host_up, advice = verdict.is_host_up, verdict.advice
+            text = "has no running agent" if is_host_up else SILENT
+            # After an orderly shutdown, as for a reboot, no instance is left to be missed.
+            if verdict is ANNOUNCED_STOP and not node.services:
+                severity = Severity.WARNING
         if not steady:
             severity, text = Severity.FLAPPING, "is flapping"
-        rows = filter(self._result_filter.instances, node.services.values())
+        visible = filter(self._result_filter.instances, node.services.values())
+        rows = [row for row in visible if not self._is_folded(row)]
         failing = [(check, None) for check in checks]
         reasons = yield from self._reasons(failing)
         return Problem(
@@ -284,9 +319,12 @@ class CatalogProblems:
             since_utc=reasons.began_utc,
             causes=reasons.causes,
             more_causes=reasons.more,
-            services=tuple(sorted({row.record.name for row in rows if not self._is_folded(row)})),
+            services=tuple(sorted({row.record.name for row in rows})),
             advice=advice,
             changes=self._changes(failing),
+            is_predicate=True,
+            instance_count=len(rows),
+            is_host_up=is_host_up,
         )
 
     def _warnings(self) -> Generator[None, None, list[Problem]]:
@@ -310,18 +348,21 @@ class CatalogProblems:
         rows = {row: None for _, row in checks if row is not None}
         is_steady = any(check not in self._flaps for check, _ in checks)
         total = len(list(filter(self._result_filter.instances, self._view.service_rows(name))))
-        prefix = f"{len(rows)} of {total} instances " if rows and total > 1 else ""
+        some = f"{len(rows)} of {total} instances" if rows and total > 1 else ""
         verb = "have warnings" if len(rows) > 1 else "has a warning"
-        text = f"{prefix}{verb}{'' if is_steady else ' intermittently'}{_common_host(rows)}"
+        text = f"{verb}{'' if is_steady else ' intermittently'}{_common_host(rows)}"
         reasons = yield from self._reasons(checks)
         return Problem(
             Severity.WARNING if is_steady else Severity.FLAPPING,
             subject,
             name,
-            text,
+            f"{some} {text}".lstrip(),
             since_utc=reasons.began_utc,
             causes=reasons.causes,
             more_causes=reasons.more,
+            is_predicate=not some,
+            summary=some and f"{some} of {name} {text}",
+            instance_count=len(rows),
             about=_about(list(rows)),
             changes=self._changes(checks),
             flapping=self._flapping_instances(checks),
@@ -341,12 +382,15 @@ class CatalogProblems:
         """Group the checks by cause, yielding to the event loop every `STEP` checks."""
         groups: dict[tuple[str, str], list[tuple[Cause, CheckRow]]] = {}
         known: list[float] = []
+        are_nodes_many = sum(is_serf_check(check) for check, _ in checks) > CAUSES_MAX
         for number, (check, row) in enumerate(checks, 1):
             if number % STEP == 0:
                 yield
             cause = self._cause(check, row)
-            # Do not merge the causes of failed nodes, so that each node is listed by name.
-            node = cause.node if cause.text.startswith(SILENT) else ""
+            # A few failed nodes are listed by name. Many would push out all other causes.
+            node = cause.node if cause.is_node_failure and not are_nodes_many else ""
+            if cause.is_node_failure and are_nodes_many:
+                cause = replace(cause, text="the host has failed")
             groups.setdefault((node, normalize_cause(cause.text)), []).append((cause, check))
             if cause.since_utc is not None:
                 known.append(cause.since_utc)
@@ -389,7 +433,7 @@ class CatalogProblems:
 
     def _cause(self, check: CheckRow, row: ServiceRow | None) -> Cause:
         record, node = check.record, check.node
-        flaps = self._flaps.get(check)
+        flaps, has_reason = self._flaps.get(check), True
         if is_serf_check(check) and flaps is not None:
             text = "fails and recovers repeatedly" if row is None else "is flapping"
         elif is_serf_check(check):
@@ -403,7 +447,8 @@ class CatalogProblems:
             # Use the last failure's output for a flapping check, which may be passing right now.
             is_passing = record.status == HealthStatus.PASSING
             output = flaps.text if flaps is not None and is_passing else record.output
-            text = summarize_output(output) or NO_REASON
+            text = summarize_output(output)
+            text, has_reason = text or NO_REASON, bool(text)
         latest = next(self._log.of(node.owner, record.id), None)
         return Cause(
             text,
@@ -412,6 +457,8 @@ class CatalogProblems:
             service_id="" if row is None else row.record.id,
             check=record.name,
             since_utc=known_since(record, latest) if flaps is None else flaps.since_utc,
+            has_reason=has_reason,
+            is_node_failure=is_serf_check(check) and flaps is None,
         )
 
 
@@ -436,26 +483,18 @@ def _add_check(
         by_node.setdefault(check.node, []).append(check)
 
 
-def _describe_unavailable(out: int, flapping: int, total: int) -> str:
-    """Describe how many of `total` instances are unavailable and how many are flapping."""
-    if out == total or flapping == total:
-        state = ("is down", "are down") if out else ("is flapping", "are flapping")
-        if total == 1:
-            return f"its only instance {state[0]}"
-        return f"{'both' if total == 2 else f'all {total}'} instances {state[1]}"
-    flaps = "is flapping" if flapping == 1 else "are flapping"
+def _describe_unavailable(out: int, flapping: int) -> tuple[int, str]:
+    """Return how many instances are down, or else flapping, and the words for their state."""
     if not out:
-        return f"{flapping} of {total} instances {flaps}"
-    more = f", {flapping} more {flaps}" if flapping else ""
-    return f"{out} of {total} instances {'is' if out == 1 else 'are'} down{more}"
+        return flapping, "flapping"
+    more = f", {flapping} more {'is' if flapping == 1 else 'are'} flapping" if flapping else ""
+    return out, f"down{more}"
 
 
-def _describe_maintenance(count: int, total: int) -> str:
+def _describe_instances(count: int, total: int) -> str:
     if count < total:
-        return f"{count} of {total} instances {'is' if count == 1 else 'are'} in maintenance"
-    if total == 1:
-        return "its only instance is in maintenance"
-    return f"{'both' if total == 2 else f'all {total}'} instances are in maintenance"
+        return f"{count} of {total} instances"
+    return {1: "its only instance", 2: "both instances"}.get(total, f"all {total} instances")
 
 
 def _common_host(rows: Collection[ServiceRow]) -> str:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
-from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Severity, Subject
+from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Ref, Severity, Subject
 from svcmesh.diagnostics.redaction import redact_node, redact_nodes
 from svcmesh.store.server.mismatch_monitor import bootstrap_problem
 from svcmesh.store.server.no_leader import SEE_LOGS, NoLeaderDiagnosis
@@ -66,32 +66,39 @@ class StoreFacts(Struct, frozen=True):
 def store_problems(
     facts: StoreFacts, result_filter: ResultFilter, failures: Callable[[Iterable[str]], list[Cause]]
 ) -> Iterator[Problem]:
-    """Yield the Raft cluster's problems. `failures` returns the causes of node failures."""
+    """Yield the Raft cluster's problems. `failures` returns the causes of node failures.
+
+    Each problem blames the agents of the servers that it involves.
+    """
     if facts.consul_outage is not None:
         yield _consul_outage_problem(facts.consul_outage, result_filter)
     if not facts.servers:
         return
     # The store's messages contain server names and are not redacted for each caller.
     sees_all_servers = all(result_filter.node(server.name) for server in facts.servers)
+    servers = tuple(Ref(Subject.AGENT, server.name.lower()) for server in facts.servers)
     if not facts.has_leader:
         problem = _leaderless(facts, result_filter, failures, sees_all_servers=sees_all_servers)
         problem = _with_known_repairs(problem, facts, result_filter)
         if not facts.is_required:
-            problem = replace(problem, severity=Severity.WARNING, text=CUTOVER_BLOCKED)
+            problem = replace(problem, severity=Severity.WARNING, text=CUTOVER_BLOCKED, summary="")
         elif not facts.is_authoritative:
             problem = replace(
                 problem, text=CUTOVER_INTERRUPTED, advice=f"{problem.advice} {ROLLBACK_ADVICE}"
             )
-        yield problem
+        yield replace(problem, blames=servers)
         return
     for text in facts.messages if sees_all_servers else ():
-        yield _STORE.degraded("has missing servers", causes=(Cause(text),))
+        yield _STORE.degraded(
+            "has missing servers", causes=(Cause(text),), is_predicate=True, blames=servers
+        )
     for name, error in facts.unreachable_servers.items():
         yield _STORE.degraded(
             f"this agent cannot reach {redact_node(name, result_filter)}, which is alive",
             "Its port 8300 (ports.server) must be open to this agent, and each must accept the "
             "other's certificate. This agent depends on the other servers to use the store.",
             causes=(Cause(error),) if result_filter.node(name) else (),
+            blames=(Ref(Subject.AGENT, name.lower()),),
         )
 
 
@@ -107,6 +114,8 @@ def _consul_outage_problem(outage: ConsulOutage, result_filter: ResultFilter) ->
         Severity.OUTAGE,
         "is on Consul servers that have no leader: keys, sessions and locks are unavailable",
         f"Restart Consul {where}, and check its log for why it stopped.{undo}",
+        summary="The Consul servers have no leader",
+        is_predicate=True,
     )
 
 
@@ -126,10 +135,13 @@ def _leaderless(
             "is unreachable from this agent: keys, sessions and locks are unavailable here",
             diagnosis.advice,
             causes=seen,
+            summary="This agent cannot reach the leader",
+            is_predicate=True,
         )
     failed = [server.name for server in facts.servers if server.presence is ServerLiveness.FAILED]
     causes = failures(failed)
     known = [cause.since_utc for cause in causes if cause.since_utc is not None]
+    because = f", because {redact_nodes(failed, result_filter)} failed" if failed else ""
     waits_for = bootstrap_problem(facts.servers) if sees_all_servers else None
     return _STORE.problem(
         Severity.OUTAGE,
@@ -140,6 +152,8 @@ def _leaderless(
         ),
         since_utc=max(known, default=None),
         causes=(*seen, *causes),
+        summary=f"The servers have no leader{because}",
+        is_predicate=True,
     )
 
 

@@ -165,8 +165,8 @@ async def _query(entries: Sequence[_Entry], store: StoreEdits) -> None:
 def changed_first(problems: Sequence[Preceded]) -> list[Preceded]:
     """Move problems with a preceding change ahead of their neighbors that have none.
 
-    Only adjacent problems of equal severity and subject are reordered, and only if they are not
-    linked to other problems by `under` or `repeats`.
+    Only adjacent problems of equal severity, subject and size are reordered, and only if they are
+    not linked to other problems by `under` or `repeats`.
     """
     is_attached = [problem.under is not None or problem.repeats for problem, _ in problems] + [
         False
@@ -175,7 +175,8 @@ def changed_first(problems: Sequence[Preceded]) -> list[Preceded]:
     def run_of(position: int) -> object:
         problem, _ = problems[position]
         is_standalone = not (is_attached[position] or is_attached[position + 1])
-        return (problem.severity, problem.subject) if is_standalone else position
+        rank = problem.severity, problem.subject, problem.instance_count
+        return rank if is_standalone else position
 
     return [
         problems[position]

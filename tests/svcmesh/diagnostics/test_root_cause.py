@@ -4,11 +4,15 @@ import pytest
 from msgspec.structs import replace
 
 from svcmesh.diagnostics.detectors.services import NO_REASON
+from svcmesh.diagnostics.headline import headline
 from svcmesh.diagnostics.problems import Cause, Problem, Ref, Severity, Subject
-from svcmesh.diagnostics.root_cause import arrange_problems, causal_chain, headline
+from svcmesh.diagnostics.root_cause import arrange_problems, causal_chain
 from svcmesh.store.state.steps import run_to_completion
 
 DB, WEB = Ref(Subject.SERVICE, "db"), Ref(Subject.SERVICE, "web")
+CUT_OFF = Problem(
+    Severity.DEGRADED, Subject.AGENT, "n1", "is cut off from the servers", is_predicate=True
+)
 
 
 def arranged(problems: list[Problem]) -> list[Problem]:
@@ -24,7 +28,9 @@ def service(
 
 
 def node(name: str, *services: str, severity: Severity = Severity.DEGRADED) -> Problem:
-    return Problem(severity, Subject.NODE, name, "does not answer", services=services)
+    return Problem(
+        severity, Subject.NODE, name, "does not answer", services=services, is_predicate=True
+    )
 
 
 def names(*problems: Problem) -> list[str]:
@@ -86,21 +92,23 @@ def test_passing_service_blamed_by_several_others_is_reported() -> None:
             "n2 does not answer: db is down, taking down web",
         ),
         (
-            [Problem(Severity.OUTAGE, Subject.STORE, "", "has no leader: keys cannot be used")],
-            "The store has no leader",
+            [service("db"), Problem(Severity.OUTAGE, Subject.STORE, "", "", summary="No leader")],
+            "No leader; db is down too",
         ),
         (
             [
-                Problem(Severity.DEGRADED, Subject.AGENT, "n1", "is cut off from the servers"),
+                CUT_OFF,
                 Problem(
                     Severity.OUTAGE, Subject.STORE, "", "fails", blames=(Ref(Subject.AGENT, "n1"),)
                 ),
             ],
             "n1 is cut off from the servers",
         ),
+        ([replace(CUT_OFF, text="lost its servers")], "n1 lost its servers"),
+        ([replace(CUT_OFF, text="is_x is unset", is_predicate=False)], "n1: is_x is unset"),
         (
-            [Problem(Severity.DEGRADED, Subject.SERVICE, "web", "1 of 4 instances is down")],
-            "1 of 4 instances of web is down",
+            [node("n1", severity=Severity.MAINTENANCE), service("db", Ref(Subject.NODE, "n1"))],
+            "n1 does not answer, taking down db",
         ),
         (
             [Problem(Severity.WARNING, Subject.AGENT, "n1", "its clock is 5 s ahead")],
@@ -126,13 +134,13 @@ def test_causal_chain_starts_with_the_root_cause() -> None:
 
 
 def test_headline_hides_unreadable_node() -> None:
-    hidden = Problem(Severity.DEGRADED, Subject.AGENT, "", "is cut off from the servers")
+    hidden = replace(CUT_OFF, name="")
     assert headline([hidden]) == "A node hidden by ACLs is cut off from the servers"
 
 
 def test_services_with_equal_causes_are_adjacent_and_share_the_headline() -> None:
     def failing(name: str, text: str, at: float) -> Problem:
-        return replace(service(name, at=at), causes=(Cause(text),))
+        return replace(service(name, at=at), causes=(Cause(text, has_reason=text != NO_REASON),))
 
     refused = "db.example.com:5432: refused after {} ms"
     found = arranged(

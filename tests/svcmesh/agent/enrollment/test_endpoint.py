@@ -120,7 +120,7 @@ async def test_rotating_the_ca_invalidates_join_tokens(tmp_path: Path) -> None:
         listed = await server.http("GET", "/v1/acl/join-tokens")
         assert [one["Invalidated"] for one in listed] == [True, False]
         overview = await server.http("GET", "/v1/agent/overview")
-        assert f"has invalidated: {token.id}'" in str(overview)
+        assert f"for a different CA: {token.id}'" in str(overview)
 
 
 async def test_insecure_server_names_what_is_missing(tmp_path: Path) -> None:

@@ -10,8 +10,9 @@ from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.cluster.lan.joining import JoinFailure
 from svcmesh.diagnostics.detectors.pool import DuplicateName, JoinFacts, PoolFacts, pool_problems
+from svcmesh.diagnostics.headline import headline
 from svcmesh.diagnostics.problems import Problem, Severity, Subject, format_problem
-from svcmesh.diagnostics.root_cause import arrange_problems, headline
+from svcmesh.diagnostics.root_cause import arrange_problems
 from svcmesh.store.state.steps import run_to_completion
 
 REFUSED = JoinFacts("the cluster", "10.0.0.1: refused", 100.0)

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from svcmesh.diagnostics.detectors.failures import failure_problems
-from svcmesh.diagnostics.root_cause import headline
+from svcmesh.diagnostics.headline import headline
 from svcmesh.integrations.kubernetes import publisher
 from tests.svcmesh.integrations.kubernetes.objects import endpoint_slice, node, pod, service
 from tests.svcmesh.integrations.kubernetes.test_publisher import WEB, pods, problem

@@ -1,0 +1,143 @@
+"""Summarizes the problems in one line, which starts with the cause of the worst. No I/O."""
+
+from collections.abc import Iterator, Sequence
+from itertools import takewhile
+from typing import Final
+
+from svcmesh.diagnostics.failed_nodes import describe_failures
+from svcmesh.diagnostics.problems import Problem, Severity, Subject, subject_label
+from svcmesh.diagnostics.redaction import HIDDEN
+from svcmesh.diagnostics.references import addresses_in
+from svcmesh.services.checks.output_summary import normalize_cause
+
+_NAMES_MAX: Final = 3
+_STATES: Final = {
+    Severity.OUTAGE: "are down",
+    Severity.DEGRADED: "are degraded",
+    Severity.FLAPPING: "are flapping",
+    Severity.WARNING: "have warnings",
+    Severity.WITHDRAWN: "are withdrawn, but still looked up",
+}
+
+
+def headline(problems: Sequence[Problem]) -> str:
+    """Summarize the result of `arrange_problems` in one sentence; empty without problems."""
+    if not problems:
+        return ""
+    first = problems[0]
+    if first.severity is Severity.MAINTENANCE and all(one.is_planned for one in problems):
+        return _in_maintenance(problems)
+    if first.is_listed_first:
+        # The other problems may not be real.
+        return _describe(first)
+    groups = _leading_groups([*_groups(problems)])
+    causes = [group[0] for group in groups]
+    effects = [one for group in groups for one in group[1:] if one.subject is Subject.SERVICE]
+    text = _describe_together(causes) + _describe_effects(first, effects)
+    covered = {problem.ref for group in groups for problem in group}
+    others = [
+        problem
+        for problem in problems
+        if problem.severity is Severity.OUTAGE or problem.subject is Subject.ZONE
+        if problem.ref not in covered
+    ]
+    if others:
+        verb = "is" if len({*map(_name, others)}) == 1 else "are"
+        text += f"; {_names(others, services='other services')} {verb} down too"
+    return text
+
+
+def _groups(problems: Sequence[Problem]) -> Iterator[Sequence[Problem]]:
+    """Yield each problem that has no cause, together with the problems that it caused."""
+    starts = [at for at, problem in enumerate(problems) if problem.under is None]
+    for start, end in zip(starts, [*starts[1:], len(problems)], strict=True):
+        yield problems[start:end]
+
+
+def _leading_groups(groups: Sequence[Sequence[Problem]]) -> Sequence[Sequence[Problem]]:
+    """Return the first group, and those that the headline describes together with it."""
+    first = groups[0][0]
+    if first.is_host_up is not None:
+        failed = [group for group in groups if group[0].is_host_up is not None]
+        # A node that failed long ago must not seem to have taken down today's services.
+        blamed = {ref for group in failed for effect in group[1:] for ref in effect.blames}
+        if first.ref in blamed:
+            return [group for group in failed if group[0].ref in blamed]
+        return groups[:1] if groups[0][1:] else failed
+    if first.subject is Subject.SERVICE:
+        return [groups[0], *takewhile(lambda group: group[0].repeats, groups[1:])]
+    return groups[:1]
+
+
+def _describe_together(causes: Sequence[Problem]) -> str:
+    first = causes[0]
+    if len(causes) == 1:
+        return _describe(first)
+    if first.subject is Subject.SERVICE:
+        return f"{_names(causes)} {_STATES[first.severity]}{_shared_cause(causes)}"
+    return f"{_names(causes, others='nodes')} {describe_failures(causes)}"
+
+
+def _describe_effects(first: Problem, effects: Sequence[Problem]) -> str:
+    """Return a headline suffix that names the services that `first` affects."""
+    if not effects or first.is_unconfirmed:
+        return ""
+    down = [problem for problem in effects if problem.severity is Severity.OUTAGE]
+    if not down or first.severity is Severity.FLAPPING:
+        return f", affecting {_names(effects)}"
+    root, *others = down
+    is_chain = others and all(problem.under == root.ref for problem in others)
+    if is_chain and first.subject not in (Subject.SERVICE, Subject.ZONE):
+        return f": {root.name} is down, taking down {_names(others)}"
+    return f", taking down {_names(down)}"
+
+
+def _shared_cause(same: Sequence[Problem]) -> str:
+    """Return a headline suffix that states the cause shared by the service problems in `same`."""
+    cause = same[0].causes[0]
+    if not cause.has_reason:
+        return ": their checks give no reason"
+    texts = {problem.causes[0].text for problem in same}
+    if len({(normalize_cause(text), addresses_in(text)) for text in texts}) == 1:
+        return f": {cause.text}"
+    return f": their checks report {cause.peers[0]}" if cause.peers else " with similar errors"
+
+
+def _describe(problem: Problem) -> str:
+    """Describe a problem in one clause, without its causes."""
+    label, text = subject_label(problem.subject, problem.name), problem.text
+    if problem.subject is Subject.SERVICE and not problem.is_predicate:
+        if problem.severity is Severity.OUTAGE:
+            return f"{label} is down"
+        if problem.severity is Severity.WITHDRAWN:
+            return f"{label} is in maintenance, but is still looked up"
+    if problem.summary:
+        return problem.summary
+    if problem.is_predicate:
+        text = f"{label or HIDDEN} {text}"
+    elif label:
+        text = f"{label}: {text}"
+    return text if label and label == problem.name else text[:1].upper() + text[1:]
+
+
+def _in_maintenance(problems: Sequence[Problem]) -> str:
+    # An agent that lists an idle Kubernetes Service is not in maintenance itself.
+    named = [one for one in problems if one.under is None and one.subject is not Subject.AGENT]
+    return f"All is well, with {_names(named)} in maintenance" if named else "All is well"
+
+
+def _name(problem: Problem) -> str:
+    needs_label = problem.subject is Subject.ZONE or not problem.name
+    return subject_label(problem.subject, problem.name) if needs_label else problem.name
+
+
+def _names(problems: Sequence[Problem], services: str = "services", others: str = "others") -> str:
+    """List the subjects of `problems`. If there are many, count the services, or everything."""
+    subjects = {_name(problem): problem.subject for problem in problems}
+    names = [*subjects]
+    if len(names) > _NAMES_MAX:
+        names = [name for name, subject in subjects.items() if subject is not Subject.SERVICE]
+        if len(names) >= _NAMES_MAX:
+            return f"{len(subjects)} {others}"
+        names.append(f"{len(subjects) - len(names)} {services}")
+    return " and ".join(filter(None, (", ".join(names[:-1]), names[-1])))
