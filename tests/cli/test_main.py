@@ -269,8 +269,8 @@ def doctor_report(text: str) -> dict[str, object]:
     return {
         "Summary": text, "Node": "n1", "LoopLagMs": 0, "ClockDriftMs": 0, "HealthScore": 0,
         "Encryption": "plain text", "Problems": [text], "Details": [{**about, **more}],
-        "Members": [{**sick, "Encryption": "", "Problems": [text]}], "Healthy": True,
-        "ProblemCount": 1, "HasServers": True, "HiddenMembers": 0,
+        "Members": [{**sick, "Encryption": "", "Problems": [text], "Tested": True}],
+        "Healthy": True, "ProblemCount": 1, "HasServers": True, "HiddenMembers": 0,
     }  # fmt: skip
 
 
