@@ -32,6 +32,10 @@ DOWN: Final = "DOWN"
 UNKNOWN: Final = "UNKNOWN"
 STATUSES: Final = frozenset({UP, DOWN, "STARTING", OUT_OF_SERVICE, UNKNOWN})
 
+ADDED: Final = "ADDED"
+MODIFIED: Final = "MODIFIED"
+DELETED: Final = "DELETED"
+
 REASON: Final = "Eureka's client: "
 """The prefix of the maintenance reason of an instance that is not UP. Its status follows."""
 
@@ -246,16 +250,7 @@ def stored_instance(record: ServiceRecord) -> Instance | None:
         return None
 
 
-def identity_of(row: ServiceRow, instance: Instance | None) -> Identity:
-    """Return the Eureka application name and instance ID of a catalog service instance.
-
-    `instance` is its Eureka registration, or None for an ordinary service.
-    """
-    node, record = row.node, row.record
-    return record.name.upper(), f"{node.name}:{record.id}" if instance is None else instance.id
-
-
-def _catalog_status(row: ServiceRow) -> str:
+def catalog_status(row: ServiceRow) -> str:
     """Map a service's checks and maintenance mode to a Eureka status."""
     maintenance = (NODE_MAINTENANCE, maintenance_id(row.record.id))
     is_critical = False
@@ -270,34 +265,24 @@ def _catalog_status(row: ServiceRow) -> str:
 # -- as clients read them ---------------------------------------------------------------------
 
 
-def instance_json(row: ServiceRow, instance: Instance | None) -> dict[str, Any]:
-    """Return a catalog service instance in Eureka's JSON form.
-
-    `instance` is its Eureka registration, or None for an ordinary service.
-    """
+def ordinary_instance(row: ServiceRow) -> Instance:
+    """Present an instance that was not registered through Eureka as if it had been."""
     record = row.record
-    if instance is None:
-        # Clients connect to `hostName` and may be unable to resolve node names, so use the address.
-        address = record.address or row.node.body.address
-        instance = Instance(
-            id=f"{row.node.name}:{record.id}",
-            # Clients build URLs from the host and port, so IPv6 needs brackets.
-            host=f"[{address}]" if ":" in address else address,
-            address=address,
-            port=Port(record.port, True),
-            texts={"vipAddress": record.name, "secureVipAddress": record.name},
-            metadata=record.meta,
-        )
-    return _json(record.name.upper(), instance, _catalog_status(row))
+    # Clients connect to `hostName` and may be unable to resolve node names, so use the address.
+    address = record.address or row.node.body.address
+    return Instance(
+        id=f"{row.node.name}:{record.id}",
+        # Clients build URLs from the host and port, so IPv6 needs brackets.
+        host=f"[{address}]" if ":" in address else address,
+        address=address,
+        port=Port(record.port, True),
+        texts={"vipAddress": record.name, "secureVipAddress": record.name},
+        metadata=record.meta,
+    )
 
 
-def deleted_json(identity: Identity) -> dict[str, Any]:
-    """Return the entry for a removed instance in a Eureka delta response."""
-    instance = Instance(id=identity[1], host="", address="", port=Port(0, False))
-    return {**_json(identity[0], instance, DOWN), "actionType": "DELETED"}
-
-
-def _json(app: str, instance: Instance, status: str) -> dict[str, Any]:
+def instance_json(app: str, instance: Instance, status: str, action: str) -> dict[str, Any]:
+    """Return an instance in Eureka's JSON form. `action` tells a client how to apply it."""
     return {
         "instanceId": instance.id,
         "app": app,
@@ -323,7 +308,7 @@ def _json(app: str, instance: Instance, status: str) -> dict[str, Any]:
         # Strings, as in Netflix's server.
         "lastUpdatedTimestamp": str(instance.registered_ms),
         "lastDirtyTimestamp": str(instance.dirty_ms),
-        "actionType": "ADDED",
+        "actionType": action,
     }
 
 

@@ -23,17 +23,21 @@ from svcmesh.catalog.view.rows import ServiceRow
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.errors import StorageError, UnknownCheckError, UnknownServiceError
 from svcmesh.integrations.eureka.instances import (
+    ADDED,
+    DELETED,
+    DOWN,
+    MODIFIED,
     REASON,
     UNKNOWN,
     UP,
     Identity,
     Instance,
+    catalog_status,
     definition,
-    deleted_json,
     has_expired,
-    identity_of,
     instance_json,
     lease_id,
+    ordinary_instance,
     service_id,
     stored_instance,
 )
@@ -60,6 +64,17 @@ class Registered(Struct, frozen=True):
     """The recently changed instances in their current state, and recent deletions."""
 
 
+class _Entry(Struct, frozen=True):
+    """What a catalog row last said about its instance, which a removed row no longer does."""
+
+    identity: Identity
+    node: str
+    instance: Instance
+    is_registered: bool
+    """Whether the instance was registered through Eureka, rather than as an ordinary service."""
+    action: str
+
+
 class InstanceRegistry:
     """Presents the catalog as a Eureka registry, and registers instances on this agent."""
 
@@ -67,13 +82,9 @@ class InstanceRegistry:
         self._view, self._local = view, local
         self._loop = asyncio.get_running_loop()
         self._tasks = BackgroundTasks()
-        self._known: dict[ServiceRow, tuple[Identity, Instance | None]] = {}
-        """The identity and Eureka registration, if any, of each visible row.
-
-        Needed because a removed row no longer identifies its instance.
-        """
-        self._changed: BoundedDict[Identity, float] = BoundedDict(CHANGES_MAX)
-        """The time of each instance's last change, oldest first."""
+        self._known: dict[ServiceRow, _Entry] = {}
+        self._changed: BoundedDict[Identity, tuple[float, _Entry]] = BoundedDict(CHANGES_MAX)
+        """The time of each instance's last change and its last entry, oldest first."""
         self._locks = WeakValueDictionary[Identity, asyncio.Lock]()
         """Serializes the writes to each instance, so that each sees the previous one's result."""
         self._operator_maintenance = set[Identity]()
@@ -214,38 +225,46 @@ class InstanceRegistry:
         found = []
         for row in self._view.service(identity[0]):
             known = self._known.get(row)
-            if known is not None and known[0] == identity:
-                found.append((known[1], has_expired(row, identity)))
-        return max(found, key=lambda one: _rank(one[0]), default=(None, False))
+            if known is not None and known.identity == identity and known.is_registered:
+                found.append((known.instance, has_expired(row, identity)))
+        return max(found, key=lambda one: one[0].rank, default=(None, False))
 
     def read(self, authorizer: Authorizer) -> Generator[None, None, Registered]:
         """Return the instances that `authorizer` may read, yielding often to the event loop."""
-        version, is_readable = self._view.index, ResultFilter(authorizer).instances
-        found: dict[Identity, tuple[ServiceRow, Instance | None]] = {}
+        version, acl_filter = self._view.index, ResultFilter(authorizer)
+        is_readable = acl_filter.instances
+        found: dict[Identity, tuple[ServiceRow, _Entry]] = {}
         hidden = set[Identity]()
-        for row, (identity, instance) in [*self._known.items()]:
+        for row, entry in [*self._known.items()]:
             yield
             if not row.node.is_shown:
                 continue
             if is_readable and not is_readable(row):
-                hidden.add(identity)
+                hidden.add(entry.identity)
                 continue
-            other = found.get(identity)
-            if other is None or _rank(instance) > _rank(other[1]):
-                found[identity] = row, instance
+            other = found.get(entry.identity)
+            if other is None or entry.instance.rank > other[1].instance.rank:
+                found[entry.identity] = row, entry
+        self._forget_old()
+        changes, vacated = [], set[tuple[str, int]]()
+        for identity, (_, last) in [*self._changed.items()]:
+            yield
+            is_gone = identity not in found and identity not in hidden
+            if is_gone and authorizer.allows(*_reading(identity)) and acl_filter.node(last.node):
+                changes.append(instance_json(identity[0], last.instance, DOWN, DELETED))
+                vacated.add(_endpoint(last.instance))
         instances = {}
         for identity in sorted(found):
             yield
-            row, instance = found[identity]
+            row, entry = found[identity]
             if row.node.is_shown:
-                instances[identity] = instance_json(row, instance)
-        self._forget_old()
-        changes = [
-            instances[identity] if identity in instances else deleted_json(identity)
-            for identity in self._changed
-            if identity in instances
-            or (identity not in hidden and authorizer.allows(*_reading(identity)))
-        ]
+                shown = instance_json(
+                    identity[0], entry.instance, catalog_status(row), entry.action
+                )
+                instances[identity] = shown
+                # Some clients delete by host and port, so a successor must follow the deletion.
+                if identity in self._changed or _endpoint(entry.instance) in vacated:
+                    changes.append(instances[identity])
         return Registered(version, instances, changes)
 
     # -- changes ----------------------------------------------------------------------------
@@ -254,25 +273,19 @@ class InstanceRegistry:
         for row in rows:
             if row.record.name == SERVER_SERVICE:
                 continue
-            before = self._known.pop(row, None)
+            if (before := self._known.pop(row, None)) is not None:
+                self._changed[before.identity] = self._loop.time(), before
             if row.is_shown:
-                instance = stored_instance(row.record)
-                identity = identity_of(row, instance)
-                self._known[row] = identity, instance
-                self._note(identity)
-                if instance is not None:
-                    self._compare(row, identity, instance)
-            if before is not None:
-                self._note(before[0])
-                if not row.is_shown:
-                    self._operator_maintenance.discard(before[0])
-
-    def _note(self, identity: Identity) -> None:
-        self._changed[identity] = self._loop.time()
+                entry = self._known[row] = _entry_of(row, before)
+                self._changed[entry.identity] = self._loop.time(), entry
+                if entry.is_registered:
+                    self._compare(row, entry.identity, entry.instance)
+            elif before is not None:
+                self._operator_maintenance.discard(before.identity)
 
     def _forget_old(self) -> None:
         oldest = self._loop.time() - CHANGES_S
-        while self._changed and next(iter(self._changed.values())) < oldest:
+        while self._changed and next(iter(self._changed.values()))[0] < oldest:
             self._changed.popitem(last=False)
 
     def _compare(self, row: ServiceRow, identity: Identity, instance: Instance) -> None:
@@ -302,8 +315,20 @@ class InstanceRegistry:
         await self._change(identity, lambda one: one)
 
 
-def _rank(instance: Instance | None) -> tuple[int, int]:
-    return (0, 0) if instance is None else instance.rank
+def _entry_of(row: ServiceRow, before: _Entry | None) -> _Entry:
+    registered = stored_instance(row.record)
+    instance, action = registered or ordinary_instance(row), ADDED
+    # As in Netflix's server, only a status override modifies an instance. A registration adds it.
+    if before is not None and before.instance.override != instance.override:
+        action = MODIFIED
+    elif before is not None and before.instance == instance:
+        action = before.action
+    identity = row.record.name.upper(), instance.id
+    return _Entry(identity, row.node.name, instance, registered is not None, action)
+
+
+def _endpoint(instance: Instance) -> tuple[str, int]:
+    return instance.host, instance.port.number
 
 
 def _reading(identity: Identity) -> RequiredAccess:

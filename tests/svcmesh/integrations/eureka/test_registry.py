@@ -269,3 +269,49 @@ def test_full_host_accepts_a_new_status_but_not_more_metadata(tmp_path: Path) ->
             await registry.update_metadata(("WEB", "i1"), {"more": "x" * 50})
 
     play(tmp_path, story)
+
+
+def test_delta_has_the_last_record_of_a_removed_instance(tmp_path: Path) -> None:
+    async def story(registry: InstanceRegistry, _: LocalState, view: CatalogView) -> None:
+        put_elsewhere(view, ServiceRecord("db-1", "db", port=5))
+        await registry.register("WEB", WEB)
+        before = (await read(registry)).changes
+        view.apply(NodeUnbound(OTHER))
+        await registry.cancel(("WEB", WEB.id))
+        deleted = [{**one, "status": "DOWN", "actionType": "DELETED"} for one in before]
+        assert (len(deleted), (await read(registry)).changes) == (2, deleted)
+        for resource in Resource.SERVICE, Resource.NODE:
+            partial = Authorizer([Rule(resource, "", True, AccessLevel.READ)])
+            assert (await run_sliced(registry.read(partial))).changes == []
+
+    play(tmp_path, story)
+
+
+def test_delta_repeats_a_successor_at_the_address_of_a_removed_instance(tmp_path: Path) -> None:
+    async def story(registry: InstanceRegistry, _: LocalState, __: CatalogView) -> None:
+        await registry.register("WEB", WEB)
+        await registry.register("WEB", replace(WEB, id="successor"))
+        await registry.register("WEB", replace(WEB, id="elsewhere", host="other"))
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr("svcmesh.integrations.eureka.registry.CHANGES_S", -1)
+            assert (await read(registry)).changes == []
+        await registry.cancel(("WEB", WEB.id))
+        changes = [(one["instanceId"], one["actionType"]) for one in (await read(registry)).changes]
+        assert changes == [(WEB.id, "DELETED"), ("successor", "ADDED")]
+
+    play(tmp_path, story)
+
+
+def test_status_override_is_a_modification_in_the_delta(tmp_path: Path) -> None:
+    async def story(registry: InstanceRegistry, _: LocalState, __: CatalogView) -> None:
+        async def actions() -> list[str]:
+            return [one["actionType"] for one in (await read(registry)).changes]
+
+        await registry.register("WEB", WEB)
+        for status in "OUT_OF_SERVICE", "UNKNOWN":
+            await registry.override_status(("WEB", WEB.id), status, reported_status="", dirty_ms=0)
+            assert await actions() == ["MODIFIED"]
+        await registry.register("WEB", replace(WEB, dirty_ms=WEB.dirty_ms + 1))
+        assert await actions() == ["ADDED"]
+
+    play(tmp_path, story)
