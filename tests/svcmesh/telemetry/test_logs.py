@@ -3,6 +3,7 @@ import logging
 import os
 import re
 import socket
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -108,7 +109,7 @@ def test_a_log_file_gets_the_lines_that_standard_output_gets(
     logging.getLogger("agent").info("hello")
     assert out.text() != ""
     (path,) = tmp_path.iterdir()
-    assert re.fullmatch(r"agent-\d{19}\.txt", path.name)
+    assert path.name == "agent.txt"
     assert path.read_text() == out.text()
     assert path.stat().st_mode & 0o007 == 0
 
@@ -124,9 +125,10 @@ def test_rotation_by_size_deletes_the_oldest_files(tmp_path: Path) -> None:
     for number in range(10):
         files.write(f"line {number:4}\n")
     files.close()
-    kept = sorted(tmp_path.glob("svcmesh-*.log"))
+    kept = [*sorted(tmp_path.glob("svcmesh-*.log")), tmp_path / "svcmesh.log"]
+    assert re.fullmatch(r"svcmesh-\d{19}\.log", kept[0].name)
     assert [path.read_text() for path in kept] == [
-        "line    4\nline    5\n", "line    6\nline    7\n", "line    8\nline    9\n", "not ours",
+        "line    4\nline    5\n", "line    6\nline    7\n", "not ours", "line    8\nline    9\n",
     ]  # fmt: skip
 
 
@@ -160,14 +162,17 @@ def test_failed_write_loses_only_that_line(tmp_path: Path, monkeypatch: pytest.M
                 files.write("lost\n")
     files.write("kept\n")
     files.close()
-    assert sorted(path.read_text() for path in tmp_path.iterdir()) == ["first\n", "kept\n"]
+    assert [path.read_text() for path in tmp_path.iterdir()] == ["first\nkept\n"]
 
 
-def test_new_file_is_created_after_an_external_rename(tmp_path: Path) -> None:
+@pytest.mark.parametrize("creates", [False, True])
+def test_new_file_is_used_after_an_external_rename(tmp_path: Path, creates: bool) -> None:
     files = new_log_files(f"{tmp_path}/a", bytes_max=0)
     files.write("first\n")
     [path] = tmp_path.iterdir()
     path.rename(tmp_path / "rotated")
+    if creates:
+        path.touch()
     files.write("second\n")
     files.close()
     assert {one.read_text() for one in tmp_path.iterdir()} == {"first\n", "second\n"}
@@ -238,8 +243,45 @@ def test_rotation_keeps_the_latest_files_after_the_clock_was_ahead(tmp_path: Pat
         (tmp_path / f"a-{9 * 10**18 + number}.log").write_text("dated ahead\n")
     (tmp_path / "a-20260101.log").write_text("foreign\n")
     for run in range(3):
-        files = new_log_files(f"{tmp_path}/a", files_max=2)
+        files = new_log_files(f"{tmp_path}/a", bytes_max=1, files_max=2)
         files.write(f"run {run}\n")
         files.close()
     kept = sorted(path.read_text() for path in tmp_path.iterdir())
     assert kept == ["foreign\n", "run 0\n", "run 1\n", "run 2\n"]
+
+
+def test_restart_appends_to_the_file_and_counts_its_size(tmp_path: Path) -> None:
+    for run in range(3):
+        files = new_log_files(f"{tmp_path}/a.log", bytes_max=12, duration_s=1e12)
+        files.write(f"run {run}\n")
+        files.close()
+    assert [path.read_text() for path in sorted(tmp_path.iterdir())] == [
+        "run 0\nrun 1\n",
+        "run 2\n",
+    ]
+
+
+def test_symbolic_link_is_never_renamed(tmp_path: Path) -> None:
+    (tmp_path / "a.log").symlink_to(tmp_path / "target")
+    files = new_log_files(f"{tmp_path}/a.log", bytes_max=1)
+    files.write("x\n")
+    files.write("y\n")
+    files.close()
+    assert (tmp_path / "target").read_text() == "x\ny\n"
+
+
+def test_frequent_restarts_do_not_prevent_rotation_by_age(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    now = 0
+    for clock in "time", "monotonic":
+        monkeypatch.setattr(time, clock, lambda: now)
+    for start in range(6000, 6160, 40):
+        now = start
+        files = new_log_files(f"{tmp_path}/a.log", duration_s=100)
+        now += 30
+        files.write(f"{now}\n")
+        files.close()
+        os.utime(tmp_path / "a.log", (now, now))
+    kept = [path.read_text() for path in sorted(tmp_path.iterdir())]
+    assert kept == ["6030\n6070\n", "6110\n6150\n"]
