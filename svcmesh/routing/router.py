@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 from msgspec import Struct
@@ -40,6 +41,8 @@ class Caller(Struct, frozen=True):
     """The ACL token for other datacenters. Empty means the agent's token for DNS."""
     agent: Client | None = None
     """The location of the agent that received the lookup, if it is not this one."""
+    agent_view: CatalogView | None = None
+    """The records of that agent's node, if they replace the local copy."""
 
 
 class Routed(Struct, frozen=True):
@@ -129,12 +132,19 @@ class Router:
         permissions = permissions_key(caller.authorizer) if caller.token else None
         return _Evaluation(
             policy,
-            self._view,
+            self.datacenter,
+            partial(self._instances, caller),
             RemoteLookup(self._remote, caller.token, permissions),
             locate_client(self._view, caller.address, caller.agent),
             caller.authorizer,
             only_passing=self.only_passing,
         )
+
+    def _instances(self, caller: Caller, service: str) -> Rows:
+        rows, own = self._view.service(service), caller.agent_view
+        if own is None:
+            return rows
+        return [*own.service(service), *(row for row in rows if own.node(row.node.key) is None)]
 
 
 class _Evaluation:
@@ -143,16 +153,17 @@ class _Evaluation:
     def __init__(
         self,
         policy: RoutingRecord,
-        view: CatalogView,
+        datacenter: str,
+        instances: Callable[[str], Rows],
         lookup: RemoteLookup,
         client: Client,
         authorizer: Authorizer,
         *,
         only_passing: bool,
     ) -> None:
-        self.datacenter = view.datacenter.lower()
+        self.datacenter, self._instances = datacenter, instances
         self.remote, self.nearest = lookup.remote, lookup.nearest
-        self._policy, self._view, self._lookup, self._client = policy, view, lookup, client
+        self._policy, self._lookup, self._client = policy, lookup, client
         self._authorizer, self._only_passing = authorizer, only_passing
         self._selected: dict[Selector, Rows] = {}
         self._unscanned: dict[Selector, Rows] = {}
@@ -162,7 +173,7 @@ class _Evaluation:
         if selector not in self._selected:
             rows = self._selected.get(replace(selector, scope=None))
             if rows is None:
-                rows = self._view.service(selector.service)
+                rows = self._instances(selector.service)
             if len(rows) > DIRECT_ROWS_MAX:
                 self._unscanned[selector] = rows
                 return None

@@ -95,7 +95,7 @@ async def test_starting_agent_fails_over_and_fails_open(world: World) -> None:
     agent = StartingAgent(world)
     agent.add(C, name="own")
     answers = [await agent.answer(name) for name in ("web", "db", "none", "mine")]
-    assert answers == ["10.0.0.1", A, "NXDOMAIN", "SERVFAIL"]
+    assert answers == ["10.0.0.1", A, "NXDOMAIN", C]
 
 
 @in_world
