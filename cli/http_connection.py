@@ -9,6 +9,7 @@ import socket
 from collections.abc import Mapping
 from typing import IO, TYPE_CHECKING, Final
 
+from svcmesh import USER_AGENT
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.net.api_connection import ApiConnection
 from svcmesh.net.http_response import InvalidResponseError, ResponseReader
@@ -126,7 +127,8 @@ class Connection:
         must be positioned at its start.
         """
         assert self._socket is not None
-        fields = {"Host": self._host_field(), "Accept-Encoding": "identity", **headers}
+        fields = {"Host": self._host_field(), "Accept-Encoding": "identity"}
+        fields |= {"User-Agent": USER_AGENT, **headers}
         if body is not None:
             size = len(body) if isinstance(body, bytes) else os.fstat(body.fileno()).st_size
             fields["Content-Length"] = str(size)

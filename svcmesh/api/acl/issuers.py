@@ -8,6 +8,7 @@ from math import inf
 from typing import Any, Final
 from urllib.parse import urlsplit
 
+from svcmesh import USER_AGENT
 from svcmesh.acl.logins import LoginConfig, LoginError, load_key
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.threads import in_thread
@@ -124,7 +125,7 @@ def _fetch_keys(config: LoginConfig) -> list[Any]:
 def _fetch(url: str, ca_cert: str) -> dict[str, Any]:
     from http.client import HTTPException
     from urllib.error import URLError
-    from urllib.request import urlopen
+    from urllib.request import Request, urlopen
 
     if urlsplit(url).scheme not in ("http", "https"):
         raise LoginError(
@@ -141,7 +142,8 @@ def _fetch(url: str, ca_cert: str) -> dict[str, Any]:
             context.load_verify_locations(cadata=ca_cert)
         else:
             context.trust_system()
-        with urlopen(url, timeout=TIMEOUT_S, context=context) as response:  # noqa: S310 -- as above
+        request = Request(url, headers={"User-Agent": USER_AGENT})  # noqa: S310 -- the scheme is checked above
+        with urlopen(request, timeout=TIMEOUT_S, context=context) as response:  # noqa: S310 -- likewise
             document = json.loads(response.read(ANSWER_BYTES_MAX))
     except (OSError, ValueError, HTTPException) as error:
         reason = error.reason if type(error) is URLError else error

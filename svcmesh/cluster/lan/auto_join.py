@@ -14,6 +14,7 @@ from urllib.parse import quote, urlencode
 import msgspec
 from msgspec import Struct, field
 
+from svcmesh import USER_AGENT
 from svcmesh.config.join_sources import Ec2Instances, Pods, Program, parse_join_source
 from svcmesh.errors import ConfigError, JoinError
 from svcmesh.lib.files import CREDENTIAL_FILE, read_limited
@@ -163,7 +164,8 @@ def _query_kubernetes(pods: Pods) -> list[str]:
         tls = TlsFiles(ca_file=str(SERVICE_ACCOUNT / "ca.crt")).context()
         connection = HTTPSConnection(host, int(port or 443), timeout=TIMEOUT_S, context=tls)
         try:
-            connection.request("GET", path, headers={"Authorization": f"Bearer {token}"})
+            headers = {"Authorization": f"Bearer {token}", "User-Agent": USER_AGENT}
+            connection.request("GET", path, headers=headers)
             answer = connection.getresponse()
             body = answer.read()
         finally:

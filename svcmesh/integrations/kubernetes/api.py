@@ -15,7 +15,7 @@ import msgspec
 from msgspec import Raw, Struct
 from msgspec.structs import replace
 
-from svcmesh import __version__
+from svcmesh import USER_AGENT
 from svcmesh.config.settings.kubernetes import KubernetesConfig
 from svcmesh.errors import SvcmeshError
 from svcmesh.integrations.kubernetes.objects import (
@@ -221,7 +221,7 @@ class ApiClient:
                 connector=aiohttp.TCPConnector(force_close=True, use_dns_cache=False),
                 headers={
                     "Accept-Encoding": "identity",
-                    "User-Agent": f"svcmesh/{__version__}",
+                    "User-Agent": USER_AGENT,
                 },
                 auto_decompress=False,
             )

@@ -5,8 +5,11 @@ from typing import Final
 
 from msgspec import Struct
 
+from svcmesh import USER_AGENT
+
 COEXISTENCE_HEADER: Final = "X-Svcmesh-Guest"
 """Marks every request to Consul, so that two svcmesh agents never forward one in a loop."""
+_OWN_HEADERS: Final = {COEXISTENCE_HEADER: "1", "User-Agent": USER_AGENT}
 
 
 class ConsulRequest(Struct, frozen=True):
@@ -38,15 +41,12 @@ class ConsulRequest(Struct, frozen=True):
             (":scheme", "https"),
             (":authority", host),
             (":path", self.target),
-            *(
-                (name.lower(), value)
-                for name, value in {COEXISTENCE_HEADER: "1", **self.headers}.items()
-            ),
+            *((name.lower(), value) for name, value in {**_OWN_HEADERS, **self.headers}.items()),
         ]
 
     def pack(self, host: str) -> bytes:
         """Encode the request for HTTP/1.1."""
-        fields = {"Host": host, COEXISTENCE_HEADER: "1", **self.headers}
+        fields = {"Host": host, **_OWN_HEADERS, **self.headers}
         if self.body or not self.is_read:
             fields["Content-Length"] = str(len(self.body))
         lines = [f"{self.method} {self.target} HTTP/1.1", *map(": ".join, fields.items()), "", ""]

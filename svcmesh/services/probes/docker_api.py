@@ -15,6 +15,7 @@ from urllib.parse import quote
 
 import aiohttp
 
+from svcmesh import USER_AGENT
 from svcmesh.errors import SvcmeshError
 
 PREFERRED_VERSION: Final = (1, 44)
@@ -128,6 +129,7 @@ class Docker:
             self._session = aiohttp.ClientSession(
                 connector=None if self._is_tcp else aiohttp.UnixConnector(self.socket),
                 timeout=aiohttp.ClientTimeout(total=None, connect=RESPONSE_TIMEOUT_S),
+                headers={"User-Agent": USER_AGENT},
             )
         try:
             self._prefix = self._prefix or await self._find_version(self._session)

@@ -71,6 +71,7 @@ def asked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]
     class Api(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             assert self.headers["Authorization"] == "Bearer secret"
+            assert self.headers["User-Agent"].startswith("svcmesh/")
             paths.append(self.path)
             pods = [
                 pod("10.1.0.1"), pod("10.1.0.2", phase="Pending"), pod("10.1.0.3", ready="False"),
