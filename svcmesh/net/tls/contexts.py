@@ -27,6 +27,7 @@ from svcmesh.net.tls.certificate import Certificate
 from svcmesh.net.tls.client import ClientContext
 from svcmesh.net.tls.mesh_ca import explain_rejected
 from svcmesh.net.tls.settings import CheckTls, TlsProfile, TlsSettings
+from svcmesh.net.tls.trial_handshake import TrialHandshake
 
 logger = logging.getLogger("agent.tls")
 
@@ -53,6 +54,8 @@ class Contexts(Struct, frozen=True):
     """The context for HTTPS requests to Consul servers."""
     consul_shared: ssl.SSLContext | None
     """Like `consul`, but also offers HTTP/2."""
+    trial: TrialHandshake | None
+    """None if RPC uses no certificate from these files."""
     fingerprint: bytes
     """A hash of the settings and files. Equal fingerprints mean equivalent contexts."""
     expires_utc: datetime | None
@@ -87,9 +90,20 @@ class TlsMaterial:
         """Reread the files and build contexts for `settings`, without putting them into effect.
 
         Raises:
-            ConfigError: A file is missing or invalid.
+            ConfigError: A file is missing or invalid, or peers would reject the new RPC certificate
+                although they accept the current one.
         """
-        return _load(settings)
+        prepared, current = _load(settings), self._contexts.trial
+        reason = "" if prepared.trial is None else prepared.trial.rejection()
+        has_certificate = self._contexts.incoming is not None
+        # An agent that is cut off already may need several steps to recover.
+        if reason and has_certificate and (current is None or not current.rejection()):
+            raise ConfigError(
+                f"cert_file: {settings.internal_rpc.cert_file}: agents with the same TLS settings "
+                f"would reject this agent, because {reason}. Correct cert_file or ca_file, or "
+                "restart the agent to use them anyway"
+            )
+        return prepared
 
     def apply(self, settings: TlsSettings, prepared: Contexts) -> bool:
         """Switch to the contexts from `prepare`. Return False if nothing has changed."""
@@ -282,6 +296,7 @@ def _load(settings: TlsSettings) -> Contexts:
         outgoing,
         consul,
         consul_shared,
+        trial=files.trial_handshake(settings),
         fingerprint=hashlib.sha256(settings.revision.encode() + digests).digest(),
         expires_utc=min(
             (cert.expires_utc for cert in certificates.values() if not cert.is_authority),
@@ -313,6 +328,20 @@ class _Files:
         for source, pem in files.items():
             for reason in explain_rejected(pem, settings.non_mesh_cas):
                 yield f"{source}: {reason}"
+
+    def trial_handshake(self, settings: TlsSettings) -> TrialHandshake | None:
+        """Build a handshake that verifies the certificate in each role that it has in RPC."""
+        if not (self._certificate and settings.verify_outgoing):
+            return None
+        # A client agent's own verify_incoming does not say whether the servers verify it.
+        verifies_client = self._tls.verify_incoming or not settings.is_server
+        names = server_names(settings.datacenter, settings.domains)
+        return TrialHandshake(
+            self.context(ssl.PROTOCOL_TLS_CLIENT, verifies=settings.is_server),
+            self.context(ssl.PROTOCOL_TLS_SERVER, verifies=verifies_client),
+            names if settings.verify_server_hostname else (),
+            settings.non_mesh_cas,
+        )
 
     @property
     def _ca_source(self) -> str:

@@ -16,6 +16,7 @@ def make_certificate(
     issuer: str = "",
     names: Sequence[str] = ("localhost",),
     days: tuple[float, float] = (-1, 1),
+    extensions: Sequence[x509.ExtensionType] = (),
 ) -> None:
     """Write `NAME.pem` and `NAME.key`, self-signed or signed by `issuer` in the same directory.
 
@@ -33,7 +34,7 @@ def make_certificate(
     def common_name(text: str) -> x509.Name:
         return x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, text)])
 
-    certificate = (
+    builder = (
         x509.CertificateBuilder()
         .subject_name(common_name(name))
         .issuer_name(common_name(issuer_name))
@@ -45,8 +46,10 @@ def make_certificate(
             x509.SubjectAlternativeName([x509.DNSName(n) for n in names]), critical=False
         )
         .add_extension(x509.BasicConstraints(ca=not issuer, path_length=None), critical=True)
-        .sign(signer, hashes.SHA256())
     )
+    for extension in extensions:
+        builder = builder.add_extension(extension, critical=False)
+    certificate = builder.sign(signer, hashes.SHA256())
     (folder / f"{name}.pem").write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
     (folder / f"{name}.key").write_bytes(
         key.private_bytes(
