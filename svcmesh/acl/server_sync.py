@@ -106,6 +106,7 @@ class ServerSync:
         *,
         wait_s: float,
         interval_s: float = 0.0,
+        is_awaited: Callable[[], bool] = lambda: False,
     ) -> None:
         """Keep a replica up to date with blocking queries to a server, until cancelled.
 
@@ -114,6 +115,7 @@ class ServerSync:
             replica: Receives the updates and errors.
             wait_s: How long the server blocks if nothing changes.
             interval_s: Minimum time between the starts of two queries.
+            is_awaited: Returns True while requests wait for an update, which hastens retries.
         """
         clock = asyncio.get_running_loop().time
         server = None
@@ -133,7 +135,8 @@ class ServerSync:
                         )
                         is_refused = isinstance(error, RpcError) and error.code == ErrorCode.REFUSED
                         replica.handle_error(error, is_refused=is_refused)
-                        server, pause_s = None, DENIED_RETRY_S if is_refused else RETRY_S
+                        retry_s = 0.0 if is_awaited() else RETRY_S
+                        server, pause_s = None, DENIED_RETRY_S if is_refused else retry_s
                     rest_s = max(0.0, sent_at + pause_s - clock())
                     await asyncio.sleep(rest_s + self.rng.uniform(0.0, JITTER_S))
 

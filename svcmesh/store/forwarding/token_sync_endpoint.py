@@ -100,7 +100,8 @@ class TokenSyncEndpoint:
         if not self._server.consensus.has_caught_up:
             return False
         denies = self._part.denies_by_default
-        if request.servers_deny in (None, denies) and not self._part.is_urgent_since(revision):
+        may_block = request.may_block and request.servers_deny in (None, denies)
+        if may_block and not self._part.is_urgent_since(revision):
             self._waiting.append(_Waiting(self._loop.time(), revision, denies, reply))
             if not self._is_replying:
                 self._is_replying = True

@@ -102,3 +102,13 @@ def test_rules_support_names_that_are_not_utf_8() -> None:
 def test_formatted_rule_parses_back_to_the_same_rule() -> None:
     rule = Rule(Resource.KEY, 'caf\udce9 "x"\n', True, AccessLevel.READ)
     assert parse_policy(rule_text(rule)).rules == (rule,)
+
+
+@pytest.mark.parametrize("excess", [0, 1])
+async def test_token_that_is_too_long_for_the_servers_does_not_exist(excess: int) -> None:
+    servers = Servers(["a", pack_rules(()), 0])
+    subject = TokenCache(
+        servers, lambda: [("s", 1)], default=AccessLevel.DENY, joined=already_joined
+    )
+    token = await subject.find("x" * (token_cache.ID_CHARS_MAX + excess))
+    assert (token is None, len(servers.sent)) == (bool(excess), 1 - excess)

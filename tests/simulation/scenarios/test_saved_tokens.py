@@ -1,0 +1,47 @@
+"""docs/acl.md: the tokens that a client agent has saved, in the first seconds after its start."""
+
+import pytest
+
+REGISTER = "PUT", "agent/service/register", {"Name": "web"}
+LOOK_UP = "GET", "agent/services"
+
+
+@pytest.mark.slow
+def test_saved_tokens_are_used_only_after_a_server_has_answered_or_failed_to(cluster):
+    s1, c1 = cluster.start("s1 c1", secure=True)
+    identity = {"ServiceIdentities": [{"ServiceName": "web"}]}
+    kept, deleted, default = (s1.put("acl/token", identity) for _ in range(3))
+    c1.put("agent/token/default", {"Token": default["SecretID"]})
+    cluster.advance(5)
+
+    def restart_and_send(*requests):
+        """Return the status of each request, and the time until the last response."""
+        c1.kill()
+        c1.start()
+        started_at = cluster.now
+        sent = [c1.begin(*request, token=token) for request, token in requests]
+        return [one.wait().status for one in sent], cluster.now - started_at
+
+    # Nothing has changed, so the server must not hold back its answer.
+    statuses, took_s = restart_and_send((REGISTER, kept["SecretID"]))
+    assert (statuses, took_s < 1) == ([200], True)
+
+    cluster.cut(s1, c1)
+    statuses, took_s = restart_and_send((LOOK_UP, ""))
+    assert (statuses, took_s < 0.5) == ([200], True)
+    assert c1.dns("c1.node", "A").code == "NOERROR"
+    statuses, took_s = restart_and_send((REGISTER, kept["SecretID"]), (REGISTER, ""))
+    assert (statuses, 2 < took_s < 3.5) == ([200, 200], True)
+
+    c1.kill()
+    cluster.heal()
+    for token in deleted, default:
+        assert s1.http("DELETE", f"acl/token/{token['AccessorID']}").status == 200
+    statuses, _ = restart_and_send(
+        (REGISTER, deleted["SecretID"]),
+        (LOOK_UP, deleted["SecretID"]),
+        (REGISTER, ""),
+        (LOOK_UP, default["SecretID"]),
+        (REGISTER, kept["SecretID"]),
+    )
+    assert statuses == [403, 403, 403, 403, 200]
