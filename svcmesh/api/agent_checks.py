@@ -1,7 +1,9 @@
 """`/v1/agent/check...`: the health checks registered with this agent."""
 
+from functools import partial
 from typing import NamedTuple
 
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.api.common import selectors
 from svcmesh.api.common.agent_permissions import require_check_write, with_token
 from svcmesh.api.common.authorization import result_filter_of
@@ -46,15 +48,7 @@ def add_routes(endpoints: Endpoints) -> None:
 async def checks(call: Call) -> Response:
     """Return this agent's health checks, keyed by check ID."""
     acl_filter = result_filter_of(call)
-
-    def is_readable(row: _Row) -> bool:
-        of_service = row.record.service_name
-        return (
-            acl_filter.service(of_service)
-            if row.record.service_id
-            else acl_filter.node(row.node.name)
-        )
-
+    is_readable = partial(_is_readable, acl_filter)
     keep = all_of(
         None if acl_filter.instances is None else is_readable, row_filter(call, selectors.CHECK)
     )
@@ -72,14 +66,28 @@ async def checks(call: Call) -> Response:
     )
 
 
+def _is_readable(acl_filter: ResultFilter, row: _Row) -> bool:
+    record = row.record
+    return (
+        acl_filter.service(record.service_name)
+        if record.service_id
+        else acl_filter.node(row.node.name)
+    )
+
+
 async def check_results(call: Call) -> Response:
     """Return the outcome of each local check's latest probe, or null if none has finished yet.
 
     Checks that run no probe, such as TTL checks, are omitted. The outcome can differ from the
     check's status, which can predate the agent's start and lags behind if the check has thresholds.
     """
-    table = call.components.local.running.table
-    states = await collect(table[check_id] for check_id in [*table] if check_id in table)
+    running, node = call.components.local.running, _Node(call.components.config.node_name)
+    acl_filter, table = result_filter_of(call), running.table
+    states = await collect(
+        table[check_id]
+        for check_id in [*table]
+        if (record := running.find_check(check_id)) and _is_readable(acl_filter, _Row(node, record))
+    )
     probed = (state for state in states if state.definition.probe is not None)
     return await json_response(call, {state.definition.id: state.last_result for state in probed})
 

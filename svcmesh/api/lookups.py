@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Generator
+from contextlib import suppress
 from functools import cache, lru_cache
 from typing import Final
 
@@ -14,6 +15,7 @@ from svcmesh.api.common.parameters import flag
 from svcmesh.api.common.permissions import CATALOG
 from svcmesh.api.components import Call
 from svcmesh.cluster.lan.tags import CLIENT_ROLE, SERVER_ROLE
+from svcmesh.diagnostics.lookups.names import QUERY_SUFFIX
 from svcmesh.diagnostics.lookups.table import RETENTION_S
 from svcmesh.diagnostics.lookups.usage import AgentRow, client_node, remote_targets
 from svcmesh.lib.golang.formats import format_rfc3339, parse_duration
@@ -21,6 +23,8 @@ from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.net.http.lists import Rows
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
+from svcmesh.queries.definition import QueryError
+from svcmesh.queries.execution import QueryNotFoundError
 
 _timestamp: Final = lru_cache(1024)(format_rfc3339)
 
@@ -61,13 +65,23 @@ async def lookups(call: Call) -> Response:
     def readable_remote_targets(name: str) -> list[str]:
         return [one.name for one in remote_targets(view, name) if may_read_service(one.service)]
 
+    @cache
+    def shown_name(name: str) -> str:
+        query, suffix, datacenter = name.rpartition(QUERY_SUFFIX)
+        if acl_filter.queries is None or not suffix or datacenter[:1] not in ("", "."):
+            return name
+        with suppress(QueryNotFoundError, QueryError):
+            # ACL rules apply to the name as it is stored, which may be that of a template.
+            query = components.queries.resolve(query)[1].record.name
+        return name if acl_filter.may_read(Resource.QUERY, query) else f"*{suffix}{datacenter}"
+
     def row_json(one: AgentRow) -> dict[str, object]:
         row = one.row
         local = filter(may_read_service, one.services - {row.service})
         targets = sorted([*local, *readable_remote_targets(row.name)])
         return {
             "Service": row.service,
-            "Name": row.name,
+            "Name": row.name if row.service == "query" else shown_name(row.name),
             "Client": row.client,
             "Node": client_node(view, one.agent, one.row),
             "Agent": one.agent,

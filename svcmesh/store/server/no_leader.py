@@ -65,7 +65,10 @@ class NoLeaderDiagnosis(Struct, frozen=True):
     advice: str
     """What the operator should do, in complete sentences."""
     cause: str = ""
-    """Why this agent cannot reach servers that are or may be alive. Empty if not applicable."""
+    """Why this agent cannot reach servers that are or may be alive. Empty if not applicable.
+
+    It names no node, because any caller gets it in error messages.
+    """
     rest: tuple[PeerObservation, ...] = ()
     """The other voters that are alive."""
 
@@ -150,8 +153,11 @@ def diagnose_no_leader(
 
 def uncertain(missing: Sequence[str], rest: tuple[PeerObservation, ...] = ()) -> NoLeaderDiagnosis:
     """Return the diagnosis for unresponsive servers that may be either down or partitioned."""
-    cause = _silent(missing)
-    reason = f"{cause}, and no other agent can confirm whether this is an outage or a partition"
+    doubt = "no other agent can confirm whether this is an outage or a partition"
+    reason = f"{_silent(missing)}, and {doubt}"
+    cause = (
+        f"{len(missing)} servers do not answer" if len(missing) > 1 else "a server does not answer"
+    )
     return NoLeaderDiagnosis(NoLeaderCause.UNCERTAIN, reason, REACH, cause, rest)
 
 

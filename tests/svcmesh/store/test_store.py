@@ -172,7 +172,7 @@ class Closed(RpcPool):
     ("status", "cause"),
     [
         (MemberStatus.ALIVE, "our certificate has expired"),
-        (MemberStatus.FAILED, "s1 does not answer"),
+        (MemberStatus.FAILED, "a server does not answer"),
     ],
 )
 def test_agent_that_reaches_no_server_reports_the_cause(status: MemberStatus, cause: str) -> None:
