@@ -217,7 +217,8 @@ def _archive(directory: Path) -> Path:
     """Replace `directory` with a .tar.gz archive of it, and return the archive's path."""
     archive = directory.with_name(f"{directory.name}.tar.gz")
     unfinished = directory.with_name(f".{directory.name}.tar.gz.unfinished")
-    with tarfile.open(unfinished, "x:gz") as tar:
+    unfinished.touch(mode=0o600, exist_ok=False)
+    with tarfile.open(unfinished, "w:gz") as tar:
         tar.add(directory, arcname=directory.name)
     os.replace(unfinished, archive)
     shutil.rmtree(directory)

@@ -86,6 +86,7 @@ def test_archive_contains_the_capture_and_replaces_the_directory(
         names = tar.getnames()
         index = json.load(tar.extractfile("out/index.json"))
     assert [path.name for path in tmp_path.iterdir()] == ["out.tar.gz"]
+    assert (tmp_path / "out.tar.gz").stat().st_mode & 0o077 == 0
     assert {"out/agent.json", "out/cluster.json"} < set(names)
     assert any(name.endswith("/metrics.json") for name in names)
     assert (index["AgentVersion"], index["Interval"]) == ("9.9.9", "100ms")
