@@ -194,6 +194,9 @@ def _read_subnet(option: bytes, question: bytes) -> bytes:
     family, prefix, _ = _SUBNET_FIXED.unpack_from(option)
     if prefix > _SUBNET_PREFIX_MAX.get(family, -1):
         raise QueryRejectedError("option", FORMERR, question)
+    if not family:
+        # Old versions of dig send this for `+subnet=0`. Other clients cannot parse it.
+        return b""
     address_bytes = (prefix + 7) // 8
     address = bytearray(option[_SUBNET_FIXED.size :][:address_bytes].ljust(address_bytes, b"\0"))
     if prefix % 8:

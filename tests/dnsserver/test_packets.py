@@ -183,7 +183,6 @@ def test_unknown_options_are_not_echoed(client: Client) -> None:
         ("000118100a0102", "000118000a0102"),
         ("000118000a01", "000118000a0100"),
         ("00010000", "00010000"),
-        ("00000000", "00000000"),
         ("0002380020010db8010203", "0002380020010db8010203"),
     ],
 )
@@ -195,6 +194,12 @@ def test_a_client_subnet_is_echoed_with_scope_0(client: Client, asked: str, echo
     for name in (WEB, "nope.service.svcmesh"):
         seen = decode(client.raw(query(name, opt=opt)))
         assert seen.opt == (1232, 0, option(echoed))
+
+
+def test_client_subnet_without_a_family_is_accepted_but_not_echoed(client: Client) -> None:
+    opt = opt_record(1232, options=bytes.fromhex("0008000400000000"))
+    seen = decode(client.raw(query(WEB, opt=opt)))
+    assert (seen.opt, seen.rcode) == ((1232, 0, b""), decode(client.raw(query(WEB))).rcode)
 
 
 def test_simple_response_matches_consul_byte_for_byte(client: Client) -> None:
