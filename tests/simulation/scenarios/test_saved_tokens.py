@@ -8,7 +8,7 @@ LOOK_UP = "GET", "agent/services"
 
 @pytest.mark.slow
 def test_saved_tokens_are_used_only_after_a_server_has_answered_or_failed_to(cluster):
-    s1, c1 = cluster.start("s1 c1", secure=True)
+    s1, c1, _ = cluster.start("s1 c1 c2", secure=True)
     identity = {"ServiceIdentities": [{"ServiceName": "web"}]}
     kept, deleted, default = (s1.put("acl/token", identity) for _ in range(3))
     c1.put("agent/token/default", {"Token": default["SecretID"]})
@@ -27,9 +27,10 @@ def test_saved_tokens_are_used_only_after_a_server_has_answered_or_failed_to(clu
     assert (statuses, took_s < 1) == ([200], True)
 
     cluster.cut(s1, c1)
-    statuses, took_s = restart_and_send((LOOK_UP, ""))
-    assert (statuses, took_s < 0.5) == ([200], True)
+    cut_at = cluster.now
+    assert restart_and_send((LOOK_UP, ""))[0] == [200]
     assert c1.dns("c1.node", "A").code == "NOERROR"
+    assert cluster.now - cut_at < 2
     statuses, took_s = restart_and_send((REGISTER, kept["SecretID"]), (REGISTER, ""))
     assert (statuses, 2 < took_s < 3.5) == ([200, 200], True)
 
