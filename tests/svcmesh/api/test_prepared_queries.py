@@ -372,7 +372,7 @@ async def test_failover_result_reports_the_remote_datacenter(
         async def execute(
             self, query: QueryRecord, *, limit: int, requester: Requester
         ) -> QueryResult:
-            assert (limit, requester.token) == (3, "")
+            assert (limit, requester.token) == (0, "")
             return QueryResult(query, "dc2", remote.view.service("web"), 2)
 
         async def execute_named(self, *_: object, **__: object) -> QueryResult:

@@ -178,6 +178,28 @@ def test_failover_uses_the_query_token_or_delegates_to_a_server() -> None:
     in_loop(work)
 
 
+@pytest.mark.parametrize("asks_server", [False, True])
+async def test_each_client_gets_its_own_order_and_limit_of_a_failover_result(
+    asks_server: bool,
+) -> None:
+    tokens = Tokens({"see": "node:r:* service:r:*", "anonymous": ""})
+    world, agent, remote = Datacenters(), agent_with_acls(tokens), FakeAgent()
+    for name in "abc":
+        add(remote, name)
+    world.agents["dc2"] = remote
+    if asks_server:
+        tokens.secret_of = lambda _: None
+        world.agents["dc1"] = server = FakeAgent()
+        server.queries.failover = new_query_failover(world, world.places)
+        server.change(ExternalNode(""), QUERY)
+    agent.queries.failover = new_query_failover(world, world.places)
+    agent.catalog.put_external("", replace(QUERY, token="accessor:of-see"))
+    for limit, count in ((0, 3), (1, 1), (9, 3)):
+        results = [await agent.queries.execute("q", QuerySource(), limit=limit) for _ in range(50)]
+        assert {len(result.rows) for result in results} == {count}
+        assert {result.rows[0].node.name for result in results} == {"a", "b", "c"}
+
+
 def test_failing_datacenter_is_skipped_and_counted() -> None:
     async def work() -> None:
         world = Datacenters()

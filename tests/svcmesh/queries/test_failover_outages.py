@@ -14,7 +14,6 @@ from svcmesh.cluster.wan.errors import UnreachableError
 from svcmesh.net.rpc import RpcError
 from svcmesh.queries import result_cache
 from svcmesh.queries.codec import ExecuteNamedQuery
-from svcmesh.queries.execution import QuerySource
 from svcmesh.queries.failover import QueryFailover, Requester
 from svcmesh.queries.remote_methods import QueryMethods
 from svcmesh.queries.result_cache import QueryUnavailableError
@@ -199,13 +198,13 @@ def test_last_results_are_bounded(limit: str, monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr(result_cache, limit, 2)
 
     async def scenario() -> None:
-        world, source = World(), QuerySource(stale_s_max=600.0)
+        world = World()
         for number in 1, 2, 3:
-            await world.agent.queries.execute("q", source, limit=number)
+            await world.failover.execute(QUERY, limit=number, requester=STALE)
         world.fail("dc2")
-        assert (await world.agent.queries.execute("q", source, limit=2)).rows
+        assert (await world.failover.execute(QUERY, limit=2, requester=STALE)).rows
         with pytest.raises(QueryUnavailableError):
-            await world.agent.queries.execute("q", source, limit=1)
+            await world.failover.execute(QUERY, limit=1, requester=STALE)
 
     virtual.run(scenario())
 
