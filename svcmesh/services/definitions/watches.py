@@ -21,7 +21,7 @@ Json = Any
 HTTP_TIMEOUT_S: Final = 10.0
 
 CONNECT_TYPES: Final = frozenset({"agent_service", "connect_leaf", "connect_roots"})
-"""Watch types that the Consul agent supports but the Consul CLI rejects."""
+"""Watch types that only Consul's Go library can run."""
 
 _TEXTS: Final = ("key", "prefix", "service", "state", "name", "filter")
 NO_DEFINITION: Final[Json] = {
@@ -111,6 +111,9 @@ def parse_watch_definition(obj: object, *, where: str) -> WatchDefinition:
     given: dict[str, str | bool | tuple[str, ...]] = {name: fields.string(name) for name in _TEXTS}
     given["tag"] = (fields.string("tag"),) if fields.is_string("tag") else fields.strings("tag")
     given["passingonly"] = fields.boolean("passingonly")
+    stale = "true" if fields.boolean("stale") else ""
+    if kind in CONNECT_TYPES:
+        raise fields.error(f"Watch type {kind} is not allowed in agent config")
     fields.finish()
     try:
         request = watch_request(
@@ -126,7 +129,7 @@ def parse_watch_definition(obj: object, *, where: str) -> WatchDefinition:
         raise fields.error("http_handler_config.path: must be a URL")
     if isinstance(handler, ScriptHandler) and not (args or command):
         raise fields.error("args: must be a command to run")
-    common = {"dc": datacenter, "token": token}
+    common = {"dc": datacenter, "token": token, "stale": stale}
     query = (*request.query, *((name, value) for name, value in common.items() if value))
     return WatchDefinition(kind, replace(request, query=query), handler)
 

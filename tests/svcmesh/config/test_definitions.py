@@ -36,9 +36,17 @@ def test_script_watches_require_scripts_to_be_enabled(write: Write) -> None:
     assert "without enable_local_script_checks" in without.warnings[0]
 
 
+@pytest.mark.parametrize(("is_stale", "query"), [(True, (("stale", "true"),)), (False, ())])
+def test_watch_can_allow_stale_reads(write: Write, is_stale: bool, query: object) -> None:
+    watch = {"type": "key", "key": "a", "stale": is_stale, "args": ["x"]}
+    config = load(write("1.json", {"watches": [watch]}), enable_local_script_checks=True)
+    assert config.watches[0].request.query == query
+
+
 @pytest.mark.parametrize(
     ("watch", "text"),
     [
+        ({"type": "agent_service", "service_id": "a"}, "agent_service is not allowed in agent"),
         ({"type": "bogus", "args": ["x"]}, "watches[0]: Unsupported watch type: bogus"),
         ({"type": "key", "args": ["x"]}, "watches[0]: Must specify a single key to watch"),
         ({"type": "nodes", "key": "a", "args": ["x"]}, "watches[0]: Invalid parameters: [key]"),
