@@ -148,7 +148,8 @@ def merge(
                 case dict(), dict():
                     values[path] = {**before, **value}
                 case _:
-                    values[path] = value
+                    meanings = (meant for given, meant in BY_PATH[path].synonyms if given == value)
+                    values[path] = next(meanings, value)
     return values
 
 

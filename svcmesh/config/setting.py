@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
 C = TypeVar("C", bound="DataclassInstance")
 
+Synonyms = tuple[tuple[Value, Value], ...]
+
 _SETTING: Final = "setting"
 _GROUP: Final = "group"
 _PLACE: Final = "place"
@@ -41,9 +43,10 @@ class Range(Struct, frozen=True, kw_only=True):
             return f"must be greater than {'zero' if self.above == 0 else self.above}"
         if self.least is not None and value < self.least:
             least = "zero" if self.least == 0 else self.least
-            return f"cannot be {value:g}. Must be greater than or equal to {least}"
+            return f"cannot be {value_text(value)}. Must be greater than or equal to {least}"
         if self.most is not None and value > self.most:
-            return f"cannot be {value:g}. Must be at most {self.most:g}"
+            most = value_text(type(value)(self.most))
+            return f"cannot be {value_text(value)}. Must be at most {most}"
         return None
 
     def text(self, kind: Kind) -> str:
@@ -60,6 +63,7 @@ ANY: Final = Range()
 """No restriction: every number is valid."""
 NOT_NEGATIVE: Final = Range(least=0)
 POSITIVE: Final = Range(above=0)
+MINUS_ONE_IS_UNLIMITED: Final[Synonyms] = ((-1, 0),)
 
 # Short aliases for use in setting declarations.
 S, INT, BOOL, DUR, STRINGS = (
@@ -89,6 +93,8 @@ class Setting(Struct, frozen=True):
     """Whether to mask the value in logs and reload reports."""
     aliases: tuple[str, ...] = ()
     """Alternative keys from other Consul versions. Only those with a dot are newer than `path`."""
+    synonyms: Synonyms = ()
+    """Special values that Consul accepts, each with the ordinary value that it stands for."""
 
     @property
     def keys(self) -> list[str]:
@@ -138,10 +144,11 @@ def setting(
     choices: tuple[str, ...] = (),
     is_secret: bool = False,
     aliases: tuple[str, ...] = (),
+    synonyms: Synonyms = (),
 ) -> Any:  # noqa: ANN401 -- stands in for a field of any type
     """Declare a field of a configuration class as a setting."""
     declared = Setting(
-        path, kind, default, doc, flag, reloadable, within, choices, is_secret, aliases
+        path, kind, default, doc, flag, reloadable, within, choices, is_secret, aliases, synonyms
     )
     return field(metadata={_SETTING: declared}, repr=not is_secret)
 

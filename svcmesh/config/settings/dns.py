@@ -63,7 +63,7 @@ class DnsConfig:
         "dns_config.enable_additional_node_meta_txt", BOOL, True, reloadable=True,
         doc="Add TXT records with node metadata to the additional section.")
     recursor_timeout_s: float = setting("dns_config.recursor_timeout", DUR, 2.0,
-        reloadable=True, within=POSITIVE,
+        reloadable=True, within=POSITIVE, synonyms=((0.0, 2.0),),
         doc="How long to wait for a recursor before trying the next one.")
     recursor_strategy: str = setting("dns_config.recursor_strategy", S, "sequential",
         reloadable=True, choices=("sequential", "random"),

@@ -9,6 +9,7 @@ from svcmesh.config.setting import (
     BOOL,
     DUR,
     INT,
+    MINUS_ONE_IS_UNLIMITED,
     NOT_NEGATIVE,
     POSITIVE,
     STRINGS,
@@ -107,11 +108,11 @@ class LimitsConfig:
     """The `limits` block: connection, rate and request size limits."""
 
     rpc_handshake_timeout_s: float = setting("limits.rpc_handshake_timeout", DUR, 5.0,
-        within=POSITIVE, reloadable=True,
+        within=POSITIVE, reloadable=True, synonyms=((0.0, 5.0),),
         doc="How long a connection to the server's RPC port may take to identify its protocol or "
             "complete the TLS handshake.")
     rpc_max_conns_per_client: int = setting("limits.rpc_max_conns_per_client", INT, 100,
-        within=NOT_NEGATIVE, reloadable=True,
+        within=NOT_NEGATIVE, reloadable=True, synonyms=MINUS_ONE_IS_UNLIMITED,
         doc="Maximum connections from one IP address to the server's RPC port. 0 means unlimited.")
     rpc_rate: int = setting("limits.rpc_rate", INT, -1, within=ANY, reloadable=True,
         doc="Maximum RPCs per second from a client agent to the servers, for the KV store, "
@@ -120,11 +121,11 @@ class LimitsConfig:
         within=NOT_NEGATIVE, reloadable=True,
         doc="Number of RPCs allowed in a burst before rpc_rate applies.")
     http_max_conns_per_client: int = setting("limits.http_max_conns_per_client", INT, 200,
-        within=NOT_NEGATIVE, reloadable=True,
+        within=NOT_NEGATIVE, reloadable=True, synonyms=MINUS_ONE_IS_UNLIMITED,
         doc="Maximum connections from one IP address to each of HTTP, Eureka and xDS. 0 means "
             "unlimited. Connections from the local host are exempt.")
     https_handshake_timeout_s: float = setting("limits.https_handshake_timeout", DUR, 5.0,
-        within=POSITIVE,
+        within=POSITIVE, synonyms=((0.0, 5.0),),
         doc="Timeout for the TLS handshake of an HTTPS or xDS client.")
     catalog_max_host_size: int = setting("limits.catalog_max_host_size", INT, 64 * 2**20,
         within=POSITIVE, reloadable=True,

@@ -26,14 +26,14 @@ class TlsFiles:
         doc="Directory of CA certificate files, all of which are loaded. ca_file takes precedence.")
     verify_incoming: bool = setting("verify_incoming", BOOL, False, reloadable=True,
         aliases=("tls.defaults.verify_incoming",),
-        doc="Enable both verify_incoming_rpc and verify_incoming_https. Requires ca_file and "
-            "cert_file.")
+        doc="Require client certificates for RPC, HTTPS and xDS with TLS. Requires ca_file and "
+            "cert_file. Consul exempts xDS, as `tls.grpc.verify_incoming = false` does.")
     verify_outgoing: bool = setting("verify_outgoing", BOOL, False, reloadable=True,
         aliases=("tls.defaults.verify_outgoing",),
         doc="Use TLS for all connections to servers, and verify their certificates. Requires "
             "ca_file.")
     tls_min_version: str = setting("tls_min_version", S, "tls12", reloadable=True,
-        aliases=("tls.defaults.tls_min_version",),
+        aliases=("tls.defaults.tls_min_version",), synonyms=(("TLS_AUTO", "tls12"), ("", "tls12")),
         choices=("tls10", "tls11", "tls12", "tls13", "TLSv1_0", "TLSv1_1", "TLSv1_2", "TLSv1_3"),
         doc="Minimum TLS version.")
     tls_cipher_suites: tuple[str, ...] = setting("tls_cipher_suites", S, "", reloadable=True,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.svcmesh.config.conftest import Write, load
+from tests.svcmesh.config.conftest import Write, load, load_error
 
 TLS = 'ca_file = "ca.pem" cert_file = "a.pem" key_file = "a.key"'
 
@@ -56,3 +56,50 @@ def test_legacy_replication_token_enables_token_replication_unless_it_is_disable
     write: Write, text: str, is_replicated: bool
 ) -> None:
     assert load(write("1.hcl", text)).acl.enable_token_replication is is_replicated
+
+
+@pytest.mark.parametrize(
+    ("text", "path", "expected"),
+    [
+        ("limits { http_max_conns_per_client = -1 }", "limits.http_max_conns_per_client", 0),
+        ("limits { rpc_max_conns_per_client = -1 }", "limits.rpc_max_conns_per_client", 0),
+        ("retry_max = -1", "retry_max", 0),
+        ("retry_max_wan = -1", "retry_max_wan", 0),
+        ("retry_max = 1", "retry_max", 1),
+        ('tls_min_version = ""', "tls_min_version", "tls12"),
+        ('tls { https { tls_min_version = "TLS_AUTO" } }', "tls.https.tls_min_version", "tls12"),
+    ],
+)
+def test_special_value_has_its_meaning_in_consul(
+    write: Write, text: str, path: str, expected: object
+) -> None:
+    assert load(write("1.hcl", text)).values[path] == expected
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        'reconnect_timeout = "0s"',
+        'reconnect_timeout_wan = "0s"',
+        'session_ttl_min = "0s"',
+        'dns_config { recursor_timeout = "0s" }',
+        'limits { rpc_handshake_timeout = "0s" https_handshake_timeout = "0" }',
+    ],
+)
+def test_duration_of_zero_selects_the_default(write: Write, text: str) -> None:
+    assert load(write("1.hcl", text)).values == load().values
+
+
+@pytest.mark.parametrize(
+    ("text", "error"),
+    [
+        ('max_query_time = "1h"', "max_query_time cannot be 1h. Must be at most 50m"),
+        ('acl_ttl = "-1s"', "acl.token_ttl cannot be -1s. Must be greater than or equal to zero"),
+        (
+            "limits { kv_max_value_size = 5242880 }",
+            "limits.kv_max_value_size cannot be 5242880. Must be at most 3145728",
+        ),
+    ],
+)
+def test_range_error_shows_values_as_they_are_written(write: Write, text: str, error: str) -> None:
+    assert load_error(write("1.hcl", text)) == error

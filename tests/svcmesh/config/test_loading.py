@@ -185,7 +185,7 @@ def test_dashboard_templates_require_the_service_key_and_an_http_url(write: Writ
         ({"hcl": (r'service { name = "a" meta { b = "\xe9" } }',)}, "text in UTF-8"),
         ({"domain": "a..b"}, 'domain cannot be "a..b"'),
         ({"domain": "."}, "domain cannot be empty"),
-        ({"retry_max": "-1"}, "retry_max cannot be -1"),
+        ({"retry_max": "-2"}, "retry_max cannot be -2"),
         ({"retry_interval": "0s"}, "retry_interval: must be greater than zero"),
     ],
     ids=lambda value: ",".join(value) if isinstance(value, dict) else "",

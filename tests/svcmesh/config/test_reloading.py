@@ -113,8 +113,8 @@ def test_changed_watch_is_reported(tmp_path: Path) -> None:
 def test_invalid_file_rejects_the_whole_reload(tmp_path: Path) -> None:
     write(tmp_path)
     running = load(tmp_path)
-    write(tmp_path, log_level="debug", retry_max=-1)
-    with pytest.raises(ConfigError, match="retry_max cannot be -1"):
+    write(tmp_path, log_level="debug", retry_max=-2)
+    with pytest.raises(ConfigError, match="retry_max cannot be -2"):
         reread(running)
 
 
