@@ -7,6 +7,7 @@ from typing import Final, Protocol
 
 from svcmesh.acl.resolver import AclResolver
 from svcmesh.acl.server_sync import ServerSync
+from svcmesh.agent.reloading import CurrentConfig
 from svcmesh.cluster.wan.rpc import DatacenterRpc
 from svcmesh.config import AgentConfig
 from svcmesh.diagnostics.detectors.mesh import OVERDUE_S, MeshFacts
@@ -77,7 +78,10 @@ def primary_methods(store: ConsistentStore, mesh: Mesh, resolver: AclResolver | 
 
 
 def mesh_record_tasks(
-    config: AgentConfig, store: ConsistentStore, remote: DatacenterRpc, resolver: AclResolver | None
+    current: CurrentConfig,
+    store: ConsistentStore,
+    remote: DatacenterRpc,
+    resolver: AclResolver | None,
 ) -> Iterator[Coroutine[None, None, None]]:
     """Yield a server's background task for cluster-wide mesh records.
 
@@ -86,9 +90,10 @@ def mesh_record_tasks(
     """
     if store.server is None or store.mesh is None:
         return
+    config = current.config
     primary, datacenter = config.followed_datacenter, config.datacenter
     if not primary:
-        yield write_missing(store.mesh, config.entries)
+        yield write_missing(store.mesh, lambda: current.config.entries)
     else:
         from svcmesh.agent.mesh_replication import MeshReplicator
 

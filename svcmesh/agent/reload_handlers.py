@@ -53,7 +53,7 @@ READ_AT_USE: Final = (
     *("limits.kv_max_value_size", "limits.txn_max_req_len", "limits.http_max_request_body_size"),
     *("limits.http_max_conns_per_client",),
     *("leave_on_terminate", "leave_on_shutdown", "skip_leave_on_interrupt", "restart_wait"),
-    *("disable_lookup_stats",),
+    *("disable_lookup_stats", "ui_config.dashboard_url_templates"),
 )
 """Settings that are looked up whenever they are needed."""
 
@@ -80,6 +80,7 @@ class ReloadHandlers(Struct, frozen=True):
             "log_level": lambda new: self.agent.logs.set_own_level(new.log_level),
             **dict.fromkeys(DNS_SETTINGS, self._reconfigure_dns),
             "acl.enforce": self._apply_acl_enforcement,
+            "discard_check_output": self._apply_output_discarding,
             **dict.fromkeys(READ_AT_USE, read_at_use),
             **dict.fromkeys(TLS_SETTINGS, applied_with_files),
         }
@@ -88,6 +89,9 @@ class ReloadHandlers(Struct, frozen=True):
         self.agent.lan.advertise_acl_enforcement(config)
         if (server := self.agent.store.server) is not None:
             server.set_acl_enforcement(is_enforced=config.acl.enforce)
+
+    def _apply_output_discarding(self, config: AgentConfig) -> None:
+        self.agent.local.running.table.discards_output = config.discard_check_output
 
     def _reconfigure_dns(self, config: AgentConfig) -> None:
         self.dns.reconfigure(config)

@@ -46,6 +46,7 @@ class Reload:
     services: DefinitionChanges = DefinitionChanges()
     checks: DefinitionChanges = DefinitionChanges()
     watches_changed: bool = False
+    entries_changed: bool = False
     files: tuple[str, ...] = ()
     """Descriptions of changes in files that settings refer to, such as a new certificate."""
     gossip_keys: Mapping[str, bytes | None] = field(default_factory=dict, repr=False)
@@ -58,6 +59,7 @@ class Reload:
             *self.services.lines("service"),
             *self.checks.lines("check"),
             *(["watches: changed"] if self.watches_changed else []),
+            *(["config_entries.bootstrap: changed"] if self.entries_changed else []),
             *self.files,
         ]
 
@@ -122,6 +124,7 @@ def reload_config(
             {check.id: check for check in reloaded.checks},
         ),
         watches_changed=running.watches != reloaded.watches,
+        entries_changed=running.entries != reloaded.entries,
         gossip_keys=gossip_keys,
     )
 

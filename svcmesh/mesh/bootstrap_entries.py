@@ -1,9 +1,9 @@
-"""Writes the entries of `config_entries.bootstrap` when a server becomes the leader."""
+"""Writes the entries of `config_entries.bootstrap` that are missing from the store."""
 
 import asyncio
 import logging
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from svcmesh.errors import SvcmeshError
@@ -18,20 +18,23 @@ POLL_S: Final = 1.0
 RETRY_S: Final = 60.0
 
 
-async def write_missing(store: MeshStore, entries: Sequence[EntryDefinition]) -> None:
-    """Write the missing `entries` whenever this server becomes the leader, until canceled.
+async def write_missing(
+    store: MeshStore, configured: Callable[[], Sequence[EntryDefinition]]
+) -> None:
+    """Write the missing entries when this server becomes the leader or a reload changes them.
 
-    Existing entries are not overwritten.
+    Existing entries are not overwritten. This runs until canceled.
     """
-    has_written = False
-    while entries:
-        if has_written or not store.is_leader:
-            has_written = store.is_leader
+    written: Sequence[EntryDefinition] = ()
+    while True:
+        entries = configured() if store.is_leader else ()
+        if not entries or entries == written:
+            written = entries
             await asyncio.sleep(POLL_S)
             continue
         try:
             await _write(store, entries)
-            has_written = True
+            written = entries
         except SvcmeshError as error:
             logger.warning("cannot write config_entries.bootstrap: %s", error)
             await asyncio.sleep(RETRY_S)

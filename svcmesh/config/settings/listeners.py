@@ -86,7 +86,7 @@ class UiConfig:
     enabled: bool = setting("ui_config.enabled", BOOL, False, flag="ui", aliases=("ui",),
         doc="Serve the web UI at `/ui/` on the HTTP API. Enabled by -dev.")
     dashboard_url_templates: dict[str, str] = setting(
-        "ui_config.dashboard_url_templates", Kind.STRING_MAP, {},
+        "ui_config.dashboard_url_templates", Kind.STRING_MAP, {}, reloadable=True,
         doc="Dashboard links in the web UI. The only key is `service`: a URL in which "
             "`{{Service.Name}}` and `{{Datacenter}}` are substituted.")
 

@@ -211,6 +211,7 @@ class CheckTable:
         self, config: CheckConfig, *, rng: Random, datacenter_checks: Callable[[], int]
     ) -> None:
         self._config, self._rng, self._datacenter_checks = config, rng, datacenter_checks
+        self.discards_output = config.discards_output
         self._checks: dict[str, _Check] = {}
         self._heap: list[_HeapEntry] = []
         self._entries = 0
@@ -500,7 +501,7 @@ class CheckTable:
         self._set(check, status, result.output, now)
 
     def _set(self, check: _Check, status: HealthStatus, output: str, now: float) -> None:
-        output = "" if self._config.discards_output else output
+        output = "" if self.discards_output else output
         check.was_extended = False
         if status is not check.status:
             check.status, check.output, check.since = status, output, now

@@ -3,6 +3,7 @@ import json
 from pathlib import Path
 
 from svcmesh.agent.agent import Agent
+from svcmesh.catalog.records import HealthStatus
 from svcmesh.config import load_config
 from svcmesh.lib.disk.data_dir import DataDir
 
@@ -36,5 +37,20 @@ async def test_changed_gossip_key_needs_a_restart_only_if_it_is_not_installed(
         # The next rotation has finished, but the setting has not been updated yet.
         keyring.restore([b"x" * 32])
         assert await needs_restart() == []
+    finally:
+        await agent.close()
+
+
+async def test_reload_starts_and_stops_discarding_check_output(tmp_path: Path) -> None:
+    path = tmp_path / "agent.json"
+    path.write_text(json.dumps({"check": {"id": "c", "ttl": "1h"}}))
+    agent = Agent(load_config({"dev": True}, [path]), DataDir(None))
+    try:
+        for discards, expected in ((True, ""), (False, "text")):
+            content = {"check": {"id": "c", "ttl": "1h"}, "discard_check_output": discards}
+            path.write_text(json.dumps(content))
+            await agent.parts.reloading.reload()
+            await agent.parts.local.report("c", HealthStatus.PASSING, "text")
+            assert agent.parts.local.running.table["c"].output == expected
     finally:
         await agent.close()

@@ -72,6 +72,22 @@ def test_settings_that_need_a_restart_are_kept_and_reported_every_time(tmp_path:
     assert second.config.log_level == "WARN"
 
 
+def test_dashboard_links_and_bootstrap_entries_need_no_restart(tmp_path: Path) -> None:
+    write(tmp_path)
+    running = load(tmp_path)
+    write(
+        tmp_path,
+        ui_config={"dashboard_url_templates": {"service": "https://d/"}},
+        config_entries={"bootstrap": [{"kind": "service-defaults", "name": "web"}]},
+    )
+    found = reread(running)
+    assert found.applied_lines() == [
+        "ui_config.dashboard_url_templates: none -> service=https://d/",
+        "config_entries.bootstrap: changed",
+    ]
+    assert found.config.ui_config.dashboard_url_templates == {"service": "https://d/"}
+
+
 def test_flags_still_win(tmp_path: Path) -> None:
     write(tmp_path)
     running = load(tmp_path, log_level="err")
