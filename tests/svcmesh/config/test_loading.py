@@ -194,9 +194,16 @@ def test_invalid_setting_error_names_the_setting(flags: dict[str, object], text:
     assert text in load_error(**flags)
 
 
-def test_inconsistent_gossip_settings_are_rejected(write: Write) -> None:
-    path = write("1.json", {"gossip_lan": {"probe_timeout": "2s"}})
-    assert load_error(path).startswith("gossip_lan.probe_timeout")
+@pytest.mark.parametrize("pool", ["gossip_lan", "gossip_wan"])
+@pytest.mark.parametrize(("given", "used_s"), [("1.5s", 1.5), ("2s", 1.0), ("9s", 1.0)])
+def test_probe_timeout_that_fills_the_interval_is_shortened_with_a_warning(
+    write: Write, pool: str, given: str, used_s: float
+) -> None:
+    config = load(write("1.json", {pool: {"probe_interval": "2s", "probe_timeout": given}}))
+    swim = config.swim_config() if pool == "gossip_lan" else config.swim_config_wan()
+    assert (swim.probe_interval_s, swim.probe_timeout_s) == (2.0, used_s)
+    warned = [warning.split()[0] for warning in config.warnings]
+    assert warned == ([f"{pool}.probe_timeout"] if used_s == 1.0 else [])
 
 
 def test_bootstrap_expect_of_one_means_bootstrap() -> None:
