@@ -177,12 +177,6 @@ UNSUPPORTED: Final = (
     *_rejected("non-voting servers are not supported", "remove it, or run a client agent",
                "non_voting_server", "read_replica", flags="non-voting-server read-replica",
                bools="non-voting-server read-replica"),
-    *_rejected("an agent advertises only one address",
-               "set advertise_addr, and put the other in tagged_addresses as lan_ipv4 or lan_ipv6",
-               "advertise_addr_ipv4", "advertise_addr_ipv6"),
-    *_rejected("a server advertises only one WAN address",
-               "set advertise_addr_wan, and put the other in tagged_addresses as wan_ipv4 or "
-               "wan_ipv6", "advertise_addr_wan_ipv4", "advertise_addr_wan_ipv6"),
     *_rejected("per-agent timeouts are not supported", "set reconnect_timeout",
                "advertise_reconnect_timeout"),
     *_ignored("the node ID is never derived from the host; it is random, unless node_id is set",

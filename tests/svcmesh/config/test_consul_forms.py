@@ -103,3 +103,25 @@ def test_duration_of_zero_selects_the_default(write: Write, text: str) -> None:
 )
 def test_range_error_shows_values_as_they_are_written(write: Write, text: str, error: str) -> None:
     assert load_error(write("1.hcl", text)) == error
+
+
+def test_addresses_of_a_dual_stack_node_become_tagged_addresses(write: Write) -> None:
+    settings = {
+        "advertise_addr": "fd00::1",
+        "advertise_addr_ipv4": "{{ GetPrivateIP }}",
+        "advertise_addr_wan_ipv4": "192.0.2.1",
+        "advertise_addr_wan_ipv6": "2001:db8::1",
+    }
+    assert load(write("1.json", settings)).tagged_addresses == {
+        "lan": "fd00::1", "lan_ipv4": "10.0.0.5", "lan_ipv6": "fd00::1",
+        "wan": "fd00::1", "wan_ipv4": "192.0.2.1", "wan_ipv6": "2001:db8::1",
+    }  # fmt: skip
+
+
+@pytest.mark.parametrize(("version", "address"), [(4, "fd00::1"), (6, "10.0.0.1"), (6, "::")])
+def test_advertised_address_of_the_wrong_family_is_rejected(
+    write: Write, version: int, address: str
+) -> None:
+    path = f"advertise_addr_ipv{version}"
+    error = load_error(write("1.json", {path: address}))
+    assert error == f"{path}: expected a host's IPv{version} address, got {address}"
