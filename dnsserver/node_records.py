@@ -17,7 +17,7 @@ VALUE_ONLY_PREFIX: Final = "rfc1035-"
 """For metadata keys with this prefix (case-insensitive), the TXT record has only the value."""
 
 _HOST_NAME: Final = re.compile(r"[a-z0-9.-]+")
-_OUTER_SPACE: Final = re.compile(r"^ +| +$")
+_OUTER_SPACE: Final = re.compile(r"^ +|(?<! ) +$")
 
 
 def meta_records(node: NodeAnswer, owner: bytes, ttl_s: int) -> list[Record]:

@@ -26,7 +26,7 @@ from svcmesh.errors import ConfigError
 HostAddresses = Callable[[], Addresses]
 """Returns the host's addresses. Called only if the text contains a template."""
 
-_TEMPLATE: Final = re.compile(r"\{\{-?(.*?)-?\}\}", re.DOTALL)
+_TEMPLATE: Final = re.compile(r"\{\{-?((?:(?!\{\{).)*?)-?\}\}", re.DOTALL)
 _WORD: Final = re.compile(r'\s*(?:"((?:\\.|[^"\\])*)"|`([^`]*)`|(\|)|([^\s|"`]+))')
 
 

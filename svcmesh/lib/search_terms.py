@@ -75,7 +75,7 @@ def _parse_term(text: str) -> SearchTerm:
     try:
         return SearchTerm(text, address=str(ip_address(text)))
     except ValueError:
-        is_address_prefix = bool(re.fullmatch(r"[0-9.]+|[0-9a-f:]*:[0-9a-f:]*", text))
+        is_address_prefix = bool(re.fullmatch(r"[0-9.]+|[0-9a-f]*:[0-9a-f:]*", text))
         return SearchTerm(text, address=text if is_address_prefix else "")
 
 

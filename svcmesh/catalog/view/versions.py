@@ -9,7 +9,7 @@ _NAMES: Final = ("version", "app_version", "release")
 """Metadata keys that can hold the version, case-insensitive, in order of precedence."""
 
 _TAG: Final = re.compile(
-    r"(?:version[=:-])?(v?\d+(?:\.\d+){1,2}[a-z]*\d*(?:[-+.][a-z][0-9a-z]*)*)", re.I
+    r"(?:version[=:-])?(v?\d+(?:\.\d++){1,2}[a-z]*\d*(?:[-+.][a-z][0-9a-z]*)*)", re.I
 )
 """Matches `v2.1.0`, `2.1` and `version=2.1.0-rc1`, but not an IPv4 address (four numbers)."""
 _LETTERS_MAX: Final = 64

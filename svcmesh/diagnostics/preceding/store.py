@@ -13,7 +13,7 @@ from svcmesh.store.state.intention_edits import IntentionEdit
 from svcmesh.store.state.key_edits import KeyEdit
 
 _WORD: Final = re.compile(r"[\w./@+-]+")
-_KEY_LIKE: Final = re.compile(r"[a-z].*?[/._].*\w")
+_KEY_LIKE: Final = re.compile(r"[^a-z]*[a-z][^/._]*[/._].*\w")
 """Matches words that can only be names. A plain word such as `timeout` is probably prose."""
 
 
@@ -21,7 +21,7 @@ def keys_named_by(problem: Problem) -> frozenset[str]:
     """Return the lowercase words in a problem's check output that may be the names of keys."""
     words = (word for cause in problem.causes for word in _WORD.findall(cause.text.lower()))
     names = (word.rpartition("/v1/kv/")[2].strip("./") for word in words)
-    return frozenset(filter(_KEY_LIKE.search, names))
+    return frozenset(filter(_KEY_LIKE.match, names))
 
 
 class StoreChanges:

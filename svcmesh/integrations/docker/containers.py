@@ -34,7 +34,7 @@ PREFIX: Final = "SERVICE_"
 """The prefix of the labels and environment variables that configure registration."""
 _SECRET: Final = re.compile("pass|secret|token|key|credential|private")
 """Matches the application's own secrets that share the prefix, such as `SERVICE_PASSWORD`."""
-_URL_WITH_PASSWORD: Final = re.compile("://[^/]*:[^/]*@")
+_URL_WITH_PASSWORD: Final = re.compile("://[^/:]*:[^/]*@")
 _TAG_END: Final = re.compile(r"(?<!\\),")
 
 

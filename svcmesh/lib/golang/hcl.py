@@ -51,6 +51,7 @@ _SPACE: Final = re.compile(r"(?:[ \t\r\n]+|#[^\n]*|//[^\n]*|/\*.*?\*/)+", re.DOT
 _IDENT: Final = re.compile(r"[^\W\d][\w.-]*")
 _NUMBER: Final = re.compile(r"-?(?:0[xX][0-9a-fA-F]+|\d+(?:\.\d*)?(?:[eE][+-]?\d+)?|\.\d+)")
 _HEREDOC: Final = re.compile(r"<<(?P<indented>-?)(?P<word>[\w-]+)\r?\n")
+_ANCHOR: Final = re.compile(r"^[ \t]*([\w-]+)[ \t]*\r?$", re.MULTILINE)
 _PUNCTUATION: Final = {
     "{": TokenType.LBRACE, "}": TokenType.RBRACE, "[": TokenType.LBRACK, "]": TokenType.RBRACK,
     ",": TokenType.COMMA, "=": TokenType.ASSIGN,
@@ -154,8 +155,8 @@ class Scanner:
         start = _HEREDOC.match(self._text, at)
         if start is None:
             raise self.error(at, "heredoc anchor not found")
-        anchor = re.compile(rf"^[ \t]*{re.escape(start['word'])}[ \t]*\r?$", re.MULTILINE)
-        end = anchor.search(self._text, start.end())
+        anchors = _ANCHOR.finditer(self._text, start.end())
+        end = next((one for one in anchors if one[1] == start["word"]), None)
         if end is None:
             raise self.error(at, "heredoc not terminated")
         self.pos = end.end()

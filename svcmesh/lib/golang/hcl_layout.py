@@ -8,7 +8,7 @@ from msgspec import Struct
 
 from svcmesh.lib.golang.hcl import Scanner, Token, TokenType, parse_hcl
 
-_COMMENT: Final = re.compile(r"#[^\n]*|//[^\n]*|/\*.*?\*/", re.DOTALL)
+_COMMENT: Final = re.compile(r"#[^\n]*|//[^\n]*|/\*.*?(?:\*/|\Z)", re.DOTALL)
 _INDENT: Final = "  "
 _LITERAL_NEWLINE: Final = "\0"
 """A placeholder for newlines inside values, where indentation would change the value."""

@@ -35,7 +35,7 @@ _ALGORITHMS: Final = ["RS256"]
 _NO_LEEWAY: Final = -1
 """The leeway value that allows no tolerance at all."""
 
-_VARIABLE: Final = re.compile(r"\$\{[^}]*\}")
+_VARIABLE: Final = re.compile(r"\$\{[^}]*\}?")
 _NEVER_EMPTY: Final = frozenset(
     {Operator.EQUAL, Operator.IN, Operator.IS_NOT_EMPTY, Operator.MATCHES}
 )

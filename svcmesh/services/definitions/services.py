@@ -45,7 +45,7 @@ DNS_LABEL_BYTES_MAX: Final = 63
 
 _META_KEY: Final = re.compile(r"[A-Za-z0-9_-]+")
 _DNS_LABEL: Final = re.compile(r"[A-Za-z0-9-]+")
-_HOST_NAME: Final = re.compile(r"(?:[\w-]+\.)*[\w-]*[^\W\d][\w-]*\.?")
+_HOST_NAME: Final = re.compile(r"(?:[\w-]+\.)*[\d-]*[^\W\d][\w-]*\.?")
 _ANY_ADDRESSES: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 -- rejected, not bound
 
 UNSUPPORTED: Final = {

@@ -21,7 +21,7 @@ _SECRET_NAME: Final = re.compile(
     re.IGNORECASE,
 )
 _CREDENTIALS: Final = re.compile(
-    r":[^/\s]*@|(?:passw\w*|pwd|secret|token)\W{0,3}[=:]", re.IGNORECASE
+    r":[^/\s:]*@|(?:passw\w{,80}|pwd|secret|token)\W{0,3}[=:]", re.IGNORECASE
 )
 """Matches a password inside a value, as in a URL or a connection string."""
 
