@@ -23,6 +23,8 @@ from svcmesh.net.http.messages import ApiError, HandlerResult, Request
 
 PARAMETERS_MAX: Final = 256
 
+PREFIX_CHARS_MAX: Final = 64
+"""The longest path of a route. Only slashes within that length can end a route's prefix."""
 _ORIGIN: Final = re.compile(r"https?://[^/?]*", re.IGNORECASE)
 _BAD_ESCAPE: Final = re.compile(r"%(?![0-9A-Fa-f]{2})")
 
@@ -111,6 +113,7 @@ class Router(Generic[Parts, Identity]):
         metric = ".".join(["http", method, *path.removeprefix("/").split("/")])
         metric += "_" if path.endswith("/") else ""
         routes = table.setdefault(path, {})
+        assert len(path) <= PREFIX_CHARS_MAX, path
         assert method not in routes, f"{method} {path} has a handler already"
         routes[method] = Route(handler, plain or handler, path, metric, body_max, argument)
 
@@ -169,7 +172,7 @@ class Router(Generic[Parts, Identity]):
             return routes.get(method) or _reject_method(routes, method), ""
         if path + "/" in self._prefixes:
             raise redirect_error(path + "/", query)
-        end = path.rfind("/")
+        end = path.rfind("/", 0, PREFIX_CHARS_MAX)
         while end >= 0:
             prefix = path[: end + 1]
             if (routes := self._prefixes.get(prefix)) is not None:
