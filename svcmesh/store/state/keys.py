@@ -24,6 +24,8 @@ from svcmesh.store.state.steps import Steps, sort_in_steps
 from svcmesh.store.state.table import RowTable
 
 TOMBSTONES_MAX: Final = 65_536
+TOMBSTONE_BYTES_MAX: Final = 32 * 1024 * 1024
+"""The limit on the total length of the deleted keys that are remembered."""
 HISTORY_CHANGES_MAX: Final = 10_000
 HISTORY_BYTES_MAX: Final = 32 * 1024 * 1024
 CHANGES_MAX: Final = 1000
@@ -74,6 +76,7 @@ class KeySpace:
 
         Tombstones that a failed transaction restored come last.
         """
+        self._deleted_bytes = 0
         self._deleted_keys: SortedList[str] = SortedList()
         self._forgotten_index = 0
         """The index of the newest tombstone that was reaped."""
@@ -300,10 +303,10 @@ class KeySpace:
             self._history_floor = index
         for key, before, _ in changes[-HISTORY_CHANGES_MAX:]:
             self._history.append((index, key, before))
-            self._history_bytes += _size_bytes(before)
+            self._history_bytes += _size_bytes(key, before)
         while len(self._history) > HISTORY_CHANGES_MAX or self._history_bytes > HISTORY_BYTES_MAX:
-            self._history_floor, _, old = self._history.popleft()
-            self._history_bytes -= _size_bytes(old)
+            self._history_floor, key, old = self._history.popleft()
+            self._history_bytes -= _size_bytes(key, old)
         dropped = self._dropped
         if dropped is not None:
             del changes[dropped.changed_before :]
@@ -534,7 +537,7 @@ class KeySpace:
         """Load history from a snapshot, oldest first. Call before `finish_loading`."""
         for change in changes:
             self._history.append(change)
-            self._history_bytes += _size_bytes(change[2])
+            self._history_bytes += _size_bytes(change[1], change[2])
 
     def finish_loading(self, *, index: int, floor: int, forgotten: int) -> None:
         """Set the indexes after all data from a snapshot has been loaded.
@@ -551,6 +554,7 @@ class KeySpace:
         self._history.clear()
         self._history_bytes = 0
         self._deleted.clear()
+        self._deleted_bytes = 0
         self._deleted_keys.clear()
         self.index = self._history_floor = self._forgotten_index = index
 
@@ -589,18 +593,21 @@ class KeySpace:
     def _add_tombstone(self, key: str, index: int) -> None:
         if key not in self._deleted:
             self._deleted_keys.add(key)
+            self._deleted_bytes += len(key)
         self._deleted[key] = index
 
     def _reap_tombstones(self) -> None:
-        while len(self._deleted) > TOMBSTONES_MAX:
+        while len(self._deleted) > TOMBSTONES_MAX or self._deleted_bytes > TOMBSTONE_BYTES_MAX:
             # Use the maximum, because tombstones restored by `undo` are out of order.
             oldest, deleted_at = self._deleted.popitem(last=False)
             self._deleted_keys.remove(oldest)
+            self._deleted_bytes -= len(oldest)
             self._forgotten_index = max(self._forgotten_index, deleted_at)
 
     def _remove_tombstone(self, key: str) -> None:
         if self._deleted.pop(key, None) is not None:
             self._deleted_keys.remove(key)
+            self._deleted_bytes -= len(key)
 
 
 def _within(keys: "SortedList[str]", span: Span) -> Iterator[str]:
@@ -612,5 +619,7 @@ def _entry_of(row: Row | None) -> KvEntry | None:
     return None if row is None else KvEntry._make(row)
 
 
-def _size_bytes(row: Row | None) -> int:
-    return 64 if row is None else 128 + len(row[1])
+def _size_bytes(key: str, row: Row | None) -> int:
+    # The first bytes of a key are part of the overhead, so that servers of 1.4.0, which count no
+    # key, keep the same history of ordinary keys.
+    return max(len(key), 512) - 512 + (64 if row is None else 128 + len(row[1]))

@@ -8,6 +8,8 @@ from msgspec import Struct
 
 PREFIXES_MAX: Final = 1024
 """The least recently used prefixes are evicted, and recomputed when needed."""
+PREFIX_BYTES_MAX: Final = 4 * 1024 * 1024
+"""The limit on the total length of the cached prefixes."""
 
 
 class PrefixIndex(Struct):
@@ -24,6 +26,7 @@ class PrefixIndexes:
         self._counted: OrderedDict[str, PrefixIndex] = OrderedDict()
         self._lengths: dict[int, int] = {}
         """The number of cached prefixes, by length."""
+        self._bytes = 0
 
     def get(self, prefix: str) -> PrefixIndex:
         """Return the cache entry for `prefix`, creating it if needed.
@@ -34,7 +37,10 @@ class PrefixIndexes:
         if counted is None:
             counted = self._counted[prefix] = PrefixIndex()
             self._lengths[len(prefix)] = self._lengths.get(len(prefix), 0) + 1
-            if len(self._counted) > PREFIXES_MAX:
+            self._bytes += len(prefix)
+            while len(self._counted) > PREFIXES_MAX or (
+                self._bytes > PREFIX_BYTES_MAX and len(self._counted) > 1
+            ):
                 self._evict_oldest()
         else:
             self._counted.move_to_end(prefix)
@@ -68,6 +74,7 @@ class PrefixIndexes:
 
     def _evict_oldest(self) -> None:
         prefix, _ = self._counted.popitem(last=False)
+        self._bytes -= len(prefix)
         self._lengths[len(prefix)] -= 1
         if not self._lengths[len(prefix)]:
             del self._lengths[len(prefix)]

@@ -84,8 +84,9 @@ def test_recent_changes_include_keys_from_a_large_recursive_delete() -> None:
     assert {what for _, what, *_ in found} == {"deleted"}
 
 
-def test_only_the_most_recent_metadata_is_retained(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(key_audit, "KEYS_MAX", 2)
+@pytest.mark.parametrize(("limit", "value"), [("KEYS_MAX", 2), ("KEY_BYTES_MAX", 6)])
+def test_only_the_most_recent_metadata_is_retained(monkeypatch, limit, value) -> None:
+    monkeypatch.setattr(key_audit, limit, value)
     monkeypatch.setattr(key_audit, "REVISIONS_MAX", 1)
     store = StoreState()
     for key, value in (("quiet", b""), ("a", b""), ("b", b"1"), ("b", b"2")):

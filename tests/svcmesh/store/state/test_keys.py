@@ -178,8 +178,17 @@ def test_entries_are_not_tracked_by_the_garbage_collector() -> None:
     assert len(gc.get_objects()) - before < 500
 
 
-def test_oldest_tombstones_are_reaped(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(keys_module, "TOMBSTONES_MAX", 2)
+def test_history_is_limited_by_the_length_of_its_keys(monkeypatch):
+    monkeypatch.setattr(keys_module, "HISTORY_BYTES_MAX", 25_000)
+    keys = KeySpace()
+    for index, letter in enumerate("abc", start=1):
+        put(keys, letter * 10_000, index)
+    assert [index for index, _, _ in keys.history()] == [2, 3]
+
+
+@pytest.mark.parametrize("limit", ["TOMBSTONES_MAX", "TOMBSTONE_BYTES_MAX"])
+def test_oldest_tombstones_are_reaped(monkeypatch: pytest.MonkeyPatch, limit: str) -> None:
+    monkeypatch.setattr(keys_module, limit, 2)
     keys = filled("a", "b", "c", "d")
     for index, key in enumerate("abc", start=5):
         delete(keys, key, index)
