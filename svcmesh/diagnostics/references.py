@@ -6,12 +6,12 @@ as ordinary words and in URL paths, and blaming those services would mislead the
 
 import re
 from collections.abc import Iterator
-from functools import lru_cache
 from typing import Final, NamedTuple
 
 from svcmesh.catalog.view.rows import NodeRow
 from svcmesh.catalog.view.sidecars import upstreams_at
 from svcmesh.catalog.view.view import CatalogView
+from svcmesh.lib.loop.bounded_dict import bounded_cache
 
 _NAME: Final = r"(?<![\w.-])(?P<host>\w[\w.-]*)"
 _PORT: Final = r"(?P<port>\d{1,5})\b(?![:.]\d)"
@@ -50,7 +50,7 @@ class Address(NamedTuple):
     port: int
 
 
-@lru_cache(1024)
+@bounded_cache(1024)
 def addresses_in(text: str) -> tuple[Address, ...]:
     """Return the distinct network addresses in a check's output `text`, in order.
 

@@ -47,7 +47,8 @@ SKEW: Final = timedelta(hours=1)
 """Certificates are backdated by this for clock skew; leaves by at most a quarter of their TTL."""
 COMMON_NAME_MAX: Final = 64
 _LABEL: Final = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
-_PATH: Final = re.compile(r"[A-Za-z0-9._~!$&'()*+,;=:@-]+")
+_PATH: Final = re.compile(r"[A-Za-z0-9._~!$&'()*+,;=:@-]{1,65536}")
+"""One segment of a URI's path. No registered service has a longer name."""
 
 
 class AuthorityError(SvcmeshError):

@@ -5,7 +5,6 @@ expression captures from it. Compiled templates are cached by their record.
 """
 
 from collections.abc import Callable, Iterable
-from functools import lru_cache
 from typing import Final
 
 from msgspec.structs import replace
@@ -13,6 +12,7 @@ from msgspec.structs import replace
 from svcmesh.catalog.records import QueryRecord
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.golang.regex import GoRegexError, compile_go_groups
+from svcmesh.lib.loop.bounded_dict import bounded_cache
 from svcmesh.queries.interpolation import (
     EvaluationError,
     Expression,
@@ -98,7 +98,7 @@ class Template:
         return text
 
 
-@lru_cache(maxsize=TEMPLATES_MAX)
+@bounded_cache(TEMPLATES_MAX)
 def compiled(record: QueryRecord) -> Template:
     """Return the compiled template for `record`. Raise `TemplateError` if it is invalid."""
     return Template(record)

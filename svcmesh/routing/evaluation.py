@@ -16,7 +16,6 @@ The caller supplies the instances through a `Source`, and builds its response fr
 
 from collections.abc import Iterable, Iterator, Sequence, Sized
 from enum import StrEnum
-from functools import lru_cache
 from typing import Generic, Protocol, TypeVar
 
 from msgspec import Struct
@@ -24,6 +23,7 @@ from msgspec.structs import replace
 
 from dnsserver.pool import ServicePool
 from svcmesh.catalog.records import RoutingRecord
+from svcmesh.lib.loop.bounded_dict import bounded_cache
 from svcmesh.routing.names import Target, split_name
 from svcmesh.routing.selectors import LEVELS, Client, Level, Scope, Selector, scope_of
 
@@ -188,7 +188,7 @@ def evaluate(
     return Decision(Step.NONE if is_complete else Step.UNREACHABLE, (), None, tuple(reached))
 
 
-@lru_cache(maxsize=1024)
+@bounded_cache(1024)
 def stages_of(policy: RoutingRecord, datacenter: str) -> tuple[Stage, ...]:
     """Return the stages of the targets and failovers. `datacenter` is the local one."""
 

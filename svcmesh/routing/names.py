@@ -1,13 +1,13 @@
 """The names of routing policies and their targets: `[TAG.]SERVICE[.service.DATACENTER]`."""
 
 import re
-from functools import lru_cache
 from typing import Final
 
 from msgspec import Struct
 
 from dnsserver.names import KEYWORDS
 from svcmesh.catalog.records import ROUTING_NAME_LETTERS_MAX
+from svcmesh.lib.loop.bounded_dict import bounded_cache
 
 _LABEL: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")
 
@@ -26,7 +26,7 @@ class Target(Struct, frozen=True):
         return f"{local}.service.{self.datacenter}" if self.datacenter else local
 
 
-@lru_cache(maxsize=4096)
+@bounded_cache(4096)
 def split_name(name: str) -> Target:
     """Split a policy or target name into its parts, without validating them."""
     labels, datacenter = name.lower().split("."), ""

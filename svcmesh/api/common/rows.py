@@ -1,7 +1,6 @@
 """Rendering of catalog rows and service definitions in Consul's exact JSON format."""
 
 from collections.abc import Mapping
-from functools import lru_cache
 from ipaddress import IPv4Address, ip_address
 from itertools import chain
 from operator import attrgetter
@@ -12,6 +11,7 @@ import orjson
 from svcmesh.catalog.records import CheckRecord, MeshServiceRecord, NodeRecord, ServiceRecord
 from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
 from svcmesh.config import AgentConfig
+from svcmesh.lib.loop.bounded_dict import bounded_cache
 from svcmesh.services.definitions.optional_fields import locality_json, optional_json
 from svcmesh.services.definitions.services import ServiceDefinition, with_default_locality
 
@@ -236,7 +236,7 @@ def _addresses(record: ServiceRecord) -> Json:
     }
 
 
-@lru_cache(maxsize=1024)
+@bounded_cache(1024)
 def _family(address: str) -> str:
     try:
         return "ipv4" if isinstance(ip_address(address), IPv4Address) else "ipv6"

@@ -1,13 +1,13 @@
 """Relates sidecar proxies to the instances that they serve and to their upstreams."""
 
 from collections.abc import Iterator
-from functools import lru_cache
 
 import orjson
 from msgspec import Struct
 
 from svcmesh.catalog.records import PROXY_KIND, MeshServiceRecord, ServiceRecord
 from svcmesh.catalog.view.rows import NodeRow, ServiceRow
+from svcmesh.lib.loop.bounded_dict import bounded_cache
 
 
 class _Proxy(Struct, frozen=True):
@@ -45,7 +45,7 @@ def upstreams_at(node: NodeRow, port: int) -> Iterator[str]:
             yield from (name for at, name in _parse(row.record.proxy).upstreams if at == port)
 
 
-@lru_cache(1024)
+@bounded_cache(1024)
 def _parse(proxy: str) -> _Proxy:
     """Read a proxy configuration from the catalog. Return the defaults if it is malformed."""
     try:

@@ -7,7 +7,6 @@ exchange them. The receiver evaluates the filters.
 import logging
 from collections import deque
 from collections.abc import Callable, Iterable
-from functools import lru_cache
 from typing import Final
 from uuid import UUID, uuid4
 
@@ -19,6 +18,7 @@ from gossip import StateError, TooLargeError, UserEventReceived
 from svcmesh.catalog.records import ServiceRecord
 from svcmesh.errors import DecodeError, SvcmeshError, limit_exceeded
 from svcmesh.lib.golang.regex import GoRegexError, compile_go_regex
+from svcmesh.lib.loop.bounded_dict import bounded_cache
 from svcmesh.services.definitions.watches import event_index
 
 logger: Final = logging.getLogger("agent.event")
@@ -211,7 +211,7 @@ def _text(value: object) -> str:
     return value.decode("utf-8", "replace")
 
 
-@lru_cache(maxsize=64)
+@bounded_cache(64)
 def _compiled(pattern: str) -> Callable[[str], bool]:
     return compile_go_regex(pattern)
 

@@ -5,7 +5,7 @@ import logging
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from functools import lru_cache, partial
+from functools import partial
 from hmac import compare_digest
 from itertools import count
 from typing import Final, NamedTuple
@@ -49,6 +49,7 @@ from svcmesh.integrations.xds.sidecars import (
     query_names,
 )
 from svcmesh.integrations.xds.tls import SECRET, secrets
+from svcmesh.lib.loop.bounded_dict import bounded_cache
 from svcmesh.lib.loop.events import is_set_within
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.mesh.affected import AffectedServices
@@ -368,7 +369,7 @@ class SidecarBuilder:
         return resources
 
 
-@lru_cache(maxsize=1000)
+@bounded_cache(1000)
 def _listen_address(registered: str) -> str:
     """Return the registered address if this host has it, otherwise the wildcard address.
 

@@ -10,6 +10,7 @@ from typing import Any, Final, Protocol
 
 from msgspec import Struct
 
+from svcmesh.lib.loop.bounded_dict import text_size
 from svcmesh.net.http.messages import Request, Response
 
 CACHE_BYTES_MAX: Final = 8 * 1024 * 1024
@@ -93,20 +94,23 @@ class ResponseCache:
 
     def put(self, key: QueryKey, entry: CachedResponse) -> None:
         """Cache a response, unless its body exceeds `BODY_BYTES_MAX`."""
-        size_bytes = len(entry.response.body)
-        if size_bytes > BODY_BYTES_MAX:
+        if len(entry.response.body) > BODY_BYTES_MAX:
             return
         if key in self._entries:
             self._drop(key)
         self._entries[key] = entry
-        self._size_bytes += size_bytes + OVERHEAD_BYTES
+        self._size_bytes += _size_of(key, entry)
         while self._size_bytes > CACHE_BYTES_MAX:
             self._drop(next(iter(self._entries)))
 
     def _drop(self, key: QueryKey) -> None:
         entry = self._entries.pop(key, None)
         if entry is not None:
-            self._size_bytes -= len(entry.response.body) + OVERHEAD_BYTES
+            self._size_bytes -= _size_of(key, entry)
+
+
+def _size_of(key: QueryKey, entry: CachedResponse) -> int:
+    return len(entry.response.body) + len(key[0]) + text_size(entry.topics) + OVERHEAD_BYTES
 
 
 def query_key_of(request: Request) -> QueryKey:

@@ -25,6 +25,8 @@ ANY: Final = "*"
 HOST_SHOWN_MAX: Final = 100
 HOSTS_FILE: Final = Path("/etc/hosts")
 KNOWN_HOSTS_MAX: Final = 1024
+HOST_CHARS_MAX: Final = 260
+"""The longest DNS name, with a port."""
 
 
 class RequestGuard:
@@ -115,12 +117,14 @@ class RequestGuard:
                 f'Host "{shown}" is not allowed: over loopback, the agent accepts IP addresses, '
                 "localhost and this host's names. Add other names to http_config.allowed_hosts",
             )
-        if len(self.known_hosts) < KNOWN_HOSTS_MAX:
+        if len(self.known_hosts) < KNOWN_HOSTS_MAX and len(host) <= HOST_CHARS_MAX:
             self.known_hosts.add(host.encode())
 
     def _is_own_name(self, host: str) -> bool:
         if not host or ANY in self._hosts:
             return True
+        if len(host) > HOST_CHARS_MAX:
+            return False  # `urlsplit` would cache it
         try:
             name = (urlsplit(f"//{host}").hostname or "").rstrip(".")
         except ValueError:

@@ -12,13 +12,13 @@ from collections.abc import (
     Mapping,
 )
 from contextvars import copy_context
-from functools import lru_cache
 from typing import Any, Final, Protocol
 from urllib.parse import unquote
 
 from msgspec import Struct, field
 
 from svcmesh.errors import SvcmeshError
+from svcmesh.lib.loop.bounded_dict import bounded_cache
 from svcmesh.net.http.limits import BODY_BYTES_MAX
 
 
@@ -71,7 +71,7 @@ class ClientConnection(Protocol):
         """Close the connection immediately."""
 
 
-@lru_cache(maxsize=256)
+@bounded_cache(256)
 def accepts_gzip(accept_encoding: str) -> bool:
     """Return whether an Accept-Encoding header value allows gzip. `gzip` overrides `*`."""
     accepts_any = False

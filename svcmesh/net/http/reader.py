@@ -7,7 +7,6 @@ response.
 
 import re
 from collections.abc import Callable, Collection, Mapping
-from functools import lru_cache
 from http import HTTPStatus
 from typing import Final
 
@@ -21,6 +20,7 @@ from httptools import (
 )
 
 from svcmesh.errors import SvcmeshError
+from svcmesh.lib.loop.bounded_dict import bounded_cache
 from svcmesh.net.http.limits import BODY_AHEAD_BYTES_MAX, HEAD_BYTES_MAX
 from svcmesh.net.http.messages import ClientConnection, Request, accepts_gzip
 
@@ -287,7 +287,7 @@ def escape_line(data: bytes) -> bytes:
     return _NO_ASCII.sub(lambda found: b"%%%02X" % found[0][0], line) + end + rest
 
 
-@lru_cache(maxsize=1024)
+@bounded_cache(1024)
 def _names_of(
     fields: tuple[bytes, ...], slow_path_headers: frozenset[str]
 ) -> tuple[tuple[str, ...], tuple[bytes, bytes, bytes] | None]:
@@ -304,6 +304,6 @@ def _names_of(
     return names, (coding, host, token)
 
 
-@lru_cache(maxsize=1024)
+@bounded_cache(1024)
 def _accepts_gzip(accept_encoding: bytes) -> bool:
     return accepts_gzip(accept_encoding.decode("utf-8", "replace"))

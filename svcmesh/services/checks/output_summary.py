@@ -8,9 +8,9 @@ components. The health formats of Spring Boot, ASP.NET, MicroProfile and the IET
 import json
 import re
 from collections.abc import Iterator
-from functools import lru_cache
 from typing import Any, Final
 
+from svcmesh.lib.loop.bounded_dict import bounded_cache
 from svcmesh.lib.phrases import join_truncated
 
 SUMMARY_CHARS_MAX: Final = 300
@@ -52,7 +52,7 @@ _TRUNCATED_MESSAGE: Final = re.compile(
 _VARYING: Final = re.compile(r"\b(?=[a-f]*\d)[0-9a-f]+(?:[:.-]+[0-9a-f]+)*\b|\d+", re.IGNORECASE)
 
 
-@lru_cache(1024)
+@bounded_cache(1024)
 def summarize_output(output: str) -> str:
     """Return a one-line summary of a check's output, or an empty string if there is none."""
     text = _REQUEST_LINE.sub("", output.strip()).replace(" Output: ", ": ", 1)
@@ -90,7 +90,7 @@ def _fit(parts: list[str], chars_max: int) -> str:
     return join_truncated(shown, _PARTS_MAX, count=len(parts), separator="; ")
 
 
-@lru_cache(2048)
+@bounded_cache(2048)
 def normalize_cause(text: str) -> str:
     """Lowercase a failure message and mask its numbers, addresses and hexadecimal IDs.
 

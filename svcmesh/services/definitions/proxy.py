@@ -4,7 +4,6 @@ A catalog record holds the block as JSON text, which API responses include witho
 order is the order in that text. Empty fields are omitted, except where Consul always returns them.
 """
 
-from functools import lru_cache
 from typing import Any, Final
 
 import msgspec
@@ -13,6 +12,7 @@ from msgspec import Struct, field
 
 from svcmesh.lib.golang.formats import PORT_MAX
 from svcmesh.lib.golang.json_fields import JsonFields
+from svcmesh.lib.loop.bounded_dict import bounded_cache
 from svcmesh.services.definitions.mesh_modes import (
     MeshGateway,
     read_mesh_gateway,
@@ -72,7 +72,7 @@ def encode_proxy(proxy: ProxyDefinition) -> str:
     return orjson.dumps(msgspec.to_builtins(proxy, builtin_types=(bytes,))).decode()
 
 
-@lru_cache(maxsize=1000)
+@bounded_cache(1000)
 def decode_proxy(text: str) -> ProxyDefinition:
     """Decode the output of `encode_proxy`. The result is shared and must not be modified.
 

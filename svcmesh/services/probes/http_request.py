@@ -3,13 +3,13 @@
 import base64
 import re
 from collections.abc import Iterator
-from functools import lru_cache
 from typing import Final
 from urllib.parse import unquote, unquote_to_bytes, urlsplit
 
 from msgspec import Struct
 
 from svcmesh.lib.golang.urls import ascii_host, check_url, escaped_path, escaped_query
+from svcmesh.lib.loop.bounded_dict import bounded_cache
 from svcmesh.lib.redaction import redact_url
 from svcmesh.services.probes.errors import ProbeError
 from svcmesh.services.probes.kind import Header
@@ -35,7 +35,7 @@ class Request(Struct, frozen=True):
     shown_url: str
 
 
-@lru_cache(maxsize=16384)
+@bounded_cache(16384)
 def build_request(method: str, url: str, header: Header, body_bytes: int) -> Request:
     """Build the request line and headers. Cached, because a check repeats the same request.
 

@@ -1,4 +1,9 @@
-from svcmesh.lib.loop.bounded_dict import BoundedDict, RepeatSuppressor
+from svcmesh.lib.loop.bounded_dict import (
+    LONG_KEYS_BYTES_MAX,
+    BoundedDict,
+    RepeatSuppressor,
+    bounded_cache,
+)
 
 
 def test_least_recently_set_entry_is_evicted() -> None:
@@ -27,3 +32,19 @@ def test_reset_message_is_due_immediately() -> None:
     assert suppressor.is_due(now=0.0)
     assert suppressor.reset()
     assert suppressor.is_due(now=1.0)
+
+
+def test_long_keys_evict_only_other_long_keys():
+    entries = BoundedDict(100)
+    entries["short"] = 0
+    for letter in "abbc":
+        entries[1, letter * (LONG_KEYS_BYTES_MAX // 2)] = letter
+    assert list(entries.values()) == [0, "b", "c"]
+
+
+def test_function_cache_forgets_long_arguments_beyond_their_limit():
+    calls = []
+    first_of = bounded_cache(100)(lambda text: calls.append(text[0]))
+    for letter in "abacca":
+        first_of(letter * (LONG_KEYS_BYTES_MAX // 2))
+    assert calls == list("abca")
