@@ -59,6 +59,7 @@ class ControlMessage:
 _FIXARRAY_SIZES: Final = 16
 _FIXARRAY, _LONG_ARRAYS = 0x90, (0xDC, 0xDD)
 """msgpack array markers: fixarray, to which the length is added, and array 16 and array 32."""
+_NESTING: Final = (list, tuple, Struct)
 _BIN_32: Final = b"\xc6"
 _CALL_PREFIX: Final = bytes((_FIXARRAY + 5, FrameType.CALL))
 _RESPONSE_PREFIX: Final = bytes((_FIXARRAY + 3, FrameType.RESPONSE))
@@ -84,9 +85,9 @@ def has_long_list(value: Body) -> bool:
     value = _as_packed(value)
     if not isinstance(value, list | tuple):
         return False
-    return len(value) > LONG_ITEMS or (
-        len(value) < _FIXARRAY_SIZES and any(map(has_long_list, value))
-    )
+    if len(value) >= _FIXARRAY_SIZES:
+        return len(value) > LONG_ITEMS
+    return any(has_long_list(item) for item in value if isinstance(item, _NESTING))
 
 
 def _as_packed(value: Body) -> Body:
