@@ -25,7 +25,7 @@ METHOD: Final = "/envoy.service.accesslog.v3.AccessLogService/StreamAccessLogs"
 HELD_MAX: Final = 100
 """The maximum number of messages buffered until the sending proxy is authorized."""
 
-_DENIED: Final = re.compile(r"rbac_access_denied_matched_policy\[(.*)\]")
+_DENIED: Final = re.compile(r"(?>.*?rbac_access_denied_matched_policy\[)(.*)\]", re.DOTALL)
 _SERVICE: Final = re.compile(r"spiffe://[^/]+/ns/[^/]+/dc/[^/]+/svc/([^/]+)")
 _CERTIFICATE_REJECTED: Final = "CERTIFICATE_VERIFY_FAILED"
 _PERIODIC: Final = (2, 5)
@@ -92,7 +92,7 @@ def _read_report_untrusted(entry: bytes) -> Report:
     }
     caller = _SERVICE.fullmatch(text_untrusted(field(_TLS_PROPERTIES), *_PEER_URI))
     # Listeners that an earlier release configured deny connections, not requests.
-    denied = _DENIED.search(
+    denied = _DENIED.match(
         text_untrusted(entry, *_RESPONSE_CODE_DETAILS)
         or field(_CONNECTION_TERMINATION_DETAILS).decode(errors="replace")
     )
