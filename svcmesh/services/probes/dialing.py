@@ -91,8 +91,13 @@ class Dialer:
         self, address: str, *, tls: ssl.SSLContext | None = None, server_name: str = ""
     ) -> None:
         """Open a TCP connection and close it immediately. Raise `ProbeError` on failure."""
-        protocol = await self.connect(_Closing, address, tls=tls, server_name=server_name)
-        protocol.transport.abort()
+        if tls is None:
+            host, port = parse_address(address)
+            _, sock = await connect_first(await self.lookup(host), port)
+            sock.close()
+        else:
+            protocol = await self.connect(_Closing, address, tls=tls, server_name=server_name)
+            protocol.transport.abort()
 
     async def probe_udp(self, address: str, *, wait_s: float) -> None:
         """Send an empty UDP datagram and wait up to `wait_s` for a reply. No reply is success.
