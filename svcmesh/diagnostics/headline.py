@@ -11,6 +11,7 @@ from svcmesh.diagnostics.references import addresses_in
 from svcmesh.services.checks.output_summary import normalize_cause
 
 _NAMES_MAX: Final = 3
+_CAUSE_CHARS_MAX: Final = 100
 _STATES: Final = {
     Severity.OUTAGE: "are down",
     Severity.DEGRADED: "are degraded",
@@ -33,7 +34,8 @@ def headline(problems: Sequence[Problem]) -> str:
     groups = _leading_groups([*_groups(problems)])
     causes = [group[0] for group in groups]
     effects = [one for group in groups for one in group[1:] if one.subject is Subject.SERVICE]
-    text = _describe_together(causes) + _describe_effects(first, effects)
+    text = _describe_together(causes)
+    text += _describe_effects(first, effects) if effects or causes[1:] else _only_cause(first)
     covered = {problem.ref for group in groups for problem in group}
     others = [
         problem
@@ -84,12 +86,22 @@ def _describe_effects(first: Problem, effects: Sequence[Problem]) -> str:
         return ""
     down = [problem for problem in effects if problem.severity is Severity.OUTAGE]
     if not down or first.severity is Severity.FLAPPING:
-        return f", affecting {_names(effects)}"
+        # A failed zone or node affects all its services, but only some have a problem.
+        return "" if len(effects) < len(first.services) else f", affecting {_names(effects)}"
     root, *others = down
     is_chain = others and all(problem.under == root.ref for problem in others)
     if is_chain and first.subject not in (Subject.SERVICE, Subject.ZONE):
         return f": {root.name} is down, taking down {_names(others)}"
     return f", taking down {_names(down)}"
+
+
+def _only_cause(problem: Problem) -> str:
+    """Return a headline suffix with the cause of a name's outage, if it has one short cause."""
+    is_name = problem.subject in (Subject.SERVICE, Subject.ROUTING)
+    if not is_name or problem.severity is not Severity.OUTAGE or len(problem.causes) != 1:
+        return ""
+    (cause,) = problem.causes
+    return f": {cause.text}" if cause.has_reason and len(cause.text) <= _CAUSE_CHARS_MAX else ""
 
 
 def _shared_cause(same: Sequence[Problem]) -> str:

@@ -111,6 +111,14 @@ def test_zone_counts_only_readable_hosts_and_is_not_named_if_there_is_no_other(h
     assert seen(f'{rules} node "a1" {{ policy = "read" }}') == "Zone eu-b is down: 3 of 5 hosts"
 
 
+def test_headline_does_not_name_only_some_of_the_services_of_a_zone(hosts):
+    hosts.add("b7", "mail", locality=Locality("eu", "eu-b"))
+    hosts.add("a7", "mail")
+    hosts.break_check("a1", "web")
+    hosts.fail("b1 b2 b3 b7")
+    assert hosts.headline() == "Zone eu-b is down: 4 of 7 hosts"
+
+
 def test_zone_whose_hosts_are_up_is_not_called_down(hosts):
     hosts.fail("b1 b2 b3 b4", FailureCause("refused", is_host_up=True))
     assert hosts.headline() == "Zone eu-b has no running agent on 4 of 6 hosts"
@@ -120,7 +128,7 @@ def test_outage_with_another_cause_precedes_the_zone_and_both_are_named(hosts):
     hosts.add("c1", "db")
     hosts.break_check("c1", "db")
     hosts.fail("b1 b2 b3 b4")
-    assert hosts.headline() == "db is down; zone eu-b is down too"
+    assert hosts.headline() == "db is down: 500; zone eu-b is down too"
 
 
 def test_many_failed_nodes_become_one_problem_that_names_the_latest(hosts):

@@ -69,6 +69,9 @@ def test_passing_service_blamed_by_several_others_is_reported() -> None:
     [
         ([], ""),
         ([service("db")], "db is down"),
+        ([replace(service("db"), causes=(Cause("disk full"),))], "db is down: disk full"),
+        ([replace(service("db"), causes=(Cause("x" * 101),))], "db is down"),
+        ([replace(service("db"), causes=(Cause("-", has_reason=False),))], "db is down"),
         ([service("db"), service("orders", DB)], "db is down, taking down orders"),
         (
             [service("db"), *(service(f"s{number}", DB) for number in range(5))],
