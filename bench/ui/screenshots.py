@@ -65,12 +65,12 @@ def main() -> None:
             page.resize(1280)
             stage_incident(fleet)
             page.go(base)
-            page.wait_for("do not answer", " ms", *DATACENTERS)
+            page.wait_for("is down", " ms", *DATACENTERS)
             for theme in ("dark", "light"):
                 page.prefer(is_dark=theme == "dark")
                 save(page, directory / f"page-{theme}.webp", 800)
             page.click("Nodes")
-            page.wait_for("Problem or role")
+            page.wait_for("Round trip")
             save(page, directory / "map.webp", 540)
 
 

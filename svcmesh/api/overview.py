@@ -1,9 +1,10 @@
 """`/v1/agent/overview` and related endpoints: problems and recent changes. Not in Consul."""
 
 import asyncio
-from collections.abc import Generator
+from bisect import bisect_right
+from collections.abc import Generator, Iterable, Iterator
 from functools import lru_cache, partial
-from itertools import islice
+from itertools import groupby, islice
 from typing import Final
 
 import orjson
@@ -25,6 +26,7 @@ from svcmesh.cluster.wan.health import DcHealth
 from svcmesh.diagnostics.cluster_summary import count_instances, last_backup_utc, with_failures
 from svcmesh.diagnostics.detectors.backups import SERVICE as BACKUPS
 from svcmesh.diagnostics.detectors.store import StoreFacts
+from svcmesh.diagnostics.failed_nodes import SEPARATE_MAX
 from svcmesh.diagnostics.findings import Facts
 from svcmesh.diagnostics.headline import headline
 from svcmesh.diagnostics.problems import Severity
@@ -44,6 +46,8 @@ REST_S_MAX: Final = 8.0
 """A watcher pauses for about 50 times the overview's CPU time (`bench/ui/map.py`)."""
 CHANGES_SHOWN: Final = 100
 CHANGES_MAX: Final = 1000
+TOGETHER_S: Final = 60.0
+"""Nodes that fail or return within this time can be listed as one change."""
 SERVICES_SHOWN: Final = 300
 SINGLE_SHOWN: Final = 12
 BUILT_IN_SERVICES: Final = ("consul", BACKUPS)
@@ -114,6 +118,7 @@ async def _overview(call: Call) -> Response:
     is_healthy = all(problem.is_planned for problem in problems)
     view, name = components.view, components.config.node_name
     changes = filter(acl_filter.change, components.changes.latest())
+    encode = _with_merged_nodes if flag(call, "merge") else partial(map, _change_json)
     body = {
         "Node": name if acl_filter.node(name) else "",
         "Datacenter": view.datacenter,
@@ -141,7 +146,7 @@ async def _overview(call: Call) -> Response:
             for severity in Severity
         },
         "Problems": listed,
-        "Changes": [_change_json(change) for change in islice(changes, CHANGES_SHOWN)],
+        "Changes": [*islice(encode(changes), CHANGES_SHOWN)],
         "ChangesSince": format_rfc3339(components.changes.whole_since_utc),
     }
     return await json_response(call, body)
@@ -214,8 +219,22 @@ async def changes(call: Call) -> Response:
     return await json_response(call, IncrementalJson(steps))
 
 
+def _with_merged_nodes(changes: Iterable[Change]) -> Iterator[orjson.Fragment]:
+    """Encode changes, newest first, with one entry for many nodes that fail or return together."""
+    for what, same in groupby(changes, key=lambda change: change.what):
+        if what not in (ChangeKind.NODE_FAILED, ChangeKind.NODE_RETURNED):
+            yield from map(_change_json, same)
+            continue
+        left = [*same]
+        while left:
+            count = bisect_right(left, TOGETHER_S - left[0].at_utc, key=lambda one: -one.at_utc)
+            count = count if count > SEPARATE_MAX else 1
+            yield _change_json(left[count - 1], count)
+            del left[:count]
+
+
 @lru_cache(CHANGES_MAX)
-def _change_json(change: Change) -> orjson.Fragment:
+def _change_json(change: Change, node_count: int = 1) -> orjson.Fragment:
     """Encode a change as JSON. Cached, because watchers refetch the whole list on each change."""
     is_health = change.what is ChangeKind.HEALTH
     fields = {
@@ -234,4 +253,6 @@ def _change_json(change: Change) -> orjson.Fragment:
         "Text": change.text,
         "Edits": edits_json(change.edits),
     }
-    return orjson.Fragment(json_bytes(fields))
+    return orjson.Fragment(
+        json_bytes(fields | ({"NodeCount": node_count} if node_count > 1 else {}))
+    )

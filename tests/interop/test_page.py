@@ -99,7 +99,7 @@ def page(browser: Browser, cluster: Cluster) -> Iterator[Page]:
 def test_change_appears_without_reload(cluster: Cluster, page: Page) -> None:
     page.wait_for("All is well")
     cluster.update_check(cluster.n1, "fail", "pay-1", "no%20database")
-    page.wait_for("pay is down", "pay its only instance is down", "n1 no database")
+    page.wait_for("pay is down", "pay: its only instance is down", "n1: no database")
     cluster.update_check(cluster.n1, "pass", "pay-1", "")
     page.wait_for("All is well")
 
@@ -415,11 +415,11 @@ def test_five_faults_are_listed_most_severe_first(cluster: Cluster, page: Page) 
     places = [
         problems.index(one)
         for one in (
-            "n3 has no running agent", "db its only instance is down",
-            "pay its only instance is down", "n1 no database",
-            "web 1 of 2 instances is down", "n2 timeout",
-            "mail has a warning", "n2 queue is long",
-            "shop 1 of 2 instances is in maintenance", "n2 in maintenance: new disk",
+            "n3 has no running agent", "db: its only instance is down",
+            "pay: its only instance is down", "n1: no database",
+            "web: 1 of 2 instances is down", "n2: timeout",
+            "mail has a warning", "n2: queue is long",
+            "shop: 1 of 2 instances is in maintenance", "n2: in maintenance: new disk",
         )
     ]  # fmt: skip
     assert places == sorted(places)
@@ -576,7 +576,7 @@ def test_acl_objects_can_be_created_and_token_limits_what_is_visible(
         page.wait_for("Your token", "3 tokens")
         use(page, secret)
         page.go(f"http://{agent.address}:8500/ui/")
-        text = page.wait_for("web is down", "web its only instance is down")
+        text = page.wait_for("web is down", "web: its only instance is down")
         assert "db" not in text
         page.go(f"http://{agent.address}:8500/ui/dc1/kv/x/edit")
         page.wait_for("lacks permission 'key:read' on \"x\"")
@@ -620,7 +620,7 @@ def test_services_that_fail_together_share_one_line(cluster: Cluster, page: Page
 
 def test_ui_reports_server_outage_and_keeps_working(browser: Browser, cluster: Cluster) -> None:
     page = browser.open(f"http://{cluster.n2.address}:8500/ui/")
-    page.wait_for("agree with n2")
+    page.wait_for("The catalog on n2 is in sync")
     cluster.n1.kill()
     # The agent may or may not be able to distinguish a failed server from a partition.
     page.wait_for("The store", "sessions", "n1 has no running agent")

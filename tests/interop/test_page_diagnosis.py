@@ -106,7 +106,7 @@ def test_intentions_are_listed_as_text(cluster: Cluster, page: Page) -> None:
 
 
 def test_denied_calls_are_listed_with_their_reason(page: Page) -> None:
-    page.wait_for("Store")
+    page.wait_for("Servers")
     # Real denials need Envoy, so the test provides the response.
     page.run(
         """(() => {

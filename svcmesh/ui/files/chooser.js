@@ -42,6 +42,7 @@ export function status(dc, overview) {
     h("a.status", { href: to(dc, "now"), class: severity }, mark(severity), h("span", text));
   // The counts are ordered by severity.
   const [severity, number] = Object.entries(overview?.Counts ?? {}).find(([, one]) => one) ?? [];
+  if (overview?.Problems?.[0]?.Subject === "zone" && severity === "degraded") return link(severity, "Zone failure");
   if (severity) return link(severity, count(number, ...(NOUNS[severity] ?? [severity, severity])));
   if (!overview || overview.Complete === false) return link("unknown", "Status unknown");
   return overview.SeesAll ? link("healthy", "Healthy") : link("unknown", "No visible problems");

@@ -34,7 +34,7 @@ export function list(items, label, row) {
   );
 }
 
-/** Render the headings of a list's four columns. `hasSigns` if its rows start with a status symbol. */
+/** Render the headings of a list's columns. `hasSigns` if its rows start with a status symbol. */
 export const headings = (titles, hasSigns = false) =>
   h(
     "div.headings",

@@ -169,9 +169,9 @@ function box({ key, label, filter, hosts }, states, { dc, group, leader, matches
                 "b",
                 { class: worst, title: HOST_STATES[worst] },
                 symbol(worst),
-                written(states.get(worst).length),
+                `${written(states.get(worst).length)} of ${written(hosts.length)}`,
               )
-            : h("span.about", written(hosts.length)),
+            : h("span.about", count(hosts.length, "host")),
         ),
     h("div.members", ordered.map(render)),
   );

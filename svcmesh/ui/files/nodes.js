@@ -30,6 +30,7 @@ const ORDERS = {
 /** The distances between more datacenters than this cannot be drawn legibly. */
 const DISTANCES_MAX = 8;
 const NONE = [];
+const COLUMNS = ["Node", "Status", "Address", "Role", "Zone", "Version", "Round trip", "Problem"];
 
 const nodeCoordinates = poller("/v1/coordinate/nodes");
 const datacenterCoordinates = poller("/v1/coordinate/datacenters");
@@ -84,12 +85,12 @@ const namesIn = memoize((found) => new Set(found.map((one) => one.host.Name)));
 const distances = memoize(map);
 
 function cells({ host, severity, text, rttMs }) {
-  const facts = [host.Role, zoneOf(host), host.Version, rttMs !== undefined && `${rttMs.toFixed(1)} ms away`];
+  const facts = [host.Address, host.Role, zoneOf(host), host.Version, rttMs?.toFixed(1).concat(" ms")];
   return [
     state(severity),
     h("strong", host.Name),
-    h("span.wide", host.Address),
-    h("span.more", text || facts.filter(Boolean).join(", ")),
+    facts.map((fact) => h("span.wide", fact)),
+    h("span.more", text),
   ];
 }
 
@@ -113,11 +114,14 @@ export function view(context, { overview }) {
     far.length > 1
       ? h("details", h("summary", "Distances between datacenters"), distances(far, innerWidth))
       : null,
-    found.length ? headings(["Node", "Status", "Address", "Problem or role"], true) : null,
-    list(found, "Nodes", (one) => ({
-      key: one.host.Name,
-      href: to(dc, "nodes", [one.host.Name]),
-      cells: cells(one),
-    })),
+    h(
+      "div.node-list",
+      found.length ? headings(COLUMNS, true) : null,
+      list(found, "Nodes", (one) => ({
+        key: one.host.Name,
+        href: to(dc, "nodes", [one.host.Name]),
+        cells: cells(one),
+      })),
+    ),
   ];
 }

@@ -24,7 +24,7 @@ import { addChanges, changeLines, firstChange } from "./preceding.js";
 import { show, to } from "./router.js";
 import { steady } from "./steady.js";
 import { timeline } from "./timeline.js";
-import { date, now, span } from "./times.js";
+import { clock, date, now, span } from "./times.js";
 
 export const title = (context, values) => (values ? summary(values.overview) : "Now");
 
@@ -66,7 +66,7 @@ export function view(context, values) {
         { class: "first", css: hold.height("first") },
         heading([
           isWell && h("span.all-well", { "aria-hidden": "true" }),
-          h("span", { "aria-live": "polite" }, summary(overview)),
+          h("span", { "aria-live": "polite" }, summary(overview), zoneSince(overview.Problems[0])),
         ]),
         cluster(overview, isHealthy),
         isHealthy
@@ -97,6 +97,9 @@ function summary(overview) {
   return nodes + services ? "No problems are visible to your token" : "Your token cannot read anything";
 }
 
+/** Return the start of a zone's failure for the headline. Only the browser knows its time zone. */
+const zoneSince = (first) => first?.Subject === "zone" && first.Since && `, since ${clock(first.Since)}`;
+
 // -- cluster status line ---------------------------------------------------------------------------
 
 function cluster(overview, isHealthy) {
@@ -108,12 +111,12 @@ function cluster(overview, isHealthy) {
       first?.Since &&
       h(
         "span",
-        "since ",
+        "Began ",
         at(first.Since),
         ", ",
         (!problems[1]?.Repeats && firstChange(first)) || since(first.Since),
       ),
-    store && h("span", "Store ", storeDots(store), " ", leaderStatus(store)),
+    store && h("span", "Servers ", storeDots(store), " ", leaderStatus(store)),
     isHealthy && aftermath(overview.Changes),
     isHealthy && backup && h("span", "Last backup ", since(backup)),
     isHealthy && end && h("span", "Certificates valid until ", date(end)),
@@ -141,7 +144,7 @@ function agreement({ Ready: isReady, Agrees: agrees, ComparedAll: isAll, Node: n
   const here = node || "this agent";
   if (agrees === null) return `It is unknown whether the catalog on ${here} is current`;
   if (!agrees) return `The catalog on ${here} may be out of date`;
-  return isAll ? `All agents agree with ${here}` : `The agents compared so far agree with ${here}`;
+  return `The catalog on ${here} is in sync${isAll ? "" : " with the agents compared so far"}`;
 }
 
 const DOTS_MAX = 8;
@@ -285,7 +288,7 @@ function problem(context, entry, remembersSince, isBrief) {
     h(
       "div.what",
       h("span.began", mark(severityOf(one)), " ", one.Since ? at(one.Since) : null),
-      h("h2", subjects(dc, entry), " ", h("span", problemText(entry))),
+      h("h2", subjects(dc, entry), h("span", problemText(entry))),
       isBrief ? causes(dc, entry) : null,
       h("div.aside", links(entry), lasting(one, remembersSince)),
     ),
@@ -303,7 +306,6 @@ function problem(context, entry, remembersSince, isBrief) {
                 mark(severityOf(each.one)),
                 " ",
                 h("strong", subjects(dc, each)),
-                " ",
                 problemText(each),
               ),
               changeLines(context, each),
@@ -318,10 +320,13 @@ function problem(context, entry, remembersSince, isBrief) {
 
 const subjects = (dc, { all }) => some(all, (one) => subject(dc, one));
 
+/** Render what follows the subjects of an entry. */
 function problemText({ one, all }) {
-  if (all.length < 2) return one.Text;
-  if (one.Severity === "outage" && one.Subject === "service") return "are down";
-  return all.every((each) => each.Text === one.Text) ? `each: ${one.Text}` : "each have affected instances";
+  const separator = !one.Name && !PARTS[one.Subject] ? "" : one.IsPredicate && !one.isOver ? " " : ": ";
+  if (one.isOver) return [separator, "resolved ", h("s", one.Text)];
+  if (all.length < 2) return separator + one.Text;
+  if (one.Severity === "outage" && one.Subject === "service") return " are down";
+  return all.every((each) => each.Text === one.Text) ? `, each: ${one.Text}` : " each have affected instances";
 }
 
 function lasting({ Since: began, Changes: changes, Causes: causes }, remembersSince) {
@@ -407,6 +412,9 @@ function subject(dc, { Subject: about, Name: name }) {
   if (about === "routing") {
     return ["Routing policy ", h("a", { href: to(dc, "services", [serviceOf(about, name)]) }, name)];
   }
+  if (about === "zone") {
+    return ["Zone ", h("a", { href: `${to(dc, "nodes")}?filter=state%3Dfailed` }, name)];
+  }
   if (about === "datacenter") return h("a", { href: to(name, "now") }, name);
   const href = to(dc, about === "service" ? "services" : "nodes", [name]);
   return [part && `${part} on `, h("a", { href }, name)];
@@ -418,10 +426,10 @@ function reason(dc, { Subject: about, Name: name }, cause, number, isExample) {
   return h(
     "li",
     number > 1
-      ? [h("a", { href }, `${number} ×`), isExample ? " such as " : " "]
+      ? [h("a", { href }, service ? count(number, "instance") : `${number} times`), isExample ? ", such as: " : ": "]
       : (about === "node" && name) || !node
         ? null
-        : [h("a", { href }, node), " "],
+        : [h("a", { href }, node), ": "],
     h("span.output", withNames(dc, text, cause.Names)),
   );
 }

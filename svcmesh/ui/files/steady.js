@@ -1,13 +1,13 @@
-// Keeps the problem list stable. A resolved problem stays in place for a minute, and nothing moves
-// while the pointer is over the list, so that clicks hit their target.
+// Keeps the problem list stable. A resolved problem stays below the open ones for a minute, and nothing
+// moves while the pointer is over the list, so that clicks hit their target.
 
 const OVER_MS = 60000;
 /** A longer gap between renders means that the user left the page. */
 const AWAY_MS = 15000;
 
 const keyOf = ({ Subject: subject, Name: name, Text: text }) =>
-  // An agent can have several problems; a service or node has only one.
-  `${subject}/${name}${["service", "node"].includes(subject) ? "" : `/${text}`}`;
+  // An agent can have several problems; a service, node or zone has only one.
+  `${subject}/${name}${["service", "node", "zone"].includes(subject) ? "" : `/${text}`}`;
 
 /** Create the state for one list. Its elements must set `css: height(key)`. */
 export function steady() {
@@ -25,14 +25,8 @@ export function steady() {
     const isKnown = new Set(kept.map((one) => one.key));
     if (held) return [...kept, ...[...wanted.values()].filter((one) => !isKnown.has(one.key))];
     if (!wanted.size) return [];
-    // Use the given order, and keep each resolved problem after its previous predecessor.
-    const shown = [...wanted.values()];
-    kept.forEach((one, place) => {
-      if (!one.isOver) return;
-      const before = kept[place - 1]?.key;
-      shown.splice(before ? shown.findIndex(({ key }) => key === before) + 1 : 0, 0, one);
-    });
-    return shown;
+    const resolved = kept.filter((one) => one.isOver).map((one) => ({ ...one, Repeats: false, Under: null }));
+    return [...wanted.values(), ...resolved];
   }
 
   return {

@@ -7,6 +7,9 @@ import { RANKS, isMaintenance, serviceOf } from "./parts.js";
 /** How often a page refreshes the overview if its own data does not change. */
 export const REFRESH_MS = 5000;
 
+/** Consul's name for the check that fails with a node's agent. */
+const SERF_CHECK = "Serf Health Status";
+
 /** Return whether ACLs may hide services or nodes from the user. */
 export const isFiltered = (overview) => overview?.SeesAll === false;
 
@@ -35,10 +38,13 @@ export const serviceProblems = memoize((overview) => {
   const bySeverity = (one, other) => RANKS.indexOf(one.Severity) - RANKS.indexOf(other.Severity);
   for (const one of problems.filter(isOwn).sort(bySeverity)) {
     const [cause] = one.Causes;
-    const reason = cause ? `: ${`${cause.Node} ${summarizeOutput(cause.Text)}`.trim()}` : "";
+    const reason = cause ? `: ${[cause.Node, summarizeOutput(cause.Text)].filter(Boolean).join(": ")}` : "";
     note(serviceOf(one.Subject, one.Name), one, one.Text + reason);
   }
-  for (const one of problems) one.Services.forEach((name) => note(name, one, `${one.Name} ${one.Text}`.trim()));
+  for (const one of problems) {
+    const text = `${one.Subject === "zone" ? "zone" : ""} ${one.Name} ${one.Text}`.trim();
+    one.Services.forEach((name) => note(name, one, text));
+  }
   return found;
 });
 
@@ -48,7 +54,7 @@ export const nodeProblems = memoize((overview) => {
   return new Map(
     problems.reverse().map((one) => {
       // Show an unhealthy node as failed (gossip) or critical (a check), not as degraded.
-      const word = ["does not answer", "has no running agent"].includes(one.Text) ? "failed" : "critical";
+      const word = one.Causes.some((cause) => cause.Check === SERF_CHECK) ? "failed" : "critical";
       const status = one.Subject === "node" && one.Severity === "degraded" ? word : one.Severity;
       return [one.Name, [status, [one.Text, one.Causes[0]?.Text].filter(Boolean).join(": ")]];
     }),

@@ -19,6 +19,7 @@ from svcmesh.catalog.replica.changes import (
     RecordChanged,
 )
 from svcmesh.catalog.replica.peer_consistency import Version
+from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.cluster.wan.health import DcHealth
 from svcmesh.diagnostics.consistency import NamedDifference, PeerReport
@@ -211,3 +212,12 @@ async def test_rtt_change_does_not_change_the_overview_index(
     agent.facts = replace(agent.facts, datacenters=far(20.2))
     await agent.findings.all_problems(age_s_max=0.0)
     assert (await client.get(f"{OVERVIEW}?index={index}&wait=1ms")).index == index
+
+
+async def test_nodes_that_fail_together_are_one_change_only_on_request(client, agent):
+    for name, at_utc in zip("abcdefgh", [0, 1, *range(100, 106)], strict=True):
+        agent.changes.add(Change(float(at_utc), ChangeKind.NODE_FAILED, name))
+    assert len((await client.get(OVERVIEW)).json["Changes"]) >= 8
+    changes = (await client.get(f"{OVERVIEW}?merge")).json["Changes"]
+    found = [(one["Node"], one.get("NodeCount")) for one in changes[:3]]
+    assert found == [("c", 6), ("b", None), ("a", None)]
