@@ -15,14 +15,31 @@ def snippets(heading: str, address: str, page: Path = PAGE) -> list[str]:
     A console block is reduced to its commands, without prompts or output.
     """
     section = page.read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
-    found = [
-        "".join(COMMAND.findall(dedent(block))) if language == "console" else dedent(block)
-        for language, block in FENCED.findall(section)
-    ]
+    found = _blocks(section)
     assert found, heading
-    return [block.replace("127.0.0.1", address) for block in found]
+    return [one.replace("127.0.0.1", address) for one in found]
 
 
 def snippet(heading: str, address: str) -> str:
     """Return a section's first code block."""
     return snippets(heading, address)[0]
+
+
+def block(page: str, text: str) -> str:
+    """Return the first code block that contains `text`, from a page such as `acl.md`."""
+    found = [one for one in _blocks(PAGE.with_name(page).read_text()) if text in one]
+    assert found, f"{page} has no code block with {text}"
+    return found[0]
+
+
+def quoted(page: str, command: str) -> str:
+    """Return `command`, after checking that the page still shows it."""
+    assert command in " ".join(PAGE.with_name(page).read_text().split()), f"{page}: {command}"
+    return command
+
+
+def _blocks(text: str) -> list[str]:
+    return [
+        "".join(COMMAND.findall(dedent(code))) if language == "console" else dedent(code)
+        for language, code in FENCED.findall(text)
+    ]

@@ -125,16 +125,19 @@ def _settings(name: str) -> dict[str, Any]:
     return settings
 
 
-def connect(hosts: list[Host]) -> None:
-    """Attach every host to a bridge in the current network namespace."""
-    commands = ["link add switch up type bridge", "address add 192.0.2.1/24 dev switch"]
-    commands += [
-        f"link add {host.name} up master switch type veth peer eth0 netns {host.machine.init_pid}"
-        for host in hosts
-    ]
-    subprocess.run(["ip", "-batch", "-"], input="\n".join(commands), text=True, check=True)
+def connect(hosts: list[Host], *, own_address: str = "192.0.2.1") -> None:
+    """Create a bridge in the current network namespace, and attach every host to it."""
+    commands = f"link add switch up type bridge\naddress add {own_address}/24 dev switch"
+    subprocess.run(["ip", "-batch", "-"], input=commands, text=True, check=True)
     for host in hosts:
-        host.machine.shell(f"ip address add {host.address}/24 dev eth0; ip link set eth0 up")
+        attach(host)
+
+
+def attach(host: Host) -> None:
+    """Attach a host to the bridge that `connect` created."""
+    link = f"link add {host.name} up master switch type veth peer eth0 netns"
+    subprocess.run(["ip", *link.split(), str(host.machine.init_pid)], check=True)
+    host.machine.shell(f"ip address add {host.address}/24 dev eth0; ip link set eth0 up")
 
 
 def _provision(host: Host, package: Path) -> None:
