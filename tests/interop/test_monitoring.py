@@ -30,6 +30,9 @@ SERIES = {
     'consul_runtime_loop_longest_stall{instance="a"}': ("900x90", "5x90"),
     'consul_http_refused_total{instance="a",reason="x"}': ("0+60x90", "7x90"),
     'consul_agent_tls_cert_expiry{instance="a"}': ("0x90", "8640000x90"),
+    'consul_agent_tls_cert_due{instance="a"}': ("1x90", "0x90"),
+    'consul_agent_tls_cert_expiry{instance="short-lived"}': ("3600x90", "3600x90"),
+    'consul_agent_tls_cert_due{instance="short-lived"}': ("0x90", "0x90"),
     'consul_agent_disk_free_bytes{instance="a"}': ("1000x90", "1000000000x90"),
     'consul_agent_disk_total_bytes{instance="a"}': ("2000000000x90", "2000000000x90"),
     STORE_OUTAGE: ("1x90", "0x90"),
@@ -144,7 +147,7 @@ def test_alerts_and_dashboard_use_metrics_that_a_server_has(tmp_path: Path) -> N
     texts = [(MONITORING / name).read_text() for name in ("alerts.yml", "dashboard.json")]
     used = set(re.findall(r"\bconsul_\w+", " ".join(texts)))
     # These gauges exist only with TLS, and only while there is a problem.
-    used -= {"consul_agent_tls_cert_expiry", "consul_problems"}
+    used -= {"consul_agent_tls_cert_expiry", "consul_agent_tls_cert_due", "consul_problems"}
     agent = Svcmesh("n1", ADDRESS, tmp_path, "-server", "-bootstrap-expect=1")
 
     def missing() -> set[str]:

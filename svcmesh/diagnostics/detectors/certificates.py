@@ -2,13 +2,10 @@
 
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
-from typing import Final
 
 from msgspec import Struct
 
 from svcmesh.diagnostics.problems import Problem, ProblemSource, Severity, Subject
-
-DAYS_MIN: Final = 30
 
 
 class CertificateFacts(Struct, frozen=True):
@@ -19,17 +16,19 @@ class CertificateFacts(Struct, frozen=True):
     description: str
     """How messages refer to the certificate, such as `its certificate /etc/cert.pem`."""
     expires_utc: datetime
+    is_due: bool = True
+    """The verdict of that agent's `Certificate.is_due`."""
 
 
 def certificate_problems(
     certificates: Sequence[CertificateFacts], *, now_utc: float
 ) -> Iterator[Problem]:
-    """Yield a problem for each certificate that has expired or expires within `DAYS_MIN` days."""
+    """Yield a problem for each certificate that has expired or is due for replacement."""
     now = datetime.fromtimestamp(now_utc, tz=UTC)
     for certificate in certificates:
-        if (certificate.expires_utc - now).days >= DAYS_MIN:
-            continue
         has_expired = certificate.expires_utc <= now
+        if not (has_expired or certificate.is_due):
+            continue
         verb = "expired" if has_expired else "expires"
         yield ProblemSource(Subject.AGENT, certificate.node).problem(
             Severity.DEGRADED if has_expired else Severity.WARNING,

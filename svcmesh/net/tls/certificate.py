@@ -1,8 +1,11 @@
 """Summary information about a TLS certificate in use."""
 
-from datetime import datetime
+from datetime import datetime, timedelta
+from typing import Final
 
 from msgspec import Struct
+
+NOTICE_MAX: Final = timedelta(days=30)
 
 
 class Certificate(Struct, frozen=True):
@@ -13,6 +16,15 @@ class Certificate(Struct, frozen=True):
     is_authority: bool = False
     names: tuple[str, ...] = ()
     """The certificate's DNS names. Empty for a CA."""
+    lifetime: timedelta = timedelta.max
+
+    def is_due(self, *, now_utc: datetime) -> bool:
+        """Return whether the certificate should have been replaced, which makes it a problem.
+
+        The share of its lifetime leaves time for a job that renews short-lived certificates, which
+        usually does so when a third is left.
+        """
+        return self.expires_utc - now_utc < min(NOTICE_MAX, self.lifetime / 4)
 
     def __str__(self) -> str:
         """Describe the certificate's path and expiry date, for logs and reports."""

@@ -10,8 +10,9 @@ import logging
 import ssl
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from math import inf
+from operator import attrgetter
 from pathlib import Path
 from typing import Final
 
@@ -30,8 +31,6 @@ from svcmesh.net.tls.settings import CheckTls, TlsProfile, TlsSettings
 from svcmesh.net.tls.trial_handshake import TrialHandshake
 
 logger = logging.getLogger("agent.tls")
-
-EXPIRY_WARNING: Final = timedelta(days=30)
 
 MINIMUM_VERSIONS: Final = {
     "tls10": ssl.TLSVersion.TLSv1,
@@ -221,18 +220,14 @@ class TlsMaterial:
             logger.error("%s", message)
         for message in self._contexts.rejected_cas:
             logger.error("%s", message)
-        expires = self._contexts.expires_utc
-        if expires is None:
-            return
-        remaining = expires - datetime.now(UTC)
-        if remaining <= timedelta(0):
-            logger.error("cert_file: this agent's certificate expired on %s", expires.date())
-        elif remaining < EXPIRY_WARNING:
-            logger.warning(
-                "cert_file: this agent's certificate expires on %s, in %d days",
-                expires.date(),
-                remaining.days,
-            )
+        now = datetime.now(UTC)
+        for cert in self.certificates:
+            subject = "ca_file: this agent's CA" if cert.is_authority else "cert_file: this agent's"
+            date, days = cert.expires_utc.date(), (cert.expires_utc - now).days
+            if cert.expires_utc <= now:
+                logger.error("%s certificate expired on %s", subject, date)
+            elif cert.is_due(now_utc=now):
+                logger.warning("%s certificate expires on %s, in %d days", subject, date, days)
 
 
 class RpcStatus:
@@ -246,6 +241,12 @@ class RpcStatus:
     def certificate_expires_utc(self) -> datetime | None:
         """The earliest expiry among this agent's certificates. None if it has none."""
         return self._tls.expires_utc
+
+    @property
+    def is_certificate_due(self) -> bool:
+        """Whether one of this agent's certificates, other than a CA's, must be replaced."""
+        own = (cert for cert in self._tls.certificates if not cert.is_authority)
+        return any(cert.is_due(now_utc=datetime.now(UTC)) for cert in own)
 
 
 def _listener_context(current: Callable[[], ssl.SSLContext | None]) -> ssl.SSLContext:
@@ -447,15 +448,16 @@ def _certificates(tls: TlsProfile, own: bytes, authorities: Sequence[bytes]) -> 
         names = tuple(name.lower() for name in san.get_values_for_type(x509.DNSName))
     except (x509.ExtensionNotFound, x509.DuplicateExtension, ValueError):
         names = ()
-    expires_utc = min(cert.not_valid_after_utc for cert in chain)
-    found = [Certificate(tls.cert_file, expires_utc, names=names)]
+
+    def summarize(path: str, cert: x509.Certificate) -> Certificate:
+        end = cert.not_valid_after_utc
+        return Certificate(path, end, lifetime=end - cert.not_valid_before_utc)
+
+    expiry = attrgetter("not_valid_after_utc")
+    found = [replace(summarize(tls.cert_file, min(chain, key=expiry)), names=names)]
     issuers = {cert.issuer for cert in chain}
-    signing = [
-        cert.not_valid_after_utc
-        for authority in authorities
-        for cert in readable(authority)
-        if cert.subject in issuers
-    ]
+    signing = [cert for pem in authorities for cert in readable(pem) if cert.subject in issuers]
     if signing:
-        found.append(Certificate(tls.ca_file or tls.ca_path, max(signing), is_authority=True))
+        ca = summarize(tls.ca_file or tls.ca_path, max(signing, key=expiry))
+        found.append(replace(ca, is_authority=True))
     return found

@@ -36,6 +36,7 @@ async def test_metrics_have_consul_json_format() -> None:
     agent.calls.found = Callers(3, ("10.0.0.3",))
     agent.facts = Facts(node="n1", agent=AgentFacts(late_minutes=9, clock_drift_s=5.0))
     agent.calls.certificate_expires_utc = datetime.now(UTC) + timedelta(hours=1)
+    agent.calls.is_certificate_due = True
     async with serving(agent) as client:
         await client.get("/v1/catalog/service/none")
         answer = (await client.get("/v1/agent/metrics")).json
@@ -49,6 +50,7 @@ async def test_metrics_have_consul_json_format() -> None:
         assert gauges["consul.rpc.connections", "true"]["Value"] == 2
         assert gauges["consul.rpc.connections", "false"]["Value"] == 1
         assert 3000 < gauges["consul.agent.tls.cert.expiry",]["Value"] <= 3600
+        assert gauges["consul.agent.tls.cert.due",]["Value"] == 1
         counters = by_name(answer["Counters"])
         assert counters["consul.gossip.dropped", "checksum"] == {
             "Name": "consul.gossip.dropped", "Count": 1, "Rate": 0.9, "Sum": 9, "Min": 9, "Max": 9,

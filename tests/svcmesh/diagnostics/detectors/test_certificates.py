@@ -19,7 +19,7 @@ def test_expiring_or_expired_certificate_is_reported(
     left: int, severity: Severity, words: str
 ) -> None:
     certificates = [
-        CertificateFacts("n1", "its certificate", NOW + timedelta(days=days, hours=1))
+        CertificateFacts("n1", "its certificate", NOW + timedelta(days=days, hours=1), days < 30)
         for days in (left, 40)
     ]
     (found,) = certificate_problems(certificates, now_utc=NOW.timestamp())

@@ -310,7 +310,8 @@ def test_cipher_suites_follow_the_setting(folder: Path) -> None:
 def test_expiring_and_expired_certificates_are_logged(
     folder: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    material(folder, "server")
+    make_certificate(folder, "due", issuer="ca", days=(-9, 1), names=(SERVER,))
+    material(folder, "due")
     material(folder, "expired", "")
     assert [record.levelno for record in caplog.records] == [logging.WARNING, logging.ERROR]
 
