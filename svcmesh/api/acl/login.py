@@ -20,8 +20,8 @@ from svcmesh.acl.records import AuthMethod, Token
 from svcmesh.acl.resolver import NOT_FOUND
 from svcmesh.api.acl.binding import evaluate_rules
 from svcmesh.api.acl.issuers import IssuerKeys
-from svcmesh.api.acl.records import TENANTS, delete, write
-from svcmesh.api.acl.tokens import own_token, token_response
+from svcmesh.api.acl.records import TENANTS, write
+from svcmesh.api.acl.tokens import destroy_token, own_token, token_response
 from svcmesh.api.components import Call
 from svcmesh.net.http.bodies import read_fields
 from svcmesh.net.http.messages import ApiError, Response
@@ -40,6 +40,10 @@ async def login(issuers: IssuerKeys, call: Call) -> Response:
     method = (await call.components.store.access.read()).named(AuthMethod, name)
     if method is None:
         raise ApiError(403, NOT_FOUND)
+    if method.makes_global and call.components.config.replicates_acls:
+        # The method predates this datacenter's role. Replication would delete the token.
+        text = "creates global tokens, which only the primary datacenter may do"
+        raise ApiError(500, f"auth method {method.name} {text}")
     await asyncio.to_thread(load_libraries)
     try:
         config = read_config(method.config)
@@ -84,7 +88,7 @@ async def logout(call: Call) -> Response:
     token = own_token(call, await call.components.store.access.read())
     if not token.auth_method:
         raise ApiError(403, "Permission denied: only a token from a login can log out")
-    return await delete(call, "token", token.id, missing_ok=True)
+    return await destroy_token(call, token.id)
 
 
 def _denied(method: AuthMethod, error: LoginError) -> ApiError:

@@ -136,9 +136,14 @@ async def delete_token(call: Call) -> Response:
         raise ApiError(500, "Delete operation not permitted on the anonymous token")
     if call.identity is not None and accessor.lower() == call.identity.token.accessor:
         raise ApiError(500, CANNOT_DELETE_SELF)
+    return await destroy_token(call, accessor.lower())
+
+
+async def destroy_token(call: Call, accessor: str) -> Response:
+    """Delete a token in the datacenter that owns it, so that it is invalid everywhere."""
     if await _belongs_to_primary(call, accessor):
         return await forward_to_primary(call)
-    return await records.delete(call, "token", accessor.lower(), missing_ok=True)
+    return await records.delete(call, "token", accessor, missing_ok=True)
 
 
 async def token_response(

@@ -531,3 +531,19 @@ async def test_acl_routes_return_401_when_acls_are_disabled(client: Client) -> N
     for method, path in (("GET", "tokens"), ("PUT", "bootstrap"), ("POST", "login")):
         answer = await Caller(client)(method, path, {})
         assert (answer.status, answer.text) == (401, "ACL support disabled")
+
+
+def test_login_creates_no_global_token_in_a_secondary_datacenter(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    agent = agent_with_acls()
+
+    async def scenario(call: Caller) -> None:
+        await add_auth_method(call)
+        await call("PUT", "auth-method", METHOD | {"TokenLocality": "global"})
+        monkeypatch.setattr(type(agent.config), "replicates_acls", True)
+        body = {"AuthMethod": "people", "BearerToken": signed(groups=["svc"])}
+        answer = await call("POST", "login", body, token="")
+        assert (answer.status, "only the primary datacenter" in answer.text) == (500, True)
+
+    run_as_root(scenario, agent)
