@@ -1,7 +1,5 @@
 """Tests in Chromium that the web UI's pages agree with each other and with other agents."""
 
-import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -10,6 +8,7 @@ import pytest
 
 from tests.interop.browser import Browser, Page
 from tests.interop.processes import Svcmesh, killed_on_exit, wait_until
+from tests.svcmesh.net.tls.certificates import make_certificate
 
 pytestmark = pytest.mark.interop
 
@@ -30,12 +29,8 @@ class Cluster(NamedTuple):
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     directory = tmp_path_factory.mktemp("agents")
-    for command in (("ca", "create"), ("cert", "create", "-client", "-days=3")):
-        subprocess.run(
-            [sys.executable, "-m", "svcmesh_cli", "tls", *command], cwd=directory, check=True
-        )
-    (certificate,) = directory.glob("dc1-client-*-0.pem")
-    key = certificate.with_name(f"{certificate.stem}-key.pem")
+    make_certificate(directory, "due", days=(-90, 3))
+    certificate, key = directory / "due.pem", directory / "due.key"
     server = ("-server", "-bootstrap-expect=1", "-hcl=connect { enabled = true }")
     n1 = Svcmesh("n1", f"{ADDRESS}1", directory, "-ui", *server)
     n2 = Svcmesh(
