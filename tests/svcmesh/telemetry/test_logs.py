@@ -285,3 +285,15 @@ def test_frequent_restarts_do_not_prevent_rotation_by_age(
         os.utime(tmp_path / "a.log", (now, now))
     kept = [path.read_text() for path in sorted(tmp_path.iterdir())]
     assert kept == ["6030\n6070\n", "6110\n6150\n"]
+
+
+@pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM])
+def test_syslog_on_a_stream_socket_is_reported(
+    root_logger: logging.Logger, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, kind: int
+) -> None:
+    monkeypatch.setattr(logs, "SYSLOG_SOCKET", f"{tmp_path}/log")
+    out = Lines()
+    with socket.socket(socket.AF_UNIX, kind) as daemon:
+        daemon.bind(logs.SYSLOG_SOCKET)
+        set_up_logging(config(syslog=True), AsyncLogSink(out))
+    assert ("does not accept datagrams" in out.text()) is (kind == socket.SOCK_STREAM)
