@@ -90,7 +90,8 @@ UNSUPPORTED: Final = (
     *_ignored("the web UI shows no metrics; link to dashboards with dashboard_url_templates",
               "ui_config.metrics_provider", "ui_config.metrics_provider_files",
               "ui_config.metrics_provider_options_json", "ui_config.metrics_proxy"),
-    *_ignored("metrics are not pushed; read /v1/agent/metrics, which also supports Prometheus",
+    *_ignored("metrics are not pushed, filtered or renamed; read /v1/agent/metrics, which also "
+              "supports Prometheus",
               "telemetry", "reporting"),
     *_ignored("it is a Consul Enterprise feature", "autopilot.redundancy_zone_tag",
               "autopilot.disable_upgrade_migration", "autopilot.upgrade_version_tag"),
