@@ -2,6 +2,7 @@
 
 import os
 import signal
+import sys
 from collections.abc import Sequence
 from typing import Final
 
@@ -10,12 +11,15 @@ from svcmesh.lib.golang.formats import os_reason
 GRACE_S: Final = 5.0
 """Time between SIGTERM and SIGKILL when terminating a child."""
 
-TERMINATING_SIGNALS: Final = tuple(
-    signal.Signals[name]
-    for name in ("SIGHUP", "SIGINT", "SIGQUIT", "SIGUSR1", "SIGUSR2", "SIGALRM", "SIGTERM")
-    if hasattr(signal, name)  # Windows has only two of them.
-)
-"""Signals that would kill a command by default. Commands handle them to stop their child."""
+
+def terminating_signals() -> list[signal.Signals]:
+    """Return the signals that would kill this process. Commands handle them to stop their child."""
+    names = ["SIGINT", "SIGTERM"]
+    if sys.platform != "win32":
+        names += ["SIGQUIT", "SIGUSR1", "SIGUSR2", "SIGALRM"]
+        if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # `nohup` ignores it.
+            names.append("SIGHUP")
+    return [signal.Signals[name] for name in names]
 
 
 def child_command(args: Sequence[str], *, by_shell: bool) -> list[str]:

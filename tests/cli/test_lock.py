@@ -173,3 +173,17 @@ def test_job_under_a_shell_finishes_its_cleanup(agent: AgentThread, tmp_path: Pa
     command.terminate()
     command.communicate(timeout=DEADLINE_S)
     assert job.has_cleaned_up()
+
+
+def test_sighup_under_nohup_leaves_the_child_running(agent: AgentThread) -> None:
+    line = ["nohup", sys.executable, "-m", "svcmesh_cli", "lock", "-pass-stdin", "lk/test"]
+    with subprocess.Popen(
+        [*line, "echo started; cat"], text=True, stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    ) as command:
+        assert command.stdout is not None
+        assert command.stdout.readline() == "started\n"
+        status = Path(f"/proc/{command.pid}/status").read_text()
+        ignored = int(status.partition("SigIgn:")[2].split()[0], 16)
+        command.send_signal(signal.SIGHUP)
+        assert command.communicate("finished", DEADLINE_S)[0] == "finished"
+    assert ignored & 1 << signal.SIGHUP - 1
