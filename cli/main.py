@@ -28,11 +28,17 @@ def _handle_early_signals(args: Sequence[str]) -> None:
     reloads = bool(args) and args[0] in RELOADING_COMMANDS and sys.platform != "win32"
     if reloads or os.getpid() == 1:
         # Lazy import: short commands do not need it.
-        from svcmesh.lib.startup_signals import defer_sighup, exit_on_stop_signals
+        from svcmesh.lib.startup_signals import (
+            defer_sighup,
+            exit_on_stop_signals,
+            ignore_unused_signals,
+        )
 
         exit_on_stop_signals()
         if reloads:
             defer_sighup()
+            if args[0] == "agent":
+                ignore_unused_signals()
 
 
 def main(argv: Sequence[str] | None = None) -> int:

@@ -35,6 +35,13 @@ def defer_sighup() -> None:
     signal.signal(signal.SIGHUP, _DeferredSignal())
 
 
+def ignore_unused_signals() -> None:
+    """Survive the signals that do not stop Consul. Its operators send SIGUSR1 to dump metrics."""
+    for number in (signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM):
+        # Script checks and watch handlers would inherit SIG_IGN.
+        signal.signal(number, lambda *_: None)
+
+
 def is_deferred(handler: object) -> bool:
     """Return whether `handler`, from `signal.getsignal`, has recorded a signal."""
     return isinstance(handler, _DeferredSignal) and handler.has_arrived

@@ -62,3 +62,12 @@ def test_stop_signal_does_not_wait_for_a_join_that_hangs(tmp_path):
             process.terminate()
             assert process.wait(60) == 0
     assert "before startup was complete" in (tmp_path / "log").read_text()
+
+
+def test_agent_survives_the_signals_that_do_not_stop_consul(tmp_path):
+    log = tmp_path / "log"
+    with agent(log, "") as process:
+        wait_until(lambda: "agent running" in log.read_text(), what=log.read_text)
+        for number in (signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM, signal.SIGTERM):
+            process.send_signal(number)
+        assert process.wait(60) == 0
