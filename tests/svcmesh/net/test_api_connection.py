@@ -1,9 +1,17 @@
+import os
 import ssl
+import threading
 from pathlib import Path
 
 import pytest
 
-from svcmesh.net.api_connection import AccessError, TlsFiles, parse_address, resolve_api_connection
+from svcmesh.net.api_connection import (
+    AccessError,
+    TlsFiles,
+    TokenFile,
+    parse_address,
+    resolve_api_connection,
+)
 
 
 @pytest.mark.parametrize(
@@ -83,3 +91,13 @@ def test_error_for_an_invalid_address_omits_the_password(text: str) -> None:
     with pytest.raises(AccessError) as raised:
         parse_address(text)
     assert "hunter2" not in str(raised.value)
+
+
+def test_token_from_a_named_pipe_is_read_only_once(tmp_path: Path) -> None:
+    os.mkfifo(pipe := tmp_path / "token")
+    threading.Thread(target=pipe.write_text, args=("first",)).start()
+    file = TokenFile(str(pipe))
+    # A second read of the pipe would hang, so detect it with a regular file.
+    pipe.unlink()
+    pipe.write_text("second")
+    assert file.read() == "first"
