@@ -72,6 +72,14 @@ class ForbiddenError(HttpStatusError):
     """The agent responded with 403: the token is unknown or lacks a permission."""
 
 
+class NoTokenError(ForbiddenError):
+    """The agent responded with 403 to a request without a token."""
+
+    advice = (
+        "No ACL token was sent. Set CONSUL_HTTP_TOKEN_FILE or CONSUL_HTTP_TOKEN, or pass -token."
+    )
+
+
 class UnsupportedError(HttpStatusError):
     """The agent responded with 501: the feature is unsupported, so retrying is pointless."""
 
@@ -292,7 +300,7 @@ class Client:
                 response = connection.request(method, url, newer, body)
             self.filtering = AclFiltering.of(headers, response.header)
             if response.status != 200:
-                _raise_for_status(response)
+                _raise_for_status(response, has_token="X-Consul-Token" in headers)
             yield response
             is_reusable = response.is_reusable
         except (OSError, InvalidResponseError) as error:
@@ -380,13 +388,15 @@ def _tls_failure(error: Exception) -> str:
     return ""
 
 
-def _raise_for_status(response: Response) -> None:
+def _raise_for_status(response: Response, *, has_token: bool) -> None:
     text = response.read().decode(errors="replace")
     reason = f"Unexpected response code: {response.status} ({text})"
     if response.status == 404:
         raise NotFoundError(reason, _index(response))
     if response.status == 403:
-        raise ForbiddenError(reason)
+        # Logins, bootstrapping and network rules are also refused with 403.
+        needs_token = not has_token and "lacks permission" in text
+        raise NoTokenError(reason) if needs_token else ForbiddenError(reason)
     if response.status == 501:
         raise UnsupportedError(reason)
     raise HttpStatusError(reason)

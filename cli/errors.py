@@ -19,9 +19,12 @@ class FlagError(CommandError):
 class ApiError(Exception):
     """An HTTP API request failed. The message follows the format of Consul's client."""
 
+    advice = ""
+    """What the user can do about the failure, if that is known."""
+
 
 class NoAgentError(ApiError):
-    """No process listens at the agent's address. `advice` tells the user what to do."""
+    """No process listens at the agent's address."""
 
     def __init__(self, text: str, address: str) -> None:
         super().__init__(text)
@@ -33,9 +36,9 @@ class NoAgentError(ApiError):
         )
 
 
-def no_agent_advice(error: BaseException | None) -> str:
-    """Return an error suffix if a `NoAgentError` led to `error`, or else ""."""
-    while error is not None and not isinstance(error, NoAgentError):
+def advice_for(error: BaseException | None) -> str:
+    """Return an error suffix with the advice of an `ApiError` that led to `error`, or else ""."""
+    while error is not None and not (isinstance(error, ApiError) and error.advice):
         error = error.__cause__ or error.__context__
     return "" if error is None else f"\n\n{error.advice}"
 

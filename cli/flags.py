@@ -14,7 +14,7 @@ import click
 from svcmesh.lib.golang.formats import parse_bool, parse_duration
 
 from .arguments import IGNORED, Arguments, warn_of_ignored
-from .errors import CommandError, FlagError, did_you_mean, no_agent_advice
+from .errors import CommandError, FlagError, advice_for, did_you_mean
 from .output import echo
 
 FlagKind: TypeAlias = Literal["text", "bool", "list"]
@@ -221,7 +221,7 @@ class GoCommand(click.Command):
             error.text += self._hint_about(args)
             # Commands without a client, such as `init`, manage agents and give their own advice.
             if self._flag_groups:
-                error.text += no_agent_advice(error)
+                error.text += advice_for(error)
             if isinstance(error, FlagError):
                 raise self._with_usage(ctx, error) from None
             raise

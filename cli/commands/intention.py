@@ -105,7 +105,9 @@ def get(args: tuple[str, ...], client: Client = READER) -> None:
 def list_(client: Client = READER, as_json: bool = FORMAT) -> None:
     """List all intentions, highest precedence first."""
     with failing("Failed to retrieve the intentions list"):
-        show(client.get(PATH), _print, as_json=as_json)
+        found = client.get(PATH)
+    client.warn_of_acls("intention:read", is_empty=not found)
+    show(found, _print, as_json=as_json)
 
 
 @intention.subcommand("Delete an intention", arguments="SRC DST | ID")

@@ -90,6 +90,7 @@ def maint(
 def _checks_of(client: Client, node: str, dc_query: list[tuple[str, str]]) -> dict[str, Json]:
     with failing("Error getting checks"):
         found = client.get(f"/v1/health/node/{path_segment(node)}", [*dc_query, ("retained", "")])
+    client.warn_of_acls("node:read and service:read", is_empty=not found)
     return {check["CheckID"]: check for check in found}
 
 

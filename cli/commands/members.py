@@ -42,6 +42,7 @@ def members(
         query.append(("filter", filter))
     with failing("Error retrieving members"):
         found: list[Member] = client.get("/v1/agent/members", query)
+    client.warn_of_acls("node:read", is_empty=not found)
     for member in found:
         tags = member.setdefault("Tags", {})
         if wan or tags.get("role") == "consul":
@@ -52,15 +53,13 @@ def members(
         (member for member in found if is_wanted(_status(member))),
         key=lambda member: (member["Tags"]["segment"], member["Name"]),
     )
-    if not shown:
-        return NO_MEMBERS_STATUS
     if as_json:
         print_json(shown)
-    elif detailed:
+    elif shown and detailed:
         print_table(_DETAILED, [_detailed_row(member) for member in shown])
-    else:
+    elif shown:
         print_table(_STANDARD, [_standard_row(member) for member in shown])
-    return 0
+    return 0 if shown else NO_MEMBERS_STATUS
 
 
 def _status(member: Member) -> str:

@@ -28,6 +28,7 @@ def rtt(
         coordinates = _wan_coordinates(client) if wan else _lan_coordinates(client)
     for name in names:
         if name not in coordinates:
+            client.warn_of_acls("node:read", is_empty=True)
             raise CommandError(f'Could not find a coordinate for node "{name}"')
     first, second = (coordinates[name] for name in names)
     milliseconds = 1000.0 * distance_s(first, second)

@@ -136,7 +136,9 @@ def _checks(found: dict[str, Json]) -> list[str]:
 
 def _get(path: str, client: Client) -> Json:
     with failing("Error querying Consul agent"):
-        return client.get(f"/v1/session/{path}")
+        found = client.get(f"/v1/session/{path}")
+    client.warn_of_acls("session:read", is_empty=not found)
+    return found
 
 
 def _send(path: str, client: Client, action: str, body: "dict[str, object] | str" = "") -> Json:

@@ -23,11 +23,12 @@ from svcmesh.migration.host.events import (
     pack,
     waiting_node_untrusted,
 )
+from svcmesh.net.acl_filtering import AclFiltering
 from svcmesh.store.cutover.cutover_state import CUTOVER_TAG, CutoverState
 from svcmesh.store.state.cutover_component import CONSUL_PHASES, PAUSED_PHASES, CutoverPhase
 
 from ...client import CLIENT, Client, Json, failing
-from ...errors import ApiError
+from ...errors import ApiError, CommandError
 from ...flags import command
 from ...output import echo
 from ...tables import print_table
@@ -57,6 +58,9 @@ def status(client: Client = CLIENT) -> None:
     """
     with failing("Error retrieving members"):
         found = [_member(item) for item in client.get("/v1/agent/members")]
+    if not found or client.filtering is AclFiltering.REPORTED:
+        # An agent always lists itself, and a hidden Consul agent would change the result.
+        raise CommandError("ACLs hide members: use a token with node:read on all nodes")
     members = [member for member in found if member.status in PRESENT]
     if any(not _is_svcmesh(member) or CUTOVER_TAG in member.tags for member in members):
         phase = max(CutoverState.of(member.tags) for member in members).phase
