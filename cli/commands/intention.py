@@ -3,6 +3,7 @@
 from typing import Final
 from uuid import UUID
 
+from svcmesh.lib.json_text import parse_json
 from svcmesh.lib.phrases import format_count
 
 from ..arguments import Arguments
@@ -10,6 +11,7 @@ from ..client import READER, Client, Json, failing
 from ..errors import ApiError, CommandError
 from ..flags import flag, key_value_pairs, reject_empty_arguments
 from ..groups import LazyGroup
+from ..inputs import read_file, read_stdin
 from ..output import echo, echo_lines
 from ..tables import FORMAT, print_table, show
 from ..times import age
@@ -22,13 +24,14 @@ intention: Final = LazyGroup(
 )
 
 
-@intention.subcommand("Create an intention", arguments=PAIR)
+@intention.subcommand("Create an intention", arguments=PAIR._replace(usage="SRC DST | FILE..."))
 def create(
     args: tuple[str, ...],
     client: Client = READER,
     allow: bool = flag("Allow connections from SRC to DST. This is the default."),
     deny: bool = flag("Deny connections from SRC to DST."),
     description: str | None = flag("Description of the intention."),
+    file: bool = flag("Read whole intentions from JSON files. `-` is standard input."),
     meta: tuple[str, ...] = flag("Metadata for the intention. Can be repeated.", "key=value"),
     replace: bool = flag("Replace an existing intention for SRC and DST."),
 ) -> None:
@@ -36,18 +39,45 @@ def create(
 
     `*` matches every service.
     """
+    if file:
+        if not args or allow or deny or description or meta:
+            raise CommandError("-file needs at least one FILE, which defines the whole intention")
+        for fields in [*map(_read_intention, args)]:
+            _create(client, fields, replace=replace)
+        return
     source, destination = _pair(args)
-    action = _action(allow=allow, deny=deny)
-    body: dict[str, Json] = {"Action": action, "Description": description or ""}
-    body["Meta"] = dict(key_value_pairs("meta", meta))
+    body = {
+        "SourceName": source,
+        "DestinationName": destination,
+        "Action": _action(allow=allow, deny=deny),
+        "Description": description or "",
+        "Meta": dict(key_value_pairs("meta", meta)),
+    }
+    _create(client, body, replace=replace)
+
+
+def _read_intention(path: str) -> dict[str, Json]:
+    try:
+        fields = parse_json(read_stdin() if path == "-" else read_file(path, failure="Error: "))
+    except ValueError as error:
+        raise CommandError(f"Error: {path}: {error}") from None
+    if not isinstance(fields, dict):
+        raise CommandError(f"Error: {path}: expected a JSON object")
+    return fields
+
+
+def _create(client: Client, body: dict[str, Json], *, replace: bool) -> None:
+    fields = {name.lower(): str(value) for name, value in body.items()}
+    source, destination, action = (
+        fields.get(name, "") for name in ("sourcename", "destinationname", "action")
+    )
     detail = f'Error creating intention "{source} => {destination} ({action})"'
     with failing(detail):
         if replace:
             query = [("source", source), ("destination", destination)]
             client.send("PUT", f"{PATH}/exact", query, body)
         else:
-            pair = {"SourceName": source, "DestinationName": destination}
-            client.send("POST", PATH, body=body | pair)
+            client.send("POST", PATH, body=body)
     if not replace:
         echo(f"Created: {source} => {destination} ({action})")
 
@@ -94,11 +124,12 @@ def get(args: tuple[str, ...], client: Client = READER) -> None:
         ("Action", entry["Action"]),
         ("Description", entry["Description"]),
         ("ID", entry["ID"]),
+        *((f"Meta[{key}]", value) for key, value in sorted((entry.get("Meta") or {}).items())),
         ("Created At", entry["CreatedAt"]),
     ]
     for label, value in rows:
         if value:
-            echo_lines(f"{label + ':':<14}{value}")
+            echo_lines(f"{label + ':':<13} {value}")
 
 
 @intention.subcommand("List all intentions")
@@ -244,7 +275,8 @@ def _find(client: Client, args: tuple[str, ...]) -> Json:
 
 def _pair(args: tuple[str, ...]) -> tuple[str, str]:
     reject_empty_arguments(args, "Service name")
-    match args:
+    # A name can start with its partition and namespace, of which only `default` exists.
+    match [name.removeprefix("default/").removeprefix("default/") for name in args]:
         case (source, destination):
             return source, destination
         case _:
