@@ -1,10 +1,11 @@
 """Turns flags into the policies, roles, identities and templated policies of a role or token."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from ...client import Json
 from ...errors import FlagError
+from ...output import echo
 from .kinds import GRANT_FIELDS, POLICY, ROLE, RecordKind
 from .records import Records
 from .templates import templates_from_flags
@@ -90,13 +91,20 @@ def updated_token_grants(
         is_kept = key not in given and (keeps_others or key == TEMPLATES)
         existing = before.get(key) if is_kept or flags.get(f"merge_{merge_name}") else None
         grants[key] = merge_grants(existing, given.get(key) or appended.get(key) or ())
+        if before.get(key) and not grants[key]:
+            lost = merge_name.replace("_", " ")
+            echo(f"Warning: -id removes the token's {lost}. -accessor-id keeps them.", err=True)
     # Servers of earlier releases do not know this field.
     return {key: value for key, value in grants.items() if value or key != TEMPLATES}
 
 
-def merge_grants(before: Sequence[Json] | None, more: Iterable[Json]) -> list[Json]:
-    """Return `before`, followed by the items of `more` that it does not already contain."""
-    found = list(before or ())
+def merge_grants(before: Sequence[Json] | None, more: Sequence[Json]) -> list[Json]:
+    """Return `before`, followed by the items of `more` that it does not already contain.
+
+    A service identity for specific datacenters replaces the same one for all datacenters.
+    """
+    narrowed = {(grant["ServiceName"],) for grant in more if "ServiceName" in grant}
+    found = [grant for grant in before or () if _grant_key(grant) not in narrowed]
     known = {_grant_key(grant) for grant in found}
     return [*found, *(grant for grant in more if _grant_key(grant) not in known)]
 
@@ -116,6 +124,9 @@ def _texts(flags: Mapping[str, object], name: str) -> tuple[str, ...]:
 
 def _service(text: str) -> Json:
     name, _, datacenters = text.partition(":")
+    if ":" in datacenters:
+        expected = "expected SERVICE or SERVICE:DATACENTER,DATACENTER"
+        raise FlagError(f'invalid value "{text}" for flag -service-identity: {expected}')
     identity: dict[str, object] = {"ServiceName": name}
     if datacenters:
         identity["Datacenters"] = datacenters.split(",")

@@ -16,7 +16,11 @@ from ...tables import FORMAT, print_json
 from .kinds import GRANT_FIELDS, POLICY, ROLE, TOKEN, Lines, RecordKind
 
 ANONYMOUS: Final = "00000000-0000-0000-0000-000000000002"
-GLOBAL_READ_ONLY: Final = "00000000-0000-0000-0000-000000000002"
+BUILT_IN_POLICIES: Final = {
+    "global-management": "00000000-0000-0000-0000-000000000001",
+    "builtin/global-read-only": "00000000-0000-0000-0000-000000000002",
+}
+"""IDs by name. As in Consul, these names are also accepted in place of an ID."""
 UUID_LENGTH: Final = 36
 
 
@@ -90,8 +94,10 @@ class Records:
         """
         if kind is TOKEN and id_ == "anonymous":
             return ANONYMOUS
+        if kind is POLICY and id_ in BUILT_IN_POLICIES:
+            return BUILT_IN_POLICIES[id_]
         if kind is POLICY and not id_ and name == "builtin/global-read-only":
-            return GLOBAL_READ_ONLY  # It is not listed while it is unused.
+            return BUILT_IN_POLICIES[name]  # It is not listed while it is unused.
         if len(id_) == UUID_LENGTH:
             return id_
         with failing(f"Error determining {kind.name} ID"):
