@@ -2,6 +2,7 @@
 
 import io
 import json
+import os
 from pathlib import Path
 
 import pytest
@@ -211,3 +212,35 @@ def test_restore_that_invalidates_the_callers_token_explains_which_to_use(
     api.answer("/v1/acl/tokens", [token("a")])
     api.then("/v1/acl/tokens", [token("a"), token("b")])
     assert ("been revoked" in run("snapshot", "restore", "s.snap").out) is not is_from_consul
+
+
+@pytest.mark.parametrize(
+    ("details", "names"), [("status,dc,node,version", ["b-1.17-dc1-n1-leader.snap"]), ("day", [])]
+)
+def test_save_appends_details_in_a_fixed_order(
+    run: Run, api: StubApi, tmp_path: Path, details: str, names: list[str]
+) -> None:
+    config = {"Version": "1.17", "Datacenter": "dc1"}
+    api.answer("/v1/agent/self", {"Config": config, "Stats": {"consul": {"leader": "true"}}})
+    api.answer("/v1/snapshot", archive())
+    run("snapshot", "save", f"-append-filename={details}", str(tmp_path / "b.snap"))
+    assert [path.name for path in tmp_path.iterdir()] == names
+
+
+def test_failed_save_leaves_no_copy_of_the_data(run: Run, api: StubApi, tmp_path: Path) -> None:
+    api.answer("/v1/snapshot", archive())
+    (tmp_path / "backups").mkdir()
+    assert run("snapshot", "save", str(tmp_path / "backups")).status == 1
+    assert [path.name for path in tmp_path.iterdir()] == ["backups"]
+
+
+@pytest.mark.parametrize("command", ["inspect", "restore"])
+def test_snapshot_is_read_from_a_pipe(run: Run, api: StubApi, command: str) -> None:
+    api.answer("/v1/snapshot", "")
+    reading, writing = os.pipe()
+    with open(reading), open(writing, "wb") as pipe:
+        pipe.write(archive())
+        pipe.close()
+        assert run("snapshot", command, f"/dev/fd/{reading}").status == 0
+    sizes = [one.headers["Content-Length"] for one in api.requests if one.method == "PUT"]
+    assert sizes == ([str(len(archive()))] if command == "restore" else [])

@@ -1,14 +1,16 @@
 """`svcmesh snapshot`: saves, restores and inspects snapshots of the Raft state store."""
 
 import os
-from collections.abc import Sequence
-from contextlib import suppress
+import shutil
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final
+from typing import IO, Final
 
 from svcmesh.lib.golang.formats import os_reason
 
-from ...client import READER, Client
+from ...client import READER, Client, Json, get_agent_self
 from ...errors import ApiError, CommandError, FlagError
 from ...flags import flag, only_argument
 from ...groups import Lazy, LazyGroup
@@ -27,19 +29,39 @@ snapshot: Final = LazyGroup(
 )
 
 
-@snapshot.subcommand(
-    "Save a snapshot to a file",
-    arguments="FILE",
-    unsupported={"append-filename": "put the details in FILE yourself"},
-)
-def save(args: tuple[str, ...], client: Client = READER) -> None:
+@snapshot.subcommand("Save a snapshot to a file", arguments="FILE")
+def save(
+    args: tuple[str, ...],
+    client: Client = READER,
+    append_filename: str | None = flag(
+        "Details of the agent to insert before FILE's extension, separated by commas: version, "
+        "dc, node and status (leader or follower).",
+        "details",
+    ),
+) -> None:
     """Save a point-in-time snapshot of the servers' state, including keys, sessions and ACLs.
 
     The leader takes the snapshot. With -stale, any server can, even if there is no leader. The
     snapshot is verified before it replaces an existing file.
     """
-    index = save_archive(client, only_argument(args, "FILE"))
-    echo(f"Saved and verified snapshot to index {index}")
+    name = only_argument(args, "FILE")
+    if append_filename:
+        name = _with_details(name, append_filename.split(","), get_agent_self(client))
+    echo(f"Saved and verified snapshot to index {save_archive(client, name)}")
+
+
+def _with_details(name: str, wanted: Sequence[str], agent: Json) -> str:
+    is_leader = agent.get("Stats", {}).get("consul", {}).get("leader") == "true"
+    details = {
+        "version": agent["Config"]["Version"],
+        "dc": agent["Config"]["Datacenter"],
+        "node": agent["Config"]["NodeName"],
+        "status": "leader" if is_leader else "follower",
+    }
+    if not details.keys() >= set(wanted):
+        raise FlagError(f"-append-filename: expected some of {','.join(details)}")
+    stem, extension = os.path.splitext(name)
+    return "-".join([stem, *(text for key, text in details.items() if key in wanted)]) + extension
 
 
 def save_archive(client: Client, name: str) -> int:
@@ -50,15 +72,20 @@ def save_archive(client: Client, name: str) -> int:
     """
     unverified = Path(name + UNVERIFIED)
     try:
+        return _save_through(client, unverified, name)
+    finally:
+        with suppress(OSError):
+            unverified.unlink()
+
+
+def _save_through(client: Client, unverified: Path, name: str) -> int:
+    try:
         with open(unverified, "wb", opener=_open_private) as file:
             index = client.download(PATH, file)
             os.fsync(file.fileno())
     except ApiError as error:
-        unverified.unlink(missing_ok=True)
         raise CommandError(f"Error saving snapshot: {error}") from None
     except OSError as error:
-        with suppress(OSError):
-            unverified.unlink()
         text = f"Error writing unverified snapshot file: open {unverified}: {os_reason(error)}"
         raise CommandError(text) from None
     # Lazy import: other commands do not need it.
@@ -103,10 +130,7 @@ def restore(
 
     name = only_argument(args, "FILE")
     try:
-        with Path(name).open("rb") as file:
-            if not Path(name).is_file():
-                # The upload needs the size in advance, and a device may never end.
-                raise CommandError(f"Error opening snapshot file: {name} is not a regular file")
+        with _open_seekable(name) as file:
             is_from_consul = is_consul_snapshot_untrusted(file)
             if skip and not is_from_consul:
                 raise FlagError("-skip applies only to Consul snapshots, and this is not one")
@@ -138,7 +162,7 @@ def inspect(args: tuple[str, ...], as_json: bool = FORMAT) -> None:
     name = only_argument(args, "FILE")
     omitted, notes = list[str](), list[str]()
     try:
-        with Path(name).open("rb") as file, read_archive_untrusted(file) as archive:
+        with _open_seekable(name) as file, read_archive_untrusted(file) as archive:
             meta = archive.meta
             if meta.is_svcmesh:
                 counts = count_state(archive.state())
@@ -179,6 +203,22 @@ def _show_counts(counts: Sequence[tuple[str, int, int]]) -> None:
     echo(f"{'Type':<{width}}{'Count':>9}{'Bytes':>13}")
     for kind, count, size_bytes in counts:
         echo(f"{kind:<{width}}{count:>9}{size_bytes:>13}")
+
+
+@contextmanager
+def _open_seekable(name: str) -> Iterator[IO[bytes]]:
+    """Open a snapshot file. A pipe is copied first, because a snapshot is read more than once."""
+    with open(name, "rb") as file:
+        if Path(name).is_file():
+            yield file
+        elif Path(name).is_fifo():
+            with tempfile.TemporaryFile() as copy:
+                shutil.copyfileobj(file, copy)
+                copy.seek(0)
+                yield copy
+        else:
+            # A device may never end.
+            raise CommandError(f"Error opening snapshot file: {name} is not a regular file")
 
 
 def _cannot_open(name: str, error: OSError) -> CommandError:
