@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 DOMAIN: Final = "consul"
 """The default domain of certificates, as in Consul. Agents accept it through `alt_domain`."""
 CA, CA_KEY = "{}-agent-ca.pem", "{}-agent-ca-key.pem"
+DAYS_MAX: Final = 2_000_000
+"""A certificate cannot expire after the year 9999."""
 KEY_MODE: Final = 0o600
 CERTIFICATE_MODE: Final = 0o644
 
@@ -47,21 +49,21 @@ def _days(text: str) -> int:
     if days < 1:
         # Differs from Consul, which creates a CA that has already expired.
         raise CommandError(f"-days must be at least 1, not {days}")
+    if days > DAYS_MAX:
+        raise CommandError(f"-days must be at most {DAYS_MAX}, not {days}")
     return days
 
 
 @ca.subcommand(
     "Create a certificate authority",
     "create",
-    unsupported={
-        "common-name": "the name of the CA is generated",
-        "cluster-id": "this CA is separate from the service mesh CA and has no trust domain",
-    },
+    unsupported={"cluster-id": "this CA is separate from the mesh CA and has no trust domain"},
 )
 def create_authority(
     additional_name_constraint: tuple[str, ...] = flag(
         "Additional domain to permit with -name-constraint. Can be repeated."
     ),
+    common_name: str | None = flag("Name of the CA. Default: a unique one.", "name"),
     days: int = flag("Number of days the CA is valid.", "int", parse=_days, default="1825"),
     domain: str = flag("Domain of the cluster, used in the file names.", default=DOMAIN),
     name_constraint: bool = flag(
@@ -80,7 +82,10 @@ def create_authority(
         if os.path.exists(path):
             raise CommandError(f"{path} already exists.")
     permitted = (*additional_name_constraint, domain, LOCALHOST) if name_constraint else ()
-    pair = create_ca(days=days, permitted=permitted)
+    try:
+        pair = create_ca(days=days, permitted=permitted, name=common_name or "")
+    except ValueError as error:
+        raise CommandError(f"Invalid -common-name or name constraint: {error}") from None
     _save(pair, certificate, key)
 
 
@@ -138,13 +143,18 @@ def create_certificate(
             datacenter=dc,
             domain=domain,
             node=node or "",
-            dns_names=additional_dnsname,
-            addresses=tuple(map(parse_address, additional_ipaddress)),
+            dns_names=_nonempty(additional_dnsname),
+            addresses=tuple(map(parse_address, _nonempty(additional_ipaddress))),
         )
         pair = issue_certificate(authority, subject, days=days)
     except CertificateError as error:
         raise CommandError(str(error)) from None
     _save(pair, *_unused_paths(purpose, dc, domain))
+
+
+def _nonempty(values: tuple[str, ...]) -> tuple[str, ...]:
+    """Strip the values and drop empty ones, which scripts pass for optional names."""
+    return tuple(filter(None, map(str.strip, values)))
 
 
 def _unused_paths(purpose: "Purpose", dc: str, domain: str) -> tuple[Path, Path]:

@@ -14,7 +14,7 @@ ENTRY = "/v1/config/service-defaults/web"
     "line",
     [
         "snapshot inspect -kvdetails", "snapshot inspect -kvdepth=2", "snapshot decode",
-        "tls ca create -common-name=x", "debug -since=1h",
+        "debug -since=1h",
         "tls ca create -cluster-id=x", "login -aws-auto-bearer-token", "members -partition=a",
         "kv get -partition=a", "members -namespace=a", "troubleshoot", "partition", "resource",
         "peering establish", "services export", "operator feature", "operator utilization",

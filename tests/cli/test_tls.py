@@ -6,7 +6,10 @@ from pathlib import Path
 
 import pytest
 from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import rsa
+from cryptography.hazmat.primitives.serialization import Encoding
 
+from svcmesh.net.tls.signing import CA_KEY_USAGES, common_name, key_pem, sign
 from tests.cli.conftest import Result, Run
 
 WARNING = """\
@@ -183,3 +186,33 @@ def test_without_a_subcommand_usage_is_shown(run: Run, args: tuple[str, ...]) ->
     result = run("tls", *args)
     assert (result.status, result.out) == (1, "")
     assert "Usage: svcmesh tls" in result.err
+
+
+def test_ca_gets_the_given_common_name(run: Run) -> None:
+    run("tls", "ca", "create", "-common-name=Shop CA")
+    assert load("consul-agent-ca.pem").subject.rfc4514_string() == "CN=Shop CA"
+
+
+@pytest.mark.parametrize("flag", ["-days=9999999", f"-common-name={'x' * 65}"])
+def test_value_that_no_certificate_can_hold_is_named(run: Run, folder: Path, flag: str) -> None:
+    assert flag.partition("=")[0] in run("tls", "ca", "create", flag).err
+    assert list(folder.iterdir()) == []
+
+
+def test_empty_additional_names_are_dropped(run: Run) -> None:
+    run("tls", "ca", "create")
+    flags = "-additional-dnsname=", "-additional-dnsname= a.test", "-additional-ipaddress="
+    run("tls", "cert", "create", "-cli", *flags)
+    assert names(load("dc1-cli-consul-0.pem")) == ["a.test", "cli.dc1.consul", "localhost"]
+
+
+def test_ca_with_an_rsa_key_signs_a_certificate(run: Run) -> None:
+    key, now = rsa.generate_private_key(65537, 2048), datetime.now(UTC)
+    ca = sign(
+        key.public_key(), key, name=common_name("corp"), serial=1, not_before=now,
+        not_after=now + timedelta(days=900), key_usages=CA_KEY_USAGES,
+    )  # fmt: skip
+    Path("ca").write_bytes(ca.public_bytes(Encoding.PEM))
+    Path("key").write_bytes(key_pem(key))
+    assert run("tls", "cert", "create", "-client", "-ca=ca", "-key=key").status == 0
+    load("dc1-client-consul-0.pem").verify_directly_issued_by(ca)

@@ -18,7 +18,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from msgspec import Struct
 
 from svcmesh.errors import SvcmeshError
-from svcmesh.net.tls.signing import CA_KEY_USAGES, common_name, key_pem, sign
+from svcmesh.net.tls.signing import CA_KEY_USAGES, PrivateKey, common_name, key_pem, sign
 
 SERIAL_BITS: Final = 127
 """The most random bits that fit in a positive 16-byte serial number."""
@@ -72,7 +72,7 @@ class Subject(Struct, frozen=True, kw_only=True):
 
 
 def create_ca(
-    *, days: int, permitted: Sequence[str] = (), now_utc: datetime | None = None
+    *, days: int, permitted: Sequence[str] = (), name: str = "", now_utc: datetime | None = None
 ) -> CertificatePair:
     """Create a self-signed CA. If `permitted` is given, it can sign only for those domains."""
     key = ec.generate_private_key(ec.SECP256R1())
@@ -82,7 +82,7 @@ def create_ca(
     certificate = sign(
         key.public_key(),
         key,
-        name=common_name(f"svcmesh Agent CA {serial}"),
+        name=common_name(name or f"svcmesh Agent CA {serial}"),
         serial=serial,
         not_before=now,
         not_after=now + timedelta(days=days),
@@ -107,8 +107,8 @@ def issue_certificate(
         issuer_key = serialization.load_pem_private_key(ca.key, None)
     except (ValueError, TypeError) as error:
         raise CertificateError(f"no PEM-encoded data found: {error}") from error
-    if not isinstance(issuer_key, ec.EllipticCurvePrivateKey):
-        raise CertificateError("the CA's key is not an ECDSA key")
+    if not isinstance(issuer_key, PrivateKey):
+        raise CertificateError("the CA's key is not an ECDSA or RSA key")
     not_after = now + timedelta(days=days)
     _check_may_sign(issuer, issuer_key, subject, now, not_after)
     try:
@@ -153,7 +153,7 @@ def parse_address(text: str) -> IPv4Address | IPv6Address:
 
 def _check_may_sign(
     issuer: x509.Certificate,
-    key: ec.EllipticCurvePrivateKey,
+    key: PrivateKey,
     subject: Subject,
     now: datetime,
     not_after: datetime,
