@@ -317,7 +317,13 @@ class GoCommand(click.Command):
         if option.kind == "bool":
             is_set = _bool(name, value) if has_value else True
             return [f"--{'' if is_set else 'no-'}{name}"]
-        if not has_value:
+        if (
+            not has_value
+            and option.placeholder == "true|false"
+            and _flag_name([*rest, "--"][0]) is not None
+        ):
+            value = "true"  # Unlike other booleans, these also take the next word as their value.
+        elif not has_value:
             if not rest:
                 raise FlagError(f"flag needs an argument: -{name}")
             value = rest.pop(0)

@@ -31,11 +31,14 @@ def login(
     ),
     method: str = flag("Name of the auth method to log in with.", required=True),
     token_sink_file: str = flag("File to write the token's secret ID to.", "path", required=True),
+    type: str | None = flag("Type of the auth method. Only `jwt` is supported."),
 ) -> None:
     """Exchange a JWT for an ACL token, and write its secret ID to a file.
 
     A new file is readable only by its owner.
     """
+    if type and type != "jwt":
+        raise CommandError(f"-type={type} is not supported: only jwt is")
     bearer_token = decode_text(
         read_file(bearer_token_file, limit=CREDENTIAL_FILE), "replace"
     ).strip()

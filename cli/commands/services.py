@@ -40,6 +40,7 @@ def register(
     check_tcp: str | None = flag("Add a health check that connects to this address.", "host:port"),
     check_timeout: float | None = flag("Timeout of the check. Default: 10s.", "duration"),
     id: str | None = flag("ID of the instance. Default: the service name."),
+    kind: str | None = flag("Kind of the service. Gateways are not supported."),
     meta: tuple[str, ...] = flag("Metadata. Can be repeated.", "key=value"),
     name: str | None = flag("Name of the service."),
     port: int | None = flag("Port of the service.", "int"),
@@ -58,7 +59,7 @@ def register(
         raise CommandError("The -check flags need -name. In a FILE, define the check there.")
     if not args and not name:
         raise CommandError("Service registration requires at least one argument or flags.")
-    if args and any((address, id, meta, name, port, socket, tag, tagged_address)):
+    if args and any((address, id, kind, meta, name, port, socket, tag, tagged_address)):
         raise CommandError("Service registration requires arguments or -id, not both.")
     if socket and (address or port):
         raise CommandError("-socket cannot be combined with -address or -port")
@@ -82,6 +83,8 @@ def register(
             "TaggedAddresses": tagged,
             "Meta": dict(key_value_pairs("meta", meta)),
         }
+        if kind:
+            body["Kind"] = kind
         if socket:
             body["SocketPath"] = socket
         if check:

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from cli.commands.operator.command import AUTOPILOT, SETTINGS
 from tests.cli.conftest import Run, StubApi
 
 ENTRY = "/v1/config/service-defaults/web"
@@ -19,7 +20,8 @@ ENTRY = "/v1/config/service-defaults/web"
         "kv get -partition=a", "members -namespace=a", "troubleshoot", "partition", "resource",
         "peering establish", "services export", "operator feature", "operator utilization",
         "connect expose", "connect envoy -gateway=mesh", "connect envoy -register",
-        "connect envoy -prometheus-cert-file=f",
+        "connect envoy -prometheus-cert-file=f", "connect envoy -node-name=n",
+        "acl auth-method create -kubernetes-host=h",
     ],
 )  # fmt: skip
 def test_unsupported_command_or_flag_is_named(run: Run, api: StubApi, line: str) -> None:
@@ -119,3 +121,52 @@ def test_usage_adds_up_the_datacenters(run: Run, api: StubApi) -> None:
     assert api.paths() == ["/v1/operator/usage?global="]
     rows = run("operator", "usage", "instances", "-connect").out.splitlines()
     assert rows[2].split() == ["dc1", "connect-proxy", "4"]
+
+
+@pytest.mark.parametrize(
+    ("flags", "expected"),
+    [
+        ("-cleanup-dead-servers", True),
+        ("-cleanup-dead-servers -min-quorum=3", True),
+        ("-cleanup-dead-servers false", False),
+        ("-min-quorum=3", None),
+    ],
+)
+def test_autopilot_boolean_needs_no_value(
+    run: Run, api: StubApi, flags: str, expected: bool | None
+) -> None:
+    api.answer(AUTOPILOT, {**dict.fromkeys(SETTINGS), "ModifyIndex": 1})
+    api.then(AUTOPILOT, True)
+    assert run("operator", "autopilot", "set-config", *flags.split()).status == 0
+    assert api.requests[-1].body["CleanupDeadServers"] is expected
+
+
+@pytest.mark.parametrize("line", ["lock -stale {} a true", "acl set-agent-token -stale {} dns t"])
+def test_local_command_rejects_another_datacenter(run: Run, api: StubApi, line: str) -> None:
+    api.answer("/v1/agent/self", {"Config": {"Datacenter": "dc1"}})
+    assert "use -http-addr" in run(*line.format("-datacenter=dc2").split()).err
+    assert {request.method for request in api.requests} == {"GET"}
+
+
+@pytest.mark.parametrize(
+    ("line", "path"),
+    [
+        ("acl set-agent-token -datacenter=dc1 dns t", "/v1/agent/token/dns"),
+        ("connect ca set-config -force-without-cross-signing -config-file={file}",
+         "/v1/connect/ca/configuration"),
+        ("connect envoy -omit-deprecated-tags -sidecar-for=web", "/v1/agent/services"),
+        ("login -type=jwt -method=m -bearer-token-file={file} -token-sink-file=s", "/v1/acl/login"),
+    ],
+)  # fmt: skip
+def test_flag_that_asks_for_the_usual_behavior_is_accepted(
+    run: Run, api: StubApi, tmp_path: Path, line: str, path: str
+) -> None:
+    (file := tmp_path / "file").write_text("{}")
+    api.answer("/v1/agent/self", {"Config": {"Datacenter": "dc1"}})
+    run(*line.format(file=file).split())
+    assert api.paths()[-1].startswith(path)
+
+
+def test_kind_flag_is_passed_to_the_agent(run: Run, api: StubApi) -> None:
+    run("services", "register", "-name=web", "-kind=mesh-gateway")
+    assert api.requests[0].body["Kind"] == "mesh-gateway"

@@ -150,7 +150,7 @@ def read_role_command(kind: RecordKind) -> click.Command:
 
 def _command(kind: RecordKind, name: str, flags: Flags, run: Callable[..., None]) -> click.Command:
     text = kind.summary(name) + kind.help_suffixes.get(name, ".")
-    return GoCommand(name, callback=run, params=flags, help=text)
+    return GoCommand(name, callback=run, params=flags, help=text, unsupported=kind.unsupported)
 
 
 def _read(records: Records, kind: RecordKind, id_: str, action: str) -> Json:

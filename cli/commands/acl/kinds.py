@@ -59,6 +59,8 @@ class RecordKind:
     """The verb in the help of `delete`."""
     help_suffixes: Mapping[str, str] = field(default_factory=dict)
     """Text appended to the summary in a subcommand's help, by subcommand."""
+    unsupported: Mapping[str, str] = field(default_factory=dict)
+    """Consul flags that the subcommands reject, with the reason."""
 
     @property
     def path(self) -> str:
@@ -357,6 +359,10 @@ METHOD: Final = RecordKind(
     below=_config_below,
     width=15,
     retained_fields=("Name", "Type"),
+    unsupported=dict.fromkeys(
+        ("kubernetes-ca-cert", "kubernetes-host", "kubernetes-service-account-jwt"),
+        "use -type=jwt with the Kubernetes cluster's issuer",
+    ),
 )
 
 policy: Final = POLICY.group()
