@@ -19,23 +19,24 @@ def version(
 ) -> None:
     """Print the svcmesh version and the supported protocol versions.
 
-    If the program is named `consul`, the first line has the Consul version that the API reports.
-    Deployment tools read that line to decide whether to upgrade.
+    If the program is named `consul`, the first line and the JSON field Version have the Consul
+    version that the API reports. Deployment tools read them to decide whether to upgrade.
     """
     if format not in (None, "", "pretty", "json"):
         raise CommandError(f"Unknown format: {format}")
+    is_consul = basename(sys.argv[0]) == "consul"
     if format == "json":
         import json
 
         about = {
-            "Version": __version__,
+            "Version": reported_version(__version__) if is_consul else __version__,
             "Revision": revision(),
             "Prerelease": "",
             "RPC": {"Default": 2, "Min": 2, "Max": 3},
         }
         echo(json.dumps(about, indent=3))
         return
-    if basename(sys.argv[0]) == "consul":
+    if is_consul:
         echo(f"Consul v{reported_version(__version__)}")
     echo(f"svcmesh v{__version__}")
     if revision():
