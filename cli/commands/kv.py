@@ -120,6 +120,8 @@ def put(
         data = _from_base64(data, "Error! Cannot base 64 decode data")
     if cas and not expected:
         raise CommandError("Must specify -modify-index with -cas!")
+    if modify_index and not cas:
+        echo("Warning: -modify-index has no effect without -cas", err=True)
     if (acquire or release) and not session:
         raise CommandError("Error! Missing -session (required with -acquire and -release)")
     query = [("flags", str(number))] if number else []
@@ -224,19 +226,19 @@ def import_(
     if parent := (prefix or "").strip("/"):
         rows = [(f"{parent}/{key.removeprefix('/')}", flags, value) for key, flags, value in rows]
     with client.one_connection():
-        for key, flags, value in rows:
-            data = _from_base64(value.encode(), f"Error base 64 decoding value for key {key}")
+        for key, flags, data in rows:
             query = [("flags", str(flags))] if flags else []
             with failing(f"Error! Failed writing data for key {key}"):
                 client.send("PUT", key_path(key), query, data)
             echo_lines(f"Imported: {key}")
 
 
-def _parse_export(text: bytes) -> list[tuple[str, int, str]]:
+def _parse_export(text: bytes) -> list[tuple[str, int, bytes]]:
     """Parse `kv export` output into (key, flags, value) tuples, as strictly as the API would.
 
     Raises:
         ValueError: `text` is not JSON, or a field has the wrong type.
+        CommandError: A value is not base64.
     """
     # Lazy import: only `kv import` needs it.
     from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields, json_kind
@@ -249,7 +251,10 @@ def _parse_export(text: bytes) -> list[tuple[str, int, str]]:
         where = f"entry {number}"
         key = JsonFields(entry, DecodeOptions(where=where)).string("key")
         row = JsonFields(entry, DecodeOptions(where=f'{where} (key "{key}")'))
-        rows.append((key, row.integer("flags"), row.string("value")))
+        failure = f"Error base 64 decoding value for key {key}"
+        rows.append(
+            (key, row.integer("flags"), _from_base64(row.string("value").encode(), failure))
+        )
     return rows
 
 

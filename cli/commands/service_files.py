@@ -6,7 +6,7 @@ from pathlib import Path
 from shlex import quote
 from typing import Final
 
-from svcmesh.config.loading import load_services
+from svcmesh.config.sources import read_files
 from svcmesh.errors import ConfigError
 from svcmesh.services.definitions.services import ServiceDefinition, definition_to_json
 
@@ -29,14 +29,16 @@ def load(files: tuple[str, ...], *, name_flag: str) -> tuple[ServiceDefinition, 
     with ExitStack() as cleanup:
         stdin_file = _stdin_as_file(cleanup) if STDIN in files else None
         try:
-            found = load_services(
-                [stdin_file if stdin_file and file == STDIN else file for file in files]
-            )
+            paths = [stdin_file if stdin_file and file == STDIN else Path(file) for file in files]
+            sources = list(read_files(paths, None))
         except ConfigError as error:
             text = (
                 str(error).replace(str(stdin_file), "standard input") if stdin_file else str(error)
             )
             raise CommandError(f"Error: {text}") from None
+    for check in (check for source in sources for check in source.checks):
+        echo(f'Warning: check "{check.id}" is ignored, because it is outside a service', err=True)
+    found = tuple(service for source in sources for service in source.services)
     if not found:
         echo(f"No service is defined in {' '.join(files)}", err=True)
     return found

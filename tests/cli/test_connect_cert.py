@@ -46,3 +46,11 @@ def test_failed_reload_command_is_retried(run: Run, api: StubApi, tmp_path: Path
     )
     assert "invalid private key" in result.err
     assert runs.read_text() == "\n\n"
+
+
+@pytest.mark.parametrize(("command", "status"), [("true", 0), ("false", 1)])
+def test_once_fails_if_the_command_does(
+    run: Run, tmp_path: Path, command: str, status: int
+) -> None:
+    result = run("connect", "cert", "-once", "-service=web", f"-dir={tmp_path}", command)
+    assert result.status == status

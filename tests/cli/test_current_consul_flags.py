@@ -170,3 +170,9 @@ def test_flag_that_asks_for_the_usual_behavior_is_accepted(
 def test_kind_flag_is_passed_to_the_agent(run: Run, api: StubApi) -> None:
     run("services", "register", "-name=web", "-kind=mesh-gateway")
     assert api.requests[0].body["Kind"] == "mesh-gateway"
+
+
+@pytest.mark.parametrize("name", ["config-dir", "config-file"])
+def test_agent_rejects_an_empty_configuration_path(run: Run, name: str) -> None:
+    result = run("agent", f"-{name}=")
+    assert (result.status, "must not be empty" in result.err) == (1, True)

@@ -274,3 +274,17 @@ def test_import_keeps_the_leading_slash_of_an_exported_key(run: Run, api: StubAp
     api.answer("/v1/kv/%2Flead", True)
     assert run("kv", "import", '[{"key": "/lead", "value": ""}]').out == "Imported: /lead\n"
     assert api.paths() == ["/v1/kv/%2Flead"]
+
+
+def test_import_with_an_invalid_value_writes_nothing(run: Run, api: StubApi) -> None:
+    result = run("kv", "import", '[{"key": "a", "value": "eA=="}, {"key": "b", "value": "!"}]')
+    assert result.err.startswith("Error base 64 decoding value for key b")
+    assert api.requests == []
+
+
+@pytest.mark.parametrize("flags", [(), ("-cas",)])
+def test_put_warns_of_an_index_that_it_does_not_compare(
+    run: Run, api: StubApi, flags: tuple[str, ...]
+) -> None:
+    api.answer("/v1/kv/a", True)
+    assert ("no effect" in run("kv", "put", "-modify-index=3", *flags, "a").err) == (not flags)

@@ -276,3 +276,14 @@ def test_deregistration_reports_a_crash(run, api, monkeypatch, flags, result, qu
     api.answer("/v1/agent/service/deregister/web", "")
     assert run("services", "deregister", "-id=web", *flags).status == 0
     assert api.requests[-1].path.partition("?")[2].replace("%20", "+") == query
+
+
+def test_check_outside_a_service_is_not_dropped_silently(
+    run: Run, api: StubApi, tmp_path: Path
+) -> None:
+    file = tmp_path / "web.hcl"
+    file.write_text('service { name = "web" }\ncheck { name = "up" service_id = "web" ttl = "5s" }')
+    api.answer("/v1/agent/service/register", "")
+    result = run("services", "register", str(file))
+    assert (result.status, result.out) == (0, "Registered service: web\n")
+    assert 'check "up" is ignored' in result.err

@@ -33,7 +33,8 @@ def sync_certificate_files(
     `command` runs after each change. With `is_once`, return after the first write.
 
     Raises:
-        CommandError: The first certificate cannot be fetched, or `directory` is not writable.
+        CommandError: The first certificate cannot be fetched, `directory` is not writable, or
+            `command` failed with `is_once`.
     """
     index, written = 0, dict[str, bytes]()
     needs_reload = False
@@ -71,6 +72,8 @@ def sync_certificate_files(
             written, needs_reload = files, True
         if needs_reload:
             needs_reload = not _run(command)
+        if is_once and needs_reload:
+            raise CommandError("The certificate files were written, but the command failed")
         if is_once:
             return
 
