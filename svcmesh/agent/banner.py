@@ -6,6 +6,7 @@ from svcmesh import __version__
 from svcmesh.agent.agent import Agent
 from svcmesh.config import AgentConfig
 from svcmesh.config.net_settings import http_listeners
+from svcmesh.lib.domains import display_domain
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.net.http.listeners import TcpAddress
 from svcmesh.revision import revision
@@ -67,7 +68,7 @@ def first_steps(config: AgentConfig) -> Iterator[tuple[str, str]]:
         yield "Command line", f"svcmesh members{flag}"
     if config.ports.dns > 0 and config.dns_addrs:
         # Every server registers the service `consul`, so this name exists from the start.
-        name = f"consul.service.{config.domain.strip('.')}"
+        name = f"consul.service.{display_domain(config.domain, config.alt_domain)}"
         yield "DNS", f"dig @{_reachable(config.dns_addrs[0])} -p {config.ports.dns} {name}"
 
 

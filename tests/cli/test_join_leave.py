@@ -1,5 +1,9 @@
 """Tests for `svcmesh join` and `leave`. Expected output was recorded from Consul 1.8.7."""
 
+from pathlib import Path
+
+import pytest
+
 from tests.cli.conftest import Run, StubApi
 
 REFUSED = (
@@ -65,3 +69,14 @@ def test_leave_with_arguments_is_rejected_without_leaving(run: Run, api: StubApi
     assert "svcmesh force-leave NAME" in result.err
     assert "Usage: svcmesh leave [options]" in result.err
     assert api.requests == []
+
+
+@pytest.mark.parametrize("is_enabled", [False, True])
+def test_leave_says_if_the_unit_stays_enabled(
+    run: Run, api: StubApi, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, is_enabled: bool
+) -> None:
+    monkeypatch.setattr("cli.commands.join_leave.ENABLED_UNIT", link := tmp_path / "unit")
+    if is_enabled:
+        link.symlink_to("svcmesh.service")
+    api.answer("/v1/agent/leave", "")
+    assert ("systemctl disable svcmesh" in run("leave").err) == is_enabled

@@ -12,7 +12,7 @@ from svcmesh.config import load_config
             [
                 "http://127.0.0.1:8500/ui/",
                 "svcmesh members",
-                "dig @127.0.0.1 -p 8600 consul.service.svcmesh",
+                "dig @127.0.0.1 -p 8600 consul.service.consul",
             ],
         ),
         (
