@@ -107,16 +107,6 @@ def _reject_script_checks(config: AgentConfig) -> None:
             raise ConfigError(f'Failed to register check "{check.id}": {SCRIPTS_DISABLED}')
 
 
-def load_services(files: Sequence[str | PathLike[str]]) -> tuple[ServiceDefinition, ...]:
-    """Return the service definitions in the configuration files, in order, ignoring settings.
-
-    Raises:
-        ConfigError: A file cannot be read or is invalid.
-    """
-    sources = read_files([Path(path) for path in files], None)
-    return tuple(service for source in sources for service in source.services)
-
-
 def merge(
     files: Iterable[ConfigSource],
     flags: ConfigSource,

@@ -3,7 +3,7 @@
 import pytest
 
 from svcmesh.catalog.records import MeshServiceRecord
-from svcmesh.config.loading import load_services
+from svcmesh.config.sources import read_files
 from svcmesh.services.definitions.services import sidecar_of
 from svcmesh.services.definitions.watches import HttpHandler, ScriptHandler
 from tests.svcmesh.config.conftest import Write, load, load_error
@@ -110,7 +110,8 @@ def test_services_load_from_an_incomplete_configuration(
     write: Write,
 ) -> None:
     path = write("web.json", {"service": {"name": "web"}})
-    assert [service.name for service in load_services([path])] == ["web"]
+    (source,) = read_files([path], None)
+    assert [service.name for service in source.services] == ["web"]
 
 
 def test_checks_are_defined_alone_and_with_their_service(write: Write) -> None:
