@@ -28,6 +28,8 @@ from ..flags import command, flag
 from ..output import echo
 
 TARGETS: Final = ("metrics", "logs", "host", "agent", "cluster")
+NEWER_TARGETS: Final = ("members",)
+"""Consul 1.17's name for `cluster`, which is captured only on request."""
 UNSUPPORTED_TARGETS: Final = {"pprof": "Go profiles are not available from a svcmesh agent"}
 DURATION_S_MIN: Final = 10.0
 INTERVAL_S_MIN: Final = 5.0
@@ -106,7 +108,7 @@ def _targets(given: Sequence[str], duration_s: float, interval_s: float) -> tupl
     for target in given:
         if target in UNSUPPORTED_TARGETS:
             raise _validation_error(f"{target}: {UNSUPPORTED_TARGETS[target]}")
-        if target not in TARGETS:
+        if target not in (*TARGETS, *NEWER_TARGETS):
             raise _validation_error(f"target not found: {target}")
     return tuple(dict.fromkeys(given)) or TARGETS
 
@@ -136,6 +138,7 @@ class Capture:
         for target, path, query in (
             ("host", "/v1/agent/host", []),
             ("cluster", "/v1/agent/members", [("segment", "_all")]),
+            ("members", "/v1/agent/members", [("segment", "_all")]),
         ):
             if target in self._targets:
                 self._save(self._directory / f"{target}.json", path, query)

@@ -147,3 +147,13 @@ def test_log_is_saved_when_the_stream_goes_idle(tmp_path: Path) -> None:
         thread.join()
         server.server_close()
     assert found == ["one line\n"]
+
+
+def test_members_is_accepted_as_a_target(
+    run: Run, api: StubApi, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Capture, "run", lambda *_, **__: None)
+    api.answer("/v1/agent/self", ABOUT)
+    api.answer("/v1/agent/members", members := [{"Name": "n1", "Status": 1}])
+    run("debug", "-capture=members", "-archive=false", f"-output={tmp_path}/out")
+    assert json.loads((tmp_path / "out/members.json").read_text()) == members
