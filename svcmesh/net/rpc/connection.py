@@ -491,16 +491,18 @@ class Connection(asyncio.Protocol):
         """Write a response if it is small and there is room. Otherwise return False."""
         if self._is_closing:
             return True
-        if has_long_list(frame) or len(packed := pack(frame)) > min(
-            PART_BYTES, self._bytes_out_max
-        ):
-            return False
-        if len(packed) > URGENT_BYTES and self._buffered_bytes >= UNSENT_BYTES_MAX:
+        if has_long_list(frame) or not self._has_room(len(packed := pack(frame))):
             return False
         self._write(packed)
         if flush:
             self._flush()
         return True
+
+    def _has_room(self, size: int) -> bool:
+        """Return whether a response of `size` bytes may be written without waiting its turn."""
+        if size > min(PART_BYTES, self._bytes_out_max):
+            return False
+        return size <= URGENT_BYTES or self._buffered_bytes < UNSENT_BYTES_MAX
 
     async def _respond_later(self, frame: list[Body]) -> None:
         """Send a response of any size once it is the smallest that waits and there is room."""
@@ -511,6 +513,9 @@ class Connection(asyncio.Protocol):
             self._counters["dropped.answer-too-large"] += 1
             text = f"the response has {size} bytes, which exceeds the RPC limit of {limit}"
             self._write(pack([FrameType.ERROR, frame[1], ErrorCode.TOO_LARGE, text]))
+            return
+        if self._has_room(size):
+            self._write(pack(frame))
             return
         is_backlogged = self._queue.waiting_bytes > self._limits.paused_bytes
         if is_backlogged and not self._is_dialer and self._unsent_bytes() >= UNSENT_BYTES_MAX:

@@ -24,9 +24,9 @@ SMALL_BYTES: Final = 8 * 1024
 
 LONG_BYTES: Final = 256 * 1024
 """Responses larger than this are unpacked incrementally."""
-LONG_ITEMS: Final = 256
+LONG_ITEMS: Final = 64
 """Responses that contain a longer list than this are never packed in one step."""
-ITEMS_PER_STEP: Final = 100
+ITEMS_PER_STEP: Final = 64
 PIECE_BYTES: Final = 64 * 1024
 """The most that `pack_in_pieces` copies into one piece from a list or from bytes."""
 

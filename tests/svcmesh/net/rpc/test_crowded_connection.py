@@ -208,3 +208,14 @@ def test_packing_in_pieces_copies_no_large_value(rows: int, row_bytes: int) -> N
     pieces = list(pack_in_pieces([1, 7, listing]))
     assert b"".join(pieces) == msgpack.packb([1, 7, listing])
     assert all(len(piece) <= PIECE_BYTES or piece is listing[0][1] for piece in pieces)
+
+
+@pytest.mark.parametrize("rows", [1, 100])
+def test_many_small_responses_fill_only_a_small_buffer(rows: int) -> None:
+    async def scenario(pool: RpcPool, host: Host) -> None:
+        watchers = start(pool, Listing(rows, 20_000 // rows, 1), 30)
+        await asyncio.sleep(1.01)
+        assert host.sockets[0].send_state().unsent_bytes < 4 * PART_BYTES + 60_000
+        assert await asyncio.gather(*watchers) == [rows_of(rows, 20_000 // rows)] * 30
+
+    run(scenario)
