@@ -144,6 +144,9 @@ async def join(call: Call) -> Response:
     """Join the LAN pool via the address in the path, or the WAN pool with `?wan`."""
     if not call.rest:
         raise ApiError(500, "Missing address to join")
+    if "=" in call.rest:
+        # Do not repeat the value, because `provider=` and `exec=` values can contain credentials.
+        raise ApiError(500, "Invalid address to join: provider= and exec= work only in retry_join")
     components = call.components
     joined = (
         components.wan.join(call.rest)

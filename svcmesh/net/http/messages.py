@@ -344,7 +344,10 @@ def redact_target(target: str) -> str:
     """Return a request target for logging, without `?token=` and with token IDs truncated.
 
     An ID in an ACL path should be an accessor ID, but a user may pass the secret ID by mistake.
+    A join address with options is hidden, because they can be cloud credentials.
     """
+    if target.startswith(_JOIN_PATH) and "=" in unquote(target.partition("?")[0]):
+        return f"{_JOIN_PATH}..."
     return _TOKEN_PATH.sub(r"\1...", without_token(target))
 
 
@@ -356,6 +359,7 @@ def describe_request(request: Request, *, origin: str = "") -> str:
 
 TARGET_SHOWN_MAX: Final = 200
 _TOKEN_PATH: Final = re.compile(r"^(/v1/acl/(?:token|info|clone|destroy)/[^/?]{8})[^/?]+")
+_JOIN_PATH: Final = "/v1/agent/join/"
 _SEPARATOR: Final = re.compile("[&;]")
 
 

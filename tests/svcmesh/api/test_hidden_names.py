@@ -1,7 +1,10 @@
 """Responses and errors reveal neither the names that a token may not read, nor credentials."""
 
+import logging
+
 from tests.dnsserver.fakes import wire_name
 from tests.svcmesh.api.client import serving
+from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls, call_as
 from tests.svcmesh.diagnostics.lookups.cluster import register
 
@@ -56,3 +59,14 @@ async def test_check_results_omit_the_checks_that_the_token_cannot_read() -> Non
         for token, shown in [("web", 1), ("writer", 3)]:
             found = await call_as(client, token, "GET", "/v1/agent/check-results")
             assert set(found.json) == set(["service:web", "service:db", "disk"][:shown])
+
+
+async def test_cloud_credentials_in_a_join_request_are_neither_repeated_nor_logged(caplog) -> None:
+    caplog.set_level(logging.DEBUG)
+    agent = FakeAgent()
+    async with serving(agent) as client:
+        refused = await client.put("/v1/agent/join/provider%3Daws%20secret_access_key%3Dhunter2")
+        assert (await client.put("/v1/agent/join/10.0.0.9?wan=")).status == 200
+    assert (refused.status, agent.joined) == (500, ["10.0.0.9"])
+    assert "hunter2" not in refused.text + caplog.text
+    assert "/v1/agent/join/10.0.0.9" in caplog.text
