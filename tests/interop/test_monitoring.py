@@ -111,7 +111,9 @@ def test_alerts_fire_for_an_unhealthy_cluster_and_not_for_a_healthy_one(tmp_path
         {"series": 'consul_server_isLeader{job="svcmesh-dc1",instance="b"}', "values": "0x90"},
     ]
     no_quorum = {"series": STORE_OUTAGE, "values": "1x90"}
+    backups = {"series": 'consul_service_outage{service="svcmesh-snapshot"}', "values": "1x90"}
     tests = [
+        scenario([gap[0], backups], []),
         scenario(one_named, ["SvcmeshServiceOutage"]),
         scenario([*one_named, hidden], ["SvcmeshServiceOutage", *["SvcmeshOutage"] * 2]),
         scenario([one_named[0], readable, hidden], ["SvcmeshOutage"]),
