@@ -102,3 +102,15 @@ def test_problem_is_formatted_as_one_line() -> None:
     assert format_problem(Problem(Severity.WARNING, Subject.DNS, "n1", "is slow")) == (
         "DNS on n1: is slow"
     )
+
+
+def test_store_problem_is_blamed_only_on_the_cut_off_server_that_it_concerns() -> None:
+    def cause(cut_off: str) -> object:
+        store = StoreFacts(
+            SERVERS, has_leader=True, unreachable_servers={"payroll": "n3 timed out"}
+        )
+        facts = Facts(node="n1", store=store, members=MemberSummary(cut_off={cut_off: "silent"}))
+        (problem,) = (one for one in visible_problems(facts) if one.subject is Subject.STORE)
+        return problem.under and problem.under.name
+
+    assert [cause(name) for name in ("payroll", "n1", "n3")] == ["payroll", "n1", None]
