@@ -48,6 +48,20 @@ def plan_registration(registration: Registration, view: CatalogView) -> list[Bod
     return bodies
 
 
+def repeats_agent_node(registration: Registration, view: CatalogView) -> bool:
+    """Return whether a registration gives only the present values of a node with an agent."""
+    node, given = view.node(registration.node), registration.node_record
+    if node is None or not node.is_own or registration.service or registration.checks:
+        return False
+    return (
+        given.id in ("", node.id)
+        and given.address in ("", node.body.address)
+        and given.locality in (None, node.body.locality)
+        and given.meta.items() <= node.body.meta.items()
+        and given.tagged_addresses.items() <= node.body.tagged_addresses.items()
+    )
+
+
 def renamed_nodes(registration: Registration, view: CatalogView) -> list[str]:
     """Return the other names under which external nodes have the registration's node ID.
 

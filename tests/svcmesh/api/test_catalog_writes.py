@@ -3,7 +3,7 @@
 import orjson
 import pytest
 
-from svcmesh.catalog.records import CheckRecord, Kind, NodeId
+from svcmesh.catalog.records import CheckRecord, Kind, Locality, NodeId, NodeRecord
 from svcmesh.catalog.replica.changes import ExternalNode, NodeHealthChanged
 from svcmesh.errors import NameReservedError
 from tests.svcmesh.api.client import Client, serving
@@ -256,6 +256,35 @@ async def test_catalog_write_to_a_node_with_an_agent_is_rejected(client: Client,
         f"Node name N1 is reserved by node {NODE_ID} with name n1 (127.0.0.9): "
         "use the API of its agent",
     )
+
+
+@pytest.mark.parametrize(
+    ("fields", "status"),
+    [
+        ({}, 200),
+        ({"ID": NODE_ID, "Datacenter": "dc1", "Locality": {"Region": "eu"}}, 200),
+        ({"NodeMeta": {"rack": "r1"}, "TaggedAddresses": {"wan": "192.0.2.1"}}, 200),
+        ({"Address": "", "SkipNodeUpdate": True}, 200),
+        ({"Address": "127.0.0.10"}, 500),
+        ({"ID": "99999999-9999-4999-8999-999999999999"}, 500),
+        ({"NodeMeta": {"rack": "r2"}}, 500),
+        ({"NodeMeta": {"row": "r1"}}, 500),
+        ({"TaggedAddresses": {"wan": "192.0.2.2"}}, 500),
+        ({"Locality": {"Region": "us"}}, 500),
+        ({"Service": {"Service": "db"}}, 500),
+        ({"Check": {"Name": "disk"}}, 500),
+    ],
+)
+async def test_registration_of_an_agents_node_is_accepted_only_if_it_changes_nothing(
+    client: Client, agent: FakeAgent, fields: dict[str, object], status: int
+) -> None:
+    node = agent.view.node("n1")
+    tagged, meta = {"lan": "127.0.0.9", "wan": "192.0.2.1"}, {"rack": "r1", "os": "linux"}
+    record = NodeRecord("n1", "127.0.0.9", "dc1", tagged, meta, locality=Locality("eu"))
+    agent.change(node.owner, record)
+    index, body = agent.view.index, {"Node": "n1", "Address": "127.0.0.9", **fields}
+    assert (await client.put("/v1/catalog/register", body)).status == status
+    assert (agent.view.index, agent.view.external_node("n1")) == (index, None)
 
 
 async def test_a_node_whose_agent_has_failed_can_be_removed(
