@@ -5,13 +5,16 @@ agent run wrote, or the content of all external records. Hashes are summed modul
 rehashes only the affected items.
 """
 
-from collections.abc import Iterable
+from collections import deque
+from collections.abc import Iterable, Sequence
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
 from svcmesh.catalog.replica.entries import HASH_MASK, Origin
 
 BUCKETS: Final = 128
+RECENT_MAX: Final = 1024
+"""The number of changes that `Digest.differing` can trace back."""
 
 
 class Item(NamedTuple):
@@ -46,23 +49,47 @@ class Digest:
         self.total = 0
         self.buckets = [0] * BUCKETS
         self._values: list[dict[Item, int]] = [{} for _ in range(BUCKETS)]
+        self._recent: deque[tuple[int, Item, int]] | None = None
+        """The latest changes to the sums. Only servers need them, so `differing` starts this."""
 
     def put(self, item: Item, value: int) -> None:
         """Set an item's hash and update the sums."""
         bucket = bucket_of(item)
-        self._shift(bucket, value - self._values[bucket].get(item, 0))
+        self._shift(bucket, item, value - self._values[bucket].get(item, 0))
         self._values[bucket][item] = value
 
     def drop(self, item: Item) -> None:
         """Remove an item's hash from the sums, if present."""
         bucket = bucket_of(item)
-        self._shift(bucket, -self._values[bucket].pop(item, 0))
+        self._shift(bucket, item, -self._values[bucket].pop(item, 0))
 
     def items(self, bucket: int) -> Iterable[Item]:
         """Return the items in a bucket."""
         return self._values[bucket]
 
-    def _shift(self, bucket: int, difference: int) -> None:
+    def differing(self, ours: Sequence[int], theirs: Sequence[int]) -> list[Item]:
+        """Return the items that may explain the difference between two lists of bucket hashes.
+
+        If undoing a bucket's latest changes gives the peer's hash, the peer lacks only those.
+        Otherwise, any item of the bucket may differ.
+        """
+        self._recent = self._recent or deque(maxlen=RECENT_MAX)
+        left = {n: ours[n] - theirs[n] for n in range(BUCKETS) if ours[n] != theirs[n]}
+        found = []
+        for bucket, item, difference in reversed(self._recent):
+            if not left:
+                break
+            if bucket in left:
+                found.append(item)
+                left[bucket] = (left[bucket] - difference) & HASH_MASK
+                if not left[bucket]:
+                    del left[bucket]
+        found += [item for bucket in left for item in self._values[bucket]]
+        return [item for item in dict.fromkeys(found) if item in self._values[bucket_of(item)]]
+
+    def _shift(self, bucket: int, item: Item, difference: int) -> None:
+        if self._recent is not None and difference:
+            self._recent.append((bucket, item, difference))
         self.buckets[bucket] = (self.buckets[bucket] + difference) & HASH_MASK
         self.total = (self.total + difference) & HASH_MASK
 
