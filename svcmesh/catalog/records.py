@@ -26,6 +26,9 @@ Number = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 U16 = Annotated[int, Meta(ge=0, le=2**16 - 1)]
 """Ports and weights, which DNS writes as 16 bits."""
 
+CREATE_INDEX_MAX: Final = 2**31 - 1
+CreateIndex = Annotated[int, Meta(ge=0, le=CREATE_INDEX_MAX)]
+
 NodeId = NewType("NodeId", str)
 """A node's UUID in lowercase. Unlike the node's name, it is the key of the node's records."""
 
@@ -112,6 +115,8 @@ class OptionalServiceFields(Struct, frozen=True, gc=False, array_like=True, kw_o
     socket_path: str = ""
     """The Unix socket on which the service listens instead of a port."""
     locality: Locality | None = None
+    create_index: CreateIndex = 0
+    """The number that the instance's agent gave it (`services/create_indexes.py`), or 0."""
 
 
 class ServiceRecord(OptionalServiceFields, frozen=True, gc=False, array_like=True):

@@ -67,11 +67,12 @@ EXAMPLES: dict[str, ServiceRecord] = {
     "ports": replace(PLAIN, port=80, ports=(NamedPort("http", 80, True),)),
     "socket_path": replace(PLAIN, socket_path="/run/web.sock"),
     "locality": replace(PLAIN, locality=Locality("eu", "eu-1")),
+    "create_index": replace(PLAIN, create_index=7),
 }
 """For each field, in wire order, a valid service in which it is set."""
 FIELDS_OF_1_0 = 18
-EXTERNAL_ONLY = ("given_empty",)
-"""Fields that only `/v1/catalog/register` sets, and that an agent's own services never have."""
+NOT_IN_DEFINITIONS = ("given_empty", "create_index")
+"""Only `/v1/catalog/register` sets the first, and an agent adds the second when it publishes."""
 
 
 def with_mesh(record: ServiceRecord) -> ServiceRecord:
@@ -153,7 +154,7 @@ async def test_field_is_restored_from_a_snapshot(record: ServiceRecord) -> None:
     assert external_records.unpack_untrusted(await external_records.pack(saved.items())) == saved
 
 
-@pytest.mark.parametrize("name", [n for n in RECORDS if not n.startswith(EXTERNAL_ONLY)])
+@pytest.mark.parametrize("name", [n for n in RECORDS if not n.startswith(NOT_IN_DEFINITIONS)])
 def test_field_of_a_local_service_is_persisted(name: str) -> None:
     saved = orjson.dumps(definition_to_json(ServiceDefinition(RECORDS[name])))
     loaded = parse_service_definition(orjson.loads(saved), where="saved", strict=False)
