@@ -33,7 +33,7 @@ ENTRIES_MAX: Final = 32_768
 class _ForeignQuery(NamedTuple):
     """A client's latest query with a foreign index."""
 
-    index: int = 0
+    given: int = 0
     local_index: int = 0
     received_at: float = -inf
     is_balanced: bool = False
@@ -67,7 +67,7 @@ class ForeignIndexes:
         is_own = given == current == self._returned.get(hash(source))
         local = current if is_own else self._aliases.get((hash(source), given))
         if local is None:
-            is_balanced |= is_recent and given != last.index
+            is_balanced |= is_recent and given != last.given
             self._clients[hash(client)] = _ForeignQuery(given, current, now, is_balanced)
             is_repeated = is_recent and last.local_index == current
             local = current if is_repeated or given == current else 0
