@@ -81,6 +81,7 @@ async def measure_reports(server: Agent, count: int, rows: int, seconds: int) ->
         ChangeLog(started_utc=0),
         Readiness(Sync.COMPLETE),
         DnsConfig(),
+        lambda: None,
     )
     await asyncio.sleep(2)
     began_cpu_s = server.cpu_s()

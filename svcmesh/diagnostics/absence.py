@@ -10,8 +10,8 @@ from typing import Final
 from dnsserver.pool import ServicePool
 from svcmesh.catalog.records import QueryRecord, RoutingRecord
 from svcmesh.catalog.view.change_log import ChangeLog
-from svcmesh.catalog.view.departures import Departure, latest
-from svcmesh.catalog.view.maintenance import maintenance_checks
+from svcmesh.catalog.view.departures import TOGETHER_S, Departure, latest
+from svcmesh.catalog.view.maintenance import is_in_maintenance, maintenance_checks
 from svcmesh.catalog.view.rows import ServiceRow
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.routing.evaluation import Found, Step, stages_of
@@ -55,6 +55,21 @@ def classify(
     return Absence.OUTAGE if departure.has_failed and is_failure_latest else Absence.WITHDRAWN
 
 
+def reason_to_report(
+    instances: Sequence[ServiceRow], departure: Departure | None, log: ChangeLog, *, now_utc: float
+) -> Departure | None:
+    """Return the evidence for `classify` on an agent that may not know `instances`.
+
+    A server that has restarted does not list a failed host, nor its instances.
+    """
+    if not all(map(is_in_maintenance, instances)):
+        return Departure(max(0.0, now_utc - AGREEMENT_S), has_failed=True)
+    if instances and classify(instances, departure, log) is Absence.WITHDRAWN:
+        # Agents disagree on when maintenance began, so any departure takes precedence.
+        return departure if departure and not departure.has_failed else Departure(0.0, False)
+    return departure
+
+
 def are_targets_withdrawn(
     view: CatalogView, log: ChangeLog, routed: Routed, reported: Departure | None = None
 ) -> bool:
@@ -65,7 +80,11 @@ def are_targets_withdrawn(
     targets = lacking_targets(routed)
     local = [one.of.selector for one in targets if not one.of.target.datacenter]
     found = {
-        classify(instances_of(view, local), best_known(departure_of(log, local), reported), log),
+        classify(
+            instances_of(view, local),
+            best_known(departure_of(log, local, routed.policy.id), reported),
+            log,
+        ),
         *(_remote_absence(one) for one in targets if one.of.target.datacenter),
     }
     return found - {Absence.NOTHING} == {Absence.WITHDRAWN}
@@ -105,9 +124,13 @@ def local_targets(policy: RoutingRecord, datacenter: str) -> list[Selector]:
     return [one.selector for one in targets if one.weight and not one.target.datacenter]
 
 
-def departure_of(log: ChangeLog, selectors: Sequence[Selector]) -> Departure | None:
-    """Return the latest departure from any of `selectors` that this agent has observed."""
-    return latest(log.departure(one.service, one.tag) for one in selectors)
+def departure_of(log: ChangeLog, selectors: Sequence[Selector], name: str) -> Departure | None:
+    """Return the latest departure that this agent has observed from the `selectors` of `name`.
+
+    If the name's routing policy has changed since, other instances may have answered meanwhile.
+    """
+    found = latest(log.departure(one.service, one.tag) for one in selectors)
+    return found if found and found.at_utc + TOGETHER_S >= log.policy_written_utc(name) else None
 
 
 def departure_of_query(view: CatalogView, log: ChangeLog, query: QueryRecord) -> Departure | None:

@@ -26,6 +26,7 @@ from svcmesh.diagnostics.absence import (
     lacking_targets,
 )
 from svcmesh.diagnostics.lookups.demand import local_selector, own_departure, prepared_query
+from svcmesh.diagnostics.lookups.messages import AskedName
 from svcmesh.diagnostics.recent import Recent
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.time_slicing import TimeSlicer, collect, run_sliced
@@ -56,13 +57,12 @@ class Unanswered(Struct, frozen=True):
     """If the service has no instance left, their known deregistrations, newest first."""
     since_utc: float | None = None
     """When instances last left the name, if that is known."""
+    is_denied: bool = False
+    """Whether ACLs hide the name from DNS clients that have resolved it before."""
 
 
 class Outages:
-    """Resolves the names that `asked_names` returns.
-
-    Each comes with its service, and with the departure of its instances that other agents report.
-    """
+    """Resolves the names that `asked_names` returns."""
 
     def __init__(
         self,
@@ -70,7 +70,7 @@ class Outages:
         log: ChangeLog,
         router: Router,
         readiness: Readiness,
-        asked_names: Callable[[], Awaitable[Sequence[tuple[str, str, Departure | None]]]],
+        asked_names: Callable[[], Awaitable[Sequence[AskedName]]],
     ) -> None:
         self._engine, self._view = engine, engine.view
         self._log, self._router, self._readiness = log, router, readiness
@@ -96,13 +96,18 @@ class Outages:
         policies: dict[RoutingRecord, Departure | None] = {}
         remote: list[str] = []
         slicer, view, log = TimeSlicer(), self._view, self._log
-        for name, service, reported in await self._asked.get(min(age_s_max, ASKED_STALE_S)):
+        for asked in await self._asked.get(min(age_s_max, ASKED_STALE_S)):
             if slicer.should_pause:
                 await slicer.pause()
-            departure = best_known(own_departure(self._engine, log, name, service), reported)
-            if (policy := view.routing.get(name)) is not None:
+            name, service = asked.name, asked.service
+            departure = best_known(own_departure(self._engine, log, name, service), asked.departure)
+            query = prepared_query(self._engine, name, service)
+            if asked.is_denied:
+                spelled = next((row.record.name for row in view.service_rows(service)), service)
+                found.append(Unanswered("" if query else name, spelled, False, is_denied=True))
+            elif (policy := view.routing.get(name)) is not None:
                 policies[policy] = departure
-            elif (query := prepared_query(self._engine, name, service)) is not None:
+            elif query is not None:
                 selection = Selection.of(query)
                 rows = await collect(view.service(service), selection.matches_ignoring_health)
                 if not await collect(rows, selection.matches):

@@ -15,6 +15,8 @@ from msgspec.structs import replace
 from svcmesh.catalog.admission import Replacement
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.records import CheckRecord, HealthStatus, Kind, Locality, ServiceRecord
+from svcmesh.catalog.view.maintenance import maintenance_of
+from svcmesh.catalog.view.sidecars import served_id
 from svcmesh.services.checks.alias import AliasFollower, CatalogNodes, OtherNodes
 from svcmesh.services.checks.maintenance import ends_utc_of, maintenance_id, retained_for
 from svcmesh.services.checks.publishing import check_record, log_status, log_tolerated_failure
@@ -26,7 +28,7 @@ from svcmesh.services.checks.table import (
     FailureTolerated,
     ServiceExpired,
 )
-from svcmesh.services.crashes import CrashReports
+from svcmesh.services.crashes import KEEP_S, CrashReports
 from svcmesh.services.damage import damage_failures
 from svcmesh.services.definitions.checks import CheckDefinition, Maintenance
 from svcmesh.services.definitions.services import ServiceDefinition, with_default_locality
@@ -200,7 +202,10 @@ class ActiveServices:
         self.configured_services.discard(service_id)
         with self._catalog.view.one_step():
             if failure:
-                self._crashes.publish(service.record, failure)
+                self._crashes.publish(service.record, failure, is_crash=True)
+            elif check_id := self._recent_failure(service_id):
+                reason = f"check {check_id} was critical"
+                self._crashes.publish(service.record, reason, is_crash=False)
             self._publisher.delete(Kind.SERVICE, service_id)
             for check_id in self.removable_check_ids(service_id):
                 self.drop_check(check_id)
@@ -292,7 +297,19 @@ class ActiveServices:
         return service_id
 
     def _is_in_maintenance(self, service_id: str) -> bool:
-        return any(maintenance_id(one) in self._checks_of.get(one, ()) for one in ("", service_id))
+        service = self.services.get(service_id)
+        served = filter(None, [served_id(service.record, None)] if service else ())
+        # Maintenance checks are always critical.
+        return bool(maintenance_of(service_id, served, self.check_ids))
+
+    def _recent_failure(self, service_id: str) -> str:
+        """Return the ID of a check whose critical status may not have reached all peers, or ""."""
+        for check_id in () if self._is_in_maintenance(service_id) else self.check_ids(service_id):
+            state = self.table[check_id]
+            is_recent = state.checked_at is not None and self._loop.time() - state.since < KEEP_S
+            if is_recent and state.status is HealthStatus.CRITICAL:
+                return check_id
+        return ""
 
     def _on_fact(self, fact: CheckEvent) -> None:
         match fact:

@@ -1,4 +1,4 @@
-"""Tells the other agents that an instance is deregistered because it crashed.
+"""Tells the other agents that an instance is deregistered because it crashed, or just failed.
 
 A tombstone has no reason, and it replaces a critical result that has not reached a peer yet. So the
 agent publishes an extra critical check, and keeps it for a while after the instance is gone. No
@@ -12,6 +12,7 @@ from typing import Final
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.records import CRASH_PREFIX, CheckRecord, HealthStatus, Kind, ServiceRecord
 from svcmesh.catalog.replica.errors import CatalogFullError, RecordTooLargeError
+from svcmesh.catalog.view.departures import FAILURE_REPORT
 
 KEEP_S: Final = 30.0
 """Long enough for anti-entropy to repair a lost broadcast."""
@@ -24,12 +25,12 @@ class CrashReports:
         self._timers: dict[str, asyncio.TimerHandle] = {}
         """The removal of each published report, by service ID."""
 
-    def publish(self, service: ServiceRecord, reason: str) -> None:
-        """Report a crash of `service`. Call this just before deregistering it."""
+    def publish(self, service: ServiceRecord, reason: str, *, is_crash: bool) -> None:
+        """Report a crash of `service`, or a failing check. Call this before deregistering it."""
         self.retract(service.id)
         check = CheckRecord(
             CRASH_PREFIX + service.id,
-            "Crash",
+            "Crash" if is_crash else FAILURE_REPORT,
             HealthStatus.CRITICAL,
             output=reason[:REASON_CHARS_MAX],
             service_id=service.id,

@@ -68,6 +68,16 @@ class NodeUnbound(Struct, frozen=True):
     node_id: NodeId
 
 
+class NodeRestarted(Struct, frozen=True):
+    """The records of a later run of a node's agent replace those of an earlier one."""
+
+    node_id: NodeId
+
+
+class RecordsFetched(Struct, frozen=True):
+    """The accompanying changes come from anti-entropy, so they can be of any age."""
+
+
 class ReadinessChanged(Struct, frozen=True):
     """The sync status changed. `is_isolated` means that peers are expected but unreachable."""
 
@@ -147,6 +157,8 @@ ViewChange = RecordChanged | NodeBound | NodeHealthChanged | NodeUnbound
 
 CatalogEffect = (
     ViewChange
+    | NodeRestarted
+    | RecordsFetched
     | ReadinessChanged
     | IdentityContested
     | IdentityRestored

@@ -4,7 +4,7 @@ Nothing is logged for a check whose status is unchanged. Replicated records do n
 changed, so the reason for a removal is derived from the checks that were critical at that time.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from itertools import islice
 from typing import Final
 
@@ -44,7 +44,7 @@ from svcmesh.catalog.view.change_entries import (
     subject_at,
 )
 from svcmesh.catalog.view.change_log import REPLICATION_S, ChangeLog
-from svcmesh.catalog.view.departures import CriticalChecks
+from svcmesh.catalog.view.departures import FAILURE_REPORT, CriticalChecks
 from svcmesh.catalog.view.edits import (
     Edit,
     check_edits,
@@ -78,6 +78,7 @@ class ChangeTracker:
         self._log, self._view, self._stamp_of = log, view, stamp_of
         self._deregistered: BoundedDict[Subject, ServiceRecord] = BoundedDict(DEREGISTERED_MAX)
         self._critical = CriticalChecks()
+        self._interrupted: Container[str] = ()
         self._names: dict[NodeId, str] = {}
         """Node names by ID, needed because `NodeUnbound` has only the ID."""
         self._unrun: dict[Subject, str] = {}
@@ -85,12 +86,20 @@ class ChangeTracker:
         if known. They are not reported until they have a result.
         """
 
-    def note(self, *changes: ViewChange, is_synced: bool, now_utc: float) -> None:
+    def note(
+        self,
+        *changes: ViewChange,
+        is_synced: bool,
+        now_utc: float,
+        interrupted: Container[str] = (),
+    ) -> None:
         """Record changes to the catalog view in the change history.
 
         If `is_synced` is false, the changes come from the initial sync, so they describe existing
-        state rather than something that just happened.
+        state rather than something that just happened. The `interrupted` nodes count as failed
+        for the instances that these changes remove (`interruptions.py`).
         """
+        self._interrupted = interrupted
         self._critical.expire(now_utc=now_utc)
         for change in changes:
             match change:
@@ -174,8 +183,11 @@ class ChangeTracker:
             case ServiceRecord() as service:
                 if is_synced and (node := self._name(change.owner)):
                     self._note_service(change, service, node, at_utc)
-                elif is_synced and change.new is None:
-                    self._note_left_with_node(change.owner, service, at_utc)
+                elif is_synced:
+                    if change.new is None:
+                        self._note_left_with_node(change.owner, service, at_utc)
+                elif isinstance(change.old, ServiceRecord):
+                    self._log.note_gap(change.old.name)
             case NodeRecord() as record if isinstance(change.old, NodeRecord) and change.new:
                 if is_synced:
                     self._note_edits(change, node_edits(change.old, record), at_utc)
@@ -203,16 +215,23 @@ class ChangeTracker:
         if isinstance(new, CheckRecord) and new.status == HealthStatus.CRITICAL:
             self._critical.add(node, new.service_id, new.id)
 
-    def _with_health(self, entry: Change, owner: Owner) -> Change:
+    def _with_health(self, entry: Change, owner: Owner, *, is_redefined: bool = False) -> Change:
         """Add to an instance's entry whether the instance is failing or in maintenance."""
         since_utc = self._maintenance_utc(owner, entry.service_id, entry.served_id)
         if since_utc is not None:
             return replace(entry, has_failed=False, maintenance_utc=since_utc)
-        failing = self._critical.of(node_key(owner), entry.service_id)
+        node = node_key(owner)
+        failing = self._critical.of(node, entry.service_id)
+        if is_redefined:
+            # A new definition can bring new checks, which are critical until they have run.
+            failing = [one for one in failing if (node, "c", one) not in self._unrun]
         report_id = CRASH_PREFIX + entry.service_id
         if report_id in failing and (report := next(self._log.of(owner, report_id), None)):
-            entry = replace(entry, text=f"after a crash: {report.text}")
-        return replace(entry, has_failed=bool(failing))
+            prefix = "while" if report.check == FAILURE_REPORT else "after a crash:"
+            entry = replace(entry, text=f"{prefix} {report.text}")
+        elif entry.node_id in self._interrupted and not (failing or entry.text):
+            entry = replace(entry, text="while its agent was unreachable or had crashed")
+        return replace(entry, has_failed=bool(failing) or entry.node_id in self._interrupted)
 
     def _note_query(self, change: RecordChanged, at_utc: float) -> None:
         """Record a change to a prepared query. Renaming one is a deletion and a creation."""
@@ -247,18 +266,15 @@ class ChangeTracker:
         old, new, text = change.old, change.new, ""
         subject = subject_at(change.owner, "s", service.id)
         previous = self._deregistered.pop(subject, None)
-        is_critical = self._critical.has_any(subject[0], service.id)
         if isinstance(old, ServiceRecord) and isinstance(new, ServiceRecord):
             what, text, previous = ChangeKind.REDEFINED, _differing(old, new), old
         elif new is None:
             what, self._deregistered[subject] = ChangeKind.DEREGISTERED, service
         else:
             what = ChangeKind.REGISTERED
-            if is_critical:
-                self._critical.forget_removed(subject[0], service.id)
-                self._mark_starting(change.owner, service.id)
-        lost_tags = _lost_tags(old, new)
-        is_departure = new is None or bool(lost_tags)
+            self._critical.forget_removed(subject[0], service.id)
+            self._mark_starting(change.owner, service.id)
+        node_row = self._view.node(node)
         entry = Change(
             at_utc,
             what,
@@ -270,14 +286,27 @@ class ChangeTracker:
             new=version_of(new) if isinstance(new, ServiceRecord) else "",
             text=text,
             edits=() if previous is None else service_edits(previous, service),
-            lost_tags=lost_tags,
+            lost_tags=_lost_tags(old, new),
             writer=self._writer(change),
-            has_failed=False if is_departure else None,
-            served_id=served_id(service, self._view.node(node)),
+            served_id=served_id(service, node_row),
         )
-        self._log.add(
-            self._with_health(entry, change.owner) if is_departure and is_critical else entry
-        )
+        if new is None and node_row and (served := node_row.services.get(entry.served_id)):
+            entry = replace(entry, stands_for=served.record.name)
+        if isinstance(old, ServiceRecord) and old.name.lower() != service.name.lower():
+            # Lists of changes show only the redefinition.
+            left = Change(at_utc, ChangeKind.DEREGISTERED, node, entry.node_id, old.name, old.id)
+            left = replace(
+                left,
+                text="when it was renamed",
+                is_new=False,
+                lost_tags=_lost_tags(old, None),
+                served_id=entry.served_id,
+            )
+            self._log.add(self._with_health(left, change.owner, is_redefined=True))
+            entry = replace(entry, lost_tags=())
+        elif new is None or entry.lost_tags:
+            entry = self._with_health(entry, change.owner, is_redefined=new is not None)
+        self._log.add(entry)
 
     def _mark_starting(self, owner: Owner, service_id: str) -> None:
         """Mark the entries of the critical checks that were published ahead of a new instance."""
@@ -298,6 +327,7 @@ class ChangeTracker:
                 at_utc, ChangeKind.DEREGISTERED, left.node, left.node_id, service.name, service.id
             )
             has_failed = SERF_CHECK_ID in self._critical.own(left.node_id, "")
+            has_failed |= left.node_id in self._interrupted
             text = "when its failed node was removed" if has_failed else "when its node left"
             entry = replace(entry, text=text, is_new=False, lost_tags=_lost_tags(service, None))
             entry = replace(entry, served_id=served_id(service, None))
@@ -399,7 +429,7 @@ class ChangeTracker:
                 old="" if was_starting else before,
                 new=after,
                 text="" if is_gone else (check.output or check.notes)[:OUTPUT_LETTERS_MAX],
-                is_new=is_new and bool(node) and not has_started,
+                is_new=is_new and bool(node) and not (has_started or _is_repetition(check)),
                 was_present=was_present,
                 writer=self._writer(change),
                 maintenance_utc=None if is_maintenance(check.id) else maintenance_utc,
@@ -447,6 +477,10 @@ def _lost_tags(old: object, new: object) -> tuple[str, ...]:
 def _is_probe(check_id: str) -> bool:
     """Return whether a check tests its instance, instead of reporting maintenance or a crash."""
     return not is_maintenance(check_id) and not check_id.startswith(CRASH_PREFIX)
+
+
+def _is_repetition(check: CheckRecord) -> bool:
+    return check.name == FAILURE_REPORT and check.id.startswith(CRASH_PREFIX)
 
 
 def _has_not_run(check: CheckRecord) -> bool:

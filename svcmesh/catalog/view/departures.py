@@ -1,7 +1,7 @@
 """Tracks whether the instances that left a name had failed or were withdrawn on request. No I/O.
 
 A tombstone carries no reason, so each agent classifies a removal by the checks that were critical
-at that time. The change log (`change_log.py`) stores the result in its entries.
+at that time, and by `interruptions.py`. The change log stores the result in its entries.
 """
 
 from collections import OrderedDict
@@ -19,6 +19,8 @@ TOGETHER_S: Final = 10.0
 REMOVAL_S: Final = 0.25
 """The longest time between the removals of an instance's checks and of the instance."""
 NAMES_MAX: Final = 40_000
+FAILURE_REPORT: Final = "Failure"
+"""The name of a crash report (`services/crashes.py`) that only repeats a critical result."""
 
 
 class Departure(Struct, frozen=True, array_like=True, gc=False):
@@ -42,10 +44,16 @@ class Departures:
         self._by_name: BoundedDict[tuple[str, str | None], tuple[Departure, int]]
         self._by_name = BoundedDict(NAMES_MAX)
         """Each departure and the number of its change log entry, by lowercase service and tag."""
+        self.gaps: BoundedDict[str, int] = BoundedDict(NAMES_MAX)
+        """The last entry's number when a service changed unobserved, by its lowercase name."""
+
+    def has_any(self, service: str, tag: str) -> bool:
+        return (service.lower(), tag.lower()) in self._by_name
 
     def of(self, service: str, tag: str | None) -> Departure | None:
-        found = self._by_name.get((service.lower(), tag and tag.lower()))
-        return None if found is None else found[0]
+        """Return the latest departure from a name, unless a later one may have been missed."""
+        found, number = self._by_name.get((service.lower(), tag and tag.lower()), (None, 0))
+        return found if number > self.gaps.get(service.lower(), 0) else None
 
     def note(
         self, service: str, tag: str | None, new: Departure, *, number: int, registered: int
@@ -102,10 +110,6 @@ class CriticalChecks:
         for check_id in self.own(node, service_id):
             if self._removed_utc.pop((node, service_id, check_id), None) is not None:
                 self.discard(node, service_id, check_id)
-
-    def has_any(self, node: str, service_id: str) -> bool:
-        """Return whether an instance or its node has a critical check."""
-        return (node, service_id) in self._ids or (node, "") in self._ids
 
     def own(self, node: str, service_id: str) -> list[str]:
         """Return an instance's critical checks, without those of its node."""

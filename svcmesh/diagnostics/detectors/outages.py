@@ -37,13 +37,15 @@ def with_unanswered(
         if not one.is_withdrawn or one.name == ref.name or one.departures is not None:
             listed.add(ref)
         severity = Severity.WITHDRAWN if one.is_withdrawn else Severity.OUTAGE
-        if one.routed is not None:
+        if one.is_denied:
+            found.append(_denied(one.service))
+        elif one.routed is not None:
             found.append(unanswered_problem(one.routed, severity, result_filter))
         elif one.departures is not None:
             readable = [*filter(result_filter.change, one.departures)]
             found.append(_vanished(one.service, severity, readable))
         elif one.name == ref.name and ref in positions:
-            # The instances are in maintenance or flapping.
+            # The instances are in maintenance, flapping or starting.
             found[positions[ref]] = replace(found[positions[ref]], severity=severity)
         else:
             # Date an outage by the service's failing instances, if it has any.
@@ -57,6 +59,16 @@ def with_unanswered(
                 source.problem(severity, text, _CLIENTS, since_utc=since_utc, is_predicate=True)
             )
     return found
+
+
+def _denied(service: str) -> Problem:
+    return ProblemSource(Subject.SERVICE, service).problem(
+        Severity.OUTAGE,
+        "is hidden by ACLs from DNS clients that used to resolve it",
+        f"Let the token for DNS read the service and its nodes, or stop its clients. {_CLIENTS}",
+        causes=(Cause("ACLs deny the token for DNS"),),
+        is_predicate=True,
+    )
 
 
 def _vanished(service: str, severity: Severity, departures: Sequence[Change]) -> Problem:

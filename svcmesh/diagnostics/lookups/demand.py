@@ -31,11 +31,21 @@ ASKING_S_MAX: Final = 660
 """Longer than the longest blocking query."""
 
 
+def _is_same_series(old: Row, new: Row) -> bool:
+    """Return whether the client of the row `old`, which `new` replaces, has kept asking in vain."""
+    return old.is_failing and new.is_failing and new.last_utc - old.last_utc <= ASKING_S_MAX
+
+
 def longest_pause_s(old: Row, new: Row) -> int:
     """Return the `pause_s` of the row `new`, which replaces `old`."""
-    pause_s = new.last_utc - old.last_utc
-    is_same_series = old.is_failing and new.is_failing and pause_s <= ASKING_S_MAX
-    return max(old.pause_s or 0, pause_s) if is_same_series else 0
+    return max(old.pause_s or 0, new.last_utc - old.last_utc) if _is_same_series(old, new) else 0
+
+
+def lasting_departure(old: Row, new: Row) -> Departure | None:
+    """Return the departure of the row `old` if it also explains `new`, which replaces it."""
+    # An agent that was being cut off took the hosts of the instances for dead.
+    is_doubtful = new.result is Result.ERROR and not old.is_withdrawn
+    return old.departure if _is_same_series(old, new) and not is_doubtful else None
 
 
 def asking_until_utc(row: Row) -> int:
@@ -52,6 +62,7 @@ def find_asked_names(
     """Return the failing names that clients still ask for, except those that never existed."""
     found: dict[tuple[str, str], int] = {}
     reported: dict[tuple[str, str], Departure | None] = {}
+    denied = set[tuple[str, str]]()
     for row in rows:
         yield
         left_s = asking_until_utc(row) - now_utc
@@ -61,11 +72,13 @@ def find_asked_names(
             key = name, row.service
             found[key] = max(left_s, found.get(key, 0))
             reported[key] = latest((row.departure, reported.get(key)))
+            if row.is_denied and row.count > row.failed:
+                denied.add(key)
     names: list[AskedName] = []
     for key, left_s in islice(found.items(), ASKED_NAMES_MAX):
         yield
         departure = best_known(own_departure(engine, log, *key), reported[key])
-        names.append(AskedName(*key, left_s, departure))
+        names.append(AskedName(*key, left_s, departure, key in denied))
     return names
 
 
@@ -73,11 +86,11 @@ def own_departure(engine: QueryEngine, log: ChangeLog, name: str, service: str) 
     """Return how instances last left a row's name, as far as this agent has seen it."""
     view = engine.view
     if (policy := view.routing.get(name)) is not None:
-        return departure_of(log, local_targets(policy, view.datacenter.lower()))
+        return departure_of(log, local_targets(policy, view.datacenter.lower()), name)
     if (query := prepared_query(engine, name, service)) is not None:
         return departure_of_query(view, log, query)
     selector = local_selector(view, name, service)
-    return None if selector is None else departure_of(log, [selector])
+    return None if selector is None else departure_of(log, [selector], name)
 
 
 def local_selector(view: CatalogView, name: str, service: str) -> Selector | None:

@@ -61,6 +61,8 @@ class AskedName(Struct, frozen=True, array_like=True, gc=False):
     """How much longer the name counts as in use without another lookup."""
     departure: Departure | None = None
     """How instances last left the name, as far as the server and its clients' agents know."""
+    is_denied: bool = False
+    """Whether ACLs hide the name from a DNS client that has resolved it before."""
 
 
 class ListAskedNames(LenientNodeRpc[list[AskedName]], frozen=True):

@@ -11,14 +11,21 @@ from dnsserver.names import CONNECT, Name, QueryName, ServiceName, parse_name
 from dnsserver.records import NOERROR, NXDOMAIN, A
 from dnsserver.responder import NO_INSTANCES
 from dnsserver.zones import Zones
+from svcmesh.acl.authorizer import Authorizer
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.readiness import Readiness
-from svcmesh.catalog.records import QueryRecord, RoutingRecord
+from svcmesh.catalog.records import HealthStatus, QueryRecord, RoutingRecord
 from svcmesh.catalog.view.change_log import ChangeLog
 from svcmesh.catalog.view.departures import Departure
-from svcmesh.catalog.view.health import is_passing
+from svcmesh.catalog.view.health import instance_status, is_passing
 from svcmesh.catalog.view.rows import ServiceRow
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.diagnostics.absence import departure_of, departure_of_query, local_targets
+from svcmesh.diagnostics.absence import (
+    departure_of,
+    departure_of_query,
+    local_targets,
+    reason_to_report,
+)
 from svcmesh.diagnostics.lookups.counts import (
     CONNECT_PATHS,
     QUERY_PATH,
@@ -75,9 +82,15 @@ class LookupNames:
     """Converts the keys of `LookupCounts` to rows, according to the current catalog."""
 
     def __init__(
-        self, engine: QueryEngine, log: ChangeLog, readiness: Readiness, dns: DnsConfig
+        self,
+        engine: QueryEngine,
+        log: ChangeLog,
+        readiness: Readiness,
+        dns: DnsConfig,
+        dns_authorizer: Callable[[], Authorizer | None],
     ) -> None:
-        self._log = log
+        """`dns_authorizer` returns the permissions for DNS, or None if they are not known."""
+        self._log, self._dns_authorizer = log, dns_authorizer
         self._engine, self._view, self._readiness = engine, engine.view, readiness
         self._zones = Zones(dns)
         self.service_suffixes = self._zones.by_service_suffix
@@ -135,7 +148,7 @@ class LookupNames:
         is_registered = policy is not None or (not is_remote and bool(rows(service) or rows(group)))
         if rcode == NO_INSTANCES:
             is_known = policy or self._has_instance(group, tag, query)
-            if not (is_remote or is_known or self._departure(group, tag, policy, query)):
+            if not (is_remote or is_known or self._departure(Selector(group, tag), policy, query)):
                 # `_tcp.service`, or the end of a dotted tag, exists only as part of longer names.
                 return None
             rcode = NOERROR if is_remote else NXDOMAIN
@@ -160,7 +173,7 @@ class LookupNames:
             hides_outage = not self._has_passing_instance(Selector(group, tag), policy) or (
                 query is not None and not self._any_instance(group, Selection.of(query).matches)
             )
-        return Row(
+        row = Row(
             name=printable(text),
             client=_client_text(client),
             protocol=protocol,
@@ -174,19 +187,45 @@ class LookupNames:
             first_utc=now_utc,
             last_utc=now_utc,
             pause_s=0,
-            departure=self._departure(group, tag, policy, query)
-            if not is_remote and (hides_outage or result is not _OK)
-            else None,
         )
+        if row.is_failing and not is_remote and self._readiness.doubt is None:
+            self._explain(row, Selector(group, tag), policy, query)
+        return row
+
+    def _explain(
+        self, row: Row, name: Selector, policy: RoutingRecord | None, query: QueryRecord | None
+    ) -> None:
+        """Add to a failing row why its name has no answer."""
+        selectors = [name] if policy is None else local_targets(policy, self._datacenter)
+        selection = None if query is None else Selection.of(query)
+        instances = [
+            one
+            for selector in selectors
+            for one in islice(self._view.service_rows(selector.service), INSTANCES_EXAMINED)
+            if selector.has_tags(one.record.tags)
+            if selection is None or selection.matches_ignoring_health(one)
+        ]
+        healthy = [one for one in instances if instance_status(one) is not HealthStatus.CRITICAL]
+        if not healthy:
+            departure = self._departure(name, policy, query, row.name)
+            row.departure = reason_to_report(instances, departure, self._log, now_utc=row.last_utc)
+        if row.protocol is _DNS and (authorizer := self._dns_authorizer()) is not None:
+            visible = ResultFilter(authorizer)
+            hides_policy = policy is not None and not visible.policy(policy)
+            readable = [*filter(visible.instances, healthy)]
+            row.is_denied = hides_policy or (bool(healthy) and not readable)
 
     def _departure(
-        self, service: str, tag: str | None, policy: RoutingRecord | None, query: QueryRecord | None
+        self,
+        name: Selector,
+        policy: RoutingRecord | None,
+        query: QueryRecord | None,
+        text: str = "",
     ) -> Departure | None:
         if query is not None:
             return departure_of_query(self._view, self._log, query)
-        if policy is not None:
-            return departure_of(self._log, local_targets(policy, self._datacenter))
-        return self._log.departure(service, tag)
+        selectors = [name] if policy is None else local_targets(policy, self._datacenter)
+        return departure_of(self._log, selectors, text)
 
     def _has_instance(self, service: str, tag: str | None, query: QueryRecord | None) -> bool:
         """Return whether a name has an instance, healthy or not, and so is not a typo."""

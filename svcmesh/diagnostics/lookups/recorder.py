@@ -6,7 +6,7 @@ from typing import Final
 
 from dnsserver.records import NOERROR
 from svcmesh.diagnostics.lookups.counts import FloodFilter, Key, LookupCounts, Protocol
-from svcmesh.diagnostics.lookups.demand import longest_pause_s
+from svcmesh.diagnostics.lookups.demand import lasting_departure, longest_pause_s
 from svcmesh.diagnostics.lookups.names import LookupNames
 from svcmesh.diagnostics.lookups.table import (
     EXISTING_ROWS_MAX,
@@ -33,7 +33,8 @@ class Change(IntEnum):
 
 
 def _outcome(row: Row) -> tuple[object, ...]:
-    return row.result, row.is_down, row.service, row.departure and row.departure.has_failed
+    has_failed = row.departure and row.departure.has_failed
+    return row.result, row.is_down, row.is_denied, row.service, has_failed
 
 
 class LookupRecorder:
@@ -51,6 +52,8 @@ class LookupRecorder:
         """The rows of `table` that have changed since the reporter removed them from here."""
         self.urgency = Change.COUNTS
         """The most urgent change since the reporter reset this."""
+        self.has_dropped_reason = False
+        """Whether a row has stopped being withdrawn since the caller reset this."""
         self._names = names
         self._has_dropped = False
         """Whether a lookup of a registered service was dropped since the last call of `record`."""
@@ -126,8 +129,8 @@ class LookupRecorder:
             row.failed += old.failed
             row.first_utc, row.pause_s = old.first_utc, longest_pause_s(old, row)
             row.has_existed |= old.has_existed
-            if row.is_failing:
-                row.departure = row.departure or old.departure
+            row.departure = row.departure or lasting_departure(old, row)
+            self.has_dropped_reason |= old.is_withdrawn and not row.is_withdrawn
             # If a prepared query was deleted, keep the service that its clients were using.
             row.service = row.service or old.service
             if row.is_remote and row.has_existed and row.result is Result.UNKNOWN:

@@ -5,8 +5,10 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from svcmesh.catalog.view.change_log import ChangeLog
+from svcmesh.catalog.view.departures import Departure
 from svcmesh.diagnostics.lookups.collector import AgentRows, LookupCollector, ReportsFullError
 from svcmesh.diagnostics.lookups.demand import find_asked_names
 from svcmesh.diagnostics.lookups.messages import (
@@ -45,11 +47,13 @@ class LookupServer:
         own: LookupRecorder,
         engine: QueryEngine,
         log: ChangeLog,
+        remembered: Callable[[AskedName], Departure | None],
         *,
         node_name: str,
         wall_clock: Callable[[], float],
     ) -> None:
-        self._own, self._engine, self._log = own, engine, log
+        """`remembered` returns a name's departure from earlier reports, also of other servers."""
+        self._own, self._engine, self._log, self._remembered = own, engine, log, remembered
         self._node_name, self._wall_clock = node_name, wall_clock
         self._collector = LookupCollector()
         self._failing = Recent(self._find_failing, fresh_s=FAILING_CACHE_S)
@@ -104,7 +108,9 @@ class LookupServer:
     async def _find_asked(self) -> list[AskedName]:
         now_utc = round(self._wall_clock())
         rows = (row for one in self._agents().values() for row in one.asking_rows(now_utc))
-        return await run_sliced(find_asked_names(self._engine, self._log, rows, now_utc=now_utc))
+        names = await run_sliced(find_asked_names(self._engine, self._log, rows, now_utc=now_utc))
+        # This passes a reason on to new servers, when all agents that saw it have been replaced.
+        return [replace(one, departure=one.departure or self._remembered(one)) for one in names]
 
     def _agents(self) -> Mapping[str, AgentRows]:
         """Return the rows of all agents. This server's own are always current."""

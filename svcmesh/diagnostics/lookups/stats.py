@@ -11,6 +11,7 @@ from math import inf
 from random import Random
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from svcmesh.acl.authorizer import Authorizer
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.view.change_log import ChangeLog
 from svcmesh.catalog.view.departures import Departure
@@ -19,6 +20,7 @@ from svcmesh.diagnostics.absence import best_known
 from svcmesh.diagnostics.lookups.demand import find_asked_names
 from svcmesh.diagnostics.lookups.messages import (
     ASKED_NAMES_MAX,
+    AskedName,
     FailingClient,
     ListAskedNames,
     ListFailingClients,
@@ -71,6 +73,7 @@ class LookupStats:
         servers: Callable[[], Sequence[Address]],
         act_as_agent: Callable[[], None],
         is_paused: Callable[[], bool],
+        dns_authorizer: Callable[[], Authorizer | None] = lambda: None,
         rng: Random,
         wall_clock: Callable[[], float] = time.time,
     ) -> None:
@@ -86,6 +89,7 @@ class LookupStats:
             servers: Returns the other live servers that accept reports.
             act_as_agent: Makes the current task's RPCs use the agent token.
             is_paused: Returns True while Consul servers hold the catalog. Nothing is recorded then.
+            dns_authorizer: Returns the permissions for DNS, or None if they are not known.
             rng: Chooses identifiers, and the server to query.
             wall_clock: Returns Unix time.
         """
@@ -94,7 +98,7 @@ class LookupStats:
         self._rng, self._wall_clock = rng, wall_clock
         name = self._node_name = config().node_name
         self._recorder = LookupRecorder(
-            LookupNames(engine, log, readiness, config().dns_server_config())
+            LookupNames(engine, log, readiness, config().dns_server_config(), dns_authorizer)
         )
         self.counts = self._recorder.counts
         self.open_requests: Callable[[], Iterable[tuple[str, str]]] = tuple
@@ -117,7 +121,7 @@ class LookupStats:
             from svcmesh.diagnostics.lookups import serving
 
             self.server = serving.LookupServer(
-                self._recorder, engine, log, node_name=name, wall_clock=wall_clock
+                self._recorder, engine, log, self._remembered, node_name=name, wall_clock=wall_clock
             )
         self._tasks = SharedTasks[str, None]()
         self._saved_at = self._examined_at = -inf
@@ -143,9 +147,11 @@ class LookupStats:
             # Separate tasks, so that a slow server or disk does not delay the recording.
             if "report" not in self._tasks and self._reporter.is_due(now):
                 self._tasks.get_or_start("report", partial(self._report, now))
-            is_due = now - self._saved_at >= SAVE_S or not self.counts.is_enabled
+            # After a crash, an outdated reason on disk would explain a new failure.
+            is_urgent = self._recorder.has_dropped_reason or not self.counts.is_enabled
+            is_due = (is_urgent or now - self._saved_at >= SAVE_S) and "save" not in self._tasks
             if is_due and self._saved_version != self._recorder.version:
-                self._saved_at = now
+                self._saved_at, self._recorder.has_dropped_reason = now, False
                 self._tasks.get_or_start("save", self._save)
 
     async def close(self) -> None:
@@ -170,8 +176,8 @@ class LookupStats:
             return await self.server.failing_clients()
         return await self._ask_server(ListFailingClients(self._node_name))
 
-    async def asked_names(self) -> list[tuple[str, str, Departure | None]]:
-        """Return the failing names that clients still ask for, each with its service and departure.
+    async def asked_names(self) -> list[AskedName]:
+        """Return the failing names that clients still ask for.
 
         A server that has just started lacks reports. Servers therefore ask each other too, and
         a name is remembered until it expires. This sets the current task's ACL token.
@@ -184,12 +190,23 @@ class LookupStats:
         now = asyncio.get_running_loop().time()
         reported = await self._ask_server(ListAskedNames(self._node_name))
         known = {key: entry for key, entry in self._asked.items() if entry[0] > now}
+        current: dict[tuple[str, str], Departure | None] = {}
         for one in (*reported, *own):
             key = one.name, one.service
-            until_at, departure = known.get(key, (now, None))
-            known[key] = max(until_at, now + one.left_s), best_known(one.departure, departure)
+            until_at, remembered = known.get(key, (now, None))
+            current[key] = best_known(one.departure, current.get(key))
+            known[key] = max(until_at, now + one.left_s), current[key] or remembered
         self._asked = dict(islice(known.items(), ASKED_NAMES_MAX))
-        return [(*key, self._asked[key][1]) for key in sorted(self._asked)]
+        # A denial is not remembered, because only the clients' agents can tell that it has ended.
+        denied = {(one.name, one.service) for one in (*reported, *own) if one.is_denied}
+        return [
+            AskedName(*key, round(until_at - now), departure, key in denied)
+            for key, (until_at, departure) in sorted(self._asked.items())
+        ]
+
+    def _remembered(self, name: AskedName) -> Departure | None:
+        until_at, departure = self._asked.get((name.name, name.service), (-inf, None))
+        return departure if until_at > asyncio.get_running_loop().time() else None
 
     async def _ask_server(self, request: Rpc[list[T]]) -> list[T]:
         """Return the response of another server, or an empty list if there is none."""

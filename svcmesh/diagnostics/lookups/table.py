@@ -71,15 +71,21 @@ class Row(Struct, array_like=True, gc=False):
     pause_s: Time | None = None
     """The longest pause in the current series of failing lookups. None if it was not recorded."""
     departure: Departure | None = None
-    """While the lookups fail, how instances last left the name, if the agent has seen that.
+    """While the lookups fail, when and why the name lost its answer, if the agent has seen that.
 
     It informs servers that were down at the time, and outlasts the change history.
     """
+    is_denied: bool = False
+    """Whether the latest lookup failed because the token for DNS cannot read the name."""
 
     @property
     def is_failing(self) -> bool:
         """Whether the latest lookup found no usable instance, or may not have."""
         return self.is_down or self.result is not Result.OK
+
+    @property
+    def is_withdrawn(self) -> bool:
+        return self.departure is not None and not self.departure.has_failed
 
     @property
     def key(self) -> RowKey:

@@ -147,7 +147,8 @@ async def test_agent_remembers_the_names_while_no_server_responds(cluster):
     cluster.server.dns("db.service", NXDOMAIN)
     for cluster.is_connected in True, False:
         await sleep(2)
-        assert await cluster.client.stats.asked_names() == [("db", "db", Departure(1.0, True))]
+        (asked,) = await cluster.client.stats.asked_names()
+        assert (asked.name, asked.service, asked.departure) == ("db", "db", Departure(1.0, True))
 
 
 @in_cluster

@@ -57,6 +57,7 @@ class Node:
             servers=lambda: [] if self.config.server else [("server", 8300)],
             act_as_agent=lambda: None,
             is_paused=lambda: False,
+            dns_authorizer=lambda: None,
             rng=self._rng,
             wall_clock=lambda: START_UTC + asyncio.get_running_loop().time() + self.clock_offset_s,
         )

@@ -1,0 +1,192 @@
+"""Missing or old evidence never makes a name withdrawn, and a known reason lasts."""
+
+import pytest
+
+from tests.simulation.kernel.scheduler import scheduler
+from tests.simulation.scenarios.test_outages import EXPIRING, keep_asking, reasons, withdrawn
+from tests.simulation.scenarios.test_withdrawn_names import BLUE, act, assert_state
+
+slow = pytest.mark.slow
+
+
+@slow
+@pytest.mark.parametrize("removal", ["automatic", "deregister a", "untag a"])
+def test_outage_outlasts_the_return_of_a_host_that_was_cut_off(cluster, removal):
+    s1, c1, c2 = cluster.start("s1 c1 c2")
+    c1.register("web", 80, ID="a", Tags=["blue"], Check=EXPIRING)
+    keep_asking(cluster, c2, 6, "blue.web.service")
+    cluster.isolate(c1)
+    act(cluster, s1, c1, "fail a" if removal == "automatic" else removal)
+    keep_asking(cluster, c2, 100, "blue.web.service")
+    cluster.heal()
+    keep_asking(cluster, c2, 60, "blue.web.service")
+    assert "c1" in s1.members()
+    assert_state(s1, True)
+
+
+@slow
+def test_deregistration_right_after_the_return_of_a_host_is_a_withdrawal(cluster):
+    s1, c1, c2 = cluster.start("s1 c1 c2")
+    act(cluster, s1, c1, "register a")
+    cluster.isolate(c1)
+    keep_asking(cluster, c2, 40)
+    cluster.heal()
+    cluster.wait_until(lambda: all(one.dns("web.service").values for one in (s1, c2)))
+    cluster.advance(3)
+    act(cluster, s1, c1, "deregister a")
+    keep_asking(cluster, c2, 30)
+    assert_state(s1, False)
+
+
+@slow
+def test_client_that_was_cut_off_does_not_turn_a_withdrawal_into_an_outage(cluster):
+    s1, c1, c2 = cluster.start("s1 c1 c2")
+    act(cluster, s1, c1, "register a, wait")
+    cluster.isolate(c2)
+    act(cluster, s1, c1, "deregister a")
+    keep_asking(cluster, c2, 90)
+    cluster.heal()
+    keep_asking(cluster, c2, 60)
+    assert_state(s1, False)
+
+
+@slow
+@pytest.mark.parametrize(
+    ("history", "is_outage"),
+    [
+        ("register a, deregister a, register a", True),
+        ("register a, register b, deregister b", True),
+        ("register b, crash b, register a, wait, maint-host", False),
+    ],
+)
+@pytest.mark.parametrize("restarts_client", [False, True])
+def test_server_that_does_not_list_a_dead_host_learns_its_state_from_clients(
+    cluster, history, is_outage, restarts_client
+):
+    s1, c1, c2 = cluster.start("s1 c1 c2")
+    for step in history.split(", "):
+        act(cluster, s1, c1, step)
+        keep_asking(cluster, c2, 3)
+    keep_asking(cluster, c2, 12)
+    c1.power_off()
+    s1.power_off()
+    keep_asking(cluster, c2, 60)
+    s1.start()
+    if restarts_client:
+        c2.restart()
+    keep_asking(cluster, c2, 60)
+    assert_state(s1, is_outage)
+
+
+@slow
+def test_withdrawal_on_disk_is_forgotten_as_soon_as_the_name_answers(cluster):
+    s1, c1 = cluster.start("s1 c1")
+    act(cluster, s1, c1, "register a, deregister a")
+    keep_asking(cluster, s1, 66)
+    act(cluster, s1, c1, "register a")
+    keep_asking(cluster, s1, 15)
+    c1.power_off()
+    s1.power_off()
+    s1.start()
+    keep_asking(cluster, s1, 60)
+    assert_state(s1, True)
+
+
+@slow
+def test_old_withdrawal_of_a_tag_stays_outdated_after_later_changes_to_the_service(cluster):
+    s1, c1 = cluster.start("s1 c1")
+    s1.register("web", 81, ID="green", Check=None)
+    act(cluster, s1, c1, "register a, deregister a, register a, wait")
+    s1.stop()
+    c1.power_off()
+    s1.start()
+    cluster.advance(60)
+    s1.register("web", 82, ID="another")
+    keep_asking(cluster, s1, 30, "blue.web.service")
+    assert_state(s1, True)
+
+
+@pytest.mark.parametrize("is_switched_later", [False, True])
+def test_switch_to_a_tag_that_was_withdrawn_earlier_is_an_outage(cluster, is_switched_later):
+    (s1,) = cluster.start("s1")
+    s1.register("web", 81, ID="green", Tags=["green"])
+    act(cluster, s1, s1, "register a, deregister a")
+    keep_asking(cluster, s1, 15 if is_switched_later else 3)
+    s1.put("routing/web", BLUE)
+    keep_asking(cluster, s1, 9)
+    assert_state(s1, is_switched_later)
+
+
+@pytest.mark.parametrize("name", ["web.service", "blue.web.service"])
+@pytest.mark.parametrize("steps", ["register a", pytest.param("register a, fail a", marks=slow)])
+def test_old_name_of_a_renamed_instance_is_withdrawn_unless_it_had_failed(cluster, name, steps):
+    s1, c1 = cluster.start("s1 c1")
+    act(cluster, s1, c1, steps)
+    c1.register("shop", 80, ID="a", Tags=["blue"], Check={"CheckID": "new", "TTL": "1h"})
+    c1.put("agent/check/deregister/service:a")
+    c1.put("agent/check/pass/new")
+    keep_asking(cluster, s1, 9, name)
+    assert_state(s1, "fail" in steps)
+    assert reasons(s1, "web") == ["when it was renamed"]
+
+
+@slow
+@pytest.mark.parametrize("fault", ["none", "new ID", "same ID"])
+def test_instance_that_is_gone_after_a_restart_is_an_outage_if_the_agent_crashed(cluster, fault):
+    s1, c1 = cluster.add("s1 c1", leave_on_terminate=False)
+    c1.settings["services"] = [{"name": "web", "port": 80}]
+    cluster.launch([s1, c1])
+    keep_asking(cluster, s1, 6)
+    c1.stop() if fault == "none" else c1.power_off()
+    if fault == "new ID":
+        c1.wipe()
+    del c1.settings["services"]
+    c1.start()
+    keep_asking(cluster, s1, 45)
+    assert_state(s1, fault != "none")
+
+
+def test_failure_is_known_although_the_deregistration_overtakes_it(cluster):
+    s1, c1 = cluster.start("s1 c1")
+    act(cluster, s1, c1, "register a")
+    cluster.isolate(c1)
+    act(cluster, s1, c1, "fail a, deregister a")
+    cluster.heal()
+    keep_asking(cluster, s1, 15)
+    assert_state(s1, True)
+    assert reasons(s1, "web") == reasons(c1, "web") == ["while check service:a was critical"]
+
+
+def test_crash_of_a_sidecar_is_not_explained_by_a_deployment_of_its_service(cluster):
+    (s1,) = cluster.start("s1")
+    act(cluster, s1, s1, "register a, deregister a")
+    s1.register("web", 80, Connect={"SidecarService": {"Checks": [{"TTL": "1h"}]}})
+    s1.put("agent/check/pass/service:web-sidecar-proxy")
+    keep_asking(cluster, s1, 3, "web.connect")
+    act(cluster, s1, s1, "crash web-sidecar-proxy")
+    keep_asking(cluster, s1, 9, "web.connect")
+    assert_state(s1, True)
+
+
+@slow
+def test_reason_is_passed_on_when_all_agents_that_saw_it_are_replaced(cluster):
+    s1, c1 = cluster.start("s1 c1")
+    s1.put("routing/web", BLUE)
+    act(cluster, s1, c1, "register a, deregister a")
+    c1.leave()
+    (c2,) = cluster.start("c2")
+    servers = [s1]
+
+    def ask_and_scrape():
+        scheduler.after(5, ask_and_scrape)
+        c2.begin("GET", "health/service/web?routed")
+        for server in servers:
+            server.begin("GET", "agent/metrics/services")
+
+    ask_and_scrape()
+    for name in "s2", "s3":
+        servers += cluster.start(name)
+        cluster.advance(30)
+        cluster.retire(servers.pop(0))
+        cluster.advance(60)
+        assert withdrawn(servers[0]) == ["web"]
