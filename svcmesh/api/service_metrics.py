@@ -38,7 +38,7 @@ async def service_metrics(call: Call) -> Response:
     _require_whole_catalog(call)
     unanswered = await components.findings.unanswered()
     services = await service_health(
-        components.view, components.router, unanswered, result_filter_of(call)
+        components.view, components.changes, components.router, unanswered, result_filter_of(call)
     )
     _require_whole_catalog(call)
     body, headers = await maybe_compress_async(call, await run_sliced(exposition(services)))

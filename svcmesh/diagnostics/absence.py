@@ -9,6 +9,7 @@ from typing import Final
 
 from dnsserver.pool import ServicePool
 from svcmesh.catalog.records import QueryRecord, RoutingRecord
+from svcmesh.catalog.view.change_entries import subject_at
 from svcmesh.catalog.view.change_log import ChangeLog
 from svcmesh.catalog.view.departures import TOGETHER_S, Departure, latest
 from svcmesh.catalog.view.maintenance import is_in_maintenance, maintenance_checks
@@ -20,6 +21,8 @@ from svcmesh.routing.selectors import Selector
 
 AGREEMENT_S: Final = 5.0
 """Two agents that date a departure this close together have seen the same one."""
+FIRST_START_S: Final = 600.0
+"""How long a new service may take to pass its checks, unless clients ask for it."""
 
 
 class Absence(StrEnum):
@@ -53,6 +56,21 @@ def classify(
         return Absence.NOTHING if withdrawn_utc is None else Absence.WITHDRAWN
     is_failure_latest = withdrawn_utc is None or departure.at_utc > withdrawn_utc
     return Absence.OUTAGE if departure.has_failed and is_failure_latest else Absence.WITHDRAWN
+
+
+def is_first_start(view: CatalogView, log: ChangeLog, service: str, *, now_utc: float) -> bool:
+    """Return whether a service is known to be newer than `FIRST_START_S`, and never answered."""
+    for row in view.service_rows(service.lower()):
+        owner, check_ids = row.node.owner, (check.record.id for check in row.checks)
+        if not (
+            log.is_starting(owner, check_ids) and log.last(subject_at(owner, "s", row.record.id))
+        ):
+            return False
+    return not log.has_gap(service) and all(
+        not change.has_answered and abs(now_utc - change.first_utc) < FIRST_START_S
+        for changes in log.of_service(service)
+        for change in changes
+    )
 
 
 def reason_to_report(

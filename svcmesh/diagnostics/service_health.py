@@ -1,5 +1,6 @@
 """Counts each service's instances by status, and decides whether its name has an answer."""
 
+import time
 from collections.abc import Generator, Iterable, Mapping
 from functools import cache
 from typing import Final
@@ -8,10 +9,12 @@ from msgspec import Struct
 
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import HealthStatus
+from svcmesh.catalog.view.change_log import ChangeLog
 from svcmesh.catalog.view.maintenance import is_in_maintenance
 from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
 from svcmesh.catalog.view.sidecars import served_instances
 from svcmesh.catalog.view.view import CatalogView
+from svcmesh.diagnostics.absence import is_first_start
 from svcmesh.diagnostics.outages import Unanswered
 from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.routing.router import Caller, Router
@@ -45,10 +48,14 @@ class ServiceHealth(Struct, gc=False):
 
 
 async def service_health(
-    view: CatalogView, router: Router, unanswered: Iterable[Unanswered], result_filter: ResultFilter
+    view: CatalogView,
+    log: ChangeLog,
+    router: Router,
+    unanswered: Iterable[Unanswered],
+    result_filter: ResultFilter,
 ) -> dict[str, ServiceHealth]:
     """Return the services with an instance, a policy or an unanswered name, by lowercase name."""
-    found = await run_sliced(_count(view, result_filter, only_passing=router.only_passing))
+    found = await run_sliced(_count(view, log, result_filter, only_passing=router.only_passing))
     policies = [row.record for row in view.routing if result_filter.policy(row.record)]
     for routed in await router.route_all(policies, Caller()):
         health = found.setdefault(routed.policy.service.lower(), ServiceHealth())
@@ -69,7 +76,7 @@ async def service_health(
 
 
 def _count(
-    view: CatalogView, result_filter: ResultFilter, *, only_passing: bool
+    view: CatalogView, log: ChangeLog, result_filter: ResultFilter, *, only_passing: bool
 ) -> Generator[None, None, dict[str, ServiceHealth]]:
     found: dict[str, ServiceHealth] = {}
     may_read, seen = result_filter.instances, 0
@@ -103,7 +110,10 @@ def _count(
                 has_failure = not _is_sidecar_of_unhealthy(row, only_passing=only_passing)
         if is_visible:
             health.answers[name] = has_answer
-            health.outages = (name,) if has_failure and not has_answer else ()
+            if has_failure and not (
+                has_answer or is_first_start(view, log, name, now_utc=time.time())
+            ):
+                health.outages = (name,)
             found[name] = health
     return found
 

@@ -289,7 +289,12 @@ class ChangeTracker:
             lost_tags=_lost_tags(old, new),
             writer=self._writer(change),
             served_id=served_id(service, node_row),
+            has_answered=self._has_answered(change.owner, service.id),
         )
+        if old is None and node_row and (row := node_row.services.get(service.id)):
+            # The checks of an external instance follow it, but are already in the view.
+            has_answered = all(one.record.status != HealthStatus.CRITICAL for one in row.checks)
+            entry = replace(entry, has_answered=has_answered)
         if new is None and node_row and (served := node_row.services.get(entry.served_id)):
             entry = replace(entry, stands_for=served.record.name)
         if isinstance(old, ServiceRecord) and old.name.lower() != service.name.lower():
@@ -315,6 +320,9 @@ class ChangeTracker:
             if entry is not None and not entry.old:
                 self._log.correct_last(subject, replace(entry, is_starting=True))
 
+    def _has_answered(self, owner: Owner, service_id: str) -> bool:
+        return not self._log.is_starting(owner, self._critical.own(node_key(owner), service_id))
+
     def _is_new_instance(self, owner: Owner, service_id: str, at_utc: float) -> bool:
         entry = self._log.last(subject_at(owner, "s", service_id))
         is_registered = entry is not None and entry.what is ChangeKind.REGISTERED
@@ -330,7 +338,8 @@ class ChangeTracker:
             has_failed |= left.node_id in self._interrupted
             text = "when its failed node was removed" if has_failed else "when its node left"
             entry = replace(entry, text=text, is_new=False, lost_tags=_lost_tags(service, None))
-            entry = replace(entry, served_id=served_id(service, None))
+            has_answered = self._has_answered(owner, service.id)
+            entry = replace(entry, served_id=served_id(service, None), has_answered=has_answered)
             self._log.add(self._with_health(entry, owner))
 
     def _explain_deregistration(self, owner: Owner, check: CheckRecord, at_utc: float) -> None:
@@ -368,8 +377,8 @@ class ChangeTracker:
             return
         subject, is_new, was_present = subject_at(owner, "c", check.id), is_synced, False
         last = self._log.last(subject)
-        was_starting = last is not None and last.is_starting
-        is_starting = was_starting and after == HealthStatus.CRITICAL
+        was_starting = last is not None and last.is_starting and bool(last.new)
+        is_starting = was_starting and after in (HealthStatus.CRITICAL, "")
         has_started = was_starting and after == HealthStatus.PASSING
         if is_gone:
             self._unrun.pop(subject, None)

@@ -32,6 +32,7 @@ from svcmesh.catalog.view.maintenance import is_in_maintenance, is_planned, main
 from svcmesh.catalog.view.rows import SERF_CHECK_ID, CheckRow, NodeRow, ServiceRow
 from svcmesh.catalog.view.sidecars import served_instances
 from svcmesh.catalog.view.view import CatalogView
+from svcmesh.diagnostics.absence import is_first_start
 from svcmesh.diagnostics.failure_cause import ANNOUNCED_STOP, FailureCause
 from svcmesh.diagnostics.problems import Cause, Problem, Ref, Severity, Subject
 from svcmesh.diagnostics.references import addresses_in, services_named
@@ -221,6 +222,9 @@ class CatalogProblems:
             severity = Severity.DEGRADED if out else Severity.FLAPPING
             severity = Severity.OUTAGE if is_out else severity
             count, state = _describe_unavailable(out, len(rows) - out)
+            if is_out and is_first_start(self._view, self._log, key, now_utc=self._now_utc):
+                # `with_unanswered` makes this an outage if clients ask.
+                severity, state = Severity.WARNING, "starting"
             suffix = f", {len(planned)} in maintenance" if planned else ""
         elif is_all or any(map(self._has_own_problem, planned)):
             rows, is_out, severity = [*planned], is_all, Severity.MAINTENANCE

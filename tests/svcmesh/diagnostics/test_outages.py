@@ -163,7 +163,9 @@ async def test_outage_shows_only_what_the_token_can_read_and_the_agent_knows(clu
     assert not any("host" in text or "secret" in text for text in found)
     agent, only_db = cluster.catalog, ResultFilter(Authorizer(rules("service:r:db")))
     unanswered = await agent.findings.unanswered()
-    assert [*await service_health(agent.view, agent.router, unanswered, only_db)] == ["db"]
+    assert [
+        *await service_health(agent.view, agent.changes, agent.router, unanswered, only_db)
+    ] == ["db"]
     cluster.catalog.is_ready = False
     assert await outages(cluster) == []
 
@@ -195,7 +197,7 @@ def test_prepared_query_is_judged_by_its_own_criteria(lookup, name):
         assert "db: has no healthy instance for a prepared query" in found
         unanswered = await agent.findings.unanswered()
         health = await service_health(
-            agent.view, agent.router, unanswered, ResultFilter(EVERYTHING)
+            agent.view, agent.changes, agent.router, unanswered, ResultFilter(EVERYTHING)
         )
         assert (health["db"].outages, health["db"].answers) == (("prepared query",), {"db": True})
         register(agent, "db", "replica")
