@@ -253,7 +253,8 @@ A client whose lookups fail keeps a name's [outage or withdrawal]\
 It has stopped after twice its longest pause between lookups plus {demand.REPORT_DELAY_S} s: \
 at least {demand.ASKING_S_MIN} s, and at most {demand.ASKING_S_MAX // 60} minutes.
 A job that runs less often therefore raises no alert. Open blocking queries and xDS streams keep
-asking.
+asking. Instances that leave a name within ten seconds count as its last ones together. Without
+servers, an agent knows only its own clients. With `disable_lookup_stats`, its clients are not seen.
 
 ## Waits and retries
 
