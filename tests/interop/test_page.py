@@ -512,7 +512,8 @@ def test_acl_objects_can_be_created_and_token_limits_what_is_visible(
         wait_until(lambda: agent.http("/v1/status/leader"), what="n1 leads")
         root = put("/v1/acl/bootstrap")["SecretID"]
         for name in ("web", "db"):
-            put("/v1/agent/service/register", Name=name, Check={"TTL": "1h"})
+            put("/v1/agent/service/register", Name=name, Check={"TTL": "1h", "Status": "passing"})
+            put(f"/v1/agent/check/fail/service:{name}")
         see = 'service "web" { policy = "read" } node_prefix "" { policy = "read" }'
 
         page = browser.open(f"http://{agent.address}:8500/ui/")

@@ -132,7 +132,8 @@ def test_lost_data_directory_of_another_agent_is_reported(cluster: Cluster, page
 def test_datacenters_tell_maintenance_from_a_failure(cluster: Cluster, page: Page) -> None:
     for agent in cluster.n1, cluster.far:
         for name in "batch-idle", "batch-down":
-            agent.register(Name=name, Port=82, Check=CHECK | {"Status": "critical"})
+            agent.register(Name=name, Port=82, Check=CHECK)
+            agent.http(f"/v1/agent/check/fail/service:{name}", method="PUT")
         agent.http("/v1/agent/service/maintenance/batch-idle?enable=true", method="PUT")
     visit(page, "datacenters?filter=batch", "batch-idle", "batch-down")
     severities = "[...document.querySelectorAll('td strong')].map((one) => one.className)"
