@@ -14,7 +14,7 @@ same deadline, whenever it loses a server that had been responding while the que
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
 from math import inf
 from typing import Final, Protocol
@@ -159,6 +159,10 @@ class DatacenterRpc:
         self.counters["calls"] += 1
         send = self.writer.write if is_write else self.read
         return request.response_untrusted(await send(wrapped, self._loop.time() + timeout_s))
+
+    def withhold_tokens(self, is_local: Callable[[str], Awaitable[bool]]) -> None:
+        """Send the anonymous token in place of each ACL token that `is_local`. For servers."""
+        self._keepalive.is_local_token = is_local
 
     async def run(self) -> None:
         """Keep connections alive until canceled."""

@@ -1,5 +1,6 @@
 """Resolves ACL tokens from a server's state, and serves token lookups to other agents."""
 
+import asyncio
 import time
 from collections.abc import Callable, Collection, Mapping
 from functools import cached_property, partial
@@ -7,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from svcmesh.acl.authorizer import Resource
 from svcmesh.acl.records import ANONYMOUS, Token
-from svcmesh.acl.resolver import AclUnavailableError, ResolvedToken
+from svcmesh.acl.resolver import CATCH_UP_S, AclUnavailableError, ResolvedToken
 from svcmesh.acl.token_cache import (
     ACCESSOR,
     FetchSecrets,
@@ -119,6 +120,14 @@ class StoredTokens:
 
         Return None if the token is unknown or expired, or an unapplied entry restores a snapshot.
         """
+        if (acls := self._state_ahead()) is None:
+            return None
+        wall_ms = time.time_ns() // 1_000_000
+        token = acls.token(secret, wall_ms=wall_ms)
+        authorizer = acls.authorizer_for(secret, wall_ms=wall_ms)
+        return None if token is None or authorizer is None else ResolvedToken(token.id, authorizer)
+
+    def _state_ahead(self) -> AclComponent | None:
         consensus = self._server.consensus
         log = consensus.raft.log
         key = self._part.version, log.last_term, log.last_index
@@ -127,12 +136,24 @@ class StoredTokens:
             index_at = self._server.state.index_at
             commands = [(index_at(e.index), e.data) for e in entries if e.kind == EntryKind.COMMAND]
             self._recalled_by, self._recalled = key, access_ahead(self._part, commands)
-        if self._recalled is None:
-            return None
-        wall_ms = time.time_ns() // 1_000_000
-        token = self._recalled.token(secret, wall_ms=wall_ms)
-        authorizer = self._recalled.authorizer_for(secret, wall_ms=wall_ms)
-        return None if token is None or authorizer is None else ResolvedToken(token.id, authorizer)
+        return self._recalled
+
+    async def is_local(self, secret: str) -> bool:
+        """Return whether a secret ID belongs to a token that is valid only in this datacenter.
+
+        Without a leader, this server's own log decides, so that requests to other datacenters
+        still work during an outage.
+        """
+        acls = self._part
+        if self._applied(secret) is None:
+            try:
+                await asyncio.wait_for(
+                    self._wait_until_current(ConsistencyMode.DEFAULT), CATCH_UP_S
+                )
+            except (AclUnavailableError, TimeoutError):
+                acls = self._state_ahead() or acls
+        token = acls.token(secret, wall_ms=time.time_ns() // 1_000_000)
+        return token is not None and token.is_local
 
     def current_accessor(self) -> str:
         """Return the accessor ID of the current request's token, or "" if none or unknown."""

@@ -1,8 +1,12 @@
 """docs/acl.md: global tokens are deleted everywhere, and local ones stay in their datacenter."""
 
+from uuid import uuid4
+
 import pytest
 
-from tests.simulation.scenarios.test_federation import statuses
+from svcmesh.net.rpc import RpcPool
+from svcmesh.net.rpc.token_context import TOKEN
+from tests.simulation.scenarios.test_federation import create_token, statuses
 from tests.svcmesh.api.test_acl import METHOD, signed
 
 pytestmark = pytest.mark.slow
@@ -22,3 +26,51 @@ def test_logout_in_a_secondary_deletes_the_token_in_the_datacenter_that_owns_it(
         cluster.advance(5)
         assert d1.http("POST", "acl/logout", token=token["SecretID"]).status == 200
         assert statuses(token, s1, t1, d1) == {403}
+
+
+@pytest.fixture
+def arrived(monkeypatch):
+    """The tokens of all calls that were sent to dc2 from another datacenter."""
+    tokens, call = set(), RpcPool.call
+
+    def record(pool, *args, **options):
+        if options.get("datacenter") == "dc2":
+            tokens.add(TOKEN.get())
+        return call(pool, *args, **options)
+
+    monkeypatch.setattr(RpcPool, "call", record)
+    return tokens
+
+
+def test_local_token_is_anonymous_in_another_datacenter(cluster, arrived):
+    s1, c1, t1 = cluster.start("s1 c1 t1", secure=True)
+    t1.register("web", 80)
+    local, shared = (create_token(s1, Local=is_local)["SecretID"] for is_local in (True, False))
+    c1.put("agent/token/default", {"Token": local})
+    c1.post("query", {"Name": "web", "Service": {"Service": "web", "Failover": {"NearestN": 1}}})
+    cluster.advance(10)
+
+    assert c1.dns("web.service.dc2") == c1.dns("web.query") == ("NOERROR", [80])
+    for agent in s1, c1:
+        assert agent.http("GET", "health/service/web?dc=dc2", token=local).json
+        assert agent.http("GET", "query/web/execute", token=local).json["Nodes"]
+        assert "anonymous token lacks" in agent.http("PUT", "kv/a?dc=dc2", token=local).text
+        assert agent.http("PUT", "kv/a?dc=dc2", token=shared).status == 200
+        assert agent.http("GET", "health/service/web?dc=dc2", token=str(uuid4())).status == 403
+    assert shared in arrived
+    assert local not in arrived
+
+
+def test_server_that_restarts_without_a_quorum_still_knows_local_tokens(cluster, arrived):
+    s1, s2, s3, t1 = cluster.start("s1 s2 s3 t1", secure=True)
+    local = create_token(s1, Local=True)["SecretID"]
+    remote = create_token(t1, Local=True)["SecretID"]
+    cluster.advance(3)
+    for server in s1, s2, s3:
+        server.kill()
+    s1.start()
+    cluster.advance(30)
+
+    assert s1.http("GET", "health/service/consul?dc=dc2", token=local).json
+    assert s1.http("PUT", "kv/a?dc=dc2", token=remote).status == 200
+    assert local not in arrived
