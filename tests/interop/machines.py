@@ -59,7 +59,7 @@ class Machine:
     def __init__(self, init_pid: int) -> None:
         """Attach to the container whose systemd has the host PID `init_pid`."""
         self.init_pid = init_pid
-        self._inside = ["nsenter", f"--target={init_pid}", "--all", "--wd=/"]
+        self._inside = ["nsenter", f"--target={init_pid}", "--all", "--wd"]
 
     def run(self, *command: str) -> subprocess.CompletedProcess[str]:
         """Run a command in the container as root."""
