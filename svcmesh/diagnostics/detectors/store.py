@@ -129,19 +129,19 @@ def _leaderless(
     """Return the outage to report when there is no leader, or this agent cannot reach it."""
     diagnosis = facts.no_leader_diagnosis
     seen = (Cause(diagnosis.reason),) if diagnosis is not None and sees_all_servers else ()
+    failed = [server.name for server in facts.servers if server.presence is ServerLiveness.FAILED]
+    because = f", because it has lost {redact_nodes(failed, result_filter)}" if failed else ""
     if diagnosis is not None and diagnosis.may_have_leader_elsewhere:
         return _STORE.problem(
             Severity.OUTAGE,
             "is unreachable from this agent: keys, sessions and locks are unavailable here",
             diagnosis.advice,
             causes=seen,
-            summary="This agent cannot reach the leader",
+            summary=f"This agent cannot reach a leader{because}",
             is_predicate=True,
         )
-    failed = [server.name for server in facts.servers if server.presence is ServerLiveness.FAILED]
     causes = failures(failed)
     known = [cause.since_utc for cause in causes if cause.since_utc is not None]
-    because = f", because {redact_nodes(failed, result_filter)} failed" if failed else ""
     waits_for = bootstrap_problem(facts.servers) if sees_all_servers else None
     return _STORE.problem(
         Severity.OUTAGE,
@@ -152,7 +152,7 @@ def _leaderless(
         ),
         since_utc=max(known, default=None),
         causes=(*seen, *causes),
-        summary=f"The servers have no leader{because}",
+        summary=f"The cluster has no leader{because}",
         is_predicate=True,
     )
 

@@ -34,6 +34,14 @@ def test_no_leader_is_claimed_only_if_there_cannot_be_one_elsewhere(fate: NoLead
     assert text.endswith("(the certificate of n1). Renew it.")
 
 
+@pytest.mark.parametrize("fate", list(NoLeaderCause))
+def test_headline_for_a_missing_leader_names_the_failed_servers(fate: NoLeaderCause) -> None:
+    failed = KnownServer("b", "n2", ("10.0.0.2", 8300), 3, ServerLiveness.FAILED)
+    facts = StoreFacts([*SERVERS, failed], no_leader_diagnosis=NoLeaderDiagnosis(fate, "", ""))
+    (problem,) = store_problems(facts, ResultFilter(EVERYTHING), lambda _: [])
+    assert problem.summary.endswith(" leader, because it has lost n2")
+
+
 def test_missing_leader_is_only_a_warning_before_cutover() -> None:
     facts = StoreFacts(
         SERVERS,
