@@ -452,6 +452,10 @@ class CatalogProblems:
             is_passing = record.status == HealthStatus.PASSING
             output = flaps.text if flaps is not None and is_passing else record.output
             text = summarize_output(output)
+            # In a crash loop, an instance may never run long enough to be checked.
+            crash = None if text else self._log.last_crash(node.owner, record.service_id)
+            if crash is not None and crash.text:
+                text = f"not checked yet; its previous run was deregistered {crash.text}"
             text, has_reason = text or NO_REASON, bool(text)
         latest = next(self._log.of(node.owner, record.id), None)
         return Cause(

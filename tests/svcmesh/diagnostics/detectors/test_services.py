@@ -8,6 +8,7 @@ from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.acl.rules import parse_policy
 from svcmesh.catalog.records import PROXY_KIND, CheckRecord, MeshServiceRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import NodeHealthChanged
+from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.catalog.view.flapping import QUIET_S, STEADY_S
 from svcmesh.diagnostics.failure_cause import FailureCause
 from svcmesh.diagnostics.problems import Problem, Ref, Subject
@@ -236,3 +237,20 @@ def test_cause_does_not_refer_to_its_own_service(world: World) -> None:
     world.put(N2, check("critical", "db", output="10.0.0.2:80 cannot reach 10.0.0.9:5432"))
     ((cause,),) = [one.causes for one in detect(world)]
     assert (cause.names, cause.peers) == (("web",), ("10.0.0.9:5432",))
+
+
+@pytest.mark.parametrize(
+    ("has_failed", "expected"),
+    [
+        (True, "not checked yet; its previous run was deregistered after a crash"),
+        (False, "its check gives no reason"),
+    ],
+)
+def test_unchecked_instance_is_explained_by_the_crash_of_its_previous_run(
+    world: World, has_failed: bool, expected: str
+) -> None:
+    removal = Change(world.now_utc, ChangeKind.DEREGISTERED, "n1", N1.node_id, "web", "web-1")
+    world.log.add(replace(removal, text="after a crash", has_failed=has_failed))
+    world.put(N1, ServiceRecord("web-1", "web", port=80))
+    world.put(N1, check("critical", "web-1"))
+    assert detect(world)[0].causes[0].text == expected
