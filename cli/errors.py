@@ -38,9 +38,13 @@ class NoAgentError(ApiError):
 
 def advice_for(error: BaseException | None) -> str:
     """Return an error suffix with the advice of an `ApiError` that led to `error`, or else ""."""
-    while error is not None and not (isinstance(error, ApiError) and error.advice):
+    seen = set[BaseException]()  # Awaiting a failed task twice can make the chain a cycle.
+    while error is not None and error not in seen:
+        if isinstance(error, ApiError) and error.advice:
+            return f"\n\n{error.advice}"
+        seen.add(error)
         error = error.__cause__ or error.__context__
-    return "" if error is None else f"\n\n{error.advice}"
+    return ""
 
 
 def did_you_mean(given: str, known: Iterable[str], *, dash: str = "") -> str:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.conftest import Run
+from tests.cli.conftest import Run, StubApi
 from tests.interop.processes import wait_until
 from tests.jobs import CleanupJob
 from tests.patience import DEADLINE_S
@@ -187,3 +187,13 @@ def test_sighup_under_nohup_leaves_the_child_running(agent: AgentThread) -> None
         command.send_signal(signal.SIGHUP)
         assert command.communicate("finished", DEADLINE_S)[0] == "finished"
     assert ignored & 1 << signal.SIGHUP - 1
+
+
+def test_timeout_without_a_leader_ends_the_command(api: StubApi) -> None:
+    api.answer("/v1/agent/self", {})
+    api.answer("/v1/session/create", "No cluster leader", status=500)
+    with started(f"-http-addr={api.address}", "-timeout=1ms", "lk/test", "true") as command:
+        try:
+            assert "No cluster leader" in command.communicate(timeout=DEADLINE_S)[1]
+        finally:
+            command.kill()
