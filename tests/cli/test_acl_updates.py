@@ -44,3 +44,9 @@ def test_update_warns_of_each_list_that_it_clears(run: Run, flag: str, warns: bo
 def test_name_of_a_built_in_policy_is_accepted_as_its_id(run: Run, api: StubApi) -> None:
     run("acl", "token", "create", "-policy-id=global-management", "-format=json")
     assert api.requests[-1].body["Policies"] == [{"ID": "00000000-0000-0000-0000-000000000001"}]
+
+
+def test_list_cannot_be_both_replaced_and_appended_to(run: Run, api: StubApi) -> None:
+    flags = f"-accessor-id={ID}", "-policy-name=a", "-append-policy-name=b"
+    assert run("acl", "token", "update", *flags).err.startswith("Cannot combine")
+    assert [request.method for request in api.requests] == ["GET"]
