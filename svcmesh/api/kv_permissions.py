@@ -20,9 +20,11 @@ _PREFIX_PARAMETERS: Final = frozenset({"recurse", "keys", "locks", "folder"})
 
 def _check_read(call: Call) -> None:
     """Require `key:read` for one key, or `key:list` for a prefix if the list policy is on."""
-    if not _PREFIX_PARAMETERS & call.params.keys():
+    is_prefix = not _PREFIX_PARAMETERS.isdisjoint(call.params)
+    # A history is that of one key whatever the other parameters are, and is not filtered.
+    if not is_prefix or "history" in call.params:
         require(call, Resource.KEY, AccessLevel.READ, call.rest)
-    elif call.components.config.acl.enable_key_list_policy:
+    if is_prefix and call.components.config.acl.enable_key_list_policy:
         require(call, Resource.KEY, AccessLevel.LIST, call.rest)
 
 
