@@ -11,7 +11,7 @@ from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.catalog_permissions import service_permissions
 from svcmesh.api.common.authorization import require, require_all
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
-from svcmesh.api.common.external import withdraw
+from svcmesh.api.common.external import delegate_write, withdraw
 from svcmesh.api.common.parameters import enables_maintenance
 from svcmesh.api.common.permissions import CATALOG
 from svcmesh.api.common.readiness import wait_for_catalog_sync
@@ -58,6 +58,8 @@ async def deregister(call: Call) -> Response:
         raise ApiError(400, "Missing service: the ID of the instance to deregister")
     if node.is_own:
         return await _send(call, node, RemoteCommand(node.name, Action.DEREGISTER, service_id))
+    if (response := await delegate_write(call)) is not None:
+        return response
     view = call.components.view
     keys = plan_deregistration(Deregistration(node.name, service_id=service_id), view)
     with view.one_step():

@@ -33,6 +33,7 @@ from svcmesh.store.results import NoLeaderError
 TIMEOUT_S: Final = 10.0
 LEADER_PATHS: Final = (
     "/v1/acl/",
+    "/v1/agent/connect/ca/roots",
     "/v1/connect/",
     "/v1/config",
     "/v1/lookups",
@@ -40,6 +41,7 @@ LEADER_PATHS: Final = (
     "/v1/catalog/register",
     "/v1/catalog/deregister",
     "/v1/coordinate/update",
+    "/v1/node/deregister/",
     "/v1/query",
     "/v1/routing/",
     "/v1/txn",

@@ -43,19 +43,14 @@ def add_routes(endpoints: Endpoints) -> None:
     endpoints.add("GET", "/v1/agent/connect/ca/leaf/", leaf, service_write, DcForwarding.LOCAL)
     endpoints.add("GET", "/v1/agent/connect/grpc/", grpc, service_write, DcForwarding.LOCAL)
     permission = checked_by_handler(Resource.SERVICE)
-    endpoints.add(
-        "POST",
-        "/v1/agent/connect/authorize",
-        with_mesh_replica(authorize),
-        permission,
-        DcForwarding.LOCAL,
-    )
+    endpoints.add("POST", "/v1/agent/connect/authorize", authorize, permission, DcForwarding.LOCAL)
 
 
 def with_mesh_replica(handler: ByTable) -> Handler:
     """Wrap `handler` to receive this agent's replica of the service mesh records.
 
     If the replica is unavailable and a server is known, the request is forwarded to the leader.
+    The endpoint's path must be under one of `LEADER_PATHS`.
     """
 
     async def handle(call: Call) -> Response:
@@ -124,7 +119,7 @@ async def grpc(call: Call) -> Response:
     return await json_response(call, body)
 
 
-async def authorize(call: Call, _: MeshTable) -> Response:
+async def authorize(call: Call) -> Response:
     """Report whether the holder of a client certificate may connect to the target service."""
     fields = await read_fields(call.request, failed=f"Bad request: {DECODE_FAILED}")
     target, uri = fields.string("Target"), fields.string("ClientCertURI")

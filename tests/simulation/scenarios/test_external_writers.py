@@ -38,6 +38,8 @@ def test_further_clients_write_through_the_leader_unless_there_is_none(cluster, 
         assert kind.read(c1, "a") is None
     node = {"Node": {"Verb": "set", "Node": {"Node": "in-txn", "Address": "10.9.9.9"}}}
     c1.put("txn", [node])
+    assert c1.http("PUT", "node/deregister/external-first?service=external-first").status == 200
+    assert external.read(s1, "first") is None
     assert len(writers) == 1
 
     s1.power_off()

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from svcmesh.api.common.forwarded_messages import LeaderRequest, PackedRequest, PackedResponse
+from svcmesh.mesh.state import MeshUnknownError
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.store.forwarding.acl import AclStore
 from svcmesh.store.results import NoLeaderError
@@ -117,3 +118,19 @@ async def test_size_limit_between_datacenters_does_not_apply_to_the_leader(monke
     response = await new_http_api(agent).serve_agent(REQUEST, 10)
     assert response.status == 200
     assert b"global-management" in response.content
+
+
+async def test_agent_without_mesh_state_gets_roots_from_the_leader_but_authorizes_nothing():
+    async def fail(*_):
+        raise MeshUnknownError("no mesh state")
+
+    agent, leader = FakeAgent(), new_http_api(FakeAgent())
+    agent.mesh.known.use = fail
+    agent.store.known_servers = lambda: SERVERS
+    agent.store.forward = lambda request, **_: leader.serve_agent(request, 10)
+    async with serving(agent) as client:
+        for path in ("/v1/connect/ca/roots", "/v1/agent/connect/ca/roots"):
+            assert (await client.get(path)).json["Roots"][0]["Active"]
+        body = {"Target": "db", "ClientCertURI": "spiffe://a.consul/ns/default/dc/dc1/svc/web"}
+        answer = await client.call("POST", "/v1/agent/connect/authorize", json=body)
+        assert (answer.status, answer.text) == (500, "no mesh state")
