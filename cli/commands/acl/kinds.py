@@ -268,7 +268,7 @@ TOKEN: Final = RecordKind(
         *_text_flags(
             ("accessor", "uuid", "Accessor ID. Default: a random UUID."),
             ("description", "value", "Human-readable description."),
-            ("expires-ttl", "duration", "Time until the token expires, 1m to 24h. Default: never."),
+            ("expires-ttl", "duration", "Time until expiry, at least 1m. Default: never."),
             ("secret", "uuid", "Secret ID. Default: a random UUID."),
         ),
         Flag("local", kind="bool", help="Make the token valid only in this datacenter."),

@@ -7,6 +7,7 @@ from typing import Final
 
 from svcmesh.acl.join_tokens import JoinRole, JoinToken, JoinTokenRecord, hash_secret
 from svcmesh.api.acl import records
+from svcmesh.api.acl.tokens import TTL_S_MAX
 from svcmesh.api.common.store_reads import leader_headers
 from svcmesh.api.components import Call, Handler
 from svcmesh.lib.golang.formats import format_rfc3339_ns
@@ -20,7 +21,6 @@ from svcmesh.store.state.commands import JoinTokenCreate, JoinTokenDelete
 logger = logging.getLogger("acl")
 
 DESCRIPTION_MAX: Final = 256
-TTL_S_MAX: Final = 100 * 365 * 86_400
 SHARED_KEY: Final = (
     "WAN gossip uses the LAN key, so hosts that join with a client token can take part in the WAN "
     "pool. To separate the keys, rotate the WAN key with `svcmesh keyring -wan` (docs/security.md)."

@@ -36,7 +36,7 @@ from svcmesh.net.http.responses import json_response
 from svcmesh.store.state.acl_component import AclComponent
 
 TTL_S_MIN: Final = 60
-TTL_S_MAX: Final = 86_400
+TTL_S_MAX: Final = 100 * 365 * 86_400
 HIDDEN: Final = "<hidden>"
 NO_EXTRA_FIELDS: Final[Mapping[str, object]] = MappingProxyType({})
 CLONE: Final = "/clone"

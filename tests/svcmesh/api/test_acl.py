@@ -141,7 +141,7 @@ def run_as_root(
             500,
             "cannot be less than 1m0s in the future (was 59s)",
         ),
-        ("token", {"ExpirationTTL": "25h"}, 500, "cannot be more than 24h0m0s in the future"),
+        ("token", {"ExpirationTTL": "876001h"}, 500, "cannot be more than 876000h0m0s"),
         ("token", {"ExpirationTTL": "x"}, 400, 'Token decoding failed: time: invalid duration "x"'),
         ("token", {"ExpirationTime": "x"}, 400, "expected a time such as"),
         ("token", {"ExpirationTime": "2007-01-01T00:00:00Z"}, 500, "cannot be before CreateTime"),
@@ -371,6 +371,17 @@ async def add_auth_method(call: Caller) -> None:
     ):
         rule = {"AuthMethod": "people", "Selector": selector, "BindType": kind, "BindName": name}
         assert (await call("PUT", "binding-rule", rule)).status == 200
+
+
+def test_tokens_can_last_longer_than_a_day() -> None:
+    async def scenario(call: Caller) -> None:
+        token = (await call("PUT", "token", {"ExpirationTTL": "876000h"})).json
+        assert int(token["ExpirationTime"][:4]) - int(token["CreateTime"][:4]) in (99, 100)
+        assert (await call("GET", "token/self", token=token["SecretID"])).status == 200
+        method = await call("PUT", "auth-method", {**METHOD, "MaxTokenTTL": "720h"})
+        assert method.json["MaxTokenTTL"] == "720h0m0s"
+
+    run_as_root(scenario)
 
 
 def test_auth_method_names_are_case_insensitive() -> None:
