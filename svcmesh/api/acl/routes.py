@@ -22,7 +22,6 @@ from svcmesh.api.common.authorization import Permission, authorizer_of
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.hash_blocking import with_hash_blocking
 from svcmesh.api.common.leader import at_primary
-from svcmesh.api.common.parameters import check_datacenter
 from svcmesh.api.common.permissions import ACL_READ, ACL_WRITE, KNOWN, OPEN
 from svcmesh.api.components import AclReplicationStatus, Call, Handler
 from svcmesh.lib.golang.formats import format_rfc3339_ns
@@ -76,7 +75,7 @@ def add_routes(endpoints: Endpoints) -> None:
         ACL_READ,
         DcForwarding.LOCAL,
     )
-    add_at_leader("GET", "/v1/acl/replication", replication, OPEN, DcForwarding.LOCAL)
+    add_at_leader("GET", "/v1/acl/replication", replication, OPEN)
 
     issuers = IssuerKeys()
     add_at_leader("POST", "/v1/acl/login", partial(login.login, issuers), OPEN)
@@ -127,14 +126,13 @@ def add_routes(endpoints: Endpoints) -> None:
     add("POST", "/v1/acl/templated-policy/preview/", templates.preview, ACL_READ, any_dc)
 
     add("POST", "/v1/acl/rules/translate", policies.translate, ACL_READ)
-    add("POST", "/v1/internal/acl/authorize", authorize, KNOWN)
+    add("POST", "/v1/internal/acl/authorize", authorize, KNOWN, any_dc)
     for path, method in LEGACY_ROUTES.items():
         add(method, path, _reject_legacy, OPEN)
 
 
 async def replication(call: Call) -> Response:
     """Report the status of ACL replication from the primary datacenter."""
-    await check_datacenter(call)
     config, status = call.components.config, call.components.acl_replication
     if status is None:
         status = AclReplicationStatus()

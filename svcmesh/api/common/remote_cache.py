@@ -76,7 +76,7 @@ def cache_policy(call: Call) -> CachePolicy:
     if "must-revalidate" in directives:
         directives["max-age"] = 0.0
     is_cached = "cached" in call.params
-    stale_s_max = call.components.config.discovery_max_stale_s
+    stale_s_max = 0.0 if "leader" in call.params else call.components.config.discovery_max_stale_s
     if is_cached:
         limits = [directives[name] for name in ("max-age", "stale-if-error") if name in directives]
         stale_s_max = max(stale_s_max, *(limits or [STALE_S]))

@@ -489,3 +489,14 @@ def test_unsynced_remote_server_counts_as_unreachable() -> None:
             assert (answer.status, answer.text) == (500, str(UnreachableError()))
 
     run_two(scenario)
+
+
+@pytest.mark.parametrize(
+    ("method", "path"), [("GET", "acl/replication"), ("POST", "internal/acl/authorize")]
+)
+def test_acl_status_is_that_of_the_named_datacenter(method: str, path: str) -> None:
+    async def scenario(client: Client, local: FakeAgent, _: FakeAgent) -> None:
+        answer = await client.call(method, f"/v1/{path}?dc=dc2")
+        assert (answer.text, len(local.remote.calls)) == ("ACL support disabled", 1)
+
+    run_two(scenario)

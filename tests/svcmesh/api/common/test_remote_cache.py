@@ -236,11 +236,11 @@ async def test_discovery_max_stale_applies_only_to_failed_requests_that_are_not_
 ):
     async with started() as world:
         world.agent.config = replace(world.agent.config, discovery_max_stale_s=60.0)
-        paths = ["/v1/catalog/nodes?dc=dc2", "/v1/catalog/nodes?dc=dc2&consistent"]
+        paths = [f"/v1/catalog/nodes?dc=dc2{mode}" for mode in ("", "&consistent", "&leader")]
         for world.body in b"first", b"second":
-            assert [(await world.get(path)).body for path in paths] == [world.body] * 2
+            assert [(await world.get(path)).body for path in paths] == [world.body] * 3
         world.fail()
-        assert [(await world.get(path)).status for path in paths] == [200, 500]
+        assert [(await world.get(path)).status for path in paths] == [200, 500, 500]
 
 
 async def test_result_is_not_shared_between_encodings() -> None:
