@@ -41,11 +41,15 @@ def prefer_wan(value: Json) -> Json:
         return value
     translated = {key: prefer_wan(inner) for key, inner in value.items()}
     for prefix in ("", "Service"):
-        wan = (value.get(f"{prefix}TaggedAddresses") or {}).get("wan")
-        if isinstance(wan, str):
-            translated[f"{prefix}Address"] = wan
-        elif wan:
-            translated[f"{prefix}Address"] = wan["Address"]
-            if wan["Port"]:
-                translated[f"{prefix}Port"] = wan["Port"]
+        # A service name or a metadata key can be "TaggedAddresses" too, with any value.
+        match value.get(f"{prefix}TaggedAddresses"):
+            case {"wan": str(address)} if address:
+                translated[f"{prefix}Address"] = address
+            case {"wan": {"Address": address, "Port": port}}:
+                if address:
+                    translated[f"{prefix}Address"] = address
+                if port:
+                    translated[f"{prefix}Port"] = port
+            case _:
+                pass
     return translated

@@ -38,3 +38,9 @@ def test_gzipped_response_is_decompressed_for_translation() -> None:
     assert answer.headers == {"X-Consul-Index": "7", "X-Consul-Translate-Addresses": "true"}
     failure = PackedResponse(500, {}, b"No path to datacenter", "")
     assert translated_answer(failure) == failure
+
+
+def test_user_data_named_like_tagged_addresses_is_unchanged() -> None:
+    for value in (["tag"], "text", {"wan": 1}, {"wan": ""}, {"wan": {"Address": "", "Port": 0}}):
+        body = {"Address": "10.0.0.1", "TaggedAddresses": value}
+        assert prefer_wan(body) == body
