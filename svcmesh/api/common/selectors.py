@@ -55,7 +55,7 @@ _EXPOSED: Final[Schema] = {
 }
 _PROXY: Final = Group(
     {
-        **_texts("DestinationServiceName", "DestinationServiceID", "LocalServiceAddress"),
+        **_texts("DestinationServiceName", "DestinationServiceID", "LocalServiceAddress", "Mode"),
         **_number("LocalServicePort"),
         "Upstreams": GroupList(_in_json("Upstreams", ()), _UPSTREAM),
         **_GATEWAY,

@@ -8,6 +8,7 @@ from uuid import uuid4
 from msgspec.structs import replace
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
+from svcmesh.acl.denials import strict
 from svcmesh.api.common.authorization import authorizer_of, require
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import all_of, row_filter
@@ -92,7 +93,7 @@ async def get(call: Call) -> Response:
     found = table.intention(_id(call))
     if found is None:
         raise ApiError(404, "Intention not found", records.headers(call, table))
-    require(call, Resource.INTENTION, AccessLevel.READ, found.destination)
+    _require_read(call, found.source, found.destination)
     return await json_response(call, intention_json(found), records.headers(call, table))
 
 
@@ -121,7 +122,7 @@ async def delete(call: Call) -> Response:
 async def get_exact(call: Call) -> Response:
     """Return the intention for exactly `?source=` and `?destination=`."""
     source, destination = pair_of(call)
-    require(call, Resource.INTENTION, AccessLevel.READ, destination)
+    _require_read(call, source, destination)
     table = await records.read(call)
     found = table.between(source, destination)
     if found is None:
@@ -305,6 +306,13 @@ def _without_namespace(name: str | None) -> str:
 def _exact_json(intention: Intention) -> dict[str, Any]:
     omitted = ("ID", "CreatedAt", "UpdatedAt", "Hash", "DefaultAddr", "DefaultPort")
     return {name: value for name, value in intention_json(intention).items() if name not in omitted}
+
+
+def _require_read(call: Call, source: str, destination: str) -> None:
+    """Require permission to read the intentions of the source or of the destination."""
+    authorizer = strict(authorizer_of(call))
+    if source == ALL or not authorizer.allows(Resource.INTENTION, AccessLevel.READ, source):
+        require(call, Resource.INTENTION, AccessLevel.READ, destination)
 
 
 def _require_write(call: Call, intention: Intention) -> None:

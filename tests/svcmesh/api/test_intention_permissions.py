@@ -22,3 +22,22 @@ async def test_moving_an_intention_requires_write_access_to_both_destinations() 
             token = await server.create_token(rules(*writable))
             assert (await server.http("PUT", path, moved, token)).status == status, writable
             assert (await server.http("GET", path)).json["DestinationName"] == destination
+
+
+async def test_intention_is_readable_with_access_to_its_source_or_destination() -> None:
+    async with acl_server() as server:
+        paths = {}
+        for source in ("web", "*"):
+            intention = {"SourceName": source, "DestinationName": "db", "Action": "deny"}
+            id_ = (await server.http("POST", PATH, intention)).json["ID"]
+            paths[source] = f"{PATH}/{id_}", f"{PATH}/exact?source={source}&destination=db"
+        for readable, source, status in (
+            ("web", "web", 200),
+            ("db", "web", 200),
+            ("other", "web", 403),
+            ("web", "*", 403),
+        ):
+            token = await server.create_token(f'service "{readable}" {{ policy = "read" }}')
+            for path in paths[source]:
+                answer = await server.http("GET", path, token=token)
+                assert answer.status == status, (readable, path)

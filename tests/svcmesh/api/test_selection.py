@@ -120,6 +120,7 @@ PROXY = {
     [
         ("side", '{}Kind == "connect-proxy"'),
         ("side", "{}Proxy.DestinationServiceName == web"),
+        ("side", "{0}Proxy.Mode != transparent and {0}Proxy.DestinationServiceName == web"),
         ("side", "{}Proxy.LocalServicePort == 80"),
         ("side", "{0}Proxy.Upstreams.DestinationName == db and {0}Proxy.Expose.Checks == false"),
         ("native", "{}Connect.Native == true"),
