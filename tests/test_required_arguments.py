@@ -5,6 +5,7 @@ Put the default in `tests/builders.py` instead. The public libraries are exempt.
 """
 
 import ast
+import re
 from collections import defaultdict
 from pathlib import Path
 
@@ -64,3 +65,10 @@ def test_no_internal_constructor_has_a_default_that_only_tests_use():
 def test_default_is_found_unless_a_call_relies_on_it(calls, found):
     source = f"class Api:\n def __init__(self, acl=None, *, rate=None): ...\n{calls}"
     assert defaults_that_every_call_replaces({"svcmesh/api.py": source}) == found
+
+
+def test_no_parameter_or_field_defaults_to_all_permissions():
+    default = re.compile(r"Authorizer[^=\n]* = EVERYTHING")
+    assert [
+        path.name for path in ROOT.glob("svcmesh/**/*.py") if default.search(path.read_text())
+    ] == []

@@ -33,7 +33,7 @@ from svcmesh.lib.loop.time_slicing import TimeSlicer, collect, run_sliced
 from svcmesh.queries.execution import QueryEngine
 from svcmesh.queries.selection import Selection
 from svcmesh.routing.names import split_name
-from svcmesh.routing.router import Caller, Routed, Router, Rows
+from svcmesh.routing.router import UNRESTRICTED, Routed, Router, Rows
 
 ASKED_FRESH_S: Final = 2.0
 ASKED_STALE_S: Final = 10.0
@@ -125,7 +125,7 @@ class Outages:
         return found + await self._remote(remote)
 
     async def _without_answer(self, policies: Sequence[RoutingRecord]) -> list[Routed]:
-        results = await self._router.route_all(policies, Caller())
+        results = await self._router.route_all(policies, UNRESTRICTED)
         return [routed for routed in results if not routed.decision.choices]
 
     async def _local(

@@ -13,7 +13,7 @@ from msgspec import Struct
 from dnsserver.instances import ServiceAnswer
 from dnsserver.pool import ServicePool
 from dnsserver.suspects import may_omit
-from svcmesh.acl.authorizer import EVERYTHING, Authorizer
+from svcmesh.acl.authorizer import Authorizer
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import RoutingRecord
 from svcmesh.catalog.view.health import is_served
@@ -33,7 +33,7 @@ SUSPECTED: Final = "its node is suspected to have failed"
 class DnsRules(Struct, frozen=True):
     """The inputs of an agent's DNS responses, besides the catalog and `only_passing`."""
 
-    authorizer: Authorizer | None = EVERYTHING
+    authorizer: Authorizer | None
     """The permissions of the agent's ACL token for DNS, or None if it cannot be resolved."""
     suspects: Container[str] = ()
     """The names of the suspected nodes whose instances DNS omits."""

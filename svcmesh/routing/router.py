@@ -32,17 +32,21 @@ Rows = Sequence[ServiceRow]
 
 
 class Caller(Struct, frozen=True):
-    """The client that a policy is evaluated for. The default is this agent, without ACLs."""
+    """The client that a policy is evaluated for."""
 
-    address: str = ""
+    address: str
     """The client's IP address. If it is empty, the client is on the agent's own node."""
-    authorizer: Authorizer = EVERYTHING
+    authorizer: Authorizer
     token: str = ""
     """The ACL token for other datacenters. Empty means the agent's token for DNS."""
     agent: Client | None = None
     """The location of the agent that received the lookup, if it is not this one."""
     agent_view: CatalogView | None = None
     """The records of that agent's node, if they replace the local copy."""
+
+
+UNRESTRICTED: Final = Caller("", EVERYTHING)
+"""This agent itself, without ACLs."""
 
 
 class Routed(Struct, frozen=True):

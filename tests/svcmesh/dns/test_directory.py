@@ -37,7 +37,12 @@ from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.routing.answers import instance_answer
-from tests.builders import new_acl_resolver, new_catalog_directory, new_remote_dns_endpoint
+from tests.builders import (
+    new_acl_resolver,
+    new_catalog_directory,
+    new_remote_dns_endpoint,
+    reconfigure_directory,
+)
 from tests.dnsserver.fakes import Client, query
 from tests.svcmesh.api.test_permissions import Tokens
 from tests.svcmesh.net.rpc.wire import handler_of
@@ -90,9 +95,9 @@ def test_only_passing_can_be_reconfigured() -> None:
     put(view, Kind.CHECK, "c", CheckRecord(id="c", name="c", status=HealthStatus.WARNING))
     found = new_catalog_directory(view, is_ready=lambda: True, rng=Random(1))
     assert len(found.service("web", None)) == 1
-    found.reconfigure(only_passing=True)
+    reconfigure_directory(found, only_passing=True)
     assert len(found.service("web", None)) == 0
-    found.reconfigure(only_passing=False)
+    reconfigure_directory(found, only_passing=False)
     assert len(found.service("web", None)) == 1
 
 
@@ -112,10 +117,10 @@ def test_names_denied_by_acls_appear_unknown() -> None:
     assert [(need.resource, need.name) for need in hidden] == [("service", "web"), ("node", "a")]
     assert found.node_by_address("10.0.0.1") is None
     service = Rule(Resource.SERVICE, "web", False, AccessLevel.READ)
-    found.reconfigure(only_passing=False, authorizer=Authorizer((service,)))
+    reconfigure_directory(found, only_passing=False, authorizer=Authorizer((service,)))
     assert len(found.service("web", None)) == 0
     node = Rule(Resource.NODE, "", True, AccessLevel.READ)
-    found.reconfigure(only_passing=False, authorizer=Authorizer((service, node)))
+    reconfigure_directory(found, only_passing=False, authorizer=Authorizer((service, node)))
     assert len(found.service("web", None)) == 1
     assert found.node("a") == NODE_A
 

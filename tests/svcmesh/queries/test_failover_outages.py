@@ -18,7 +18,12 @@ from svcmesh.queries.failover import QueryFailover, Requester
 from svcmesh.queries.remote_methods import QueryMethods
 from svcmesh.queries.result_cache import QueryUnavailableError
 from tests import virtual
-from tests.builders import new_catalog_directory, new_http_api, new_query_failover
+from tests.builders import (
+    new_catalog_directory,
+    new_http_api,
+    new_query_failover,
+    reconfigure_directory,
+)
 from tests.svcmesh.api.client import serving
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls
@@ -81,7 +86,9 @@ def test_dns_serves_no_last_result_after_losing_the_setting_or_permission(change
         world = World()
         await world.dns()
         world.fail("dc2")
-        world.directory.reconfigure(only_passing=False, **{"max_stale_s": 600.0, **change})
+        reconfigure_directory(
+            world.directory, only_passing=False, **{"max_stale_s": 600.0, **change}
+        )
         assert await world.dns() is SERVFAIL
 
     virtual.run(scenario())

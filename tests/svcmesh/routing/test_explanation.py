@@ -1,7 +1,7 @@
 """The verdicts on instances in other datacenters, and with the agent's ACL token for DNS."""
 
 from dnsserver.records import AAAA
-from svcmesh.acl.authorizer import AccessLevel, Authorizer, Resource, Rule
+from svcmesh.acl.authorizer import EVERYTHING, AccessLevel, Authorizer, Resource, Rule
 from svcmesh.routing.explanation import DnsExplainer, DnsRules, Explanation
 from tests.svcmesh.routing.world import World, in_world
 
@@ -9,7 +9,9 @@ A, B = "10.1.0.1", "10.1.0.2"
 
 
 def explainer(world: World, client: str = "", **rules: object) -> DnsExplainer:
-    return DnsExplainer(world.view, world.router, DnsRules(**rules), client)
+    return DnsExplainer(
+        world.view, world.router, DnsRules(**{"authorizer": EVERYTHING, **rules}), client
+    )
 
 
 def reasons(found: Explanation) -> dict[str, list[str]]:

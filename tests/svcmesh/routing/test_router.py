@@ -10,14 +10,14 @@ from svcmesh.catalog.records import NodeId, NodeRecord
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.lib.loop.time_slicing import TimeSlicer
 from svcmesh.routing import router
-from svcmesh.routing.router import Caller
+from svcmesh.routing.router import UNRESTRICTED, Caller
 from svcmesh.routing.selectors import Client, locate_client
 from svcmesh.routing.status import instances_json, status_json
 from tests.svcmesh.routing.world import World, in_world
 
 
 async def route(world: World, caller: Caller | None = None):
-    return await world.router.route(world.view.routing.get("web"), caller or Caller())
+    return await world.router.route(world.view.routing.get("web"), caller or UNRESTRICTED)
 
 
 async def targets(world: World, *keys: str) -> list[tuple]:
@@ -48,7 +48,7 @@ async def test_list_of_policies_waits_for_a_limited_number_at_a_time(world: Worl
         return routed
 
     monkeypatch.setattr(router._Evaluation, "finish", counted)
-    results = await world.router.route_all([*map(world.view.routing.get, names)], Caller())
+    results = await world.router.route_all([*map(world.view.routing.get, names)], UNRESTRICTED)
     assert ([one.policy.id for one in results], most) == (names, 2)
 
 
@@ -57,7 +57,7 @@ async def test_remote_result_is_not_reused_after_the_tokens_permissions_change(w
     world.policy("web", "web.service.dc2=1")
 
     async def fetches(rules: str) -> int:
-        await route(world, Caller(authorizer=Authorizer(parse_policy(rules).rules), token="t"))
+        await route(world, Caller("", Authorizer(parse_policy(rules).rules), token="t"))
         return sum(body[3] == 0.0 for _, body in world.there.calls)
 
     wide, narrow = 'service_prefix "" { policy = "read" }', 'service "web" { policy = "read" }'
@@ -126,7 +126,7 @@ async def test_long_list_of_policies_lets_other_tasks_run(world: World, monkeypa
     monkeypatch.setattr(TimeSlicer, "should_pause", True)
     world.policy("web")
     other = asyncio.create_task(asyncio.sleep(0))
-    await world.router.route_all(10 * [world.view.routing.get("web")], Caller())
+    await world.router.route_all(10 * [world.view.routing.get("web")], UNRESTRICTED)
     assert other.done()
 
 

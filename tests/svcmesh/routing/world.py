@@ -19,9 +19,9 @@ from svcmesh.catalog.replica.changes import NodeBound, OwnNode, RecordChanged
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.wan.topology import DcPlace
 from svcmesh.routing.remote import RemoteTargets
-from svcmesh.routing.router import Caller, Router
+from svcmesh.routing.router import UNRESTRICTED, Router
 from tests import virtual
-from tests.builders import new_catalog_directory, new_remote_names
+from tests.builders import new_catalog_directory, new_remote_names, reconfigure_directory
 from tests.svcmesh.dns.test_remote import RemoteDatacenter
 from tests.svcmesh.routing.fakes import set_policy
 
@@ -52,7 +52,7 @@ class World:
         return [DcPlace(name, ()) for name in self.datacenters]
 
     def reconfigure(self, config: DnsConfig | None = None, **settings: Any) -> None:
-        self.directory.reconfigure(**{"only_passing": False, **settings})
+        reconfigure_directory(self.directory, **{"only_passing": False, **settings})
         self.responder = Responder(self.directory, config or DnsConfig(), DnsCounters(), Random(1))
 
     def put(self, node: int, body: Body) -> None:
@@ -105,7 +105,7 @@ class World:
     async def step(self, name: str = "web") -> str:
         policy = self.view.routing.get(name)
         assert policy is not None
-        return (await self.router.route(policy, Caller())).decision.step
+        return (await self.router.route(policy, UNRESTRICTED)).decision.step
 
 
 def in_world(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
