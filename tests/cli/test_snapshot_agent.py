@@ -11,6 +11,7 @@ from cli.commands.snapshot import agent as snapshot_agent
 from cli.commands.snapshot.backup_directory import BackupDirectory
 from svcmesh.lib.loop.tasks import cancel_and_wait
 from svcmesh.net.api_connection import ApiConnection
+from tests.cli.conftest import Run, StubApi
 from tests.cli.test_backup_directory import back_up, files, write_snapshot
 from tests.patience import DEADLINE_S, until
 
@@ -98,3 +99,16 @@ async def test_backup_is_discarded_if_the_snapshot_agent_stops_while_saving_it(
     await asyncio.get_running_loop().shutdown_default_executor()
     assert files(tmp_path) == {previous}
     assert directory.last_backup().file == previous
+
+
+def test_lock_key_loses_one_leading_slash(
+    run: Run, api: StubApi, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    keys = []
+
+    async def record(_job, key, *_):
+        keys.append(key)
+
+    monkeypatch.setattr(snapshot_agent, "_run", record)
+    run("snapshot", "agent", f"-local-path={tmp_path}", "-lock-key=/backups/lock")
+    assert keys == ["backups/lock"]
