@@ -26,6 +26,7 @@ from svcmesh.catalog.replica.errors import CatalogFullError
 from svcmesh.catalog.replica.external.journal_format import Replay, Transaction
 from svcmesh.catalog.replica.replica import Replica
 from svcmesh.errors import StorageError
+from svcmesh.lib.lineage import are_unrelated
 from svcmesh.lib.loop.gc_tuning import GcDisabled, freezing_new_objects
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.lib.loop.threads import in_thread
@@ -119,7 +120,7 @@ class ExternalStorage:
         is_foreign = False
         if cluster_ids and not self.is_verified:
             self._set_held_aside(cluster_ids)
-            self.is_verified, is_foreign = True, set(cluster_ids).isdisjoint(self.file.cluster_ids)
+            self.is_verified, is_foreign = True, are_unrelated(cluster_ids, self.file.cluster_ids)
         self._replica.withhold_external(has_servers and not self.is_verified)
         if is_foreign:
             self._set_records_aside(found=cluster_ids[0])
@@ -130,7 +131,7 @@ class ExternalStorage:
 
     def _set_held_aside(self, cluster_ids: tuple[str, ...]) -> None:
         for path, held in [*self._recovery.held.items()]:
-            if (saved_in := held.content.cluster_ids) and set(cluster_ids).isdisjoint(saved_in):
+            if are_unrelated(cluster_ids, saved_in := held.content.cluster_ids):
                 del self._recovery.held[path]
                 self.set_aside.add_held(path, saved_in=saved_in[0], found=cluster_ids[0])
 

@@ -16,6 +16,7 @@ from gossip.types import Address
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.cluster.lan.servers import ServerLiveness, known_server
 from svcmesh.cluster.lan.tags import StoreTag, is_wan_member
+from svcmesh.lib.lineage import are_unrelated
 from svcmesh.lib.loop.bounded_dict import BoundedDict, RepeatSuppressor
 from svcmesh.lib.loop.timer import DeadlineTimer
 
@@ -128,7 +129,7 @@ class ClusterGuard:
 
     def _refusal(self, offered: _Servers, own_ids: Sequence[str]) -> str | None:
         offered_ids = _cluster_ids(offered)
-        if self._is_dev or not (own_ids and offered_ids and set(own_ids).isdisjoint(offered_ids)):
+        if self._is_dev or not are_unrelated(own_ids, offered_ids):
             return None
         refused, own, now = offered_ids[0], own_ids[0], self._loop.time()
         address = next(at for at, tag in offered.items() if refused in tag.lineage)
@@ -155,7 +156,7 @@ class ClusterGuard:
             catalog.keep_saved_records()
         if cluster_ids and not self._has_found_cluster:
             self._has_found_cluster = True
-            if catalog.cluster_ids and set(cluster_ids).isdisjoint(catalog.cluster_ids):
+            if are_unrelated(cluster_ids, catalog.cluster_ids):
                 self._on_moved()
         for cluster_id in cluster_ids:
             self._refusals.pop(cluster_id, None)
