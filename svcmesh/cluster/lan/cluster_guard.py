@@ -2,18 +2,22 @@
 
 Two clusters are *related* if they have the same ID, or if one was recovered from the other. A pool
 without a live server that has an ID merges with any other, so that clusters can form and lost
-servers can be replaced. This module also reports the agent's cluster to the catalog, which must not
-share the external records that it saved in an unrelated one (`catalog/external/storage.py`).
+servers can be replaced, but an agent that remembers a cluster first looks for that one.
+
+This module also reports the agent's cluster to the catalog, which must not share the external
+records that it saved in an unrelated one (`catalog/external/storage.py`).
 """
 
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from math import inf
 from typing import Final
 
 from gossip.serf.events import Member
 from gossip.types import Address
 from svcmesh.catalog.catalog import Catalog
+from svcmesh.cluster.lan.joining import SEARCH_S, STILL_SEARCHING
 from svcmesh.cluster.lan.servers import ServerLiveness, known_server
 from svcmesh.cluster.lan.tags import StoreTag, is_wan_member
 from svcmesh.lib.lineage import are_unrelated
@@ -62,8 +66,10 @@ class ClusterGuard:
         """
         self._joining_timer = DeadlineTimer(self._end_joining)
         self._has_found_cluster = False
-        self._refusals: BoundedDict[str, tuple[str, float]] = BoundedDict(REFUSALS_MAX)
-        """The description and time of the last refusal, by cluster ID."""
+        self._may_move_at = inf
+        """When an agent without servers stops preferring the cluster that it remembers."""
+        self._refusals: BoundedDict[str, tuple[str, float, Address]] = BoundedDict(REFUSALS_MAX)
+        """The description, time and refused server of the last refusal, by cluster ID."""
         self._log_limit = RepeatSuppressor(REPORT_S)
         self._report_timer = DeadlineTimer(self._report)
 
@@ -74,7 +80,7 @@ class ClusterGuard:
     def warnings(self) -> dict[str, str]:
         """Return the recent refusals, for `svcmesh doctor`."""
         since = self._loop.time() - REPORT_S
-        texts = [text for text, at in self._refusals.values() if at > since]
+        texts = [text for text, at, _ in self._refusals.values() if at > since]
         return {"gossip": " ".join(texts)} if texts else {}
 
     def admit_pool(self, members: Sequence[Member], is_reconnect: bool) -> str | None:
@@ -87,12 +93,26 @@ class ClusterGuard:
         # Only a join, which an operator has configured, takes an agent to another cluster.
         if is_reconnect and (reason := self._refusal(offered, self._catalog.cluster_ids)):
             return reason
+        if are_unrelated(_cluster_ids(offered), self._catalog.cluster_ids) and self._is_searching():
+            return STILL_SEARCHING
         if offered:
             self._joining |= offered
             self._joining_timer.set(self._loop.time() + JOIN_S)
             # Gossip is still processing the member list.
             self._report_timer.set(self._loop.time())
         return None
+
+    def allow_move(self) -> None:
+        """Stop preferring the remembered cluster, because a join was requested explicitly."""
+        self._may_move_at = -inf
+
+    def _is_searching(self) -> bool:
+        """Start the time limit for finding the remembered cluster. Return whether it still runs."""
+        now = self._loop.time()
+        if self._may_move_at == inf:
+            self._may_move_at = now + SEARCH_S
+            logger.info("found an unrelated cluster: looking for the previous one first")
+        return now < self._may_move_at and not self._is_dev
 
     def admit_member(self, member: Member) -> str | None:
         """Return the reason to reject one member that gossip reports as alive, or None."""
@@ -139,7 +159,7 @@ class ClusterGuard:
             "addresses from retry_join. To move this host there instead, run svcmesh leave, empty "
             "its data_dir, and list only that cluster in retry_join."
         )
-        self._refusals[refused] = text, now
+        self._refusals[refused] = text, now, address
         if self._log_limit.is_due(refused, now=now):
             logger.error("%s", text)
         return f"the server at {address} is in cluster {refused}, which is unrelated to {own}"
@@ -158,8 +178,11 @@ class ClusterGuard:
             self._has_found_cluster = True
             if are_unrelated(cluster_ids, catalog.cluster_ids):
                 self._on_moved()
-        for cluster_id in cluster_ids:
-            self._refusals.pop(cluster_id, None)
+        if cluster_ids:
+            self._may_move_at = inf
+        for refused, (_, _, address) in [*self._refusals.items()]:
+            if refused in cluster_ids or address in servers:
+                del self._refusals[refused]
         catalog.note_cluster(cluster_ids, has_servers=bool(servers.keys() - {self._address}))
 
 

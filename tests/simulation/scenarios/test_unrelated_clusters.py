@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from svcmesh.catalog import admission
+from svcmesh.cluster.lan.joining import SEARCH_S
 from tests.simulation.clients import NXDOMAIN
 from tests.simulation.node import FAILED
 
@@ -203,7 +204,8 @@ def test_moved_client_sets_its_records_aside_until_an_operator_deletes_them(clus
     s1, c1, s7, c7 = two_clusters(cluster, staging="s7 c7")
     move(cluster, [c7], [s7, c7], s1)
 
-    for _ in cluster.during(3, every_s=0.1):
+    cluster.advance(SEARCH_S - 1)
+    for _ in cluster.during(5, every_s=0.1):
         assert c7.dns("only-1.service") != NXDOMAIN
     assert_only_production(s1, c1, c7)
     [path] = set_aside(c7)
@@ -273,7 +275,7 @@ def test_journal_in_any_condition_is_kept_from_the_other_cluster(cluster, fault)
 
     for _ in range(2):
         c7.start()
-        cluster.advance(10)
+        cluster.advance(SEARCH_S + 10)
         assert_only_production(s1, c1, c7)
         c7.kill()
         c7.disk_error = 0

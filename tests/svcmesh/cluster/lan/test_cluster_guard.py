@@ -1,0 +1,164 @@
+"""The decisions of `ClusterGuard`. `test_unrelated_clusters.py` has them in whole clusters.
+
+A server is written as `NUMBER:CLUSTER`, or `NUMBER:CLUSTER:FORMER`. This agent has the number 9.
+"""
+
+import asyncio
+from collections.abc import Callable
+from functools import wraps
+from unittest.mock import MagicMock
+
+import pytest
+
+from gossip.serf.events import Member, MemberStatus
+from gossip.types import Address, Incarnation, MemberName
+from svcmesh.cluster.lan.cluster_guard import JOIN_S, REPORT_S, ClusterGuard
+from svcmesh.cluster.lan.joining import SEARCH_S, STILL_SEARCHING
+from tests import virtual
+
+
+def virtual_time(test: Callable) -> Callable:
+    return wraps(test)(lambda **arguments: virtual.run(test(**arguments)))
+
+
+def servers(text: str) -> list[Member]:
+    """Parse servers. One that starts with "-" has failed, and one with "@" is in dc2."""
+    found = []
+    for word in text.split():
+        number, _, lineage = word.lstrip("-@").partition(":")
+        tags = {"role": "consul", "svcmesh": "1.5.0", "id": number, "store": f"1:{lineage}"}
+        tags["dc"] = "dc2" if word[0] == "@" else "dc1"
+        status = MemberStatus.FAILED if word[0] == "-" else MemberStatus.ALIVE
+        address = Address(f"10.0.0.{number}", 8301)
+        found.append(Member(MemberName(number), address, tags, status, Incarnation(1), bytes(6)))
+    return found
+
+
+class Agent:
+    def __init__(self, own: str = "", remembered: str = "", *, is_dev: bool = False) -> None:
+        self.catalog, self.on_moved = MagicMock(cluster_ids=tuple(remembered)), MagicMock()
+        self._servers = servers(own)
+        self.guard = ClusterGuard(
+            self.catalog,
+            lambda: self._servers,
+            address=Address("10.0.0.9", 8301),
+            datacenter="dc1",
+            is_dev=is_dev,
+            on_moved=self.on_moved,
+        )
+
+    def meet(self, offered: str, *, is_reconnect: bool = False) -> str:
+        reason = self.guard.admit_pool(servers(offered), is_reconnect)
+        return {None: "admit", STILL_SEARCHING: "wait"}.get(reason, "refuse")
+
+    def see(self, own: str) -> None:
+        self._servers = servers(own)
+        for server in self._servers:
+            self.guard.note_server(server)
+
+
+@virtual_time
+@pytest.mark.parametrize(
+    ("own", "remembered", "offered", "join", "redial"),
+    [
+        ("1:a", "a", "2:a", "admit", "admit"),
+        ("1:a", "a", "2:b", "refuse", "refuse"),
+        ("1:a", "a", "2:b:a", "admit", "admit"),
+        ("1:b:a", "b", "2:a", "admit", "admit"),
+        ("1:a", "a", "2: -3:b @4:b 9:b", "admit", "admit"),
+        ("1:a", "a", "1:b", "admit", "admit"),
+        ("1:a 2:a", "a", "1:b", "refuse", "refuse"),
+        ("", "", "2:b", "admit", "admit"),
+        ("", "a", "", "admit", "admit"),
+        ("", "a", "2:a", "admit", "admit"),
+        ("", "a", "2:b:a", "admit", "admit"),
+        ("", "a", "2:b", "wait", "refuse"),
+        ("-1:a 3:", "a", "2:b", "wait", "refuse"),
+    ],
+)
+async def test_pool(own: str, remembered: str, offered: str, join: str, redial: str) -> None:
+    agent = Agent(own, remembered)
+    assert (agent.meet(offered), bool(agent.guard.warnings())) == (join, join == "refuse")
+    assert Agent(own, remembered).meet(offered, is_reconnect=True) == redial
+    assert Agent(own, remembered, is_dev=True).meet(offered) == "admit"
+
+
+@virtual_time
+@pytest.mark.parametrize(
+    ("own", "offered", "is_admitted"),
+    [("1:a", "2:a", True), ("1:a", "2:b", False), ("1:a", "1:b", True), ("-1:a", "2:b", True)],
+)
+async def test_member(own: str, offered: str, is_admitted: bool) -> None:
+    assert (Agent(own).guard.admit_member(*servers(offered)) is None) is is_admitted
+
+
+@virtual_time
+async def test_each_search_for_the_remembered_cluster_begins_when_another_is_found() -> None:
+    agent = Agent(remembered="a")
+    for _ in range(2):
+        await asyncio.sleep(10 * SEARCH_S)
+        assert agent.meet("2:b") == "wait"
+        await asyncio.sleep(SEARCH_S - 0.1)
+        assert agent.meet("2:b") == "wait"
+        await asyncio.sleep(0.2)
+        assert agent.meet("2:b") == "admit"
+        agent.see("1:a")
+        agent.see("-1:a")
+
+
+@virtual_time
+async def test_explicit_join_does_not_wait_for_the_remembered_cluster() -> None:
+    agent = Agent(remembered="a")
+    agent.guard.allow_move()
+    assert agent.meet("2:b") == "admit"
+
+
+@virtual_time
+async def test_admitted_pool_keeps_others_out_until_gossip_should_have_listed_it() -> None:
+    agent = Agent()
+    assert [agent.meet("1:a"), agent.meet("2:b")] == ["admit", "refuse"]
+    await asyncio.sleep(JOIN_S + 1)
+    assert agent.meet("2:b") == "admit"
+
+
+@virtual_time
+@pytest.mark.parametrize(
+    ("own", "wait_s", "is_reported"),
+    [
+        ("1:a", REPORT_S - 1, True),
+        ("1:a", REPORT_S + 1, False),
+        ("3:b", 0, False),
+        ("1:a 2:", 0, False),
+    ],
+)
+async def test_refusal_is_reported_until_it_is_outdated(
+    own: str, wait_s: float, is_reported: bool
+) -> None:
+    agent = Agent("1:a")
+    agent.meet("2:b")
+    agent.see(own)
+    await asyncio.sleep(wait_s)
+    assert bool(agent.guard.warnings()) is is_reported
+
+
+@virtual_time
+@pytest.mark.parametrize(
+    ("own", "cluster_ids", "has_moved", "keeps_records"),
+    [
+        ("1:a", "a", False, False),
+        ("1:b:a", "ba", False, False),
+        ("1:b", "b", True, False),
+        ("9:b", "b", True, True),
+        ("9: 1:b", "b", True, False),
+        ("9: 1:", "", False, True),
+        ("9:", "", False, False),
+    ],
+)
+async def test_report_to_the_catalog(
+    own: str, cluster_ids: str, has_moved: bool, keeps_records: bool
+) -> None:
+    agent = Agent(remembered="a")
+    agent.see(own)
+    agent.catalog.note_cluster.assert_called_with(tuple(cluster_ids), has_servers="1:" in own)
+    assert agent.on_moved.call_count == has_moved
+    assert agent.catalog.keep_saved_records.called is keeps_records
