@@ -11,6 +11,7 @@ from gossip.swim.effects import (
     IoRequest,
     MessageDropped,
     NameConflict,
+    PingedWhileAlone,
     PushPullFinished,
     StallNoticed,
     SuspicionConfirmed,
@@ -77,6 +78,15 @@ class PeerFound:
 
     peer: Peer
     lost_s: float
+
+
+@dataclass(frozen=True, slots=True)
+class PeerReplaced:
+    """A reconnect found a host with a new identity, in another pool, in place of a failed peer."""
+
+    member: Member
+    known: tuple[MemberName, ...]
+    """The live members of that pool which belong to the local one too."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,6 +196,8 @@ MemberEvent = MemberJoined | MemberUpdated | MemberFailed | MemberLeft | MemberR
 Event = (
     MemberEvent
     | PeerFound
+    | PeerReplaced
+    | PingedWhileAlone
     | UserPayloadReceived
     | UserEventReceived
     | QueryReceived

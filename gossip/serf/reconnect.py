@@ -4,8 +4,9 @@
 """
 
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 
-from gossip.serf.events import Effect, Member, MemberStatus, PeerFound
+from gossip.serf.events import Effect, Member, MemberStatus, PeerFound, PeerReplaced
 from gossip.serf.failed_peers import SWEEP_AFTER_S, FailedPeer
 from gossip.serf.members import Members, as_member
 from gossip.swim.boundary import ANOTHER_POOL
@@ -35,6 +36,8 @@ class Reconnector:
         self._next = Deadline()
         self._pending: dict[int, FailedPeer] = {}
         """The peer of each pending reconnect, by stream ID."""
+        self._replacements: dict[MemberName, PeerReplaced] = {}
+        """The new host in place of a failed peer that a pending reconnect has found, if any."""
 
     def start(self, *, now: float) -> None:
         """Schedule the first attempt, immediately if peers were restored after a restart."""
@@ -62,7 +65,11 @@ class Reconnector:
         peer = self._pending.pop(finished.stream_id, None)
         if peer is None:
             return
-        if finished.error == ANOTHER_POOL or (finished.error is None and self._is_replaced(peer)):
+        is_foreign = finished.error == ANOTHER_POOL
+        if (replacement := self._replacements.pop(peer.name, None)) and is_foreign:
+            # That host may only have a new disk, and bring its pool back, so keep trying.
+            self._emit(replacement)
+        elif is_foreign or (finished.error is None and self._is_replaced(peer)):
             self._members.lost.forget(peer.name)
         elif finished.error is None:
             self._emit(PeerFound(Peer(peer.name, peer.address), now - peer.lost_at))
@@ -85,22 +92,25 @@ class Reconnector:
             now=now,
         )
         if peer is not None:
-            stream_id = self._dial(peer.address, self._is_same_pool, now)
+            stream_id = self._dial(peer.address, partial(self._is_same_pool, peer), now)
             if stream_id is not None:
                 self._pending[stream_id] = peer
         self._deadlines.arm(self._next, now + pause_s, self._dial_next)
 
-    def _is_same_pool(self, nodes: Sequence[PushPullNode]) -> bool:
+    def _is_same_pool(self, peer: FailedPeer, nodes: Sequence[PushPullNode]) -> bool:
         """Return True if a peer's member list has a live member that the local one knows.
 
         Names and IP addresses get reassigned, so the responding peer may belong to an unrelated
         pool. The member's identity must therefore match too, unless it was never known.
         """
-        return any(
-            self._is_known(as_member(node))
-            for node in nodes
-            if MemberState(node.state) in (MemberState.ALIVE, MemberState.SUSPECT)
-        )
+        present = MemberState.ALIVE, MemberState.SUSPECT
+        live = [as_member(node) for node in nodes if node.state in present]
+        known = tuple(found.name for found in live if self._is_known(found))
+        for found in live:
+            lost = self._members.lost.get(found.name)
+            if lost is not None and lost.address == found.address and not self._is_known(found):
+                self._replacements[peer.name] = PeerReplaced(found, known)
+        return bool(known)
 
     def _is_known(self, found: Member) -> bool:
         members = self._members

@@ -91,6 +91,13 @@ class SuspicionEnded:
 
 
 @dataclass(frozen=True, slots=True)
+class PingedWhileAlone:
+    """A member that knows no other was probed, so the pool of `address` still lists its name."""
+
+    address: Address
+
+
+@dataclass(frozen=True, slots=True)
 class NameConflict:
     """Two addresses claim one name; the first holder keeps it (gossip protocol, 8.4 step 5)."""
 

@@ -8,6 +8,7 @@ from gossip.swim.effects import (
     IoRequest,
     MessageDropped,
     NameConflict,
+    PingedWhileAlone,
     PushPullFinished,
     StallNoticed,
     SuspicionConfirmed,
@@ -54,6 +55,7 @@ SwimEffect = (
     | PushPullFinished
     | MessageDropped
     | NameConflict
+    | PingedWhileAlone
     | StallNoticed
     | SuspicionConfirmed
     | SuspicionEnded
