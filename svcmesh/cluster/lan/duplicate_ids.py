@@ -130,7 +130,7 @@ class DuplicateIds:
         """Handle a gossip payload that starts with `PREFIX`."""
         try:
             notice = msgspec.json.decode(event.payload.removeprefix(PREFIX), type=_Notice)
-            sender = _validated(notice.sender)
+            sender = validated(notice.sender)
         except (ValueError, RecursionError) as error:
             logger.debug("invalid duplicate node ID notice from %s: %s", event.source, error)
             return
@@ -247,10 +247,10 @@ def _pack(notice: _Notice) -> bytes:
 
 
 def _unpack_identity(raw: bytes) -> Identity:
-    return _validated(msgspec.json.decode(raw, type=Identity))
+    return validated(msgspec.json.decode(raw, type=Identity))
 
 
-def _validated(identity: Identity) -> Identity:
+def validated(identity: Identity) -> Identity:
     """Return `identity`. Raise ValueError unless its address is an IP address and a port."""
     host, port = identity.address
     if "%" in str(ip_address(host)) or not 0 < port <= PORT_MAX:
