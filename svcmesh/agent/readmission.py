@@ -44,9 +44,9 @@ OUTSIDE: Final = (
     "there, or svcmesh force-leave {0.name} here if the host has moved"
 )
 DECLINED: Final = (
-    "the cluster of {0.name} at {0.address} lists this host with an earlier node ID, but this "
-    "agent stays outside because {1}. To return, stop it, empty its data_dir, and start it. "
-    "Otherwise, run svcmesh force-leave {2} there"
+    "the cluster of {0.address} lists this host with an earlier node ID, but this agent stays "
+    "outside because {1}. To return, stop it, empty its data_dir, and start it. Otherwise, run "
+    "svcmesh force-leave {2} there"
 )
 
 

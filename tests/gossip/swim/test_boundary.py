@@ -2,8 +2,9 @@
 
 import pytest
 
+from gossip.serf.events import PeerReplaced
 from gossip.swim.boundary import ANOTHER_POOL, IGNORE_S
-from gossip.swim.effects import OpenPushPull
+from gossip.swim.effects import OpenPushPull, PingedWhileAlone
 from gossip.wire.messages import Ack, Alive, ErrorReply, PushPull
 from gossip.wire.serf_values import encode_tags
 from tests.gossip.machines import (
@@ -98,3 +99,24 @@ def test_redial_requires_the_identity_of_the_failed_member(bench, identity, is_p
     reply = PushPull(True, (host(2, identity, 5),))
     effects = bench.machine.handle_push_pull_reply(pull.stream_id, reply, now=bench.now)
     assert bool(of_type(OpenPushPull, effects)) is is_pushed
+
+
+@pytest.mark.parametrize(
+    ("found", "is_replaced"),
+    [(host(2, "another", 5), True), (host(2, "another", 5)._replace(port=1), False)],
+)
+def test_only_a_new_host_with_the_same_name_and_address_is_redialed_again(
+    bench, found, is_replaced
+):
+    bench.receive(dead(name(2), 1, "x"))
+    pull = next(one for one in of_type(OpenPushPull, bench.run_for(60)) if one.state.join)
+    reply = PushPull(True, (found,))
+    effects = bench.machine.handle_push_pull_reply(pull.stream_id, reply, now=bench.now)
+    assert [one.member.name for one in of_type(PeerReplaced, effects)] == [name(2)] * is_replaced
+    assert bool(bench.machine.failed_peers()) is is_replaced
+
+
+def test_only_a_member_without_peers_reports_a_probe(bench):
+    assert not of_type(PingedWhileAlone, bench.receive(ping(1), source=address(1)))
+    effects = Bench().receive(ping(1), source=address(1))
+    assert of_type(PingedWhileAlone, effects) == [PingedWhileAlone(address(1))]
