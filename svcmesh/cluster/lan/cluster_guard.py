@@ -103,7 +103,7 @@ class ClusterGuard:
         return None
 
     def allow_move(self) -> None:
-        """Stop preferring the remembered cluster, because a join was requested explicitly."""
+        """Stop preferring the remembered cluster, until the agent has been in one again."""
         self._may_move_at = -inf
 
     def _is_searching(self) -> bool:
