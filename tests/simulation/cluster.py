@@ -75,7 +75,7 @@ class Cluster:
             nodes.append(Node(name, datacenter, ip, self.directory / name, {"server": is_server}))
         self.nodes += nodes
         for node in nodes:
-            self._set_join_addresses(node)
+            self.set_join_addresses(node)
             if node.is_server:
                 servers = self.servers(node.datacenter)
                 node.settings["bootstrap_expect"] = servers[0].settings.get(
@@ -106,7 +106,7 @@ class Cluster:
             running[0].put(f"agent/force-leave/{node.node_name}")
         node.power_off()
         for other in self.nodes:
-            self._set_join_addresses(other)
+            self.set_join_addresses(other)
 
     def replace(self, node, name, **settings):
         """Start the host `name`, retire `node` once it has joined, and return the new host."""
@@ -116,7 +116,7 @@ class Cluster:
         self.retire(node)
         return new
 
-    def _set_join_addresses(self, node):
+    def set_join_addresses(self, node):
         servers = self.servers(node.datacenter)
         node.settings["retry_join"] = _host_names(servers or self.agents(node.datacenter))
         if node.is_server:

@@ -8,6 +8,7 @@ A schedule is a line of steps, such as `cluster s1 c1; write key c1 a 1; kill s1
     runner        Parses a schedule
     steps         Runs each step
     soak          Schedules of many days, and their additional steps
+    returns       The steps for hosts without join addresses, or from another cluster
     state         What has happened so far, and which results that permits
     observer      Applies the next three while time passes
     workload      Clients that run in the background
