@@ -87,8 +87,8 @@ class Monitoring:
 
 
 def _is_outage(name, labels, starting):
-    # New instances that have not passed yet are an outage: docs/monitoring.md
+    # After a service has answered once, its starting instances are an outage: docs/monitoring.md
     if name == "consul_service_outage":
-        return not any(f'service="{service}"' in labels for service in starting)
+        return not any(re.search(f'service="{one}(-sidecar-proxy)?"', labels) for one in starting)
     is_about_services = re.search(r'subject="(service|routing)"', labels)
     return 'severity="outage"' in labels and not (starting and is_about_services)

@@ -16,6 +16,8 @@ DRAIN_S = 5
 """Both as in docs/rolling-deployments.md"""
 PROPAGATION_S = 1.0
 """How long a change may take to reach the other agents."""
+MESH_SERVICES = ("web", "db")
+"""These have a sidecar, which runs whenever its instance does."""
 RECONNECT_S = 5.0
 """How long a server that has started may take to reach the other datacenters."""
 
@@ -53,7 +55,8 @@ class Site:
         self.policies = {}
         """Each service's routing policies so far: when each was set, and the tags it selects."""
         self.starting_until = {}
-        """Until when each service's first instance was starting. Infinite while it is."""
+        """Until when each service was starting again from zero. Infinite while it is."""
+        self._started = set()
         self._wan_gaps = []
         """The start and end of each restart of the only server of a datacenter."""
         self.downtime_s = Counter()
@@ -118,7 +121,10 @@ class Site:
             for one in instances
             if all(other.serves_since == inf for other in self.find(one.service, tag=one.tag))
             or one.node.datacenter != "dc1"
+            # The very first start is no outage: docs/monitoring.md#what-counts-as-an-outage
+            if one.service in self._started
         ]
+        self._started.update(one.service for one in instances)
         self.starting_until |= dict.fromkeys(services, inf)
         yield
         self.cluster.advance(PROPAGATION_S)
@@ -128,6 +134,8 @@ class Site:
         check = {"TCP": f"127.0.0.1:{one.port}", "Interval": f"{CHECK_INTERVAL_S}s"}
         tags = [one.tag] if one.tag else []
         body = {"ID": one.id, "Name": one.service, "Port": one.port, "Tags": tags, "Check": check}
+        if one.service in MESH_SERVICES:
+            body["Connect"] = {"SidecarService": {"Checks": [check, {"AliasService": one.id}]}}
         one.node.put("agent/service/register", body)
         if one not in self.instances:
             self.instances.append(one)
@@ -140,9 +148,14 @@ class Site:
 
     def wait_until_passing(self, *instances):
         for one in instances:
-            path = f"agent/health/service/id/{one.id}"
-            self.cluster.wait_until(lambda: one.node.http("GET", path).status == 200)  # noqa: B023
+            self._wait_until_passing(one.node, one.id)
             one.serves_since = scheduler.now
+            if one.service in MESH_SERVICES:
+                self._wait_until_passing(one.node, f"{one.id}-sidecar-proxy")
+
+    def _wait_until_passing(self, node, service_id):
+        path = f"agent/health/service/id/{service_id}"
+        self.cluster.wait_until(lambda: node.http("GET", path).status == 200)
 
     def stop(self, *instances):
         """Deregister instances, and stop their processes after the drain time."""
