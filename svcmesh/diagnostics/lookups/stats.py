@@ -73,7 +73,7 @@ class LookupStats:
         servers: Callable[[], Sequence[Address]],
         act_as_agent: Callable[[], None],
         is_paused: Callable[[], bool],
-        dns_authorizer: Callable[[], Authorizer | None] = lambda: None,
+        dns_authorizer: Callable[[], Authorizer | None],
         rng: Random,
         wall_clock: Callable[[], float] = time.time,
     ) -> None:
