@@ -1,7 +1,7 @@
 """Events that the gossip library delivers to the application."""
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import NamedTuple
 
@@ -63,6 +63,8 @@ class MemberFailed:
 @dataclass(frozen=True, slots=True)
 class MemberLeft:
     member: Member
+    is_graceful: bool = field(default=True, compare=False)
+    """False if the member was declared dead and forced to leave, in either order."""
 
 
 @dataclass(frozen=True, slots=True)

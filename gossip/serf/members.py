@@ -216,7 +216,7 @@ class Members:
         if has_left and record.member.status in (MemberStatus.LEAVING, MemberStatus.ALIVE):
             record.member = self._member_of(node, MemberStatus.LEFT)
             self._left[node.name] = record
-            self._emit(MemberLeft(record.member))
+            self._emit(MemberLeft(record.member, is_graceful=node.state == MemberState.LEFT))
         elif record.member.status == MemberStatus.ALIVE:
             record.member = self._member_of(node, MemberStatus.FAILED)
             self._failed[node.name] = record
@@ -264,7 +264,7 @@ class Members:
                 # Differs from Serf: the tombstone timeout starts now rather than at the failure.
                 record.gone_at = now
                 self._left[intent.node] = record
-                self._emit(MemberLeft(record.member))
+                self._emit(MemberLeft(record.member, is_graceful=False))
             case MemberStatus.NONE:
                 return False
             case MemberStatus.LEAVING | MemberStatus.LEFT:

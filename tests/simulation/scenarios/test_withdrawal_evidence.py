@@ -190,3 +190,14 @@ def test_reason_is_passed_on_when_all_agents_that_saw_it_are_replaced(cluster):
         cluster.retire(servers.pop(0))
         cluster.advance(60)
         assert withdrawn(servers[0]) == ["web"]
+
+
+@slow
+@pytest.mark.parametrize("option", ["", "prune"])
+def test_force_leave_before_the_failure_is_detected_is_an_outage(cluster, option):
+    s1, c1, _ = cluster.start("s1 c1 c2")
+    act(cluster, s1, c1, "register a")
+    c1.power_off()
+    s1.put(f"agent/force-leave/c1?{option}")
+    keep_asking(cluster, s1, 30)
+    assert_state(s1, True)
