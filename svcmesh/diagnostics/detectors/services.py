@@ -259,7 +259,7 @@ class CatalogProblems:
 
     def _is_lost_with_node(self, row: ServiceRow) -> bool:
         checks = self._node_checks.get(row.node, ())
-        return any(map(is_serf_check, checks)) and not self._has_own_problem(row)
+        return any(map(is_serf_check, checks)) and row not in self._instance_checks
 
     def _excluding_checks(self, row: ServiceRow) -> Sequence[CheckRow]:
         """Return the checks that exclude an instance from DNS, constantly or intermittently."""

@@ -160,6 +160,17 @@ def test_outage_is_not_blamed_on_failed_hosts_if_a_check_failed_too(hosts):
     assert hosts.headline() == "mail is down"
 
 
+def test_outage_is_blamed_on_the_failed_host_even_if_a_check_was_flapping(hosts):
+    hosts.add("c1", "db")
+    old = None
+    for status in ["passing", "critical"] * 3 + ["passing"]:
+        hosts.put(OwnNode(NodeId("c1")), new := check(status, "db", service_id="db"), old)
+        old = new
+    assert hosts.headline() == "db is flapping"
+    hosts.fail("c1")
+    assert hosts.headline() == "c1 does not answer, taking down db"
+
+
 def test_problem_with_more_instances_precedes_a_newer_one(hosts):
     hosts.add("c1 c2", "mail")
     for name, service in ("a1", "web"), ("a2", "web"), ("c1", "mail"):

@@ -85,6 +85,17 @@ def test_passing_service_blamed_by_several_others_is_reported() -> None:
             [service("db", at=9), *(service(f"s{number}") for number in range(5))],
             "db is down; 5 other services are down too",
         ),
+        (
+            [service("db", severity=Severity.WITHDRAWN)],
+            "db is in maintenance, but is still looked up",
+        ),
+        (
+            [
+                *(replace(node(name, name[:2]), is_host_up=False) for name in ("db1", "old")),
+                service("web", DB),
+            ],
+            "db1 does not answer, taking down web",
+        ),
         ([node("n2", "db")], "n2 does not answer"),
         (
             [node("n2", "db"), service("db", Ref(Subject.NODE, "n2"))],
