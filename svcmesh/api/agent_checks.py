@@ -7,6 +7,7 @@ from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.api.common import selectors
 from svcmesh.api.common.agent_permissions import require_check_write, with_token
 from svcmesh.api.common.authorization import result_filter_of
+from svcmesh.api.common.confirmation import confirmed_response
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import all_of, row_filter
 from svcmesh.api.common.permissions import AGENT_READ, CATALOG
@@ -102,7 +103,7 @@ async def register(call: Call) -> Response:
         await call.components.local.register_check(definition)
     except UnknownServiceError as error:
         raise ApiError(404, f'ServiceID "{error.service_id}" does not exist') from error
-    return empty_response()
+    return await confirmed_response(call)
 
 
 async def deregister(call: Call) -> Response:
@@ -112,7 +113,7 @@ async def deregister(call: Call) -> Response:
     require_check_write(call, call.rest)
     call.request.must_finish = True
     await call.components.local.deregister_check(call.rest)
-    return empty_response()
+    return await confirmed_response(call)
 
 
 async def update(call: Call) -> Response:
@@ -156,5 +157,6 @@ async def _report(call: Call, status: HealthStatus, output: str) -> Response:
         text = f'Unknown check ID "{check_id}". CheckID "{check_id}" does not have associated TTL'
         raise ApiError(404, text)
     call.request.must_finish = True
+    is_change = local.running.table[check_id].status is not status
     await local.report(check_id, status, output)
-    return empty_response()
+    return await confirmed_response(call) if is_change else empty_response()

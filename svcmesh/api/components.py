@@ -10,6 +10,7 @@ from svcmesh.acl.reports import DenialReports
 from svcmesh.acl.resolver import AclResolver
 from svcmesh.api.extensions import SnapshotConverter, Upstream
 from svcmesh.catalog.catalog import Catalog
+from svcmesh.catalog.confirmation.waiting import WriteConfirmation
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.view.change_log import ChangeLog
 from svcmesh.catalog.view.coordinates import NodeCoordinates
@@ -92,6 +93,7 @@ class AgentComponents(Protocol):
     """This node's UUID, in lowercase."""
     lan: LanPool
     catalog: Catalog
+    confirmation: WriteConfirmation
     readiness: Readiness
     """Tracks whether the catalog is in sync. Until it is, catalog reads wait or fail."""
     view: CatalogView

@@ -11,6 +11,7 @@ from urllib.parse import urlencode
 from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.denials import strict
 from svcmesh.api.common.authorization import authorizer_of, result_filter_of
+from svcmesh.api.common.confirmation import marked, sync_after_acquisition
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.kv_cache import KvResponseCache
 from svcmesh.api.common.parameters import read_options, wait_options
@@ -312,7 +313,9 @@ async def _put(call: Call) -> Response:
     command_for = _write_command(call)
     flags = uint_param(call, "flags") or 0
     command = command_for(key, await call.request.read(), flags)
-    return await json_response(call, await call.components.store.service.write(command))
+    result = await call.components.store.service.write(command)
+    is_synced = not (result and "acquire" in call.params) or await sync_after_acquisition(call)
+    return marked(await json_response(call, result), is_confirmed=is_synced)
 
 
 async def delete(call: Call) -> Response:

@@ -182,6 +182,9 @@ async def _session(call: Call, fields: JsonFields) -> Session:
     node = session.node if found is None else found.name
     require(call, Resource.SESSION, AccessLevel.WRITE, node)
     _check_health(found, session)
+    # The leader would invalidate the session if it had an older, critical status.
+    node_id = None if found is None else found.node_id
+    await call.components.confirmation.confirm(node_id, insists=True)
     return session
 
 

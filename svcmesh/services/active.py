@@ -29,6 +29,7 @@ from svcmesh.services.checks.table import (
     ServiceExpired,
 )
 from svcmesh.services.crashes import KEEP_S, CrashReports
+from svcmesh.services.create_indexes import CreateIndexes
 from svcmesh.services.damage import damage_failures
 from svcmesh.services.definitions.checks import CheckDefinition, Maintenance
 from svcmesh.services.definitions.services import ServiceDefinition, with_default_locality
@@ -50,6 +51,7 @@ class ActiveServices:
     def __init__(
         self,
         catalog: Catalog,
+        create_indexes: CreateIndexes,
         checks: CheckConfig,
         *,
         node_name: str,
@@ -70,6 +72,7 @@ class ActiveServices:
         """
         self._catalog, self._on_checked, self._on_expired = catalog, on_checked, on_expired
         self._on_maintenance, self._locality = on_maintenance, locality
+        self._create_indexes = create_indexes
         self._loop = asyncio.get_running_loop()
         self._services: dict[str, ServiceDefinition] = {}
         self.services: Final[Mapping[str, ServiceDefinition]] = self._services
@@ -200,6 +203,7 @@ class ActiveServices:
         if (service := self._services.pop(service_id, None)) is None:
             return
         self.configured_services.discard(service_id)
+        self._create_indexes.drop(service_id)
         with self._catalog.view.one_step():
             if failure:
                 self._crashes.publish(service.record, failure, is_crash=True)
@@ -239,6 +243,7 @@ class ActiveServices:
 
     def publish(self, record: ServiceRecord) -> None:
         """Publish a service. If it exceeds a catalog limit, add it to `failed` instead."""
+        record = replace(record, create_index=self._create_indexes.number(record.id))
         self._publisher.put(with_default_locality(record, self._locality))
 
     # -- checks -----------------------------------------------------------------------------

@@ -9,7 +9,7 @@ from typing import Any, Final
 from msgspec import Struct, convert
 from msgspec.structs import asdict, replace
 
-from svcmesh.catalog.records import HealthStatus
+from svcmesh.catalog.records import CreateIndex, HealthStatus
 from svcmesh.lib.disk.data_dir import DataDir, FileChanges, mark_damaged
 from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields
 from svcmesh.services.checks.maintenance import maintenance_check
@@ -31,10 +31,13 @@ CHECK_STATES: Final = "ttl-states"
 Release 0.1.0 chose the name and restores only TTL checks.
 """
 
+CREATIONS: Final = "creations"
+"""Separate from `SERVICES`, because services from configuration files have an entry too."""
+
 IS_SIDECAR: Final = "LocallyRegisteredAsSidecar"
 """The JSON key that marks a persisted service as a sidecar, as in Consul's agent files."""
 
-REGISTRATIONS: Final = tuple(f"{directory}/" for directory in (SERVICES, CHECKS, CHECK_STATES))
+REGISTRATIONS: Final = tuple(f"{name}/" for name in (SERVICES, CHECKS, CHECK_STATES, CREATIONS))
 """Path prefixes in the data directory that this module writes. They can hold thousands of files."""
 
 JsonObject = dict[str, Any]
@@ -61,6 +64,15 @@ class LastState(Struct, frozen=True):
         return bool(self.boot and self.expires_utc)
 
 
+class Creation(Struct, frozen=True):
+    """A service instance's `CreateIndex`."""
+
+    service_id: str
+    create_index: CreateIndex
+    is_unseen: bool
+    """Whether the number was chosen without knowing the instances on other agents."""
+
+
 class PersistedState(Struct, frozen=True):
     """The services, checks and check results loaded from the data directory."""
 
@@ -80,6 +92,19 @@ def load_persisted(data_dir: DataDir) -> PersistedState:
         checks = data_dir.load_all(CHECKS, _parse_check)  # Includes the substitutes.
     states = data_dir.load_all(CHECK_STATES, _parse_last_state)
     return PersistedState(services, checks, states, is_complete=not data_dir.losses)
+
+
+def load_creations(data_dir: DataDir) -> list[Creation]:
+    """Load the saved numbers. An instance whose entry is invalid gets a new one."""
+    return data_dir.load_all(
+        CREATIONS, lambda raw, _: convert(json.loads(raw), Creation), lambda _: {}
+    )
+
+
+def creation_plan(service_id: str, creation: Creation | None) -> FileChanges:
+    """Return the file changes that save an instance's number, or delete it for None."""
+    content = None if creation is None else asdict(creation)
+    return {f"{CREATIONS}/{_digest(service_id)}": _encoded(content)}
 
 
 def service_plan(service_id: str, definition: ServiceDefinition | None) -> FileChanges:

@@ -76,7 +76,7 @@ class LocalPublisher:
         try:
             self._catalog.put_own(record)
         except RecordTooLargeError as error:
-            if isinstance(record, CheckRecord) and (short := _shortened(record)) != record:
+            if (short := _shortened(record)) != record:
                 self._write(short)
             else:
                 self._waiting.pop(key, None)
@@ -106,7 +106,10 @@ def _key(record: LocalRecord) -> tuple[Kind, str]:
     return Kind.CHECK if isinstance(record, CheckRecord) else Kind.SERVICE, record.id
 
 
-def _shortened(check: CheckRecord) -> CheckRecord:
-    """Return a check without the copy of its service's tags, which can fill a record alone."""
-    notes, output = check.notes[:SHORT_CHARS], check.output[:SHORT_CHARS]
-    return replace(check, service_tags=(), notes=notes, output=output)
+def _shortened(record: LocalRecord) -> LocalRecord:
+    """Return a record without the parts that were added to its definition."""
+    if isinstance(record, ServiceRecord):
+        return replace(record, create_index=0)
+    # The copy of its service's tags can fill a check's record alone.
+    notes, output = record.notes[:SHORT_CHARS], record.output[:SHORT_CHARS]
+    return replace(record, service_tags=(), notes=notes, output=output)

@@ -10,13 +10,14 @@ from functools import partial
 from unittest.mock import patch
 
 from cli.main import main
-from svcmesh.catalog.external import confirmation
+from svcmesh.catalog.confirmation import link, waiting
 from svcmesh.raft.config import RaftConfig
 from svcmesh.store.server import consensus
 
 if __name__ == "__main__":
     with (
         patch.object(consensus, "RaftConfig", partial(RaftConfig, election_timeout_s=5.0)),
-        patch.object(confirmation, "CONFIRM_S", 5.0),
+        patch.object(link, "CONFIRM_S", 5.0),
+        patch.object(waiting, "CONFIRM_S", 5.0),
     ):
         sys.exit(main())

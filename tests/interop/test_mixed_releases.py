@@ -112,6 +112,39 @@ def test_old_and_new_agents_forward_to_each_other(tmp_path: Path, is_leader_old:
             assert "Traceback" not in agent.output()
 
 
+@pytest.mark.parametrize("is_server_old", [True, False])
+def test_old_and_new_agents_share_instances_and_a_new_one_is_the_youngest(
+    tmp_path: Path, is_server_old: bool
+) -> None:
+    old = earlier_release(PREVIOUS_RELEASE, tmp_path)
+    flags = ("-server", "-bootstrap-expect=1")
+    server = Svcmesh("s1", LEADER, tmp_path, *flags, tree=old if is_server_old else None)
+    join = (f"-retry-join={LEADER}", "-retry-interval=1s")
+    clients = [
+        Svcmesh("old", "127.0.48.2", tmp_path, *join, tree=old),
+        Svcmesh("new", "127.0.48.3", tmp_path, *join),
+    ]
+
+    def instances(agent: Svcmesh) -> dict[str, int]:
+        listed = agent.http("/v1/catalog/service/web?consistent")
+        return {one["Node"]: one["CreateIndex"] for one in listed}
+
+    with running(server, *clients):
+        for client in clients:
+            wait_until(lambda at=client: len(at.http("/v1/catalog/nodes")) == 3, what=client.output)
+            client.register(Name="web", Port=80)
+            external = {"Node": f"via-{client.name}", "Address": "192.0.2.1"}
+            client.http("/v1/catalog/register", method="PUT", body=external)
+            wait_until(lambda at=client: at.name in instances(server), what=server.output)
+            assert server.http(f"/v1/catalog/node/via-{client.name}")
+            client.http("/v1/catalog/deregister", method="PUT", body=external)
+        for client in clients:
+            wait_until(lambda at=client: len(instances(at)) == 2, what=client.output)
+        assert instances(clients[1]) == {"old": 1, "new": 2}
+        for agent in (server, *clients):
+            assert "Traceback" not in agent.output()
+
+
 def test_old_and_new_datacenters_write_to_each_other(tmp_path: Path) -> None:
     old = earlier_release(PREVIOUS_RELEASE, tmp_path)
 

@@ -155,7 +155,7 @@ class ReadService:
             # In a forwarded request, the same URL (`near=_agent`) refers to a different agent.
             is_cacheable = is_cacheable and call.origin is None
         if is_cacheable:
-            cache_key = query_key_of(call.request)
+            cache_key = _cache_key(call)
             if (cached := self._cache.get(cache_key)) is not None:
                 return cached.response
             if (in_flight := self._large_builds.find((cache_key, built_at_index))) is not None:
@@ -204,6 +204,14 @@ class ReadService:
         )
 
 
+def _cache_key(call: Call) -> QueryKey:
+    key = query_key_of(call.request)
+    if "consistent" not in call.params:
+        return key
+    # No URL has a space, so the HTTP server's fast path, which would skip the exchange, misses.
+    return f"{key[0]} stale={call.is_stale}", key[1], call.request.visibility
+
+
 async def _with_index(response: Response | Awaitable[Response], index: int) -> Response:
     shared = response if isinstance(response, Response) else await response
     return Response(shared.body, {**shared.headers, "X-Consul-Index": str(index)})
@@ -231,9 +239,7 @@ class _BlockingQuery(Waiter):
         topics: Topics,
         deadline_at: float,
     ) -> None:
-        super().__init__(
-            call.request, query_key_of(call.request), topics, options.index, deadline_at
-        )
+        super().__init__(call.request, _cache_key(call), topics, options.index, deadline_at)
         self._reads, self._call, self._endpoint, self._options = reads, call, endpoint, options
 
     def is_authorized(self) -> bool:

@@ -17,6 +17,7 @@ from svcmesh.api.common import blocking
 from svcmesh.api.common.acl_middleware import with_acl_check, without_acl_check
 from svcmesh.api.common.authorization import Permission, RequestAuth
 from svcmesh.api.common.blocking import ReadService
+from svcmesh.api.common.confirmation import with_consistent_mode
 from svcmesh.api.common.forwarding import DatacenterForwarder, DcForwarding, remote_datacenter
 from svcmesh.api.common.parameters import reject_tenancy
 from svcmesh.api.components import AgentComponents, Call, Handler
@@ -71,6 +72,8 @@ class Endpoints:
         "node name", the path argument is required and the error for a missing one uses that text.
         """
         self.declared[method, path] = Endpoint(path, permission, dc)
+        if method == "GET" and dc is DcForwarding.CATALOG:
+            handler = with_consistent_mode(handler)
         local_handler = (
             without_acl_check(handler)
             if self._acl_resolver is None

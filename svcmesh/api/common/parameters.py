@@ -115,7 +115,7 @@ def _consistency(call: Call, *, is_cached: bool) -> str:
         raise ApiError(400, "Cannot specify ?stale with ?consistent, conflicting semantics.")
     if is_cached and is_consistent:
         raise ApiError(400, "Cannot specify ?cached with ?consistent, conflicting semantics.")
-    if is_stale:
+    if is_stale or call.is_stale:
         return "stale"
     return "consistent" if is_consistent else "leader"
 

@@ -68,7 +68,7 @@ def catalog_service_json(row: ServiceRow) -> Json:
     value |= optional_json(record, "Service")
     value["ServiceEnableTagOverride"] = record.enable_tag_override
     value["ServiceProxy"], value["ServiceConnect"] = _proxy_and_connect(record)
-    value["CreateIndex"] = row.create_index
+    value["CreateIndex"] = row.reported_create_index
     value["ModifyIndex"] = row.modify_index
     return value
 
@@ -91,7 +91,7 @@ def node_service_json(row: ServiceRow) -> Json:
     value["Weights"] = _weights(record)
     value["EnableTagOverride"] = record.enable_tag_override
     value["Proxy"], value["Connect"] = _proxy_and_connect(record)
-    value["CreateIndex"] = row.create_index
+    value["CreateIndex"] = row.reported_create_index
     value["ModifyIndex"] = row.modify_index
     return value
 

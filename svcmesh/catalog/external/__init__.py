@@ -1,4 +1,4 @@
-"""Saves external records on disk, restores them at startup, and confirms writes with the servers.
+"""Saves external records on disk, and restores them at startup.
 
 External records are external nodes, prepared queries and routing policies. Any agent can write
 them. `svcmesh/catalog/replica/external/` has their merge rules, without I/O.

@@ -268,6 +268,8 @@ class ChangeTracker:
         previous = self._deregistered.pop(subject, None)
         if isinstance(old, ServiceRecord) and isinstance(new, ServiceRecord):
             what, text, previous = ChangeKind.REDEFINED, _differing(old, new), old
+            if replace(new, create_index=old.create_index) == old:
+                return
         elif new is None:
             what, self._deregistered[subject] = ChangeKind.DEREGISTERED, service
         else:
@@ -508,5 +510,5 @@ def _differing(old: ServiceRecord, new: ServiceRecord) -> str:
     return ", ".join(
         _FIELD_LABELS.get(name) or name.replace("_", " ")
         for name, default in _SERVICE_DEFAULTS.items()
-        if getattr(old, name, default) != getattr(new, name, default)
+        if getattr(old, name, default) != getattr(new, name, default) and name != "create_index"
     )

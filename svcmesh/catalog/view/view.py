@@ -78,6 +78,8 @@ class CatalogView:
         self.count_checks, self.count_not_passing = rows.count_checks, rows.count_not_passing
         self.watch, self.cancel_watch, self.listen = rows.watch, rows.cancel_watch, rows.listen
         self.one_step, self.advance_index = rows.one_step, rows.advance_index
+        self.last_created = 0
+        """The highest `CreateIndex` that a service record has had."""
         self.queries = QueryTable()
         """The prepared queries; their topic is `QUERIES`."""
         self.routing = RoutingTable()
@@ -327,6 +329,7 @@ class CatalogView:
         self._offer(node)
 
     def _set_service(self, node: NodeRow, record: ServiceRecord) -> None:
+        self.last_created = max(self.last_created, record.create_index)
         row = node.services.get(record.id)
         if row is None:
             row = node.services[record.id] = ServiceRow(node, record)

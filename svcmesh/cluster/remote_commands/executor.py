@@ -41,6 +41,7 @@ class CommandExecutor:
                 token = await resolved_token(lookup, hint=NOT_REPLICATED_HINT)
             self._authorize(command, token, resolver)
         await self._apply(command)
+        await self._local.confirm()
 
     def _authorize(
         self, command: RemoteCommand, token: ResolvedToken, resolver: AclResolver

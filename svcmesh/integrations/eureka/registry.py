@@ -172,6 +172,7 @@ class InstanceRegistry:
                 await self._local.deregister_service(service_id(identity))
             except UnknownServiceError:
                 return False
+            await self._local.confirm()
             return True
 
     def _lock(self, identity: Identity) -> asyncio.Lock:
@@ -186,7 +187,7 @@ class InstanceRegistry:
         old, status = self._own((app, instance.id)), (instance.status, instance.override)
         is_status_change = old is not None and (old.status, old.override) != status
         try:
-            await self._local.register_service(
+            new = await self._local.register_service(
                 wanted, replaces_checks=True, is_status_change=is_status_change
             )
         except StorageError:
@@ -197,6 +198,7 @@ class InstanceRegistry:
         await self._local.report(lease_id((app, instance.id)), HealthStatus.PASSING, "")
         if not is_operators and len(wanted.checks) == 1:
             await self._local.set_maintenance(wanted.id, None)
+        await self._local.confirm(new)
 
     def _is_in_operator_maintenance(self, service: str) -> bool:
         """Return True if an operator, not a Eureka client, put the service into maintenance."""

@@ -48,6 +48,8 @@ class RequestContext(Struct, Generic[Parts, Identity], eq=False):
     """The node in another datacenter that forwarded the request. None for a direct request."""
     identity: Identity | None = None
     """The caller's identity, as resolved by the authorization layer in front of the handlers."""
+    is_stale: bool = False
+    """Whether the request asks for consistent data, but gets data that may be out of date."""
 
     def param(self, name: str) -> str | None:
         """Return a query parameter's first value: "" if it has no value, None if it is absent."""

@@ -17,7 +17,7 @@ from svcmesh.agent.enrollment.cleanup import GetUnseen
 from svcmesh.agent.enrollment.messages import HasAclToken, Hello, Join
 from svcmesh.agent.mesh_replication import PollPrimaryMesh, SignIntermediate
 from svcmesh.api.common.forwarded_messages import LeaderRequest, PackedRequest, PrimaryRequest
-from svcmesh.catalog.external.confirmation import ConfirmRecords, SaveRecords
+from svcmesh.catalog.confirmation.messages import ConfirmRecords, SaveRecords
 from svcmesh.catalog.records import QueryRecord
 from svcmesh.cluster.remote_commands.command import PollCommand, RemoteCommand, SubmitCommand
 from svcmesh.cluster.wan import messages as wan

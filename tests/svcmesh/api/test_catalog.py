@@ -66,7 +66,7 @@ async def test_a_service_is_joined_with_its_node() -> None:
                 "ServiceEnableTagOverride": False,
                 "ServiceProxy": {"MeshGateway": {}, "Expose": {}},
                 "ServiceConnect": {},
-                "CreateIndex": 1002,
+                "CreateIndex": 1,
                 "ModifyIndex": 1002,
             }
         ]

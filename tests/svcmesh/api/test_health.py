@@ -73,7 +73,7 @@ async def test_instance_includes_its_node_and_checks(client: Client, agent: Fake
                 "EnableTagOverride": False,
                 "Proxy": {"MeshGateway": {}, "Expose": {}},
                 "Connect": {},
-                "CreateIndex": 1002,
+                "CreateIndex": 1,
                 "ModifyIndex": 1002,
             },
             "Checks": [

@@ -115,7 +115,7 @@ async def test_damage_to_a_superseded_line_needs_no_repair_after_a_clean_stop(tm
     async with agent(tmp_path) as local:
         await local.register_service(service("web", 80))
         await local.register_service(service("web", 81))
-    edit(tmp_path, lambda content: content.replace(b"web", b"wec", 1))
+    edit(tmp_path, lambda content: content.replace(b"Port", b"Pork", 1))
     async with agent(tmp_path) as local:
         assert not critical(local)
 

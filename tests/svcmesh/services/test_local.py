@@ -204,7 +204,7 @@ def test_first_of_two_concurrent_registrations_gets_the_check_id(tmp_path: Path)
     async def story(local: LocalState, published: Published, data_dir: DataDir) -> None:
         both = [service(name, 80, ttl("health", name)) for name in ("orders", "invoices")]
         outcomes = await asyncio.gather(*map(local.register_service, both), return_exceptions=True)
-        assert [type(outcome) for outcome in outcomes] == [type(None), ConfigError]
+        assert [type(outcome) for outcome in outcomes] == [list, ConfigError]
         assert published.ports == persisted_ports(data_dir) == {"orders": 80}
 
     play(tmp_path, story)

@@ -37,6 +37,7 @@ class Published:
         self.records: dict[str, CheckRecord] = {}
         self.view = CatalogView(local_node_id=NodeId("id"), datacenter="dc1", index_start=1)
         self.readiness = Readiness(Sync.COMPLETE)
+        self.servers = None
 
     def check_identity(self) -> None:
         """Do nothing: the fake catalog has no node name conflicts."""

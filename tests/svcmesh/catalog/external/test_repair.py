@@ -13,6 +13,7 @@ from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.records import Body, CheckRecord, Kind, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.external import store
+from svcmesh.catalog.replica.messages import Want
 from svcmesh.services.definitions.external import Deregistration
 from svcmesh.services.external import plan_deregistration
 from svcmesh.store.forwarding.external_records import replace_all
@@ -185,7 +186,8 @@ async def test_deregistering_agent_repairs_without_waiting(pool: Pool) -> None:
     register(pool.b, NODE)
     await asyncio.sleep(0.1)
     pool.isolated.clear()
-    pool.a.resend_external("b", pool.a.replica.written_external[0], after=0, by_stream=False)
+    want = Want(True, pool.a.replica.written_external[0], 0, None)
+    pool.a.send_records("b", [want], by_stream=False)
     await asyncio.sleep(0.2)
     assert pool.b.view.node("db1").services == {}
 

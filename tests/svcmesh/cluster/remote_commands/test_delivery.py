@@ -44,6 +44,9 @@ class Local:
     async def set_maintenance(self, service_id: str, reason: str | None, **more: float) -> None:
         self.done.append((service_id, reason, *more.values()))
 
+    async def confirm(self) -> bool:
+        return True
+
     async def deregister_service(self, service_id: str) -> None:
         if service_id not in self.services:
             raise UnknownServiceError(service_id)

@@ -10,10 +10,11 @@ import pytest
 
 from gossip.types import Address as GossipAddress
 from svcmesh.catalog.catalog import Catalog
-from svcmesh.catalog.external import confirmation
-from svcmesh.catalog.external.confirmation import WriteConfirmation
+from svcmesh.catalog.confirmation import endpoint, link, waiting
+from svcmesh.catalog.confirmation.messages import ConfirmRecords
+from svcmesh.catalog.confirmation.waiting import WriteConfirmation
 from svcmesh.catalog.local_node import LocalNode
-from svcmesh.catalog.records import NodeRecord
+from svcmesh.catalog.records import NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.relay import TreeRelay
 from svcmesh.errors import StorageError
 from svcmesh.net.rpc import Address, RpcError, RpcPool
@@ -31,16 +32,24 @@ class Pair:
         self.blocks_datagrams = False
         self.is_responsive = asyncio.Event()
         self.error: RpcError | None = None
+        self.is_server_old = False
+        self.answers: list[Any] = []
         self.writer, self.server = self._catalog("writer"), self._catalog("server")
         calls = cast("RpcPool", self)
-        self.waiting = WriteConfirmation(self.writer, calls, lambda: [("server", ("host", 1))])
+        servers = [("server", ("host", 1))]
+        self.waiting = WriteConfirmation(self.writer, calls, lambda: servers, None)
         self.writer.servers = self.waiting
-        self._serving = WriteConfirmation(self.server, calls, list)
+        self._serving = WriteConfirmation(self.server, calls, list, self._is_leader).endpoint
+
+    async def _is_leader(self) -> bool:
+        return True
 
     def _catalog(self, name: str) -> Catalog:
         def send(to: object, payload: bytes, by_stream: bool) -> None:
             if to == "server" and (by_stream or not (self.is_lossy or self.blocks_datagrams)):
                 self.server.receive(payload, GossipAddress("10.0.0.1", 1))
+            elif to == "writer" and not self.is_lossy:
+                self.writer.receive(payload, GossipAddress("10.0.0.2", 1))
 
         node = LocalNode(name, name, "dc1", epoch=1, index_start=1, expects_peers=False)
         catalog = Catalog(node, send=send, raise_epoch=lambda _: None)
@@ -53,7 +62,9 @@ class Pair:
         if self.error is not None:
             raise self.error
         await self.is_responsive.wait()
+        body = body[:3] if self.is_server_old else body
         answer = await handler_of(self._serving.methods, method)(body, timeout_s)
+        self.answers.append(answer)
         self.is_lossy = False
         return answer
 
@@ -66,8 +77,15 @@ class Pair:
             await part.close()
 
 
-async def test_write_reaches_the_server_although_the_broadcast_is_lost() -> None:
+def set_timeout(monkeypatch: pytest.MonkeyPatch, timeout_s: float) -> None:
+    for module in (link, waiting):
+        monkeypatch.setattr(module, "CONFIRM_S", timeout_s)
+
+
+@pytest.mark.parametrize("is_server_old", [False, True])
+async def test_write_reaches_the_server_although_the_broadcast_is_lost(is_server_old) -> None:
     pair = Pair()
+    pair.is_server_old = is_server_old
     pair.is_responsive.set()
     await pair.write("db")
     assert pair.server.view.node("db") is not None
@@ -77,7 +95,7 @@ async def test_write_reaches_the_server_although_the_broadcast_is_lost() -> None
 async def test_write_reaches_the_server_although_datagrams_are_blocked(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(confirmation, "CONFIRM_S", 10.0)
+    set_timeout(monkeypatch, 10.0)
     pair = Pair()
     pair.blocks_datagrams = True
     pair.is_responsive.set()
@@ -95,7 +113,7 @@ async def test_write_in_a_large_pool_does_not_wait_for_the_batched_broadcast(
         pair.writer.member_alive(f"n{number}", f"n{number}", is_peer=True)
     monkeypatch.setattr(TreeRelay, "submit", lambda *_, now: None)
     await pair.write("first")
-    monkeypatch.setattr(confirmation, "BROADCAST_S", 3600.0)
+    monkeypatch.setattr(endpoint, "BROADCAST_S", 3600.0)
     await pair.write("second")
     assert pair.server.view.node("second") is not None
     await pair.close()
@@ -103,9 +121,9 @@ async def test_write_in_a_large_pool_does_not_wait_for_the_batched_broadcast(
 
 async def test_unresponsive_server_delays_only_one_write(monkeypatch: pytest.MonkeyPatch) -> None:
     pair = Pair()
-    monkeypatch.setattr(confirmation, "CONFIRM_S", 0.01)
+    set_timeout(monkeypatch, 0.01)
     await pair.write("first")
-    monkeypatch.setattr(confirmation, "CONFIRM_S", 3600.0)
+    set_timeout(monkeypatch, 3600.0)
     await asyncio.wait_for(pair.write("second"), 30)
     assert pair.server.view.node("second") is None
     await pair.close()
@@ -113,9 +131,9 @@ async def test_unresponsive_server_delays_only_one_write(monkeypatch: pytest.Mon
 
 async def test_server_that_has_caught_up_is_awaited_again(monkeypatch: pytest.MonkeyPatch) -> None:
     pair = Pair()
-    monkeypatch.setattr(confirmation, "CONFIRM_S", 0.01)
+    set_timeout(monkeypatch, 0.01)
     await pair.write("first")
-    monkeypatch.setattr(confirmation, "CONFIRM_S", 3600.0)
+    set_timeout(monkeypatch, 3600.0)
     pair.is_responsive.set()
     async with asyncio.timeout(30):
         for number in count():
@@ -130,9 +148,9 @@ async def test_server_that_has_caught_up_is_awaited_again(monkeypatch: pytest.Mo
 async def test_server_that_responds_with_an_error_is_not_awaited(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(confirmation, "CONFIRM_S", 3600.0)
+    set_timeout(monkeypatch, 3600.0)
     pair = Pair()
-    pair.error = RpcError("unknown-method", confirmation.ConfirmRecords.METHOD)
+    pair.error = RpcError("unknown-method", ConfirmRecords.METHOD)
     await asyncio.wait_for(pair.write("db"), 30)
     assert pair.writer.view.node("db") is not None
     await pair.close()
@@ -179,7 +197,7 @@ def test_empty_write_is_confirmed_only_if_a_server_is_alive() -> None:
     async def scenario() -> None:
         pair = Pair()
         assert await pair.waiting.wait()
-        assert not await WriteConfirmation(pair.writer, pair, list).wait()
+        assert not await WriteConfirmation(pair.writer, pair, list, None).wait()
         await pair.close()
 
     virtual.run(scenario())
@@ -197,12 +215,76 @@ def test_one_server_is_enough_and_none_receives_the_callers_token() -> None:
             return await pair.call(address, *args, **options)
 
         servers = [("server", ("host", 1)), ("dead", ("dead", 1))]
-        waiting = WriteConfirmation(pair.writer, SimpleNamespace(call=call), lambda: servers)
+        waiting = WriteConfirmation(pair.writer, SimpleNamespace(call=call), lambda: servers, None)
         TOKEN.set("secret")
         pair.writer.put_external("", parse_policy("web", {}))
         assert await waiting.wait()
         assert tokens == {None}
         await waiting.close()
+        await pair.close()
+
+    virtual.run(scenario())
+
+
+def test_node_write_in_a_large_pool_takes_one_round_trip_and_no_wait(monkeypatch) -> None:
+    async def scenario() -> None:
+        pair, clock = Pair(), asyncio.get_running_loop().time
+        pair.is_responsive.set()
+        pair.writer.put_own(NodeRecord("writer", "10.0.0.1", "dc1"))
+        assert await pair.waiting.confirm()
+        for number in range(100):
+            pair.writer.member_alive(f"n{number}", f"n{number}", is_peer=True)
+        monkeypatch.setattr(TreeRelay, "submit", lambda *_, now: None)
+        pair.answers.clear()
+        started_at = clock()
+        pair.writer.put_own(ServiceRecord("web", "web", create_index=2))
+        assert await pair.waiting.claim(["web"]) == {}
+        assert await pair.waiting.confirm()
+        assert (len(pair.answers), clock()) == (1, started_at)
+        assert len(pair.server.view.service("web")) == 1
+        await pair.close()
+
+    virtual.run(scenario())
+
+
+def test_reads_share_an_exchange_only_if_it_starts_after_they_arrive() -> None:
+    async def scenario() -> None:
+        pair = Pair()
+        first = asyncio.create_task(pair.waiting.sync_with_leader())
+        await asyncio.sleep(0.1)
+        later = [asyncio.create_task(pair.waiting.sync_with_leader()) for _ in range(5)]
+        await asyncio.sleep(0.1)
+        pair.is_responsive.set()
+        assert all(await asyncio.gather(first, *later))
+        assert len(pair.answers) == 2
+        await pair.close()
+
+    virtual.run(scenario())
+
+
+def test_server_of_the_previous_release_confirms_no_node_write_and_delays_none() -> None:
+    async def scenario() -> None:
+        pair, clock = Pair(), asyncio.get_running_loop().time
+        pair.is_server_old, started_at = True, clock()
+        pair.is_responsive.set()
+        pair.writer.put_own(NodeRecord("writer", "10.0.0.1", "dc1"))
+        assert not await pair.waiting.confirm()
+        assert not await pair.waiting.sync_with_leader()
+        assert clock() == started_at
+        await pair.close()
+
+    virtual.run(scenario())
+
+
+def test_only_a_request_that_insists_waits_for_a_lagging_leader() -> None:
+    async def scenario() -> None:
+        pair, loop = Pair(), asyncio.get_running_loop()
+        assert not await pair.waiting.sync_with_leader()
+        await asyncio.sleep(0.1)
+        loop.call_later(0.2, pair.is_responsive.set)
+        assert not await pair.waiting.sync_with_leader()
+        assert not pair.is_responsive.is_set()
+        assert await pair.waiting.sync_with_leader(insists=True)
         await pair.close()
 
     virtual.run(scenario())

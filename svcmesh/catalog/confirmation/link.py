@@ -1,0 +1,173 @@
+"""Runs exchanges with one server, one at a time.
+
+Requests that arrive during an exchange share the next one, because the current one may miss a write
+that was confirmed after it began. A server whose exchange times out is *lagging*: requests do not
+wait for it, and the exchange is repeated in the background until it ends in time.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from itertools import count
+
+from msgspec import Struct, field
+from msgspec.structs import replace
+
+from svcmesh.catalog.catalog import Catalog
+from svcmesh.catalog.confirmation.messages import (
+    BROADCAST_S,
+    CONFIRM_S,
+    Confirmation,
+    ConfirmRecords,
+    Exchange,
+)
+from svcmesh.catalog.records import ELEMENTS_MAX, NodeId
+from svcmesh.catalog.replica.broadcast import BroadcastMode
+from svcmesh.catalog.replica.entries import Origin
+from svcmesh.catalog.replica.messages import Summary, Want
+from svcmesh.errors import SvcmeshError
+from svcmesh.lib.loop.callbacks import resolve_future
+from svcmesh.lib.loop.tasks import BackgroundTasks
+from svcmesh.net.rpc import Address, RpcPool, RpcTimeoutError
+from svcmesh.net.rpc.token_context import TOKEN
+
+Outcome = asyncio.Future[Confirmation | None]
+"""The server's last response in an exchange, or None if the exchange has failed."""
+
+
+class Needs(Struct, kw_only=True):
+    """What requests need from an exchange, apart from sending this agent's own writes."""
+
+    leader: bool = False
+    reads_all: bool = False
+    """Whether to fetch all records that the server has."""
+    insists: bool = False
+    """Whether to wait even for a lagging server."""
+    claims: list[str] = field(default_factory=list)
+    """The IDs of new local instances, whose `CreateIndex` the leader must check."""
+    nodes: list[NodeId] = field(default_factory=list)
+    """Other nodes whose records to send."""
+
+    def add(self, other: "Needs") -> None:
+        self.leader |= other.leader
+        self.reads_all |= other.reads_all
+        self.insists |= other.insists
+        self.claims += other.claims
+        self.nodes += other.nodes
+
+
+class ServerLink:
+    """Invariant: a task runs exchanges while requests wait or the server is lagging."""
+
+    def __init__(
+        self,
+        catalog: Catalog,
+        calls: RpcPool,
+        tasks: BackgroundTasks,
+        server: tuple[str, Address],
+        is_alive: Callable[[], bool],
+    ) -> None:
+        self._catalog, self._calls, self._tasks, self._is_alive = catalog, calls, tasks, is_alive
+        self._name, self._address = server
+        self.is_lagging = False
+        self.is_leader = False
+        """Whether the server was the leader when it was last asked."""
+        self._confirmed: dict[tuple[bool, Origin], int] = {}
+        """The sequence numbers of the records that the last successful exchange offered."""
+        self._next: tuple[Needs, Outcome] | None = None
+        self._is_running = False
+
+    def has(self, versions: Iterable[Summary]) -> bool:
+        """Return whether the server has already confirmed these versions."""
+        return all(self._confirmed.get(_key(one), 0) >= one.through for one in versions)
+
+    def join(self, needs: Needs) -> Outcome:
+        """Return the outcome of the next exchange. It is shared, and must not be canceled."""
+        if self._next is None:
+            self._next = Needs(), asyncio.get_running_loop().create_future()
+        self._next[0].add(needs)
+        if not self._is_running:
+            self._is_running = True
+            self._tasks.spawn(self._run())
+        return self._next[1]
+
+    async def _run(self) -> None:
+        TOKEN.set(None)
+        try:
+            while self._next is not None:
+                (needs, outcome), self._next = self._next, None
+                answer = await self._try_exchange(needs)
+                resolve_future(outcome, answer)
+                if needs.leader:
+                    self.is_leader = answer is not None and answer.is_leader
+                if self.is_lagging:
+                    self._release_waiting()
+                    self.join(Needs(leader=needs.leader, reads_all=needs.reads_all))
+        finally:
+            self._is_running = self.is_lagging = False
+
+    def _release_waiting(self) -> None:
+        if self._next is not None and not self._next[0].insists:
+            resolve_future(self._next[1], None)
+            self._next = None
+
+    async def _try_exchange(self, needs: Needs) -> Confirmation | None:
+        answer = None
+        with suppress(SvcmeshError):
+            try:
+                async with asyncio.timeout(CONFIRM_S):
+                    answer = await self._exchange(needs)
+            except (TimeoutError, RpcTimeoutError):
+                self.is_lagging = self._is_alive()
+                return None
+        self.is_lagging = False
+        return answer
+
+    async def _exchange(self, needs: Needs) -> Confirmation:
+        """Call the server until each side has the records that it needs from the other."""
+        catalog, raised = self._catalog, dict[str, int]()
+        offered = catalog.replica.versions.offer(needs.nodes)
+        self._overtake_broadcast(offered)
+        attempts = count()
+        while True:
+            # Either datagrams or connections may be blocked.
+            by_stream = next(attempts) % 2 == 1
+            answer = await self._call(offered, needs)
+            if answer.missing is not None:
+                catalog.send_records(self._name, answer.missing, by_stream=by_stream)
+                continue
+            self._confirmed = {_key(one): one.through for one in offered}
+            raised |= answer.raised
+            catalog.request_records(self._name, answer.newer, by_stream=by_stream)
+            if await catalog.wait_for_records(answer.newer, answer.writers, BROADCAST_S):
+                return replace(answer, raised=raised)
+            # The leader would raise a repeated claim again.
+            needs = replace(needs, claims=[], reads_all=True)
+
+    async def _call(self, offered: tuple[Summary, ...], needs: Needs) -> Confirmation:
+        external, *nodes = offered
+        reads = needs.reads_all or needs.claims
+        buckets = self._catalog.replica.versions.buckets if reads else None
+        claims = tuple(needs.claims[:ELEMENTS_MAX])
+        exchange = Exchange(tuple(nodes), needs.leader, needs.reads_all, claims, buckets)
+        request = ConfirmRecords(*external.origin, external.through, exchange)
+        answer = await self._calls.call(self._address, request, timeout_s=CONFIRM_S)
+        if isinstance(answer, Confirmation):
+            return answer
+        missing = (Want(True, external.origin, max(0, answer), None),)
+        return Confirmation(missing if answer < external.through else None)
+
+    def _overtake_broadcast(self, offered: Iterable[Summary]) -> None:
+        """Send unconfirmed records directly to the server, because the tree batches changes."""
+        replica = self._catalog.replica
+        if replica.broadcast_mode is BroadcastMode.TREE:
+            wants = []
+            for one in offered:
+                after = self._confirmed.get(_key(one)) or replica.versions.base(one)
+                if after < one.through:
+                    wants.append(Want(one.is_external, one.origin, after, None))
+            self._catalog.send_records(self._name, wants, by_stream=False)
+
+
+def _key(version: Summary) -> tuple[bool, Origin]:
+    return version.is_external, version.origin

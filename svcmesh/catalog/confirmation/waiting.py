@@ -1,0 +1,127 @@
+"""Makes requests wait for an exchange with the leader or with all live servers."""
+
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from svcmesh.catalog.catalog import Catalog
+from svcmesh.catalog.confirmation.endpoint import ConfirmationEndpoint, VerifyLeadership
+from svcmesh.catalog.confirmation.link import Needs, Outcome, ServerLink
+from svcmesh.catalog.confirmation.messages import CONFIRM_S, Confirmation, SaveRecords
+from svcmesh.catalog.records import NodeId
+from svcmesh.catalog.replica.entries import Origin
+from svcmesh.errors import SvcmeshError
+from svcmesh.lib.loop.tasks import BackgroundTasks
+from svcmesh.net.rpc import Address, RpcPool
+
+ELECTION_POLL_S: Final = 0.1
+
+
+class WriteConfirmation:
+    """No method waits longer than `CONFIRM_S` for an exchange, and a timeout is not an error."""
+
+    def __init__(
+        self,
+        catalog: Catalog,
+        calls: RpcPool,
+        servers: Callable[[], Iterable[tuple[str, Address]]],
+        verify_leadership: VerifyLeadership | None,
+    ) -> None:
+        """`servers` returns the name and RPC address of each live server except this agent."""
+        self._catalog, self._calls, self._alive = catalog, calls, servers
+        self.endpoint = ConfirmationEndpoint(catalog, verify_leadership)
+        self._links: dict[tuple[str, Address], ServerLink] = {}
+        self._tasks = BackgroundTasks()
+        self._had_leader = False
+
+    async def close(self) -> None:
+        await self._tasks.cancel_all()
+
+    async def wait(self) -> bool:
+        """Wait until the live servers have this agent's external records. Return if any has."""
+        links, written = self._live_links(), self._catalog.replica.versions.offer(())[:1]
+        await _all(_join([link for link in links if not link.has(written)], Needs()))
+        return any(link.has(written) for link in links)
+
+    async def save_on_server(self, origin: Origin, through: int) -> bool:
+        """Return whether a server has saved the writes of `origin` up to sequence `through`."""
+        for _, address in [*self._alive()]:
+            with suppress(SvcmeshError):
+                saved = await self._calls.call(address, SaveRecords(*origin), timeout_s=CONFIRM_S)
+                if saved >= through:
+                    return True
+        return False
+
+    async def sync_with_servers(self) -> None:
+        """Fetch the records that the live servers have, as a new leader must."""
+        await _all(_join(self._live_links(), Needs(reads_all=True)))
+
+    async def sync_with_leader(self, *, insists: bool = False) -> bool:
+        """Fetch every confirmed write, and return whether that has succeeded."""
+        needs = Needs(leader=True, reads_all=True, insists=insists)
+        return await self._ask_leader(needs) is not None
+
+    async def confirm(self, node_id: NodeId | None = None, *, insists: bool = False) -> bool:
+        """Return whether the leader has the local node's records, and those of `node_id`."""
+        needs = Needs(leader=True, insists=insists, nodes=[node_id] if node_id else [])
+        offered = self._catalog.replica.versions.offer(needs.nodes)
+        if any(link.is_leader and link.has(offered) for link in self._live_links()):
+            return True
+        return await self._ask_leader(needs) is not None
+
+    async def claim(self, service_ids: Sequence[str]) -> dict[str, int] | None:
+        """Confirm new local instances, and fetch the other instances of their services.
+
+        Return the `CreateIndex` of each one that must be raised, or None without a confirmation.
+        """
+        answer = await self._ask_leader(Needs(leader=True, claims=[*service_ids]))
+        return None if answer is None else answer.raised
+
+    async def _ask_leader(self, needs: Needs) -> Confirmation | None:
+        answer = None
+        with suppress(TimeoutError):
+            async with asyncio.timeout(CONFIRM_S):
+                answer = await self._find_leader(needs)
+        self._had_leader = answer is not None
+        return answer
+
+    async def _find_leader(self, needs: Needs) -> Confirmation | None:
+        """Ask the known leader, or else all servers at once, so that a slow one delays nothing."""
+        while not await self.endpoint.is_leader():
+            links = self._live_links()
+            known = [link for link in links if link.is_leader and not link.is_lagging]
+            for outcome in asyncio.as_completed(_join(known or links, needs)):
+                if (answer := await outcome) is not None and answer.is_leader:
+                    return answer
+            if known:
+                continue
+            # Only the first requests after the loss of a leader wait for an election.
+            if not (links and self._had_leader) or any(link.is_lagging for link in links):
+                return None
+            await asyncio.sleep(ELECTION_POLL_S)
+        own_id = self._catalog.view.local_node_id
+        return Confirmation(is_leader=True, raised=self.endpoint.order.place(own_id, needs.claims))
+
+    def _live_links(self) -> list[ServerLink]:
+        self._links = {
+            server: self._links.get(server)
+            or ServerLink(
+                self._catalog, self._calls, self._tasks, server, partial(self._is_alive, server)
+            )
+            for server in self._alive()
+        }
+        return [*self._links.values()]
+
+    def _is_alive(self, server: tuple[str, Address]) -> bool:
+        return server in self._alive()
+
+
+def _join(links: Iterable[ServerLink], needs: Needs) -> list[Outcome]:
+    return [link.join(needs) for link in links if needs.insists or not link.is_lagging]
+
+
+async def _all(outcomes: Sequence[Outcome]) -> None:
+    if outcomes:
+        await asyncio.wait(outcomes, timeout=CONFIRM_S)

@@ -1,0 +1,199 @@
+"""Confirmed writes, `?consistent` reads, locks and `CreateIndex`, with and without a leader."""
+
+import pytest
+
+from tests.simulation.cluster import GOSSIP, RPC
+from tests.simulation.kernel.network import UDP
+from tests.simulation.ordering.steps import create_indexes
+from tests.simulation.ordering.traffic import is_confirmed
+
+slow = pytest.mark.slow
+READ = "health/service/web?consistent"
+
+
+def timed(cluster, node, method, path, body=None):
+    """Return whether a request was confirmed, and how long it took in tenths of a second."""
+    started_at, response = cluster.now, node.http(method, path, body)
+    assert response.status == 200
+    return is_confirmed(response), round(cluster.now - started_at, 1)
+
+
+def register(cluster, node, name):
+    return timed(cluster, node, "PUT", "agent/service/register", {"Name": name})
+
+
+def test_every_write_is_confirmed_and_seen_although_datagrams_are_lost(cluster):
+    _, c1, c2 = cluster.start("s1 c1 c2")
+    cluster.isolate(c1, traffic=UDP)
+    cluster.isolate(c2, traffic=UDP)
+    external = {"Node": "e1", "Address": "192.0.2.1", "Check": {"Name": "up"}}
+    for path, body in [
+        ("agent/service/register", {"Name": "web", "Check": {"TTL": "1h"}}),
+        ("agent/check/pass/service:web", None),
+        ("agent/check/update/service:web", {"Status": "warning"}),
+        ("agent/check/register", {"Name": "disk", "TTL": "1h"}),
+        ("agent/check/deregister/disk", None),
+        ("agent/service/maintenance/web?enable=true", None),
+        ("agent/maintenance?enable=true", None),
+        ("node/maintenance/c1?enable=false", None),
+        ("agent/service/deregister/web", None),
+        ("catalog/register", external),
+    ]:
+        assert is_confirmed(c1.http("PUT", path, body)), path
+        read = c2.http("GET", "health/state/any?consistent")
+        assert read.headers["x-consul-effective-consistency"] == "consistent"
+        seen, written = (
+            [(one["Node"], one["CheckID"], one["Status"]) for one in checks]
+            for checks in (read.json, c1.get("health/state/any"))
+        )
+        assert seen == written, path
+
+
+@pytest.mark.parametrize("way", ["acquire", "sequence", "txn"])
+def test_plain_read_after_an_acquisition_sees_an_earlier_registration(cluster, way):
+    _, c1, c2 = cluster.start("s1 c1 c2")
+    session = c2.put("session/create")["ID"]
+    cluster.drop(c1, c2, UDP)
+    c1.register("web", 80)
+    if way == "txn":
+        c2.put("txn", [{"KV": {"Verb": "lock", "Key": "lock", "Session": session}}])
+    else:
+        c2.put(f"kv/lock?acquire={session}{'&sequence' if way == 'sequence' else ''}")
+    assert c2.dns("web.service").values == [80]
+
+
+def test_acquisition_succeeds_although_its_exchange_fails(cluster):
+    s1, c1 = cluster.start("s1 c1")
+    session = c1.put("session/create")["ID"]
+    cluster.cut(s1, c1, GOSSIP)
+    s1.register("web", 80)
+    response = c1.http("PUT", f"kv/lock?acquire={session}")
+    assert (response.json, is_confirmed(response)) == (True, False)
+
+
+@pytest.mark.parametrize("fault", ["pause", "kill", pytest.param("power_off", marks=slow)])
+def test_lost_server_delays_one_request_and_is_used_again_once_it_is_back(cluster, fault):
+    s1, c1 = cluster.start("s1 c1")
+    assert register(cluster, c1, "web") == timed(cluster, c1, "GET", READ) == (True, 0)
+    getattr(s1, fault)()
+    assert register(cluster, c1, "db") == (False, 1)
+    assert register(cluster, c1, "api") == timed(cluster, c1, "GET", READ) == (False, 0)
+    s1.resume() if fault == "pause" else s1.start()
+    cluster.advance(5)
+    assert timed(cluster, c1, "GET", READ) == register(cluster, c1, "queue") == (True, 0)
+
+
+def test_plain_reads_and_unchanged_heartbeats_ask_no_server(cluster):
+    s1, c1 = cluster.start("s1 c1")
+    c1.register("web", 80)
+    s1.pause()
+    assert timed(cluster, c1, "PUT", "agent/check/pass/service:web?note=new")[1] == 0
+    assert timed(cluster, c1, "GET", "health/service/web")[1] == 0
+    assert timed(cluster, c1, "PUT", "agent/check/fail/service:web") == (False, 1)
+
+
+def test_blocking_consistent_query_syncs_only_at_its_start(cluster):
+    s1, c1 = cluster.start("s1 c1")
+    blocked = c1.begin("GET", f"{READ}&index={c1.http('GET', READ).index}")
+    cluster.advance(1)
+    s1.pause()
+    c1.begin("PUT", "agent/service/register", {"Name": "web"})
+    response = blocked.wait(0.1)
+    assert (len(response.json), is_confirmed(response)) == (1, True)
+
+
+@slow
+def test_hung_follower_delays_no_write_of_a_node(cluster):
+    _, s2, _, c1 = cluster.start("s1 s2 s3 c1")
+    cluster.advance(2)
+    s2.pause()
+    assert register(cluster, c1, "web") == timed(cluster, c1, "GET", READ) == (True, 0)
+
+
+@slow
+def test_new_leader_has_a_write_that_reached_only_the_previous_one(cluster):
+    s1, s2, s3, c1 = cluster.start("s1 s2 s3 c1")
+    target = s2.get("agent/self")["Config"]["NodeID"]
+    cluster.isolate(c1, among=[s2, s3])
+    assert register(cluster, c1, "web")[0]
+    s1.post(f"operator/raft/transfer-leader?id={target}")
+    response = s3.http("GET", READ)
+    assert (len(response.json), is_confirmed(response)) == (1, True)
+
+
+@slow
+def test_deposed_leader_serves_no_consistent_read(cluster):
+    s1, s2, s3 = cluster.start("s1 s2 s3")
+    cluster.isolate(s1, traffic=RPC)
+    for _ in cluster.during(3, every_s=0.05):
+        if any(node.get("status/leader") == f"{node.ip}:{RPC}" for node in (s2, s3)):
+            assert not is_confirmed(s1.http("GET", READ))
+    assert s2.get("status/leader") not in ("", f"{s1.ip}:{RPC}")
+
+
+def test_consistent_read_waits_until_gossip_reports_the_writer(cluster):
+    s1, c1 = cluster.start("s1 c1")
+    (c2,) = cluster.add("c2")
+    cluster.isolate(c1, traffic=UDP)
+    c2.start()
+    cluster.wait_until(lambda: is_confirmed(c2.http("GET", READ)), within_s=2)
+    assert register(cluster, c2, "web")[0]
+    assert c1.members() == ["c1", "s1"]
+    assert len(s1.get(READ)) == 1
+    assert not is_confirmed(c1.http("GET", READ))
+
+
+def test_leader_raises_the_number_of_an_instance_whose_agent_missed_an_older_one(cluster):
+    s1, c1, c2 = cluster.start("s1 c1 c2")
+    cluster.drop(c1, c2, UDP)
+    c1.register("web", 80)
+    c2.register("web", 81)
+    assert create_indexes(c2, "web") == create_indexes(s1, "web") == {"c1": 2, "c2": 3}
+    c2.kill()
+    c2.start()
+    assert create_indexes(c2, "web") == {"c1": 2, "c2": 3}
+    assert "redefined" not in s1.http("GET", "agent/changes").text.lower()
+
+
+@slow
+def test_numbers_survive_a_power_cycle_but_not_a_deregistration(cluster):
+    nodes = s1, c1 = cluster.start("s1 c1", services=[{"name": "configured"}])
+    c1.register("web", 80)
+    s1.register("web", 80)
+    cluster.advance(2)
+    before = [create_indexes(s1, name) for name in ("web", "configured")]
+    assert [len(set(numbers.values())) for numbers in before] == [2, 2]
+    for node in nodes:
+        node.power_off()
+    cluster.launch(nodes)
+    c1.register("web", 81)
+    assert [create_indexes(c1, name) for name in ("web", "configured")] == before
+    c1.put("agent/service/deregister/web")
+    c1.register("web", 80)
+    assert create_indexes(s1, "web")["c1"] > before[0]["s1"]
+
+
+@slow
+def test_instances_that_register_without_a_leader_keep_their_numbers(cluster):
+    s1, c1, c2 = cluster.start("s1 c1 c2")
+    s1.kill()
+    for node in (c2, c1):
+        node.register("web", 80)
+        cluster.advance(0.1)
+    s1.start()
+    cluster.advance(10)
+    c2.register("web", 81)
+    assert create_indexes(s1, "web") == {"c2": 2, "c1": 3}
+
+
+@slow
+def test_instance_from_before_the_first_join_becomes_the_youngest_even_after_a_restart(cluster):
+    (s1,) = cluster.start("s1", services=[{"name": "web"}])
+    (c1,) = cluster.add("c1", retry_join=[])
+    cluster.advance(2)
+    c1.start()
+    c1.register("web", 80)
+    c1.restart()
+    c1.put(f"agent/join/{s1.ip}")
+    cluster.advance(2)
+    assert create_indexes(c1, "web") == create_indexes(s1, "web") == {"s1": 2, "c1": 3}
