@@ -18,12 +18,18 @@ from tests.simulation.kernel.scheduler import scheduler
 from tests.simulation.model import schedules
 from tests.simulation.model.runner import run_schedule
 from tests.simulation.model.soak import exact_schedule, growth_schedule
+from tests.simulation.ordering import schedules as ordering_schedules
 from tests.simulation.week import schedules as week_schedules
 
 WEEK = click.option(
     "--week",
     type=click.Choice(week_schedules.SETTINGS),
     help="Schedule planned work instead of faults, on a cluster with these settings.",
+)
+ORDERING = click.option(
+    "--ordering",
+    is_flag=True,
+    help="Check the catalog's guarantees with a leader, and its indexes.",
 )
 
 
@@ -40,6 +46,8 @@ class Result(NamedTuple):
 
 
 def _run_schedule(cluster, schedule):
+    if schedule.startswith("ordering "):
+        return ordering_schedules.run_schedule(cluster, schedule)
     if not schedule.startswith("week "):
         return run_schedule(cluster, schedule)
     promtool = shutil.which("promtool")
@@ -47,7 +55,9 @@ def _run_schedule(cluster, schedule):
     return week_schedules.run_schedule(cluster, schedule, promtool=promtool)
 
 
-def _random_schedule(seed, week):
+def _random_schedule(seed, week, ordering):
+    if ordering:
+        return ordering_schedules.random_schedule(seed)
     return week_schedules.random_schedule(seed, week) if week else schedules.random_schedule(seed)
 
 
@@ -80,13 +90,14 @@ def main():
 @click.option("--count", default=500, help="The number of seeds.")
 @click.option("--done", type=Path, help="Append results to this file, and skip seeds that passed.")
 @WEEK
-def search(first, count, done, week):
+@ORDERING
+def search(first, count, done, week, ordering):
     """Run random schedules, and print one line for each seed."""
     lines = done.read_text().splitlines() if done and done.exists() else []
     passed = {line.partition(" ok ")[0] for line in lines}
     has_failed = False
     for seed in range(first, first + count):
-        schedule = _random_schedule(seed, week)
+        schedule = _random_schedule(seed, week, ordering)
         label = f"seed {seed} ({schedule.partition(';')[0].removeprefix('cluster ')})"
         if label in passed:
             continue
@@ -105,9 +116,10 @@ def search(first, count, done, week):
 @click.option("--log", is_flag=True, help="Print the steps and the logs of all agents.")
 @click.option("--shrink", is_flag=True, help="First remove the steps that a failure does not need.")
 @WEEK
-def replay(seed, schedule, log, shrink, week):
+@ORDERING
+def replay(seed, schedule, log, shrink, week, ordering):
     """Run the random schedule of SEED, or SCHEDULE with the timing of SEED."""
-    schedule = schedule or _random_schedule(seed, week)
+    schedule = schedule or _random_schedule(seed, week, ordering)
     if shrink and (violated := simulate(schedule, seed).violations.keys()):
         schedule = schedules.shrink(
             schedule, lambda shorter: violated & simulate(shorter, seed).violations.keys()
