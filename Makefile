@@ -222,8 +222,8 @@ debian-programs:
 
 # These take over 1 GB. The tests find the plugins next to the programs. Debian's Prometheus lacks Consul discovery.
 CONDA_PACKAGES := nomad=1.11.3 cni-plugins vault=2.0.1 opentofu=1.11.5 terraform-provider-consul=2.23.0 \
-	prometheus=2.34.0 traefik=3.7.1 kubernetes-server=1.34.3 etcd=3.4.16
-CONDA_PROGRAMS := nomad vault tofu prometheus traefik kube-apiserver etcd
+	prometheus=2.34.0 traefik=3.7.1 kubernetes-server=1.34.3 etcd=3.4.16 rabbitmq-server=4.2.5
+CONDA_PROGRAMS := nomad vault tofu prometheus traefik kube-apiserver etcd rabbitmq-server
 CONDA := $(abspath $(VENV))/conda-programs
 
 conda-programs:
