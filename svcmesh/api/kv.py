@@ -138,7 +138,8 @@ async def _get(bodies: Bodies, call: Call) -> Response:
 
 
 async def _names(bodies: Bodies, call: Call) -> Response:
-    key, separator = call.rest, call.param("separator") or ""
+    # Consul also accepts the misspelling that its first releases used.
+    key, separator = call.rest, call.param("separator") or call.param("seperator") or ""
     # A prefix reveals the keys under it. If some may be unreadable, filter first and fold here.
     may_read_all = strict(authorizer_of(call)).allows_tree(Resource.KEY, AccessLevel.READ, key)
     result, headers = await query_store(call, reads.KvKeys(key, separator if may_read_all else ""))

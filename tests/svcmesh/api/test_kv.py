@@ -102,6 +102,7 @@ async def test_trees_keys_and_separators(client: Client) -> None:
     for key in ("a/1", "a/2/x", "a/2/y", "b"):
         await client.put(f"/v1/kv/{key}", data=b"")
     assert (await client.get("/v1/kv/a/?keys&separator=/")).json == ["a/1", "a/2/"]
+    assert (await client.get("/v1/kv/a/?keys&seperator=/")).json == ["a/1", "a/2/"]
     tree = await client.get("/v1/kv/a/2/?recurse")
     assert [entry["Key"] for entry in tree.json] == ["a/2/x", "a/2/y"]
     assert (await client.get("/v1/kv/c?recurse")).status == 404
