@@ -25,3 +25,11 @@ async def test_history_parameter_does_not_replace_the_list_permission():
         token = await server.create_token('key_prefix "" { policy = "read" }')
         answer = await server.http("GET", "/v1/kv/a?history&changes&recurse", token=token)
         assert answer.status == 403
+
+
+async def test_recursive_delete_requires_write_access_to_the_whole_prefix():
+    async with acl_server() as server:
+        token = await server.create_token('key_prefix "app/" { policy = "write" }')
+        for prefix, status in (("app/", 200), ("app", 403)):
+            answer = await server.http("DELETE", f"/v1/kv/{prefix}?recurse", token=token)
+            assert answer.status == status
