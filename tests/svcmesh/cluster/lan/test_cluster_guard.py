@@ -67,6 +67,7 @@ class Agent:
         ("1:b:a", "b", "2:a", "admit", "admit"),
         ("1:a", "a", "2: -3:b @4:b 9:b", "admit", "admit"),
         ("1:a", "a", "1:b", "admit", "admit"),
+        ("1:a 3:", "a", "1:b", "admit", "admit"),
         ("1:a 2:a", "a", "1:b", "refuse", "refuse"),
         ("", "", "2:b", "admit", "admit"),
         ("", "a", "", "admit", "admit"),
@@ -98,6 +99,7 @@ async def test_each_search_for_the_remembered_cluster_begins_when_another_is_fou
     for _ in range(2):
         await asyncio.sleep(10 * SEARCH_S)
         assert agent.meet("2:b") == "wait"
+        agent.see("-1:a")
         await asyncio.sleep(SEARCH_S - 0.1)
         assert agent.meet("2:b") == "wait"
         await asyncio.sleep(0.2)
