@@ -16,6 +16,7 @@ from gossip.types import Address, Incarnation, LamportTime, MemberName, Peer
 from svcmesh.agent.persistent_state import (
     INCARNATION_MAX,
     OwnState,
+    load_boot_epoch,
     load_node_id,
     reserve_epoch,
     reserve_incarnation,
@@ -277,3 +278,26 @@ def test_slow_saves_happen_less_often(
     virtual.run(main())
     assert saved_at[0] == 0.0
     assert times_min <= len(saved_at) <= times_max
+
+
+@pytest.mark.parametrize(
+    ("saved", "boot", "expected"),
+    [
+        (None, b"a", 0),
+        (b"0 a", b"a", 0),
+        (b"0 a", b"b", 9),
+        (b"5 b", b"b", 5),
+        (b"50 b", b"b", 9),
+        (b"5 b", b"", 0),
+        (b"5 ", b"b", 0),
+        (b"damaged b", b"b", 0),
+    ],
+)
+def test_boot_epoch_changes_only_after_a_known_reboot(
+    tmp_path: Path, saved: bytes | None, boot: bytes, expected: int
+) -> None:
+    if saved is not None:
+        (tmp_path / "boot").write_bytes(saved)
+    data_dir = DataDir(tmp_path)
+    assert load_boot_epoch(data_dir, boot, epoch=9) == expected
+    data_dir.close()
