@@ -10,7 +10,7 @@ from typing import Final
 from dnsserver.pool import ServicePool
 from svcmesh.catalog.records import QueryRecord, RoutingRecord
 from svcmesh.catalog.view.change_entries import subject_at
-from svcmesh.catalog.view.change_log import ChangeLog
+from svcmesh.catalog.view.change_log import ChangeKind, ChangeLog
 from svcmesh.catalog.view.departures import TOGETHER_S, Departure, latest
 from svcmesh.catalog.view.maintenance import is_in_maintenance, maintenance_checks
 from svcmesh.catalog.view.rows import ServiceRow
@@ -21,6 +21,8 @@ from svcmesh.routing.selectors import Selector
 
 AGREEMENT_S: Final = 5.0
 """Two agents that date a departure this close together have seen the same one."""
+ROUNDING_S: Final = 2.0
+"""Reports have whole seconds, and a difference of one between two clocks is not corrected."""
 FIRST_START_S: Final = 600.0
 """How long a new service may take to pass its checks, unless clients ask for it."""
 
@@ -167,6 +169,20 @@ def departure_of_query(view: CatalogView, log: ChangeLog, query: QueryRecord) ->
     if found and is_doubtful and found.at_utc < log.query_written_utc(query.id):
         return None
     return found
+
+
+def is_outdated(reported: Departure | None, log: ChangeLog, service: str) -> bool:
+    """Return whether this agent has seen a service registered after its reported withdrawal.
+
+    An agent whose disk was restored from a backup reports the deployments of that time.
+    """
+    if reported is None or reported.has_failed or not reported.at_utc:
+        return False
+    return any(
+        change.what is ChangeKind.REGISTERED and change.at_utc > reported.at_utc + ROUNDING_S
+        for changes in log.of_service(service)
+        for change in changes
+    )
 
 
 def best_known(own: Departure | None, reported: Departure | None) -> Departure | None:

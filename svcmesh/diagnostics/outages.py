@@ -23,6 +23,7 @@ from svcmesh.diagnostics.absence import (
     best_known,
     classify,
     instances_of,
+    is_outdated,
     lacking_targets,
 )
 from svcmesh.diagnostics.lookups.demand import local_selector, own_departure, prepared_query
@@ -101,6 +102,12 @@ class Outages:
                 await slicer.pause()
             name, service = asked.name, asked.service
             departure = best_known(own_departure(self._engine, log, name, service), asked.departure)
+            if (
+                name == service
+                and departure is asked.departure
+                and is_outdated(departure, log, name)
+            ):
+                departure = None
             query = prepared_query(self._engine, name, service)
             if asked.is_denied:
                 spelled = next((row.record.name for row in view.service_rows(service)), service)
