@@ -2,6 +2,7 @@
 
 import pytest
 
+from svcmesh.diagnostics.absence import Absence
 from tests.simulation.model.runner import run_schedule
 
 SCHEDULES = {
@@ -14,6 +15,19 @@ SCHEDULES = {
     "restored session ends if its node never returns": (
         "cluster s1; write session s1 a 1; save s1; restore s1; kill s1; rename s1; check"
     ),
+    "service that is lost with its disk is an outage": (
+        "cluster s1 c1 c2; write service c1 a 1; settle; ask; power_off c1; wipe c1; check; watch"
+    ),
+    "restored disk does not report an old deployment as the reason": (
+        "cluster s1 c1 c2; write service c1 b 1; settle; delete service c1 b; settle; "
+        "take_image c1; write service c1 b 2; settle; ask; pause s1; pause c2; power_off c1; "
+        "revert c1; start c1; wait 20; check; watch"
+    ),
+    "old deployment does not explain a dead host": (
+        "cluster s1 c1 c2; write service c1 a 1; settle; delete service c1 a; settle; "
+        "write service c1 a 2; settle; ask; wait 12; power_off c1; power_off s1; wait 45; "
+        "start s1; watch"
+    ),
 }
 
 
@@ -21,3 +35,10 @@ SCHEDULES = {
 @pytest.mark.parametrize("name", SCHEDULES)
 def test_invariants_hold(cluster, name):
     assert run_schedule(cluster, SCHEDULES[name]) == {}
+
+
+@pytest.mark.slow
+def test_outage_that_only_warns_violates_an_invariant(cluster, monkeypatch):
+    monkeypatch.setattr("svcmesh.diagnostics.outages.classify", lambda *_: Absence.WITHDRAWN)
+    schedule = SCHEDULES["service that is lost with its disk is an outage"]
+    assert run_schedule(cluster, schedule).keys() == {"outage-is-reported"}

@@ -61,7 +61,10 @@ def random_schedule(seed):
 
     steps = [f"cluster {' '.join(hosts)} {settings}".strip()]
     steps += [f"write all {host} a {next(numbers)}" for host in rng.sample(hosts, 2)]
-    steps += ["settle", "save s1", "take_image c1", "take_image s1"]
+    # This service has only one instance, and has been deployed before.
+    service = f"service {hosts[seed % len(hosts)]} b"
+    steps += [f"write {service} 800", f"delete {service}", f"write {service} 801"]
+    steps += ["settle", "ask", "save s1", "take_image c1", "take_image s1"]
     for _ in range(ROUNDS):
         endings, favored = [], hosts + [rng.choice(hosts)] * 2
         for event in rng.choices(events, k=rng.choice((1, 1, 2, 3, 5))):
@@ -72,7 +75,8 @@ def random_schedule(seed):
             endings.append(_expand(event.end, node, other, hosts))
             if rng.random() < 0.5:
                 steps += [*endings.pop(rng.randrange(len(endings))), wait()]
-        steps += ["check running", "check"] if rng.random() < 0.3 else ["check"]
+        checks = ["check running", "watch", "check"] if rng.random() < 0.3 else ["watch", "check"]
+        steps += [*checks, "ask", "watch"]
     return "; ".join(steps)
 
 

@@ -72,6 +72,8 @@ class State:
         """The host of the last event, if there was one. It is probed more often than the others."""
         self.old_names = set()
         """The former names of renamed agents."""
+        self.withdrawn = set()
+        """The lookups that the schedule has withdrawn an instance from since they answered."""
         self.had_wrong_clock = self.had_restore = False
         self.forget_faults()
 
@@ -124,6 +126,13 @@ class State:
             if all(option == options[0] for option in options):
                 certain |= options[0]
         return certain, possible
+
+    def withdraw(self, node, name=None):
+        """Note that a host has withdrawn its registered service `name`, or all of them."""
+        for record, values in self.values.items():
+            is_service = record.kind is KINDS["service"] and record.owner is node
+            if is_service and name in (None, record.name) and values.recent != {None}:
+                self.withdrawn.add(Lookup(record.kind, record.name, record.datacenter))
 
     def recent_values(self, record):
         return self.values[record].recent if record in self.values else {None}
