@@ -53,8 +53,10 @@ def test_every_write_is_confirmed_and_seen_although_datagrams_are_lost(cluster):
 def test_plain_read_after_an_acquisition_sees_an_earlier_registration(cluster, way):
     _, c1, c2 = cluster.start("s1 c1 c2")
     session = c2.put("session/create")["ID"]
+    cluster.advance(5)
     cluster.drop(c1, c2, UDP)
     c1.register("web", 80)
+    assert c2.dns("web.service").values == []
     if way == "txn":
         c2.put("txn", [{"KV": {"Verb": "lock", "Key": "lock", "Session": session}}])
     else:
@@ -145,8 +147,10 @@ def test_consistent_read_waits_until_gossip_reports_the_writer(cluster):
 
 def test_leader_raises_the_number_of_an_instance_whose_agent_missed_an_older_one(cluster):
     s1, c1, c2 = cluster.start("s1 c1 c2")
+    cluster.advance(5)
     cluster.drop(c1, c2, UDP)
-    c1.register("web", 80)
+    c1.register("Web", 80)
+    assert create_indexes(c2, "web") == {}
     c2.register("web", 81)
     assert create_indexes(c2, "web") == create_indexes(s1, "web") == {"c1": 2, "c2": 3}
     c2.kill()

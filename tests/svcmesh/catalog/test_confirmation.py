@@ -15,6 +15,9 @@ from svcmesh.catalog.confirmation.messages import ConfirmRecords
 from svcmesh.catalog.confirmation.waiting import WriteConfirmation
 from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.records import NodeRecord, ServiceRecord
+from svcmesh.catalog.replica.bodies import body_key, encode_body
+from svcmesh.catalog.replica.entries import Entry, Origin
+from svcmesh.catalog.replica.messages import Page
 from svcmesh.catalog.replica.relay import TreeRelay
 from svcmesh.errors import StorageError
 from svcmesh.net.rpc import Address, RpcError, RpcPool
@@ -285,6 +288,35 @@ def test_only_a_request_that_insists_waits_for_a_lagging_leader() -> None:
         assert not await pair.waiting.sync_with_leader()
         assert not pair.is_responsive.is_set()
         assert await pair.waiting.sync_with_leader(insists=True)
+        await pair.close()
+
+    virtual.run(scenario())
+
+
+def test_request_that_insists_outlasts_the_timeout_of_an_earlier_exchange() -> None:
+    async def scenario() -> None:
+        pair = Pair()
+        asyncio.get_running_loop().call_later(1.2, pair.is_responsive.set)
+        earlier = asyncio.create_task(pair.waiting.sync_with_leader())
+        await asyncio.sleep(0.5)
+        assert await pair.waiting.sync_with_leader(insists=True)
+        assert not await earlier
+        await pair.close()
+
+    virtual.run(scenario())
+
+
+@pytest.mark.parametrize("method", ["sync_with_leader", "sync_with_servers"])
+def test_sync_fetches_the_external_records_of_a_writer_that_has_left(method: str) -> None:
+    async def scenario() -> None:
+        pair = Pair()
+        pair.is_responsive.set()
+        origin, record = Origin("gone", 1), NodeRecord("db", "10.0.0.9", "dc1")
+        entry = Entry(body_key(record, node="db"), 1, encode_body(record), record, 1)
+        pair.server.replica.external.apply(Page(True, origin, 0, 0, 0, 1, False, (entry,)), now=0)
+        await getattr(pair.waiting, method)()
+        assert pair.writer.view.node("db") is not None
+        assert len(pair.answers) == 1
         await pair.close()
 
     virtual.run(scenario())
