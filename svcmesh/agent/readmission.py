@@ -7,7 +7,7 @@ moved to another cluster. Only the host knows whether it has, so the two sides e
    host notices the probes instead, and *announces* itself.
 2. The member *invites* the host.
 3. If the host is alone and unused, it sets aside any cluster that it has bootstrapped, and joins.
-   Otherwise it stays outside, and `svcmesh doctor` says so on both sides.
+   Otherwise it stays outside, and `svcmesh doctor` reports it on both sides.
 
 Agents of 1.4.0 ignore the notices.
 """

@@ -1,4 +1,4 @@
-"""Tells what users have stored from what a server creates by itself when it bootstraps."""
+"""Distinguishes user data in the Raft store from the records that bootstrapping creates."""
 
 from svcmesh.acl.records import Token, is_global
 from svcmesh.config import AgentConfig
