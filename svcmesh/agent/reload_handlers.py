@@ -48,7 +48,7 @@ RETRY_JOIN: Final = (
 """Settings whose change restarts the join attempts."""
 
 READ_AT_USE: Final = (
-    *("default_query_time", "max_query_time", "discovery_max_stale", "session_ttl_min"),
+    *("default_query_time", "max_query_time", "discovery_max_stale"),
     *("limits.rpc_rate", "limits.rpc_max_burst"),
     *("limits.kv_max_value_size", "limits.txn_max_req_len", "limits.http_max_request_body_size"),
     *("limits.http_max_conns_per_client",),
@@ -79,6 +79,7 @@ class ReloadHandlers(Struct, frozen=True):
             **dict.fromkeys(ACL_TOKENS, lambda new: self.tokens.reconfigure(new.acl)),
             "log_level": lambda new: self.agent.logs.set_own_level(new.log_level),
             **dict.fromkeys(DNS_SETTINGS, self._reconfigure_dns),
+            "session_ttl_min": self.agent.lan.advertise_session_ttl_min,
             "acl.enforce": self._apply_acl_enforcement,
             "discard_check_output": self._apply_output_discarding,
             **dict.fromkeys(READ_AT_USE, read_at_use),

@@ -9,6 +9,7 @@ from svcmesh.api.common.authorization import authorizer_of, result_filter_of
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import limit
 from svcmesh.api.common.permissions import checked_by_handler
+from svcmesh.api.common.server_settings import has_key_list_policy
 from svcmesh.api.components import Call
 from svcmesh.diagnostics.search.actions import maintenance_of, strip_action
 from svcmesh.diagnostics.search.catalog import CatalogSearch, Found, Match
@@ -57,7 +58,7 @@ async def find(call: Call) -> Response:
             found += await _actions(call, target)
     if "store" in scopes or "values" in scopes:
         search_request = SearchRequest(
-            query.texts, max_matches, "values" in scopes, config.acl.enable_key_list_policy
+            query.texts, max_matches, "values" in scopes, has_key_list_policy(call)
         )
         try:
             in_store = await call.components.store.search.find(search_request, authorizer_of(call))

@@ -11,6 +11,7 @@ from svcmesh.acl.authorizer import (
 )
 from svcmesh.api.common.authorization import Permission, authorizer_of, record_denial, require
 from svcmesh.api.common.permissions import checked_by_handler
+from svcmesh.api.common.server_settings import has_key_list_policy
 from svcmesh.api.components import Call
 from svcmesh.net.http.messages import ApiError
 
@@ -24,7 +25,7 @@ def _check_read(call: Call) -> None:
     # A history is that of one key whatever the other parameters are, and is not filtered.
     if not is_prefix or "history" in call.params:
         require(call, Resource.KEY, AccessLevel.READ, call.rest)
-    if is_prefix and call.components.config.acl.enable_key_list_policy:
+    if is_prefix and has_key_list_policy(call):
         require(call, Resource.KEY, AccessLevel.LIST, call.rest)
 
 

@@ -12,6 +12,7 @@ from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import agent_name, read_options
 from svcmesh.api.common.permissions import checked_by_handler
 from svcmesh.api.common.readiness import wait_for_catalog_sync
+from svcmesh.api.common.server_settings import session_ttl_min_s
 from svcmesh.api.common.store_reads import query_store, uuid_problem
 from svcmesh.api.components import Call
 from svcmesh.catalog.view.rows import SERF_CHECK_ID, NodeRow
@@ -174,7 +175,7 @@ async def _session(call: Call, fields: JsonFields) -> Session:
     if behavior not in BEHAVIORS:
         raise ApiError(500, f"Invalid Behavior setting '{behavior}'")
     if ttl:
-        _check_ttl(ttl, least_s=call.components.config.session_ttl_min_s)
+        _check_ttl(ttl, least_s=session_ttl_min_s(call))
     found = call.components.view.node(session.node)
     if found is None:
         await wait_for_catalog_sync(call)

@@ -23,6 +23,7 @@ from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.hash_blocking import with_hash_blocking
 from svcmesh.api.common.leader import at_primary
 from svcmesh.api.common.permissions import ACL_READ, ACL_WRITE, KNOWN, OPEN
+from svcmesh.api.common.server_settings import has_key_list_policy
 from svcmesh.api.components import AclReplicationStatus, Call, Handler
 from svcmesh.lib.golang.formats import format_rfc3339_ns
 from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields
@@ -160,7 +161,7 @@ async def authorize(call: Call) -> Response:
     if not isinstance(queries, list):
         raise ApiError(400, f"{form.failed}: expected a list")
     authorizer, results = authorizer_of(call), []
-    has_list_policy = call.components.config.acl.enable_key_list_policy
+    has_list_policy = has_key_list_policy(call)
     for query in queries:
         fields = JsonFields(query, form)
         resource, access, name = (fields.string(key) for key in ("Resource", "Access", "Segment"))

@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 
 from svcmesh.api.common.authorization import authorizer_of
+from svcmesh.api.common.server_settings import has_key_list_policy
 from svcmesh.api.components import Call
 from svcmesh.catalog.view.edits import Edit
 from svcmesh.diagnostics.history.store_edits import StoreEdits
@@ -10,7 +11,7 @@ from svcmesh.diagnostics.history.store_edits import StoreEdits
 
 def store_edits(call: Call) -> StoreEdits:
     """Return a reader of the changes to keys and intentions that the request's token may read."""
-    needs_key_list = call.components.config.acl.enable_key_list_policy
+    needs_key_list = has_key_list_policy(call)
     return StoreEdits(call.components.store, authorizer_of(call), needs_key_list=needs_key_list)
 
 

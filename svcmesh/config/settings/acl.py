@@ -80,5 +80,6 @@ class AclConfig:
             "datacenters.")
     enable_key_list_policy: bool = setting("acl.enable_key_list_policy", BOOL, False,
         aliases=("acl_enable_key_list_policy",),
-        doc="Require `list` permission to read a KV prefix recursively.")
+        doc="Require `list` permission to read a KV prefix recursively. If a server has this "
+            "setting, it applies on all agents.")
     tokens: AclTokens = group(AclTokens)
