@@ -141,7 +141,7 @@ class ActiveServices:
         """Return the service that holds an ID, by its registration or by retained maintenance."""
         if service_id in self.services:
             return self.services[service_id].record
-        check = self._maintenance(service_id)
+        check = self._timed_maintenance(service_id)
         name = "" if check is None else retained_for(check)
         return ServiceRecord(service_id, name) if name else None
 
@@ -213,14 +213,15 @@ class ActiveServices:
             self._publisher.delete(Kind.SERVICE, service_id)
             for check_id in self.removable_check_ids(service_id):
                 self.drop_check(check_id)
-            if (check := self._maintenance(service_id)) is not None:
+            if (check := self._timed_maintenance(service_id)) is not None:
                 self._retain(check, service.name)
             self._publisher.publish_waiting()
         self._aliases.services_changed()
 
     def inherit_maintenance(self, service: ServiceDefinition) -> None:
         """Apply the maintenance retained for a new service's ID, or end it if the name differs."""
-        if (check := self._maintenance(service.id)) is None or not (name := retained_for(check)):
+        check = self._timed_maintenance(service.id)
+        if check is None or not (name := retained_for(check)):
             return
         if name == service.name:
             logger.warning(
@@ -237,9 +238,10 @@ class ActiveServices:
         self.put_check(replace(check, source=Maintenance(ends_utc_of(check), retained_for=name)))
         self._on_maintenance(check.id)
 
-    def _maintenance(self, service_id: str) -> CheckDefinition | None:
+    def _timed_maintenance(self, service_id: str) -> CheckDefinition | None:
         check_id = maintenance_id(service_id)
-        return self.table[check_id].definition if check_id in self.table else None
+        check = self.table[check_id].definition if check_id in self.table else None
+        return check if check is not None and ends_utc_of(check) else None
 
     def publish(self, record: ServiceRecord) -> None:
         """Publish a service. If it exceeds a catalog limit, add it to `failed` instead."""

@@ -130,3 +130,13 @@ async def test_it_survives_a_damaged_journal(tmp_path):
     edit(tmp_path, lambda content: content.replace(b"RetainedFor", b"RetainedFox"))
     async with agent(tmp_path) as local:
         assert local.running.owner("i1").name == "web"
+
+
+def test_other_check_with_the_id_of_a_maintenance_check_is_left_alone(tmp_path):
+    async def story(local, published, data_dir):
+        await local.register_check(ttl(CHECK))
+        await by_api(local, instance("web"))
+        await by_api(local, None)
+        assert local.running.table[CHECK].definition == ttl(CHECK)
+
+    play(tmp_path, story)
