@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Final
 
 POLL_S: Final = 0.05
+STAT_BYTES_MAX: Final = 4096
 
 
 def stop_processes(target: int, *, grace_s: float) -> Iterator[float]:
@@ -51,4 +52,4 @@ def _states(group: int) -> Iterator[bytes]:
             with suppress(OSError, IndexError):
                 if os.getpgid(int(pid)) == group:
                     with open(f"/proc/{pid}/stat", "rb") as stat:
-                        yield stat.read().rpartition(b")")[2].split()[0]
+                        yield stat.read(STAT_BYTES_MAX).rpartition(b")")[2].split()[0]
