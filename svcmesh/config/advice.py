@@ -4,7 +4,7 @@ from typing import NamedTuple
 
 
 class ConfigWarning(NamedTuple):
-    """What is wrong and what to do about it. Neither ends with a period."""
+    """The description of a problem, and its remedy. Neither ends with a period."""
 
     text: str
     advice: str
