@@ -98,6 +98,13 @@ $(CONTAINER_TOOLS)/kubernetes/bin/kubectl:
 		kubernetes-server=1.34.3 kubernetes-client=1.34.3 etcd=3.4.16
 	@rm -rf $(CONTAINER_TOOLS)/cache
 
+.PHONY: rehearsal
+rehearsal: export PATH := $(PATH):/usr/sbin
+rehearsal: $(INSTALLED)  ## Rehearse the manual's procedures and six failures under systemd, or only STEPS. Needs root and micromamba.
+	@$(MAKE) --no-print-directory debian-programs \
+		DEBIAN_PROGRAMS='curl:curl haproxy:haproxy ip:iproute2 prometheus:prometheus strip:binutils systemd-analyze:systemd'
+	SVCMESH_REQUIRE_PROGRAMS=1 $(PYTEST) -m rehearsal --exitfirst --capture=no --verbose -k '$(STEPS)' tests/rehearsal
+
 .PHONY: test-platforms test-arm64 test-macos test-windows
 PLATFORM_TOOLS := $(abspath $(VENV))/platforms
 # Runs a command with only a loopback interface, and ends all of its processes with it.
