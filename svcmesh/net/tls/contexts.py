@@ -14,7 +14,7 @@ from datetime import UTC, datetime
 from math import inf
 from operator import attrgetter
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -82,7 +82,6 @@ class TlsMaterial:
         """The context for the HTTPS listener. It stays the same object across reloads."""
         self.grpc = _listener_context(lambda: self._contexts.grpc) if settings.serves_grpc else None
         """The context for the gRPC listener. It stays the same object across reloads."""
-        self._update_listener_contexts()
         self._warn()
 
     def prepare(self, settings: TlsSettings) -> Contexts:
@@ -109,7 +108,6 @@ class TlsMaterial:
         if prepared.fingerprint == self._contexts.fingerprint:
             return False
         self._settings, self._contexts = settings, prepared
-        self._update_listener_contexts()
         self._warn()
         return True
 
@@ -205,16 +203,6 @@ class TlsMaterial:
             f"{' or '.join(wanted)}: other agents will not accept this agent as a server"
         )
 
-    def _update_listener_contexts(self) -> None:
-        # The minimum version and verify mode come from the listener's context, which starts the
-        # handshake. Certificates and CAs come from the context it switches to
-        # (`_listener_context`).
-        current = self._contexts
-        for listener, delegate in ((self.https, current.https), (self.grpc, current.grpc)):
-            if listener is not None and delegate is not None:
-                listener.minimum_version = delegate.minimum_version
-                listener.verify_mode = delegate.verify_mode
-
     def _warn(self) -> None:
         if message := self._server_name_error:
             logger.error("%s", message)
@@ -249,19 +237,24 @@ class RpcStatus:
         return any(cert.is_due(now_utc=datetime.now(UTC)) for cert in own)
 
 
+class _ListenerContext(ssl.SSLContext):
+    """A listener's permanent context, which creates each connection from the current context.
+
+    Switching contexts in the SNI callback would be too late: by then, OpenSSL has taken the
+    options, the verification flags and the resumable sessions from the first one.
+    """
+
+    current: Callable[[], ssl.SSLContext | None]
+
+    def wrap_bio(self, *buffers: Any, **options: Any) -> ssl.SSLObject:  # noqa: ANN401 -- passed on
+        context = self.current()
+        assert context is not None
+        return context.wrap_bio(*buffers, **options)
+
+
 def _listener_context(current: Callable[[], ssl.SSLContext | None]) -> ssl.SSLContext:
-    """Return a permanent listener context that delegates each handshake to `current()`."""
-    listener = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-
-    def switch_context(
-        connection: ssl.SSLSocket | ssl.SSLObject, _: str, __: ssl.SSLContext
-    ) -> None:
-        delegate = current()
-        assert delegate is not None
-        connection.context = delegate
-
-    # This is called for every handshake, even if the client sends no SNI.
-    listener.sni_callback = switch_context
+    listener = _ListenerContext(ssl.PROTOCOL_TLS_SERVER)
+    listener.current = current
     return listener
 
 

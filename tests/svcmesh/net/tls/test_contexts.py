@@ -4,7 +4,7 @@ import asyncio
 import logging
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -401,3 +401,72 @@ async def test_pool_reports_peer_certificate_expiry(folder: Path) -> None:
         await call(pool, to)
         (own, _) = server.certificates
         assert pool.peer_certificate_expiries() == {to: int(own.expires_utc.timestamp())}
+
+
+def handshake(
+    listener: ssl.SSLContext | None, context: ssl.SSLContext, session: ssl.SSLSession | None = None
+) -> ssl.SSLSession | None:
+    """Connect in memory and close cleanly. Return the session, or None if it was rejected."""
+    assert listener is not None
+    to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client = context.wrap_bio(to_client, to_server, session=session)
+    server = listener.wrap_bio(to_server, to_client, server_side=True)
+    for side in (client, server) * 4:
+        try:
+            side.do_handshake()
+        except ssl.SSLWantReadError:
+            continue
+        except ssl.SSLError:
+            return None
+    server.write(b"!")
+    assert client.read() == b"!"
+    session = client.session
+    for side in (server, client, server):
+        with suppress(ssl.SSLWantReadError):
+            side.unwrap()
+    return session
+
+
+def client_context(certificate: Path | None, version: ssl.TLSVersion) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.maximum_version = version
+    if certificate is not None:
+        context.load_cert_chain(certificate, certificate.with_suffix(".key"))
+    return context
+
+
+LISTENERS = "ports { https = 8501 grpc_tls = 8503 }"
+
+
+@pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
+@pytest.mark.parametrize("kind", ["https", "grpc"])
+@pytest.mark.parametrize("has_certificate", [True, False])
+def test_client_that_a_reload_shuts_out_cannot_resume_its_session(
+    folder: Path, kind: str, version: ssl.TLSVersion, has_certificate: bool
+) -> None:
+    verified = f"{LISTENERS} verify_incoming = true"
+    tls = material(folder, "server", verified if has_certificate else LISTENERS)
+    listener = getattr(tls, kind)
+    context = client_context(folder / "client.pem" if has_certificate else None, version)
+    session = handshake(listener, context)
+    assert session is not None
+    make_certificate(folder, "server", issuer="ca", names=(SERVER,))
+    reload(tls, configured(folder, "server", verified if has_certificate else LISTENERS))
+    session = handshake(listener, context, session)
+    assert session is not None, "a new server certificate rejects no client"
+    reload(tls, configured(folder, "server", f'{verified} ca_file = "{folder}/other-ca.pem"'))
+    assert handshake(listener, context, session) is None
+
+
+@pytest.mark.parametrize("kind", ["https", "grpc"])
+def test_listener_trusts_a_certificate_in_ca_file_that_is_not_self_signed(
+    folder: Path, kind: str
+) -> None:
+    hcl = f'{LISTENERS} verify_incoming = true ca_file = "{folder}/client.pem"'
+    listener = getattr(material(folder, "server", hcl), kind)
+    trusted, sibling = (
+        client_context(folder / name, ssl.TLSVersion.TLSv1_3) for name in ("client.pem", "dc2.pem")
+    )
+    assert handshake(listener, trusted) is not None
+    assert handshake(listener, sibling) is None
