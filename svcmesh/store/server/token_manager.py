@@ -53,8 +53,8 @@ class TokenManager:
         self._consensus, self._store, self._propose = consensus, store, propose
         self._access = store.part(AclComponent)
         self._secret = management_secret
-        self._ensured_in_term = Term(0)
-        """The last term in which this server checked for the configured token."""
+        self._ensured_at = Term(0), 0
+        """The term and the last snapshot restore as of the last check for the configured token."""
         self._seen = NOTHING
         """The ACL state version covered by the last expiry scan."""
         self._expirations: list[tuple[int, str]] = []
@@ -93,9 +93,9 @@ class TokenManager:
         initial_tokens, raft = self._store.part(InitialTokensComponent), self._consensus.raft
         if not self._secret:
             return
-        if self._ensured_in_term != raft.term:
+        if self._ensured_at != (current := (raft.term, self._store.replaced_index)):
             await self._create_token(self._access, was_created=initial_tokens.has(self._secret))
-            self._ensured_in_term = raft.term
+            self._ensured_at = current
         # During a rolling upgrade, older servers cannot store this record.
         if raft.cluster_meta.version >= INITIAL_TOKENS and not initial_tokens.has(self._secret):
             await self._apply(InitialTokenCreated(digest_of(self._secret)))

@@ -15,7 +15,15 @@ from svcmesh.store.server.token_manager import TokenManager
 from svcmesh.store.state import CommandAnswer, encode_command
 from svcmesh.store.state.acl_component import AclComponent
 from svcmesh.store.state.cluster_version import LARGE_VALUES, LATEST
-from svcmesh.store.state.commands import AclBootstrap, AclDelete, AclSet, AnyCommand
+from svcmesh.store.state.commands import (
+    AclBootstrap,
+    AclDelete,
+    AclSet,
+    AnyCommand,
+    RestoreAbove,
+    RestoreBegin,
+    RestorePart,
+)
 from svcmesh.store.state.initial_tokens_component import InitialTokensComponent
 from svcmesh.store.state.machine import StoreState
 from tests.patience import until
@@ -97,3 +105,19 @@ def test_leader_deletes_expired_tokens() -> None:
     assert world.part.get(Token, "late") is None
     assert world.part.get(Token, "never") is not None
     assert world.proposed == [AclDelete] * 2
+
+
+@pytest.mark.parametrize("was_deleted", [False, True])
+def test_restore_keeps_the_configured_token_unless_the_snapshot_has_deleted_it(
+    was_deleted: bool,
+) -> None:
+    source, world = World("root" if was_deleted else "other"), World("root")
+    for each in (source, world):
+        each.run_briefly()
+    if was_deleted:
+        source.delete_configured()
+    chunk = b"".join(source.store.freeze())
+    for command in (RestoreBegin("r"), RestorePart("r", chunk), RestoreAbove("r")):
+        assert asyncio.run(world.propose(command)) == ["ok", True]
+    world.run_briefly()
+    assert (world.part.token("root", wall_ms=0) is None) is was_deleted
