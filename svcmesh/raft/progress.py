@@ -96,6 +96,8 @@ class Progress:
         if is_ok:
             self.next = max(self.next, LogIndex(index + 1))
         self._enter(Flow.PROBE)
+        # Wait for a heartbeat reply, or each write would retry a follower that is down.
+        self._is_waiting = not is_ok
 
     def _enter(self, flow: Flow) -> None:
         self.flow = flow

@@ -1,6 +1,6 @@
 """A leader's lease, read index and heartbeats, in states that simulations rarely reach."""
 
-from svcmesh.raft.effects import ReadReady
+from svcmesh.raft.effects import ReadReady, SendSnapshot
 from svcmesh.raft.messages import AppendReply, Heartbeat, TimeoutNow
 from svcmesh.raft.types import LogIndex
 from tests.svcmesh.raft.scripted import CONFIG, B, C, ScriptedServer, entries
@@ -47,3 +47,18 @@ def test_read_started_before_the_first_commit_waits_for_the_first_entry_of_the_t
     assert server.emitted(ReadReady) == []
     server.acknowledge_log(B)
     assert server.emitted(ReadReady) == [ReadReady(read, LogIndex(3))]
+
+
+def test_failed_snapshot_is_resent_only_after_the_follower_answers_a_heartbeat() -> None:
+    server = ScriptedServer(entries(1, 1))
+    server.win_election()
+    server.acknowledge_log(B)
+    raft = server.raft
+    raft.compact(raft.log.commit, trailing=0)
+    server.acknowledge_heartbeat(C)
+    assert len(server.emitted(SendSnapshot)) == 1
+    server.effects += raft.handle_snapshot_sent(C, raft.log.commit, is_ok=False, now=server.now)
+    server.record(raft.propose([b"write"], now=server.now))
+    assert len(server.emitted(SendSnapshot)) == 1
+    server.acknowledge_heartbeat(C)
+    assert len(server.emitted(SendSnapshot)) == 2
