@@ -43,6 +43,7 @@ from svcmesh.raft.types import LogIndex
 from svcmesh.store.forwarding import external_records
 from svcmesh.store.forwarding.client import StoreClient
 from svcmesh.store.forwarding.forwarder import for_rpc
+from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
 from svcmesh.store.forwarding.restore import PIECE_BYTES as RESTORED_PIECE_BYTES
 from svcmesh.store.forwarding.restore import SnapshotRestore
 from svcmesh.store.results import ConsistencyMode, NoLeaderError, SavedSnapshot, StoreError
@@ -142,6 +143,7 @@ class SnapshotService:
         self._servers, self._find_leader = servers, find_leader
         self._server = server
         self._loop = asyncio.get_running_loop()
+        self._leader_wait = LeaderWaitPolicy()
         self._held: dict[str, _HeldSnapshot] = {}
         self._creating = 0
         """The number of snapshots being created for other agents."""
@@ -160,10 +162,16 @@ class SnapshotService:
     async def save(self, mode: ConsistencyMode) -> SavedSnapshot:
         """Create a snapshot archive and return it as a stream. The caller must close `pieces`.
 
+        During an election, this waits briefly for the new leader.
+
         Raises:
             NoLeaderError: No server can create one in the requested consistency mode.
             StoreError: The server refused or failed to create it, or sent malformed metadata.
         """
+        shows_leader = mode is not ConsistencyMode.STALE
+        return await self._leader_wait.retry(partial(self._save, mode), shows_leader=shows_leader)
+
+    async def _save(self, mode: ConsistencyMode) -> SavedSnapshot:
         own = self._server
         if own is not None and (
             (mode is ConsistencyMode.STALE and own.is_loaded) or own.consensus.is_leader
@@ -404,7 +412,9 @@ class SnapshotService:
             if error.code == ErrorCode.REFUSED:
                 raise StoreError.from_message(error.text) from error
             raise NoLeaderError from error
-        except (RpcRefusedError, RpcClosedError, RpcTimeoutError) as error:
+        except RpcTimeoutError as error:
+            raise StoreError(f"a server did not send the snapshot in time: {error}") from error
+        except (RpcRefusedError, RpcClosedError) as error:
             raise NoLeaderError from error
 
 
