@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from svcmesh.cluster.lan.servers import ServerLiveness
 from svcmesh.raft.cluster_meta import ClusterId, ClusterMeta
-from svcmesh.raft.types import LogIndex, Membership, ServerId
+from svcmesh.raft.types import SERVERS_MAX, LogIndex, Membership, ServerId
 
 
 def next_cluster_meta(
@@ -117,7 +117,7 @@ def next_members(
             return Membership.of(voters | {server}, learners - {server})
     for server, status in sorted(presence.items()):
         is_new = server not in members.servers and server not in outsiders
-        if status is ServerLiveness.ALIVE and is_new:
+        if status is ServerLiveness.ALIVE and is_new and len(members.servers) < SERVERS_MAX:
             return Membership.of(voters, learners | {server})
     return None
 

@@ -4,7 +4,7 @@ import pytest
 
 from svcmesh.cluster.lan.servers import ServerLiveness
 from svcmesh.raft.cluster_meta import NO_CLUSTER_META, ClusterId, ClusterMeta
-from svcmesh.raft.types import LogIndex, Membership, ServerId
+from svcmesh.raft.types import SERVERS_MAX, LogIndex, Membership, ServerId
 from svcmesh.store.server.membership_rules import (
     AutopilotSettings,
     Candidate,
@@ -135,3 +135,12 @@ def test_failed_learner_is_removed_even_if_failed_voter_must_stay() -> None:
 def test_lag() -> None:
     assert lag_of(None, LogIndex(5)) is None
     assert (lag_of(LogIndex(3), LogIndex(5)), lag_of(LogIndex(6), LogIndex(5))) == (2, 0)
+
+
+def test_no_server_is_added_beyond_the_size_that_raft_can_decode() -> None:
+    voters = {A, *(ServerId(f"s{number}") for number in range(SERVERS_MAX - 2))}
+    presence = dict.fromkeys({*voters, B, C}, ALIVE)
+    full = after(voters, presence)
+    assert full is not None
+    assert Membership.decode_untrusted(full.encode()).learners == (B,)
+    assert after(voters, presence, learners={B}, lag=None) is None
