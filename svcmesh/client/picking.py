@@ -101,7 +101,7 @@ class _Record:
     failures: int = 0
     ejected_until_at: float = 0.0
     failed_after: int = 0
-    """Sequence number of the last call that had started when a failure ejected the instance."""
+    """Sequence number of the last call that had started at an ejection or at `Picker.fail`."""
 
 
 class Picker:
@@ -251,6 +251,8 @@ class Picker:
         with self._lock.get():
             record = self._records.get(instance.key)
             if record is not None:
+                # The failed call may still end normally, which must not count as a success.
+                record.failed_after = self._calls
                 self._record_failure(record, self._calls)
 
     # -- internal helpers -------------------------------------------------------------------

@@ -273,3 +273,13 @@ class PickerMachine(RuleBasedStateMachine):
 
 
 TestPickerMachine = PickerMachine.TestCase
+
+
+def test_failure_reported_inside_its_call_counts_toward_ejection(clock: Clock) -> None:
+    subject = picker(clock, A, B, failures_to_eject=2)
+    for is_failure, expected in (True, 1), (False, 0), (True, 1), (True, 2):
+        with subject.use(avoid=[B]) as chosen:
+            if is_failure:
+                subject.fail(chosen)
+        assert subject.stats()[0].failures == expected
+    assert picked(subject) == {B.id}
