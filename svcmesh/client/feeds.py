@@ -22,6 +22,7 @@ from svcmesh.client.instances import Json
 from svcmesh.client.locks import clock_s
 from svcmesh.client.picking import Freshness, Picker, PickerConfig
 from svcmesh.client.policies import Nearest, Policy
+from svcmesh.client.tasks import wait_ended
 from svcmesh.client.transport import Transport
 from svcmesh.client.watches import ServiceWatch, WatchConfig
 
@@ -111,8 +112,7 @@ class Feed:
         """Stop, and wait for the task to end."""
         self.stop()
         if self._task is not None and self._process == this_process():
-            with suppress(asyncio.CancelledError):
-                await self._task
+            await wait_ended(self._task)
 
     async def enter(self, timeout_s: float | None) -> None:
         """Start, and wait for the agent's first response unless instances are cached.

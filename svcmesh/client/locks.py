@@ -29,6 +29,7 @@ from svcmesh.client.errors import (
 from svcmesh.client.forks import ProcessKey, this_process
 from svcmesh.client.lock_lease import LeaseState, LockConfig
 from svcmesh.client.lockkeys import Attempt, LockKeys, SemaphoreKeys
+from svcmesh.client.tasks import wait_ended
 from svcmesh.client.transport import Transport
 from svcmesh.client.watches import WatchConfig, retry_pause_s
 from svcmesh.lib.golang.urls import path_segment
@@ -350,7 +351,12 @@ class Lock:
                 self.lost.set()
 
     async def _clean_up(self) -> None:
-        await self._stop_tasks()
+        try:
+            await self._stop_tasks()
+        finally:
+            await self._end_session()
+
+    async def _end_session(self) -> None:
         if not self._session and self._creating is not None:
             with suppress(ClientError):
                 self._session = await self._creating
@@ -399,8 +405,7 @@ class Lock:
         for task in tasks:
             task.cancel()
         for task in tasks:
-            with suppress(asyncio.CancelledError):
-                await task
+            await wait_ended(task)
 
     def _start(self, coroutine: Coroutine[object, object, T], label: str) -> asyncio.Task[T]:
         return asyncio.create_task(coroutine, name=f"svcmesh: {label} {self.key}")

@@ -1,5 +1,6 @@
 """Leaf certificate renewal over days of simulated time."""
 
+import asyncio
 import sys
 import threading
 import time
@@ -164,3 +165,18 @@ async def test_root_that_expired_while_the_cluster_was_off_is_replaced(host: Hos
     found = await host.leaves.find("web", "")
     assert found.leaf.root_id != first.leaf.root_id
     assert found.leaf.ends_s_utc > host.now
+
+
+async def test_saving_does_not_hide_a_cancellation(
+    host: Host, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def hang(*_: object) -> asyncio.Future[None]:
+        loop.call_soon(task.cancel)
+        return loop.create_future()
+
+    loop = asyncio.get_running_loop()
+    await host.leaves.find("web", "")
+    monkeypatch.setattr(GroupCommitter, "save", hang)
+    task = asyncio.create_task(host.leaves.find("web", "another token"))
+    await asyncio.wait([task])
+    assert task.cancelled()
