@@ -83,3 +83,10 @@ def test_default_service_id_includes_the_port(registration: Registration, servic
 def test_empty_name_or_short_ttl_is_rejected(name: str, ttl_s: float) -> None:
     with pytest.raises(ValueError, match=r"name must not be empty|ttl_s must be at least"):
         Registration(name, ttl_s=ttl_s)
+
+
+@pytest.mark.parametrize("seconds", [1.5, 100_000.5, 30 * 86400])
+def test_long_durations_are_sent_exactly_in_go_syntax(seconds: float) -> None:
+    checks = Registration("web", ttl_s=seconds, deregister_after_s=seconds).body("", "")["Checks"]
+    assert isinstance(checks, list)
+    assert checks[0]["TTL"] == checks[0]["DeregisterCriticalServiceAfter"] == f"{seconds}s"
