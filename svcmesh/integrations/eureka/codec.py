@@ -46,7 +46,9 @@ def _element(name: str, value: object) -> Iterator[str]:
         yield f"<{name}>{_text(value)}</{name}>"
         return
     attributes = "".join(
-        f" {key[1:]}={quoteattr(_plain(inner))}" for key, inner in value.items() if key[:1] == "@"
+        f" {key[1:]}={quoteattr(_plain(inner))}"
+        for key, inner in value.items()
+        if key[:1] == "@" and _NAME.fullmatch(key[1:])
     )
     yield f"<{name}{attributes}>"
     for key, inner in value.items():

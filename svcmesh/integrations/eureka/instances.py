@@ -127,7 +127,7 @@ def read_instance_untrusted(app: str, value: object, *, now_ms: int) -> Instance
     lease_s = parse_uint_or_zero(lease.get("durationInSecs")) if isinstance(lease, dict) else 0
     data_center = value.get("dataCenterInfo")
     instance = Instance(
-        id=_text(value, "instanceId") or host,
+        id=_text(value, "instanceId") or _ec2_id(data_center) or host,
         host=host,
         address=_text(value, "ipAddr") or host,
         port=_port("port", value.get("port"), Port(0, True)),
@@ -148,6 +148,15 @@ def read_instance_untrusted(app: str, value: object, *, now_ms: int) -> Instance
         dirty_ms=parse_uint_or_zero(value.get("lastDirtyTimestamp")) or now_ms,
     )
     return replace(instance, data_center=data_center) if isinstance(data_center, dict) else instance
+
+
+def _ec2_id(data_center: object) -> str:
+    """Return the EC2 instance ID, which clients on AWS use if they have no `instanceId`, or ""."""
+    match data_center:
+        case {"name": str(name), "metadata": dict(metadata)} if name.lower() == "amazon":
+            return _text(metadata, "instance-id")
+        case _:
+            return ""
 
 
 def normalize_status(text: str) -> str:

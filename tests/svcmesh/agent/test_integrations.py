@@ -81,6 +81,11 @@ async def test_service_registered_through_any_api_is_visible_through_all(tmp_pat
         await until(lambda: eureka_has(WEB=80, SHOP=81, REDIS=82))
         await until(lambda: xds_has(80, 81, 82))
         assert [await ports_of(name) for name in names] == [[80], [81], [82]]
+        # A Java client keeps its last instances of a virtual address after any error status.
+        for name, count in ("web", 1), ("gone", 0):
+            async with http.get(EUREKA.replace("apps", f"vips/{name}")) as answer:
+                assert answer.status == 200
+                assert len((await answer.json())["applications"]["application"]) == count
         async with http.delete(f"{EUREKA}/SHOP/{ADDRESS}") as answer:
             assert answer.status == 200
         await docker.end(db)

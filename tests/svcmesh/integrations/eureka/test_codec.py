@@ -89,3 +89,25 @@ def test_arbitrary_value_parses_or_raises_config_error(key: str, value: object) 
 def test_arbitrary_bytes_parse_or_raise_config_error(body: bytes) -> None:
     with suppress(ConfigError):
         read_xml_untrusted(body)
+
+
+@pytest.mark.parametrize(
+    ("given_id", "data_center", "expected"),
+    [
+        ("", {"name": "Amazon", "metadata": {"instance-id": "i-1"}}, "i-1"),
+        ("own", {"name": "Amazon", "metadata": {"instance-id": "i-1"}}, "own"),
+        ("", {"name": "Amazon", "metadata": "i-1"}, "h"),
+        ("", {"name": "MyOwn", "metadata": {"instance-id": "i-1"}}, "h"),
+        ("", None, "h"),
+    ],
+)
+def test_instance_id_defaults_to_the_ec2_id_and_then_the_host_name(
+    given_id: str, data_center: object, expected: str
+) -> None:
+    fields = WEB | {"instanceId": given_id, "dataCenterInfo": data_center}
+    assert read_instance_untrusted("WEB", fields, now_ms=9).id == expected
+
+
+def test_invalid_attribute_name_does_not_break_the_xml_document() -> None:
+    document = xml_bytes("metadata", {"@a b": "1", "@": "2", "@class": "map", "zone": "a"})
+    assert read_xml_untrusted(document) == {"metadata": {"@class": "map", "zone": "a"}}
