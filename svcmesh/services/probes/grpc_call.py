@@ -53,6 +53,8 @@ async def probe_grpc(probe: GrpcProbe, context: ProbeContext) -> ProbeResult:
 async def _call(probe: GrpcProbe, context: ProbeContext) -> int:
     address, _, service = probe.target.partition("/")
     authority = f"localhost{address}" if address.startswith(":") else address
+    if probe.uses_tls and probe.tls_server_name:
+        authority = probe.tls_server_name  # As in grpc-go. Proxies route calls by this name.
     tls = await context.dialer.tls_context(probe, "h2") if probe.uses_tls else None
     try:
         call = await context.dialer.connect(

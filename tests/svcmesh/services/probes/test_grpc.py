@@ -186,3 +186,18 @@ def test_h2ping_uses_tls_unless_disabled_and_persists_that(
     check = parse_check_definition(body, where="check", strict=True)
     assert check.source == H2PingProbe("a:1", uses_tls)
     assert parse_check_definition(check_to_json(check), where="", strict=True) == check
+
+
+@pytest.mark.parametrize(("uses_tls", "name"), [(True, "api.test"), (True, ""), (False, "a.test")])
+def test_grpc_authority_is_the_tls_server_name_if_one_applies(
+    certificate: ssl.SSLContext, uses_tls: bool, name: str
+) -> None:
+    async def scenario() -> None:
+        async with grpc_server(SERVING, OK, tls=certificate if uses_tls else None) as (port, seen):
+            address = f"127.0.0.1:{port}"
+            await probe(GrpcProbe(address, uses_tls, name, tls_skip_verify=True))
+        (request,) = (one for one in seen if isinstance(one, h2.events.RequestReceived))
+        expected = name if uses_tls and name else address
+        assert dict(request.headers or ())[b":authority"] == expected.encode()
+
+    asyncio.run(scenario())
