@@ -139,7 +139,7 @@ def _fetch(url: str, ca_cert: str) -> dict[str, Any]:
     try:
         context = ClientContext()
         if ca_cert:
-            context.load_verify_locations(cadata=ca_cert)
+            context.load_verify_locations(cadata=ca_cert.encode("ascii", "ignore").decode())
         else:
             context.trust_system()
         request = Request(url, headers={"User-Agent": USER_AGENT})  # noqa: S310 -- the scheme is checked above
