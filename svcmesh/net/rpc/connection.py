@@ -469,6 +469,14 @@ class Connection(asyncio.Protocol):
         packed = pack(frame)
         if len(packed) > self._bytes_out_max:
             raise RpcRefusedError(f"RPC request is too large: {len(packed)} bytes")
+        containers_max = self._limits.call_containers_max
+        if self._is_dialer and token is not None and len(packed) > containers_max:
+            try:
+                unpack_untrusted(packed, containers_max=containers_max)
+            except FrameError:
+                # The peer would close the connection, and so fail all other calls on it.
+                text = f"RPC request is too large: more than {containers_max} lists and maps"
+                raise RpcRefusedError(text) from None
         in_parts = self._sends_parts and token is not None and len(packed) > PART_BYTES
         unsent = self._buffered_bytes + (self._queue.waiting_bytes if in_parts else 0)
         if unsent + len(packed) > self._limits.unsent_bytes_max:

@@ -218,6 +218,21 @@ def test_connections_per_address_are_limited() -> None:
     serve(scenario, rules=IncomingTlsPolicy(per_address_max=3))
 
 
+def test_call_with_too_many_lists_is_rejected_without_closing_the_connection() -> None:
+    async def scenario(server: RpcServer, to: Address) -> None:
+        pool, most = new_rpc_pool(), RpcLimits().call_containers_max
+        rows: list[list[int]] = [[]] * (most - 2)  # The frame and the body are lists too.
+        assert await pool.call(to, raw("echo", rows), timeout_s=5) == rows
+        connections = set(server.connections)
+        with pytest.raises(RpcRefusedError, match=f"more than {most} lists and maps"):
+            await pool.call(to, raw("echo", [*rows, []]), timeout_s=5)
+        assert await pool.call(to, raw("echo", 1), timeout_s=5) == 1
+        assert set(server.connections) == connections
+        await pool.close()
+
+    serve(scenario)
+
+
 def test_oversized_frames_are_rejected_before_sending() -> None:
     async def scenario(_: RpcServer, to: Address) -> None:
         bounds = RpcLimits(call_bytes_max=1000, frame_bytes_max=1000)
