@@ -93,7 +93,8 @@ async def forward_to_primary(call: Call) -> Response:
     """
     primary = call.components.config.primary_datacenter
     # If `dc` is set, it names this datacenter. Remove it, or the primary would forward it back.
-    call.request.target = without_parameter(call.request.target, "dc")
+    for name in "dc", "datacenter":
+        call.request.target = without_parameter(call.request.target, name)
     packed = PrimaryRequest(*astuple(pack_request(call, await call.request.read())))
     try:
         answer = await call.components.remote.call(

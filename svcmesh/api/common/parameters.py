@@ -27,6 +27,8 @@ _NO_PARTITIONS: Final = "there are no partitions"
 _NO_SAMENESS_GROUPS: Final = "there are no sameness groups"
 _TENANCY_PARAMETERS: Final = {
     "ns": _NO_NAMESPACES,
+    "namespace": _NO_NAMESPACES,
+    "ap": _NO_PARTITIONS,
     "partition": _NO_PARTITIONS,
     "peer": "there are no cluster peerings",
     "sg": _NO_SAMENESS_GROUPS,
@@ -167,7 +169,9 @@ def reject_tenancy(call: Call) -> None:
     params, headers = call.params, call.request.headers
     if not _TENANCY_PARAMETERS.keys().isdisjoint(params):
         for name, reason in _TENANCY_PARAMETERS.items():
-            if call.param(name):
+            value = call.param(name)
+            # Release 1.4.0 ignored these two spellings, which gave the right result for `default`.
+            if value and (name not in ("namespace", "ap") or value != "default"):
                 raise ApiError(400, f'{_INVALID} query parameter: "{name}" - {reason}')
     if not TENANCY_HEADERS.keys().isdisjoint(headers):
         for name, reason in TENANCY_HEADERS.items():

@@ -31,7 +31,7 @@ UNCOUNTED: Final = "uncounted"
 """The query parameter that keeps an HTTP request out of the statistics."""
 ROUTED: Final = "routed"
 """The query parameter with which an HTTP request follows routing policies."""
-_PARAMETERS: Final = ("dc=", "tag=", ROUTED, UNCOUNTED)
+_PARAMETERS: Final = ("dc=", "datacenter=", "tag=", ROUTED, UNCOUNTED)
 
 
 class Protocol(IntEnum):

@@ -210,7 +210,8 @@ def redirect_error(path: str, query: str = "", *, is_escaped: bool = False) -> A
 def split_target(target: str) -> tuple[str, str, dict[str, list[str]]]:
     """Split a request target into its decoded path, raw query string and query parameters.
 
-    Bytes that are not valid UTF-8 become surrogate escapes, as in Python's file names.
+    Bytes that are not valid UTF-8 become surrogate escapes, as in Python's file names. As in
+    Consul, `datacenter` stands for a missing or empty `dc`.
 
     Raises:
         ApiError: The path needs normalizing (301), the path has an invalid escape or there are too
@@ -248,6 +249,8 @@ def split_target(target: str) -> tuple[str, str, dict[str, list[str]]]:
         if "%" in part or "+" in part:
             name, value = (unquote_plus(text, errors="surrogateescape") for text in (name, value))
         params.setdefault(name, []).append(value)
+    if "datacenter" in params and not any(params.get("dc", ())):
+        params["dc"] = params.pop("datacenter")
     return decoded, query, params
 
 

@@ -93,8 +93,9 @@ def test_global_write_may_name_the_secondary_datacenter(cluster):
     s1, t1, d1 = cluster.start("s1 t1 d1", secure=True)
 
     for node in (s1, t1, d1):
-        policy = node.put("acl/policy?dc=dc2", {"Name": f"from-{node}"})
-        assert s1.get(f"acl/policy/{policy['ID']}")
+        for name in ("dc", "datacenter"):
+            policy = node.put(f"acl/policy?{name}=dc2", {"Name": f"{name}-from-{node}"})
+            assert s1.get(f"acl/policy/{policy['ID']}")
 
 
 @pytest.mark.slow

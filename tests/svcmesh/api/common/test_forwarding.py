@@ -61,6 +61,22 @@ def test_local_datacenter_is_not_forwarded() -> None:
     run_two(scenario)
 
 
+@pytest.mark.parametrize("query", ["datacenter=dc2", "dc=&datacenter=dc2", "datacenter=dc1&dc=dc2"])
+def test_datacenter_parameter_stands_for_a_missing_dc(query: str) -> None:
+    async def scenario(client: Client, local: FakeAgent, remote: FakeAgent) -> None:
+        assert (await client.put(f"/v1/kv/a?{query}", data=b"x")).json is True
+        assert (await client.get("/v1/kv/a?dc=dc2&raw")).body == b"x"
+        assert (await client.get("/v1/kv/a")).status == 404
+
+    run_two(scenario)
+
+
+@pytest.mark.parametrize("name", ["namespace", "ap"])
+async def test_other_spellings_of_tenants_accept_only_default(client: Client, name: str) -> None:
+    assert (await client.put(f"/v1/kv/a?{name}=team", data=b"x")).status == 400
+    assert (await client.put(f"/v1/kv/a?{name}=default", data=b"x")).json is True
+
+
 def test_kv_requests_affect_only_the_remote_datacenter() -> None:
     async def scenario(client: Client, local: FakeAgent, remote: FakeAgent) -> None:
         assert (await client.put("/v1/kv/a/b?dc=dc2", data=b"\x00x")).json is True
