@@ -13,6 +13,7 @@ from svcmesh.net.http.bodies import read_json
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import empty_response, json_response
 from svcmesh.store.forwarding.operator_messages import ClusterHealth, ServerHealth
+from svcmesh.store.state.autopilot_component import AUTOPILOT_DEFAULTS
 from svcmesh.store.state.commands import AutopilotSet
 from svcmesh.store.state.reads import AutopilotGet
 
@@ -193,7 +194,7 @@ def _server_state(server: ServerHealth) -> dict[str, Any]:
 
 
 def _settings(body: object) -> dict[str, Any]:
-    """Parse an autopilot configuration. As in Consul, omitted settings get their zero value.
+    """Parse an autopilot configuration. As in Consul, omitted settings get their defaults.
 
     Raises:
         FieldError: The body is not a valid configuration.
@@ -201,7 +202,9 @@ def _settings(body: object) -> dict[str, Any]:
     found: dict[str, Any] = {}
     fields = JsonFields(body, DecodeOptions(failed=NO_CONFIG))
     for key, (name, kind) in SETTINGS.items():
-        if key in DURATIONS:
+        if not fields.is_given(name):
+            found[key] = AUTOPILOT_DEFAULTS[key]
+        elif key in DURATIONS:
             found[key] = format_duration(fields.duration_s(name))
         else:
             read = {bool: fields.boolean, int: fields.unsigned, str: fields.string}[kind]

@@ -75,18 +75,24 @@ async def test_unhealthy_server_makes_health_429_but_state_200(client: Client) -
     assert answer.json["Servers"]["b"]["Status"] == "non-voter"
 
 
-async def test_omitted_autopilot_settings_are_zero(client: Client) -> None:
+async def test_omitted_autopilot_settings_get_their_defaults(client: Client) -> None:
     body = {"minquorum": 2, "LastContactThreshold": 5_000_000, "RedundancyZoneTag": "z"}
     assert (await client.put(CONFIG, body)).json is True
     settings = (await client.get(CONFIG)).json
     assert {name: value for name, value in settings.items() if "Index" not in name} == {
-        "CleanupDeadServers": False, "LastContactThreshold": "5ms", "MaxTrailingLogs": 0,
-        "MinQuorum": 2, "ServerStabilizationTime": "0s", "RedundancyZoneTag": "z",
+        "CleanupDeadServers": True, "LastContactThreshold": "5ms", "MaxTrailingLogs": 250,
+        "MinQuorum": 2, "ServerStabilizationTime": "10s", "RedundancyZoneTag": "z",
         "DisableUpgradeMigration": False, "UpgradeVersionTag": "",
     }  # fmt: skip
     index = settings["ModifyIndex"]
     assert (await client.put(f"{CONFIG}?cas={index + 1}", {})).json is False
     assert (await client.put(f"{CONFIG}?cas={index}", {})).json is True
+
+
+async def test_autopilot_settings_can_be_set_to_zero(client: Client) -> None:
+    body = {"CleanupDeadServers": False, "MaxTrailingLogs": 0, "ServerStabilizationTime": "0s"}
+    assert (await client.put(CONFIG, body)).json is True
+    assert body.items() <= (await client.get(CONFIG)).json.items()
 
 
 @pytest.mark.parametrize(
