@@ -185,7 +185,7 @@ def parse_check(fields: JsonFields, node: str, *, infers_type: bool = True) -> C
     fields.skip("CreateIndex", "ModifyIndex")
     fields.reject_unsupported(UNSUPPORTED | {"exposed checks": ("ExposedPort",)})
     fields.finish()
-    if of_node and of_node != node:
+    if of_node and of_node.lower() != node.lower():
         raise RegistrationError(f'check node "{of_node}" does not match node "{node}"')
     if not record.id:
         raise RegistrationError(f'failed inserting check: missing CheckID on node "{node}"')

@@ -365,11 +365,11 @@ async def test_last_duplicate_check_wins_and_check_field_is_applied_last(
     }  # fmt: skip
 
 
-async def test_check_node_name_must_match_case(client: Client) -> None:
+async def test_check_node_name_may_differ_in_case(client: Client) -> None:
     body = {"Node": "e", "Address": "10.0.0.1", "Check": {"CheckID": "c", "Node": "E"}}
-    answer = await client.put("/v1/catalog/register", json=body)
-    text = 'check node "E" does not match node "e"'
-    assert (answer.status, answer.text) == (500, text)
+    assert (await client.put("/v1/catalog/register", json=body)).json is True
+    checks = (await client.get("/v1/health/node/e")).json
+    assert [(check["Node"], check["CheckID"]) for check in checks] == [("e", "c")]
 
 
 async def test_records_written_by_one_request_share_one_index(
