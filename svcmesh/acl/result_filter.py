@@ -134,7 +134,10 @@ class ResultFilter:
 
     def may_read(self, resource: Resource, name: str = "") -> bool:
         """Return whether the token can read the named resource. If not, set `has_hidden`."""
-        if self._authorizer.allows(resource, AccessLevel.READ, name):
-            return True
-        self.has_hidden = True
-        return False
+        return self.note(self._authorizer.allows(resource, AccessLevel.READ, name))
+
+    def note(self, is_readable: bool) -> bool:
+        """Return `is_readable`, the decision on one row. If it is false, set `has_hidden`."""
+        if not is_readable:
+            self.has_hidden = True
+        return is_readable

@@ -5,7 +5,7 @@ from functools import partial
 from typing import Final, assert_never
 
 from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
-from svcmesh.api.common.authorization import authorizer_of, require
+from svcmesh.api.common.authorization import authorizer_of, require, result_filter_of
 from svcmesh.api.common.endpoints import Endpoints
 from svcmesh.api.common.parameters import row_filter
 from svcmesh.api.common.permissions import checked_by_handler
@@ -26,7 +26,13 @@ from svcmesh.mesh.table import MeshTable
 from svcmesh.net.http.bodies import read_json
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
-from svcmesh.services.definitions.config_entries import KINDS, kind_problem, parse_entry
+from svcmesh.services.definitions.config_entries import (
+    ALL,
+    KINDS,
+    ServiceDefaults,
+    kind_problem,
+    parse_entry,
+)
 from svcmesh.services.definitions.entry_definition import COMMON_SELECTORS, EntryAccess
 
 PATH: Final = "/v1/config"
@@ -48,6 +54,8 @@ async def put(call: Call) -> Response:
     fields = JsonFields(await read_json(call.request, failed=FAILED), form)
     entry = parse_entry(fields)
     require(call, *_to_write(entry.KIND, entry.name))
+    if isinstance(entry, ServiceDefaults) and entry.name == ALL:
+        raise ApiError(400, "Name: service-defaults has no wildcard; use proxy-defaults instead")
     table = await records.read(call)
     _require_stored_write(call, table, entry.KIND, entry.name)
     if cas is not None and _number(cas) != _modify_index(table, entry.KIND, entry.name):
@@ -76,8 +84,8 @@ async def get(call: Call) -> Response:
         return await json_response(call, found, records.headers(call, table))
     selectors = {**COMMON_SELECTORS, **KINDS[kind].SELECTORS}
     matches, names = row_filter(call, selectors, status=400), entry_names(table, kind)
-    authorizer = authorizer_of(call)
-    readable = filter(lambda name: authorizer.allows(*_to_read(kind, name)), names)
+    allows, note = authorizer_of(call).allows, result_filter_of(call).note
+    readable = filter(lambda name: note(allows(*_to_read(kind, name))), names)
     listed = await collect(map(partial(entry_json, table, kind), readable))
     # Skip entries that were deleted while the list was being built.
     kept = await collect(filter(None, listed), matches)

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.denials import strict
-from svcmesh.api.common.authorization import authorizer_of, require
+from svcmesh.api.common.authorization import authorizer_of, require, result_filter_of
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import all_of, row_filter
 from svcmesh.api.common.permissions import checked_by_handler
@@ -322,6 +322,5 @@ def _require_write(call: Call, intention: Intention) -> None:
 def _is_readable(call: Call, intention: Intention) -> bool:
     """Return True if the token may read intentions of the source or of the destination."""
     may_read = partial(authorizer_of(call).allows, Resource.INTENTION, AccessLevel.READ)
-    return any(
-        may_read(name) for name in (intention.source, intention.destination) if name != ALL
-    ) or (may_read(intention.destination))
+    reads_source = intention.source != ALL and may_read(intention.source)
+    return result_filter_of(call).note(reads_source or may_read(intention.destination))

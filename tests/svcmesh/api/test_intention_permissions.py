@@ -41,3 +41,25 @@ async def test_intention_is_readable_with_access_to_its_source_or_destination() 
             for path in paths[source]:
                 answer = await server.http("GET", path, token=token)
                 assert answer.status == status, (readable, path)
+
+
+async def test_lists_report_intentions_and_entries_that_acls_hide() -> None:
+    async with acl_server() as server:
+        await server.http("PUT", "/v1/config", {"Kind": "service-defaults", "Name": "web"})
+        intention = {"SourceName": "web", "DestinationName": "db", "Action": "deny"}
+        await server.http("POST", PATH, intention)
+        for service, expected in (("web", (1, None)), ("cache", (0, "true"))):
+            token = await server.create_token(f'service "{service}" {{ policy = "read" }}')
+            for path in PATH, "/v1/config/service-defaults":
+                listed = await server.http("GET", path, None, token)
+                header = listed.headers.get("X-Consul-Results-Filtered-By-ACLs")
+                assert (len(listed.json), header) == expected, path
+
+
+async def test_wildcard_names_intentions_but_not_service_defaults() -> None:
+    async with acl_server() as server:
+        sources = [{"Name": "*", "Action": "deny"}]
+        intentions = {"Kind": "service-intentions", "Name": "*", "Sources": sources}
+        assert (await server.http("PUT", "/v1/config", intentions)).status == 200
+        defaults = {"Kind": "service-defaults", "Name": "*", "Protocol": "http"}
+        assert (await server.http("PUT", "/v1/config", defaults)).status == 400
