@@ -4,6 +4,7 @@ PyJWT verifies the signature. This module checks the times, issuer and audience 
 It fetches nothing: the caller supplies the issuer's keys.
 """
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from importlib import import_module
@@ -114,8 +115,8 @@ def read_config(given: Mapping[str, Any]) -> LoginConfig:
         ("ClaimMappings", config.claim_mappings),
         ("ListClaimMappings", config.list_claim_mappings),
     ):
-        names_given = list(mappings.values())
-        duplicate = next((mapped for mapped in names_given if names_given.count(mapped) > 1), None)
+        counts = Counter(mappings.values())
+        duplicate = next((mapped for mapped in counts if counts[mapped] > 1), None)
         if duplicate is not None:
             raise LoginError(f'{name} contains multiple mappings for key "{duplicate}"')
     for number, text in enumerate(config.jwt_validation_pub_keys):

@@ -1,5 +1,6 @@
 """Parses and validates config entries and intentions from HTTP, files and Consul snapshots."""
 
+from collections import Counter
 from collections.abc import Mapping
 from typing import Any, ClassVar, Final, Self
 
@@ -135,8 +136,8 @@ class ServiceIntentions(EntryDefinition, frozen=True):
     @classmethod
     def parse(cls, fields: JsonFields) -> Self:
         sources = tuple(_source(one) for one in fields.nested_list("Sources") if one is not None)
-        names = [source.name.lower() for source in sources]
-        if duplicate := next((name for name in names if names.count(name) > 1), None):
+        counts = Counter(source.name.lower() for source in sources)
+        if duplicate := next((name for name in counts if counts[name] > 1), None):
             raise FieldError(f"Sources: {duplicate!r} is listed more than once")
         return cls(sources)
 
