@@ -11,12 +11,14 @@ from dnsserver.query import QUERY_BYTES_MAX
 from dnsserver.recursion import WAITING_MAX
 from dnsserver.recursor_reply import RECORDS_MAX
 from gossip.config import SerfConfig
+from svcmesh.api.common.forwarding import ANSWER_BYTES_MAX
 from svcmesh.api.sessions import TTL_S_MAX
 from svcmesh.api.snapshot import FILE_BYTES_MAX
 from svcmesh.api.txn import OPERATIONS_MAX
 from svcmesh.catalog.admission import CLIENT_WRITERS_MAX, EXTERNAL, HOST, MAINTENANCE_RESERVE
 from svcmesh.catalog.external.set_aside import IMPORT_BYTES_MAX
 from svcmesh.catalog.records import (
+    ELEMENTS_MAX,
     RECORD_BYTES_MAX,
     ROUTING_LIST_MAX,
     ROUTING_MIN_HEALTHY_MAX,
@@ -31,6 +33,7 @@ from svcmesh.diagnostics.history.recorder import RETENTION_S, WRITE_S
 from svcmesh.diagnostics.lookups import collector, counts, demand, messages, table
 from svcmesh.dns.remote_codec import INSTANCES_MAX
 from svcmesh.integrations.kubernetes import annotations, api, port_renames, publisher
+from svcmesh.integrations.templates.runner import COMMAND_S
 from svcmesh.integrations.xds.calls import MESSAGE_BYTES_MAX, UNSENT_BYTES_MAX
 from svcmesh.integrations.xds.endpoints import FOLLOWED_MAX
 from svcmesh.integrations.xds.stream import NAMES_MAX
@@ -39,13 +42,17 @@ from svcmesh.lib.disk import group_commit
 from svcmesh.lib.files import format_size
 from svcmesh.lib.filters.compiler import REGEXES_MAX
 from svcmesh.lib.filters.parser import DEPTH_MAX, EXPRESSION_CHARS_MAX
+from svcmesh.lib.golang.regex import PROGRAM_SIZE_MAX
 from svcmesh.net.http import limits as http
 from svcmesh.net.http.routing import PARAMETERS_MAX
 from svcmesh.net.rpc import RpcLimits
+from svcmesh.net.rpc.security import IncomingTlsPolicy
 from svcmesh.net.rpc.server import CONNECTIONS_MAX as CALLERS_MAX
+from svcmesh.queries.remote_methods import ROWS_MAX
 from svcmesh.routing.definition import POLICIES_MAX
 from svcmesh.services.checks.maintenance import REASON_CHARS_MAX
 from svcmesh.services.checks.publishing import PUBLISHED_OUTPUT_CHARS_MAX
+from svcmesh.services.checks.runner import PROBES_MAX
 from svcmesh.services.definitions.check_parsing import CHECKS_MAX
 from svcmesh.services.definitions.services import (
     META_KEY_BYTES_MAX,
@@ -53,6 +60,7 @@ from svcmesh.services.definitions.services import (
     META_VALUE_BYTES_MAX,
 )
 from svcmesh.store.forwarding.forwarder import HOLD_FROM_MS, HOLD_UNTIL_MS
+from svcmesh.store.forwarding.snapshots import OPEN_MAX
 
 FILES: Final = (
     ("configuration, services, config entries, ACL rules, `peers.json`", files.CONFIG_FILE),
@@ -97,17 +105,22 @@ unless that column names a different metric.
 | Pipelined requests per connection | {http.PIPELINED_MAX:,} | connection closed | `pipelined` |
 | Time to send the request headers | {http.HEAD_S:.0f} s | connection closed | `slow-head` |
 | Time without a byte sent or read | {http.STALL_S:.0f} s | connection closed | `stalled` |
+| Idle time between two requests | {http.KEEP_ALIVE_S:.0f} s | connection closed | |
 | Length of a `filter` expression | {EXPRESSION_CHARS_MAX:,} characters | 500 | `filter` |
 | Nesting depth of parentheses or `not` in a filter | {DEPTH_MAX} | 500 | `filter` |
 | Regular expressions in a filter | {REGEXES_MAX} | 500 | `filter` |
+| Regular expression in a filter or query template | {PROGRAM_SIZE_MAX:,} RE2 instructions: about \
+as many literal characters, or 100 dots. `\\pL` alone has more | "expression too large" | |
 | Operations in a transaction | {OPERATIONS_MAX} | 413 | `operations` |
 | Value in a transaction | `limits.kv_max_value_size` | 413 | `value` |
 | RPC rate from a client agent to the servers \
 | no limit, or `limits.rpc_rate` | 429 | `rpc-rate` |
 | Session TTL | {TTL_S_MAX / 3600:.0f} h | 500 | `session-ttl` |
 | Snapshot to restore | {format_size(FILE_BYTES_MAX)} | 413 | `snapshot` |
+| Snapshots that a server sends to other agents at once | {OPEN_MAX} | 500 | |
 | Journal for `catalog import` | {format_size(IMPORT_BYTES_MAX)} | 413 | `snapshot` |
 | Total size of a service or check | {format_size(RECORD_BYTES_MAX)} | 400 | `record` |
+| Tags of a service | {ELEMENTS_MAX:,} | 400 | |
 | Checks per service | {CHECKS_MAX} | 400 | `checks` |
 | Service `Meta` | {META_PAIRS_MAX} pairs, {META_KEY_BYTES_MAX} bytes per key, \
 {META_VALUE_BYTES_MAX} bytes per value | 400 | `meta` |
@@ -117,6 +130,8 @@ unless that column names a different metric.
 | DNS response forwarded by BIND \
 | 100 records of one type, or [BIND's `max-records-per-type`](dns.md) | SERVFAIL from BIND | |
 | Instances of a service in a remote datacenter, over DNS | {INSTANCES_MAX:,} | random subset | |
+| The same, in the result of a prepared query | {ROWS_MAX:,} | subset | |
+| Response to a request with `?dc=` | {format_size(ANSWER_BYTES_MAX)} | 500 | |
 | DNS records of a host name that is a service's or node's address | {RECORDS_MAX} of each type \
 | a subset, which varies if the response is cached | |
 | DNS queries in flight to recursors | {RecursorConfig().queries_max} | an old one gets SERVFAIL \
@@ -134,6 +149,10 @@ unless that column names a different metric.
 | RESOURCE_EXHAUSTED | `xds.refused` `unread` |
 | RPC connections to a server | {CALLERS_MAX:,} | connection rejected \
 | `rpc.refused` `connections` |
+| RPC connections from one address | {IncomingTlsPolicy().per_address_max}, or \
+`limits.rpc_max_conns_per_client` | connection rejected | `rpc.refused` `connections-of-address` |
+| Names in one agent's ACL denials, for all tokens together \
+| about {round(RpcLimits().call_containers_max // 3, -2):,} | the agent counts as not reporting | |
 | Pending reads from one agent to one server, including those that a server forwards for others \
 | {RpcLimits().reads_max:,} | another server is tried, then 500 | |
 | Pending RPCs of any kind from one agent to one server | {RpcLimits().calls_max:,} | 500 | |
@@ -265,6 +284,9 @@ every {group_commit.RETRY_S:.0f} s, and at shutdown |
 | A follower has not heard from the leader for {HOLD_FROM_MS / 1000:g} s \
 | It holds requests, because an election is likely, until it hears from a leader or the silence \
 has lasted {HOLD_UNTIL_MS / 1000:g} s |
+| {PROBES_MAX:,} health checks are running, or one for every 8 file descriptors | Further checks \
+wait. Checks that are known to be slow use at most half of that number |
+| The command of `svcmesh template` runs for {COMMAND_S:.0f} s | It is stopped, and has failed |
 | A local server hangs | Writes to other datacenters are delayed for about five seconds, \
 until that is detected |
 | The connection breaks during a write to another datacenter | The agent asks the remote server \
