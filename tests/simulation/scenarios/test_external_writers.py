@@ -47,3 +47,26 @@ def test_further_clients_write_through_the_leader_unless_there_is_none(cluster, 
     assert external.write(c1, "b", 80).status == 200
     cluster.wait_until(lambda: external.read(c2, "b") == 80)
     assert len(writers) == 2
+
+
+@pytest.mark.parametrize(("verb", "addresses"), [("cas", ["10.9.9.2"]), ("delete-cas", [])])
+def test_further_client_accepts_check_and_set_with_its_own_index(cluster, writers, verb, addresses):
+    s1, c1 = cluster.start("s1 c1")
+
+    def node_operation(verb, address, index):
+        node = {"Node": "db", "Address": address, "ModifyIndex": index}
+        return [{"Node": {"Verb": verb, "Node": node}}]
+
+    assert KINDS["external"].write(s1, "first", 80).status == 200
+    cluster.advance(1)
+    # These operations compare no index of the client, so the leader still writes them.
+    c1.put("txn", node_operation("cas", "10.9.9.0", 0))
+    c1.put("txn", node_operation("set", "10.9.9.1", 7))
+    cluster.advance(1)
+    assert len(writers) == 1
+
+    index = c1.get("catalog/node/db")["Node"]["ModifyIndex"]
+    assert c1.http("PUT", "txn", node_operation(verb, "10.9.9.2", index + 1)).status == 409
+    c1.put("txn", node_operation(verb, "10.9.9.2", index))
+    cluster.advance(1)
+    assert [n["Address"] for n in s1.get("catalog/nodes") if n["Node"] == "db"] == addresses
