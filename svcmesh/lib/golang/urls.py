@@ -6,6 +6,9 @@ from typing import Final
 from urllib.parse import quote, unquote_to_bytes
 
 _BAD_ESCAPE: Final = re.compile(r"%(?![0-9A-Fa-f]{2}).{0,2}", re.DOTALL)
+_BRACKETED_HOST: Final = re.compile(
+    r"\A([^/?#]*//(?:[^/?#]*@)?)\[([\w.-]+)\](?=(?::[0-9]*)?(?:[/?#]|\Z))"
+)
 _SAFE_PATH: Final = re.compile(r"[A-Za-z0-9\-_.~!$&'()*+,;=:@\[\]/%]*")
 """Matches a path that can be sent without further escaping."""
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f]")
@@ -20,6 +23,11 @@ def check_url(url: str) -> None:
     """
     if _CONTROL.search(url):
         raise ValueError("net/url: invalid control character in URL")
+
+
+def unbracketed(url: str) -> str:
+    """Remove brackets from an IPv4 address or host name. `urllib` rejects them, unlike Go."""
+    return _BRACKETED_HOST.sub(r"\1\2", url)
 
 
 def escaped_path(path: str) -> str:

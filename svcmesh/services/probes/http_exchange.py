@@ -5,6 +5,7 @@ from typing import Final
 from urllib.parse import quote, urljoin, urlsplit
 
 from svcmesh.catalog.records import HealthStatus
+from svcmesh.lib.golang.urls import unbracketed
 from svcmesh.lib.redaction import redact_url
 from svcmesh.net.http_response import InvalidResponseError
 from svcmesh.services.probes.addresses import literal_addresses
@@ -64,8 +65,8 @@ class _RedirectChain:
     async def follow(self, *, keeps_host: bool) -> ProbeResult:
         probe, context = self._probe, self._context
         verb = probe.method.capitalize()
-        method, url, header, body = probe.method, probe.url, probe.header, probe.body.encode()
-        drops_host = False
+        method, header, body = probe.method, probe.header, probe.body.encode()
+        url, drops_host = unbracketed(probe.url), False
         for _ in range(REDIRECTS_MAX + 1):
             sent = _without(header, {"host"}) if drops_host and not keeps_host else header
             self.has_dropped_host |= sent != header
@@ -77,7 +78,7 @@ class _RedirectChain:
                 raise ProbeError(f"{failed}: {error}") from error
             if response.status not in _REDIRECTS or probe.disables_redirects:
                 return _result(probe, response, context.output_bytes_max)
-            if not (location := _location(response)):
+            if not (location := unbracketed(_location(response))):
                 raise ProbeError(f"{failed}: {response.status} response missing Location header")
             try:
                 former, url = url, urljoin(url, location)
@@ -103,7 +104,7 @@ def _location(response: CheckResponse) -> str:
 def _redirected_header(probe: HttpProbe, former: str, url: str) -> Header:
     """Return the headers for a request to `url`, to which `former` redirected."""
     source, target = urlsplit(former), urlsplit(url)
-    own, host = urlsplit(probe.url).hostname or "", target.hostname or ""
+    own, host = urlsplit(unbracketed(probe.url)).hostname or "", target.hostname or ""
     header = probe.header
     referer = source._replace(netloc=source.netloc.rpartition("@")[2]).geturl()
     if host != own and not (own and host.endswith(f".{own}") and not literal_addresses(host)):

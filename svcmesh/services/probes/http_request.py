@@ -8,7 +8,7 @@ from urllib.parse import unquote, unquote_to_bytes, urlsplit
 
 from msgspec import Struct
 
-from svcmesh.lib.golang.urls import ascii_host, check_url, escaped_path, escaped_query
+from svcmesh.lib.golang.urls import ascii_host, check_url, escaped_path, escaped_query, unbracketed
 from svcmesh.lib.loop.bounded_dict import bounded_cache
 from svcmesh.lib.redaction import redact_url
 from svcmesh.services.probes.errors import ProbeError
@@ -48,7 +48,7 @@ def build_request(method: str, url: str, header: Header, body_bytes: int) -> Req
     failed = f'{method.capitalize()} "{shown}"'
     try:
         check_url(url)
-        parts = urlsplit(url)
+        parts = urlsplit(unbracketed(url))
         authority = parts.netloc.rpartition("@")[2]
         is_bracketed = authority.startswith("[")
         # `parts.hostname` is in lower case, but the Host header keeps the case of the URL.

@@ -7,9 +7,11 @@ from weakref import ref
 
 import pytest
 
+from svcmesh.lib.golang.urls import unbracketed
 from svcmesh.net.http_response import InvalidResponseError
 from svcmesh.services.probes.http import HttpProbe
 from svcmesh.services.probes.http_reader import HEAD_BYTES_MAX, CheckResponse
+from svcmesh.services.probes.http_request import build_request
 from tests.svcmesh.services.probes.probing import http, probe, run, serving
 
 
@@ -145,6 +147,35 @@ def test_redirects_are_followed_and_loops_stop() -> None:
             assert nowhere.output.endswith("307 response missing Location header")
 
     run(scenario())
+
+
+@pytest.mark.parametrize("authority", ["[127.0.0.1]", "user:pw@[127.0.0.1]", "[localhost]"])
+@pytest.mark.parametrize("path", ["/health", "/relative", "/absolute"])
+def test_host_in_brackets_need_not_be_ipv6(authority: str, path: str) -> None:
+    """Fabio registers its own check with a URL such as `http://[10.0.0.1]:9998/health`."""
+
+    async def scenario() -> None:
+        def answer(request: bytes) -> bytes:
+            if request.startswith(b"GET /health"):
+                return http("200 OK" if b"Cookie: kept" in request else "403 Forbidden")
+            prefix = base if request.startswith(b"GET /absolute") else ""
+            return http("302 Found", b"", f"Location: {prefix}/health")
+
+        async with serving(answer) as port:
+            base = f"http://{authority}:{port}"
+            check = HttpProbe(base + path, header=(("Cookie", ("kept",)),))
+            assert build_request("GET", check.url, (), 0).address.endswith(f":{port}")
+            result = await probe(check)
+            assert result.status == "passing", result.output
+
+    run(scenario())
+
+
+@pytest.mark.parametrize(
+    "url", ["http://[::1]:80/", "http://h/a//[b]/", "http://h?u=http://[b]/", "http://[10.0.0.1]5/"]
+)
+def test_other_brackets_in_a_url_are_kept(url: str) -> None:
+    assert unbracketed(url) == url
 
 
 def test_secrets_do_not_follow_a_redirect_to_another_host() -> None:
