@@ -21,6 +21,7 @@ from svcmesh.catalog.view.health import instance_status, is_passing
 from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
 from svcmesh.catalog.view.topics import (
     CHECKS,
+    INSTANCES,
     NODES,
     Topic,
     node_checks_topic,
@@ -97,18 +98,22 @@ def node(call: Call) -> Read:
 def checks(call: Call) -> Read:
     """List the health checks of a service's instances."""
     name, view = call.rest, call.components.view
-    return _checks(call, service_checks_topic(name), lambda: view.service_checks(name))
+    return _checks(call, (service_checks_topic(name),), lambda: view.service_checks(name))
 
 
 def state(call: Call) -> Read:
-    """List the health checks that have the status in the path, or all checks for `any`."""
+    """List the health checks that have the status in the path, or all checks for `any`.
+
+    For `any` and `passing`, the index also changes with any instance. Fabio waits on it to learn
+    when to read addresses and ports again.
+    """
     wanted, view = call.rest, call.components.view
     if wanted not in ("any", HealthStatus.PASSING):
-        return _checks(call, CHECKS, lambda: list(view.checks_in_state(wanted)))
+        return _checks(call, (CHECKS,), lambda: list(view.checks_in_state(wanted)))
     # Nearly all checks match, so expand them node by node while encoding the response.
     return _checks(
         call,
-        CHECKS,
+        (CHECKS, INSTANCES),
         view.nodes,
         expand=lambda node: tuple(node.all_checks()),
         also=None if wanted == "any" else lambda row: row.record.status == wanted,
@@ -117,7 +122,7 @@ def state(call: Call) -> Read:
 
 def _checks(
     call: Call,
-    topic: Topic,
+    topics: tuple[Topic, ...],
     rows: Callable[[], Sequence[Any]],
     *,
     expand: Callable[[NodeRow], Iterable[CheckRow]] | None = None,
@@ -128,7 +133,7 @@ def _checks(
     is_readable = result_filter_of(call).checks
     keep = all_of(has_shown_node, is_readable, also, has_meta, row_filter(call, selectors.CHECK))
     return Read(
-        (topic,) if on_node is None else (topic, NODES),
+        topics if on_node is None else (*topics, NODES),
         lambda: Rows(
             rows(),
             check_json,

@@ -188,3 +188,19 @@ async def test_client_agent_queries_a_server_for_the_leader(
     assert (await client.get("/v1/status/leader")).body == b'""'
     agent.store.leader = ServerId("two")
     assert (await client.get("/v1/status/leader")).body == b'"127.0.0.9:8399"'
+
+
+@pytest.mark.parametrize(
+    ("path", "changes"),
+    [("state/any", True), ("state/passing", True), ("state/warning", False), ("checks/web", False)],
+)
+async def test_index_of_all_checks_changes_when_an_instance_moves_to_another_port(
+    path: str, changes: bool
+) -> None:
+    agent = three_states()
+    async with serving(agent) as client:
+        before = await client.get(f"/v1/health/{path}")
+        moved = ServiceRecord(id="web", name="web", tags=("all", "passing"), port=5)
+        agent.change(ExternalNode("passing"), moved)
+        after = await client.get(f"/v1/health/{path}")
+    assert (after.json, after.index > before.index) == (before.json, changes)
