@@ -67,6 +67,7 @@ def test_further_client_accepts_check_and_set_with_its_own_index(cluster, writer
 
     index = c1.get("catalog/node/db")["Node"]["ModifyIndex"]
     assert c1.http("PUT", "txn", node_operation(verb, "10.9.9.2", index + 1)).status == 409
-    c1.put("txn", node_operation(verb, "10.9.9.2", index))
+    key_operation = {"KV": {"Verb": "delete", "Key": "probes/db"}}
+    c1.put("txn", [key_operation, *node_operation(verb, "10.9.9.2", index)])
     cluster.advance(1)
     assert [n["Address"] for n in s1.get("catalog/nodes") if n["Node"] == "db"] == addresses
