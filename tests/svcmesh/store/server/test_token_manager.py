@@ -121,3 +121,12 @@ def test_restore_keeps_the_configured_token_unless_the_snapshot_has_deleted_it(
         assert asyncio.run(world.propose(command)) == ["ok", True]
     world.run_briefly()
     assert (world.part.token("root", wall_ms=0) is None) is was_deleted
+
+
+def test_existing_configured_token_is_left_alone(caplog: pytest.LogCaptureFixture) -> None:
+    world = World("root")
+    asyncio.run(world.propose(AclBootstrap(encode_record(Token("imported", "root")), 0)))
+    world.run_briefly()
+    assert world.store.part(InitialTokensComponent).has("root")
+    assert AclSet not in world.proposed
+    assert caplog.text == ""
