@@ -49,6 +49,7 @@ from svcmesh.net.rpc import RpcLimits
 from svcmesh.net.rpc.security import IncomingTlsPolicy
 from svcmesh.net.rpc.server import CONNECTIONS_MAX as CALLERS_MAX
 from svcmesh.queries.remote_methods import ROWS_MAX
+from svcmesh.raft.types import SERVERS_MAX
 from svcmesh.routing.definition import POLICIES_MAX
 from svcmesh.services.checks.maintenance import REASON_CHARS_MAX
 from svcmesh.services.checks.publishing import PUBLISHED_OUTPUT_CHARS_MAX
@@ -147,6 +148,7 @@ as many literal characters, or 100 dots. `\\pL` alone has more | "expression too
 | `xds.refused` `followed` |
 | Unread responses when an xDS client sends another request | {format_size(UNSENT_BYTES_MAX)} \
 | RESOURCE_EXHAUSTED | `xds.refused` `unread` |
+| Raft members | {SERVERS_MAX} | further servers are not added | |
 | RPC connections to a server | {CALLERS_MAX:,} | connection rejected \
 | `rpc.refused` `connections` |
 | RPC connections from one address | {IncomingTlsPolicy().per_address_max}, or \
