@@ -28,17 +28,17 @@ async def sync_after_acquisition(call: Call) -> bool:
     return await call.components.confirmation.sync_with_leader(insists=True)
 
 
-async def sync_for_read(call: Call) -> None:
-    """Fetch all confirmed writes for a `?consistent` read, or else mark the read as stale."""
+async def sync_for_read(call: Call) -> bool:
+    """Wait for the catalog. Return False if `?consistent` cannot fetch all confirmed writes."""
     await wait_for_catalog_sync(call)
-    call.is_stale = not await call.components.confirmation.sync_with_leader()
+    return "consistent" not in call.params or await call.components.confirmation.sync_with_leader()
 
 
 def with_consistent_mode(handler: Handler) -> Handler:
     """Wrap the handler of a catalog read, so that it supports `?consistent`."""
 
     async def sync_and_handle(call: Call) -> HandlerResult:
-        await sync_for_read(call)
+        call.is_stale = not await sync_for_read(call)
         return await await_result(handler(call))
 
     def handle(call: Call) -> HandlerResult | Awaitable[HandlerResult]:

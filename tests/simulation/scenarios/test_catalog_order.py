@@ -201,3 +201,14 @@ def test_instance_from_before_the_first_join_becomes_the_youngest_even_after_a_r
     c1.put(f"agent/join/{s1.ip}")
     cluster.advance(2)
     assert create_indexes(c1, "web") == create_indexes(s1, "web") == {"s1": 2, "c1": 3}
+
+
+def test_consistent_transaction_reads_no_stale_key_without_a_leader(cluster):
+    s1, s2 = cluster.start("s1 s2")
+    s1.put("kv/color", "red")
+    s2.kill()
+    cluster.advance(5)
+    node, key = {"Verb": "get", "Node": {"Node": "s1"}}, {"Verb": "get", "Key": "color"}
+    assert timed(cluster, s1, "PUT", "txn?consistent", [{"Node": node}])[0] is False
+    response = s1.http("PUT", "txn?consistent", [{"Node": node}, {"KV": key}])
+    assert (response.status, b"No cluster leader" in response.body) == (500, True)
