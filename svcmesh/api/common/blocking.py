@@ -155,7 +155,7 @@ class ReadService:
             # In a forwarded request, the same URL (`near=_agent`) refers to a different agent.
             is_cacheable = is_cacheable and call.origin is None
         if is_cacheable:
-            cache_key = _cache_key(call)
+            cache_key = _cache_key(call, options)
             if (cached := self._cache.get(cache_key)) is not None:
                 return cached.response
             if (in_flight := self._large_builds.find((cache_key, built_at_index))) is not None:
@@ -204,12 +204,17 @@ class ReadService:
         )
 
 
-def _cache_key(call: Call) -> QueryKey:
-    key = query_key_of(call.request)
-    if "consistent" not in call.params:
+def _cache_key(call: Call, options: ReadOptions) -> QueryKey:
+    """Return the key under which queries share a response.
+
+    Queries with `?consistent` or an alias get a key that no URL has. Otherwise, the fast paths for
+    plain queries would skip the exchange with the leader, or return an index that `ForeignIndexes`
+    has not recorded.
+    """
+    key, has_alias = query_key_of(call.request), options.index_min > 0
+    if "consistent" not in call.params and not has_alias:
         return key
-    # No URL has a space, so the HTTP server's fast path, which would skip the exchange, misses.
-    return f"{key[0]} stale={call.is_stale}", key[1], call.request.visibility
+    return f"{key[0]} stale={call.is_stale} alias={has_alias}", key[1], call.request.visibility
 
 
 async def _with_index(response: Response | Awaitable[Response], index: int) -> Response:
@@ -239,7 +244,8 @@ class _BlockingQuery(Waiter):
         topics: Topics,
         deadline_at: float,
     ) -> None:
-        super().__init__(call.request, _cache_key(call), topics, options.index, deadline_at)
+        key = _cache_key(call, options)
+        super().__init__(call.request, key, topics, options.index, deadline_at)
         self._reads, self._call, self._endpoint, self._options = reads, call, endpoint, options
 
     def is_authorized(self) -> bool:

@@ -5,8 +5,8 @@ higher than their last one. An index that this agent did not return is *foreign*
 about what the client has seen, even if it equals the local one. The client gets the present result
 with an *alias*: an index just above its own, which stands for the local index from then on.
 
-The agent's own indexes never change, so a client cannot affect those of other clients. Aliases need
-not be saved, because a forgotten one is foreign again.
+No client can change the agent's own indexes. Aliases need not be saved, because a forgotten one is
+foreign again.
 """
 
 from collections.abc import Hashable
@@ -64,8 +64,9 @@ class ForeignIndexes:
         last = self._clients.get(hash(client), _ForeignQuery())
         is_recent = now < last.received_at + BALANCED_S
         is_balanced = is_recent and last.is_balanced
-        is_own = given == current == self._returned.get(hash(source))
-        local = current if is_own else self._aliases.get((hash(source), given))
+        aliased = self._aliases.get((hash(source), given))
+        is_own = aliased is None and given == current == self._returned.get(hash(source))
+        local = current if is_own else aliased
         if local is None:
             is_balanced |= is_recent and given != last.given
             self._clients[hash(client)] = _ForeignQuery(given, current, now, is_balanced)
@@ -89,5 +90,9 @@ class ForeignIndexes:
         if alias <= index:
             self._returned[hash(source)] = index
             return index
-        self._aliases[hash(source), alias] = index
+        # An alias must keep its meaning, or another watcher that has it would miss this change.
+        source_hash = hash(source)
+        while alias < ALIAS_MAX and self._aliases.get((source_hash, alias), index) != index:
+            alias += 1
+        self._aliases[source_hash, alias] = index
         return alias

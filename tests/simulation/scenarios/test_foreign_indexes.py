@@ -70,3 +70,17 @@ def test_watcher_with_a_foreign_index_blocks_again_and_sees_the_next_change(clus
     assert {response.json[0]["Service"]["Port"] for response in responses} == {81}
     assert [response.index for response in responses] == [watch(s1, path), alias + 1] * 2
     assert own < watch(s1, path) < own + 10
+
+
+def test_watcher_with_a_foreign_index_does_not_wake_one_with_the_agents_own(cluster):
+    (s1,), path = cluster.start("s1"), "health/service/web?passing"
+    own, alias = watch(s1, path), watch(s1, path, 2**30)
+    first = s1.begin("GET", f"{path}&index={alias}")
+    cluster.advance(0.1)
+    second = s1.begin("GET", f"{path}&index={own}")
+    cluster.advance(0.1)
+    s1.register("web", 80)
+    assert first.wait(1).index == alias + 1
+    own, started_at = second.wait(1).index, cluster.now
+    assert s1.http("GET", f"{path}&index={own}&wait=5s").index == own
+    assert cluster.now - started_at >= 5

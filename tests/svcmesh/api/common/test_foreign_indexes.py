@@ -86,3 +86,30 @@ def test_index_of_one_client_affects_no_other_and_no_response_exceeds_32_bits(in
         assert index < 2**31
     assert agent.ask(0, client="other") == (0, 105)
     assert 5000 < agent.ask(5000, client="other")[1] < 10_000
+
+
+def test_watchers_with_the_same_alias_each_see_the_last_change():
+    agent = Agent(100)
+    _, shared = agent.ask(5000)
+    agent.index += 1
+    _, first = agent.ask(shared)
+    agent.index += 1
+    _, second = agent.ask(shared, client="other")
+    assert agent.ask(first) == (0, second)
+    assert agent.ask(second, client="other") == (WAIT_S, second)
+    assert shared < first < second
+
+
+def test_search_for_an_unused_alias_ends_at_32_bits():
+    given = ReadOptions(99, WAIT_S, index_min=2**31 - 2)
+    to_client = ForeignIndexes(Random(0)).to_client
+    assert {to_client(given, index, source="web") for index in (100, 101, 102)} == {2**31 - 1}
+
+
+def test_alias_keeps_its_meaning_when_the_agents_own_index_reaches_it():
+    agent = Agent(100)
+    _, alias = agent.ask(5000)
+    agent.index = alias
+    assert agent.ask(0, client="other") == (0, alias)
+    assert agent.ask(alias) == (0, alias + 1)
+    assert agent.ask(alias + 1) == (WAIT_S, alias + 1)
