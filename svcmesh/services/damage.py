@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import Final
 
 import msgspec
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from svcmesh.lib.disk.checksums import verified, with_checksum
 from svcmesh.lib.disk.data_dir import JOURNAL, DataDir
@@ -37,7 +37,7 @@ SERVICES_SHOWN: Final = 5
 _NEVER_EXPIRES: Final = Ttl(100 * 365 * 24 * 3600.0)
 
 
-class _Copied(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
+class _Copied(msgspec.Struct, frozen=True, array_like=True):
     """A maintenance check in `MAINTENANCE_FILE`."""
 
     service_id: str
@@ -105,7 +105,9 @@ class MaintenanceCopy:
         ]
         if current != self._saved:
             self._saved = current
-            content = with_checksum(msgspec.msgpack.encode(current)) if current else None
+            # Release 1.4.0 rejects a fourth field, so omit it unless it is needed.
+            rows = [one if one.retained_for else astuple(one)[:3] for one in current]
+            content = with_checksum(msgspec.msgpack.encode(rows)) if rows else None
             self._committer.save({MAINTENANCE_FILE: content})
 
 

@@ -3,9 +3,11 @@
 from contextlib import asynccontextmanager, closing
 from random import Random
 
+import msgspec
 import pytest
 
 from svcmesh.agent.persistent_state import reserve_epoch
+from svcmesh.lib.disk.checksums import verified
 from svcmesh.lib.disk.data_dir import JOURNAL, DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.services import damage
@@ -86,6 +88,13 @@ async def test_copy_of_maintenance_mode_follows_each_change(tmp_path, monkeypatc
             await end("db")
             await until(lambda: not copy.exists())
         assert not critical(local)
+
+
+async def test_previous_release_can_read_the_copy_of_maintenance_mode(tmp_path):
+    async with agent(tmp_path) as local:
+        await local.set_maintenance("db", "new disk")
+    read = verified(msgspec.msgpack.Decoder(list[tuple[str, str, float]]).decode)
+    assert read((tmp_path / damage.MAINTENANCE_FILE).read_bytes()) == [("db", "new disk", 0)]
 
 
 @pytest.mark.parametrize("has_earlier_release_run", [False, True])
