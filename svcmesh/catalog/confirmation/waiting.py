@@ -40,7 +40,7 @@ class WriteConfirmation:
         await self._tasks.cancel_all()
 
     async def wait(self) -> bool:
-        """Wait until the live servers have this agent's external records. Return if any has."""
+        """Send this agent's external records to the live servers. Return True if any has them."""
         links, written = self._live_links(), self._catalog.replica.versions.offer(())[:1]
         await _all(_join([link for link in links if not link.has(written)], Needs()))
         return any(link.has(written) for link in links)

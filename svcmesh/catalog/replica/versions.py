@@ -19,7 +19,7 @@ class Versions:
         return self._state.live_buckets
 
     def offer(self, others: Iterable[NodeId]) -> tuple[Summary, ...]:
-        """Return the versions of this run's external writes, its node and `others`, in order."""
+        """Return the versions of this run's external writes, the local node, then `others`."""
         state, origin = self._state, self._state.own_log.origin
         external = state.external.summary(origin) or Summary(True, origin, 0, 0, 0, 0)
         nodes = map(state.own.summary, dict.fromkeys([origin.node_id, *others]))
@@ -39,7 +39,7 @@ class Versions:
     def writers(self, summaries: Iterable[Summary]) -> tuple[NodeId, ...]:
         """Return the live nodes that have written records since their start.
 
-        Only these can have a confirmed write, so a peer waits for gossip to report only these.
+        Other nodes have no confirmed write, so a peer need not wait until gossip reports them.
         """
         return tuple(
             one.origin.node_id

@@ -54,7 +54,7 @@ class Maintenance(Struct, frozen=True):
     ends_utc: float = 0.0
     """Unix time at which the check is removed automatically. 0 means never."""
     retained_for: str = ""
-    """While the check outlives the registration of its instance, the name of that service."""
+    """The name of the check's service if the instance is deregistered, and otherwise empty."""
 
 
 CheckSource = Probe | Ttl | Alias | Maintenance
