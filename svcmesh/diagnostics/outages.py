@@ -101,12 +101,10 @@ class Outages:
             if slicer.should_pause:
                 await slicer.pause()
             name, service = asked.name, asked.service
-            departure = best_known(own_departure(self._engine, log, name, service), asked.departure)
-            if (
-                name == service
-                and departure is asked.departure
-                and is_outdated(departure, log, name)
-            ):
+            own = own_departure(self._engine, log, name, service)
+            departure = best_known(own, asked.departure)
+            # A departure in maintenance has the date of the maintenance, so it can look outdated.
+            if departure is not own and name == service and is_outdated(departure, log, name):
                 departure = None
             query = prepared_query(self._engine, name, service)
             if asked.is_denied:

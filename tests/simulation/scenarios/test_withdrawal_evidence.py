@@ -201,3 +201,19 @@ def test_force_leave_before_the_failure_is_detected_is_an_outage(cluster, option
     s1.put(f"agent/force-leave/c1?{option}")
     keep_asking(cluster, s1, 30)
     assert_state(s1, True)
+
+
+@slow
+@pytest.mark.parametrize(
+    "steps",
+    [
+        "maint-host, deregister a, wait, register a, deregister a",
+        "maint a, wait, register b, deregister b, deregister a",
+    ],
+)
+def test_withdrawal_holds_although_an_instance_was_registered_during_maintenance(cluster, steps):
+    s1, c1 = cluster.start("s1 c1")
+    act(cluster, s1, c1, f"register a, wait, {steps}")
+    keep_asking(cluster, c1, 15)
+    assert_state(s1, False)
+    assert_state(c1, False)
