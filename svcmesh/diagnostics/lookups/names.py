@@ -209,7 +209,8 @@ class LookupNames:
         if not healthy:
             departure = self._departure(name, policy, query, row.name)
             row.departure = reason_to_report(instances, departure, self._log, now_utc=row.last_utc)
-        if row.protocol is _DNS and (authorizer := self._dns_authorizer()) is not None:
+        uses_dns_token = row.protocol is _DNS and not (query and query.token)
+        if uses_dns_token and (authorizer := self._dns_authorizer()) is not None:
             visible = ResultFilter(authorizer)
             hides_policy = policy is not None and not visible.policy(policy)
             readable = [*filter(visible.instances, healthy)]

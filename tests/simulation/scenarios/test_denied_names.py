@@ -60,3 +60,19 @@ def test_name_that_was_always_hidden_is_only_a_warning(cluster):
     keep_asking(cluster, s1, 15)
     assert outages(s1) == []
     assert "ACLs hid a name from DNS" in str(s1.get("agent/doctor")["Details"])
+
+
+@slow
+def test_outage_of_a_query_with_its_own_token_is_not_blamed_on_the_token_for_dns(cluster):
+    (s1,) = cluster.start("s1", secure=True)
+    allow(s1, 'node_prefix "" { policy = "read" }')
+    s1.register("web", 80)
+    token = s1.put("acl/token", {"ServiceIdentities": [{"ServiceName": "web"}]})["SecretID"]
+    service = {"Service": "web", "OnlyPassing": True}
+    s1.post("query", {"Name": "near", "Token": token, "Service": service})
+    keep_asking(cluster, s1, 6, "near.query")
+    assert s1.dns("near.query").values == [80]
+    s1.put("agent/check/warn/service:web")
+    keep_asking(cluster, s1, 15, "near.query")
+    assert outages(s1) == ["web"]
+    assert "ACLs" not in s1.get("agent/overview")["Summary"]
