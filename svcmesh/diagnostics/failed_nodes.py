@@ -92,8 +92,9 @@ def _zone_problem(zone: str, failed: Sequence[Problem], size: int) -> Problem:
 def _merged(failed: Sequence[Problem]) -> Problem:
     latest = sorted(failed, key=lambda problem: (-(problem.since_utc or 0.0), problem.name))
     causes = tuple(cause for problem in latest[:NAMED_MAX] for cause in problem.causes[:1])
+    is_degraded = any(problem.severity is Severity.DEGRADED for problem in failed)
     return Problem(
-        Severity.DEGRADED,
+        Severity.DEGRADED if is_degraded else Severity.WARNING,
         Subject.NODE,
         "",
         f"{len(failed)} nodes {describe_failures(failed)}",

@@ -185,3 +185,10 @@ def test_announced_stop_is_a_warning_unless_instances_are_lost(hosts):
     hosts.fail("a1 c1", ANNOUNCED_STOP)
     found = [(one.name, one.severity) for one in hosts.problems()]
     assert found == [("a1", "degraded"), ("c1", "warning")]
+
+
+@pytest.mark.parametrize(("others", "severity"), [("", "warning"), ("a1", "degraded")])
+def test_merged_nodes_are_as_severe_as_the_worst_of_them(hosts, others, severity):
+    hosts.add("c1 c2 c3 c4 c5 c6")
+    hosts.fail(f"c1 c2 c3 c4 c5 c6 {others}", ANNOUNCED_STOP)
+    assert [one.severity for one in hosts.problems()] == [severity]
