@@ -101,7 +101,9 @@ class _Record:
     failures: int = 0
     ejected_until_at: float = 0.0
     failed_after: int = 0
-    """Sequence number of the last call that had started at an ejection or at `Picker.fail`."""
+    """Sequence number of the last call that had started when a failure ejected the instance."""
+    reported: int = 0
+    """Number of pending calls whose outcome `Picker.fail` has already counted."""
 
 
 class Picker:
@@ -252,7 +254,7 @@ class Picker:
             record = self._records.get(instance.key)
             if record is not None:
                 # The failed call may still end normally, which must not count as a success.
-                record.failed_after = self._calls
+                record.reported = min(record.reported + 1, record.candidate.pending)
                 self._record_failure(record, self._calls)
 
     # -- internal helpers -------------------------------------------------------------------
@@ -302,6 +304,9 @@ class Picker:
     def _finish_call(self, record: _Record, call: int, *, is_success: bool | None) -> None:
         with self._lock.get():
             record.candidate.pending -= 1
+            if record.reported:
+                record.reported -= 1
+                return
             # Ignore calls that started before the last ejection. Their outcome is out of date, and
             # many concurrent failures should count as one.
             if call <= record.failed_after and record.failures:

@@ -283,3 +283,18 @@ def test_failure_reported_inside_its_call_counts_toward_ejection(clock: Clock) -
                 subject.fail(chosen)
         assert subject.stats()[0].failures == expected
     assert picked(subject) == {B.id}
+
+
+def test_occasional_reported_failures_among_concurrent_calls_are_not_consecutive(
+    clock: Clock,
+) -> None:
+    subject = picker(clock, A, B, failures_to_eject=3)
+    calls: list[AbstractContextManager[Instance]] = []
+    for number in range(200):
+        calls.append(subject.use(avoid=[B]))
+        assert calls[-1].__enter__() == A
+        if len(calls) > 20:
+            if number % 10 == 0:
+                subject.fail(A)
+            calls.pop(0).__exit__(None, None, None)
+    assert subject.stats()[0].failures == 0
