@@ -227,3 +227,18 @@ def test_leader_election_loop_of_the_manual_recovers_from_a_lost_lock(
     assert not thread.is_alive()
     assert events[1::2] == ["stop", "stop"]
     assert events[0] < events[2]
+
+
+def test_lost_lock_is_reported_while_an_error_with_an_exit_status_is_handled(agent, client) -> None:
+    async def end_session() -> None:
+        agent.fake.end_session(*agent.fake.sessions)
+
+    stack = ExitStack()
+    lock = stack.enter_context(client.lock("k"))
+    agent.do(end_session)
+    assert lock.wait_lost(DEADLINE_S)
+    try:
+        raise HaltServer
+    except HaltServer:
+        with pytest.raises(LockLostError):
+            stack.close()
