@@ -1,14 +1,15 @@
 """Finds the nodes whose removed instances cannot count as withdrawn on request. No I/O.
 
-A tombstone has no reason. It shows a request only if its node's agent was running and reachable.
-That is not known if:
+A tombstone does not say why an instance was removed. It counts as a requested removal only if the
+node's agent was running and reachable. That is not known if:
 
 - the node had failed, and the tombstone is among the changes that were missed meanwhile,
 - its agent has restarted without announcing that, or
 - an agent with another node ID has replaced it, as after the loss of a disk.
 """
 
-from collections.abc import Iterable
+from collections import OrderedDict
+from collections.abc import Iterable, Set
 from typing import Final
 
 from svcmesh.catalog.records import NodeId
@@ -29,18 +30,21 @@ class Interruptions:
     def __init__(self) -> None:
         self.restarting: set[str] = set()
         """The IDs of the nodes that have announced a restart. The caller adds them."""
-        self._returned_at: dict[NodeId, float] = {}
+        self._returned_at: OrderedDict[NodeId, float] = OrderedDict()
+        """When each node that had failed returned, oldest first."""
 
-    def find(self, effects: Iterable[CatalogEffect], *, is_late: bool, now: float) -> set[NodeId]:
+    def find(self, effects: Iterable[CatalogEffect], *, is_late: bool, now: float) -> Set[NodeId]:
         """Return the nodes whose removals among `effects` may not have been requested.
 
-        `is_late` means that even records that were not fetched may be old.
+        `is_late` means that any record may be one that was missed, not only a fetched one. The
+        result is valid until the next call.
         """
         found, unbound = set[NodeId](), set[NodeId]()
         for effect in effects:
             match effect:
                 case NodeHealthChanged(node_id, is_alive=True):
                     self._returned_at[node_id] = now
+                    self._returned_at.move_to_end(node_id)
                 case NodeRestarted(node_id) if node_id in self.restarting:
                     self.restarting.remove(node_id)
                 case NodeRestarted(node_id):
@@ -54,9 +58,9 @@ class Interruptions:
                     is_late = True
                 case _:
                     pass
-        if is_late:
-            self._returned_at = {
-                node_id: at for node_id, at in self._returned_at.items() if now - at < CATCH_UP_S
-            }
-            found.update(self._returned_at)
-        return found
+        while self._returned_at and now - next(iter(self._returned_at.values())) >= CATCH_UP_S:
+            self._returned_at.popitem(last=False)
+        if not is_late:
+            return found
+        # This runs for every message, and thousands of nodes can return at once, so avoid a copy.
+        return found | self._returned_at.keys() if found else self._returned_at.keys()
