@@ -65,7 +65,7 @@ class Registered(Struct, frozen=True):
 
 
 class _Entry(Struct, frozen=True):
-    """What a catalog row last said about its instance, which a removed row no longer does."""
+    """The last known state of a catalog row's instance, kept to report the row's removal."""
 
     identity: Identity
     node: str
@@ -252,7 +252,7 @@ class InstanceRegistry:
         for identity, (_, last) in [*self._changed.items()]:
             yield
             is_gone = identity not in found and identity not in hidden
-            if is_gone and authorizer.allows(*_reading(identity)) and acl_filter.node(last.node):
+            if is_gone and acl_filter.service(identity[0].lower()) and acl_filter.node(last.node):
                 changes.append(instance_json(identity[0], last.instance, DOWN, DELETED))
                 vacated.add(_endpoint(last.instance))
         instances = {}
@@ -331,7 +331,3 @@ def _entry_of(row: ServiceRow, before: _Entry | None) -> _Entry:
 
 def _endpoint(instance: Instance) -> tuple[str, int]:
     return instance.host, instance.port.number
-
-
-def _reading(identity: Identity) -> RequiredAccess:
-    return RequiredAccess(Resource.SERVICE, AccessLevel.READ, identity[0].lower())
