@@ -22,7 +22,7 @@ from svcmesh.routing.selectors import Selector
 AGREEMENT_S: Final = 5.0
 """Two agents that date a departure this close together have seen the same one."""
 ROUNDING_S: Final = 2.0
-"""Reports have whole seconds, and a difference of one between two clocks is not corrected."""
+"""Tolerance for reported times: they are whole seconds, and can have a second of clock skew."""
 FIRST_START_S: Final = 600.0
 """How long a new service may take to pass its checks, unless clients ask for it."""
 

@@ -27,7 +27,7 @@ class Severity(StrEnum):
 
 
 class Subject(StrEnum):
-    """The type of thing that has a problem. Problems that affect as much sort in this order."""
+    """The type of thing that has a problem. Problems of equal impact sort in this order."""
 
     STORE = "store"
     SERVICE = "service"

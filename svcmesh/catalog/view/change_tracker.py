@@ -491,6 +491,7 @@ def _is_probe(check_id: str) -> bool:
 
 
 def _is_repetition(check: CheckRecord) -> bool:
+    """Return whether a check is a crash report that only repeats another check's failure."""
     return check.name == FAILURE_REPORT and check.id.startswith(CRASH_PREFIX)
 
 

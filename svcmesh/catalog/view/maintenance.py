@@ -10,10 +10,10 @@ from svcmesh.catalog.view.sidecars import served_instances
 def maintenance_of(
     service_id: str, served_ids: Iterable[str], critical_ids: Callable[[str], Iterable[str]]
 ) -> list[str]:
-    """Return the IDs of the checks that put an instance, or for "" its node, into maintenance.
+    """Return the IDs of the checks that put an instance or a node into maintenance.
 
-    A sidecar is also in maintenance if all the instances that it serves are. `critical_ids` returns
-    the critical checks of an instance on the same node, or for "" those of the node.
+    An empty service ID means the node. `critical_ids` returns the critical checks for a service ID
+    on that node. A sidecar is also in maintenance if all the instances in `served_ids` are.
     """
 
     def own(one: str) -> list[str]:

@@ -43,7 +43,7 @@ def longest_pause_s(old: Row, new: Row) -> int:
 
 def lasting_departure(old: Row, new: Row) -> Departure | None:
     """Return the departure of the row `old` if it also explains `new`, which replaces it."""
-    # An agent that was being cut off took the hosts of the instances for dead.
+    # While an agent is being cut off, it wrongly considers the instances' hosts failed.
     is_doubtful = new.result is Result.ERROR and not old.is_withdrawn
     return old.departure if _is_same_series(old, new) and not is_doubtful else None
 
