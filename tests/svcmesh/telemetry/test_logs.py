@@ -1,3 +1,4 @@
+import errno
 import json
 import logging
 import os
@@ -297,3 +298,33 @@ def test_syslog_on_a_stream_socket_is_reported(
         daemon.bind(logs.SYSLOG_SOCKET)
         set_up_logging(config(syslog=True), AsyncLogSink(out))
     assert ("does not accept datagrams" in out.text()) is (kind == socket.SOCK_STREAM)
+
+
+@pytest.mark.parametrize("operation", ["rename", "unlink"])
+def test_failed_rotation_loses_no_line_and_is_reported_once(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    operation: str,
+) -> None:
+    def refuse(*_: object, **__: object) -> None:
+        raise OSError(errno.EBUSY, os.strerror(errno.EBUSY))
+
+    files = new_log_files(f"{tmp_path}/a.log", bytes_max=1, files_max=-1)
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, operation, refuse)
+        for line in "1\n", "2\n", "3\n":
+            files.write(line)
+    assert "".join(path.read_text() for path in sorted(tmp_path.iterdir())) == "1\n2\n3\n"
+    [warning] = caplog.messages
+    assert warning.startswith(f"log_file: cannot rotate {tmp_path}/a.log: ")
+    files.write("4\n")
+    files.close()
+    assert [path.read_text() for path in tmp_path.iterdir()] == ["4\n"]
+
+
+def test_existing_directory_needs_no_trailing_slash(tmp_path: Path) -> None:
+    files = new_log_files(str(tmp_path))
+    files.write("x\n")
+    files.close()
+    assert (tmp_path / "svcmesh.log").read_text() == "x\n"
