@@ -374,17 +374,23 @@ class SnapshotService:
 
         Raises:
             NoLeaderError: No suitable server responded.
-            StoreError: A server refused or failed to create the snapshot.
+            StoreError: No server created the snapshot, and one refused, failed or timed out.
         """
         servers = self._servers()
         if mode is not ConsistencyMode.STALE:
             leader = await self._find_leader()
             servers = [server for server in servers if server.id == leader]
+        failure: SvcmeshError = NoLeaderError()
         for server in servers:
-            with suppress(NoLeaderError):
+            try:
                 found = await self._call(server.address, OpenSnapshot(mode), timeout_s=MAKING_S_MAX)
+            except NoLeaderError:
+                continue
+            except StoreError as error:
+                failure = error
+            else:
                 return server, found
-        raise NoLeaderError
+        raise failure
 
     async def _fetch(
         self, address: Address, held_id: str, size_bytes: int
