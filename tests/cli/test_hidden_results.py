@@ -60,3 +60,15 @@ def test_empty_result_is_valid_json(
     api.otherwise = (200, empty, 1)
     result = run(*line.split(), "-format=json")
     assert (result.status, json.loads(result.out)) == (status, empty)
+
+
+def test_watch_does_not_repeat_its_warning_for_each_result(
+    run: Run, api: StubApi, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("signal.signal", lambda *_: None)
+    monkeypatch.setenv("SHELL", "/bin/sh")
+    api.answer("/v1/agent/self", {})
+    api.headers["X-Consul-Results-Filtered-By-ACLs"] = "true"
+    for index in 1, 2, 3:
+        api.then("/v1/catalog/nodes", [{"Node": f"n{index}"}], index=index)
+    assert run("watch", "-type=nodes", "test $CONSUL_INDEX != 3").err.count("ACLs hid") == 1
