@@ -317,17 +317,14 @@ class GoCommand(click.Command):
         if option.kind == "bool":
             is_set = _bool(name, value) if has_value else True
             return [f"--{'' if is_set else 'no-'}{name}"]
-        if (
-            not has_value
-            and option.placeholder == "true|false"
-            and _flag_name([*rest, "--"][0]) is not None
-        ):
-            value = "true"  # Unlike other booleans, these also take the next word as their value.
-        elif not has_value:
-            if not rest:
-                raise FlagError(f"flag needs an argument: -{name}")
-            value = rest.pop(0)
-        return [f"--{name}={value}"]
+        if has_value:
+            return [f"--{name}={value}"]
+        # Unlike other booleans, a `true|false` flag takes the next word, unless that is a flag.
+        if option.placeholder == "true|false" and (not rest or _flag_name(rest[0]) is not None):
+            return [f"--{name}=true"]
+        if not rest:
+            raise FlagError(f"flag needs an argument: -{name}")
+        return [f"--{name}={rest.pop(0)}"]
 
 
 def command(

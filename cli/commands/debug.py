@@ -29,7 +29,7 @@ from ..output import echo
 
 TARGETS: Final = ("metrics", "logs", "host", "agent", "cluster")
 NEWER_TARGETS: Final = ("members",)
-"""Consul 1.17's name for `cluster`, which is captured only on request."""
+"""Targets that are not captured by default. `members` is Consul 1.17's name for `cluster`."""
 UNSUPPORTED_TARGETS: Final = {"pprof": "Go profiles are not available from a svcmesh agent"}
 DURATION_S_MIN: Final = 10.0
 INTERVAL_S_MIN: Final = 5.0

@@ -40,8 +40,10 @@ def create(
     `*` matches every service.
     """
     if file:
-        if not args or allow or deny or description or meta:
-            raise CommandError("-file needs at least one FILE, which defines the whole intention")
+        if not args:
+            raise CommandError("-file needs at least one FILE")
+        if allow or deny or description or meta:
+            raise CommandError("-file cannot be combined with -allow, -deny, -description or -meta")
         for fields in [*map(_read_intention, args)]:
             _create(client, fields, replace=replace)
         return

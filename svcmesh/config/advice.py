@@ -1,4 +1,4 @@
-"""A warning about settings that are accepted, with advice that `svcmesh doctor` shows apart."""
+"""A warning about valid settings, with advice that `svcmesh doctor` shows on its own line."""
 
 from typing import NamedTuple
 

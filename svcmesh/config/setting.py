@@ -92,7 +92,7 @@ class Setting(Struct, frozen=True):
     is_secret: bool = False
     """Whether to mask the value in logs and reload reports."""
     aliases: tuple[str, ...] = ()
-    """Alternative keys from other Consul versions. Only those with a dot are newer than `path`."""
+    """Keys in other Consul versions. A dotted key is newer than `path`, and any other is older."""
     synonyms: Synonyms = ()
     """Special values that Consul accepts, each with the ordinary value that it stands for."""
 

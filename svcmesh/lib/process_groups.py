@@ -46,7 +46,7 @@ def _is_running(target: int) -> bool:
 
 
 def _states(group: int) -> Iterator[bytes]:
-    """Yield the state of each process in `group`, such as `Z` for a zombie. Only Linux knows."""
+    """Yield the state of each process in `group`, such as `Z` for a zombie. This needs Linux."""
     with suppress(OSError):
         for pid in filter(str.isdecimal, os.listdir("/proc")):
             with suppress(OSError, IndexError):

@@ -103,7 +103,7 @@ def envoy(
     envoy_version: str | None = flag("Warn if this version of Envoy is untested.", "version"),
     ignore_envoy_compatibility: bool = flag("Do not warn about -envoy-version."),
     enable_config_gen_logging: bool = flag("Ignored. Use -bootstrap to see the configuration."),
-    omit_deprecated_tags: bool = flag("Omit Consul's deprecated metric tags. They always are."),
+    omit_deprecated_tags: bool = flag("Ignored. Deprecated metric tags are always omitted."),
     gateway: str | None = flag("Not supported: svcmesh has no gateways."),
 ) -> None:
     """Run Envoy as the sidecar proxy of a service, configured by the agent.
@@ -273,9 +273,7 @@ def set_config(
     client: Client = READER,
     config_file: str | None = flag("JSON file in the format that get-config prints."),
     distrust_old: bool = flag("Rotate the root and immediately stop trusting previous roots."),
-    force_without_cross_signing: bool = flag(
-        "Rotate even if the CA cannot cross-sign. It always can."
-    ),
+    force_without_cross_signing: bool = flag("Ignored. The built-in CA can always cross-sign."),
 ) -> None:
     """Update the CA configuration, or rotate the root certificate, for all datacenters.
 

@@ -25,7 +25,7 @@ class GossipLanConfig:
         doc="Time between probes of other members.")
     probe_timeout_s: float = setting("gossip_lan.probe_timeout", DUR, 0.5, within=POSITIVE,
         doc="How long to wait for an ack to a direct probe. If this is not less than "
-            "probe_interval, half of that is used.")
+            "probe_interval, half of probe_interval is used.")
     suspicion_mult: int = setting("gossip_lan.suspicion_mult", INT, 4, within=POSITIVE,
         doc="Multiplier for the time that a suspected member has to refute the suspicion.")
     retransmit_mult: int = setting("gossip_lan.retransmit_mult", INT, 4, within=POSITIVE,
@@ -49,7 +49,7 @@ class GossipWanConfig:
         doc="Time between probes of other servers.")
     probe_timeout_s: float = setting("gossip_wan.probe_timeout", DUR, 3.0, within=POSITIVE,
         doc="How long to wait for an ack to a direct probe. If this is not less than "
-            "probe_interval, half of that is used.")
+            "probe_interval, half of probe_interval is used.")
     suspicion_mult: int = setting("gossip_wan.suspicion_mult", INT, 6, within=POSITIVE,
         doc="Multiplier for the time that a suspected server has to refute the suspicion.")
     retransmit_mult: int = setting("gossip_wan.retransmit_mult", INT, 4, within=POSITIVE,

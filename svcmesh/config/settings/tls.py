@@ -27,7 +27,7 @@ class TlsFiles:
     verify_incoming: bool = setting("verify_incoming", BOOL, False, reloadable=True,
         aliases=("tls.defaults.verify_incoming",),
         doc="Require client certificates for RPC, HTTPS and xDS with TLS. Requires ca_file and "
-            "cert_file. Consul exempts xDS, as `tls.grpc.verify_incoming = false` does.")
+            "cert_file. To exempt xDS, as Consul does, set `tls.grpc.verify_incoming = false`.")
     verify_outgoing: bool = setting("verify_outgoing", BOOL, False, reloadable=True,
         aliases=("tls.defaults.verify_outgoing",),
         doc="Use TLS for all connections to servers, and verify their certificates. Requires "

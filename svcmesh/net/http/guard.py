@@ -124,7 +124,7 @@ class RequestGuard:
         if not host or ANY in self._hosts:
             return True
         if len(host) > HOST_CHARS_MAX:
-            return False  # `urlsplit` would cache it
+            return False  # `urlsplit` would keep the long text in its cache.
         try:
             name = (urlsplit(f"//{host}").hostname or "").rstrip(".")
         except ValueError:

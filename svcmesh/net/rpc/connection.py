@@ -107,9 +107,9 @@ class RpcLimits(Struct, frozen=True, kw_only=True):
     calls_max: int = 24_000
     """Maximum concurrent calls in each direction, including those whose response waits for room."""
     reads_max: int = 20_000
-    """No read is sent while this many calls are pending, which leaves the rest to writes.
+    """Reads are refused while this many calls are pending, so that writes still have room.
 
-    It exceeds the limit of HTTP connections, so the clients of one agent cannot reach it.
+    An agent accepts fewer HTTP connections than this, so its own clients cannot reach the limit.
     """
     unsent_bytes_max: int = 32 * 1024 * 1024
     """Maximum size of the write buffer. Calls and notifications that do not fit are not sent."""

@@ -60,7 +60,7 @@ class SendQueue:
         self._write, self._unsent_bytes = write, unsent_bytes
         self._on_idle, self._on_stalled, self._stall_s = on_idle, on_stalled, stall_s
         self._waiting: list[_Waiting] = []
-        """Sorted."""
+        """Sorted, so that the first frame is the next to continue."""
         self._frame_ids = count()
         self.waiting_bytes = 0
         """The packed size of all that is left to send. Read-only outside this class."""

@@ -19,10 +19,10 @@ class Certificate(Struct, frozen=True):
     lifetime: timedelta = timedelta.max
 
     def is_due(self, *, now_utc: datetime) -> bool:
-        """Return whether the certificate should have been replaced, which makes it a problem.
+        """Return whether the certificate expires so soon that it should have been replaced.
 
-        The share of its lifetime leaves time for a job that renews short-lived certificates, which
-        usually does so when a third is left.
+        A short-lived certificate is due in the last quarter of its lifetime, because renewal jobs
+        usually replace it when a third is left.
         """
         return self.expires_utc - now_utc < min(NOTICE_MAX, self.lifetime / 4)
 

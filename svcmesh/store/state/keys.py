@@ -620,6 +620,6 @@ def _entry_of(row: Row | None) -> KvEntry | None:
 
 
 def _size_bytes(key: str, row: Row | None) -> int:
-    # The first bytes of a key are part of the overhead, so that servers of 1.4.0, which count no
-    # key, keep the same history of ordinary keys.
-    return max(len(key), 512) - 512 + (64 if row is None else 128 + len(row[1]))
+    # Only a key's length beyond 512 counts. Servers of 1.4.0 ignore the length of keys, and must
+    # keep the same history of ordinary ones.
+    return max(len(key) - 512, 0) + (64 if row is None else 128 + len(row[1]))
