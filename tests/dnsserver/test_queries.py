@@ -166,7 +166,9 @@ def test_query_resolves_in_rfc_2782_form(name: str) -> None:
     assert seen.answer == [f"{name}.svcmesh. 0 IN SRV 1 1 81 n1.node.dc1.svcmesh."]
 
 
-@pytest.mark.parametrize(("name", "rcode"), [("_tcp", "NOERROR"), ("_no._tcp", "NXDOMAIN")])
+@pytest.mark.parametrize(
+    ("name", "rcode"), [("_tcp", "NOERROR"), ("web._tcp", "NOERROR"), ("_no._tcp", "NXDOMAIN")]
+)
 def test_protocol_label_of_queries_is_an_empty_non_terminal(name: str, rcode: str) -> None:
     seen = Client(directory()).ask(f"{name}.query.svcmesh")
     assert (seen.rcode, seen.answer) == (rcode, [])
