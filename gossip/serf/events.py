@@ -88,7 +88,7 @@ class PeerReplaced:
 
     member: Member
     known: tuple[MemberName, ...]
-    """The live members of that pool which belong to the local one too."""
+    """The live members of that pool that also belong to the local pool."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -37,7 +37,7 @@ class Reconnector:
         self._pending: dict[int, FailedPeer] = {}
         """The peer of each pending reconnect, by stream ID."""
         self._replacements: dict[MemberName, PeerReplaced] = {}
-        """The new host in place of a failed peer that a pending reconnect has found, if any."""
+        """The replacement hosts that pending reconnects have found, by the dialed peer's name."""
 
     def start(self, *, now: float) -> None:
         """Schedule the first attempt, immediately if peers were restored after a restart."""
@@ -67,7 +67,7 @@ class Reconnector:
             return
         is_foreign = finished.error == ANOTHER_POOL
         if (replacement := self._replacements.pop(peer.name, None)) and is_foreign:
-            # That host may only have a new disk, and bring its pool back, so keep trying.
+            # It may be the same host with a new disk, which can still return, so keep redialing.
             self._emit(replacement)
         elif is_foreign or (finished.error is None and self._is_replaced(peer)):
             self._members.lost.forget(peer.name)
@@ -101,7 +101,8 @@ class Reconnector:
         """Return True if a peer's member list has a live member that the local one knows.
 
         Names and IP addresses get reassigned, so the responding peer may belong to an unrelated
-        pool. The member's identity must therefore match too, unless it was never known.
+        pool. The member's identity must therefore match too, unless it was never known. If a
+        failed peer's name and address have a new identity, record that for `handle_finished`.
         """
         present = MemberState.ALIVE, MemberState.SUSPECT
         live = [as_member(node) for node in nodes if node.state in present]
