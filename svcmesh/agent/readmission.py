@@ -1,4 +1,4 @@
-"""Takes a host back that has lost its data directory, and has no join address that leads back.
+"""Readmits a host that has lost its data directory, and cannot rejoin through its join addresses.
 
 Such a host has its former name and address, but a new node ID, so gossip keeps it out: it may have
 moved to another cluster. Only the host knows whether it has, so the two sides exchange notices:
@@ -7,7 +7,8 @@ moved to another cluster. Only the host knows whether it has, so the two sides e
    host notices the probes instead, and *announces* itself.
 2. The member *invites* the host.
 3. If the host is alone and unused, it sets aside any cluster that it has bootstrapped, and joins.
-   Otherwise it stays outside, and `svcmesh doctor` reports it on both sides.
+   Otherwise it stays outside, and `svcmesh doctor` reports it on both sides. A host without a
+   cluster ignores invitations while none of its join addresses has responded.
 
 Agents of 1.4.0 ignore the notices.
 """
@@ -45,23 +46,23 @@ OUTSIDE: Final = (
 )
 DECLINED: Final = (
     "the cluster of {0.address} lists this host with an earlier node ID, but this agent stays "
-    "outside because {1}. To return, stop it, empty its data_dir, and start it. Otherwise, run "
-    "svcmesh force-leave {2} there"
+    "outside because {1}. If this host has moved, run svcmesh force-leave {2} in that cluster. To "
+    "return there and discard this agent's data, stop it, empty its data_dir, and start it"
 )
 
 
 class _Notice(Struct, frozen=True):
-    """An announcement, or an invitation with the remaining fields."""
+    """An announcement or an invitation. Only an invitation sets the optional fields."""
 
     sender: Identity
     datacenter: str
     is_invitation: bool = False
     known: tuple[str, ...] = ()
-    """The host's peers that are members of the sender's pool too."""
+    """The invited host's peers that are also members of the sender's pool."""
     lineage: tuple[str, ...] = ()
     """The cluster IDs of a live server in that pool, if it has one."""
     awaits_servers: bool = False
-    """Whether that pool misses servers other than the host."""
+    """Whether servers other than the invited host are missing from that pool."""
 
 
 class Readmission:
@@ -156,6 +157,8 @@ class Readmission:
     async def _answer(self, invitation: _Notice) -> None:
         sender, server = invitation.sender, self._store.server
         own = () if server is None or self._config.dev else server.cluster.store_tag.lineage
+        if not own and self._lan.joiner.has_unreached and not self._lan.joiner.has_answer:
+            return  # The host may have moved to a cluster that is down, or not started yet.
         if reason := self._obstacle(invitation, has_cluster=bool(own)):
             text = DECLINED.format(sender, reason, self._config.node_name)
             if self._declined is None:
@@ -175,7 +178,8 @@ class Readmission:
 
     def _obstacle(self, invitation: _Notice, *, has_cluster: bool) -> str:
         """Return why this agent must stay outside, or "" if it may accept the invitation."""
-        # Client agents that have followed it from that pool, as after a power cycle, return too.
+        # Client agents from the inviting pool may have joined this agent after a power cycle. They
+        # are no obstacle, and return with it.
         peers = {peer.name for peer in self._lan.pool.gossip.peers()}
         if not peers.issubset(invitation.known) or len(self._lan.servers) > self._config.server:
             return "it has joined other agents"
@@ -185,7 +189,7 @@ class Readmission:
         if has_records or not self._is_store_unused():
             return "users have stored data on it"
         if has_cluster and invitation.awaits_servers and not invitation.lineage:
-            return "it has bootstrapped a cluster, and that cluster's other servers may return"
+            return "it has bootstrapped a cluster, and the old cluster's other servers may return"
         return ""
 
     def _is_store_unused(self) -> bool:

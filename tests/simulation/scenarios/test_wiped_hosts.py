@@ -3,6 +3,7 @@
 import pytest
 
 from svcmesh.agent import readmission
+from svcmesh.agent.joining import UNANSWERED_S
 from svcmesh.cluster.lan.joining import SEARCH_S
 from tests.simulation.node import FAILED
 
@@ -193,6 +194,33 @@ def test_moved_client_joins_another_cluster_after_looking_for_its_own(cluster, s
     cluster.advance(SEARCH_S - 1)
     assert s7.members() == ["s7"]
     cluster.wait_until(lambda: c1.members() == ["c1", "s7"], within_s=4)
+
+
+def test_join_command_in_another_cluster_waits_until_the_client_has_looked_for_its_own(cluster):
+    s1, c1 = cluster.start("s1 c1", **STAY)
+    _, c7 = cluster.start_unrelated("s7 c7")
+    s1.power_off()
+    cluster.wait_until(lambda: c1.members(FAILED))
+
+    c7.put(f"agent/join/{c1.ip}")
+
+    assert c1.members() == ["c1", "c7", "s7"]
+
+
+def test_wiped_host_is_not_taken_back_while_its_new_cluster_is_down(cluster):
+    s1, c1 = cluster.start("s1 c1", **STAY)
+    [s7] = cluster.start_unrelated("s7")
+    s7.power_off()
+    wipe(cluster, c1, down_s=20)
+    c1.settings["retry_join"] = [s7.ip]
+    c1.start()
+
+    cluster.advance(3 * UNANSWERED_S)
+    assert c1.members() == ["c1"]
+    assert s7.ip in str(c1.get("agent/doctor"))
+    assert "has a new node ID" in str(s1.get("agent/doctor")["Problems"])
+    s7.start()
+    cluster.wait_until(lambda: c1.members() == ["c1", "s7"])
 
 
 def test_client_without_join_addresses_takes_back_its_only_server(cluster):

@@ -24,6 +24,8 @@ def outcome(monkeypatch, notice, *, own="x", peers=(), servers=1, writers=(), **
     lan.joiner.join, store.server.consensus.start_over = AsyncMock(), AsyncMock()
     lan.pool.gossip.member.return_value = None
     lan.pool.gossip.peers.return_value = [Peer(MemberName(one), Address("", 0)) for one in peers]
+    lan.joiner.has_unreached = flags.get("has_unreached", False)
+    lan.joiner.has_answer = flags.get("has_answer", False)
     joining.has_searched.return_value = flags.get("has_searched", True)
     catalog.replica.external.versions.return_value = [
         MagicMock(**{"origin.node_id": one}) for one in writers
@@ -58,6 +60,9 @@ def outcome(monkeypatch, notice, *, own="x", peers=(), servers=1, writers=(), **
         ({}, {"writers": ["other"]}, "warn"),
         ({}, {"peers": ["c1"]}, "warn"),
         ({}, {"has_searched": False}, ""),
+        ({}, {"own": "", "has_unreached": True}, ""),
+        ({}, {"own": "", "has_unreached": True, "has_answer": True}, "postpone join"),
+        ({}, {"has_unreached": True}, "postpone reset join"),
         ({"known": ["c1"]}, {"peers": ["c1"], "writers": ["other"]}, "postpone reset join"),
         ({"known": ["c1"]}, {"peers": ["c1"], "writers": ["own"]}, "warn"),
         ({"known": ["c1"]}, {"peers": ["c1", "c2"]}, "warn"),
