@@ -124,7 +124,7 @@ def _fetch_keys(config: LoginConfig) -> list[Any]:
 
 def _fetch(url: str, ca_cert: str) -> dict[str, Any]:
     from http.client import HTTPException
-    from urllib.error import URLError
+    from urllib.error import HTTPError, URLError
     from urllib.request import Request, urlopen
 
     if urlsplit(url).scheme not in ("http", "https"):
@@ -146,6 +146,8 @@ def _fetch(url: str, ca_cert: str) -> dict[str, Any]:
         with urlopen(request, timeout=TIMEOUT_S, context=context) as response:  # noqa: S310 -- likewise
             document = json.loads(response.read(ANSWER_BYTES_MAX))
     except (OSError, ValueError, HTTPException) as error:
+        if isinstance(error, HTTPError):
+            error.close()  # it holds the connection
         reason = error.reason if type(error) is URLError else error
         raise LoginError(f"fetching keys: {redact_url(url)}: {reason}") from None
     if not isinstance(document, dict):
