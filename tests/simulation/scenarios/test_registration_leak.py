@@ -10,5 +10,5 @@ def test_doctor_on_another_agent_names_the_host_and_its_own_budget(cluster):
     c1.reload()
     cluster.advance(15)
     report = str(s1.doctor())
-    assert "all 3 instances are down on c1" in report
+    assert "all 3 instances are starting on c1" in report
     assert "c1: its services and checks use 6 KiB of 16 KiB" in report
