@@ -1,5 +1,6 @@
 """Tests for how `svcmesh agent` and `svcmesh validate` load the configuration."""
 
+import asyncio
 import json
 import signal
 import sys
@@ -244,6 +245,20 @@ def test_only_failures_of_the_agent_itself_ask_systemd_for_a_restart(
     monkeypatch.setattr("cli.commands.agent.load_config", lambda *_: 1 / 0)
     result = run("agent")
     assert (result.status, "ZeroDivisionError" in result.err) == (75, True)
+
+
+@pytest.mark.parametrize(
+    ("error", "status"), [(asyncio.CancelledError, 75), (KeyboardInterrupt, 130)]
+)
+def test_stray_cancellation_asks_systemd_for_a_restart_but_an_interrupt_does_not(
+    run: Run, folder: Path, monkeypatch: pytest.MonkeyPatch, error: type[BaseException], status: int
+) -> None:
+    def fail(*_: object) -> None:
+        raise error
+
+    monkeypatch.setenv("NOTIFY_SOCKET", str(folder / "socket"))
+    monkeypatch.setattr("cli.commands.agent.load_config", fail)
+    assert run("agent").status == status
 
 
 def test_doctor_without_an_agent_says_how_to_start_one(run: Run) -> None:
