@@ -300,7 +300,8 @@ PAIR: Final = ("source", "destination")
 
 
 def _without_namespace(name: str | None) -> str:
-    return (name or "").removeprefix("default/")
+    # A name can start with its partition and namespace, of which only `default` exists.
+    return (name or "").removeprefix("default/").removeprefix("default/")
 
 
 def _exact_json(intention: Intention) -> dict[str, Any]:

@@ -96,6 +96,17 @@ async def test_intention_match_supports_blocking_queries(client: Client) -> None
     assert [intention["SourceName"] for intention in after.json["db"]] == ["web"]
 
 
+@pytest.mark.parametrize("prefix", ["default/", "default/default/"])
+async def test_default_partition_and_namespace_are_not_part_of_a_queried_name(
+    client: Client, prefix: str
+) -> None:
+    await client.put(f"{INTENTIONS}/exact?source=web&destination=db", json={"Action": "deny"})
+    pair = f"source={prefix}web&destination={prefix}db"
+    assert (await client.get(f"{INTENTIONS}/check?{pair}")).json == {"Allowed": False}
+    matched = (await client.get(f"{INTENTIONS}/match?by=destination&name={prefix}db")).json
+    assert [intention["SourceName"] for intention in matched[f"{prefix}db"]] == ["web"]
+
+
 async def test_intentions_of_a_destination_are_also_a_config_entry(client: Client) -> None:
     entry = {
         "Kind": "service-intentions",
