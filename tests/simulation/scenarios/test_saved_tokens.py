@@ -32,7 +32,9 @@ def test_saved_tokens_are_used_only_after_a_server_has_answered_or_failed_to(clu
     assert c1.dns("c1.node", "A").code == "NOERROR"
     assert cluster.now - cut_at < 2
     statuses, took_s = restart_and_send((REGISTER, kept["SecretID"]), (REGISTER, ""))
-    assert (statuses, 2 < took_s < 3.5) == ([200, 200], True)
+    assert statuses == [200, 200]
+    # Three seconds for the tokens, and one for the leader's confirmation of the registration.
+    assert 2 < took_s < 4.5
 
     c1.kill()
     cluster.heal()
