@@ -78,7 +78,8 @@ class Readmission:
     ) -> None:
         self._config, self._lan, self._joining = config, lan, joining
         self._catalog, self._store = catalog, store
-        self._invited: BoundedDict[str, Identity] = BoundedDict(REFUSALS_MAX)
+        self._invited: BoundedDict[str, tuple[Identity, str | None]] = BoundedDict(REFUSALS_MAX)
+        """The invited hosts by name, each with the node ID that this pool listed at the time."""
         self._declined: tuple[Identity, str, float] | None = None
         """The sender of the last invitation that was declined, the warning, and the time."""
         self._tasks, self._now = BackgroundTasks(), asyncio.get_running_loop().time
@@ -93,8 +94,8 @@ class Readmission:
         hosts = filter(None, map(self._invited.get, pool.missing_peers() if self._invited else ()))
         texts = [
             OUTSIDE.format(host)
-            for host in hosts
-            if pool.gossip.identities().get(MemberName(host.name)) != host.node_id
+            for host, former_id in hosts
+            if pool.gossip.identities().get(MemberName(host.name)) == former_id
         ]
         if self._declined is not None:
             sender, text, at = self._declined
@@ -146,7 +147,8 @@ class Readmission:
         return member is not None and is_alive and member.tags.get("id") == host.node_id
 
     def _invite(self, host: Identity, known: tuple[str, ...]) -> None:
-        self._invited[host.name] = host
+        former_id = self._lan.pool.gossip.identities().get(MemberName(host.name))
+        self._invited[host.name] = host, former_id
         others = (one for one in self._store.known_servers() if one.name != host.name)
         lineages = (one.store.lineage for one in others if one.presence is ServerLiveness.ALIVE)
         awaits_servers = bool(self._lan.missing_servers() - {host.name})

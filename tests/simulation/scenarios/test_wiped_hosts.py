@@ -132,6 +132,21 @@ def test_warnings_last_until_the_host_is_force_left(cluster):
     assert not any("node ID" in str(one.get("agent/doctor")["Problems"]) for one in (s1, c1))
 
 
+def test_host_that_has_returned_after_two_wipes_is_not_reported_as_outside(cluster):
+    s1, c1 = cluster.start("s1 c1", **STAY)
+    # The host is invited back the first time, and joins by itself the second time.
+    for addresses in [], [s1.ip]:
+        wipe(cluster, c1, down_s=30)
+        c1.settings["retry_join"] = addresses
+        c1.start()
+        cluster.wait_until(lambda: s1.members() == c1.members() == ["c1", "s1"])
+    c1.power_off()
+    cluster.wait_until(lambda: s1.members(FAILED))
+    cluster.advance(10)
+
+    assert "node ID" not in str(s1.get("agent/doctor")["Problems"])
+
+
 def test_instances_of_a_wiped_host_that_answers_probes_leave_dns_at_once(cluster):
     s1, c1 = cluster.start("s1 c1", **STAY)
     c1.register("web", 80)
