@@ -8,7 +8,7 @@ moved to another cluster. Only the host knows whether it has, so the two sides e
 2. The member *invites* the host.
 3. If the host is alone and unused, it sets aside any cluster that it has bootstrapped, and joins.
    Otherwise it stays outside, and `svcmesh doctor` reports it on both sides. A host without a
-   cluster ignores invitations while none of its join addresses has responded.
+   cluster ignores invitations while its join addresses lead to no other agent.
 
 Agents of 1.4.0 ignore the notices.
 """
@@ -159,7 +159,9 @@ class Readmission:
     async def _answer(self, invitation: _Notice) -> None:
         sender, server = invitation.sender, self._store.server
         own = () if server is None or self._config.dev else server.cluster.store_tag.lineage
-        if not own and self._lan.joiner.has_unreached and not self._lan.joiner.has_answer:
+        # A join also succeeds if the only address that responds is this agent's own.
+        has_joined = self._lan.joiner.has_answer and self._lan.pool.present_count() > 1
+        if not own and self._lan.joiner.has_unreached and not has_joined:
             return  # The host may have moved to a cluster that is down, or not started yet.
         if reason := self._obstacle(invitation, has_cluster=bool(own)):
             text = DECLINED.format(sender, reason, self._config.node_name)

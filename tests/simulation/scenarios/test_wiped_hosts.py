@@ -238,6 +238,18 @@ def test_wiped_host_is_not_taken_back_while_its_new_cluster_is_down(cluster):
     cluster.wait_until(lambda: c1.members() == ["c1", "s7"])
 
 
+@pytest.mark.parametrize("setting", ["retry_join", "start_join"])
+def test_wiped_host_is_not_taken_back_while_it_waits_to_form_a_new_cluster(cluster, setting):
+    s1, c1 = cluster.start("s1 c1", **STAY)
+    wipe(cluster, c1, down_s=20)
+    c1.settings |= {"server": True, "bootstrap_expect": 3, "retry_join": []}
+    c1.settings[setting] = [c1.ip, "10.1.0.8", "10.1.0.9"]
+    c1.start()
+
+    cluster.advance(3 * UNANSWERED_S)
+    assert (s1.members(), c1.members()) == (["s1"], ["c1"])
+
+
 def test_client_without_join_addresses_takes_back_its_only_server(cluster):
     s1, c1 = cluster.start("s1 c1", **STAY)
     c1.put("catalog/register", EXTERNAL)

@@ -24,6 +24,7 @@ def outcome(monkeypatch, notice, *, own="x", peers=(), servers=1, writers=(), **
     lan.joiner.join, store.server.consensus.start_over = AsyncMock(), AsyncMock()
     lan.pool.gossip.member.return_value = None
     lan.pool.gossip.peers.return_value = [Peer(MemberName(one), Address("", 0)) for one in peers]
+    lan.pool.present_count.return_value = 1 + len(peers)
     lan.joiner.has_unreached = flags.get("has_unreached", False)
     lan.joiner.has_answer = flags.get("has_answer", False)
     joining.has_searched.return_value = flags.get("has_searched", True)
@@ -61,7 +62,12 @@ def outcome(monkeypatch, notice, *, own="x", peers=(), servers=1, writers=(), **
         ({}, {"peers": ["c1"]}, "warn"),
         ({}, {"has_searched": False}, ""),
         ({}, {"own": "", "has_unreached": True}, ""),
-        ({}, {"own": "", "has_unreached": True, "has_answer": True}, "postpone join"),
+        ({}, {"own": "", "has_unreached": True, "has_answer": True}, ""),
+        (
+            {"known": ["c1"]},
+            {"own": "", "has_unreached": True, "has_answer": True, "peers": ["c1"]},
+            "postpone join",
+        ),
         ({}, {"has_unreached": True}, "postpone reset join"),
         ({"known": ["c1"]}, {"peers": ["c1"], "writers": ["other"]}, "postpone reset join"),
         ({"known": ["c1"]}, {"peers": ["c1"], "writers": ["own"]}, "warn"),
