@@ -6,7 +6,6 @@
     HEX.addr[.anything]         an IP address encoded in hex
     HEX4.addr.HEX6.DC           an IPv4 and an IPv6 address
     NAME.query[.DC]             a prepared query, whose name may contain dots
-    _NAME._PROTO.query[.DC]     the same in RFC 2782 form; the protocol is ignored
     NAME.connect[.DC]           the service mesh endpoints of a service
     NAME.ingress                not supported: treated as an unknown name
     ns                          the servers, which the SOA record names
@@ -126,8 +125,6 @@ def _parse_kind(kind: bytes, before: Sequence[bytes], after: Sequence[bytes]) ->
     if kind == b"service":
         return parse_service(parts, datacenter)
     if kind == b"query":
-        if len(parts) > 1 and parts[0].startswith("_") and parts[-1].startswith("_"):
-            return QueryName(".".join(parts[:-1])[1:], datacenter)
         return QueryName(".".join(parts), datacenter)
     if kind == b"connect":
         return ServiceName(CONNECT + ".".join(parts), None, datacenter)

@@ -155,20 +155,3 @@ def test_remote_srv_targets_name_the_remote_datacenter() -> None:
 def test_failed_remote_query_is_servfail_and_empty_one_is_nxdomain() -> None:
     assert decode(remote_response(None)).rcode == "SERVFAIL"
     assert decode(remote_response(answer(is_kept=False))).rcode == "NXDOMAIN"
-
-
-@pytest.mark.parametrize(
-    "name", ["_web._tcp.query", "_web._udp.query.dc1", "_eu.web._tcp.query", "_plain.query"]
-)
-def test_query_resolves_in_rfc_2782_form(name: str) -> None:
-    queries = {query: answer("10.1.0.1") for query in ("web", "eu.web", "_plain")}
-    seen = Client(directory(**queries)).ask(f"{name}.svcmesh", "SRV")
-    assert seen.answer == [f"{name}.svcmesh. 0 IN SRV 1 1 81 n1.node.dc1.svcmesh."]
-
-
-@pytest.mark.parametrize(
-    ("name", "rcode"), [("_tcp", "NOERROR"), ("web._tcp", "NOERROR"), ("_no._tcp", "NXDOMAIN")]
-)
-def test_protocol_label_of_queries_is_an_empty_non_terminal(name: str, rcode: str) -> None:
-    seen = Client(directory()).ask(f"{name}.query.svcmesh")
-    assert (seen.rcode, seen.answer) == (rcode, [])
