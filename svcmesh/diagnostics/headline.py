@@ -18,6 +18,7 @@ _STATES: Final = {
     Severity.FLAPPING: "are flapping",
     Severity.WARNING: "have warnings",
     Severity.WITHDRAWN: "are withdrawn, but still looked up",
+    Severity.MAINTENANCE: "are in maintenance",
 }
 
 
