@@ -72,9 +72,10 @@ def test_init_installs_a_unit_that_survives_a_new_file_and_then_the_package(
         read = ("env", AS_ADMIN, "/srv/svcmesh", "kv", "get", "color")
         wait_until(lambda: machine.run(*read).stdout == "blue\n", what="the key", every_s=0.5)
 
-    # The unit of 1.3.0 lacks this setting.
+    # The unit of 1.3.0 lacks both settings, and that of 1.4.0 the second.
     machine.shell("""
-        sed -i /^FileDescriptorStoreMax/d /etc/systemd/system/svcmesh.service
+        sed -i "/^FileDescriptorStoreMax/d; /^RestartForceExitStatus/d" \\
+            /etc/systemd/system/svcmesh.service
         systemctl daemon-reload && systemctl restart svcmesh
     """)
     journal = partial(machine.shell, "journalctl --unit=svcmesh")
