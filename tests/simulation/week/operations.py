@@ -185,7 +185,11 @@ def rotate_tokens(site):
         (site.token, lambda secret: setattr(site, "token", secret)),
     ):
         accessor = node.http("GET", "acl/token/self", token=old).json["AccessorID"]
-        install(node.put(f"acl/token/{accessor}/clone")["SecretID"])
+        secret = node.put(f"acl/token/{accessor}/clone")["SecretID"]
+        if len(site.cluster.datacenters) > 1:
+            # Other datacenters get it within a second (docs/acl.md, "ACL replication").
+            site.pause(1, 1)
+        install(secret)
         site.pause(1, 3)
         node.delete(f"acl/token/{accessor}")
 
