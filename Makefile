@@ -144,7 +144,8 @@ nightly: $(INSTALLED)  ## Run thousands of seeds and examples. Takes hours; the 
 
 mutate: $(INSTALLED)  ## Break the changed source lines in small ways, and list what the quick tests miss.
 	@$(BIN)/python -m tests.mutation --files $(FILES) --tests $(TESTS) $(SINCE:%=--since=%) \
-		$(COUNT:%=--count=%) $(MINUTES:%=--minutes=%) $(SEED:%=--seed=%) $(TIMEOUT:%=--timeout=%)
+		$(COUNT:%=--count=%) $(MINUTES:%=--minutes=%) $(SEED:%=--seed=%) $(TIMEOUT:%=--timeout=%) \
+		$(EFFORT:%=--effort=%) $(DROPS:%=--drops) $(RESULTS:%=--results=%) $(RETRY:%=--retry)
 
 lint: $(INSTALLED)
 	$(BIN)/ruff check .

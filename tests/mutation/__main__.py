@@ -12,12 +12,14 @@ import sys
 import tempfile
 import time
 from itertools import groupby
+from math import inf
 from pathlib import Path
 from random import Random
 
 from tests.mutation.isolation import isolate
 from tests.mutation.mutations import Mutation, find_mutations, insert_switches
 from tests.mutation.plugin import PLAN_VARIABLE, Plan
+from tests.mutation.results import Verdict, read_results
 from tests.mutation.selection import (
     SelectionError,
     changed_lines,
@@ -37,8 +39,16 @@ def parse_arguments() -> argparse.Namespace:
     add("--minutes", type=float, default=5, help="the time limit (default: 5)")
     add("--seed", type=int, default=0, help="chooses the mutations (default: 0)")
     add("--timeout", type=float, default=10, help="extra seconds for each test (default: 10)")
+    add(
+        "--effort", type=float, default=inf, help="seconds of tests after which a mutation survives"
+    )
+    add("--drops", action="store_true", help="only drop conditions and statements")
+    add("--results", type=Path, help="append the verdicts to this file, and skip those in it")
+    add("--retry", action="store_true", help="try only the undetected mutations in that file")
     arguments = parser.parse_args()
-    for name in ("count", "minutes", "timeout"):
+    if arguments.retry and not arguments.results:
+        parser.error("--retry needs --results")
+    for name in ("count", "minutes", "timeout", "effort"):
         if getattr(arguments, name) <= 0:
             parser.error(f"--{name} must be greater than 0")
     return arguments
@@ -85,7 +95,8 @@ def copy_checkout(copy: Path, mutations: list[Mutation]) -> None:
         (copy / path).write_text(insert_switches((copy / path).read_text(), dict(numbered)))
 
 
-def run_pytest(copy: Path, plan: Plan, test_files: list[str]) -> int:
+def run_pytest(copy: Path, plan: Plan) -> int:
+    test_files = sorted({file for files in plan.test_files.values() for file in files})
     plan_file = plan.scratch / "plan"
     plan_file.write_bytes(pickle.dumps(plan))
     options = ["-qq", "--no-header", "-p", "tests.mutation.plugin", "-p", "no:cacheprovider"]
@@ -102,13 +113,17 @@ def main() -> int:
     arguments = parse_arguments()
     deadline_at = time.monotonic() + 60 * arguments.minutes
     possible = possible_mutations(arguments.files, arguments.since)
-    if not possible:
+    possible = [each for each in possible if each.is_drop or not arguments.drops]
+    sample = Random(arguments.seed).sample(possible, min(arguments.count, len(possible)))
+    known = read_results(arguments.results) if arguments.results else {}
+    wanted = (Verdict.SURVIVED, Verdict.NOT_REACHED) if arguments.retry else (None,)
+    sample = [each for each in sample if known.get(each.name) in wanted]
+    if not sample:
         print("The selected lines contain nothing to mutate.")
         return 0
-    sample = Random(arguments.seed).sample(possible, min(arguments.count, len(possible)))
     mutations = sorted(sample, key=lambda mutation: (mutation.path, mutation.span))
     test_files = choose_test_files({each.path for each in mutations}, arguments.tests)
-    if not test_files:
+    if not any(test_files.values()):
         raise SelectionError("found no test files for the selected lines; name some with TESTS=")
     print(
         f"Trying {len(mutations)} of {len(possible)} mutations, seed {arguments.seed}.", flush=True
@@ -120,8 +135,9 @@ def main() -> int:
     with tempfile.TemporaryDirectory(prefix="mutate-") as scratch:
         copy = Path(scratch, "checkout")
         copy_checkout(copy, mutations)
-        plan = Plan(mutations, deadline_at, arguments.timeout, Path(scratch))
-        return run_pytest(copy, plan, test_files)
+        results = arguments.results and arguments.results.absolute()
+        limits = deadline_at, arguments.timeout, arguments.effort
+        return run_pytest(copy, Plan(mutations, test_files, *limits, results, Path(scratch)))
 
 
 if __name__ == "__main__":

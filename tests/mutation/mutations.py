@@ -2,11 +2,16 @@
 
 Only function bodies are mutated. Assertions, log calls and f-strings are left alone, as are
 assignments whose deletion would only leave a name undefined.
+
+A dropped condition is still evaluated, and the switch is asked only if its value would change.
+A test in which a guard never applies then does not reach that mutation, and need not run with it.
 """
 
 import ast
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
+from typing import NamedTuple
 
 Span = tuple[int, int | None, int, int | None]
 Function = ast.FunctionDef | ast.AsyncFunctionDef
@@ -14,6 +19,13 @@ Function = ast.FunctionDef | ast.AsyncFunctionDef
 MOVED_BOUNDS = {ast.Lt: ast.LtE, ast.LtE: ast.Lt, ast.Gt: ast.GtE, ast.GtE: ast.Gt}
 SWAPPED_FUNCTIONS = {"min": "max", "max": "min", "sum": "max", "any": "all", "all": "any"}
 SWITCH = "_is_mutated"
+
+
+class Forced(NamedTuple):
+    """A condition, and the value that a mutation gives it."""
+
+    span: Span
+    value: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,20 +36,35 @@ class Mutation:
     original: str
     replacement: str | None
     """An expression, or None to delete the statement."""
+    forced: Forced | None
+    name: str
+    """Identifies the mutation between runs, even if its line has moved."""
+
+    @property
+    def is_drop(self) -> bool:
+        """Whether the mutation drops a condition or a statement."""
+        return self.replacement is None or self.forced is not None
 
     def __str__(self) -> str:
-        place = f"{self.path}:{self.span[0]}"
-        if self.replacement is None:
-            return f"{place}: delete `{self.original}`"
-        return f"{place}: `{self.original}` -> `{self.replacement}`"
+        return f"{self.path}:{self.span[0]}: {_describe(self.original, self.replacement)}"
+
+
+def _describe(original: str, replacement: str | None) -> str:
+    return f"delete `{original}`" if replacement is None else f"`{original}` -> `{replacement}`"
 
 
 def find_mutations(path: str, source: str) -> list[Mutation]:
-    found = (
-        Mutation(path, _span(node), ast.unparse(node), replacement and ast.unparse(replacement))
-        for node, replacement in _changes_below(ast.parse(source), None)
-    )
-    return list(dict.fromkeys(found))
+    found: dict[tuple[Span, str], Mutation] = {}
+    repeats: Counter[str] = Counter()
+    for function, node, new, forced in _changes_below(ast.parse(source), None, set()):
+        original, replacement = ast.unparse(node), new and ast.unparse(new)
+        change = _describe(original, replacement)
+        if (key := (_span(node), change)) not in found:
+            name = f"{path} {function.name} {change}"
+            repeats[name] += 1
+            name = f"{name} {repeats[name]}"
+            found[key] = Mutation(path, _span(node), original, replacement, forced, name)
+    return list(found.values())
 
 
 def insert_switches(source: str, mutations: Mapping[int, Mutation]) -> str:
@@ -53,28 +80,36 @@ def insert_switches(source: str, mutations: Mapping[int, Mutation]) -> str:
 
 class _SwitchInserter(ast.NodeTransformer):
     def __init__(self, mutations: Mapping[int, Mutation]) -> None:
-        self._at: dict[tuple[Span, bool], list[tuple[int, str | None]]] = {}
+        self._at: dict[tuple[Span, bool], list[tuple[int, Mutation]]] = {}
         for number, mutation in mutations.items():
-            key = (mutation.span, mutation.replacement is None)
-            self._at.setdefault(key, []).append((number, mutation.replacement))
+            key = ((mutation.forced or mutation).span, mutation.replacement is None)
+            self._at.setdefault(key, []).append((number, mutation))
 
     def visit(self, node: ast.AST) -> ast.AST:
         self.generic_visit(node)
         if not isinstance(node, ast.expr | ast.stmt):
             return node
-        for number, replacement in self._at.pop((_span(node), isinstance(node, ast.stmt)), []):
+        for number, mutation in self._at.pop((_span(node), isinstance(node, ast.stmt)), []):
             is_mutated = _expression(f"{SWITCH}({number})")
-            if replacement is None:
+            if mutation.replacement is None:
                 node = ast.If(is_mutated, [ast.Pass()], [node])
+            elif mutation.forced is None:
+                node = ast.IfExp(is_mutated, _expression(mutation.replacement), node)
+            elif mutation.forced.value:
+                node = ast.BoolOp(ast.Or(), [node, is_mutated])
             else:
-                node = ast.IfExp(is_mutated, _expression(replacement), node)
+                node = ast.BoolOp(ast.And(), [node, _negated(is_mutated)])
         return node
 
 
 def _changes_below(
-    parent: ast.AST, function: Function | None
-) -> Iterator[tuple[ast.expr | ast.stmt, ast.expr | None]]:
-    """Yield each node to change with its replacement. `function` is the one around `parent`."""
+    parent: ast.AST, function: Function | None, conditions: set[ast.expr]
+) -> Iterator[tuple[Function, ast.expr | ast.stmt, ast.expr | None, Forced | None]]:
+    """Yield each node to change, with its function and its replacement.
+
+    `function` is the one around `parent`. `conditions` collects the expressions of which only the
+    truth value is used.
+    """
     if isinstance(parent, Function):
         function, children = parent, parent.body
     else:
@@ -84,15 +119,39 @@ def _changes_below(
             continue
         if function is not None:
             if _is_deletable(node, function):
-                yield node, None
+                yield function, node, None, None
             for condition in _conditions(node):
-                yield condition, _negated(condition)
-                yield condition, ast.Constant(False)
-                if not isinstance(node, ast.While):
-                    yield condition, ast.Constant(True)
+                conditions.add(condition)
+                yield function, condition, _negated(condition), None
+                for value in (False,) if isinstance(node, ast.While) else (False, True):
+                    yield function, condition, ast.Constant(value), Forced(_span(condition), value)
+            if isinstance(node, ast.UnaryOp) and isinstance(node.op, ast.Not):
+                conditions.add(node.operand)
+            if isinstance(node, ast.BoolOp):
+                conditions.update(node.values if node in conditions else [])
+                for rest, forced in _dropped_operands(node, conditions):
+                    yield function, node, rest, forced
             for replacement in _replacements(node):
-                yield node, replacement
-        yield from _changes_below(node, function)
+                yield function, node, replacement, None
+        yield from _changes_below(node, function, conditions)
+
+
+def _dropped_operands(
+    node: ast.BoolOp, conditions: set[ast.expr]
+) -> Iterator[tuple[ast.expr, Forced | None]]:
+    for operand in node.values:
+        rest = [each for each in node.values if each is not operand]
+        # In `name or "default"`, a boolean cannot stand in for an operand.
+        is_boolean = operand in conditions or _is_boolean(operand)
+        forced = Forced(_span(operand), isinstance(node.op, ast.And)) if is_boolean else None
+        yield ast.BoolOp(node.op, rest) if len(rest) > 1 else rest[0], forced
+
+
+def _is_boolean(node: ast.expr) -> bool:
+    match node:
+        case ast.Compare() | ast.UnaryOp(ast.Not()):
+            return True
+    return False
 
 
 def _conditions(node: ast.AST) -> list[ast.expr]:
@@ -106,10 +165,6 @@ def _conditions(node: ast.AST) -> list[ast.expr]:
 
 def _replacements(node: ast.AST) -> Iterator[ast.expr]:
     match node:
-        case ast.BoolOp(operator, values):
-            for index in range(len(values)):
-                rest = values[:index] + values[index + 1 :]
-                yield ast.BoolOp(operator, rest) if len(rest) > 1 else rest[0]
         case ast.Compare(left, operators, right):
             yield _negated(node)
             for index, operator in enumerate(operators):

@@ -62,15 +62,19 @@ def python_files(name: str, pattern: str) -> list[str]:
     return [str(path)]
 
 
-def choose_test_files(sources: Collection[str], names: Collection[str]) -> list[str]:
-    """Return the test files in `names`, or else those near `sources`, with the nearest first."""
+def choose_test_files(sources: Collection[str], names: Collection[str]) -> dict[str, list[str]]:
+    """Return for each source the test files in `names`, or else those near any of `sources`.
+
+    The nearest come first.
+    """
     files = [file for name in names or ["tests"] for file in python_files(name, "test_*.py")]
     distances = {}
-    for file in files:
+    for file in sorted(files, key=os.path.getsize):
         imported = set(re.findall(r"^from (\S+) import", Path(file).read_text(), re.MULTILINE))
-        distances[file] = min(_distance(Path(file), imported, Path(each)) for each in sources)
-    chosen = [file for file, distance in distances.items() if names or distance < _FAR]
-    return sorted(chosen, key=lambda file: (distances[file], os.path.getsize(file)))
+        by_source = {each: _distance(Path(file), imported, Path(each)) for each in sources}
+        if names or min(by_source.values()) < _FAR:
+            distances[file] = by_source
+    return {each: sorted(distances, key=lambda file: distances[file][each]) for each in sources}
 
 
 _FAR = 4

@@ -29,7 +29,12 @@ def activate(number: int) -> None:
 
 
 def record_to(path: str) -> None:
-    """Append the number of each mutation that is reached from now on to the file `path`."""
+    """Append the number of each mutation that is reached from now on to the file `path`.
+
+    All processes write through one link, because a child process can serve several tests.
+    """
     global _reached_file
-    _reached_file = os.environ[REACHED_VARIABLE] = path
+    _reached_file = os.environ[REACHED_VARIABLE] = os.path.join(os.path.dirname(path), "reached")
+    os.symlink(path, f"{path}.link")
+    os.replace(f"{path}.link", _reached_file)
     _reached.clear()

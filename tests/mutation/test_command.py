@@ -47,6 +47,21 @@ def test_child_process():
     code = "from svcmesh.rules import in_child; a = []; in_child(a); assert a"
     subprocess.run([sys.executable, "-c", code], check=True, cwd="/")
 """
+SERVED_TESTS = """\
+import subprocess, sys, pytest
+
+@pytest.fixture(scope="session")
+def ask():
+    code = "import sys, svcmesh.rules as r\\nfor line in sys.stdin: print(eval(line), flush=True)"
+    child = subprocess.Popen([sys.executable, "-c", code], stdin=-1, stdout=-1, text=True)
+    return lambda line: print(line, file=child.stdin, flush=True) or child.stdout.readline()
+
+def test_first(ask):
+    assert ask("1")
+
+def test_second(ask):
+    assert "child" in ask("r.in_child(a := []) or a")
+"""
 
 
 def write(name, text=""):
@@ -106,6 +121,22 @@ def test_failure_that_repeats_without_the_mutation_is_not_a_kill():
 
 
 @pytest.mark.slow
+def test_child_process_that_serves_several_tests_counts_for_each():
+    write("tests/svcmesh/test_rules.py", SERVED_TESTS)
+    assert "1 mutations: 1 killed" in mutate("--files", "svcmesh/rules.py:15").stdout
+
+
+@pytest.mark.slow
+def test_later_run_continues_and_a_retry_takes_only_the_survivors():
+    results = "--results=results.txt"
+    assert "1 mutations: 1 killed" in mutate(results, "--files", "svcmesh/rules.py:2").stdout
+    options = results, "--files", "svcmesh/rules.py:2-3"
+    assert "1 mutations: 0 killed, 1 survived" in mutate(*options).stdout
+    write("tests/svcmesh/test_rules.py", TESTS.replace('"checked" in', '"unchecked" in'))
+    assert "1 mutations: 1 killed" in mutate("--retry", *options).stdout
+
+
+@pytest.mark.slow
 def test_time_limit_leaves_mutations_unfinished():
     done = mutate("--files", "svcmesh", "--count=2", "--minutes=0.0001")
     assert done.returncode == 1
@@ -153,7 +184,8 @@ def test_nearest_test_files_come_first_and_unrelated_ones_only_on_request():
     write("tests/cli/test_unrelated.py")
 
     def chosen(*names):
-        return [Path(file).stem for file in choose_test_files(["svcmesh/rules.py"], names)]
+        (files,) = choose_test_files(["svcmesh/rules.py"], names).values()
+        return [Path(file).stem for file in files]
 
     assert chosen() == ["test_rules", "test_beside", "test_importer"]
     assert chosen("tests/cli") == ["test_importer", "test_unrelated"]

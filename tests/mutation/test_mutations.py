@@ -46,3 +46,38 @@ def test_switch_applies_one_of_several_nested_mutations_at_a_time(monkeypatch):
     for active in mutations:
         results[mutations[active].replacement] = module["f"](10)
     assert results == {None: 10, "min(a - 1, 2)": 12, "a - 1": 19, "2": 12, "a": 20}
+
+
+@pytest.mark.parametrize(
+    ("body", "arguments", "expected"),
+    [
+        ("return 1 if a else 2", (1, 1), {"False": 2}),
+        ("return 1 if a else 2", (0, 1), {"True": 1}),
+        ("return 1 if a and b else 2", (1, 0), {"True": 1, "a": 1}),
+        ("return 1 if not (a or b) else 2", (1, 0), {"True": 1, "b": 1}),
+        ("return a is None or b", (None, 5), {"b": 5}),
+        ("return a is None or b", (1, 5), {}),
+    ],
+)
+def test_dropped_condition_is_reached_only_if_its_value_changes(
+    monkeypatch, body, arguments, expected
+):
+    source = f"def f(a, b):\n    {body}"
+    mutations = dict(enumerate(each for each in find_mutations("f.py", source) if each.is_drop))
+    reached, active = [], None
+    monkeypatch.setattr(switch, "is_mutated", lambda n: reached.append(n) or n == active)
+    module = {}
+    exec(insert_switches(source, mutations), module)
+    module["f"](*arguments)
+
+    results = {}
+    for active in set(reached):
+        results[mutations[active].replacement] = module["f"](*arguments)
+    assert results == expected
+
+
+def test_name_of_a_mutation_is_unique_and_survives_a_move():
+    source = "def f(a):\n    a.pop()\n    a.pop()\n"
+    names = [each.name for each in find_mutations("f.py", source)]
+    assert len(set(names)) == 2
+    assert [each.name for each in find_mutations("f.py", f"\n\n{source}")] == names
