@@ -5,7 +5,8 @@
 
 Traffic is read from the loopback interface, so the script needs its own network namespace. Each
 replacement registers an instance with a check on one host and deregisters one on another. Consul
-can be measured in the same way.
+can be measured in the same way. Replacements start on schedule and can overlap, as on real hosts,
+so a slow response does not lower the rate.
 
 The fleet's idle cost is subtracted. It can exceed the deployment's own cost, and it falls for
 minutes after a pool has formed, so it is the mean of measurements before and after the deployment.
@@ -17,6 +18,9 @@ import json
 import statistics
 import time
 from collections import deque
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from random import Random
 
@@ -24,6 +28,8 @@ from bench.lib.agents import Agent, Program, running, summarize_times, until, wa
 
 SINGLE_REGISTRATIONS = 12
 DRAIN_S = 3.0
+
+Instance = tuple[Agent, int]
 
 
 class Meter:
@@ -45,6 +51,22 @@ class Meter:
 def register(host: Agent, number: int) -> None:
     check = {"TTL": "1h", "Status": "passing"}
     host.register(f"app{number % 20}", ID=f"app-{number}", Check=check)
+
+
+def replace(old: Instance, new: Instance) -> None:
+    register(*new)
+    host, number = old
+    host.http(f"/v1/agent/service/deregister/app-{number}", "PUT")
+
+
+def run_at_rate(steps: Sequence[Callable[[], None]], rate_per_s: float) -> None:
+    began_at, started = time.monotonic(), []
+    with ThreadPoolExecutor(max_workers=32) as threads:
+        for number, step in enumerate(steps):
+            time.sleep(max(0, began_at + number / rate_per_s - time.monotonic()))
+            started.append(threads.submit(step))
+    for step in started:
+        step.result()
 
 
 def propagation(agents: list[Agent], rng: Random) -> dict[str, object]:
@@ -73,25 +95,23 @@ def idle_rates(agents: list[Agent], duration_s: float) -> tuple[float, float]:
 def measure(agents: list[Agent], options: argparse.Namespace) -> dict[str, object]:
     """Run the deployments, with an idle period before and after each. Return each one's figures."""
     rng, numbers, count = Random(1), itertools.count(), options.replacements
-    running_instances = deque[tuple[Agent, int]]()
+    running_instances = deque[Instance]()
 
-    def start_instance() -> None:
+    def new_instance() -> Instance:
         running_instances.append((rng.choice(agents), next(numbers)))
-        register(*running_instances[-1])
+        return running_instances[-1]
 
-    for _ in range(count):
-        start_instance()
+    run_at_rate([partial(register, *new_instance()) for _ in range(count)], options.rate)
     time.sleep(options.settle)
     idle = [idle_rates(agents, options.idle)]
     rss_mb = statistics.median(agent.rss_mb() for agent in agents)
     busy_percent, cpu_ms, sent_kb = [], [], []
     for _ in range(options.runs):
-        meter, began_at = Meter(agents), time.monotonic()
-        for step in range(count):
-            time.sleep(max(0, began_at + step / options.rate - time.monotonic()))
-            start_instance()
-            host, number = running_instances.popleft()
-            host.http(f"/v1/agent/service/deregister/app-{number}", "PUT")
+        steps = [
+            partial(replace, running_instances.popleft(), new_instance()) for _ in range(count)
+        ]
+        meter = Meter(agents)
+        run_at_rate(steps, options.rate)
         time.sleep(DRAIN_S)
         took_s, cpu_s, sent_bytes = meter.read()
         idle.append(idle_rates(agents, options.idle))
@@ -125,7 +145,7 @@ def main() -> None:
     )
     parser.add_argument("--idle", type=float, default=30, help="seconds of each idle measurement")
     options = parser.parse_args()
-    with running(options.agents, Program(options.bin, servers=3)) as agents:
+    with running(options.agents, Program(options.bin, servers=3), at_once=4) as agents:
         # Frequent polls would compete with the starting agents for the cores.
         wait_for_each_other(agents, limit_s=400, pause_s=5)
         print(json.dumps(measure(agents, options)))

@@ -151,8 +151,11 @@ def cpu_s(pid: int) -> float:
 
 
 @contextlib.contextmanager
-def running(count: int, program: Program) -> Iterator[list[Agent]]:
+def running(count: int, program: Program, at_once: int | None = None) -> Iterator[list[Agent]]:
     """Start `count` agents and yield them without waiting for them to form a cluster.
+
+    `at_once` limits how many are starting at a time. If a hundred start together on two cores, they
+    declare each other failed for minutes.
 
     On exit, every agent in the yielded list is killed. If you restart an agent, replace its entry
     in the list.
@@ -164,6 +167,8 @@ def running(count: int, program: Program) -> Iterator[list[Agent]]:
                 agents.append(Agent(number, program, Path(name)))
                 if number + 1 == program.servers:
                     until(Agent.answers_http, agents, agents[0].started_at, 30)
+                if at_once and number >= at_once:
+                    wait_for(Agent.answers_http, agents[-at_once])
             yield agents
         finally:
             for agent in agents:
