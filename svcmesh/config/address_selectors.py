@@ -1,7 +1,7 @@
-"""The selectors with which address templates filter, sort and format a host's addresses.
+"""The filter, sort and format stages of address templates (`address_templates.py`).
 
-They give the same results as go-sockaddr, which an interop test checks with a real Consul.
-Where go-sockaddr would find no address, a few of them accept more.
+Results match go-sockaddr, which an interop test checks against Consul. If go-sockaddr's rules for
+`include` match no address, looser rules are tried, such as an address without its prefix length.
 """
 
 import ipaddress

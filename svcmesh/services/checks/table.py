@@ -490,7 +490,8 @@ class CheckTable:
         else:
             check.successes, check.failures = 0, check.failures + 1
             before_critical = definition.failures_before_critical
-            # Failure thresholds only delay the loss of a good status. They never improve one.
+            # The thresholds delay a change to critical. A check that is already critical stays
+            # critical, instead of returning to warning while its failures are counted.
             is_protected = check.status is not HealthStatus.CRITICAL and not check.is_unconfirmed
             if is_protected and check.failures < before_critical:
                 if check.failures < (definition.failures_before_warning or before_critical):
