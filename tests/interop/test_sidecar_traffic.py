@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
+from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -377,3 +378,38 @@ def test_proxyless_grpc_server_applies_changed_intentions(
     denial = {"SourceName": "Api", "DestinationName": "api", "Action": "deny"}
     mesh.agent.http("/v1/connect/intentions", method="POST", body=denial)
     mesh.wait(lambda: result() == grpc.StatusCode.PERMISSION_DENIED)
+
+
+GRPC_CLIENT = """
+import grpc
+credentials = grpc.xds_channel_credentials(grpc.ssl_channel_credentials())
+with grpc.secure_channel("xds:///db.connect", credentials) as channel:
+    print(channel.unary_unary("/test/Echo")(b"hello", timeout=30, wait_for_ready=True).decode())
+"""
+"""Runs in its own process, because gRPC reads its bootstrap file only once."""
+
+
+def test_grpc_service_behind_a_sidecar_accepts_proxyless_and_proxied_callers(
+    mesh: Mesh, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    methods = {"Echo": grpc.unary_unary_rpc_method_handler(lambda request, _: request)}
+    handler = grpc.method_handlers_generic_handler("test", methods)
+    server = grpc.server(ThreadPoolExecutor(2), handlers=(handler,))
+    port = server.add_insecure_port("127.0.0.1:0")
+    server.start()
+    mesh.stack.callback(lambda: server.stop(None).wait())
+    mesh.register("db", port, Config={"protocol": "grpc"})
+    for protocol in ("tcp", "grpc"):
+        local_port = next(PORTS)
+        upstream = {"DestinationName": "db", "LocalBindAddress": ADDRESS}
+        upstream |= {"LocalBindPort": local_port, "Config": {"protocol": protocol}}
+        mesh.register("web", Upstreams=[upstream])
+        with grpc.insecure_channel(f"{ADDRESS}:{local_port}") as channel:
+            echo = partial(channel.unary_unary("/test/Echo").future, b"", timeout=30)
+            mesh.wait(lambda echo=echo: echo().code() == grpc.StatusCode.OK)
+
+    writer = Child(command("cert", "-service=api", f"-dir={tmp_path}"), tmp_path / "cert.log")
+    mesh.stack.enter_context(killed_on_exit(writer))
+    mesh.wait((tmp_path / "grpc.json").exists)
+    monkeypatch.setenv("GRPC_XDS_BOOTSTRAP", str(tmp_path / "grpc.json"))
+    assert subprocess.check_output([sys.executable, "-c", GRPC_CLIENT], text=True) == "hello\n"

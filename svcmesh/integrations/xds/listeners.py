@@ -15,6 +15,7 @@ from svcmesh.integrations.xds.lanes import LANES, SHARED, server_name
 from svcmesh.integrations.xds.messages import LISTENER
 from svcmesh.integrations.xds.sidecars import (
     APP,
+    HTTP2_PROTOCOLS,
     HTTP_PROTOCOLS,
     Sidecar,
     Upstream,
@@ -128,11 +129,12 @@ def routes_from_ads(name: str) -> Json:
 
 def _inbound(sidecar: Sidecar, generations: Generations) -> Json:
     if sidecar.protocol in HTTP_PROTOCOLS:
-        chain = {"filters": [_inbound_http(sidecar)], "transport_socket": inbound_tls(ROOTS)}
+        proxy, secret = _inbound_http(sidecar), ROOTS
     else:
-        chain = {"filters": [_inbound_tcp(sidecar.token)], "transport_socket": inbound_tls(CALLERS)}
+        proxy, secret = _inbound_tcp(sidecar.token), CALLERS
+    tls = inbound_tls(secret, is_http2=sidecar.protocol in HTTP2_PROTOCOLS)
     chains = [
-        chain
+        {"filters": [proxy], "transport_socket": tls}
         | {"name": f"{lane}@{generations.get(lane, 0)}"}
         | {"filter_chain_match": {"server_names": _server_names(lane)}}
         for lane in (*LANES, SHARED)

@@ -32,18 +32,23 @@ def secrets(chain: str, key: str, roots: Iterable[str], callers: list[Json]) -> 
     return {name: encode(message, {"name": name, **one}) for name, one in contents.items()}
 
 
-def inbound_tls(validation_secret: str) -> Json:
+def inbound_tls(validation_secret: str, *, is_http2: bool) -> Json:
     """Build a transport socket that requires a client certificate."""
-    return _socket("Downstream", validation_secret, {}, require_client_certificate=True)
+    # A gRPC client that connects without a sidecar requires ALPN to select HTTP/2.
+    alpn = ["h2", "http/1.1"] if is_http2 else []
+    return _socket("Downstream", validation_secret, {}, alpn, require_client_certificate=True)
 
 
 def outbound_tls(destination: Json, server_name: str) -> Json:
     """Build a transport socket that accepts only servers whose URI matches `destination`."""
-    return _socket("Upstream", ROOTS, _matching([destination]), sni=server_name)
+    return _socket("Upstream", ROOTS, _matching([destination]), [], sni=server_name)
 
 
-def _socket(side: str, validation_secret: str, validation: Json, **more: object) -> Json:
+def _socket(
+    side: str, validation_secret: str, validation: Json, alpn: list[str], **more: object
+) -> Json:
     common = {
+        "alpn_protocols": alpn,
         "tls_certificate_sds_secret_configs": [_reference(LEAF)],
         "combined_validation_context": {
             "default_validation_context": validation,

@@ -66,6 +66,12 @@ def test_protocol_selects_the_http_or_tcp_filter(protocol, is_http):
     assert (b"TcpProxy" in made) is not is_http
 
 
+@pytest.mark.parametrize("protocol", ["tcp", "http", "http2", "grpc"])
+def test_inbound_listener_negotiates_http2_only_for_services_that_speak_it(protocol):
+    made = listeners(sidecar(protocol), {})["inbound"]
+    assert (b'"\x02h2"\x08http/1.1' in made) is (protocol in ("http2", "grpc"))
+
+
 def test_proxy_settings_override_proxy_defaults():
     one = sidecar(Config={"bind_port": 9999, "envoy_listener_json": "{}"})
     one = replace(one, defaults={"bind_port": 1, "bind_address": "10.0.0.9"})
