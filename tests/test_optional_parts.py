@@ -33,6 +33,8 @@ def test_agent_serves_without_the_optional_packages(tmp_path, monkeypatch):
         for path in ("/ui/", "/v1/agent/members", "/v1/agent/doctor"):
             with urlopen(agent.address + path, timeout=60) as response:
                 assert response.status == 200
+        with urlopen(agent.address + "/", timeout=60) as response:
+            assert response.url == agent.address + "/ui/"
         assert "ModuleNotFoundError" not in agent.log()
 
 

@@ -89,6 +89,8 @@ class Router(Generic[Parts, Identity]):
     def __init__(self, not_found: str = "") -> None:
         """`not_found` is the body of the 404 response to an unknown path."""
         self._not_found = not_found
+        self.root_text = ""
+        """If set, `/` responds with 200 and this text. Otherwise, it redirects to the web UI."""
         self._exact: dict[str, dict[str, Route[Parts, Identity]]] = {}
         self._prefixes: dict[str, dict[str, Route[Parts, Identity]]] = {}
         self._method_errors: dict[str, Callable[[str, str], ApiError]] = {}
@@ -164,12 +166,12 @@ class Router(Generic[Parts, Identity]):
         """Return the route for a method and decoded path, and the rest of the path after it.
 
         Raises:
-            ApiError: No route matches (301, 404, 405, or 200 for OPTIONS), or a required argument
-                is missing (400).
+            ApiError: No route matches (301, 404, 405, or 200 for OPTIONS and `/`), or a required
+                argument is missing (400).
             RoutesNotLoadedError: The path's routes have not been loaded yet.
         """
         if path == "/":
-            raise redirect_error("/ui/", query)
+            raise ApiError(200, self.root_text) if self.root_text else redirect_error("/ui/", query)
         if (routes := self._exact.get(path)) is not None:
             return routes.get(method) or _reject_method(routes, method), ""
         if path + "/" in self._prefixes:
