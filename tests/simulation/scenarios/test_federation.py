@@ -268,3 +268,21 @@ def test_leaving_server_does_not_cancel_the_queries_that_another_took_over(clust
     cluster.advance(2)
 
     assert [query.is_done() and query.wait().status for query in queries] == [200] * len(clients)
+
+
+@pytest.mark.slow
+def test_dns_lookup_by_node_id_follows_changes_in_both_datacenters(cluster):
+    s1, t1 = cluster.start("s1 t1")
+    node_id = str(uuid4())
+
+    def answers():
+        return [agent.dns(f"{node_id}.node.dc2", "A") for agent in (s1, t1)]
+
+    for address in ("192.0.2.1", "192.0.2.2"):
+        t1.put("catalog/register", {"ID": node_id, "Node": "old host", "Address": address})
+        cluster.advance(2)
+        assert answers() == [("NOERROR", [address])] * 2
+
+    t1.put("catalog/deregister", {"Node": "old host"})
+    cluster.advance(2)
+    assert answers() == [NXDOMAIN] * 2

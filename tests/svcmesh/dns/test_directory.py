@@ -155,6 +155,18 @@ def test_failed_node_resolves_but_its_instances_do_not() -> None:
     assert directory(view).node("A") == NODE_A
 
 
+@pytest.mark.parametrize(
+    ("name", "is_found"), [(A, True), ("AAAAAAAA", True), ("aaaaaaaa-1", False), ("aa", False)]
+)
+def test_node_resolves_by_at_least_eight_digits_of_its_id(name: str, is_found: bool) -> None:
+    view = view_with_web()
+    denied = new_catalog_directory(
+        view, is_ready=lambda: True, rng=Random(1), authorizer=Authorizer(())
+    )
+    assert directory(view).node(name) == (NODE_A if is_found else None)
+    assert denied.node(name) is None
+
+
 def test_left_node_and_its_services_are_removed() -> None:
     view = view_with_web()
     view.apply(NodeUnbound(A))
