@@ -150,6 +150,7 @@ async def replication(call: Call) -> Response:
             "ReplicatedTokenIndex": status.index,
             "LastSuccess": format_rfc3339_ns(status.succeeded_ns_utc),
             "LastError": format_rfc3339_ns(status.failed_ns_utc),
+            "LastErrorMessage": status.failure,
         },
     )
 

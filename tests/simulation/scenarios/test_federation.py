@@ -286,3 +286,18 @@ def test_dns_lookup_by_node_id_follows_changes_in_both_datacenters(cluster):
     t1.put("catalog/deregister", {"Node": "old host"})
     cluster.advance(2)
     assert answers() == [NXDOMAIN] * 2
+
+
+@pytest.mark.slow
+def test_replication_status_has_the_error_message_until_replication_recovers(cluster):
+    _, t1 = cluster.start("s1 t1", secure=True)
+    secret = t1.settings["acl"]["tokens"]["replication"]
+
+    def message():
+        return t1.http("GET", "acl/replication").json["LastErrorMessage"]
+
+    t1.put("agent/token/replication", {"Token": str(uuid4())})
+    cluster.wait_until(lambda: "ACL not found" in message())
+
+    t1.put("agent/token/replication", {"Token": secret})
+    cluster.wait_until(lambda: message() == "")
