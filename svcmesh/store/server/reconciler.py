@@ -197,16 +197,16 @@ class MembershipReconciler:
     # -- decisions ------------------------------------------------------------------------------
 
     def next_step(
-        self, raft: Raft, settings: AutopilotSettings, *, has_searched: bool, now: float
+        self, raft: Raft, settings: AutopilotSettings, *, may_bootstrap: bool, now: float
     ) -> Step | None:
         """Return the next bootstrap, membership or metadata change, or None.
 
-        `has_searched` is True once the initial gossip join has succeeded or been abandoned.
+        `may_bootstrap` is True once the search for an existing cluster has ended.
         """
         if raft.log.is_blank:
             if (
                 raft.leader is None
-                and has_searched
+                and may_bootstrap
                 and self._should_bootstrap()
                 and self._all_blank()
             ):

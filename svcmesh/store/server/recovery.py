@@ -45,15 +45,15 @@ class Recovery:
         file: PeersFile | None,
         discovery: PeerDiscovery,
         *,
-        has_searched: Callable[[], bool],
+        may_bootstrap: Callable[[], bool],
     ) -> None:
         """Set up outage recovery without starting it.
 
-        `file` is the `peers.json` found at startup, if any. `has_searched` returns True once the
-        initial gossip join has succeeded or been abandoned.
+        `file` is the `peers.json` found at startup, if any. `may_bootstrap` returns True once the
+        search for an existing cluster has ended.
         """
         self._consensus, self._pool, self._file = consensus, pool, file
-        self._discovery, self._has_searched = discovery, has_searched
+        self._discovery, self._may_bootstrap = discovery, may_bootstrap
         self._last_warning: str | None = None
 
     @property
@@ -152,7 +152,7 @@ class Recovery:
                 f"{diagnosis.text}"
             )
             return
-        if diagnosis.category is not NoLeaderCause.DOWN and not self._has_searched():
+        if diagnosis.category is not NoLeaderCause.DOWN and not self._may_bootstrap():
             self._warn_once("waiting for the initial gossip join before applying raft/peers.json")
             return
         statuses = await asyncio.gather(

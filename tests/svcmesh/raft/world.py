@@ -179,7 +179,7 @@ class GroupServer(SimServer):
             status = peer.status() if can_answer and not is_cut else None
             reconciler.record_status(id_, status, now=now)
         settings = AutopilotSettings(server_stabilization_s=1.0)
-        step = reconciler.next_step(self.raft, settings, has_searched=True, now=now)
+        step = reconciler.next_step(self.raft, settings, may_bootstrap=True, now=now)
         if step is not None:
             self._do(step)
 

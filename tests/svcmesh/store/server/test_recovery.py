@@ -42,7 +42,7 @@ class Survivor:
         self.consensus, self._folder = consensus, directory
         self.presence = ServerLiveness.FAILED
         self.ports = Ports(listens=False)
-        self.has_searched = True
+        self.may_bootstrap = True
 
     def servers(self) -> list[KnownServer]:
         return [
@@ -59,7 +59,7 @@ class Survivor:
         discovery = new_peer_discovery(self.consensus, pool, self.servers)
         file = PeersFile.find(self._folder)
         return Recovery(
-            self.consensus, pool, file, discovery, has_searched=lambda: self.has_searched
+            self.consensus, pool, file, discovery, may_bootstrap=lambda: self.may_bootstrap
         )
 
 
@@ -120,11 +120,11 @@ def test_peers_file_is_not_applied_while_it_omits_live_servers(
         await recovery.recover_from_file(left.servers())
         assert "omits live servers (n-s1, n-s2)" in caplog.text
         # The initial gossip join is not over, and no server responds.
-        left.presence, left.has_searched = ServerLiveness.FAILED, False
+        left.presence, left.may_bootstrap = ServerLiveness.FAILED, False
         await recovery.recover_from_file(left.servers())
         assert recovery.has_peers_file
         # The outage cannot be confirmed, but the file is the operator's decision.
-        left.has_searched = True
+        left.may_bootstrap = True
         await recovery.recover_from_file(left.servers())
         assert not recovery.has_peers_file
         await until(lambda: left.consensus.is_leader)
