@@ -75,7 +75,7 @@ def moto(metadata, tmp_path):
 
 
 def found(*places):
-    return asyncio.run(find_addresses(places))
+    return asyncio.run(find_addresses(places))[0]
 
 
 @pytest.mark.parametrize(

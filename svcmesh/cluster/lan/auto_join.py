@@ -94,8 +94,10 @@ class _Pod(Struct):
         return int(wanted) if is_port and int(wanted) <= PORT_MAX else 0
 
 
-async def find_addresses(places: Sequence[str]) -> list[str]:
+async def find_addresses(places: Sequence[str]) -> tuple[list[str], str]:
     """Expand the auto-join entries in `places` to addresses, keeping literal addresses.
+
+    Also return the errors of the entries that failed, or "" if none did.
 
     Raises:
         JoinError: Discovery failed and no address remains.
@@ -117,9 +119,7 @@ async def find_addresses(places: Sequence[str]) -> list[str]:
             problems.append(str(error))
     if problems and not found:
         raise JoinError("; ".join(problems))
-    if problems:
-        logger.warning("auto-join found only some of the addresses: %s", "; ".join(problems))
-    return found
+    return found, "; ".join(problems)
 
 
 async def _query_ec2(instances: Ec2Instances) -> list[str]:

@@ -18,7 +18,7 @@ from tests.svcmesh.net.tls.certificates import make_certificate
 
 
 def found(*places: str) -> list[str]:
-    return asyncio.run(find_addresses(places))
+    return asyncio.run(find_addresses(places))[0]
 
 
 def test_exec_addresses_are_added_to_literal_addresses(tmp_path: Path) -> None:
@@ -118,8 +118,7 @@ def test_kubernetes_provider_fails_outside_a_pod(monkeypatch: pytest.MonkeyPatch
         found("provider=k8s")
 
 
-def test_failed_source_is_logged_if_other_addresses_remain(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
-    assert found("exec=false", "10.0.0.1") == ["10.0.0.1"]
-    assert "only some of the addresses: false: exit status 1" in caplog.text
+def test_failed_source_is_reported_if_other_addresses_remain() -> None:
+    addresses, error = asyncio.run(find_addresses(["exec=false", "10.0.0.1"]))
+    assert addresses == ["10.0.0.1"]
+    assert error.startswith("false: exit status 1")
