@@ -201,7 +201,8 @@ class Delivery:
             asyncio.get_running_loop().create_future()
         )
         if (before := self._waiting.get(node)) is not None and not before.done():
-            before.set_result(None)
+            # An error makes the sender pause. Otherwise, two agents with one name poll nonstop.
+            before.set_exception(RpcError(ErrorCode.REFUSED, f"another agent polls as {node}"))
         self._waiting[node] = waiting
         try:
             with suppress(TimeoutError):

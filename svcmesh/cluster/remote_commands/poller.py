@@ -15,6 +15,7 @@ from svcmesh.cluster.remote_commands.command import (
 from svcmesh.cluster.remote_commands.delivery import WAIT_S
 from svcmesh.cluster.remote_commands.executor import CommandExecutor
 from svcmesh.errors import SvcmeshError
+from svcmesh.lib.loop.ticks import next_tick
 from svcmesh.net.rpc import Address, ErrorCode, RpcError, RpcPool
 
 logger = logging.getLogger("agent")
@@ -22,8 +23,6 @@ logger = logging.getLogger("agent")
 ANSWER_S: Final = 10.0
 """The extra time allowed for a response beyond `WAIT_S`."""
 RETRY_S: Final = 1.0
-NO_SERVER_S: Final = 5.0
-"""The interval between server lookups while there are none. Lookups are slow in a large pool."""
 REFUSED_S: Final = 30.0
 """The retry delay after a server rejects a poll or does not support remote commands."""
 
@@ -58,7 +57,7 @@ class CommandPoller:
                 alive = self._servers()
                 server = self._rng.choice(alive) if alive else None
             if server is None:
-                await asyncio.sleep(NO_SERVER_S)
+                await next_tick(RETRY_S)
                 continue
             self._act_as_agent()
             request = PollCommand(self._node_name, last)

@@ -228,3 +228,17 @@ def test_error_names_a_target_that_is_not_polling(monkeypatch: pytest.MonkeyPatc
         assert caught.value.text.startswith("the agent of c2 cannot be reached: it is partitioned")
 
     play(story)
+
+
+def test_two_agents_with_one_name_do_not_poll_nonstop() -> None:
+    async def story(cluster: Cluster) -> None:
+        pollers = [await cluster.wait_at("s1", "c1") for _ in range(2)]
+        for _ in range(100):
+            await asyncio.sleep(0)
+        assert len(cluster.carried) == 2
+        await cluster.agents["s1"].send(RemoteCommand("c1", Action.END_MAINTENANCE, "web-1"))
+        assert cluster.local["c1"].done == [("web-1", None)]
+        for poller in pollers:
+            poller.cancel()
+
+    play(story)
