@@ -18,6 +18,7 @@ class Watches:
     """Runs the configuration's watches."""
 
     def __init__(self) -> None:
+        self._configured: tuple[WatchDefinition, ...] = ()
         self._running: dict[WatchDefinition, asyncio.Task[None]] = {}
         self._handlers = BackgroundTasks()
         """Running handlers. They outlive a reload, which a handler itself may have triggered."""
@@ -29,6 +30,7 @@ class Watches:
         Differs from Consul, where a reload invokes every handler again: unchanged watches keep
         running.
         """
+        self._configured = config.watches
         for watch in self._running.keys() - set(config.watches):
             self._running.pop(watch).cancel()
             self._failed.pop(watch, None)
@@ -43,7 +45,7 @@ class Watches:
         """The watches that are currently failing, each with its error."""
         return {
             f"watches, number {number} (type={watch.type})": self._failed[watch]
-            for number, watch in enumerate(self._running, 1)
+            for number, watch in enumerate(self._configured, 1)
             if watch in self._failed
         }
 

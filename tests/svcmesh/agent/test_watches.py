@@ -173,6 +173,19 @@ async def test_failed_handler_names_the_sandbox(monkeypatch: pytest.MonkeyPatch)
         assert "see /relax.conf" in str(watches.failures)
 
 
+async def test_failure_has_the_number_of_the_watch_in_the_reloaded_configuration() -> None:
+    old, new = (f'type = "{name}" handler = "true"' for name in ("services", "nodes"))
+    watches = Watches()
+    watches.run(configured(-1, old))
+    watches.run(configured(-1, f"{new} }}, {{ {old}"))
+    await until(lambda: len(watches.failures) == 2)
+    assert [*watches.failures] == [
+        "watches, number 1 (type=nodes)",
+        "watches, number 2 (type=services)",
+    ]
+    await watches.close()
+
+
 async def test_large_response_is_decoded_and_encoded_incrementally(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
