@@ -200,3 +200,11 @@ def test_host_that_returns_after_force_leave_does_not_stay_leaving(cluster):
     cluster.heal()
 
     cluster.wait_until(lambda: c1.members() == ["c1", "c3", "s1"])
+
+
+def test_pid_file_that_cannot_be_removed_does_not_change_the_exit_code(cluster):
+    pid_file = cluster.directory / "pid"
+    [s1] = cluster.start("s1", pid_file=str(pid_file))
+    pid_file.unlink()
+    pid_file.mkdir()
+    assert s1.leave() == 0
