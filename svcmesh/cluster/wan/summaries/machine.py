@@ -46,7 +46,7 @@ from svcmesh.cluster.wan.summaries.table import NAME_BYTES_MAX, Entry, Table, ne
 from svcmesh.errors import DecodeError
 
 GONE_MAX: Final = 256
-"""A new generation drops tombstones once they exceed both this and half of all entries."""
+"""Above this, tombstones are dropped once they outnumber the services or the free entries."""
 
 
 class SummariesConfig(Struct, frozen=True, kw_only=True):
@@ -269,7 +269,8 @@ class Summaries:
             return []
         known = self._known[self._me.datacenter]
         table = known.shown
-        too_many_gone = table.gone > max(GONE_MAX, len(table.entries) // 2)
+        free = self._config.services_max - len(table.entries)
+        too_many_gone = table.gone > max(GONE_MAX, min(len(table.entries) // 2, free))
         if not self._publishes or too_many_gone:
             before, after = table, 0
             table = known.shown = Table(

@@ -220,6 +220,18 @@ def test_services_over_the_limit_are_omitted_and_counted() -> None:
     assert server.machine.metrics["left_out"] == 1
 
 
+def test_tombstones_do_not_keep_new_services_out() -> None:
+    config = SummariesConfig(services_max=1000)
+    server = Server(Counts(**{f"s{n}": 1 for n in range(1000)}), config=config)
+    server.run(2)
+    for n in range(400):
+        server.set(f"s{n}", 0)
+    server.run(5)
+    server.set("web", 1)
+    server.run(5)
+    assert len(server.known("dc1")) == 601
+
+
 def test_new_publisher_starts_a_generation_and_keeps_unchanged_versions() -> None:
     first = Peer("first.dc1", "dc1", "a")
     server = Server(Counts(web=1, db=2), first, FAR)
