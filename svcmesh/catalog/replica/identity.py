@@ -86,6 +86,13 @@ class Bindings:
             self._changed.clear()
         return self._peers
 
+    @property
+    def bound_peers(self) -> Sequence[str]:
+        """The peers that hold their name and ID. Messages from the others are dropped."""
+        if len(self._by_id) == len(self._claims):
+            return self.peers
+        return [name for name in self.peers if not self.contest(name, self.node_id(name))]
+
     def contest(self, name: str, node_id: NodeId) -> Contested | None:
         """Return a conflict message if another member holds this name or ID, otherwise None."""
         holder = self._by_id.get(node_id)

@@ -7,6 +7,7 @@ import pytest
 from svcmesh.catalog.records import Kind, NodeId
 from svcmesh.catalog.replica.changes import IdentityContested, IdentityRestored
 from svcmesh.catalog.replica.identity import Bindings
+from svcmesh.catalog.replica.sync_stages import Sync
 from tests.svcmesh.catalog.replica.convergence_checker import assert_converged, converge
 from tests.svcmesh.catalog.replica.replicas import Agent, Cluster
 from tests.svcmesh.catalog.replica.rows import service
@@ -87,7 +88,7 @@ def test_agent_with_a_cloned_id_is_notified_and_hidden() -> None:
 def test_clone_acquires_the_id_after_the_holder_leaves() -> None:
     cluster, holder, witness = two_agents()
     clone = cluster.start("clone", service("x"), node_id=holder.node_id)
-    cluster.run(3.0)
+    cluster.run_until(lambda: clone.is_contested, limit_s=5.0)
     cluster.leave(holder)
     cluster.run(cluster.config.contest_s + 10.0)
     assert restorations(clone) == 1
@@ -224,3 +225,17 @@ def test_peers_are_the_alive_members_that_replicate_the_catalog(seed: int) -> No
                 wanted.discard(name)
         if rng.random() < 0.5:
             assert sorted(bindings.peers) == sorted(wanted)
+
+
+@pytest.mark.parametrize(("name", "is_clone"), [("WEB", False), ("clone", True)])
+def test_agents_that_start_together_do_not_wait_for_a_conflict_loser(
+    name: str, is_clone: bool
+) -> None:
+    cluster = Cluster(1)
+    holder, witness = (
+        cluster.start(one, service("a"), expects_peers=True) for one in ("web", "db")
+    )
+    cluster.start(name, node_id=holder.node_id if is_clone else None, expects_peers=True)
+    cluster.run(15.0)
+    assert [agent.replica.sync for agent in (holder, witness)] == [Sync.COMPLETE] * 2
+    assert witness.shown.services("web") == {"a": 1}
