@@ -41,6 +41,9 @@ class PeerClocks:
         """Record the offset between a peer's wall clock and the local one."""
         self._drift_ms[peer] = local_ms - peer_ms
 
+    def forget(self, peer: str) -> None:
+        self._drift_ms.pop(peer, None)
+
     @property
     def drift_s(self) -> float:
         """The local clock's offset from the peers' median; positive if it is ahead.

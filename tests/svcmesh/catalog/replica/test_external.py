@@ -315,3 +315,16 @@ def test_deletion_is_rejected_if_every_peer_would_drop_another_writer() -> None:
     with pytest.raises(CatalogFullError, match="agent runs"):
         cluster.delete_external(last, "db", Kind.SERVICE, "a")
     assert shown_by_all(cluster).keys() == {"a"}
+
+
+def test_clocks_of_former_peers_do_not_count_toward_drift() -> None:
+    cluster = started(1, 6, offsets_s=(30.0,))
+    off, _, *former = cluster.agents
+    cluster.run(10.0)
+    for stop, agent in zip([cluster.leave, cluster.crash] * 2, former, strict=True):
+        stop(agent)
+    cluster.run(1.0)
+    assert off.replica.clock_drift_s == pytest.approx(30.0, abs=0.1)
+    off.wall_offset_s = 0.0
+    cluster.run(10.0)
+    assert off.replica.clock_drift_s == pytest.approx(0.0, abs=0.1)
