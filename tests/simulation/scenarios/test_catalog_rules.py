@@ -259,3 +259,14 @@ def test_agent_whose_clock_is_behind_overwrites_a_record_that_it_has_received(cl
     c1.put("catalog/register", {"Node": "db", "Address": "192.0.2.2"})
 
     assert [agent.dns("db.node", "A").values for agent in (s1, c1)] == [["192.0.2.2"]] * 2
+
+
+@pytest.mark.parametrize("field", ["Node", "ServiceID", "CheckID"])
+def test_deregistering_an_overlong_id_does_not_stop_replication(cluster, field):
+    (s1,) = cluster.start("s1")
+    s1.put("catalog/deregister", {"Node": "rds", field: "x" * 70_000})
+    register_external(s1, "db")
+
+    (c1,) = cluster.start("c1")
+
+    assert c1.dns("db.service") == ("NOERROR", [1])

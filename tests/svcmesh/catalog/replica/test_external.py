@@ -3,7 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from svcmesh.catalog.records import Kind, QueryRecord
+from svcmesh.catalog.records import RECORD_BYTES_MAX, Kind, QueryRecord
+from svcmesh.catalog.replica.bodies import encode_body, replication_problem
 from svcmesh.catalog.replica.changes import ClockDrift, RecordChanged
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.errors import CatalogFullError
@@ -328,3 +329,13 @@ def test_clocks_of_former_peers_do_not_count_toward_drift() -> None:
     off.wall_offset_s = 0.0
     cluster.run(10.0)
     assert off.replica.clock_drift_s == pytest.approx(0.0, abs=0.1)
+
+
+def test_node_name_does_not_count_toward_the_size_of_a_record() -> None:
+    cluster = started(1, 2)
+    room_bytes = RECORD_BYTES_MAX - len(encode_body(service("sql", padding_bytes=1000)))
+    largest = service("sql", padding_bytes=1000 + room_bytes)
+    assert replication_problem(largest) is None
+    cluster.put_external(cluster.agents[0], "db", largest)
+    cluster.run(1.0)
+    assert shown_by_all(cluster) == {"sql": 1}
