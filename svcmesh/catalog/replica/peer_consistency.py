@@ -160,6 +160,9 @@ def _difference(
 ) -> Difference | None:
     ours, theirs = version(local), version(remote)
     if item.node_id == CONTENT.node_id:
+        if local and remote and ours != theirs:
+            # The writers' versions differ, and their own items show how long that lasts.
+            return None
         # The content of all external records has a hash but no version.
         ours = theirs = NOTHING
     if ours == theirs and _hash(local) == _hash(remote):

@@ -94,7 +94,7 @@ def test_equal_versions_with_different_content_are_a_difference() -> None:
 def test_external_records_are_compared_by_content_hash() -> None:
     subject = ConsistencyTracker()
     ours, theirs = (Summary(True, CONTENT, version, 0, content, 0) for version, content in
-                    ((7, 1), (9, 2)))  # fmt: skip
+                    ((7, 1), (7, 2)))  # fmt: skip
     compared(subject, ours, theirs, 10.0)
     assert (difference(subject).ours, difference(subject).theirs) == ((0, 0), (0, 0))
     compared(subject, ours, ours, 11.0)
@@ -171,3 +171,18 @@ def test_peers_that_have_not_been_compared_are_listed_too() -> None:
     cluster.run(2.0)
     assert one.replica.peers == {}
     assert one.replica.agrees is True
+
+
+def test_external_writes_that_have_arrived_since_a_comparison_are_no_lag() -> None:
+    subject, writer = ConsistencyTracker(), Origin(NodeId("n1"), 1)
+    for step in range(20):
+        ours, theirs = (
+            [
+                Summary(True, writer, through, 0, 0, 0),
+                Summary(True, CONTENT, through, 0, through, 0),
+            ]
+            for through in (step + 1, step + 2)
+        )
+        subject.note_versions("peer", ours, theirs, now=float(step))
+    assert subject.lag_s(lambda *_: False, now=20.0) == 0.0
+    assert difference(subject).lasted_s == 0.0
