@@ -65,8 +65,8 @@ def service_edits(old: ServiceRecord, new: ServiceRecord) -> tuple[Edit, ...]:
                 versions
             ):
                 before[field] = after[field] = ""
-    removed = [tag for tag in old.tags if tag not in new.tags]
-    added = [tag for tag in new.tags if tag not in old.tags]
+    kept = set(old.tags) & set(new.tags)
+    removed, added = ([tag for tag in one.tags if tag not in kept] for one in (old, new))
     if _is_only_version(removed, *versions) and _is_only_version(added, *versions[::-1]):
         before[TAGS] = after[TAGS] = ""
     elif max(len(before[TAGS]), len(after[TAGS])) > LETTERS_MAX:

@@ -44,6 +44,8 @@ class QueryTable:
         """All queries that claim each name, with the holder first."""
         self._bound: dict[str, QueryRow] = {}
         """The queries that are bound to a session, by query ID."""
+        self._name_lengths: set[int] = set()
+        """Trying only prefixes of these lengths keeps a lookup linear in the length of the name."""
 
     def __len__(self) -> int:
         return len(self._by_id)
@@ -64,7 +66,7 @@ class QueryTable:
     def template_for(self, name: str) -> QueryRow | None:
         """Return the template whose name is the longest prefix of `name`, or None."""
         folded = name.lower()
-        for end in range(len(folded), -1, -1):
+        for end in sorted(self._name_lengths, reverse=True):
             rows = self._by_name.get(folded[:end])
             if rows and rows[0].is_template:
                 return rows[0]
@@ -86,6 +88,7 @@ class QueryTable:
             self._bound[record.id] = row
         if row.name_key is not None:
             insort(self._by_name.setdefault(row.name_key, []), row)
+            self._name_lengths.add(len(row.name_key))
 
     def remove(self, query_id: str) -> None:
         """Remove a query, if it exists."""
