@@ -124,10 +124,10 @@ class Admission:
 
     @property
     def is_short_of_writers(self) -> bool:
-        """Whether this agent run has written no external record, but very many other runs have.
+        """Whether a write here would add a writer when there already are `CLIENT_WRITERS_MAX`.
 
-        Every agent keeps each writer's version forever, because it prevents deleted records from
-        returning. Short-lived hosts would therefore use up the limit on writers.
+        A writer is one run of an agent that has written an external record. Agents remember every
+        writer, so that deleted records cannot return. Short-lived hosts would use up the limit.
         """
         _, written = self._replica.written_external
         return not written and self._stored.writer_count >= CLIENT_WRITERS_MAX
