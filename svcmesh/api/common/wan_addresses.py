@@ -17,6 +17,7 @@ Json = Any
 """A decoded response body of the svcmesh HTTP API."""
 
 TRANSLATED: Final = {"X-Consul-Translate-Addresses": "true"}
+"""As in Consul, every response of an agent with `translate_wan_addrs` has this header."""
 
 
 def translated_answer(answer: PackedResponse) -> PackedResponse:
@@ -28,9 +29,7 @@ def translated_answer(answer: PackedResponse) -> PackedResponse:
     except (zlib.error, ValueError):
         return answer
     plain_headers = {name: text for name, text in headers.items() if name != "Content-Encoding"}
-    return replace(
-        answer, headers=plain_headers | TRANSLATED, content=orjson.dumps(prefer_wan(value))
-    )
+    return replace(answer, headers=plain_headers, content=orjson.dumps(prefer_wan(value)))
 
 
 def prefer_wan(value: Json) -> Json:

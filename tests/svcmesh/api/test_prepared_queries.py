@@ -17,7 +17,7 @@ from svcmesh.errors import NameReservedError, StorageError
 from svcmesh.queries.failover import Requester
 from svcmesh.queries.result_cache import QueryResult
 from svcmesh.store.results import NoLeaderError
-from tests.svcmesh.api.client import Client
+from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.fakes import FakeAgent, config, member
 
 WEB = {"Service": "web"}
@@ -390,6 +390,17 @@ async def test_failover_result_reports_the_remote_datacenter(
     add_instance(agent, 1)
     answer = (await client.get("/v1/query/q/execute?limit=3")).json
     assert (answer["Datacenter"], answer["Failovers"]) == ("dc1", 0)
+
+
+@pytest.mark.parametrize(("setting", "header"), [("true", "true"), ("false", None)])
+async def test_result_says_whether_addresses_may_be_translated(
+    agent: FakeAgent, setting: str, header: str | None
+) -> None:
+    agent.config = config(hcl=f"translate_wan_addrs = {setting}")
+    async with serving(agent) as client:
+        await create(client, Service={"Service": "web"})
+        answer = await client.get("/v1/query/q/execute")
+    assert (answer.status, answer.headers.get("X-Consul-Translate-Addresses")) == (200, header)
 
 
 @pytest.mark.parametrize(

@@ -35,7 +35,7 @@ def test_gzipped_response_is_decompressed_for_translation() -> None:
     headers = {"Content-Encoding": "gzip", "X-Consul-Index": "7"}
     answer = translated_answer(PackedResponse(200, headers, gzip.compress(body), "run"))
     assert json.loads(answer.content)["Address"] == "b"
-    assert answer.headers == {"X-Consul-Index": "7", "X-Consul-Translate-Addresses": "true"}
+    assert answer.headers == {"X-Consul-Index": "7"}
     failure = PackedResponse(500, {}, b"No path to datacenter", "")
     assert translated_answer(failure) == failure
 
