@@ -40,29 +40,16 @@ def add_routes(endpoints: Endpoints, calls: "CutoverRpc | None") -> None:
 
     `calls` is None outside coexistence mode, and the endpoints then respond with 400.
     """
-    endpoints.add("PUT", "/v1/agent/store-move", partial(begin, calls), OPEN, DcForwarding.LOCAL)
-    # Needs no token, because only the client that started the attempt knows its ID.
-    endpoints.add("GET", "/v1/agent/store-move/", partial(follow, calls), OPEN, DcForwarding.LOCAL)
-    endpoints.add(
-        "PUT",
-        "/v1/agent/store-return",
-        partial(begin_rollback, calls),
-        ACL_WRITE,
-        DcForwarding.LOCAL,
-    )
-    endpoints.add(
-        "GET", "/v1/agent/store-return/offer", partial(offer, calls), ACL_WRITE, DcForwarding.LOCAL
-    )
-    endpoints.add(
-        "GET", "/v1/agent/store-return/state", partial(state, calls), ACL_WRITE, DcForwarding.LOCAL
-    )
-    endpoints.add(
-        "PUT",
-        "/v1/agent/store-return/force",
-        partial(force, calls),
-        AGENT_WRITE,
-        DcForwarding.LOCAL,
-    )
+    for method, path, handler, permission in (
+        ("PUT", "/v1/agent/store-move", begin, OPEN),
+        # Needs no token, because only the client that started the attempt knows its ID.
+        ("GET", "/v1/agent/store-move/", follow, OPEN),
+        ("PUT", "/v1/agent/store-return", begin_rollback, ACL_WRITE),
+        ("GET", "/v1/agent/store-return/offer", offer, ACL_WRITE),
+        ("GET", "/v1/agent/store-return/state", state, ACL_WRITE),
+        ("PUT", "/v1/agent/store-return/force", force, AGENT_WRITE),
+    ):
+        endpoints.add(method, path, partial(handler, calls), permission, DcForwarding.LOCAL)
 
 
 async def begin(calls: "CutoverRpc | None", call: Call) -> Response:

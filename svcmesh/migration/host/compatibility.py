@@ -1,13 +1,13 @@
 """Reports what a host would lose by migrating, before the Consul agent is stopped. No I/O."""
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, Final
+from typing import Final
 
 from msgspec import Struct
 
 from svcmesh.catalog.records import PROXY_KIND
 from svcmesh.config import AgentConfig
-from svcmesh.migration.host.consul_dir import ConsulState
+from svcmesh.migration.host.consul_dir import ConsulState, JsonObject
 from svcmesh.migration.host.protections import consul_protections, protections
 from svcmesh.migration.host.sidecars import sidecar_losses
 from svcmesh.services.definitions.optional_fields import default_port
@@ -18,8 +18,6 @@ from svcmesh.services.definitions.services import (
     sidecar_of,
     with_default_locality,
 )
-
-JsonObject = dict[str, Any]
 
 _PORTS: Final = {
     "http": "HTTPPort",

@@ -1,12 +1,11 @@
 """Checks what sidecar proxies need when their host is migrated. No I/O."""
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, Final
+from typing import Final
 
 from svcmesh.catalog.records import PROXY_KIND
 from svcmesh.config import AgentConfig
-
-JsonObject = dict[str, Any]
+from svcmesh.migration.host.consul_dir import JsonObject
 
 QUERY: Final = "prepared_query"
 
