@@ -340,6 +340,9 @@ def _with_node(body: bytes, node_name: str) -> bytes:
         session = json.loads(body or b"{}")
     except ValueError:
         return body  # let Consul report the error
-    if not isinstance(session, dict) or any(name.lower() == "node" for name in session):
+    if not isinstance(session, dict | None):
         return body
-    return json.dumps({"Node": node_name, **session}).encode()
+    # Consul treats null like an omitted value.
+    given = {name: value for name, value in (session or {}).items() if value is not None}
+    has_node = any(name.lower() == "node" for name in given)
+    return body if has_node else json.dumps({"Node": node_name, **given}).encode()

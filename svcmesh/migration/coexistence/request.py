@@ -6,10 +6,10 @@ from typing import Final
 from msgspec import Struct
 
 from svcmesh import USER_AGENT
+from svcmesh.lib.phrases import replace_unprintable
 
 COEXISTENCE_HEADER: Final = "X-Svcmesh-Guest"
 """Marks every request to Consul, so that two svcmesh agents never forward one in a loop."""
-_OWN_HEADERS: Final = {COEXISTENCE_HEADER: "1", "User-Agent": USER_AGENT}
 
 
 class ConsulRequest(Struct, frozen=True):
@@ -41,13 +41,18 @@ class ConsulRequest(Struct, frozen=True):
             (":scheme", "https"),
             (":authority", host),
             (":path", self.target),
-            *((name.lower(), value) for name, value in {**_OWN_HEADERS, **self.headers}.items()),
+            *((name.lower(), value) for name, value in self._wire_headers().items()),
         ]
 
     def pack(self, host: str) -> bytes:
         """Encode the request for HTTP/1.1."""
-        fields = {"Host": host, **_OWN_HEADERS, **self.headers}
+        fields = {"Host": host, **self._wire_headers()}
         if self.body or not self.is_read:
             fields["Content-Length"] = str(len(self.body))
         lines = [f"{self.method} {self.target} HTTP/1.1", *map(": ".join, fields.items()), "", ""]
         return "\r\n".join(lines).encode("latin-1", "replace") + self.body
+
+    def _wire_headers(self) -> dict[str, str]:
+        # A token from a URL or a registration can contain a line break, which would end the header.
+        given = {name: replace_unprintable(text, keep="\t") for name, text in self.headers.items()}
+        return {COEXISTENCE_HEADER: "1", "User-Agent": USER_AGENT, **given}

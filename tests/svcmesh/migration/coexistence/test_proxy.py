@@ -135,6 +135,24 @@ def test_forwarded_request_always_has_a_token(given: str, default: str, sent: st
     run(test, default_token=default)
 
 
+def test_line_break_in_a_token_does_not_end_its_header() -> None:
+    async def test(agent: Agent, one: FakeConsul) -> None:
+        await agent.ask("GET", "/v1/kv/a", token="t\r\nX-Note: a")
+        assert one.requests[0].headers["x-consul-token"] == "t??X-Note: a"
+        assert "x-note" not in one.requests[0].headers
+
+    run(test)
+
+
+@pytest.mark.parametrize("body", [b"null", b'{"Node": null}', b'{"node": null}'])
+def test_session_with_a_null_node_belongs_to_the_local_node(body: bytes) -> None:
+    async def test(agent: Agent, one: FakeConsul) -> None:
+        await agent.ask("PUT", "/v1/session/create", body)
+        assert json.loads(one.requests[0].body) == {"Node": "web-1"}
+
+    run(test)
+
+
 def test_local_node_name_is_filled_in_for_near_and_sessions() -> None:
     async def test(agent: Agent, one: FakeConsul) -> None:
         await agent.ask("GET", "/v1/catalog/nodes?near=_agent&pretty")
