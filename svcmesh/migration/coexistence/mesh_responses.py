@@ -123,7 +123,7 @@ def entries_untrusted(body: bytes, kind: str) -> list[ConfigEntry]:
 
 def _intention(given: _Intention) -> Intention:
     return Intention(
-        given.id or f"{given.source_name}-{given.destination_name}",
+        given.id or f"{given.source_name} => {given.destination_name}",
         given.source_name,
         given.destination_name,
         given.action,

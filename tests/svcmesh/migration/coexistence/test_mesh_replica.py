@@ -106,6 +106,37 @@ async def test_changed_intention_takes_effect_immediately(tmp_path: Path) -> Non
         await until(lambda: not decision(mesh))
 
 
+async def test_revoked_token_of_another_sidecar_does_not_hide_changes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "RETRY_S", 0.001)
+    cluster, revoked = Cluster(), set[str]()
+
+    async def answer(asked: FakeRequest) -> FakeResponse:
+        if asked.headers["x-consul-token"] in revoked:
+            return FakeResponse(b"ACL not found", 403)
+        return await cluster.answer(asked)
+
+    async with consul(answer) as one, replicating(tmp_path, one) as mesh:
+        await mesh.use("web", "of-web")
+        await mesh.use("db", "of-db")
+        revoked.add("of-db")
+        # The first change may still arrive on a query from before the revocation.
+        for _ in range(3):
+            cluster.change()
+            await until(lambda: decision(mesh) == cluster.allowed)
+        assert not decision(mesh)
+
+
+def test_intentions_without_ids_stay_distinct() -> None:
+    matches = {
+        "db": [{"SourceName": "web-api", "DestinationName": "db", "Action": "deny"}],
+        "api-db": [{"SourceName": "web", "DestinationName": "api-db", "Action": "allow"}],
+    }
+    (first,), (second,) = intentions_untrusted(json.dumps(matches).encode()).values()
+    assert first.id != second.id
+
+
 async def test_wildcard_intentions_come_from_the_latest_response(tmp_path: Path) -> None:
     cluster = Cluster()
     async with consul(cluster.answer) as one, replicating(tmp_path, one) as mesh:
