@@ -7,9 +7,11 @@ have changed.
 
 import asyncio
 import os
+import re
 from base64 import b64decode
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
+from itertools import takewhile
 from typing import Any, Final, NamedTuple
 
 from svcmesh.lib.golang.urls import key_path
@@ -25,6 +27,8 @@ GROUP_MIN: Final = 500
 GROUPS_MAX: Final = 200
 """Groups grow to keep their number near this, because each costs at least one request."""
 CONCURRENCY: Final = 8
+_NOT_IN_URLS: Final = re.compile(rf"(?<![^/])(?:/|\.\.?(?:/|\Z))|{REPLACEMENT_CHAR}")
+"""Matches a path segment that Consul redirects even if it is escaped, or an unknown byte."""
 
 
 class Changes:
@@ -129,7 +133,7 @@ def _compare(copied: Mapping[str, int], names: Sequence[str]) -> tuple[list[str]
     size_max = max(GROUP_MIN, len(names) // GROUPS_MAX)
     groups: list[_Group] = []
     for group in sorted(set(_groups(sorted(names), size_max))):
-        # A prefix that was cut at an invalid byte can cover later groups.
+        # A prefix that was shortened to fit in a URL can cover later groups.
         is_covered = groups and not groups[-1].is_key and group.prefix.startswith(groups[-1].prefix)
         if not is_covered:
             groups.append(group)
@@ -144,7 +148,7 @@ def _groups(names: Sequence[str], size_max: int) -> Iterator[_Group]:
     if not names:
         return
     common = os.path.commonprefix((names[0], names[-1]))  # noqa: RUF071  # no paths
-    readable = common.partition(REPLACEMENT_CHAR)[0]
+    readable = "".join(takewhile(str.isprintable, _NOT_IN_URLS.split(common)[0]))
     if readable != common or len(names) == 1:
         yield _Group(readable, is_key=readable == common)
         return

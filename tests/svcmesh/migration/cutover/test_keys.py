@@ -4,6 +4,8 @@ from base64 import b64encode
 from typing import Any
 from urllib.parse import unquote
 
+import pytest
+
 from svcmesh.migration.cutover.consul import ReadResult
 from svcmesh.migration.cutover.keys import Changes, find_changes
 from svcmesh.net.http.encoding import replace_surrogates
@@ -35,6 +37,9 @@ class Store:
         assert at == "leader"
         assert "stale" in flags
         prefix = unquote(path.removeprefix("/v1/kv/"), errors="surrogateescape")
+        *parents, last = prefix.split("/")
+        assert {"", ".", ".."}.isdisjoint([*parents, last or "name"]), "Consul redirects this path"
+        assert replace_surrogates(prefix).isprintable(), "Consul rejects this path"
         if "keys" not in flags and "recurse" not in flags:
             found = [prefix] if prefix in self.keys else []
         else:
@@ -109,3 +114,22 @@ async def test_empty_store_reports_all_copied_keys_as_deleted():
     store = Store(["a"])
     store.delete("a")
     assert (await changes(store, {"a": 1}, 1)).deleted == ["a"]
+
+
+@pytest.mark.parametrize(
+    "names",
+    [
+        ["repo/.env", "repo/.gitignore"],
+        [".a", ".b"],
+        ["urls/http://a"],
+        ["/a", "/b"],
+        ["a/../b"],
+        ["a\tb"],
+        [*(f"repo/{n}" for n in range(600)), "repo/.env", "repo/.gitignore"],
+    ],
+)
+async def test_keys_are_found_if_their_common_prefix_does_not_fit_in_a_url(
+    names: list[str],
+) -> None:
+    found = await changes(Store(names), {}, 0)
+    assert sorted(row[0] for row in found.written) == sorted(names)
