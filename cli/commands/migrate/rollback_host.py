@@ -10,6 +10,8 @@ from msgspec.structs import replace
 
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.data_dir import DAMAGED, JOURNAL, DataDir
+from svcmesh.lib.disk.durable import replace_file
+from svcmesh.migration.host.consul_dir import CREDENTIALS, NODE_ID, damaged_credentials, read_files
 from svcmesh.migration.host.handover import as_owner_of
 from svcmesh.migration.host.raft_dir import SERVER_METADATA
 from svcmesh.migration.host.rollback import ReplayRequest, changes_since, rollback_blockers
@@ -66,6 +68,7 @@ def roll_back_host(context: HostContext, consul: ConsulProgram) -> None:
     with svcmesh_killed(context.data_dir):
         # A svcmesh agent that never took over has no changes to replay.
         if context.handover.is_migrated:
+            _return_credentials(context)
             try:
                 with as_owner_of(context.data_dir):
                     persisted = _load_registrations(context.data_dir)
@@ -86,6 +89,19 @@ def roll_back_host(context: HostContext, consul: ConsulProgram) -> None:
     if persisted is not None:
         _replay_changes(context, persisted)
     echo(f"{context.config.node_name} has been rolled back to Consul")
+
+
+def _return_credentials(context: HostContext) -> None:
+    """Give Consul the gossip keys and saved agent tokens, which may have been rotated."""
+    try:
+        with as_owner_of(context.data_dir):
+            files = read_files(context.data_dir, CREDENTIALS)
+        with as_owner_of(context.consul_dir / NODE_ID):
+            for name, content in files.items():
+                if not any(damaged_credentials({name: content})):
+                    replace_file(context.consul_dir / name, content)
+    except (OSError, StorageError) as error:
+        echo(f"Warning: Consul may have outdated gossip keys or agent tokens: {error}", err=True)
 
 
 def _remove_server_metadata(context: HostContext) -> None:

@@ -42,7 +42,7 @@ _Objects = Mapping[str, JsonObject | None]
 
 NODE_ID: Final = "node-id"
 TOKENS: Final = "acl-tokens.json"
-KEYRINGS: Final = ("serf/local.keyring", "serf/remote.keyring")
+CREDENTIALS: Final = (TOKENS, "serf/local.keyring", "serf/remote.keyring")
 SERVICES: Final = "services"
 CHECKS: Final = "checks"
 STATES: Final = "checks/state"
@@ -116,15 +116,14 @@ def read_consul_dir(directory: Path) -> ConsulState:
             checks.append(_check(check, content))
         except ConfigError as error:
             unsupported.append(f'check "{check.get("CheckID")}": {error}')
-    found = {name: _read(directory / name) for name in (TOKENS, *KEYRINGS)}
-    files = {name: content for name, content in found.items() if content is not None}
+    files = read_files(directory, CREDENTIALS)
     return ConsulState(
         node_id=node_id,
         services=tuple(services),
         checks=tuple(checks),
         last_states=tuple(filter(None, map(_last_state, _valid(_objects(directory / STATES))))),
         files=files,
-        unsupported=(*unsupported, *_damaged(files)),
+        unsupported=(*unsupported, *damaged_credentials(files)),
         skipped=(*_corrupt(SERVICES, service_files), *_corrupt(CHECKS, check_files)),
     )
 
@@ -135,19 +134,23 @@ def copied_files(directory: Path) -> dict[str, bytes]:
     Raises:
         StorageError: A file cannot be read.
     """
-    names = [NODE_ID, TOKENS, *KEYRINGS]
+    names = [NODE_ID, *CREDENTIALS]
     try:
         for inner in (SERVICES, CHECKS, STATES):
             if (directory / inner).is_dir():
                 names += [f"{inner}/{path.name}" for path in (directory / inner).iterdir()]
     except OSError as error:
         raise StorageError(f"cannot read {directory}: {error.strerror}") from error
-    found = {name: _read(directory / name) for name in names if not (directory / name).is_dir()}
-    return {name: content for name, content in found.items() if content is not None}
+    return read_files(directory, [name for name in names if not (directory / name).is_dir()])
 
 
-def _damaged(files: Mapping[str, bytes]) -> Iterator[str]:
-    """Describe the token and keyring files with which the svcmesh agent would refuse to start."""
+def read_files(directory: Path, names: Collection[str]) -> dict[str, bytes]:
+    """Return the contents of the named files that exist, or raise `StorageError`."""
+    return {name: raw for name in names if (raw := _read(directory / name)) is not None}
+
+
+def damaged_credentials(files: Mapping[str, bytes]) -> Iterator[str]:
+    """Describe the token and keyring files with which an agent would refuse to start."""
     for name, content in files.items():
         parse = parse_tokens if name == TOKENS else parse_keyring
         try:

@@ -243,6 +243,31 @@ def test_rollback_starts_consul_even_if_registrations_are_unreadable(
     assert (tmp_path / "started").exists()
 
 
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_rollback_gives_consul_the_rotated_keys_and_tokens(
+    run: Run, api: StubApi, config: Path, tmp_path: Path, *, is_damaged: bool
+) -> None:
+    keyring = tmp_path / "consul/serf/local.keyring"
+    before, rotated = keyring.read_bytes(), json.dumps([base64.b64encode(bytes(16)).decode()])
+    data_dir = DataDir(tmp_path / "own", journaled=REGISTRATIONS)
+    data_dir.commit(
+        {
+            "serf/local.keyring": b"[" if is_damaged else rotated.encode(),
+            "acl-tokens.json": b'{"agent": "new"}',
+        }
+    )
+    data_dir.close()
+    Handover(tmp_path / "own").begin()
+    Handover(tmp_path / "own").mark_migrated()
+    answer(api)
+    api.answer("/v1/agent/service/deregister/worker-7", "")
+    start = f"-start=cp {keyring} {tmp_path}/at-start"
+    result = run("migrate", "host", "-back", f"-config-file={config}", "-stop=true", start)
+    assert (result.status, result.err) == (0, "")
+    assert (tmp_path / "at-start").read_bytes() == (before if is_damaged else rotated.encode())
+    assert json.loads((tmp_path / "consul/acl-tokens.json").read_text()) == {"agent": "new"}
+
+
 def test_rollback_reports_changes_that_consul_rejects(
     run: Run, api: StubApi, config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
