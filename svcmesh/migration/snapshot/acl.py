@@ -21,7 +21,7 @@ from svcmesh.acl.records import (
     TemplatedPolicy,
     Token,
 )
-from svcmesh.acl.rules import RulesError, translate_rules
+from svcmesh.acl.rules import RulesError, parse_policy, translate_rules
 from svcmesh.acl.templates import TEMPLATES
 from svcmesh.lib.golang.json_fields import is_empty
 from svcmesh.migration.snapshot.builder import (
@@ -98,6 +98,11 @@ class AclReader:
             case RecordType.TOKEN:
                 found = self._token(fields, raw, indexes)
             case RecordType.POLICY:
+                try:
+                    parse_policy(fields["Rules"])  # An unparsable policy disables its tokens.
+                except RulesError as error:
+                    description = f"policy {fields['Name']!r:.100}: {error}"
+                    raise UnsupportedRecordError(ACCESS, description) from error
                 datacenters = tuple(fields["Datacenters"] or ())
                 about = fields["Name"], fields["Description"], fields["Rules"]
                 found = Policy(fields["ID"].lower(), *about, datacenters, *indexes)

@@ -191,6 +191,8 @@ def test_mesh_keeps_its_ca_intentions_and_config_entries() -> None:
             "access",
         ),
         (17, {**TOKEN, "Scopes": ["a"], "Unset": None}, "field 'Scopes'", "access"),
+        (19, {"ID": "p", "Name": "typo", "Description": "", "Datacenters": None,
+              "Rules": 'key_prefix { policy = "read" }', **INDEXES}, "policy 'typo'", "access"),
         (27, {"Name": "k8s", "Type": "kubernetes", "Config": None, **INDEXES}, "'k8s'",
          "auth-methods"),
         (22, wrapped({"Kind": "service-intentions", "Name": "db", "Sources": [
