@@ -89,7 +89,7 @@ def check(
         persisted = read_consul_dir(consul_dir)
     except StorageError as error:
         read_error = str(storage_failure(error))
-    servers = {} if agent is None else _servers(agent, tls_files(config), agent_errors)
+    servers = {} if agent is None else _servers(agent, debug, tls_files(config), agent_errors)
     notes = [warning for warning in report.warnings if _IGNORED.search(warning)]
     changes = [*report.problems, *(warning for warning in report.warnings if warning not in notes)]
     to_do = [
@@ -225,22 +225,18 @@ def _list(agent: Client, path: str, errors: list[str]) -> list[Json]:
     return []
 
 
-def _servers(agent: Client, tls: TlsFiles, errors: list[str]) -> dict[str, str]:
-    """Probe the HTTP API of each Consul server, trying HTTPS first.
-
-    Return {address: error message}, with an empty message for a reachable server. The result is
-    empty if the local agent cannot list the servers.
-    """
+def _servers(agent: Client, debug: Json, tls: TlsFiles, errors: list[str]) -> dict[str, str]:
+    """Return {address: error, or "" if reachable} for each Consul server, trying HTTPS first."""
     found = {}
+    ports = [("https://", debug.get("HTTPSPort", 0)), ("https://", HTTPS_PORT)]
+    ports += [("", debug.get("HTTPPort", 0)), ("", HTTP_PORT)]
     for server in _list(agent, "/v1/catalog/service/consul", errors):
-        secure = f"https://{join_host_port(server['Address'], HTTPS_PORT)}"
-        plain = join_host_port(server["Address"], HTTP_PORT)
-        if probe_server(secure, tls) is None:
-            found[secure] = ""
-        elif (reason := probe_server(plain, tls)) is None:
-            found[plain] = ""
-        else:
-            found[plain] = f"cannot reach this Consul server's HTTP API: {reason}"
+        address, reason = "", None
+        for scheme, port in dict.fromkeys(pair for pair in ports if pair[1] > 0):
+            address = scheme + join_host_port(server["Address"], port)
+            if (reason := probe_server(address, tls)) is None:
+                break
+        found[address] = f"cannot reach this Consul server's HTTP API: {reason}" if reason else ""
     return found
 
 

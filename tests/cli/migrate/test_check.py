@@ -72,6 +72,17 @@ def test_reachable_servers_are_suggested_and_probed_without_a_token(
     assert 'service "web": EnableTagOverride' in result.out
 
 
+def test_servers_are_probed_on_the_http_port_of_the_local_agent(
+    run: Run, api: StubApi, files: Path
+) -> None:
+    api.answer("/v1/agent/self", {"DebugConfig": {"HTTPPort": int(api.address.partition(":")[2])}})
+    api.answer("/v1/catalog/service/consul", [{"Node": "s1", "Address": "127.0.0.1"}])
+    api.answer("/v1/status/leader", '"127.0.0.1:8300"')
+    result = run("migrate", "check", f"-http-addr={api.address}", f"-config-dir={files}")
+    assert f'servers  = ["{api.address}"]' in result.out
+    assert "Required before migrating" not in result.out
+
+
 def test_unreachable_servers_produce_configuration_advice(
     run: Run, api: StubApi, files: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
