@@ -47,7 +47,7 @@ def get(
     base64: bool = flag("Print values in base64."),
     detailed: bool = flag("Also show indexes, flags and the session."),
     keys: bool = flag("List the keys under the prefix, without their values."),
-    recurse: bool = flag("Show all keys under the prefix, with their values."),
+    recurse: bool = flag("Show all keys under the prefix, with their values unless -keys is set."),
     separator: str | None = flag("With -keys, list keys only up to this separator. Default: /."),
     as_json: bool = FORMAT,
 ) -> None:
@@ -61,9 +61,12 @@ def get(
     is_listing = recurse or keys
     if not key and not is_listing:
         raise CommandError("Error! Missing KEY argument")
+    only_names = keys and not (recurse and detailed)
+    if separator is None:
+        separator = "" if recurse else "/"
     try:
-        if keys:
-            query = [("keys", ""), ("separator", "/" if separator is None else separator), EXACT]
+        if only_names:
+            query = [("keys", ""), ("separator", separator), EXACT]
             found = client.get(key_path(key), query, NAMES)
         else:
             query = [("recurse", "")] if recurse else []
@@ -79,7 +82,7 @@ def get(
     if as_json:
         print_json(found if is_listing else next(iter(found), None))
         return
-    if keys:
+    if only_names:
         for name in found:
             print_raw(name.encode(errors="surrogateescape"))
         return
@@ -88,7 +91,7 @@ def get(
         if detailed:
             if number:
                 echo()
-            _show_details(entry, value)
+            _show_details(entry, None if keys else value)
         else:
             name = entry["Key"].encode(errors="surrogateescape")
             print_raw(name + b":" + value if recurse else value)
@@ -104,7 +107,7 @@ def put(
     flags: str | None = flag(
         "Application-defined integer to store with the key. Default: 0.", "uint"
     ),
-    modify_index: str | None = flag("The index that -cas expects.", "uint"),
+    modify_index: str | None = flag("The index that -cas expects. 0 means a new key.", "uint"),
     release: bool = flag("Release the lock on the key. Requires -session."),
     session: str | None = flag("Session ID for -acquire and -release.", "id"),
 ) -> None:
@@ -118,7 +121,7 @@ def put(
     data = read_input(args[1], failure="Error!", limit=KV_VALUE) if len(args) > 1 else b""
     if base64:
         data = _from_base64(data, "Error! Cannot base 64 decode data")
-    if cas and not expected:
+    if cas and not modify_index:
         raise CommandError("Must specify -modify-index with -cas!")
     if modify_index and not cas:
         echo("Warning: -modify-index has no effect without -cas", err=True)
@@ -281,9 +284,9 @@ def _value(entry: dict[str, Json]) -> bytes:
     return base64.b64decode(entry["Value"] or "")
 
 
-def _show_details(entry: dict[str, Json], value: bytes) -> None:
+def _show_details(entry: dict[str, Json], value: bytes | None) -> None:
     shown = {**entry, "Session": entry.get("Session") or "-"}
     names = ("CreateIndex", "Flags", "Key", "LockIndex", "ModifyIndex", "Session")
     lines = "".join(f"{name:<17}{shown[name]}\n" for name in names)
     row = b"Value".ljust(17) + value if value else b"Value"
-    print_raw(lines.encode(errors="surrogateescape") + row)
+    print_raw(lines.encode(errors="surrogateescape") + (b"" if value is None else row))

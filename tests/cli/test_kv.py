@@ -56,6 +56,15 @@ def test_keys_separator_defaults_to_a_slash(run: Run, api: StubApi) -> None:
     assert api.paths() == paths
 
 
+def test_keys_with_recurse_lists_all_levels_without_values(run: Run, api: StubApi) -> None:
+    api.answer("/v1/kv/a", ["a/b"])
+    assert run("kv", "get", "-keys", "-recurse", "a").out == "a/b\n"
+    assert api.paths() == ["/v1/kv/a?exact=&keys=&separator="]
+    api.answer("/v1/kv/a", [entry("a/b", "v", 42)])
+    out = run("kv", "get", "-keys", "-recurse", "-detailed", "a").out
+    assert out == DETAILS.replace("Value            v", "")
+
+
 def test_missing_key_fails_but_missing_prefix_succeeds(run: Run, api: StubApi) -> None:
     result = run("kv", "get", "a/none")
     assert (result.status, result.out, result.err) == (1, "", "Error! No key exists at: a/none\n")
@@ -71,6 +80,7 @@ def test_missing_key_fails_but_missing_prefix_succeeds(run: Run, api: StubApi) -
         (("-flags=42", "k", "v"), "/v1/kv/k?flags=42", "Data written to: k"),
         (("-base64", "k", "dg=="), "/v1/kv/k", "Data written to: k"),
         (("-cas", "-modify-index=7", "k", "v"), "/v1/kv/k?cas=7", "Data written to: k"),
+        (("-cas", "-modify-index=0", "k", "v"), "/v1/kv/k?cas=0", "Data written to: k"),
         (("-acquire", "-session=s", "k", "v"), "/v1/kv/k?acquire=s", "Lock acquired on: k"),
         (("-release", "-session=s", "k", "v"), "/v1/kv/k?release=s", "Lock released on: k"),
     ],
@@ -111,7 +121,7 @@ def test_failed_conditional_write_exits_with_1(
         (("put",), "Error! Missing KEY argument"),
         (("put", "a", "b", "c"), "Error! Too many arguments (expected 1 or 2, got 3)"),
         (("put", "-cas", "a", "x"), "Must specify -modify-index with -cas!"),
-        (("put", "-cas", "-modify-index=0", "a"), "Must specify -modify-index with -cas!"),
+        (("delete", "-cas", "-modify-index=0", "a"), "Must specify -modify-index with -cas!"),
         (
             ("put", "-acquire", "a"),
             "Error! Missing -session (required with -acquire and -release)",
