@@ -27,10 +27,10 @@ def rtt(
         names = _names(client, args, wan=wan)
         coordinates = _wan_coordinates(client) if wan else _lan_coordinates(client)
     for name in names:
-        if name not in coordinates:
+        if name.lower() not in coordinates:
             client.warn_of_acls("node:read", is_empty=True)
             raise CommandError(f'Could not find a coordinate for node "{name}"')
-    first, second = (coordinates[name] for name in names)
+    first, second = (coordinates[name.lower()] for name in names)
     milliseconds = 1000.0 * distance_s(first, second)
     pool = "WAN" if wan else "LAN"
     echo(
@@ -48,7 +48,7 @@ def _names(client: Client, args: tuple[str, ...], *, wan: bool) -> list[str]:
 
 def _lan_coordinates(client: Client) -> dict[str, Coordinate]:
     return {
-        entry["Node"]: _coordinate(entry["Coord"])
+        entry["Node"].lower(): _coordinate(entry["Coord"])
         for entry in client.get("/v1/coordinate/nodes")
         if not entry.get("Segment")
     }
@@ -56,7 +56,7 @@ def _lan_coordinates(client: Client) -> dict[str, Coordinate]:
 
 def _wan_coordinates(client: Client) -> dict[str, Coordinate]:
     return {
-        f"{entry['Node']}.{datacenter['Datacenter']}": _coordinate(entry["Coord"])
+        f"{entry['Node']}.{datacenter['Datacenter']}".lower(): _coordinate(entry["Coord"])
         for datacenter in client.get("/v1/coordinate/datacenters")
         for entry in datacenter["Coordinates"]
     }

@@ -44,6 +44,7 @@ key_prefix "app/" {{
 """
     assert run("acl", "policy", "read", "-id=6ffa").out == shown
     assert run("acl", "policy", "read", "-name=app-read").out == shown
+    assert run("acl", "policy", "read", "-name=App-Read").out == shown
     for by, problem in (
         ("-id=7", "No such policy ID with prefix: 7"),
         ("-name=x", "No such policy with name x"),

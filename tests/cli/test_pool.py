@@ -117,6 +117,7 @@ class TestRtt:
         [
             (["cli-a", "cli-b"], "Estimated cli-a <-> cli-b rtt: 0.336 ms (using LAN coordinates)"),
             (["cli-b"], "Estimated cli-b <-> cli-a rtt: 0.336 ms (using LAN coordinates)"),
+            (["CLI-b"], "Estimated CLI-b <-> cli-a rtt: 0.336 ms (using LAN coordinates)"),
             (
                 ["-wan", "cli-a.dc1", "cli-a.dc1"],
                 "Estimated cli-a.dc1 <-> cli-a.dc1 rtt: 0.200 ms (using WAN coordinates)",

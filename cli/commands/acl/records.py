@@ -108,7 +108,7 @@ class Records:
                 if len(found) > 1:
                     problem = f"ID prefix {id_} is ambiguous: it has {len(found)} matches"
             else:
-                found = [record[kind.key] for record in self.list(kind) if record["Name"] == name]
+                found = [r[kind.key] for r in self.list(kind) if r["Name"].lower() == name.lower()]
                 problem = f"No such {kind.name} with name {name}"
             if len(found) != 1:
                 raise ApiError(problem)
