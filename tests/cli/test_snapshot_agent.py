@@ -101,6 +101,22 @@ async def test_backup_is_discarded_if_the_snapshot_agent_stops_while_saving_it(
     assert directory.last_backup().file == previous
 
 
+@pytest.mark.parametrize(
+    ("flags", "service"), [([], "svcmesh-snapshot"), (["-service=a"], "a"), (["-service="], "")]
+)
+def test_empty_service_flag_registers_no_service(
+    run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, flags: list[str], service: str
+) -> None:
+    services = []
+
+    async def record(_job, _key, name, _access):
+        services.append(name)
+
+    monkeypatch.setattr(snapshot_agent, "_run", record)
+    run("snapshot", "agent", f"-local-path={tmp_path}", *flags)
+    assert services == [service]
+
+
 def test_lock_key_loses_one_leading_slash(
     run: Run, api: StubApi, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
