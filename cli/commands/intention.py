@@ -123,11 +123,9 @@ def get(args: tuple[str, ...], client: Client = READER) -> None:
     rows = [
         ("Source", entry["SourceName"]),
         ("Destination", entry["DestinationName"]),
-        ("Action", entry["Action"]),
-        ("Description", entry["Description"]),
-        ("ID", entry["ID"]),
+        *((name, entry.get(name)) for name in ("Action", "Description", "ID")),
         *((f"Meta[{key}]", value) for key, value in sorted((entry.get("Meta") or {}).items())),
-        ("Created At", entry["CreatedAt"]),
+        ("Created At", entry.get("CreatedAt")),
     ]
     for label, value in rows:
         if value:
@@ -148,7 +146,9 @@ def delete(args: tuple[str, ...], client: Client = READER) -> None:
     """Delete an intention, selected by source and destination or by ID."""
     entry = _find(client, args)
     with failing("Error deleting the intention"):
-        client.send("DELETE", f"{PATH}/{entry['ID']}")
+        # In Consul, an intention from a config entry has no ID.
+        names = [("source", entry["SourceName"]), ("destination", entry["DestinationName"])]
+        client.send("DELETE", f"{PATH}/{entry.get('ID', 'exact')}", () if "ID" in entry else names)
     echo("Intention deleted.")
 
 
@@ -214,7 +214,7 @@ def _trust_domain(client: Client, *query: tuple[str, str]) -> str:
 
 def _print(found: Json) -> None:
     columns = ("ID", "SourceName", "Action", "DestinationName", "Precedence")
-    rows = [tuple(str(entry[name]) for name in columns) for entry in found]
+    rows = [tuple(str(entry.get(name, "")) for name in columns) for entry in found]
     print_table(("ID", "Source", "Action", "Destination", "Precedence"), rows)
 
 
@@ -267,7 +267,7 @@ def _find(client: Client, args: tuple[str, ...]) -> Json:
     for normalize in str, str.lower:
         for entry in found:
             names = [normalize(entry["SourceName"]), normalize(entry["DestinationName"])]
-            if wanted == entry["ID"] or (len(args) > 1 and names == [*map(normalize, wanted)]):
+            if wanted == entry.get("ID") or (len(args) > 1 and names == [*map(normalize, wanted)]):
                 return entry
     which = f"ID {wanted!r}"
     if len(args) > 1:
@@ -292,4 +292,4 @@ def _action(*, allow: bool, deny: bool) -> str:
 
 
 def _line(entry: Json) -> str:
-    return f"{entry['SourceName']} => {entry['DestinationName']} ({entry['Action']})"
+    return f"{entry['SourceName']} => {entry['DestinationName']} ({entry.get('Action', 'L7')})"

@@ -27,6 +27,18 @@ def test_get_shows_the_metadata(run: Run, api: StubApi) -> None:
     assert "Meta[a-long-name]: shop\n" in run("intention", "get", "default/web", "db").out
 
 
+def test_consul_intention_without_an_id_is_shown_and_deleted(run: Run, api: StubApi) -> None:
+    entry = {"SourceName": "web", "DestinationName": "db", "Action": "deny", "Precedence": 9}
+    api.answer(PATH, [entry])
+    api.answer(f"{PATH}/match", {"db": [entry]})
+    api.answer(f"{PATH}/exact", True)
+    assert run("intention", "list").out.split()[-4:] == ["web", "deny", "db", "9"]
+    assert run("intention", "get", "web", "db").out.endswith("Action:       deny\n")
+    assert run("intention", "match", "db").out == "web => db (deny)\n"
+    assert run("intention", "delete", "web", "db").status == 0
+    assert api.paths()[-1] == f"{PATH}/exact?destination=db&source=web"
+
+
 def test_each_file_creates_an_intention(run: Run, api: StubApi, tmp_path: Path) -> None:
     bodies = [{"sourcename": name, "DestinationName": "db", "Action": "deny"} for name in "abc"]
     files = [tmp_path / name for name in "abc"]
