@@ -35,7 +35,7 @@ _FILE_POSITION: Final = allocate_lock()
 """Held while `pread` moves a file's position on Windows."""
 
 
-def suspend_aware_time() -> float:
+def boot_time() -> float:
     """Return monotonic seconds from a clock that keeps running while the host is suspended."""
     if IS_WINDOWS:
         return time.monotonic()

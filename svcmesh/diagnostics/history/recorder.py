@@ -18,11 +18,11 @@ from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.history.inventory import Tallies, changes_between, count
 from svcmesh.diagnostics.history.log_file import ChangeLogFile
 from svcmesh.lib.loop.bounded_dict import RepeatSuppressor
-from svcmesh.lib.loop.clock import boot_time
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.lib.loop.threads import WorkerThread
 from svcmesh.lib.loop.ticks import next_tick
 from svcmesh.lib.loop.time_slicing import run_sliced
+from svcmesh.lib.system import boot_time
 
 logger = logging.getLogger("agent")
 
