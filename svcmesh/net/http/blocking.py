@@ -15,6 +15,7 @@ from typing import Final
 
 from msgspec import Struct, field
 
+from svcmesh.lib.loop.callbacks import resolve_future
 from svcmesh.net.http.cache import CachedResponse, ChangeSource, QueryKey, Topics
 from svcmesh.net.http.messages import DeferredResponse, Request
 
@@ -118,7 +119,7 @@ class BlockingQueries:
             for waiter in [*group.waiters]:
                 self._resume(waiter)
         for called in self._calls:
-            _settle(called, is_called=False)
+            resolve_future(called, False)
 
     @property
     def is_closed(self) -> bool:
@@ -172,8 +173,8 @@ class BlockingQueries:
             return False
         loop = asyncio.get_running_loop()
         called: asyncio.Future[bool] = loop.create_future()
-        cancel = watch(partial(self._enqueue, partial(_settle, called, is_called=True)))
-        timer = loop.call_at(deadline_at, partial(_settle, called, is_called=False))
+        cancel = watch(partial(self._enqueue, partial(resolve_future, called, True)))
+        timer = loop.call_at(deadline_at, resolve_future, called, False)
         self._calls.add(called)
         try:
             return await called and not self._is_closed
@@ -261,8 +262,3 @@ class BlockingQueries:
             return False
         waiter.resume()
         return True
-
-
-def _settle(called: asyncio.Future[bool], *, is_called: bool) -> None:
-    if not called.done():
-        called.set_result(is_called)

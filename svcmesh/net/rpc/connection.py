@@ -32,6 +32,7 @@ from svcmesh.lib.loop.callbacks import Done, resolve_future
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.lib.loop.transports import break_transport_cycle, socket_transport
+from svcmesh.lib.phrases import replace_unprintable, shorten
 from svcmesh.net.rpc.errors import ErrorCode, RpcError, RpcRefusedError, RpcTimeoutError
 from svcmesh.net.rpc.frames import (
     LENGTH,
@@ -67,8 +68,6 @@ LARGE_BYTES: Final = 256 * 1024
 """The buffer size above which a connection is checked against the server's memory limit."""
 URGENT_BYTES: Final = 1024
 """Responses up to this size, such as those to writes and renewals, never wait for room."""
-REASON_SHOWN_MAX: Final = 200
-"""Maximum characters of a peer's rejection reason that are included in errors."""
 
 
 class State(Enum):
@@ -706,9 +705,7 @@ class Connection(asyncio.Protocol):
                 self._served.is_server = True
             case ControlMessage.REFUSED:
                 # Sanitize the reason, because it is logged.
-                reason = "".join(
-                    char if char.isprintable() else "?" for char in text[:REASON_SHOWN_MAX]
-                )
+                reason = replace_unprintable(shorten(text), keep="")
                 self._fail_greeting(RpcRefusedError(f'the peer refused the connection: "{reason}"'))
                 self._transition(State.ENDING)
                 self.close()
