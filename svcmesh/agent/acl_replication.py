@@ -224,7 +224,7 @@ class AclReplicator:
                 self._tried_at = -CHECK_S
             except SvcmeshError as error:
                 if self._store.access.is_leader:
-                    level = self._streak.record(now=time.monotonic())
+                    level = self._streak.record_for_log(now=time.monotonic())
                     logger.log(level, "ACL replication from %s failed: %s", self._primary, error)
                 self._record_failure(str(error))
                 index, pause_s = 0, RETRY_S

@@ -153,7 +153,7 @@ class MeshReplicator:
                     failures.end()
                 except SvcmeshError as error:
                     version, pause_s = NOTHING, RETRY_S
-                    level = failures.record(now=time.monotonic())
+                    level = failures.record_for_log(now=time.monotonic())
                     if (level, str(error)) != logged:
                         logged = level, str(error)
                         logger.log(

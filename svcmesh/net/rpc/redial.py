@@ -7,7 +7,6 @@ cost each server several TLS handshakes a second, until an operator repairs the 
 from collections.abc import Iterator
 from copy import copy
 from itertools import chain, repeat
-from logging import WARNING
 from typing import Final
 
 from svcmesh.lib.loop.backoff import retry_delays_s
@@ -42,7 +41,7 @@ class RedialBackoff:
     def record_rejection(self, error: RpcRefusedError, *, now: float) -> None:
         self._error, self._redial_at = error, now + next(self._delays_s)
         self._count += 1
-        self.is_brief = self._count <= UNDELAYED_REDIALS or self._streak.record(now=now) < WARNING
+        self.is_brief = self._count <= UNDELAYED_REDIALS or not self._streak.record(now=now)
 
     def check(self, *, now: float) -> None:
         """Raise the last `RpcRefusedError` if it is too early to dial again."""

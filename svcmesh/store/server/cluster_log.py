@@ -44,7 +44,7 @@ class ClusterLogger:
 
     def warn_if_leaderless(self, *, now: float) -> None:
         """Warn once if the leader has been missing for longer than an election takes."""
-        if self._leaderless and self._leaderless.record(now=now) == logging.WARNING:
+        if self._leaderless and self._leaderless.record(now=now):
             self._leaderless = None
             logger.warning("no cluster leader has been elected: run `svcmesh doctor` for the cause")
 
