@@ -1,18 +1,14 @@
 """Rewrites the query strings of requests that are forwarded to Consul."""
 
-import re
-from typing import Final
 from urllib.parse import quote, unquote
 
-_SEPARATOR: Final = re.compile("[&;]")
+from svcmesh.net.http.messages import split_query
 
 
 def without(target: str, *names: str) -> str:
     """Return `target` (path and query) without the query parameters in `names`."""
     path, mark, query = target.partition("?")
-    parts = [
-        part for part in _SEPARATOR.split(query) if unquote(part.partition("=")[0]) not in names
-    ]
+    parts = [part for part in split_query(query) if unquote(part.partition("=")[0]) not in names]
     return path + mark + "&".join(parts) if any(parts) else path
 
 
@@ -28,6 +24,6 @@ def near_node(target: str, node_name: str) -> str:
     path, mark, query = target.partition("?")
     parts = [
         f"near={quote(node_name, safe='')}" if unquote(part) == "near=_agent" else part
-        for part in _SEPARATOR.split(query)
+        for part in split_query(query)
     ]
     return path + mark + "&".join(parts)

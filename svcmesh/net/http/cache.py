@@ -11,7 +11,7 @@ from typing import Any, Final, Protocol
 from msgspec import Struct
 
 from svcmesh.lib.loop.bounded_dict import text_size
-from svcmesh.net.http.messages import Request, Response
+from svcmesh.net.http.messages import Request, Response, split_query
 
 CACHE_BYTES_MAX: Final = 8 * 1024 * 1024
 BODY_BYTES_MAX: Final = 512 * 1024
@@ -117,7 +117,7 @@ def query_key_of(request: Request) -> QueryKey:
     """Return the response cache key for a request."""
     target, mark, query = request.target.partition("?")
     if query:
-        parameters = [part for part in query.split("&") if not part.startswith(_IGNORED_PARAMETERS)]
+        parameters = [one for one in split_query(query) if not one.startswith(_IGNORED_PARAMETERS)]
         target += mark + "&".join(parameters) if parameters else ""
     if request.visibility is None:
         return target, request.accepts_gzip

@@ -317,6 +317,11 @@ class DeferredResponse:
 RequestHandler = Callable[[Request], HandlerResult | Awaitable[HandlerResult]]
 
 
+def split_query(query: str) -> list[str]:
+    """Split a query string into its parameters. As in Consul 1.8, `;` separates them too."""
+    return query.replace(";", "&").split("&")
+
+
 def without_token(target: str) -> str:
     """Remove the `token` query parameter from a request target, so that it does not leak."""
     return without_parameter(target, "token")
@@ -327,13 +332,13 @@ def without_parameter(target: str, name: str) -> str:
     path, mark, query = target.partition("?")
     if not query:
         return target
-    parts = [part for part in _SEPARATOR.split(query) if _name_of(part) != name]
+    parts = [part for part in split_query(query) if _name_of(part) != name]
     return path + mark + "&".join(parts) if parts else path
 
 
 def without_waiting(target: str) -> str:
     """Return a blocking query's target with the shortest wait, and any other target unchanged."""
-    names = map(_name_of, _SEPARATOR.split(target.partition("?")[2]))
+    names = map(_name_of, split_query(target.partition("?")[2]))
     if {"index", "hash"}.isdisjoint(names):
         return target
     # A wait of 0 would select the default of five minutes.
@@ -360,7 +365,6 @@ def describe_request(request: Request, *, origin: str = "") -> str:
 TARGET_SHOWN_MAX: Final = 200
 _TOKEN_PATH: Final = re.compile(r"^(/v1/acl/(?:token|info|clone|destroy)/[^/?]{8})[^/?]+")
 _JOIN_PATH: Final = "/v1/agent/join/"
-_SEPARATOR: Final = re.compile("[&;]")
 
 
 def _name_of(parameter: str) -> str:

@@ -19,7 +19,7 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.threads import import_in_thread
 from svcmesh.net.http.encoding import BASE_HEADERS
 from svcmesh.net.http.limits import BODY_BYTES_MAX
-from svcmesh.net.http.messages import ApiError, HandlerResult, Request
+from svcmesh.net.http.messages import ApiError, HandlerResult, Request, split_query
 
 PARAMETERS_MAX: Final = 256
 
@@ -241,8 +241,7 @@ def split_target(target: str) -> tuple[str, str, dict[str, list[str]]]:
         return decoded, "", {}
     if "%" in query and _BAD_ESCAPE.search(query):
         raise ApiError(500, "invalid URL escape")  # a client error, but Consul returns 500
-    # A semicolon is also a separator, as in the Go version that Consul was built with.
-    parts = query.replace(";", "&").split("&")
+    parts = split_query(query)
     if len(parts) > PARAMETERS_MAX:
         raise ApiError(400, f"More than {PARAMETERS_MAX} query parameters", bound="parameters")
     params: dict[str, list[str]] = {}

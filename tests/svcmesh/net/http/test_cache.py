@@ -184,3 +184,15 @@ def test_cache_size_is_limited_and_large_responses_are_not_cached() -> None:
     large = Response(b"x" * (BODY_BYTES_MAX + 1))
     cache.put(("large", False), CachedResponse((NODES,), index, large))
     assert cache.get(("large", False)) is None
+
+
+@pytest.mark.parametrize("ignored", [b"wait=1s", b"index=0", b"token="])
+def test_parameter_after_a_semicolon_is_part_of_the_cache_key(ignored: bytes) -> None:
+    filtered = WEB.replace(b"/web", b"/web?%s;tag=missing" % ignored)
+
+    async def scenario(wire: Wire) -> None:
+        for _ in range(2):
+            assert (await wire.exchange(filtered))[1] == b"[]"
+            assert b'"web1"' in (await wire.exchange(WEB))[1]
+
+    run(scenario)
