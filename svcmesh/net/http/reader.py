@@ -1,4 +1,4 @@
-"""Parses a connection's bytes into requests with httptools, as leniently as Go's server does.
+"""Parses a connection's bytes into requests with httptools.
 
 A request is passed to `on_request` when it is complete, or earlier if its body is large, chunked or
 awaits `100 Continue`. A simple GET is first offered to `fast_path`, because most have a cached
@@ -105,6 +105,7 @@ class RequestReader:
         self._has_head = False
         """Whether the request line and headers are complete."""
         self._head_bytes = 0
+        """Bytes received since the last head, body data or request ended. Trailers count too."""
         self.incoming: Request | None = None
         """The request whose body is being received."""
         self._is_dispatched = False
@@ -150,6 +151,7 @@ class RequestReader:
 
     def _parse(self, data: bytes) -> None:
         is_first = not self.url and self.incoming is None
+        self._head_bytes += len(data)
         try:
             self._parser.feed_data(data)
         except HttpParserUpgrade as upgrade:
@@ -167,19 +169,13 @@ class RequestReader:
             is_method = isinstance(error, HttpParserInvalidMethodError)
             status = HTTPStatus.METHOD_NOT_ALLOWED if is_method else HTTPStatus.BAD_REQUEST
             raise InvalidRequestError(status) from error
-        if self.url:
-            if self._has_head:
-                self._make_request()
-            else:
-                self._count_head(len(data))
+        if self.url and self._has_head:
+            self._make_request()
+        if self._head_bytes > HEAD_BYTES_MAX:
+            raise InvalidRequestError(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE)
         if self.incoming is not None and not self._is_dispatched and not _is_short(self.incoming):
             self._is_dispatched = True
             self._on_request(self.incoming)
-
-    def _count_head(self, size_bytes: int) -> None:
-        self._head_bytes += size_bytes
-        if self._head_bytes > HEAD_BYTES_MAX:
-            raise InvalidRequestError(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE)
 
     def _ignore_upgrade(self, rest: bytes) -> None:
         """Ignore a protocol upgrade, and parse `rest` as the body or as the next request."""
@@ -195,7 +191,7 @@ class RequestReader:
     def _make_request(self) -> Request:
         parser = self._parser
         names, known = _names_of(tuple(self._fields), self._slow_path_headers)
-        values = [value.decode("utf-8", "replace") for value in self._fields.values()]
+        values = [value.rstrip().decode("utf-8", "replace") for value in self._fields.values()]
         fields = dict(zip(names, values, strict=True))
         request = self.incoming = Request(
             parser.get_method().decode(),
@@ -237,10 +233,11 @@ class RequestReader:
     def on_body(self, chunk: bytes) -> None:
         request = self.incoming or self._make_request()
         request.feed_body(chunk)
+        self._head_bytes = 0
 
     def on_message_complete(self) -> None:
         """Serve a completed request on the fast path, dispatch it, or mark its body as complete."""
-        self._requests += 1
+        self._requests, self._head_bytes = self._requests + 1, 0
         request = self.incoming
         if request is None:
             parser, fields, url = self._parser, self._fields, self.url
@@ -258,7 +255,7 @@ class RequestReader:
                     self._fast_path_hits += 1
                     url.clear()
                     fields.clear()
-                    self._has_head, self._head_bytes = False, 0
+                    self._has_head = False
                     return
             request = self._make_request()
         if self._skipped_body:

@@ -2,10 +2,24 @@
 
 import pytest
 
-from svcmesh.net.http.limits import BODY_AHEAD_BYTES_MAX
+from svcmesh.net.http.limits import BODY_AHEAD_BYTES_MAX, HEAD_BYTES_MAX
 from svcmesh.net.http.messages import Request
-from svcmesh.net.http.reader import RequestReader
+from svcmesh.net.http.reader import InvalidRequestError, RequestReader
 from tests.svcmesh.net.http.test_blocking import Client
+
+CHUNKED = b"PUT /a HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n"
+
+
+def new_reader(requests: list[Request]) -> RequestReader:
+    return RequestReader(
+        Client(),
+        "",
+        on_request=requests.append,
+        fast_path=lambda _: False,
+        slow_path_headers=frozenset(),
+        hosts=None,
+        has_tokens=False,
+    )
 
 
 @pytest.mark.parametrize(
@@ -19,15 +33,7 @@ from tests.svcmesh.net.http.test_blocking import Client
 )
 def test_dispatch_waits_only_for_short_bodies(fields: str, begins_with_its_head: bool) -> None:
     begun: list[Request] = []
-    reader = RequestReader(
-        Client(),
-        "",
-        on_request=begun.append,
-        fast_path=lambda _: False,
-        slow_path_headers=frozenset(),
-        hosts=None,
-        has_tokens=False,
-    )
+    reader = new_reader(begun)
     reader.feed(f"PUT /v1/kv/a HTTP/1.1\r\nHost: n1\r\n{fields}\r\n\r\n".encode())
     assert len(begun) == begins_with_its_head
     if not begins_with_its_head:
@@ -35,3 +41,28 @@ def test_dispatch_waits_only_for_short_bodies(fields: str, begins_with_its_head:
         assert begun == []
         reader.feed(b"lo")
         assert [request.whole_body for request in begun] == [b"hello"]
+
+
+def test_white_space_around_a_header_value_is_removed() -> None:
+    requests: list[Request] = []
+    new_reader(requests).feed(b"GET /a HTTP/1.1\r\nX-Consul-Token: \ta b \t\r\n\r\n")
+    assert [request.headers for request in requests] == [{"x-consul-token": "a b"}]
+
+
+def test_trailers_have_the_size_limit_of_headers() -> None:
+    reader = new_reader([])
+    reader.feed(CHUNKED + b"1\r\nx\r\n0\r\nTrailer: ")
+    reader.feed(b"x" * (HEAD_BYTES_MAX // 2))
+    with pytest.raises(InvalidRequestError) as raised:
+        reader.feed(b"x" * (HEAD_BYTES_MAX // 2 + 1))
+    assert raised.value.status == 431
+
+
+def test_size_limit_of_headers_counts_neither_bodies_nor_earlier_requests() -> None:
+    requests: list[Request] = []
+    reader, large = new_reader(requests), b"x" * (HEAD_BYTES_MAX * 2 // 3)
+    chunk = b"%x\r\n%s\r\n" % (len(large), large)
+    head = [CHUNKED[:-2] + b"Cookie: " + large, b"\r\n\r\n"]
+    for piece in 2 * [*head, chunk * 2, chunk, b"0\r\nTrailer: " + large, b"\r\n\r\n"]:
+        reader.feed(piece)
+    assert [request.buffered_bytes for request in requests] == 2 * [3 * len(large)]
