@@ -222,6 +222,21 @@ class Connection(asyncio.Protocol):
         if reader.incoming is not None and reader.incoming.buffered_bytes > BODY_AHEAD_BYTES_MAX:
             self._set_receive_state(ReceiveState.HELD)
 
+    def eof_received(self) -> bool:
+        """Return True to give a read that does not block `LINGER_S` to finish.
+
+        A client such as netcat closes its side of the connection but still waits for the response.
+        It looks like a client that has timed out, whose write must not be applied later.
+        """
+        read = self._current
+        if read is None or read.method != "GET" or not self._transport.can_write_eof():
+            return False
+        if read.has_endless_response or without_waiting(read.target) != read.target:
+            return False
+        self.close_after_response()
+        self._loop.call_later(LINGER_S, self._transport.close)
+        return True
+
     def pause_writing(self) -> None:
         """Stop writing until the client has read the buffered data."""
         self._is_write_paused = True

@@ -6,6 +6,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 
 import pytest
 
+from svcmesh.net.http import connection as connection_module
 from svcmesh.net.http import server as server_module
 from svcmesh.net.http.limits import (
     BODY_BYTES_MAX,
@@ -260,7 +261,11 @@ def test_stream_applies_backpressure_and_closes_on_disconnect() -> None:
     run(lambda _: Stream(pieces(), {}), scenario)
 
 
-def test_handler_is_canceled_on_disconnect() -> None:
+@pytest.mark.parametrize(
+    ("request_", "linger_s"), [(GET, 0.01), (GET.replace(b"/a", b"/a?index=1"), 60.0), (PUT, 60.0)]
+)
+def test_handler_is_canceled_on_disconnect(request_: bytes, linger_s: float, monkeypatch) -> None:
+    monkeypatch.setattr(connection_module, "LINGER_S", linger_s)
     begun, ended = asyncio.Event(), asyncio.Event()
 
     async def forever(_: Request) -> HandlerResult:
@@ -272,7 +277,7 @@ def test_handler_is_canceled_on_disconnect() -> None:
         return None
 
     async def scenario(peer: Peer) -> None:
-        peer.writer.write(GET)
+        peer.writer.write(request_)
         await begun.wait()
         peer.writer.close()
         await ended.wait()
@@ -291,7 +296,7 @@ def test_handler_that_must_finish_outlives_its_connection(caplog) -> None:
         return Response(b"too late")
 
     async def scenario(peer: Peer) -> None:
-        peer.writer.write(GET)
+        peer.writer.write(PUT)
         await begun.wait()
         peer.writer.write_eof()
         assert await peer.reader.read() == b""
@@ -423,3 +428,18 @@ def test_response_after_disconnect_is_dropped() -> None:
         writer.close()
 
     run(hold, scenario)
+
+
+def test_read_is_answered_after_the_client_has_closed_its_sending_side(monkeypatch) -> None:
+    monkeypatch.setattr(connection_module, "LINGER_S", 60.0)
+
+    async def slowly(_: Request) -> HandlerResult:
+        await asyncio.sleep(0.02)
+        return Response(b"done")
+
+    async def scenario(peer: Peer) -> None:
+        peer.writer.write(GET)
+        peer.writer.write_eof()
+        assert (await peer.reader.read()).endswith(b"Connection: close\r\n\r\ndone")
+
+    run(slowly, scenario)
