@@ -8,7 +8,8 @@ from collections.abc import Generator, Iterator
 from typing import Any, Final
 
 import msgpack
-from msgspec import Struct
+from msgspec import Raw, Struct
+from msgspec.msgpack import Decoder
 from msgspec.structs import astuple
 
 from svcmesh.errors import SvcmeshError
@@ -63,6 +64,7 @@ _NESTING: Final = (list, tuple, Struct)
 _BIN_32: Final = b"\xc6"
 _CALL_PREFIX: Final = bytes((_FIXARRAY + 5, FrameType.CALL))
 _RESPONSE_PREFIX: Final = bytes((_FIXARRAY + 3, FrameType.RESPONSE))
+_skip_value: Final = Decoder(Raw).decode
 
 
 class FrameError(SvcmeshError):
@@ -157,6 +159,9 @@ def unpack_untrusted(frame: bytes | bytearray, *, containers_max: int | None) ->
         FrameError: The frame is not valid msgpack, or exceeds the limit.
     """
     try:
+        if containers_max is not None:
+            # msgpack allocates each list at its declared length, so first check that all are whole.
+            _skip_value(frame)
         if containers_max is None or len(frame) <= SMALL_BYTES:
             return msgpack.unpackb(frame, strict_map_key=False, ext_hook=read_extension)
         count = containers_max
@@ -175,7 +180,7 @@ def unpack_untrusted(frame: bytes | bytearray, *, containers_max: int | None) ->
             list_hook=count_container,
             object_hook=count_container,
         )
-    except (ValueError, TypeError, msgpack.UnpackException):
+    except (ValueError, TypeError, RecursionError, msgpack.UnpackException):
         # TypeError: a list as the key of a map.
         raise FrameError("frame-unreadable") from None
 

@@ -1,5 +1,7 @@
 """Incremental packing and unpacking of large RPC responses."""
 
+import tracemalloc
+
 import msgpack
 import pytest
 from hypothesis import given
@@ -12,6 +14,7 @@ from svcmesh.net.rpc.frames import (
     has_long_list,
     pack_in_pieces,
     unpack_incrementally,
+    unpack_untrusted,
 )
 from svcmesh.store.forwarding.messages import QueryResponse
 from svcmesh.store.state.steps import run_to_completion
@@ -57,3 +60,16 @@ def test_truncated_frame_is_rejected() -> None:
     for size in (0, 1, 4, 100, len(whole) - 1):
         with pytest.raises(FrameError):
             run_to_completion(unpack_incrementally(whole[:size]))
+
+
+def test_lists_that_are_longer_than_their_frame_are_not_allocated() -> None:
+    size = 64 * 1024
+    frame = (100 * msgpack.Packer().pack_array_header(size)).ljust(size, b"\0")
+    tracemalloc.start()
+    try:
+        with pytest.raises(FrameError):
+            unpack_untrusted(frame, containers_max=1000)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 20 * size
