@@ -13,7 +13,7 @@ from concurrent.futures import Future
 from functools import partial
 from importlib import import_module
 from queue import SimpleQueue
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
 T = TypeVar("T")
 
@@ -97,16 +97,9 @@ def _make_job(call: Callable[[], T]) -> tuple[Callable[[], None], Future[T]]:
     return job, outcome
 
 
-_importing: Final[set[str]] = set()
-"""Names of the modules that a thread is currently importing."""
-
-
 async def import_in_thread(name: str) -> Any:  # noqa: ANN401 -- a module
     """Import a module in a worker thread, because an import can block for up to a second."""
-    if name in sys.modules and name not in _importing:
-        return sys.modules[name]
-    _importing.add(name)
-    try:
-        return await asyncio.to_thread(import_module, name)
-    finally:
-        _importing.discard(name)
+    # Python lists a module before its code has run, and marks it until then.
+    if (module := sys.modules.get(name)) and not getattr(module.__spec__, "_initializing", False):
+        return module
+    return await asyncio.to_thread(import_module, name)

@@ -1,12 +1,15 @@
 """Hung blocking calls neither delay other calls nor prevent shutdown."""
 
 import asyncio
+import sys
 import threading
 from collections.abc import Iterator
+from types import SimpleNamespace
 
 import pytest
 
-from svcmesh.lib.loop.threads import WorkerThread, in_thread, prefetch
+from svcmesh.lib.loop.tasks import cancel_and_wait
+from svcmesh.lib.loop.threads import WorkerThread, import_in_thread, in_thread, prefetch
 
 
 async def test_result_and_exception_are_propagated() -> None:
@@ -72,3 +75,26 @@ def test_prefetch_computes_the_next_value_in_the_background() -> None:
     assert next(found) == 2
     with pytest.raises(OSError, match="no"):
         next(found)
+
+
+async def test_import_that_outlives_its_canceled_caller_is_awaited_by_the_next(
+    tmp_path, monkeypatch
+) -> None:
+    gate = SimpleNamespace(has_begun=threading.Event(), may_end=threading.Event())
+    source = "import gate\ngate.has_begun.set()\ngate.may_end.wait(60)\nVALUE = 7\n"
+    (tmp_path / "slow_to_import.py").write_text(source)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setitem(sys.modules, "gate", gate)
+
+    async def value() -> int:
+        return (await import_in_thread("slow_to_import")).VALUE
+
+    first = asyncio.create_task(value())
+    await in_thread(gate.has_begun.wait)
+    await cancel_and_wait([first])
+    second = asyncio.create_task(value())
+    asyncio.get_running_loop().call_soon(gate.may_end.set)
+    try:
+        assert await second == 7
+    finally:
+        del sys.modules["slow_to_import"]
