@@ -14,6 +14,7 @@ import sys
 import time
 from _thread import allocate_lock
 from contextlib import suppress
+from errno import EMFILE
 from typing import Final
 
 if sys.platform != "win32":
@@ -163,6 +164,9 @@ def sync_data(fd: int) -> None:
 def open_descriptor_count() -> int:
     """Return the number of this process's open file descriptors, or 0 if it is unknown."""
     for directory in ("/proc/self/fd", "/dev/fd"):
-        with suppress(FileNotFoundError):
+        try:
             return len(os.listdir(directory))
+        except OSError as error:
+            if error.errno == EMFILE:  # Listing a directory needs a descriptor too.
+                return descriptor_limit()
     return 0
