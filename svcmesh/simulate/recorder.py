@@ -168,7 +168,7 @@ class Recorder:
 
     def _note_heard(self, viewer: int, name: str) -> None:
         rumor = self.rumors.get(name)
-        if rumor is not None and not rumor.heard >> viewer & 1:
+        if rumor is not None and (rumor.wanted & ~rumor.heard) >> viewer & 1:
             rumor.heard |= 1 << viewer
             rumor.heard_at.append(self._pool.clock.now - rumor.began_at)
 

@@ -102,7 +102,7 @@ def parse(table: object, *, name: str) -> Scenario:
             link=_link(network),
             service_s=_seconds(network, "service_ms"),
             gossip=_gossip(_table(top.get("gossip", {}), "gossip", _gossip_keys())),
-            faults=_parse_tables(top, "fault", _fault),
+            faults=_parse_tables(top, "fault", lambda item: _fault(item, network)),
             writes=_parse_tables(top, "catalog", _write),
             expect=Expectations(
                 **_scalar_fields(
@@ -175,7 +175,7 @@ def _settings(defaults: SwimConfig | SerfConfig, table: TomlTable) -> dict[str, 
     return chosen
 
 
-def _fault(item: object) -> Fault:
+def _fault(item: object, network: TomlTable) -> Fault:
     action = _choice(Action, _table(item, "entry", None).get("do"), "do")
     more: tuple[str, ...] = ()
     if action == Action.SLOW:
@@ -188,7 +188,7 @@ def _fault(item: object) -> Fault:
         **_scalar_fields(Fault, table),
         members=_members(table.get("members", 1)),
         service_s=_seconds(table, "service_ms"),
-        link=_link(table) if action == Action.LINK and table.keys() & set(_LINK_KEYS) else None,
+        link=_link({**network, **table}) if table.keys() & set(_LINK_KEYS) else None,
     )
 
 

@@ -6,6 +6,7 @@ from typing import assert_never
 
 from gossip.serf.events import Event, LeaveFinished
 from svcmesh.errors import ConfigError
+from svcmesh.simulate.clock import Posting, cancel
 from svcmesh.simulate.member import SimulatedMember
 from svcmesh.simulate.pool import SimulatedPool
 from svcmesh.simulate.recorder import Recorder
@@ -36,6 +37,8 @@ class Timeline:
         self._end = pool.clock.now + scenario.duration_s
         self._disturbances: Counter[int] = Counter()
         self._events_sent = 0
+        self._aftermath: Posting | None = None
+        """The callback that makes the recorder forget the last partition."""
         pool.observers.append(self._note)
 
     def schedule(self) -> None:
@@ -189,6 +192,8 @@ class Timeline:
         member.user_event(name, b"")
 
     def _begin_partition(self, victims: list[int]) -> None:
+        if self._aftermath is not None:
+            cancel(self._aftermath)
         inside = set(victims)
         members = self._views.members
         partitions = {number: int(number in inside) for number in range(len(members))}
@@ -202,7 +207,7 @@ class Timeline:
 
     def _end_partition(self) -> None:
         self._pool.network.partition()
-        self._pool.clock.post(AFTERMATH_S, self._recorder.set_partitions, {})
+        self._aftermath = self._pool.clock.post(AFTERMATH_S, self._recorder.set_partitions, {})
 
     def _disturb(self, victim: int) -> None:
         self._disturbances[victim] += 1

@@ -71,7 +71,7 @@ class Views:
         """
         if isinstance(wanted, tuple):
             return [self.number(name) for name in wanted]
-        count = round(wanted * len(among)) if isinstance(wanted, float) else wanted
+        count = max(1, round(wanted * len(among))) if isinstance(wanted, float) else wanted
         return sorted(rng.sample(among, min(count, len(among))))
 
     def wrong_pairs(self) -> int:

@@ -217,3 +217,22 @@ def test_event_delivered_by_the_first_push_pull_is_emitted() -> None:
         done = run(replace(scenario, faults=(event,)), seed)
         (rumor,) = done.record.rumors.values()
         assert len(rumor.heard_at) == 40
+
+
+def test_small_share_of_members_is_at_least_one_member() -> None:
+    done = played(replace(QUIET, duration_s=1), Fault(do=Action.CRASH, members=0.01))
+    assert len(done.record.outages) == 1
+
+
+def test_partition_soon_after_another_causes_no_false_positives() -> None:
+    first = Fault(do=Action.PARTITION, for_s=0.1, members=0.5)
+    second = replace(first, at_s=9.0, for_s=None)
+    done = played(replace(QUIET, duration_s=40), first, second)
+    assert done.record.counts[FailureKind.UNRESPONSIVE] > 0
+    assert done.record.counts[FailureKind.FALSE_POSITIVE] == 0
+
+
+def test_member_that_joins_later_does_not_count_as_reached_by_an_event() -> None:
+    event, join = Fault(do=Action.EVENT, at_s=1.0), Fault(do=Action.JOIN, at_s=1.001, members=3)
+    (rumor,) = played(replace(QUIET, duration_s=5), event, join).record.rumors.values()
+    assert len(rumor.heard_at) == QUIET.members

@@ -140,3 +140,9 @@ def test_missing_or_unreadable_file_is_an_error(tmp_path: Path) -> None:
         load(str(broken))
     with pytest.raises(ConfigError):
         load(str(tmp_path))
+
+
+def test_link_fault_keeps_the_network_settings_that_it_does_not_name() -> None:
+    network = {"latency_ms": [40, 60], "loss": 0.01, "duplicate": 0.1}
+    scenario = parse({"network": network, "fault": [{"do": "link", "loss": 0.3}]}, name="wan")
+    assert scenario.faults[0].link == Link(0.04, 0.06, 0.0, 0.3, 0.1)
