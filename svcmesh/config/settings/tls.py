@@ -35,7 +35,7 @@ class TlsFiles:
     tls_min_version: str = setting("tls_min_version", S, "tls12", reloadable=True,
         aliases=("tls.defaults.tls_min_version",), synonyms=(("TLS_AUTO", "tls12"), ("", "tls12")),
         choices=("tls10", "tls11", "tls12", "tls13", "TLSv1_0", "TLSv1_1", "TLSv1_2", "TLSv1_3"),
-        doc="Minimum TLS version.")
+        doc="Minimum TLS version. OpenSSL refuses TLS 1.0 and 1.1 whatever the value.")
     tls_cipher_suites: tuple[str, ...] = setting("tls_cipher_suites", S, "", reloadable=True,
         aliases=("tls.defaults.tls_cipher_suites",),
         doc="Comma-separated cipher suites for TLS 1.2 and earlier, by RFC name, such as "
