@@ -19,6 +19,7 @@ The rightmost keyword determines the type of name. As in Consul, `_udp` is an or
 """
 
 from collections.abc import Sequence
+from typing import assert_never
 
 from msgspec import Struct
 
@@ -95,6 +96,17 @@ def parse_name(labels: Sequence[bytes], type_: int) -> Name | None:
         # Whether `_web._tcp` exists must not depend on the query type.
         return _parse_kind(b"service", labels[:at], labels[at:])
     return _parse_empty_non_terminal(labels[at:])
+
+
+def as_service(name: Name | None) -> ServiceName | QueryName | None:
+    """Return `name` if it resolves to service instances, and otherwise None."""
+    match name:
+        case ServiceName() | QueryName() | None:
+            return name
+        case NodeName() | AddressName() | NameserverName() | UnsupportedName() | EmptyNonTerminal():
+            return None
+        case _:
+            assert_never(name)
 
 
 def is_srv_name(name: bytes) -> bool:

@@ -5,12 +5,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, assert_never
 from urllib.parse import urlsplit
 
 from dnsserver import DnsConfig, NodeAnswer, ServiceAnswer
 from dnsserver.labels import encode_name, split_labels
-from dnsserver.names import CONNECT, Name, NodeName, QueryName, ServiceName, parse_name
+from dnsserver.names import CONNECT, Name, NodeName, QueryName, ServiceName, as_service, parse_name
 from dnsserver.records import AAAA, CNAME, NOERROR, RCODE_NAMES, A
 from dnsserver.zones import Zones
 from svcmesh.catalog.view.health import is_served
@@ -346,7 +346,7 @@ def _existence_notes(
     """Yield a note if the name does not exist, or if ACLs hide it from DNS or from the caller."""
     has_acls, is_missing = bool(settings.get("ACLsEnabled")), status == "NXDOMAIN"
     unless_hidden = ", or your ACL token cannot read it" if has_acls else ""
-    match parsed_name:
+    match as_service(parsed_name):
         case ServiceName(service) if not instances and status != "SERVFAIL":
             mesh = " in the service mesh" if service.startswith(CONNECT) else ""
             name = service.removeprefix(CONNECT)
@@ -357,17 +357,19 @@ def _existence_notes(
         case ServiceName() if has_acls:
             if any(one.is_hidden or (is_missing and one.is_answered) for one in instances):
                 yield ACL_ADVICE
-        case NodeName(node) if is_missing:
+        case None if isinstance(parsed_name, NodeName) and is_missing:
             if has_acls and _node_exists(client, parsed_name):
-                yield f"Node {node} exists, but ACLs hide it from DNS. {ACL_ADVICE}"
+                yield f"Node {parsed_name.node} exists, but ACLs hide it from DNS. {ACL_ADVICE}"
             else:
-                yield f"No node is named {node}{unless_hidden}."
+                yield f"No node is named {parsed_name.node}{unless_hidden}."
         case QueryName(query) if is_missing:
             yield f"No prepared query is named {query}, or it matches no instance."
             if has_acls:
                 yield f"If the query has no token of its own: {ACL_ADVICE}"
-        case _:
+        case ServiceName() | QueryName() | None:
             pass
+        case other:
+            assert_never(other)
 
 
 def _node_exists(client: Client, name: NodeName) -> bool:

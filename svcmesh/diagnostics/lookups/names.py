@@ -3,11 +3,11 @@
 import re
 from collections.abc import Callable, Iterable, Mapping
 from itertools import chain, islice
-from typing import Final
+from typing import Final, assert_never
 
 from dnsserver.config import DnsConfig
 from dnsserver.labels import label_text, split_labels
-from dnsserver.names import CONNECT, Name, QueryName, ServiceName, parse_name
+from dnsserver.names import CONNECT, Name, QueryName, ServiceName, as_service, parse_name
 from dnsserver.records import NOERROR, NXDOMAIN, A
 from dnsserver.responder import NO_INSTANCES
 from dnsserver.zones import Zones
@@ -50,7 +50,6 @@ QUERY_SUFFIX: Final = ".query"
 _EXECUTE: Final = "/execute"
 _QUERY_ID: Final = re.compile(r"([0-9a-f]{8})(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
-_LOOKUP_NAMES: Final = (ServiceName, QueryName)
 _DNS, _HTTP = Protocol.DNS, Protocol.HTTP
 _OK, _EMPTY, _UNKNOWN, _ERROR = Result.OK, Result.EMPTY, Result.UNKNOWN, Result.ERROR
 
@@ -122,28 +121,30 @@ class LookupNames:
     def row(self, key: Key, count: int, now_utc: int) -> Row | None:
         """Return the row for `count` lookups of `key`, or None if `key` is not a lookup."""
         protocol, subject, client, rcode = key
-        name: Name | None
         follows_policy = True
         if isinstance(subject, bytes):
-            name = self._parse_dns(subject)
+            name = as_service(self._parse_dns(subject))
         elif isinstance(subject, str):
             name, follows_policy = _parse_http(subject)
         else:
             name = subject
-        if not isinstance(name, _LOOKUP_NAMES):
+        if name is None:
             return None
         is_remote = name.datacenter is not None and name.datacenter != self._datacenter
         policy, tag, query = None, None, None
-        if isinstance(name, QueryName):
-            text, group, query = self._query(name, is_remote=is_remote)
-            is_suffix = not (group or is_remote)
-        else:
-            text, group, tag = _service_text(name, is_remote=is_remote), name.service, name.tag
-            is_suffix = group[:1] == "_" and tag is None
-            policy = None if is_remote else self._view.routing.find(group, tag)
-            if policy is not None and (name.datacenter or not follows_policy):
-                # This client gets a different answer than those that follow the policy.
-                policy, text = None, text + bypass_suffix(self._view)
+        match name:
+            case QueryName():
+                text, group, query = self._query(name, is_remote=is_remote)
+                is_suffix = not (group or is_remote)
+            case ServiceName():
+                text, group, tag = _service_text(name, is_remote=is_remote), name.service, name.tag
+                is_suffix = group[:1] == "_" and tag is None
+                policy = None if is_remote else self._view.routing.find(group, tag)
+                if policy is not None and (name.datacenter or not follows_policy):
+                    # This client gets a different answer than those that follow the policy.
+                    policy, text = None, text + bypass_suffix(self._view)
+            case _:
+                assert_never(name)
         service, rows = group.removeprefix(CONNECT), self._view.service_rows
         is_registered = policy is not None or (not is_remote and bool(rows(service) or rows(group)))
         if rcode == NO_INSTANCES:
