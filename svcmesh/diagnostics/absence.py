@@ -156,8 +156,9 @@ def departure_of(log: ChangeLog, selectors: Sequence[Selector], name: str) -> De
 def departure_of_query(view: CatalogView, log: ChangeLog, query: QueryRecord) -> Departure | None:
     """Return the latest departure that can explain why a prepared query selects nothing.
 
-    The history has only the tags of former instances. If a query also has other criteria, and its
-    service still has instances, a departure must be newer than the query.
+    The history records only the tags of former instances, so it cannot tell whether they met other
+    criteria, such as metadata. If the query has such criteria and its service still has instances,
+    a departure from before the query was last written is ignored.
     """
     required = [tag for tag in query.tags or () if not tag.startswith("!")]
     tags: Sequence[str | None] = required or (None,)
