@@ -8,11 +8,12 @@ from msgspec import Struct
 
 from gossip.swim.history import Reason, StateChange, Step
 from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.catalog.view.flapping import QUIET_S
 from svcmesh.cluster.lan.suspicion_text import sentence
 from svcmesh.diagnostics.redaction import redact_node
 
 RECOVERIES_MIN: Final = 2
-"""A member that has recovered this many times gets advice about flapping, not about being down."""
+"""A member that has recovered this many times within `QUIET_S` gets advice about flapping."""
 
 FORCE_LEAVE_ADVICE: Final = "If it is gone permanently, remove it with `svcmesh force-leave`."
 _ADVICE: Final = {
@@ -47,16 +48,19 @@ ANNOUNCED_STOP: Final = FailureCause(
 )
 
 
-def explain_failure(steps: Sequence[StateChange], result_filter: ResultFilter) -> FailureCause:
-    """Explain a member's failure from its state changes, given oldest first.
+def explain_failure(
+    history: Sequence[tuple[float, StateChange]], result_filter: ResultFilter, *, now_utc: float
+) -> FailureCause:
+    """Explain a member's failure from its state changes, given oldest first with their Unix times.
 
     Nodes that the caller cannot read are hidden in the text.
     """
-    if not steps:
+    if not (steps := [change for _, change in history]):
         return FailureCause("reason not recorded: too many members failed")
     text = sentence(steps[-1], partial(redact_node, result_filter=result_filter))
     reasons = _last_reasons(steps)
-    if sum(change.step is Step.RETURNED for change in steps) >= RECOVERIES_MIN:
+    recent = [change.step for at_utc, change in history if now_utc - at_utc < QUIET_S]
+    if recent.count(Step.RETURNED) >= RECOVERIES_MIN:
         return FailureCause(
             text, RESTART_LOOP_ADVICE if Reason.REFUSED in reasons else PACKET_LOSS_ADVICE
         )

@@ -2,6 +2,7 @@
 
 import pytest
 
+from gossip.config import SwimConfig
 from gossip.driver.diagnosis import PINGS, Diagnosis
 from gossip.types import Address, MemberName
 from svcmesh.diagnostics.detectors.agent import AgentFacts
@@ -63,10 +64,19 @@ def make_diagnosis(
     ],
 )
 def test_each_network_problem_is_reported_once(diagnosis: Diagnosis, words: list[str]) -> None:
-    problems = network_problems(diagnosis, datagram_bytes=1400, own_address="10.0.0.9")
+    problems = network_problems(diagnosis, SwimConfig(), own_address="10.0.0.9")
     assert len(problems) == len(words)
     for problem, word in zip(problems, words, strict=True):
         assert word in problem
+
+
+@pytest.mark.parametrize(
+    ("timeout_s", "rtt_s", "is_slow"), [(1.5, 0.4, False), (1.5, 0.8, True), (0.1, 0.2, False)]
+)
+def test_slow_round_trip_depends_on_the_probe_timeout(timeout_s, rtt_s, is_slow) -> None:
+    config = SwimConfig(probe_interval_s=3, probe_timeout_s=timeout_s)
+    problems = network_problems(make_diagnosis(udp_rtt_s=rtt_s), config, own_address="10.0.0.9")
+    assert bool(problems) is is_slow
 
 
 def test_failed_member_is_reported_even_if_it_responds() -> None:

@@ -13,6 +13,11 @@ FAILED, RETURNED = (Step.FAILED, Reason.TIMEOUT), (Step.RETURNED, None)
 REFUTED = (Step.REFUTED, None)
 
 
+def history(steps, at_utc: float = 0.0) -> list[tuple[float, StateChange]]:
+    by = MemberName("n2")
+    return [(at_utc, StateChange(0.0, step, by, reason, Incarnation(1))) for step, reason in steps]
+
+
 @pytest.mark.parametrize(
     ("steps", "advice"),
     [
@@ -30,7 +35,15 @@ REFUTED = (Step.REFUTED, None)
 def test_advice_depends_on_the_failure_history(
     steps: list[tuple[Step, Reason | None]], advice: str
 ) -> None:
-    seen = [
-        StateChange(0.0, step, MemberName("n2"), reason, Incarnation(1)) for step, reason in steps
-    ]
-    assert advice in explain_failure(seen, ResultFilter(EVERYTHING)).advice
+    assert advice in explain_failure(history(steps), ResultFilter(EVERYTHING), now_utc=60).advice
+
+
+@pytest.mark.parametrize(
+    ("last", "advice", "is_host_up"),
+    [(SILENT, "Check that its host is up", False), (REFUSED, "Start the agent", True)],
+)
+def test_earlier_restarts_do_not_make_a_failed_member_flapping(last, advice, is_host_up) -> None:
+    restarts = history([(Step.LEFT, Reason.LEAVE), RETURNED] * 2)
+    seen = restarts + history([last, FAILED], at_utc=3600)
+    cause = explain_failure(seen, ResultFilter(EVERYTHING), now_utc=3610)
+    assert (advice in cause.advice, cause.is_host_up) == (True, is_host_up)
