@@ -4,7 +4,7 @@ The data comes from one agent's catalog and change log (`catalog/view/change_log
 does no I/O. Whether DNS returns the instance is left to `routing/explanation.py`.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from enum import StrEnum
 from itertools import islice
 from typing import Final
@@ -12,7 +12,7 @@ from typing import Final
 from msgspec import Struct
 
 from svcmesh.acl.result_filter import ResultFilter
-from svcmesh.catalog.records import KUBERNETES_ID_PREFIX, CheckRecord, is_maintenance
+from svcmesh.catalog.records import CheckRecord, is_maintenance
 from svcmesh.catalog.view.change_log import Change, ChangeLog
 from svcmesh.catalog.view.health import is_served
 from svcmesh.catalog.view.rows import CheckRow, ServiceRow
@@ -125,19 +125,16 @@ class Explainer:
     async def instances(
         self, name: str, result_filter: ResultFilter, *, matches_id: bool = True
     ) -> list[ExplainedInstance]:
-        """Explain the instances with service ID `name` or, if none, with service name `name`.
+        """Explain the instances with service ID `name`, or those of the service `name`.
 
-        Unhealthy instances come first. Without `matches_id`, `name` is only
-        compared with service names.
+        Unhealthy instances come first. Without `matches_id`, only service names are compared.
         """
         nodes = self._view.nodes() if matches_id else ()
-        by_id = [row for node in nodes if (row := node.services.get(name))]
-        rows: Sequence[ServiceRow] = self._view.service(name)
-        if by_id:
-            # A host's instance has its service's name as its default ID, but a pod never does.
-            pods = (row for row in rows if row.record.id.startswith(KUBERNETES_ID_PREFIX))
-            rows = [*by_id, *pods] if by_id[0].record.name == name else by_id
-        visible = filter(result_filter.instances, rows)
+        rows = [row for node in nodes if (row := node.services.get(name))]
+        # An ID defaults to the service's name. Such an instance must not hide the service's others.
+        if not rows or any(row.record.name == name for row in rows):
+            rows += self._view.service(name)
+        visible = filter(result_filter.instances, dict.fromkeys(rows))
         # A node can be removed while other instances are being explained.
         found = await collect(self._instance(row) for row in visible if row.node.is_shown)
         return sorted(

@@ -121,12 +121,12 @@ async def test_confirmed_suspicion_of_the_node_is_reported(
         assert found["Suspected"] is is_suspected
 
 
-async def test_instance_with_the_default_id_does_not_hide_pods(
+async def test_instance_with_the_default_id_hides_no_other_instance(
     client: Client, agent: FakeAgent
 ) -> None:
     agent.doctor.member_reports["n1"] = MemberStatusReport(member("n1"), ())
     for service_id in ("shop", "shop-2", "k8s:pod"):
         agent.change(OWNER, ServiceRecord(service_id, "shop"))
-    for name, ids in (("shop", ["k8s:pod", "shop"]), ("shop-2", ["shop-2"])):
+    for name, ids in (("shop", ["k8s:pod", "shop", "shop-2"]), ("shop-2", ["shop-2"])):
         answer = (await client.get(f"/v1/agent/why/service/{name}")).json
         assert [one["ServiceID"] for one in answer["Instances"]] == ids

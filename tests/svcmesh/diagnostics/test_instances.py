@@ -108,8 +108,14 @@ def test_local_check_shows_latest_output(world: World) -> None:
 
 
 def test_service_id_takes_precedence_over_service_name(world: World) -> None:
-    world.put(N1, ServiceRecord("web", "web"))
+    world.put(N1, ServiceRecord("web", "shop"))
     assert [one.service_id for one in world.explain_all("web")] == ["web"]
+
+
+def test_instance_with_the_default_id_does_not_hide_the_other_instances(world: World) -> None:
+    world.put(N1, ServiceRecord("web", "web"))
+    world.put(N2, check("critical"))
+    assert [one.service_id for one in world.explain_all("web")] == ["web-1", "web"]
 
 
 def test_service_name_explains_all_instances_excluded_first(
