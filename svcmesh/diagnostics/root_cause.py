@@ -169,7 +169,9 @@ def _blamed_healthy_services(problems: Sequence[Problem]) -> Iterator[Problem]:
     }
     dependents = defaultdict[Ref, list[Problem]](list)
     for problem in problems:
-        if problem.severity in _UNAVAILABLE and not listed.intersection(problem.blames):
+        # Other subjects blame agents, datacenters, and targets that need not be registered.
+        is_failing_service = problem.subject is Subject.SERVICE and problem.severity in _UNAVAILABLE
+        if is_failing_service and not listed.intersection(problem.blames):
             for ref in problem.blames[:1]:
                 dependents[ref].append(problem)
     for ref, others in dependents.items():

@@ -65,6 +65,19 @@ def test_passing_service_blamed_by_several_others_is_reported() -> None:
 
 
 @pytest.mark.parametrize(
+    ("subject", "blamed"),
+    [
+        (Subject.ROUTING, DB),
+        (Subject.ROUTING, Ref(Subject.DATACENTER, "dc2")),
+        (Subject.STORE, Ref(Subject.AGENT, "s1")),
+    ],
+)
+def test_only_services_can_blame_a_service_with_passing_checks(subject, blamed) -> None:
+    problems = [replace(service(name, blamed), subject=subject) for name in ("a", "b")]
+    assert names(*problems) == ["a", "b"]
+
+
+@pytest.mark.parametrize(
     ("problems", "expected"),
     [
         ([], ""),
