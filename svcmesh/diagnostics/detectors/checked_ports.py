@@ -57,11 +57,10 @@ def _mismatches(rows: Collection[ServiceRow]) -> Generator[None, None, list[Port
             separate.append(PortMismatch(row, ports[0]))
     # The ports that are checked on the instances that agree on their advertised port.
     usual = {port for row, port in separate if advertised[row.record.port] > 1}
-    return [
-        PortMismatch(row, port)
-        for row, port in separate
-        if advertised[row.record.port] == 1 and (port in advertised or port in usual)
-    ]
+    # With two dynamic ports per instance, one's check port can be another's service port by chance.
+    usual.update(advertised - Counter(row.record.port for row, _ in separate))
+    alone = (one for one in separate if advertised[one.row.record.port] == 1)
+    return [one for one in alone if one.checked_port in usual]
 
 
 def _checked_ports(row: ServiceRow) -> Iterator[int]:

@@ -18,6 +18,9 @@ from tests.svcmesh.diagnostics.world import N1, World
         ([(80, 90), (80, 90)], []),
         ([(80, 90), (80, 90), (81, 91)], []),
         ([(80, 80), (81, 81)], []),
+        ([(80, 80), (8, 80)], ["web-1 advertises port 8, but is checked on 80"]),
+        # Docker assigns consecutive ports on each host, for the service and for its health.
+        ([(32768, 32769), (32769, 32770)], []),
     ],
 )
 def test_only_an_instance_that_deviates_from_the_others_is_reported(
