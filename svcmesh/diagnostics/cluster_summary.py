@@ -3,6 +3,7 @@
 import re
 from collections import Counter
 from collections.abc import Generator, Iterable
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
@@ -60,10 +61,9 @@ def _critical_instances(view: CatalogView) -> set[ServiceRow]:
 
 def last_backup_utc(view: CatalogView, result_filter: ResultFilter) -> float | None:
     """Return the time of the latest snapshot that a snapshot agent reports, or None."""
-    found = [
-        datetime.strptime(match[1], "%Y-%m-%dT%H%M%S").replace(tzinfo=UTC).timestamp()
-        for row in filter(result_filter.instances, view.service_rows(BACKUPS))
-        for check in row.checks
-        for match in _FILE.finditer(check.record.output)
-    ]
-    return max(found, default=None)
+    rows = filter(result_filter.instances, view.service_rows(BACKUPS))
+    outputs = " ".join(check.record.output for row in rows for check in row.checks)
+    for text in sorted(_FILE.findall(outputs), reverse=True):
+        with suppress(ValueError):  # A check's output can be any text.
+            return datetime.strptime(text, "%Y-%m-%dT%H%M%S").replace(tzinfo=UTC).timestamp()
+    return None

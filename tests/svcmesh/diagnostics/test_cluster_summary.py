@@ -30,3 +30,11 @@ def test_last_backup_is_the_newest_reported_by_any_host() -> None:
         output = f"saved /backup/svcmesh-2026-01-0{day}T120000Z.snap"
         world.put(owner, CheckRecord("c", "c", "passing", output, service_id="svcmesh-snapshot"))
     assert last_backup_utc(world.view, ALL) == datetime(2026, 1, 5, 12, tzinfo=UTC).timestamp()
+
+
+def test_invalid_date_in_a_check_output_is_not_a_backup() -> None:
+    world = World()
+    world.put(N1, ServiceRecord("svcmesh-snapshot", "svcmesh-snapshot"))
+    output = "svcmesh-2026-99-99T999999Z.snap svcmesh-2026-01-03T120000Z.snap"
+    world.put(N1, CheckRecord("c", "c", "passing", output, service_id="svcmesh-snapshot"))
+    assert last_backup_utc(world.view, ALL) == datetime(2026, 1, 3, 12, tzinfo=UTC).timestamp()
