@@ -121,7 +121,7 @@ def mesh_facts(mesh: Mesh, *, has_access_control: bool) -> MeshFacts:
         overdue=[
             (cert.service, cert.leaf.ends_s_utc)
             for cert in mesh.leaves.all
-            if cert.renew_s_utc + OVERDUE_S < now
+            if now - cert.renew_s_utc > min(OVERDUE_S, cert.expires_s_utc - now)
         ],
         root_expires_s_utc=0 if root is None or root.is_ours else root.ends_s_utc,
         age_s=0.0 if authority is None else mesh.known.age_s,

@@ -11,7 +11,7 @@ from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.problems import Problem, ProblemSource, Severity, Subject
 
 OVERDUE_S: Final = 3600.0
-"""A leaf certificate is reported once its renewal is overdue by this long."""
+"""A leaf certificate is reported this long after its renewal was due, or halfway to its expiry."""
 ROOT_DAYS: Final = 90
 STALE_S: Final = 60.0
 """Local intentions are reported as stale if no server has confirmed them for this long."""

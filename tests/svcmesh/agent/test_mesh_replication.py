@@ -23,7 +23,8 @@ from svcmesh.mesh.certificates import (
     make_key,
     public_key,
 )
-from svcmesh.mesh.records import SETTINGS, Intention
+from svcmesh.mesh.leaf_certs import ServiceLeaf
+from svcmesh.mesh.records import SETTINGS, Intention, Leaf
 from svcmesh.net.rpc import ErrorCode, RpcError
 from svcmesh.store.results import NoLeaderError
 from tests.builders import new_mesh_endpoint
@@ -105,6 +106,18 @@ async def test_intermediate_that_expires_before_the_root_is_replaced() -> None:
     replicator = replicator_of(second, primary_of(first))
     with pytest.raises(SvcmeshError, match="new intermediate CA"):  # `first` has another root
         await replicator._intermediate_ca(of_consul, replace(of_consul, key="", intermediate=""))
+
+
+@pytest.mark.parametrize(
+    ("life_min", "age_min", "is_overdue"),
+    [(60, 30, False), (60, 45, True), (72 * 60, 24 * 60 + 50, False), (72 * 60, 25 * 60 + 9, True)],
+)
+def test_failing_renewal_is_reported_before_the_leaf_expires(life_min, age_min, is_overdue) -> None:
+    began = int(time.time()) - 60 * age_min
+    leaf = ServiceLeaf("web", "", "", Leaf("", "", "", began, began + 60 * life_min), 1, "", began)
+    known = SimpleNamespace(table=SimpleNamespace(authority=None))
+    mesh = SimpleNamespace(known=known, leaves=SimpleNamespace(all=[leaf]))
+    assert bool(mesh_facts(mesh, has_access_control=True).overdue) is is_overdue
 
 
 def test_doctor_facts_show_a_key_that_does_not_match_its_certificate() -> None:
