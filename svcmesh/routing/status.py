@@ -60,11 +60,11 @@ async def _target_json(
     is_active: bool,
 ) -> Json:
     decision, target = routed.decision, of.target
-    result = next((one for one in found if one.of is of), None)
+    result = next((one for one in found if one.of == of), None)
     healthy = None if result is None else result.healthy_count
     if result is None and not target.datacenter:
         healthy = len(await router.select(of.selector, authorizer))
-    choice = next((one for one in decision.choices if is_active and one.of is of), None)
+    choice = next((one for one in decision.choices if is_active and one.of == of), None)
     return {
         "Name": target.name,
         "Service": target.service,

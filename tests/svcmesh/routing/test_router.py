@@ -10,6 +10,7 @@ from svcmesh.catalog.records import NodeId, NodeRecord
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.lib.loop.time_slicing import TimeSlicer
 from svcmesh.routing import router
+from svcmesh.routing.evaluation import stages_of
 from svcmesh.routing.router import UNRESTRICTED, Caller
 from svcmesh.routing.selectors import Client, locate_client
 from svcmesh.routing.status import instances_json, status_json
@@ -29,6 +30,16 @@ async def targets(world: World, *keys: str) -> list[tuple]:
 async def reasons(world: World) -> dict[str, str]:
     listed = await instances_json(world.view, await route(world), EVERYTHING)
     return {one["Address"]: one["Reason"] for one in listed}
+
+
+@in_world
+async def test_status_has_the_shares_after_the_stages_have_left_the_cache(world: World):
+    world.add("10.0.0.1")
+    world.policy("web", "web=1")
+    routed = await route(world)
+    stages_of.cache_clear()  # As in a list with more policies than the cache holds.
+    (stage,) = (await status_json(world.router, routed, EVERYTHING))["Stages"]
+    assert [(one["Share"], one["Selected"]) for one in stage["Targets"]] == [(1.0, 1)]
 
 
 @in_world
