@@ -54,6 +54,8 @@ STORE_PREFIXES: Final = (
     "/v1/snapshot",
 )
 """Path prefixes for which even reads are paused during a cutover or rollback."""
+OWN_PARAMETERS: Final = frozenset({"preview", "folder", "locks"})
+"""Consul would ignore these: it would store a previewed query, and report a folder as missing."""
 READS: Final = ("GET", "HEAD")
 SNAPSHOT: Final = "/v1/snapshot"
 SNAPSHOT_S: Final = 600.0
@@ -304,6 +306,8 @@ class ConsulProxy:
 
     async def _build_request(self, incoming: _ClientRequest) -> ConsulRequest:
         request, path = incoming.request, incoming.path
+        if unsupported := OWN_PARAMETERS.intersection(incoming.params):
+            raise ApiError(501, f"Consul serves this request, and has no ?{min(unsupported)}")
         headers = {
             name: value
             for name, value in request.headers.items()

@@ -123,6 +123,21 @@ def test_only_agent_endpoints_are_served_locally(target: str, is_here: bool) -> 
 
 
 @pytest.mark.parametrize(
+    ("method", "target"),
+    [("POST", "/v1/query?preview=web"), ("GET", "/v1/kv/app/?folder"), ("GET", "/v1/kv/?locks")],
+)
+def test_parameter_that_consul_would_ignore_is_rejected(method: str, target: str) -> None:
+    async def test(agent: Agent, one: FakeConsul) -> None:
+        with pytest.raises(ApiError, match="Consul serves this request"):
+            await agent.ask(method, target, b"{}")
+        assert one.requests == []
+        agent.active_store.become(ActiveStore.SVCMESH)
+        assert await agent.ask(method, target, b"{}") is LOCAL
+
+    run(test)
+
+
+@pytest.mark.parametrize(
     ("given", "default", "sent"),
     [("t", "d", "t"), ("", "d", "d"), ("", "", "anonymous")],
 )
