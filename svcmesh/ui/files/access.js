@@ -138,7 +138,7 @@ function agentTokenForm({ about }) {
       run: () => put(path`/v1/agent/token/${kind}`, {}, { Token: secret.trim() }),
     });
   };
-  const kinds = ["default", "agent", "agent_master", "replication"];
+  const kinds = ["default", "agent", "agent_master", "dns", "replication"];
   return h(
     "details",
     h("summary", "Agent tokens"),
@@ -198,8 +198,8 @@ const RESOURCES = [
 ];
 
 /** Return whether the token with this secret ID has the permission `{Resource, Access, Segment}`. */
-export async function isAllowed(secret, permissionForm) {
-  const [answer] = await put("/v1/internal/acl/authorize", {}, [permissionForm], "POST", secret);
+export async function isAllowed({ params }, secret, permission) {
+  const [answer] = await put("/v1/internal/acl/authorize", params, [permission], "POST", secret);
   return answer.Allow;
 }
 
@@ -245,9 +245,7 @@ function permissionTester({ params, redraw }, tokens) {
         let verdict;
         try {
           const { SecretID: secret } = (await get(path`/v1/acl/token/${one.AccessorID}`, params)).value;
-          verdict = (await isAllowed(secret, asked))
-            ? h("span.about", "✓ Allowed")
-            : h("span.about", "✕ Denied");
+          verdict = h("span.about", (await isAllowed({ params }, secret, asked)) ? "✓ Allowed" : "✕ Denied");
         } catch (error) {
           verdict = h("span.about", { title: error.message }, "Unknown");
         }

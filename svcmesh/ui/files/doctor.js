@@ -70,12 +70,7 @@ function report({ doctor, consistency }) {
 
 /** Return [label, member] pairs. Many members with the same problem, apart from numbers, share one. */
 function grouped(members) {
-  const groups = new Map();
-  for (const one of members) {
-    const key = one.Problems.join().replace(/[\da-f.:]*\d[\da-f.:]*/g, "#");
-    if (!groups.has(key)) groups.set(key, []);
-    groups.get(key).push(one);
-  }
+  const groups = Map.groupBy(members, (one) => one.Problems.join().replace(/[\da-f.:]*\d[\da-f.:]*/g, "#"));
   return [...groups.values()].flatMap((group) =>
     group.length > SAME_ROWS_MAX
       ? [[`${group[0].Node} and ${group.length - 1} more`, group[0]]]

@@ -65,6 +65,7 @@ function reconcile(parent, wanted, space) {
   for (const child of wanted) {
     const key = child?.props?.key;
     let node = key === undefined ? next : keyed.get(key);
+    keyed.delete(key); // A sibling with the same key needs a node of its own.
     if (!node || node.key !== key || !isLike(node, child)) node = make(child, space);
     if (node === next) next = next.nextSibling;
     else parent.insertBefore(node, next);

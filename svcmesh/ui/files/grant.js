@@ -37,11 +37,6 @@ export function sources(context) {
   };
 }
 
-const byName = (key) =>
-  words(
-    (one) => one[key],
-    (word) => ({ [key]: word }),
-  );
 const NAME = { title: "Name", at: "Name" };
 const DESCRIPTION = { title: "Description", at: "Description" };
 const LINK_FIELDS = [
@@ -49,18 +44,19 @@ const LINK_FIELDS = [
   {
     title: "Service identities",
     at: "ServiceIdentities",
-    as: byName("ServiceName"),
-    hint: "Allows registering these services and discovering all others",
+    as: words(
+      (one) => [one.ServiceName, ...(one.Datacenters ?? [])].join(":"),
+      (word) => ({ ServiceName: word.split(":")[0], Datacenters: word.split(":").slice(1) }),
+    ),
+    hint: "NAME, or NAME:DC1:DC2 for only those datacenters; allows registering it and discovering all services",
   },
   {
     title: "Node identities",
     at: "NodeIdentities",
     as: words(
-      (one) => `${one.NodeName}:${one.Datacenter}`,
-      (word) => {
-        const [NodeName, Datacenter = ""] = word.split(":");
-        return { NodeName, Datacenter };
-      },
+      // The field is redrawn after each keystroke, so an unfinished word must stay as it is.
+      (one) => (one.Datacenter === undefined ? one.NodeName : `${one.NodeName}:${one.Datacenter}`),
+      (word) => ({ NodeName: word.split(":")[0], Datacenter: word.split(":")[1] }),
     ),
     hint: "NAME:DATACENTER; allows registering these nodes and discovering all services",
   },
@@ -203,7 +199,7 @@ export function view(context, { record, ...lists }) {
           h("h2", "Test permissions"),
           permissionForm(async (asked) => {
             try {
-              draft.answer = (await isAllowed(written.SecretID, asked)) ? "✓ Allowed" : "✕ Denied";
+              draft.answer = (await isAllowed(context, written.SecretID, asked)) ? "✓ Allowed" : "✕ Denied";
             } catch (error) {
               draft.answer = error.message;
             }

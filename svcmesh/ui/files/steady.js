@@ -5,9 +5,9 @@ const OVER_MS = 60000;
 /** A longer gap between renders means that the user left the page. */
 const AWAY_MS = 15000;
 
-const keyOf = ({ Subject: subject, Name: name, Text: text }) =>
-  // An agent can have several problems; a service, node or zone has only one.
-  `${subject}/${name}${["service", "node", "zone"].includes(subject) ? "" : `/${text}`}`;
+/** Return what stays the same while a problem lasts. Several problems can share this identity. */
+const identityOf = ({ Subject: subject, Name: name, Text: text }) =>
+  `${subject}/${name}/${["service", "node", "zone"].includes(subject) ? "" : text.replace(/\d+/g, "")}`;
 
 /** Create the state for one list. Its elements must set `css: height(key)`. */
 export function steady() {
@@ -18,8 +18,11 @@ export function steady() {
 
   function merged(given) {
     const now = Date.now();
+    const alike = Map.groupBy(given, identityOf);
+    const keyOf = (one) => `${identityOf(one)}/${alike.get(identityOf(one)).indexOf(one)}`;
     const wanted = new Map(given.map((one) => [keyOf(one), { ...one, key: keyOf(one) }]));
     const kept = last.shown
+      .filter((one) => wanted.has(one.key) || !alike.has(identityOf(one)))
       .map((one) => wanted.get(one.key) ?? { ...one, isOver: true, overAt: one.overAt ?? now })
       .filter((one) => !one.isOver || held || now - one.overAt < OVER_MS);
     const isKnown = new Set(kept.map((one) => one.key));
