@@ -98,7 +98,7 @@ class UserPayloadReceived:
     payload: bytes
     source: Address
     reply: Callable[[bytes], None] | None = None
-    """Sends a payload back by TCP. Call it only while handling this event, as often as needed.
+    """Sends a payload back by TCP. Call it only while handling this event, at most 1,024 times.
 
     It is set if the message was sent with `by_stream`, or is a reply to such a message.
     """

@@ -48,7 +48,7 @@ class SwimContext:
         self.uses_crash_evidence = swim.crash_evidence
         """Whether refused connections shorten a suspicion."""
         self.useful_relay: MemberName | None = None
-        """The last member that relayed an ack for a probe of this member (`relays.py`)."""
+        """The relay that last delivered an ack for a probe sent by this member (`relays.py`)."""
         self.last_contact: Final = LastContact(swim.probe_interval_s, now=now)
         # Without Lifeguard, the health score is always 0.
         self.awareness: Final = Awareness(swim.awareness_max if swim.lifeguard else 1)
