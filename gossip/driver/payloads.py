@@ -11,6 +11,7 @@ from gossip.driver.packets import PacketSocket
 from gossip.driver.streams import StreamFailedError, Streams, spawn
 from gossip.errors import DecodeError
 from gossip.serf.events import UserPayloadReceived
+from gossip.serf.message_handler import DIRECT_PAYLOAD_MIN
 from gossip.types import Address
 from gossip.wire import encode_message
 from gossip.wire.limits import MIB, USER_MESSAGE_BYTES_MAX
@@ -27,8 +28,6 @@ STALLED_IN_FLIGHT_MAX: Final = 4
 
 Without it, a host that is down would use up the connections for all others.
 """
-FIRST_BYTE_MIN: Final = 0x80
-"""User messages with a lower first byte are reserved for Serf."""
 LENGTH_BYTES: Final = 4
 REPLIES_MAX: Final = 1024
 
@@ -152,12 +151,12 @@ class PayloadSender:
 
 
 def _is_for_application(payload: bytes) -> bool:
-    return bool(payload) and payload[0] >= FIRST_BYTE_MIN
+    return bool(payload) and payload[0] >= DIRECT_PAYLOAD_MIN
 
 
 def _check(payload: bytes) -> None:
     if not _is_for_application(payload):
-        raise ValueError(f"payload: the first byte must be {FIRST_BYTE_MIN:#x} or above")
+        raise ValueError(f"payload: the first byte must be {DIRECT_PAYLOAD_MIN:#x} or above")
     if len(payload) > USER_MESSAGE_BYTES_MAX:
         raise ValueError(
             f"payload: must be at most {USER_MESSAGE_BYTES_MAX} bytes, got {len(payload)}"

@@ -15,6 +15,12 @@ from gossip.swim.table import MemberEntry
 from gossip.swim.versions import PMAX_CRC, pmax
 from gossip.types import Address
 from gossip.wire.codec import encode_message
+from gossip.wire.framing import (
+    COMPOUND_OVERHEAD_BYTES,
+    CRC_OVERHEAD_BYTES,
+    PART_OVERHEAD_BYTES,
+    label_header,
+)
 from gossip.wire.limits import COMPOUND_PARTS_MAX
 from gossip.wire.messages import (
     Ack,
@@ -28,25 +34,15 @@ from gossip.wire.messages import (
     make,
 )
 
-_COMPOUND_HEADER_BYTES = 2
-_PART_BYTES = 2
-"""Bytes that each part adds to a compound message's length table."""
-_CRC_BYTES = 5
 _USER_TYPE = b"\x08"
-_USER_PART_BYTES = _PART_BYTES + len(_USER_TYPE)
+_USER_PART_BYTES = PART_OVERHEAD_BYTES + len(_USER_TYPE)
 
 
 def packet_room_bytes(config: GossipConfig, *, keyring_overhead_bytes: int) -> int:
     """Return the bytes available in a datagram for compound message parts and their lengths."""
-    label_bytes = len(config.pool.label.encode())
-    label_overhead = 2 + label_bytes if label_bytes else 0
-    return (
-        config.swim.udp_buffer_bytes
-        - _COMPOUND_HEADER_BYTES
-        - _CRC_BYTES
-        - label_overhead
-        - keyring_overhead_bytes
-    )
+    header_bytes = len(label_header(config.pool.label)) + CRC_OVERHEAD_BYTES
+    overhead_bytes = header_bytes + COMPOUND_OVERHEAD_BYTES + keyring_overhead_bytes
+    return config.swim.udp_buffer_bytes - overhead_bytes
 
 
 def user_rumor_bytes_max(room_bytes: int) -> int:
@@ -61,7 +57,7 @@ class PacketBuilder:
         self, context: SwimContext, user_rumors: UserRumors, *, room_bytes: int, emit: Emit
     ) -> None:
         self._room_bytes = room_bytes
-        self.rumor_bytes_max: Final = room_bytes - _PART_BYTES
+        self.rumor_bytes_max: Final = room_bytes - PART_OVERHEAD_BYTES
         """Size of the largest alive, suspect or dead message that fits in a packet."""
         self._retransmit_mult = context.config.swim.retransmit_mult
         self._table, self._rumors, self._user_rumors = context.table, context.rumors, user_rumors
@@ -74,7 +70,7 @@ class PacketBuilder:
         if not (self._backlog.count and self._table.has_address(to)):
             self._emit(make(SendPacket, (to, (body,), False, message)))
             return
-        room_bytes = self._room_bytes - _PART_BYTES - len(body)
+        room_bytes = self._room_bytes - PART_OVERHEAD_BYTES - len(body)
         rumors = self._draw(to, room_bytes, COMPOUND_PARTS_MAX - 1)
         self._emit(SendPacket(to, (body, *rumors), message=message))
 
@@ -98,16 +94,16 @@ class PacketBuilder:
             return []
         if self._user_rumors.has_urgent:
             first = self._draw_user(to, room_bytes, count_max)
-            room_bytes -= sum(map(len, first)) + _PART_BYTES * len(first)
+            room_bytes -= sum(map(len, first)) + PART_OVERHEAD_BYTES * len(first)
             return first + self._draw_swim(to, room_bytes, count_max - len(first))
         first = self._draw_swim(to, room_bytes, count_max)
-        room_bytes -= sum(map(len, first)) + _PART_BYTES * len(first)
+        room_bytes -= sum(map(len, first)) + PART_OVERHEAD_BYTES * len(first)
         return first + self._draw_user(to, room_bytes, count_max - len(first))
 
     def _draw_swim(self, to: Address, room_bytes: int, count_max: int) -> list[bytes]:
         return self._rumors.draw(
             room_bytes=room_bytes,
-            overhead_bytes=_PART_BYTES,
+            overhead_bytes=PART_OVERHEAD_BYTES,
             limit=retransmit_limit(self._retransmit_mult, len(self._table)),
             count_max=count_max,
             to=to,
