@@ -53,6 +53,17 @@ def test_stall_reported_by_the_driver_is_counted_once() -> None:
     assert health(bench) == 2
 
 
+def test_second_stall_before_the_overdue_timers_run_also_extends_suspicions() -> None:
+    bench = Bench(members=2)
+    bench.run_for(5)
+    bench.receive(suspect(name(1), 1, "m2"))
+    bench.now += 20
+    bench.machine.handle_stall(20, now=bench.now)
+    woken = stalled(bench, 5.0)
+    assert of_type(MemberFailed, woken) == []
+    assert of_type(StallNoticed, woken) == [StallNoticed(5.0)]
+
+
 def test_probe_that_expired_during_a_stall_starts_no_suspicion() -> None:
     bench, ping = probing(4)
     bench.run_for(0.6)  # indirect pings were sent; the round ends in 0.4 s
