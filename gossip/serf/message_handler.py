@@ -35,6 +35,7 @@ from gossip.wire.serf import decode_serf_untrusted, encode_serf
 
 DIRECT_PAYLOAD_MIN = 0x80
 """User messages whose first byte is at least this belong to the application, not to Serf."""
+_MAY_HAVE_LEFT = (MemberStatus.LEAVING, MemberStatus.FAILED)
 
 
 class MessageHandler:
@@ -162,8 +163,7 @@ class MessageHandler:
         With `ignore_old`, the peer's past events are never delivered. The same applies to the first
         push/pull, because a new member may be contacted before its own join completes.
         """
-        is_quiet = self._has_synced and not ignore_old and not self._members.left_count
-        if is_quiet and payload == self.local_state():
+        if self._has_synced and not ignore_old and payload == self.local_state():
             return  # nothing new, as in most exchanges of a stable pool
         try:
             state = decode_serf_untrusted(payload)
@@ -207,11 +207,14 @@ class MessageHandler:
         Differs from Serf, which also applies it to a member that is alive, or keeps it for one that
         is unknown. The report is not broadcast, so the member would never refute it, and would stay
         leaving. If the report is true, the member fails, and a later push/pull marks it as left.
+
+        Serf also applies it to a left member. That raises the member's status time in every
+        push/pull, so peers ignore a request to prune it from a member whose clock is behind.
         """
         record = self._members.get(intent.node)
         if record is None:
             self._members.lost.forget(intent.node)
-        elif record.member.status is not MemberStatus.ALIVE or intent.node == self._own_name:
+        elif record.member.status in _MAY_HAVE_LEFT or intent.node == self._own_name:
             self._handle_leave_intent(intent, now=now)
 
     def broadcast_join(self, *, now: float) -> None:

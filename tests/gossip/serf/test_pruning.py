@@ -1,8 +1,8 @@
-"""A member that is pruned before it has been declared dead can return."""
+"""Forced leaves and pruning take effect everywhere, and the member can return."""
 
 import pytest
 
-from gossip import GossipConfig, lan, wan
+from gossip import GossipConfig, MemberStatus, lan, wan
 from tests.svcmesh.simulate.pools import Pool, status_of
 
 
@@ -29,3 +29,17 @@ def test_pruned_member_is_listed_again_when_it_returns(profile, size, how):
             pruned.set_tags({})
         pruned.join(others[0])
     assert pool.run_until(pool.all_see_all_alive, limit_s=90 if how == "partition" else 10)
+
+
+@pytest.mark.parametrize("pool_seed", range(4))
+def test_member_that_left_minutes_ago_is_pruned_on_all_members(pool_seed):
+    pool = Pool(seed=pool_seed)
+    left, *others = pool.add_joined(8)
+    left.leave()
+    pool.run_for(5)
+    left.crash()
+    pool.run_for(120)
+    slowest = min(others, key=lambda one: one.machine.clocks.member)
+    slowest.drive(lambda serf, now: serf.force_leave(left.name, prune=True, now=now))
+    pool.run_for(5)
+    assert {status_of(one, left) for one in others} == {None}
