@@ -185,7 +185,10 @@ class MessageHandler:
             ltime = LamportTime(state.status_ltimes.get(name, 0) + 1)
             self._merge_leave(LeaveIntent(ltime, name), now=now)
         for name, ltime in self._members.newer_ltimes(state.status_ltimes):
-            if name not in left:
+            if name == self._own_name:
+                # Differs from Serf: this may be the time of a leave intent that was never refuted.
+                self._handle_leave_intent(LeaveIntent(ltime, name), now=now)
+            elif name not in left:
                 self._handle_join_intent(JoinIntent(ltime, name), now=now)
         self._members.confirm_restored(state.status_ltimes)
         is_first, self._has_synced = not self._has_synced, True
@@ -221,7 +224,8 @@ class MessageHandler:
         """Broadcast a join intent for the local member at the current member time (10.5)."""
         intent = JoinIntent(self.member_clock.time, self._own_name)
         self._handle_join_intent(intent, now=now)
-        self._broadcast(self._rumors.intents, encode_serf(intent))
+        # The name makes this intent replace an earlier one that is still queued.
+        self._broadcast(self._rumors.intents, encode_serf(intent), name=b"own join")
 
     def user_event(self, name: str, payload: bytes, *, coalesce: bool, now: float) -> LamportTime:
         """Broadcast a user event, deliver it locally and return its Lamport time (10.10).

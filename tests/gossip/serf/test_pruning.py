@@ -43,3 +43,21 @@ def test_member_that_left_minutes_ago_is_pruned_on_all_members(pool_seed):
     slowest.drive(lambda serf, now: serf.force_leave(left.name, prune=True, now=now))
     pool.run_for(5)
     assert {status_of(one, left) for one in others} == {None}
+
+
+@pytest.mark.parametrize(
+    ("status", "prune"),
+    [(MemberStatus.ALIVE, False), (MemberStatus.FAILED, False), (MemberStatus.FAILED, True)],
+)
+def test_member_that_missed_its_forced_leave_is_alive_again_after_a_partition(status, prune):
+    pool = Pool(seed=1)
+    forced, *others = pool.add_joined(5)
+    pool.run_for(5)
+    pool.network.partition([forced.address], [one.address for one in others])
+    if status is MemberStatus.FAILED:
+        pool.run_for(60)
+    assert pool.all_see(forced, status)
+    others[0].drive(lambda serf, now: serf.force_leave(forced.name, prune=prune, now=now))
+    pool.run_for(3)
+    pool.network.heal()
+    assert pool.run_until(pool.all_see_all_alive, limit_s=90)
