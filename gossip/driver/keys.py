@@ -30,7 +30,7 @@ class KeyReport:
     """The per-member results of a keyring operation."""
 
     members: int
-    """Number of alive or leaving members when the query was sent."""
+    """Number of members that were alive or leaving when the query was sent, or that responded."""
     answers: int = 0
     failures: dict[MemberName, str] = field(default_factory=dict)
     """The error message of each member on which the operation failed."""
@@ -135,6 +135,8 @@ class KeyManager:
         try:
             async for answer in call:
                 report.take_untrusted(answer.member, answer.payload)
+                # An unexpected response must not stand in for a missing one.
+                report.members += answer.member not in waiting
                 waiting.discard(answer.member)
                 if report.answers >= report.members:
                     break

@@ -8,14 +8,22 @@ import pytest
 from gossip import (
     Event,
     KeyOperation,
+    LamportTime,
     MemberName,
     MemberStatus,
     QueryAnswer,
+    QueryAnswered,
+    QueryCall,
+    QueryFinished,
     QueryOptions,
     QueryReceived,
     StateError,
     UserEventReceived,
 )
+from gossip.driver.keys import KeyManager
+from gossip.serf.events import QueryId
+from gossip.wire import encode_serf
+from gossip.wire.messages import KeyResponse
 from tests.gossip.driver.pool import Witness, started
 from tests.patience import until
 
@@ -153,6 +161,17 @@ async def test_key_report_names_the_member_that_does_not_answer() -> None:
         await join_all(a, b)
         report = await a.gossip.change_keys(KeyOperation.INSTALL, NEW)
         assert report.unanswered == ("b",)
+
+
+async def test_response_of_an_unlisted_member_does_not_replace_a_missing_one() -> None:
+    query = QueryId(LamportTime(1), 1)
+    call = QueryCall(query, end=lambda _query: None)
+    for member in ("a", "new"):
+        call.take(QueryAnswered(query, MemberName(member), encode_serf(KeyResponse(True))))
+    call.take(QueryFinished(query))
+    keys = KeyManager(None, None, lambda *_: (call, {MemberName("a"), MemberName("silent")}))
+    report = await keys.change(KeyOperation.INSTALL, NEW, 0)
+    assert (report.is_complete, report.unanswered) == (False, ("silent",))
 
 
 async def test_key_operations_fail_without_encryption() -> None:
