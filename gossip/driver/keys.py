@@ -4,7 +4,6 @@ import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Final
 
 from gossip.driver.queries import QueryCall
 from gossip.errors import DecodeError
@@ -12,7 +11,7 @@ from gossip.serf.events import KeyOperation
 from gossip.serf.keys import key_text, perform
 from gossip.serf.queries import QueryOptions
 from gossip.types import MemberName
-from gossip.wire.crypto import Keyring
+from gossip.wire.crypto import KEY_IN_USE, KEY_MISSING, Keyring
 from gossip.wire.messages import KeyResponse
 from gossip.wire.serf import decode_serf_untrusted
 
@@ -21,8 +20,6 @@ SaveKeys = Callable[[Sequence[bytes]], Awaitable[None]]
 
 SendKeyQuery = Callable[[KeyOperation, bytes, QueryOptions], tuple[QueryCall, set[MemberName]]]
 """Starts a key query; returns it and the members that are expected to answer."""
-
-KEY_MISSING: Final = "the key is not in the keyring"
 
 
 @dataclass(slots=True)
@@ -101,13 +98,18 @@ class KeyManager:
     async def change(self, operation: KeyOperation, key: bytes, relay_factor: int) -> KeyReport:
         """Run a keyring operation on all members, until all respond or the query times out.
 
-        `USE` is not sent if a member reports that it does not have the key.
+        `USE` is not sent if a member lacks the key, nor `REMOVE` if a member encrypts with it.
         """
         options = QueryOptions(relay_factor=relay_factor)
-        if operation is KeyOperation.USE:
+        if operation in (KeyOperation.USE, KeyOperation.REMOVE):
             listed = await self._collect(KeyOperation.LIST, b"", options)
-            if lacking := listed.lacking(key):
-                listed.failures |= dict.fromkeys(lacking, KEY_MISSING)
+            if operation is KeyOperation.USE:
+                cut_off = dict.fromkeys(listed.lacking(key), KEY_MISSING)
+            else:
+                users = (name for name, keys in listed.keys_of.items() if keys[0] == key_text(key))
+                cut_off = dict.fromkeys(users, KEY_IN_USE)
+            if cut_off:
+                listed.failures |= cut_off
                 return listed
         return await self._collect(operation, key, options)
 

@@ -17,6 +17,8 @@ NONCE_BYTES: Final = 12
 ENCRYPTION_OVERHEAD_BYTES: Final = 1 + NONCE_BYTES + 16
 """Version, nonce and tag of a version-1 payload, the one that is sent."""
 KEY_BYTES: Final = (16, 24, 32)
+KEY_MISSING: Final = "the key is not in the keyring"
+KEY_IN_USE: Final = "the primary key cannot be removed"
 _BLOCK_BYTES: Final = 16
 _PAYLOAD_BYTES_MIN: Final = (ENCRYPTION_OVERHEAD_BYTES + _BLOCK_BYTES, ENCRYPTION_OVERHEAD_BYTES)
 """Indexed by encryption version. Even an empty version 0 message has a block of padding."""
@@ -73,7 +75,7 @@ class Keyring:
             StateError: It is not installed. The keyring is unchanged.
         """
         if key not in self._ciphers:
-            raise StateError("the key is not in the keyring")
+            raise StateError(KEY_MISSING)
         cipher = self._ciphers.pop(key)
         self._ciphers = {key: cipher, **self._ciphers}
 
@@ -84,7 +86,7 @@ class Keyring:
             StateError: It is the primary key. The keyring is unchanged.
         """
         if key == self.primary:
-            raise StateError("the primary key cannot be removed")
+            raise StateError(KEY_IN_USE)
         self._ciphers.pop(key, None)
 
     def restore(self, keys: Sequence[bytes]) -> None:

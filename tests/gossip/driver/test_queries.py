@@ -139,6 +139,18 @@ async def test_key_report_names_members_on_which_the_operation_failed() -> None:
         assert not report.is_complete
 
 
+async def test_key_is_removed_nowhere_while_one_member_encrypts_with_it() -> None:
+    async with (
+        started("a", host="127.0.0.1", keys=[NEW, OLD]) as a,
+        started("b", host="127.0.0.2", keys=[OLD, NEW]) as b,
+    ):
+        await join_all(a, b)
+        report = await a.gossip.change_keys(KeyOperation.REMOVE, OLD)
+        assert report.failures == {"b": "the primary key cannot be removed"}
+        listed = await a.gossip.change_keys(KeyOperation.LIST)
+        assert list(listed.keys.values()) == [2, 2]
+
+
 async def test_keyring_is_unchanged_if_saving_fails() -> None:
     async def save(_keys: Sequence[bytes]) -> None:
         raise OSError("disk full")
