@@ -3,6 +3,8 @@
 import asyncio
 import gc
 import socket
+import time
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -89,6 +91,14 @@ async def test_leaving_member_is_marked_left_and_gets_leave_finished() -> None:
         assert len(b.of(LeaveFinished)) == 1
         with pytest.raises(StateError):
             await b.gossip.join([a.where])
+
+
+async def test_failure_time_that_is_restored_after_the_clock_was_set_back_is_not_in_the_future():
+    async with started("a") as a:
+        failed = replace(a.gossip.local, name=MemberName("b"), status=MemberStatus.FAILED)
+        a.gossip.recall_failed([(failed, time.time() + 1e9)])
+        [(_, at_utc)] = a.gossip.failed()
+        assert at_utc == pytest.approx(time.time(), abs=3600)
 
 
 async def test_changed_tags_reach_the_others() -> None:
