@@ -50,7 +50,7 @@ class MemberJoined:
 
 @dataclass(frozen=True, slots=True)
 class MemberUpdated:
-    """A member's tags changed. `member` has the new ones."""
+    """A member's tags or address changed. `member` has the new ones."""
 
     member: Member
 

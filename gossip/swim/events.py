@@ -25,7 +25,7 @@ class NodeJoined(Struct, frozen=True):
 
 
 class NodeUpdated(Struct, frozen=True):
-    """The metadata of an alive or suspect member has changed."""
+    """The metadata or address of an alive or suspect member has changed."""
 
     node: PushPullNode
 

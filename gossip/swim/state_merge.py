@@ -454,7 +454,7 @@ class StateMerger:
             self._context.history.record(
                 alive.node, step, by=alive.node, incarnation=alive.incarnation, now=now
             )
-        was_gone, old_meta = entry.is_gone, entry.meta
+        was_gone, before = entry.is_gone, (entry.meta, entry.address)
         self._table.update(entry, alive)
         if (entry.addr, entry.port) != (alive.addr, alive.port):
             self._table.move(entry, alive.addr, alive.port)
@@ -464,7 +464,7 @@ class StateMerger:
         if was_gone:
             self._emit(NodeJoined(entry.as_node()))
             self._tcp_pinger.schedule_reachability_check(entry, now=now)
-        elif entry.meta != old_meta:
+        elif (entry.meta, entry.address) != before:
             self._emit(NodeUpdated(entry.as_node()))
         return rumor
 

@@ -226,6 +226,12 @@ class TestNameConflicts:
         (updated,) = of_type(MemberUpdated, bench.receive(self.moved(4, "a")))
         assert updated.member.address == self.elsewhere
 
+    def test_new_address_is_reported_although_the_tags_are_unchanged(self) -> None:
+        bench, tags = self.bench_with_identities(), {"id": "a", "away": "30"}
+        bench.receive(alive(1, 3, tags=tags))
+        effects = bench.receive(alive(1, 4, at=self.elsewhere, tags=tags))
+        assert [e.member.address for e in of_type(MemberUpdated, effects)] == [self.elsewhere]
+
     def moved(self, incarnation: int, identity: str) -> Alive:
         return alive(1, incarnation, at=self.elsewhere, tags={"id": identity})
 
