@@ -16,7 +16,7 @@ from gossip.swim.deadlines import Deadlines
 from gossip.swim.history import History
 from gossip.swim.table import MemberEntry, MemberTable
 from gossip.types import Address, MemberName, SeqNo
-from gossip.wire.messages import Alive
+from gossip.wire.messages import Alive, Ping, make
 
 U32_MAX: Final = (1 << 32) - 1
 
@@ -56,6 +56,11 @@ class SwimContext:
         """Counts the rumors of all queues, Serf's too."""
         self.rumors: Final = BroadcastQueue(size_max=swim.broadcast_queue_max, backlog=self.backlog)
         """SWIM's queue of alive, suspect and dead messages."""
+
+    def ping(self, seq_no: SeqNo, target: MemberName) -> Ping:
+        """Return a ping for `target` that asks for the ack at this member's advertised address."""
+        local = self.local
+        return make(Ping, (seq_no, target, local.addr, local.port, local.node))
 
 
 # The member table reaps dead and left members within a minute, because they inflate every formula

@@ -21,8 +21,8 @@ from gossip.swim.state_merge import StateMerger
 from gossip.swim.table import MemberEntry
 from gossip.swim.tcp_ping import REFUSED, TIMEOUT, TcpPinger
 from gossip.swim.versions import PMAX_TCP_PING, pmax
-from gossip.types import Address, MemberName, MemberState, SeqNo
-from gossip.wire.messages import Ack, IndirectPing, Nack, Ping, Suspect, make
+from gossip.types import Address, MemberState, SeqNo
+from gossip.wire.messages import Ack, IndirectPing, Nack, Suspect
 
 RELAYED_PINGS_MAX = 1024
 """Maximum concurrent relayed pings. Further requests are dropped."""
@@ -177,7 +177,7 @@ class Prober:
             deadline = self._deadlines.call_at(forget_at, forget)
         relayed = _RelayedPing(requester, request.seq_no, deadline)
         self._relayed[seq_no] = relayed
-        self._packets.send(target, self._ping(seq_no, request.node))
+        self._packets.send(target, self._context.ping(seq_no, request.node))
 
     def _tick(self, now: float) -> None:
         # Skip ticks that were missed during a round or a stall. Always add at least one interval,
@@ -207,7 +207,7 @@ class Prober:
             now=now,
         )
         self._tcp_pinger.check_reachability(target, now=now)
-        ping = self._ping(probe.seq_no, target.name)
+        ping = self._context.ping(probe.seq_no, target.name)
         if target.state is _SUSPECT and self._config.lifeguard:
             # Include the suspect message so that the target can refute immediately (buddy system).
             self._packets.send_exactly(target, ping, self._suspect_message(probe))
@@ -291,7 +291,7 @@ class Prober:
 
     def _dial(self, probe: ProbeRound, target: MemberEntry, *, deadline_at: float) -> None:
         probe.tcp_stream_id = next(self._context.stream_ids)
-        ping = self._ping(probe.seq_no, target.name)
+        ping = self._context.ping(probe.seq_no, target.name)
         self._emit(OpenTcpPing(probe.tcp_stream_id, target.address, ping, deadline_at))
 
     def _end_round(self, health_delta: int, *, now: float) -> None:
@@ -309,7 +309,3 @@ class Prober:
             and target.tcp_reached
         )
         return Suspect(probe.incarnation, probe.target, self._context.name, is_refused)
-
-    def _ping(self, seq_no: SeqNo, target: MemberName) -> Ping:
-        local = self._context.local
-        return make(Ping, (seq_no, target, local.addr, local.port, local.node))

@@ -19,7 +19,7 @@ from gossip.swim.events import Emit
 from gossip.swim.piggyback import PacketBuilder
 from gossip.swim.versions import PMAX_TCP_PING, pmax
 from gossip.types import Address, MemberName, SeqNo
-from gossip.wire.messages import Ack, Alive, Ping
+from gossip.wire.messages import Ack, Alive
 
 PENDING_CHECKS_MAX: Final = 1024
 """Maximum concurrent rejoin checks. Further members are accepted without a check."""
@@ -69,7 +69,7 @@ class RejoinCheck:
         )
         self._pending[name] = _PendingCheck(alive, seq_no, deadline)
         self._names[seq_no] = name
-        self._packets.send(_address(alive), self._ping(alive, seq_no))
+        self._packets.send(_address(alive), self._context.ping(seq_no, name))
         return True
 
     def handle_ack(self, seq_no: SeqNo, *, now: float) -> None:
@@ -96,16 +96,12 @@ class RejoinCheck:
         check.deadline = self._context.deadlines.call_at(
             deadline_at, lambda now: self._give_up(name, now)
         )
-        ping = self._ping(check.alive, check.seq_no)
+        ping = self._context.ping(check.seq_no, name)
         self._emit(OpenTcpPing(check.stream_id, _address(check.alive), ping, deadline_at))
 
     def _give_up(self, name: MemberName, _now: float) -> None:
         del self._names[self._pending.pop(name).seq_no]
         self._emit(MessageDropped(drops.REJOIN_PING_FAILED, name))
-
-    def _ping(self, alive: Alive, seq_no: SeqNo) -> Ping:
-        local = self._context.local
-        return Ping(seq_no, alive.node, local.addr, local.port, local.node)
 
 
 def _address(alive: Alive) -> Address:

@@ -35,7 +35,7 @@ from gossip.swim.state_merge import StateMerger
 from gossip.swim.table import MemberEntry
 from gossip.swim.tcp_ping import NO_RESPONSE, TIMEOUT, TcpPinger
 from gossip.types import Address, Incarnation, MemberName, SeqNo
-from gossip.wire.messages import Ping, Suspect, make
+from gossip.wire.messages import Suspect
 
 STEPS_PER_TIMEOUT: Final = 10
 """The monitor measures time in steps, which are this fraction of the probe timeout."""
@@ -179,7 +179,7 @@ class RingMonitor:
         self._probes[target.name] = probe = _RingProbe(
             target, target.incarnation, next(seq_nos), next(seq_nos), now, Deadline()
         )
-        self._packets.send(target.address, self._ping(target, probe.first_seq_no))
+        self._packets.send(target.address, self._context.ping(probe.first_seq_no, target.name))
         retry_at = now + max(self._step_s, 2 * self._rtt_s)
         self._deadlines.arm(probe.timer, retry_at, partial(self._handle_missing_ack, probe))
 
@@ -198,7 +198,7 @@ class RingMonitor:
 
     def _retry(self, probe: _RingProbe, number: int, now: float) -> None:
         target, seq_no = probe.target, probe.retry_seq_no
-        self._packets.send(target.address, self._ping(target, seq_no))
+        self._packets.send(target.address, self._context.ping(seq_no, target.name))
         # The first retry uses several relays, because some may have failed along with the target.
         count = self._config.indirect_count if number == 1 else 1
         for relay in ping_indirectly(self._context, self._packets, target, seq_no, count=count):
@@ -217,14 +217,15 @@ class RingMonitor:
     def _dial(self, probe: _RingProbe, *, now: float) -> None:
         probe.stream_id = next(self._context.stream_ids)
         deadline_at = now + DIAL_STEPS[probe.unanswered_dial_count] * self._step_s
-        ping = self._ping(probe.target, probe.retry_seq_no)
+        ping = self._context.ping(probe.retry_seq_no, probe.target.name)
         self._emit(OpenTcpPing(probe.stream_id, probe.target.address, ping, deadline_at))
 
     def _conclude_if_silent(self, probe: _RingProbe, *, now: float) -> None:
         if probe.witness is None or probe.unanswered_dial_count < len(DIAL_STEPS):
             return
         # If a partition has just healed, this ping keeps the other side from being suspected.
-        self._packets.send(probe.target.address, self._ping(probe.target, probe.retry_seq_no))
+        target = probe.target
+        self._packets.send(target.address, self._context.ping(probe.retry_seq_no, target.name))
         wait_s = min(max(2 * self._rtt_s, LAST_PING_S_MIN), self._step_s)
         self._deadlines.arm(probe.timer, now + wait_s, partial(self._suspect, probe, probe.witness))
 
@@ -247,7 +248,3 @@ class RingMonitor:
     def _end(self, probe: _RingProbe) -> None:
         del self._probes[probe.target.name]
         self._deadlines.cancel(probe.timer)
-
-    def _ping(self, target: MemberEntry, seq_no: SeqNo) -> Ping:
-        local = self._context.local
-        return make(Ping, (seq_no, target.name, local.addr, local.port, local.node))

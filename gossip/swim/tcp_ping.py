@@ -16,7 +16,7 @@ from gossip.swim.events import Emit
 from gossip.swim.table import MemberEntry
 from gossip.swim.versions import PMAX_TCP_PING, pmax
 from gossip.types import Address, Incarnation, MemberName, SeqNo
-from gossip.wire.messages import Ack, Ping
+from gossip.wire.messages import Ack
 
 DIALS_MAX: Final = 128
 """Maximum concurrent TCP pings. Further pings are skipped."""
@@ -87,10 +87,9 @@ class TcpPinger:
             then(False, now)
             return
         stream_id = next(self._context.stream_ids)
-        local = self._context.local
         seq_no = SeqNo(stream_id & 0xFFFF_FFFF)
         self._open[stream_id] = _Dial(entry, entry.address, entry.incarnation, seq_no, then)
-        ping = Ping(seq_no, entry.name, local.addr, local.port, local.node)
+        ping = self._context.ping(seq_no, entry.name)
         deadline_at = now + self._config.probe_timeout_s
         self._emit(OpenTcpPing(stream_id, entry.address, ping, deadline_at))
 
