@@ -11,7 +11,9 @@ from gossip.swim.drops import TCP_PING_ONLY
 LOG_INTERVAL_S: Final = 10.0
 """Minimum interval between log lines about dropped messages."""
 _DETAIL_CHARACTERS_MAX: Final = 120
-_ORDINARY: Final = frozenset({"payload-undelivered", "payload-for-nobody", LATE_ANSWER})
+STREAM_UNUSED: Final = "stream-unused"
+"""A TCP connection was closed before its first byte, as by a health check of the port."""
+_ORDINARY: Final = ("payload-undelivered", "payload-for-nobody", LATE_ANSWER, STREAM_UNUSED)
 """Normal while a peer restarts or leaves, or when a new one answers a query that has ended.
 
 Failure detection reports a longer absence, and a query's result shows who did not answer.

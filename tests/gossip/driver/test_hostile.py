@@ -80,7 +80,7 @@ async def test_undecodable_layer_gets_an_error_reply_despite_unread_data() -> No
         (b"\x06\x81\xa5Nodes\xff", "too-many-nodes"),
         (b"\x00\x81", "stream-cut"),
         (b"\xf4\x01x\x00\x80", "wrong-label"),
-        (b"", "stream-cut"),
+        (b"", "stream-unused"),
     ],
 )
 async def test_a_bad_stream_is_closed_without_an_answer_and_counted(
@@ -89,6 +89,14 @@ async def test_a_bad_stream_is_closed_without_an_answer_and_counted(
     async with started("a") as a:
         assert await talk(a, data) == b""
         assert a.gossip.counters[f"dropped.{reason}"] == 1
+
+
+async def test_tcp_health_check_of_the_port_logs_no_warning(caplog) -> None:
+    async with started("a") as a:
+        await talk(a, b"")
+        assert "dropped gossip messages" not in caplog.text
+        await talk(a, b"\x00")
+        assert "dropped gossip messages: stream-cut: 1" in caplog.text
 
 
 async def test_a_silent_and_a_trickling_stream_are_closed_at_the_deadline() -> None:
