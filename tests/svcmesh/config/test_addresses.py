@@ -33,6 +33,20 @@ def test_wildcard_bind_advertises_the_only_private_address() -> None:
     assert load(advertise="192.0.2.9").advertise_addr == "192.0.2.9"
 
 
+@pytest.mark.parametrize(
+    ("flags", "bound"),
+    [
+        ({"advertise": "fd00::1"}, "::"),
+        ({"advertise": "fd00::1", "bind": "0.0.0.0"}, "::"),
+        ({"advertise": "fd00::1", "bind": "fd00::2"}, "fd00::2"),
+        ({"advertise": "192.0.2.9"}, "0.0.0.0"),
+    ],
+)
+def test_wildcard_bind_covers_an_advertised_ipv6_address(flags: dict[str, str], bound: str) -> None:
+    config = load(**flags)
+    assert (config.bind_addr, config.serf_lan_addr, config.serf_wan_addr) == (bound,) * 3
+
+
 def test_zero_or_several_private_addresses_require_advertise() -> None:
     several = ("10.0.0.5", "172.17.0.1")
     assert load_error(private=()).startswith("No private IPv4 address found.")
