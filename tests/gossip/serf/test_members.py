@@ -7,6 +7,7 @@ import pytest
 from gossip.config import SerfConfig, SwimConfig
 from gossip.serf.events import (
     Effect,
+    LeaveFinished,
     MemberFailed,
     MemberJoined,
     MemberLeft,
@@ -320,6 +321,12 @@ class TestReconnecting:
 
 
 class TestLeaving:
+    def test_leave_does_not_wait_for_its_intent_once_the_last_peer_has_left(self) -> None:
+        bench = Bench(members=1)
+        bench.record(bench.machine.leave(now=bench.now))
+        bench.receive(dead(name(1), 1, "m1"))
+        assert of_type(LeaveFinished, bench.run_for(1.1))
+
     def test_leave_intent_is_sent_before_a_large_backlog(self) -> None:
         bench = Bench(members=3000)
         bench.record(bench.machine.leave(now=bench.now))
