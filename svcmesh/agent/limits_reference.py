@@ -11,6 +11,7 @@ from dnsserver.query import QUERY_BYTES_MAX
 from dnsserver.recursion import WAITING_MAX
 from dnsserver.recursor_reply import RECORDS_MAX
 from gossip.config import SerfConfig
+from gossip.wire.limits import EVENTS_PER_SLOT_MAX, STREAMS_MAX
 from svcmesh.api.common.forwarding import ANSWER_BYTES_MAX
 from svcmesh.api.sessions import TTL_S_MAX
 from svcmesh.api.snapshot import FILE_BYTES_MAX
@@ -126,7 +127,10 @@ as many literal characters, or 100 dots. `\\pL` alone has more | "expression too
 | Checks per service | {CHECKS_MAX} | 400 | `checks` |
 | Service `Meta` | {META_PAIRS_MAX} pairs, {META_KEY_BYTES_MAX} bytes per key, \
 {META_VALUE_BYTES_MAX} bytes per value | 400 | `meta` |
-| User event | {SerfConfig().event_bytes_max} bytes including the name | 500 | `event` |
+| User event | {SerfConfig().event_bytes_max} bytes encoded: about 400 of payload | 500 | `event` |
+| Burst of user events | {SerfConfig().event_buffer}, or {EVENTS_PER_SLOT_MAX} from different \
+agents at once | agents can miss events | `gossip.dropped` |
+| Incoming gossip connections | {STREAMS_MAX} | connection closed | `gossip.dropped` |
 | DNS query | {format_size(QUERY_BYTES_MAX)} | FORMERR | `dns.rejected` `oversized` |
 | DNS response over TCP | 64 KiB: 4,000 addresses | random subset | `dns.shortened` |
 | DNS response forwarded by BIND \
