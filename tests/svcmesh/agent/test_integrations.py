@@ -86,6 +86,8 @@ async def test_service_registered_through_any_api_is_visible_through_all(tmp_pat
             async with http.get(EUREKA.replace("apps", f"vips/{name}")) as answer:
                 assert answer.status == 200
                 assert len((await answer.json())["applications"]["application"]) == count
+        async with http.delete(f"{EUREKA}/SHOP/{ADDRESS}/metadata") as answer:
+            assert answer.status == 405
         async with http.delete(f"{EUREKA}/SHOP/{ADDRESS}") as answer:
             assert answer.status == 200
         await docker.end(db)
