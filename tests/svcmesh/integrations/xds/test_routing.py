@@ -76,3 +76,22 @@ async def test_endpoints_follow_a_suspicion_and_its_end(world: World, name: str)
         await asyncio.sleep(0.5)
         assert followed.packed == plain(name, *expected)
     await subject.close()
+
+
+@pytest.mark.parametrize("is_split", [False, True])
+@pytest.mark.parametrize(("warned", "expected"), [((), {A, B}), ((A,), {B}), ((A, B), {A, B})])
+@in_world
+async def test_instance_with_weight_0_is_an_endpoint_only_if_all_have_that_weight(
+    world: World, is_split: bool, warned: tuple[str, ...], expected: set[str]
+) -> None:
+    world.add(A, weight_warning=0)
+    world.add(B, weight_warning=0)
+    world.check("warning", *warned)
+    if is_split:
+        world.add(C, "canary")
+        world.policy("web", "canary.web=20", "web=80")
+    subject = following(world.view, router=world.router)
+    followed = subject.follow("web", lambda _: None)
+    await asyncio.sleep(0.2)
+    assert {one for one in (A, B) if one.encode() in followed.packed} == expected
+    await subject.close()
