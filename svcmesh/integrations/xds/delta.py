@@ -61,17 +61,20 @@ class DeltaStream:
         has = dict(_versions_untrusted(request))
         node = text_untrusted(request, 1, 1)
         if type_url not in KNOWN:
-            self._inner.handle_request(Request(type_url, frozenset(), ""))
+            self._inner.handle_request(Request(type_url, frozenset(), "", node))
             return
         if type_url not in self._subscribed:
-            self._client_versions[type_url] = has
-        names = (self._subscribed.get(type_url, frozenset()) | more) - less
-        self._subscribed[type_url] = names
+            self._client_versions[type_url], self._subscribed[type_url] = has, frozenset()
+        else:
+            # The client may have dropped or ignored a resource before it subscribes to it.
+            for name in more | less:
+                self._client_versions[type_url].pop(name, None)
+        if more & self._subscribed[type_url]:
+            self._inner.expect_again(type_url)
+        names = self._subscribed[type_url] = (self._subscribed[type_url] | more) - less
         if why and type_url == LISTENER:
             # It is unknown which listeners were applied, so the next response has all of them.
             self._client_versions[type_url] = dict.fromkeys(self._client_versions[type_url], "")
-        for name in less:
-            self._client_versions[type_url].pop(name, None)
         self._inner.handle_request(Request(type_url, names, why, node, bool(has)))
 
     def resume(self) -> None:

@@ -11,6 +11,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from msgspec.structs import replace
+
 from svcmesh.integrations.xds.calls import (
     RESOURCE_EXHAUSTED,
     UNAVAILABLE,
@@ -81,6 +83,7 @@ class DiscoveryStream:
         """Process a decoded discovery request. Raise CallError to close the call."""
         check_count(request.names)
         self._node = self._node or request.node
+        request = replace(request, node=self._node)
         self._note_reply(request)
         if self._subscribed.get(request.type_url) == request.names:
             return
@@ -192,6 +195,12 @@ class DiscoveryStream:
             self._followed[name] = found
             if found.packed:
                 self._queue_update(found)
+
+    def expect_again(self, type_url: str) -> None:
+        """Respond to the next request for `type_url`, even if its names have not changed."""
+        self._subscribed.pop(type_url, None)
+        if type_url == ENDPOINTS:
+            self.resend_endpoints()
 
     def resend_endpoints(self) -> None:
         """Resend all endpoints, which Envoy needs before it activates a changed cluster."""

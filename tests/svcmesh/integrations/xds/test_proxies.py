@@ -371,3 +371,54 @@ def test_unregistered_sidecar_keeps_its_endpoints(node: str, name: str, is_answe
         await endpoints.close()
 
     run(scene())
+
+
+def open_stream(agent: FakeAgent, stream_type: Any, client: Envoy) -> Any:
+    view, resolver = agent.view, agent.acl_resolver
+    instances = new_instances(agent.config, view, resolver, agent.readiness, agent.queries)
+    proxies = Proxies(agent.local.running, view, agent.mesh, resolver, instances, node_name="n1")
+    return stream_type(client, new_service_endpoints(agent.config, view, instances), proxies)
+
+
+def test_grpc_server_gets_its_intentions_if_only_an_earlier_request_had_the_node_id() -> None:
+    async def scene() -> None:
+        agent, client = FakeAgent(), Envoy()
+        await agent.mesh.leaves.find("db", "")
+        await write(Intention("deny-web", "web", "db", "deny"))(agent)
+        stream = open_stream(agent, DiscoveryStream, client)
+        # The application calls a service outside the mesh before it starts its server.
+        stream.handle_request(Request(LISTENER, frozenset({"cache"}), "", "db"))
+        stream.handle_request(Request(LISTENER, frozenset({"cache", "server/127.0.0.1:1"}), ""))
+        stream.handle_request(Request(ROUTE, frozenset({"server/0"}), ""))
+        await asyncio.sleep(1)
+        assert b"deny-web" in client.has[ROUTE]["server/0"]
+        stream.close()
+
+    run(scene())
+
+
+@pytest.mark.parametrize("unsubscribes", [False, True])
+@pytest.mark.parametrize(
+    ("type_url", "name"), [(ROUTE, "inbound"), (SECRET, "leaf"), (ENDPOINTS, "db.connect")]
+)
+def test_delta_client_gets_a_resource_whenever_it_subscribes_to_it(
+    type_url: str, name: str, unsubscribes: bool
+) -> None:
+    async def scene() -> None:
+        agent, envoy, answers = FakeAgent(), Envoy(), list[bytes]()
+        envoy.send = answers.append
+        await register(agent, UPSTREAM)
+        stream = open_stream(agent, DeltaStream, envoy)
+        subscription = message(1, text(1, "web-proxy")) + text(2, type_url) + text(3, name)
+        stream.receive(subscription)
+        await asyncio.sleep(1)
+        if unsubscribes:
+            stream.receive(text(2, type_url) + text(4, name))
+            await asyncio.sleep(1)
+        answers.clear()
+        stream.receive(subscription)
+        await asyncio.sleep(1)
+        assert [text_untrusted(one, 2, 3) for one in answers] == [name]
+        stream.close()
+
+    run(scene())
