@@ -69,7 +69,8 @@ def init(
     if a flag differs from the stored settings. See docs/deployment.md.
 
     The node name must not belong to a live or failed member, a Raft peer, an external node or the
-    node identity of an ACL token. On a host that joins again, the command replaces the stored
+    node identity of an ACL token. With a server token, a host can take the name of a node that
+    joined with init and has left. On a host that joins again, the command replaces the stored
     gossip keys and an agent token from `svcmesh acl set-agent-token`. It also replaces such a
     replication token if it writes a new one. Other tokens stay.
     """

@@ -42,8 +42,8 @@ DAMAGE = {
 
 
 def documented_files():
-    manual = (Path(__file__).parents[3] / "docs/deployment.md").read_text()
-    cells = re.findall(r"^\| (`.*?) \|", manual.partition("## Data directory")[2], re.M)
+    manual = (Path(__file__).parents[3] / "docs/data-directory.md").read_text()
+    cells = re.findall(r"^\| (`.*?) \|", manual, re.M)
     return {*re.findall(r"`(.*?)`", " ".join(cells).replace("DATACENTER", "dc1"))}
 
 
