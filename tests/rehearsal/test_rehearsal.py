@@ -199,7 +199,7 @@ def test_replacing_a_server(site: Site) -> None:
         new = join(site, "s4", "server")
         site.servers.append(new)
         site.enable_scraping(new)
-        site.admin(quoted("cluster-operations.md", "svcmesh leave"), old)
+        site.admin(quoted("membership.md", "svcmesh leave"), old)
         site.servers.remove(old)
         moved = f"sed -i 's/\"{old.address}\\b/\"{new.address}/'"
         for host in site.hosts:
