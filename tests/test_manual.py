@@ -79,6 +79,17 @@ def test_the_scenario_that_explains_all_fields_is_one(tmp_path: Path) -> None:
     assert load(str(file)).faults
 
 
+def test_every_alert_is_listed_with_its_severity_and_a_first_step() -> None:
+    rules = (ROOT / "examples/monitoring/alerts.yml").read_text()
+    shipped = re.findall(r"- alert: (\w+).*?labels: \{ severity: (\w+)", rules, re.DOTALL)
+    page = (ROOT / "docs/monitoring.md").read_text()
+    listed = re.findall(
+        r"^\| `(Svcmesh\w+)` \| (\w+) \|[^|]+\|[^|]+\| \S.* \|$", page, re.MULTILINE
+    )
+    assert shipped
+    assert sorted(listed) == sorted(shipped)
+
+
 @every_page
 def test_requests_lead_to_endpoints(page: Path) -> None:
     for path in re.findall(r"(?<![\w.])/v1/[a-z][\w/-]*", page.read_text()):
