@@ -123,7 +123,8 @@ class QueryNames:
         key = (Selection.of(query), near)
         coordinates_index = self._engine.view.topic_index((COORDINATES,))
         cached = self._sorted.get(key)
-        if cached is not None and cached[0].is_current and cached[1] == coordinates_index:
+        # An old stamp can still be current, because the directory may have replaced the pool.
+        if cached is not None and cached[0] is pool.stamp and cached[1] == coordinates_index:
             self._sorted.move_to_end(key)
             return answer(cached[2])
         steps = self._sort(pool, key, coordinates_index)

@@ -8,6 +8,7 @@ import pytest
 
 from dnsserver.directory import InvalidQueryName, QueryAnswer, RemoteQuery
 from gossip.wire.messages import Coordinate
+from svcmesh.acl.authorizer import EVERYTHING
 from svcmesh.catalog.records import (
     Body,
     CheckRecord,
@@ -288,3 +289,26 @@ def test_suffix_of_a_dotted_query_name_exists_without_records() -> None:
     world.query("geo.eu-", number=2, template_type="name_prefix_match")
     for name, rcode in [("y", "NOERROR"), ("eu-west", "NOERROR"), ("z", "NXDOMAIN")]:
         assert client.ask(f"{name}.query.consul").rcode == rcode
+
+
+def test_near_query_finds_a_service_that_was_unknown_at_the_last_lookup() -> None:
+    world = World()
+    world.query(near="node1")
+    world.add(1, at=0.1)
+    world.put("node1", Kind.SERVICE, "web", None)
+    assert world.ports() == []
+    world.put("node1", Kind.SERVICE, "web", ServiceRecord("web", "web", port=1))
+    assert world.ports() == [1]
+
+
+def test_near_query_follows_health_changes_after_a_reload() -> None:
+    world = World()
+    world.query(near="node1")
+    for number in (1, 2):
+        world.add(number, at=number / 10)
+    assert world.ports() == [1, 2]
+    world.directory.reconfigure(
+        only_passing=False, omits_suspects=True, authorizer=EVERYTHING, max_stale_s=0
+    )
+    world.set_status(1, "critical")
+    assert world.ports() == [2]
