@@ -163,7 +163,7 @@ class AliasFollower:
 
     def check_changed(self, definition: CheckDefinition) -> None:
         """Re-evaluate the aliases that depend on a local check whose state changed."""
-        if definition.id not in self._aliases:
+        if not self._has_local_target(definition.id):
             self._followers_refresh(definition.service_id)
 
     # -- refreshing -------------------------------------------------------------------------
@@ -184,10 +184,11 @@ class AliasFollower:
         return followed
 
     def _aliases_of(self, service_id: str) -> Iterable[Alias]:
-        for check_id in self._local.check_ids(service_id):
-            alias = self._aliases.get(check_id)
-            if alias is not None and self._is_local(alias):
-                yield alias
+        for check_id in filter(self._has_local_target, self._local.check_ids(service_id)):
+            yield self._aliases[check_id]
+
+    def _has_local_target(self, check_id: str) -> bool:
+        return check_id in self._aliases and self._is_local(self._aliases[check_id])
 
     def _is_local(self, alias: Alias) -> bool:
         return not alias.node or alias.node.lower() == self._nodes.own_name.lower()
@@ -207,7 +208,7 @@ class AliasFollower:
             if alias is None:
                 continue
             if self._is_local(alias):
-                result = self._local_result(alias_id, alias)
+                result = self._local_result(alias_id)
             else:
                 self._stop_watching(alias_id)
                 refresh = partial(self._refresh, [alias_id])
@@ -222,15 +223,16 @@ class AliasFollower:
                 )
             )
 
-    def _local_result(self, alias_id: str, alias: Alias) -> ProbeResult:
-        local = self._local
-        if alias.service_id and alias.service_id not in local.services:
-            return missing_service(alias.service_id, self._nodes.own_name)
+    def _local_result(self, alias_id: str) -> ProbeResult:
+        local, followed = self._local, self._followed_by(alias_id)
+        for service_id in filter(None, followed):
+            if service_id not in local.services:
+                return missing_service(service_id, self._nodes.own_name)
         return alias_result(
             local.check_record(check_id)
-            for service_id in self._followed_by(alias_id)
+            for service_id in followed
             for check_id in local.check_ids(service_id)
-            if check_id not in self._aliases
+            if not self._has_local_target(check_id)
         )
 
     def _remote_result(self, alias: Alias) -> ProbeResult:

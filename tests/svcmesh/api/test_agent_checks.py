@@ -447,6 +447,27 @@ async def test_alias_tracks_a_service_on_another_node(client: Client, agent: Fak
     assert await alias() == ("critical", "Service db could not be found on node far")
 
 
+@pytest.mark.parametrize("target", [{"AliasNode": "far"}, {}], ids=["remote", "local"])
+async def test_alias_follows_a_service_that_fails_because_of_its_own_alias(
+    client: Client, target: dict[str, str]
+) -> None:
+    async def statuses() -> set[str]:
+        for _ in range(5):
+            await asyncio.sleep(0)
+        return {one["Status"] for one in (await client.get("/v1/agent/checks")).json.values()}
+
+    await client.put(REGISTER, {"Name": "web", "Check": {"AliasService": "db", **target}})
+    await client.put(REGISTER, {"Name": "proxy", "Check": {"AliasService": "web"}})
+    assert await statuses() == {"critical"}
+    node = {"Node": "far", "Address": "10.0.0.1", "Service": {"Service": "db"}}
+    await client.put("/v1/catalog/register", node)
+    await client.put(REGISTER, {"Name": "db"})
+    assert await statuses() == {"passing"}
+    await client.put("/v1/catalog/deregister", {"Node": "far"})
+    await client.put("/v1/agent/service/deregister/db")
+    assert await statuses() == {"critical"}
+
+
 # -- hostile bodies -----------------------------------------------------------------------------
 
 KEYS = st.sampled_from(
