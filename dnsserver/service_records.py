@@ -60,7 +60,7 @@ def target_encoding(
             None if second is None else address_record(target, second, ttl_s),
         )
 
-    return Encoding((zone.name, datacenter, ttl_s), encode)
+    return Encoding((zone.name, datacenter, ttl_s, has_metadata), encode)
 
 
 def without_host(pool: ServicePool, name: bytes) -> ServicePool:

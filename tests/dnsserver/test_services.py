@@ -2,7 +2,10 @@
 
 import pytest
 
-from dnsserver import DnsConfig, SoaConfig
+from dnsserver import DnsConfig, NodeAnswer, ServiceAnswer, ServicePool, SoaConfig
+from dnsserver.names import CONNECT
+from dnsserver.service_records import target_encoding
+from dnsserver.zones import Zone
 from tests.dnsserver.fakes import Client, FakeDirectory, soa
 
 
@@ -242,6 +245,22 @@ def test_an_ipv4_mapped_address_is_ipv4() -> None:
     client = Client(directory)
     assert client.ask("v46.service.svcmesh").answer == ["v46.service.svcmesh. 0 IN A 10.0.0.63"]
     assert client.ask("v46.service.svcmesh", "AAAA").answer == []
+
+
+def test_connect_lookup_has_the_ttl_of_its_service() -> None:
+    directory = FakeDirectory()
+    directory.add_instance(directory.add_node("n1", "10.0.0.1"), f"{CONNECT}web", 80)
+    client = Client(directory, DnsConfig(service_ttl_s={"*": 11, "web": 13}))
+    assert client.ask("web.connect.svcmesh").answer == ["web.connect.svcmesh. 13 IN A 10.0.0.1"]
+
+
+def test_srv_records_cached_in_a_pool_follow_the_metadata_setting() -> None:
+    node = NodeAnswer("n1", "10.0.0.1", {"k": "v"})
+    pool = ServicePool.of([ServiceAnswer(node, "web", "", 80, 1)], None)
+    zone = Zone("consul.", DnsConfig())
+    for has_metadata in (True, False):
+        (target,) = pool.row(target_encoding(zone, "dc2", 0, has_metadata=has_metadata))
+        assert bool(target.metadata) is has_metadata
 
 
 def test_configured_ttls_are_applied() -> None:
