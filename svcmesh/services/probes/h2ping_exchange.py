@@ -50,10 +50,7 @@ class _Ping(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
         self.transport = transport
-        tls = transport.get_extra_info("ssl_object")
-        if tls is not None and tls.selected_alpn_protocol() != "h2":
-            self._finish("the server did not negotiate HTTP/2 (ALPN protocol h2)")
-            return
+        # As in Consul, ALPN is not required: a TLS proxy in front of the server may lack it.
         self._h2.initiate_connection()
         self._h2.ping(PAYLOAD)
         transport.write(self._h2.data_to_send())

@@ -281,6 +281,8 @@ class Targets:
             yield Target(
                 f"tcp {name}", {"TCP": address, "tcp_use_tls": True}, issuer is not stranger
             )
+        port = self._serve(grpc_server(), server(self._issuing))
+        yield Target("h2ping without ALPN", {"H2PING": f"app.test:{port}"})
         yield from rows("private CA", "app.test", server(self._private), passes=False)
         mutual = server(self._private, "app.test", NODE)
         mutual.verify_mode = ssl.CERT_REQUIRED
