@@ -30,6 +30,7 @@ from svcmesh.services.definitions.services import (
     ServiceDefinition,
     are_different_services,
     reject_gateways,
+    sidecar_of,
     with_id,
 )
 
@@ -101,7 +102,8 @@ def resolve(
 
 
 def _reject_script_checks(config: AgentConfig) -> None:
-    service_checks = [check for service in config.services for check in service.checks]
+    sidecars = filter(None, (sidecar_of(service, port=1) for service in config.services))
+    service_checks = [check for one in (*config.services, *sidecars) for check in one.checks]
     for check in (*config.checks, *service_checks):
         if check.runs_commands:
             raise ConfigError(f'Failed to register check "{check.id}": {SCRIPTS_DISABLED}')

@@ -193,7 +193,8 @@ def sidecar_of(service: ServiceDefinition, *, port: int) -> ServiceDefinition | 
     found = parse_service_definition(body, where="", strict=True)
     record = with_default_locality(found.record, service.record.locality)
     checks = tuple(map(with_listening_defaults, found.checks))
-    return replace(found, record=record, checks=checks, token=service.token, is_sidecar=True)
+    token = found.token or service.token
+    return replace(found, record=record, checks=checks, token=token, is_sidecar=True)
 
 
 def reject_gateways(service: ServiceDefinition, datacenter: str) -> None:

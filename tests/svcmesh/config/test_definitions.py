@@ -138,6 +138,24 @@ def test_checks_are_defined_alone_and_with_their_service(write: Write) -> None:
     }
 
 
+def test_script_check_of_a_sidecar_needs_scripts_to_be_enabled(write: Write) -> None:
+    sidecar = 'sidecar_service { check { args = ["/bin/true"]  interval = "10s" } }'
+    file = write("1.hcl", f'service {{ name = "web"  connect {{ {sidecar} }} }}')
+    assert '"service:web-sidecar-proxy": Scripts are disabled' in load_error(file)
+    assert load(file, enable_local_script_checks="true").services
+
+
+@pytest.mark.parametrize(("given", "token"), [('token = "own"', "own"), ("", "parent")])
+def test_sidecar_has_its_own_token_or_else_that_of_its_service(
+    write: Write, given: str, token: str
+) -> None:
+    connect = f"connect {{ sidecar_service {{ {given} }} }}"
+    file = write("1.hcl", f'service {{ name = "web"  token = "parent"  {connect} }}')
+    sidecar = sidecar_of(load(file).services[0], port=1)
+    assert sidecar is not None
+    assert sidecar.token == token
+
+
 def test_checks_can_be_defined_in_hcl_blocks(write: Write) -> None:
     text = """
         check { id = "disk"  name = "disk"  ttl = "90s" }
