@@ -40,7 +40,7 @@ class DnsConfig:
             "`prefix*` are wildcards.")
     udp_answer_limit: int = setting("dns_config.udp_answer_limit", INT, 3,
         reloadable=True, within=NOT_NEGATIVE,
-        doc="Maximum number of records in a UDP response without EDNS0.")
+        doc="Maximum number of records in a UDP response without EDNS0. Values above 8 mean 8.")
     a_record_limit: int = setting("dns_config.a_record_limit", INT, 0,
         reloadable=True, within=NOT_NEGATIVE,
         doc="Maximum number of A or AAAA records in a response. 0 means unlimited.")
