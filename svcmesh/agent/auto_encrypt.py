@@ -20,8 +20,9 @@ from svcmesh.acl.resolver import NOT_FOUND
 from svcmesh.acl.rpc_methods import NodeRpc
 from svcmesh.agent.rpc import AgentRpc
 from svcmesh.errors import SvcmeshError
+from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.loop.threads import import_in_thread
-from svcmesh.mesh.serving import MeshEndpoint, MeshStore
+from svcmesh.mesh.serving import MeshEndpoint
 from svcmesh.mesh.state import wait_for
 from svcmesh.net.rpc import Address, ErrorCode, RpcError, RpcMethods, RpcPool
 from svcmesh.net.rpc.security import NOT_ISSUED, UNKNOWN_TOKEN
@@ -29,9 +30,12 @@ from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 
 if TYPE_CHECKING:
     from svcmesh.net.tls.client_ca import ClientCa
+    from svcmesh.store.forwarding.mesh import StoredMesh
 
 logger = logging.getLogger("agent.tls")
 
+CA_FILE: Final = "client-ca.pem"
+"""In a server's data directory: the client CA's certificate, without its key."""
 NODE_NAME_MAX: Final = 255
 SIGN_S: Final = 10.0
 CHECK_S: Final = 0.25
@@ -70,15 +74,16 @@ class CertificateIssuer:
     def __init__(
         self,
         rpc: AgentRpc,
-        store: MeshStore,
+        store: "StoredMesh",
         mesh: MeshEndpoint,
+        disk: GroupCommitter,
         *,
         datacenter: str,
         requires_gossip_key: bool,
     ) -> None:
-        self._rpc, self._store, self._mesh = rpc, store, mesh
+        self._rpc, self._store, self._mesh, self._disk = rpc, store, mesh, disk
         self._datacenter, self._requires_gossip_key = datacenter, requires_gossip_key
-        self._secret = ""
+        self._secret: str | None = None
         self._ca: ClientCa | None = None
         self.failures: Mapping[str, str] = {}
 
@@ -92,6 +97,7 @@ class CertificateIssuer:
         await import_in_thread("svcmesh.net.tls.client_ca")
         while True:
             try:
+                await self._trust_saved_ca()
                 self._current_ca()
                 self.failures = {}
             except SvcmeshError as error:
@@ -100,6 +106,21 @@ class CertificateIssuer:
             await wait_for(
                 self._store, lambda _: self._stored_secret() != self._secret, wait_s=CA_WAIT_S
             )
+
+    async def _trust_saved_ca(self) -> None:
+        """After a restart, trust the last run's client CA until the store has caught up.
+
+        That needs a leader. Until then, the store may have an older CA key, or none.
+        """
+        from svcmesh.net.tls.cluster_ca import certificates_by_pin
+
+        if not self._store.is_catching_up:
+            return
+        if saved := self._disk.data_dir.load(CA_FILE, certificates_by_pin):
+            self._rpc.trust_client_ca(next(iter(saved.values())))
+            self._secret = None
+            while self._store.is_catching_up:  # noqa: ASYNC110 -- there is no event for it
+                await asyncio.sleep(CHECK_S)
 
     def _stored_secret(self) -> str:
         authority = self._store.table.authority
@@ -111,6 +132,7 @@ class CertificateIssuer:
         if (secret := self._stored_secret()) != self._secret:
             ca = ClientCa(secret) if secret else None
             self._rpc.trust_client_ca(b"" if ca is None else ca.pem)
+            self._disk.save({CA_FILE: None if ca is None else ca.pem})
             self._secret, self._ca = secret, ca
         return self._ca
 

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from svcmesh.agent.auto_encrypt import Enroll
+from svcmesh.errors import SvcmeshError
 from svcmesh.net.rpc import OutgoingTlsPolicy, RpcError, RpcPool, RpcRefusedError
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.net.tls.client_ca import generate_key
@@ -118,3 +119,36 @@ def test_issued_certificates_grant_only_client_access(server: Svcmesh, tmp_path:
         call(
             tmp_path, ClaimNodeId.METHOD, [], pem=(leaf["CertPEM"] + leaf["PrivateKeyPEM"]).encode()
         )
+
+
+def test_restarted_server_without_a_leader_accepts_issued_certificates(tmp_path: Path) -> None:
+    run_tls(SVCMESH, tmp_path, "ca", "create")
+    run_tls(SVCMESH, tmp_path, "cert", "create", "-server")
+    settings = (
+        CERTIFICATES.format(folder=tmp_path, kind="server")
+        + "verify_incoming = true verify_outgoing = true auto_encrypt { allow_tls = true }"
+    )
+    flags = ("-server", "-bootstrap-expect=2", "-retry-join", SERVER, "-hcl", settings)
+    first = Svcmesh("first", SERVER, tmp_path, *flags)
+    second = Svcmesh("second", CLIENT, tmp_path, *flags)
+    with killed_on_exit(first, second):
+        first.wait_until_up()
+        wait_until(lambda: can_write(first), what=first.output)
+        wait_until(lambda: len(first.http("/v1/status/peers")) == 2, what=first.output)
+        key, public_key = generate_key()
+        pem = call(tmp_path, Enroll.METHOD, ["client", public_key, b""])[0] + key
+        wait_until((tmp_path / "first" / "client-ca.pem").exists, what="the saved CA")
+        first.kill()
+        second.kill()
+        first.begin()
+        first.wait_until_up()
+
+        def is_accepted() -> bool:
+            try:
+                call(tmp_path, "no.such-method", [], pem=pem)
+            except SvcmeshError as error:
+                return isinstance(error, RpcError)
+            return False
+
+        wait_until(is_accepted, what=first.output)
+        assert first.http("/v1/status/leader") == ""

@@ -161,10 +161,48 @@ def test_each_new_reason_for_a_failure_is_logged_once(
 
 async def test_request_without_the_gossip_key_is_refused() -> None:
     rpc: Any = SimpleNamespace(enrollment_proofs=lambda _: [b"valid"])
-    issuer = CertificateIssuer(rpc, rpc, rpc, datacenter="dc1", requires_gossip_key=True)
+    issuer = CertificateIssuer(rpc, rpc, rpc, rpc, datacenter="dc1", requires_gossip_key=True)
     sign = handler_of(issuer.methods, auto_encrypt.Enroll.METHOD)
     with pytest.raises(RpcError, match="gossip key"):
         await sign(["web", generate_key()[1], b"wrong"], 1.0)
+
+
+@pytest.mark.parametrize("current_key", ["rotated", ""])
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_saved_client_ca_is_trusted_only_until_the_store_has_caught_up(
+    monkeypatch: pytest.MonkeyPatch, current_key: str, is_damaged: bool
+) -> None:
+    async def nothing(*_: object) -> None:
+        pass
+
+    monkeypatch.setattr(auto_encrypt, "import_in_thread", nothing)
+    saved = b"damaged" if is_damaged else ClientCa("key").pem
+    files: dict[str, bytes | None] = {auto_encrypt.CA_FILE: saved}
+    trusted: list[bytes] = []
+    store: Any = SimpleNamespace(
+        is_catching_up=True, table=SimpleNamespace(authority=None), watch=lambda _: lambda: None
+    )
+    rpc: Any = SimpleNamespace(trust_client_ca=trusted.append)
+    disk: Any = SimpleNamespace(
+        data_dir=SimpleNamespace(load=lambda name, parse: parse(files[name])), save=files.update
+    )
+
+    async def scenario() -> None:
+        issuer = CertificateIssuer(
+            rpc, store, rpc, disk, datacenter="dc1", requires_gossip_key=True
+        )
+        task = asyncio.create_task(issuer.run())
+        await asyncio.sleep(100)
+        assert trusted == [b"" if is_damaged else saved]
+        store.is_catching_up = False
+        store.table.authority = SimpleNamespace(key=current_key) if current_key else None
+        await asyncio.sleep(100)
+        task.cancel()
+
+    run(scenario())
+    assert trusted[-1] != saved
+    assert bool(trusted[-1]) == bool(current_key)
+    assert files[auto_encrypt.CA_FILE] == (trusted[-1] or None)
 
 
 def test_servers_with_the_same_mesh_key_have_the_same_client_ca() -> None:
