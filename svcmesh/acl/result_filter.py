@@ -56,7 +56,7 @@ class ResultFilter:
 
         Unnamed queries require `acl:write`, because their IDs are secrets.
         """
-        if self._authorizer.allows(Resource.ACL, AccessLevel.WRITE):
+        if strict(self._authorizer).allows(Resource.ACL, AccessLevel.WRITE):
             return None
         return lambda row: (
             row.name_key is not None and self.may_read(Resource.QUERY, row.record.name)

@@ -10,6 +10,7 @@ from uuid import uuid4
 from msgspec.structs import replace
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
+from svcmesh.acl.denials import strict
 from svcmesh.acl.records import ANONYMOUS, RESERVED, Policy, Role, Token
 from svcmesh.acl.resolver import NOT_FOUND
 from svcmesh.acl.templates import SERVICE_TEMPLATE
@@ -74,7 +75,7 @@ async def get_token(call: Call) -> Response:
     """Return a token by accessor ID. Its secret ID is hidden unless the caller has acl:write."""
     acls = await records.read(call)
     token = _get_unexpired(acls, records.id_in_path(call, "token"))
-    may_read_secret = authorizer_of(call).allows(Resource.ACL, AccessLevel.WRITE)
+    may_read_secret = strict(authorizer_of(call)).allows(Resource.ACL, AccessLevel.WRITE)
     secret = token.secret if may_read_secret else HIDDEN
     fields = _json(acls, token, secret=secret)
     if call.param("expanded") is not None:

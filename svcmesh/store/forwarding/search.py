@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, assert_never
 from msgspec import Struct
 
 from svcmesh.acl.authorizer import EVERYTHING, AccessLevel, Authorizer, Resource
+from svcmesh.acl.denials import strict
 from svcmesh.acl.records import AuthMethod, BindingRule, Policy, Role, Token, kind_of
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.acl.rpc_methods import Caller, SelfAuthorizingRpc
@@ -125,7 +126,7 @@ def search(
             best.add("session", rank, name, match)
         if count % ROWS_PER_STEP == 0:
             yield
-    if not authorizer.allows(Resource.ACL, AccessLevel.READ):
+    if not strict(authorizer).allows(Resource.ACL, AccessLevel.READ):
         return
     fields: tuple[str, ...]
     for count, record in enumerate(store.part(AclComponent).every()):
