@@ -209,3 +209,13 @@ def test_latest_retired_secrets_of_init_survive_a_snapshot(
     for malformed in (b"short", 16 * "x"):
         with pytest.raises(ValueError, match="retired-secrets"):
             AclComponent.check_untrusted({"retired-secrets": malformed})
+
+
+@pytest.mark.parametrize("resource", [Resource.MESH, Resource.PEERING])
+@pytest.mark.parametrize(("level", "may_write"), [("read", True), ("deny", False)])
+def test_only_a_deny_rule_restricts_the_mesh_or_peering_access_of_a_management_token(
+    world: World, resource: Resource, level: str, may_write: bool
+) -> None:
+    world.put(Policy("p1", "other", text=f'{resource.value} = "{level}"'))
+    world.put(Token("t1", "s1", policies=(GLOBAL_MANAGEMENT, "p1")))
+    assert world.may("s1", resource, AccessLevel.WRITE) is may_write
