@@ -109,6 +109,23 @@ def test_ca_and_key_flags_select_the_signing_ca(run: Run) -> None:
     load("dc1-client-consul-0.pem").verify_directly_issued_by(load("safe/foo-agent-ca.pem"))
 
 
+@pytest.mark.parametrize(
+    ("domain", "name", "status"),
+    [
+        ("bar.baz", "X.Bar.Baz", 0),
+        ("Bar.Baz", "bar.baz", 0),
+        (".bar.baz", "x.bar.baz", 0),
+        (".bar.baz", "bar.baz", 1),
+        ("bar.baz", "foobar.baz", 1),
+    ],
+)
+def test_name_constraints_ignore_case_and_a_leading_dot_permits_only_subdomains(
+    run: Run, domain: str, name: str, status: int
+) -> None:
+    run("tls", "ca", "create", "-name-constraint", "-additional-name-constraint", domain)
+    assert run("tls", "cert", "create", "-server", "-additional-dnsname", name).status == status
+
+
 def test_constrained_ca_signs_only_for_its_domains(run: Run) -> None:
     run("tls", "ca", "create", "-name-constraint", "-additional-name-constraint", "bar.baz")
     found = load("consul-agent-ca.pem").extensions.get_extension_for_class(x509.NameConstraints)

@@ -178,13 +178,15 @@ def _check_may_sign(
     except x509.ExtensionNotFound:
         return
     permitted = [
-        subtree.value
+        subtree.value.lower()
         for subtree in constraints.permitted_subtrees or ()
         if isinstance(subtree, x509.DNSName)
     ]
     for name in subject.all_names():
+        # A domain with a leading dot permits only its subdomains.
         if permitted and not any(
-            name == domain or name.endswith(f".{domain}") for domain in permitted
+            name.lower() == domain or name.lower().endswith("." + domain.removeprefix("."))
+            for domain in permitted
         ):
             raise CertificateError(
                 "x509: a root or intermediate certificate is not authorized to sign for this "
