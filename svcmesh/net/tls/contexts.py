@@ -370,7 +370,8 @@ class _Files:
             context.set_ciphers(":".join(tls.cipher_suites))
         if tls.cert_file and tls.key_file:
             try:
-                context.load_cert_chain(tls.cert_file, tls.key_file)
+                # Without a password, OpenSSL would prompt for one if the key is encrypted.
+                context.load_cert_chain(tls.cert_file, tls.key_file, password=_refuse_password)
             except OSError as error:
                 # OpenSSL's message for a non-PEM file is not helpful on its own.
                 raise ConfigError(
@@ -386,6 +387,10 @@ class _Files:
                     f"{self._ca_source}: no PEM certificates found: {_error_text(error)}"
                 ) from error
         return context
+
+
+def _refuse_password() -> str:
+    raise OSError("the key is encrypted, which is not supported")
 
 
 def _authorities(tls: TlsProfile) -> list[bytes]:

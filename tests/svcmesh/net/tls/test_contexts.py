@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 from cryptography import x509
+from cryptography.hazmat.primitives import serialization
 
 from svcmesh.config import AgentConfig, load_config
 from svcmesh.config.net_settings import tls_settings
@@ -470,3 +471,14 @@ def test_listener_trusts_a_certificate_in_ca_file_that_is_not_self_signed(
     )
     assert handshake(listener, trusted) is not None
     assert handshake(listener, sibling) is None
+
+
+def test_encrypted_key_is_rejected_without_a_password_prompt(folder: Path) -> None:
+    file = folder / "server.key"
+    key = serialization.load_pem_private_key(file.read_bytes(), None)
+    encryption = serialization.BestAvailableEncryption(b"password")
+    file.write_bytes(
+        key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, encryption)
+    )
+    with pytest.raises(ConfigError, match="the key is encrypted"):
+        material(folder, "server")
