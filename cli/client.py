@@ -410,7 +410,7 @@ def _index(response: Response) -> int:
         return 0
 
 
-def client_from_flags(flags: Mapping[str, object]) -> Client:
+def client_from_flags(flags: Mapping[str, object], *, sends_token: bool = True) -> Client:
     """Create a client from the values of `HTTP_FLAGS` or `READ_FLAGS`.
 
     Raises:
@@ -421,7 +421,7 @@ def client_from_flags(flags: Mapping[str, object]) -> Client:
     if flags.get("stale"):
         query.append(("stale", ""))
     namespace = "" if flags.get("namespace") else PrefixedEnvironment(os.environ).text("NAMESPACE")
-    return Client(access_from_flags(flags), query, namespace=namespace)
+    return Client(access_from_flags(flags, sends_token=sends_token), query, namespace=namespace)
 
 
 def get_agent_self(client: Client) -> Json:
@@ -445,7 +445,7 @@ def require_local_datacenter(client: Client) -> None:
         raise CommandError(f"-datacenter={wanted}: use -http-addr with an agent in that datacenter")
 
 
-def access_from_flags(flags: Mapping[str, object]) -> ApiConnection:
+def access_from_flags(flags: Mapping[str, object], *, sends_token: bool = True) -> ApiConnection:
     """Return the agent's address, token and TLS files from `HTTP_FLAGS` and the environment.
 
     Raises:
@@ -465,9 +465,13 @@ def access_from_flags(flags: Mapping[str, object]) -> ApiConnection:
         client_key=text("client_key"),
         server_name=text("tls_server_name"),
     )
+    token, token_file, environ = text("token"), text("token_file"), dict(os.environ)
+    if not sends_token:
+        token = token_file = ""
+        environ = {name: value for name, value in environ.items() if "_HTTP_TOKEN" not in name}
     try:
         access = resolve_api_connection(
-            text("http_addr"), token=text("token"), token_file=text("token_file"), tls=tls
+            text("http_addr"), token=token, token_file=token_file, tls=tls, environ=environ
         )
     except AccessError as error:
         raise CommandError(f"Error connecting to Consul agent: {error}") from None

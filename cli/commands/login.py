@@ -1,16 +1,17 @@
 """`svcmesh login` and `svcmesh logout`: exchange a JWT for an ACL token, and destroy it."""
 
+from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from svcmesh.lib.disk.durable import publish_file
 from svcmesh.lib.files import CREDENTIAL_FILE
 from svcmesh.lib.golang.formats import os_reason
 from svcmesh.lib.text_decoding import decode_text
 
-from ..client import READER, Client, failing
+from ..client import READ_FLAGS, READER, Client, client_from_flags, failing
 from ..errors import CommandError
-from ..flags import command, flag, key_value_pairs
+from ..flags import FlagGroup, command, flag, key_value_pairs
 from ..inputs import read_file
 
 AWS_FLAGS: Final = (
@@ -20,11 +21,12 @@ AWS_FLAGS: Final = (
 UNSUPPORTED_FLAGS: Final = dict.fromkeys(
     AWS_FLAGS, "svcmesh has no aws-iam auth method; use a jwt method with -bearer-token-file"
 )
+WITHOUT_TOKEN: Final[Any] = FlagGroup(READ_FLAGS, partial(client_from_flags, sends_token=False))
 
 
 @command(unsupported=UNSUPPORTED_FLAGS)
 def login(
-    client: Client = READER,
+    client: Client = WITHOUT_TOKEN,
     bearer_token_file: str = flag("File that contains the JWT.", "path", required=True),
     meta: tuple[str, ...] = flag(
         "Metadata for the token's description. Can be repeated.", "key=value"
@@ -35,7 +37,8 @@ def login(
 ) -> None:
     """Exchange a JWT for an ACL token, and write its secret ID to a file.
 
-    A new file is readable only by its owner.
+    A new file is readable only by its owner, and its directory is created if necessary. No ACL
+    token is read or sent, so CONSUL_HTTP_TOKEN_FILE can already name that file.
     """
     if type and type != "jwt":
         raise CommandError(f"-type={type} is not supported: only jwt is")
@@ -52,6 +55,7 @@ def login(
     with failing("Error logging in"):
         token = client.send("POST", "/v1/acl/login", body=body)
     try:
+        Path(token_sink_file).parent.mkdir(0o755, parents=True, exist_ok=True)
         publish_file(Path(token_sink_file), token["SecretID"].encode(), new_mode=0o600)
     except OSError as error:
         raise CommandError(f"Error writing token to file sink: {os_reason(error)}") from None

@@ -1,5 +1,6 @@
 """Tests for `svcmesh acl`, `login` and `logout`."""
 
+import io
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -121,6 +122,7 @@ Service Identities:
         (("token", "create", "-templated-policy=a", "-templated-policy-file=b"), "Cannot combine"),
         (("templated-policy", "preview"), "Specify either -name"),
         (("token", "create", "-node-identity=n1"), "expected NODE:DATACENTER"),
+        (("token", "create", "-service-identity=web:"), "expected SERVICE or SERVICE:DATACENTER"),
         (("set-agent-token", "cheese", "x"), "Unknown token type"),
         (("set-agent-token", "default"), "Error! Missing TOKEN argument"),
     ],
@@ -261,3 +263,60 @@ def test_bootstrap_sends_the_secret_in_a_file(run: Run, api: StubApi, tmp_path: 
 def test_auth_method_name_is_escaped(run: Run, api: StubApi) -> None:
     run("acl", "auth-method", "delete", "-name=jwt?old")
     assert api.paths() == ["/v1/acl/auth-method/jwt%3Fold"]
+
+
+def test_binding_rule_update_without_merging_defaults_to_a_service(run: Run, api: StubApi) -> None:
+    rule = {"ID": POLICY_ID, "AuthMethod": "people", "Description": "", "BindType": "role",
+            "BindName": "ops", "Selector": "", "CreateIndex": 1, "ModifyIndex": 2}  # fmt: skip
+    api.answer(f"/v1/acl/binding-rule/{POLICY_ID}", rule)
+    run("acl", "binding-rule", "update", f"-id={POLICY_ID}", "-no-merge", "-bind-name=db")
+    assert api.requests[-1].body == {
+        "AuthMethod": "people", "BindType": "service", "BindName": "db",
+    }  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("argument", "content", "sent"),
+    [
+        ("@token", b"secret\r\n", ["secret"]),
+        ("-", b"secret\n", ["secret"]),
+        ("secret", b"other", ["secret"]),
+        ("", b"other", [""]),
+        ("@token", b"\n", []),
+        ("-", b"", []),
+        ("@missing", b"other", []),
+    ],
+)
+def test_agent_token_comes_from_its_source_and_only_an_empty_argument_clears_it(
+    run: Run,
+    api: StubApi,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    argument: str,
+    content: bytes,
+    sent: list[str],
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("token").write_bytes(content)
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(content)))
+    api.answer("/v1/agent/token/agent", "")
+    assert run("acl", "set-agent-token", "agent", argument).status == (0 if sent else 1)
+    assert [request.body for request in api.requests] == [{"Token": token} for token in sent]
+
+
+@pytest.mark.parametrize("source", ["CONSUL_HTTP_TOKEN_FILE", "SVCMESH_HTTP_TOKEN_FILE", "flag"])
+def test_first_login_creates_the_configured_token_file_and_its_directory(
+    run: Run, api: StubApi, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, source: str
+) -> None:
+    api.answer("/v1/acl/login", TOKEN)
+    jwt, sink = tmp_path / "jwt", tmp_path / "run/app/token"
+    jwt.write_text("a.b.c")
+    flags = [f"-bearer-token-file={jwt}", f"-token-sink-file={sink}"]
+    monkeypatch.setenv("CONSUL_HTTP_TOKEN", "expired")
+    if source == "flag":
+        flags.append(f"-token-file={sink}")
+    else:
+        monkeypatch.setenv(source, str(sink))
+    assert run("login", "-method=people", *flags).status == 0
+    assert sink.read_text() == TOKEN["SecretID"]
+    assert "X-Consul-Token" not in api.requests[0].headers

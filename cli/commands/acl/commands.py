@@ -57,8 +57,7 @@ def create_command(kind: RecordKind) -> click.Command:
                 f"Cannot create a {kind.name} without specifying -policy-name, -policy-id, {roles}"
                 "-service-identity, -node-identity, or -templated-policy at least once"
             )
-        defaults = {"BindType": "service"} if kind is RULE else {}
-        body = defaults | grants | {name: value for name, value in given.items() if value != ""}
+        body = kind.defaults | grants | {key: value for key, value in given.items() if value != ""}
         with failing(f"Failed to create new {kind.name}"):
             created = records.send("PUT", kind.path, body)
         _show_changed(records, kind, created)
@@ -112,7 +111,7 @@ def update_command(kind: RecordKind) -> click.Command:
             # The variables belong to the previous template.
             before.pop("BindVars", None)
         with failing(f'Error updating {kind.name} "{id_}"'):
-            changed = records.send("PUT", f"{kind.path}/{id_}", before | given)
+            changed = records.send("PUT", f"{kind.path}/{id_}", kind.defaults | before | given)
         _show_changed(records, kind, changed)
 
     return _command(kind, "update", kind.update, run)

@@ -123,8 +123,9 @@ def _texts(flags: Mapping[str, object], name: str) -> tuple[str, ...]:
 
 
 def _service(text: str) -> Json:
-    name, _, datacenters = text.partition(":")
-    if ":" in datacenters:
+    name, colon, datacenters = text.partition(":")
+    # An unset shell variable must not widen the identity to all datacenters.
+    if ":" in datacenters or (colon and not datacenters):
         expected = "expected SERVICE or SERVICE:DATACENTER,DATACENTER"
         raise FlagError(f'invalid value "{text}" for flag -service-identity: {expected}')
     identity: dict[str, object] = {"ServiceName": name}

@@ -48,6 +48,8 @@ class RecordKind:
     """The field that identifies a record in API paths."""
     retained_fields: tuple[str, ...] = ("ID", "Name")
     """Fields that an update keeps even with `-no-merge`."""
+    defaults: dict[str, str] = field(default_factory=dict)
+    """Values of required fields, used if no flag sets them and an update does not keep them."""
     selectors: Flags
     """Flags that select a record for `read` and `delete`."""
     create: Flags
@@ -329,6 +331,7 @@ RULE: Final = RecordKind(
     lines=_rule_lines,
     title="ID",
     retained_fields=("AuthMethod",),
+    defaults={"BindType": "service"},
 )
 METHOD_FLAGS: Final = _text_flags(
     ("config", "json", "JWT validation settings: JSON, `@FILE`, or `-` for standard input."),
