@@ -1,6 +1,7 @@
 """Tests for `svcmesh catalog`. Expected output was recorded from Consul 1.8.7."""
 
 import json
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -213,3 +214,10 @@ def test_import_uploads_the_journal_and_prints_the_counts(run, api, tmp_path):
 def test_import_names_a_file_that_it_cannot_read(run, tmp_path, name, reason):
     result = run("catalog", "import", str(tmp_path / name))
     assert (result.status, reason in result.err, str(tmp_path) in result.err) == (1, True, True)
+
+
+def test_node_filter_is_read_from_a_file(run: Run, api: StubApi, tmp_path: Path) -> None:
+    (tmp_path / "filter").write_text("Node==n1")
+    api.answer("/v1/catalog/nodes", [])
+    assert run("catalog", "nodes", f"-filter=@{tmp_path}/filter").status == 0
+    assert api.paths() == ["/v1/catalog/nodes?filter=Node%3D%3Dn1"]
