@@ -9,6 +9,7 @@ The layout matches that of `consul debug`, so that existing tools can read it:
 import json
 import os
 import shutil
+import signal
 import tarfile
 import threading
 import time
@@ -79,6 +80,7 @@ def debug(
     recording = Capture(client, directory, targets)
     recording.write_static(agent_self, interval_s=interval, duration_s=duration)
     try:
+        signal.signal(signal.SIGTERM, signal.default_int_handler)
         recording.run(duration_s=duration, interval_s=interval)
     except KeyboardInterrupt:
         echo("==> Interrupted: keeping what was captured")
@@ -114,7 +116,7 @@ def _targets(given: Sequence[str], duration_s: float, interval_s: float) -> tupl
 
 
 def _make_directory(directory: Path, *, wants_archive: bool) -> None:
-    archive = directory.with_name(f"{directory.name}.tar.gz")
+    archive = Path(f"{directory}.tar.gz")
     if wants_archive and archive.exists():
         raise _validation_error(f"output archive already exists: {archive}")
     try:

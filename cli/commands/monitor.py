@@ -1,5 +1,6 @@
 """`svcmesh monitor`."""
 
+import signal
 import sys
 from typing import Final
 
@@ -28,6 +29,7 @@ def monitor(
         query.append(("logjson", "true"))
     has_started = False
     try:
+        signal.signal(signal.SIGTERM, signal.default_int_handler)
         with client.stream("/v1/agent/monitor", query, timeout_s=SILENCE_S_MAX) as stream:
             has_started = True
             try:

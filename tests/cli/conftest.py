@@ -2,6 +2,7 @@
 
 import json
 import os
+import signal
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -125,7 +126,7 @@ def utc(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 @pytest.fixture
 def run(
     capsysbinary: pytest.CaptureFixture[bytes], monkeypatch: pytest.MonkeyPatch, api: StubApi
-) -> Run:
+) -> Iterator[Run]:
     for name in [name for name in os.environ if name.startswith(("SVCMESH_", "CONSUL_"))]:
         monkeypatch.delenv(name)
     monkeypatch.setenv("CONSUL_HTTP_ADDR", api.address)
@@ -135,4 +136,7 @@ def run(
         printed = capsysbinary.readouterr()
         return Result(status, *(text.decode(errors="surrogateescape") for text in printed))
 
-    return run_command
+    # Commands such as `monitor` install a handler, which must not outlive the test.
+    set_handler, handler = signal.signal, signal.getsignal(signal.SIGTERM)
+    yield run_command
+    set_handler(signal.SIGTERM, handler)

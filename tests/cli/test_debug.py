@@ -157,3 +157,9 @@ def test_members_is_accepted_as_a_target(
     api.answer("/v1/agent/members", members := [{"Name": "n1", "Status": 1}])
     run("debug", "-capture=members", "-archive=false", f"-output={tmp_path}/out")
     assert json.loads((tmp_path / "out/members.json").read_text()) == members
+
+
+def test_current_directory_is_rejected_as_the_output(run: Run, api: StubApi) -> None:
+    api.answer("/v1/agent/self", {"Config": {"Version": "1.17.0"}})
+    result = run("debug", "-output=.")
+    assert (result.status, "output directory already exists: ." in result.err) == (1, True)
