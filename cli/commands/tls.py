@@ -81,7 +81,11 @@ def create_authority(
     for path in (certificate, key):
         if os.path.exists(path):
             raise CommandError(f"{path} already exists.")
-    permitted = (*additional_name_constraint, domain, LOCALHOST) if name_constraint else ()
+    # An empty constraint would permit every name.
+    additional = _nonempty(additional_name_constraint)
+    if additional and not name_constraint:
+        echo("Warning: without -name-constraint, the CA can sign for any name", err=True)
+    permitted = (*additional, domain, LOCALHOST) if name_constraint else ()
     try:
         pair = create_ca(days=days, permitted=permitted, name=common_name or "")
     except ValueError as error:

@@ -233,3 +233,15 @@ def test_ca_with_an_rsa_key_signs_a_certificate(run: Run) -> None:
     Path("key").write_bytes(key_pem(key))
     assert run("tls", "cert", "create", "-client", "-ca=ca", "-key=key").status == 0
     load("dc1-client-consul-0.pem").verify_directly_issued_by(ca)
+
+
+def test_empty_additional_constraint_does_not_permit_every_name(run: Run) -> None:
+    assert run("tls", "ca", "create", "-name-constraint", "-additional-name-constraint=").err == ""
+    extensions = load("consul-agent-ca.pem").extensions
+    permitted = extensions.get_extension_for_class(x509.NameConstraints).value.permitted_subtrees
+    assert permitted == [x509.DNSName("consul"), x509.DNSName("localhost")]
+
+
+def test_additional_constraint_without_name_constraint_gets_a_warning(run: Run) -> None:
+    result = run("tls", "ca", "create", "-additional-name-constraint=example.com")
+    assert (result.status, "can sign for any name" in result.err) == (0, True)
