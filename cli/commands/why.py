@@ -10,7 +10,7 @@ from svcmesh.lib.phrases import join_truncated
 
 from ..client import CLIENT, Client, ForbiddenError, Json, NotFoundError, failing
 from ..errors import CommandError
-from ..flags import command, flag
+from ..flags import command, flag, reject_empty
 from ..output import echo_lines
 from ..tables import FORMAT, print_json, show
 from ..terminal import Line, print_lines
@@ -51,6 +51,7 @@ def why(
     """
     if len(args) != 1:
         raise CommandError("Expected one argument: the name of a node, or of a service")
+    reject_empty(**{"from": from_})  # Otherwise the exit code 0 would read as "allowed".
     if node and service:
         raise CommandError("Only one of -node or -service may be provided")
     if from_ and node:

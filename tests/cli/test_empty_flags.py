@@ -15,6 +15,7 @@ from tests.cli.conftest import Run, StubApi
         "event -name=deploy -node=",
         "event -name=deploy -service=",
         "event -name=deploy -service=web -tag=",
+        "why db -from=",
     ],
 )
 def test_empty_flag_is_rejected_before_any_request(run: Run, api: StubApi, command: str) -> None:

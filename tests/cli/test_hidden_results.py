@@ -13,7 +13,7 @@ DENIED = "Permission denied: anonymous token lacks permission 'key:read'"
     "line",
     [
         "members", "session list", "session info 1", "maint -node=n1", "intention list",
-        "config list -kind=service-defaults", "watch -type=nodes", "rtt n1 n2",
+        "config list -kind=service-defaults", "watch -type=nodes", "rtt n1 n2", "routing list",
     ],
 )  # fmt: skip
 @pytest.mark.parametrize("policy", ["allow", "deny"])
