@@ -71,9 +71,6 @@ from svcmesh.raft.types import (
 class NotLeader(Struct, frozen=True):
     """Result of a leader-only operation on a server that is not the leader."""
 
-    leader: ServerId | None
-    """The last known leader, or None if unknown."""
-
 
 class Busy(Struct, frozen=True):
     """Result of an operation that the leader cannot perform now, with the reason."""
@@ -339,7 +336,7 @@ class Raft:
             self._pending_reads.add(request, now=now)
             self._send(self.leader, request)
         else:
-            return NotLeader(None), []
+            return NotLeader(), []
         return self._read_id, self._drain_effects()
 
     def transfer(self, to: ServerId, *, now: float) -> tuple[bool | NotLeader, list[Effect]]:
@@ -349,7 +346,7 @@ class Raft:
         `NotLeader` if this server is not the leader.
         """
         if self._leader_state is None:
-            return NotLeader(self.leader), []
+            return NotLeader(), []
         return self._leader_state.transfer(to, now=now), self._drain_effects()
 
     def handle_snapshot_sent(
@@ -691,7 +688,7 @@ class Raft:
 
     def _check_can_propose(self) -> NotLeader | Busy | None:
         if self._leader_state is None:
-            return NotLeader(self.leader)
+            return NotLeader()
         if self._leader_state.transferring_to is not None:
             return Busy("a leadership transfer is in progress")
         return None

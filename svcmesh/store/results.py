@@ -8,7 +8,6 @@ from msgspec import Struct
 
 from svcmesh.acl.resolver import DENIAL_PREFIXES
 from svcmesh.errors import SvcmeshError
-from svcmesh.raft.types import ServerId
 from svcmesh.store.state import CommandAnswer
 from svcmesh.store.state.commands import Command
 from svcmesh.store.state.request import Result
@@ -24,7 +23,7 @@ class NoLeaderError(SvcmeshError):
 
     http_status = 500
 
-    def __init__(self, leader: ServerId | None = None, *, cause: str = "") -> None:
+    def __init__(self, *, cause: str = "") -> None:
         """Create the error, with Consul's "No cluster leader" text.
 
         Pass `cause` if this agent cannot reach the servers, to say why. The servers may then have a
@@ -32,8 +31,6 @@ class NoLeaderError(SvcmeshError):
         """
         super().__init__(f"{NO_LEADER} can be reached: {cause}" if cause else NO_LEADER)
         self.cause = cause
-        self.leader = leader
-        """The probable leader, or None if unknown."""
 
     @classmethod
     def from_message(cls, text: str) -> "NoLeaderError":

@@ -5,14 +5,13 @@ applied, provided that another leader has not replaced the entry.
 """
 
 import asyncio
-from collections.abc import Callable
 from typing import Final
 
 from msgspec import Struct
 
 from svcmesh.lib.loop.callbacks import Done, invoke_callback
 from svcmesh.net.rpc import OutcomeUnknownError
-from svcmesh.raft.types import LogEntry, LogIndex, ServerId, Term
+from svcmesh.raft.types import LogEntry, LogIndex, Term
 from svcmesh.store.results import MAY_HAPPEN, NoLeaderError
 from svcmesh.store.server.metrics import Sample
 
@@ -37,9 +36,8 @@ class Proposal(Struct):
 class Proposals:
     """Tracks pending proposals and calls each one's callback once with a result or error."""
 
-    def __init__(self, leader: Callable[[], ServerId | None], sample: Sample) -> None:
-        """Create the tracker. `leader` supplies the leader hint for `NoLeaderError`."""
-        self._leader, self._sample = leader, sample
+    def __init__(self, sample: Sample) -> None:
+        self._sample = sample
         self._loop = asyncio.get_running_loop()
         self._new: list[Proposal] = []
         self._logged: dict[LogIndex, Proposal] = {}
@@ -59,7 +57,7 @@ class Proposals:
     def reject(self, proposed: list[Proposal]) -> None:
         """Fail proposals that were never appended to the log with `NoLeaderError`."""
         for proposal in proposed:
-            invoke_callback(proposal.done, NoLeaderError(self._leader()))
+            invoke_callback(proposal.done, NoLeaderError())
 
     def record_appended(self, proposed: list[Proposal], *, first: LogIndex, term: Term) -> None:
         """Record that `proposed` were appended to the log, starting at index `first`."""
@@ -77,7 +75,7 @@ class Proposals:
         if proposal.metric:
             self._sample(proposal.metric, (self._loop.time() - proposal.began_at) * 1000)
         is_same_entry = proposal.term == entry.term
-        invoke_callback(proposal.done, result if is_same_entry else NoLeaderError(self._leader()))
+        invoke_callback(proposal.done, result if is_same_entry else NoLeaderError())
 
     def fail_logged(self, reason: str, *, after: LogIndex = NO_INDEX) -> None:
         """Fail the proposals at indexes greater than `after` with `OutcomeUnknownError`."""

@@ -7,21 +7,18 @@ from typing import Any
 import pytest
 
 from svcmesh.net.rpc import OutcomeUnknownError
-from svcmesh.raft.types import EntryKind, LogEntry, LogIndex, ServerId, Term
+from svcmesh.raft.types import EntryKind, LogEntry, LogIndex, Term
 from svcmesh.store.results import NoLeaderError
 from svcmesh.store.server import proposals as module
 from svcmesh.store.server.proposals import Proposals
 from tests.patience import until
-
-LEADER = ServerId("leader")
-
 
 samples: list[tuple[str, float]] = []
 
 
 def run(scenario: Callable[[Proposals], Coroutine[Any, Any, None]]) -> None:
     async def main() -> None:
-        proposals = Proposals(lambda: LEADER, lambda name, ms: samples.append((name, ms)))
+        proposals = Proposals(lambda name, ms: samples.append((name, ms)))
         await scenario(proposals)
         proposals.close("the test is over")
 
