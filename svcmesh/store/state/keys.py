@@ -107,11 +107,6 @@ class KeySpace:
         row = self._entries.get(key)
         return None if row is None else KvEntry._make(row)
 
-    def below(self, prefix: str) -> Iterator[KvEntry]:
-        """Yield the entries whose keys start with `prefix`, in key order."""
-        for key in self._keys_below(prefix):
-            yield KvEntry._make(self._entries[key])
-
     def find_keys(self, prefix: str, separator: str = "") -> Steps[list[str]]:
         """List the keys under `prefix` in order, as `GET /v1/kv/PREFIX?keys` does.
 

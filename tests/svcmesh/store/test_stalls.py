@@ -39,6 +39,7 @@ from svcmesh.store.state.operations import KvOperation
 from svcmesh.store.state.reads import AnyQuery, KvGet, KvKeys, KvList, ReadTransaction
 from tests.builders import new_consensus
 from tests.stalls import max_lines_per_iteration
+from tests.svcmesh.store.server.test_consensus import propose
 
 KEYS = 30_000
 
@@ -76,7 +77,7 @@ class Server:
         return await self.reads.answer(query, mode=ConsistencyMode.STALE, index=index, wait_s=60.0)
 
     async def do(self, command: AnyCommand) -> Any:
-        return await self.consensus.propose(encode_command(command, wall_ms=1))
+        return await propose(self.consensus, encode_command(command, wall_ms=1))
 
 
 @asynccontextmanager

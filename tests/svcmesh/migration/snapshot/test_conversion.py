@@ -32,6 +32,7 @@ from svcmesh.store.state.cluster_version import RAW_NAMES
 from svcmesh.store.state.commands import RestorePart
 from svcmesh.store.state.machine import StoreState
 from svcmesh.store.state.mesh_component import MeshComponent
+from tests.svcmesh.store.state.listing import all_entries
 
 SAMPLES = Path(__file__).parent / "samples"
 KEY = {"Key": "k", "Value": b"v", "Flags": 0, "LockIndex": 0, "Session": ""}
@@ -207,7 +208,7 @@ def test_unsupported_record_is_reported_or_skipped(
     with pytest.raises(ArchiveError, match=rf"{named}.*-skip={skipped}\)"):
         restored(build_snapshot(kept, (kind, value)))
     store = restored(build_snapshot(kept, (kind, value)), [skipped])
-    assert [entry.key for entry in store.keys.below("")] == ["kept"]
+    assert [entry.key for entry in all_entries(store.keys)] == ["kept"]
     assert not store.part(MeshComponent).table.intentions()
 
 

@@ -4,6 +4,7 @@ import asyncio
 import threading
 from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
 
@@ -11,6 +12,7 @@ import msgpack
 import pytest
 
 from svcmesh.errors import DecodeError, StorageError
+from svcmesh.lib.loop.callbacks import callback_to_future
 from svcmesh.net.rpc import OutcomeUnknownError
 from svcmesh.raft.cluster_meta import ClusterHeader, ClusterId
 from svcmesh.raft.codec import pack_message, unpack_message_untrusted
@@ -38,6 +40,10 @@ STEADY = RaftConfig(election_timeout_s=10.0, heartbeat_s=0.03, lease_s=7.0)
 """For tests without elections. The timeout outlasts any pause on a busy machine."""
 QUICK = RaftConfig(election_timeout_s=1.0, heartbeat_s=0.05, lease_s=0.6)
 """For tests that need an election."""
+
+
+async def propose(consensus: Consensus, command: bytes) -> object:
+    return await callback_to_future(partial(consensus.begin, command))
 
 
 class Register:
@@ -175,7 +181,7 @@ def test_all_servers_apply_the_same_commands(tmp_path: Path) -> None:
     async def main() -> None:
         async with group(tmp_path) as servers:
             first = await servers.grow()
-            results = await asyncio.gather(*(first.propose(put("k", n)) for n in range(100)))
+            results = await asyncio.gather(*(propose(first, put("k", n)) for n in range(100)))
             assert results == [None, *range(99)]
             await until(lambda: all(m.values == {"k": 99} for m in servers.machines.values()))
 
@@ -186,7 +192,7 @@ def test_state_survives_restart_of_all_servers(tmp_path: Path) -> None:
     async def main() -> None:
         async with group(tmp_path, QUICK) as servers:
             first = await servers.grow()
-            await first.propose(put("k", 1))
+            await propose(first, put("k", 1))
             for server in IDS:
                 await servers.stop(server)
             for server in IDS:
@@ -201,7 +207,7 @@ def test_state_survives_restart_of_all_servers(tmp_path: Path) -> None:
 def test_restarted_server_catches_up_only_with_a_leader_and_stays_so(tmp_path: Path) -> None:
     async def main() -> None:
         async with group(tmp_path, QUICK) as servers:
-            await (await servers.grow()).propose(put("k", 1))
+            await propose(await servers.grow(), put("k", 1))
             for server in IDS:
                 await servers.stop(server)
             restarted = servers.start(IDS[0])
@@ -221,15 +227,15 @@ def test_recovered_single_server_cluster_survives_restart(tmp_path: Path) -> Non
     async def main() -> None:
         async with group(tmp_path, QUICK) as servers:
             first = await servers.grow()
-            await first.propose(put("k", 1))
+            await propose(first, put("k", 1))
             for server in IDS[1:]:
                 await servers.stop(server)
             await until(lambda: not first.is_leader)
             await first.recover(ClusterId("heir"))
-            assert await (await servers.leader()).propose(put("k", 2)) == 1
+            assert await propose(await servers.leader(), put("k", 2)) == 1
             await servers.stop(first.id)
             again = servers.start(first.id)
-            assert await (await servers.leader()).propose(put("k", 3)) == 2
+            assert await propose(await servers.leader(), put("k", 3)) == 2
             assert again.raft.cluster_meta.cluster_id == "heir"
             assert again.raft.members == Membership((first.id,))
 
@@ -240,7 +246,7 @@ def test_start_over_clears_state_and_keeps_old_log(tmp_path: Path) -> None:
     async def main() -> None:
         async with group(tmp_path, QUICK) as servers:
             first = await servers.grow()
-            await first.propose(put("k", 1))
+            await propose(first, put("k", 1))
             other = servers.network.servers[IDS[1]]
             await until(lambda: servers.machines[other.id].values == {"k": 1})
             for server in (IDS[0], IDS[2]):
@@ -267,13 +273,13 @@ def test_files_deleted_at_runtime_are_rewritten(
         async with group(tmp_path, QUICK) as servers:
             first = servers.start(IDS[0])
             await first.bootstrap()
-            await (await servers.leader()).propose(put("before", 1))
+            await propose(await servers.leader(), put("before", 1))
             directory = tmp_path / first.id
             for file in directory.glob(deleted):
                 file.unlink()
             if deleted == "*":
                 directory.rmdir()
-            await first.propose(put("after", 2))
+            await propose(first, put("after", 2))
             await until(lambda: first.raft.log.snapshot.index == first.applied)
             await until((directory / "log").exists)
             await servers.stop(first.id)
@@ -288,10 +294,10 @@ def test_new_leader_is_elected_after_leader_stops(tmp_path: Path) -> None:
     async def main() -> None:
         async with group(tmp_path, QUICK) as servers:
             first = await servers.grow()
-            await first.propose(put("k", 1))
+            await propose(first, put("k", 1))
             await servers.stop(first.id)
             leader = await servers.leader()
-            assert await leader.propose(put("k", 2)) == 1
+            assert await propose(leader, put("k", 2)) == 1
 
     asyncio.run(main())
 
@@ -301,14 +307,14 @@ def test_partitioned_leader_fails_writes_and_reads(tmp_path: Path) -> None:
         async with group(tmp_path, QUICK) as servers:
             first = await servers.grow()
             servers.network.cut = {first.id}
-            waiting = asyncio.create_task(first.propose(put("k", 1)))
+            waiting = asyncio.create_task(propose(first, put("k", 1)))
             reading = asyncio.create_task(first.barrier())
             with pytest.raises(OutcomeUnknownError):
                 await waiting
             with pytest.raises(NoLeaderError):
                 await reading
             with pytest.raises(NoLeaderError):
-                await first.propose(put("k", 1))
+                await propose(first, put("k", 1))
             # Last contact counts from when it stepped down, not from when it last had a leader.
             followed_s = asyncio.get_running_loop().time() - first.raft.leader_contact_at
             assert first.last_contact_ms < 1000 * followed_s
@@ -338,7 +344,7 @@ def test_follower_read_sees_acknowledged_writes(tmp_path: Path, by_lease: bool) 
             follower = servers.network.servers[IDS[1]]
             await until(lambda: follower.leader == first.id)
             for value in range(20):
-                await first.propose(put("k", value))
+                await propose(first, put("k", value))
                 await follower.barrier(by_lease=by_lease)
                 assert servers.machines[IDS[1]].values["k"] == value
 
@@ -355,7 +361,7 @@ def test_follower_read_waits_for_leader_readiness(tmp_path: Path) -> None:
             first.require(settling)
             reading = asyncio.create_task(follower.barrier(by_lease=True))
             await settling.asked.wait()
-            await first.propose(put("k", 1))
+            await propose(first, put("k", 1))
             assert not reading.done()
             settling.done.set()
             await reading
@@ -372,7 +378,7 @@ def test_proposal_times_out_without_quorum(tmp_path: Path, monkeypatch: pytest.M
             first = await servers.grow()
             servers.network.cut = set(IDS[1:])
             with pytest.raises(OutcomeUnknownError, match="waiting for a quorum"):
-                await first.propose(put("k", 1))
+                await propose(first, put("k", 1))
 
     asyncio.run(main())
 
@@ -390,7 +396,7 @@ def test_lagging_server_catches_up_from_snapshot(
             first = await servers.grow()
             await servers.stop(IDS[2])
             for n in range(200):
-                await first.propose(put(f"k{n}", n))
+                await propose(first, put(f"k{n}", n))
             await until(lambda: first.raft.log.first_index > 100)
             servers.start(IDS[2])
             await until(lambda: len(servers.machines[IDS[2]].values) == 200)
@@ -414,7 +420,7 @@ def test_compacted_log_is_loaded_after_restart(
             await first.bootstrap()
             await servers.leader()
             for n in range(200):
-                await first.propose(put("k", n))
+                await propose(first, put("k", n))
             await until(lambda: first.raft.log.snapshot.index > 100)
             await servers.stop(IDS[0])
             again = servers.start(IDS[0])
@@ -447,7 +453,7 @@ def test_entries_applied_during_snapshot_trigger_another_snapshot(
             await first.bootstrap()
             await servers.leader()
             for n in range(200):
-                await first.propose(put("k", n))
+                await propose(first, put("k", n))
             # A snapshot is in progress, and no more entries will be proposed.
             assert first.raft.log.snapshot.index <= 1
             may_write.set()
@@ -467,7 +473,7 @@ def test_lease_requires_applying_entries_of_earlier_terms(
             first = servers.start(IDS[0])
             await first.bootstrap()
             await servers.leader()
-            await asyncio.gather(*(first.propose(put(f"k{n}", n)) for n in range(100)))
+            await asyncio.gather(*(propose(first, put(f"k{n}", n)) for n in range(100)))
             await servers.stop(IDS[0])
             again = servers.start(IDS[0])
             async with asyncio.timeout(60):
@@ -489,7 +495,7 @@ def test_applier_yields_to_event_loop_between_slow_entries(
             await first.bootstrap()
             await servers.leader()
             seen = [first.applied]
-            writes = asyncio.gather(*(first.propose(put(f"k{n}", n)) for n in range(50)))
+            writes = asyncio.gather(*(propose(first, put(f"k{n}", n)) for n in range(50)))
             while not writes.done():
                 seen.append(first.applied)
                 await asyncio.sleep(0)
@@ -509,7 +515,7 @@ def test_reader_waits_for_or_finishes_partially_applied_entry(
             first = servers.start(IDS[0])
             await first.bootstrap()
             await servers.leader()
-            writes = asyncio.gather(*(first.propose(put("k", n)) for n in range(20)))
+            writes = asyncio.gather(*(propose(first, put("k", n)) for n in range(20)))
             for is_patient in (True, False):
                 while first.is_readable:  # noqa: ASYNC110  # check on every loop iteration
                     await asyncio.sleep(0)
@@ -568,7 +574,7 @@ def test_snapshot_waits_for_partially_applied_entry(
             await first.bootstrap()
             await servers.leader()
             while len(frozen) < 10:
-                await asyncio.gather(*(first.propose(put("k", n)) for n in range(50)))
+                await asyncio.gather(*(propose(first, put("k", n)) for n in range(50)))
 
     asyncio.run(main())
     assert all(frozen)
@@ -593,7 +599,7 @@ def test_snapshot_waits_for_restore_to_finish(monkeypatch: pytest.MonkeyPatch) -
             monkeypatch.setattr(Register, "freeze", counted)
             with first.restoring():
                 for n in range(10):
-                    await first.propose(put("k", n))
+                    await propose(first, put("k", n))
                 assert not frozen
             await until(lambda: frozen == [10])
 
@@ -613,7 +619,7 @@ def test_large_entries_trigger_snapshot_and_limit_trailing_entries(
             await first.bootstrap()
             await servers.leader()
             for n in range(30):
-                await first.propose(put("k" * 10_000, n))
+                await propose(first, put("k" * 10_000, n))
             await until(lambda: first.raft.log.snapshot.index > 8)
             await until(lambda: (tmp_path / IDS[0] / "log").stat().st_size < 150_000)
             log = first.raft.log
@@ -643,24 +649,24 @@ def test_server_with_full_disk_resumes_when_space_is_freed(
                 first = servers.start(IDS[0])
                 await first.bootstrap()
                 await servers.leader()
-            assert await first.propose(put("before", 1)) is None
+            assert await propose(first, put("before", 1)) is None
             first_disk = first._disk
             monkeypatch.setattr(RaftDisk, "append", append_if_room)
             if others:
                 # The other servers can commit the entry that the leader failed to write.
                 with suppress(OutcomeUnknownError):
-                    await first.propose(put("k", 1))
+                    await propose(first, put("k", 1))
                 await until(lambda: not first.is_active)
                 second = await servers.leader()
                 assert second is not first
-                await second.propose(put("k", 2))
+                await propose(second, put("k", 2))
             else:
                 with pytest.raises(OutcomeUnknownError):
-                    await first.propose(put("k", 1))
+                    await propose(first, put("k", 1))
             # A suspended server reports no leader, not even itself.
             assert (first.is_leader, first.leader) == (False, None)
             with pytest.raises(NoLeaderError):
-                await first.propose(put("k", 3))
+                await propose(first, put("k", 3))
             with pytest.raises(NoLeaderError):
                 await first.barrier()
             with pytest.raises(NoLeaderError):
@@ -671,7 +677,7 @@ def test_server_with_full_disk_resumes_when_space_is_freed(
             await until(lambda: first.leader is not None)
             leader = await servers.leader()
             # The write was never reported as failed, and it took effect.
-            assert await leader.propose(put("k", 4)) == (2 if others else 1)
+            assert await propose(leader, put("k", 4)) == (2 if others else 1)
             await until(lambda: servers.machines[IDS[0]].values == {"before": 1, "k": 4})
 
     first_disk: RaftDisk | MemoryDisk | None = None

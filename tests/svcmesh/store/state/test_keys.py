@@ -14,6 +14,7 @@ from svcmesh.store.state import KvEntry, Row, iterator
 from svcmesh.store.state import keys as keys_module
 from svcmesh.store.state.keys import CompactedError, KeySpace
 from svcmesh.store.state.steps import run_to_completion
+from tests.svcmesh.store.state.listing import all_entries
 
 TEXTS = st.text(alphabet="ab/\U0010ffff", max_size=4)
 
@@ -39,7 +40,7 @@ def filled(*names: str) -> KeySpace:
 
 def test_keys_are_listed_in_order_and_folded_at_the_separator() -> None:
     keys = filled("a/c/2", "b", "a/b", "a/c/1")
-    assert [entry.key for entry in keys.below("a/")] == ["a/b", "a/c/1", "a/c/2"]
+    assert [entry.key for entry in all_entries(keys, "a/")] == ["a/b", "a/c/1", "a/c/2"]
     assert run_to_completion(keys.find_keys("a/", "/")) == ["a/b", "a/c/"]
     assert run_to_completion(keys.find_keys("", "/")) == ["a/", "b"]
 
@@ -153,7 +154,7 @@ def test_undo_restores_the_previous_state() -> None:
 
     def state() -> tuple[object, ...]:
         return (
-            list(keys.below("")),
+            all_entries(keys),
             keys.index,
             run_to_completion(keys.find_prefix_index("")),
             run_to_completion(keys.held_by("s")),
@@ -382,7 +383,7 @@ class AgainstDictionary(RuleBasedStateMachine):
 
     @invariant()
     def agrees(self) -> None:
-        assert [(e.key, e.value) for e in self.keys.below("")] == sorted(self.model.items())
+        assert [(e.key, e.value) for e in all_entries(self.keys)] == sorted(self.model.items())
 
 
 @pytest.fixture(autouse=True)

@@ -18,6 +18,7 @@ from svcmesh.store.state.commands import (
 from svcmesh.store.state.entries import COMMANDS
 from svcmesh.store.state.machine import StoreState
 from svcmesh.store.state.operations import KvOperation
+from tests.svcmesh.store.state.listing import all_entries
 from tests.svcmesh.store.state.logs import Log, lines_run, restored
 
 
@@ -32,9 +33,9 @@ from tests.svcmesh.store.state.logs import Log, lines_run, restored
 )
 def test_rejected_command_changes_nothing(log: Log, command: AnyCommand) -> None:
     log.do(KvSet("k", b"old", 0))
-    before = (list(log.store.keys.below("")), log.store.keys.index)
+    before = (all_entries(log.store.keys), log.store.keys.index)
     assert log.answer(command)[0] == "error"
-    assert (list(log.store.keys.below("")), log.store.keys.index) == before
+    assert (all_entries(log.store.keys), log.store.keys.index) == before
 
 
 def test_malformed_command_bytes_are_rejected() -> None:

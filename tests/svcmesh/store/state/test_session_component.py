@@ -9,6 +9,7 @@ from svcmesh.store.state import (
 )
 from svcmesh.store.state.commands import KvLock, SessionCreate, SessionDestroy
 from svcmesh.store.state.sessions import SessionTable
+from tests.svcmesh.store.state.listing import all_entries
 from tests.svcmesh.store.state.logs import DELAY_MS, Log, lines_run, restored
 
 
@@ -20,7 +21,7 @@ def test_destroyed_session_frees_its_keys_after_the_lock_delay(
     log.session("t")
     log.do(KvLock("k", b"v", 0, "s"))
     assert log.do(SessionDestroy("s", True)) is True
-    assert [entry.session for entry in log.store.keys.below("")] == left
+    assert [entry.session for entry in all_entries(log.store.keys)] == left
     assert log.do(KvLock("k", b"", 0, "t")) is False
     log.wall_ms += DELAY_MS
     assert log.do(KvLock("k", b"", 0, "t")) is True

@@ -11,6 +11,7 @@ from svcmesh.store.state.commands import KvDelete, KvLock, KvSequence, KvSet
 from svcmesh.store.state.machine import StoreState
 from svcmesh.store.state.snapshot import PART_BYTES, ROWS_PER_PART, StateReader
 from svcmesh.store.state.steps import run_to_completion
+from tests.svcmesh.store.state.listing import all_entries
 from tests.svcmesh.store.state.logs import Log, restored, rich
 
 
@@ -75,7 +76,7 @@ def test_format_1_snapshot_is_read() -> None:
     head |= {"format": 1, "autopilot": {"min_quorum": 3}}
     state = msgpack.packb(head) + msgpack.packb([["k", b"v", 0, 0, "", 5, 6]])
     store = restored(state)
-    assert [(e.key, e.value, e.modify_index) for e in store.keys.below("")] == [("k", b"v", 6)]
+    assert [(e.key, e.value, e.modify_index) for e in all_entries(store.keys)] == [("k", b"v", 6)]
     assert store.part(AutopilotComponent).settings["min_quorum"] == 3
 
 
