@@ -2,9 +2,8 @@
 
 import base64
 import binascii
-from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from svcmesh.lib.files import KV_EXPORT, KV_VALUE
 from svcmesh.lib.golang.urls import key_path, typed_key
@@ -20,8 +19,6 @@ from ..inputs import read_input
 from ..output import echo, echo_lines, print_raw
 from ..response_schemas import NAMES
 from ..tables import FORMAT, print_json
-
-F = TypeVar("F", bound=Callable[..., object])
 
 FLAGS_MAX: Final = 2**64 - 1
 EXACT: Final = ("exact", "")

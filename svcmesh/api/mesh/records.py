@@ -157,11 +157,11 @@ async def write(
     return await store.change(written, deleted, expected)
 
 
-async def put(call: Call, table: MeshTable, record: Record, deleted: Iterable[Key] = ()) -> None:
-    """Write a mesh record and delete the `deleted` keys, with check-and-set against `table`.
+async def put(call: Call, table: MeshTable, record: Record) -> None:
+    """Write a mesh record, with check-and-set against `table`.
 
     Raises:
         ApiError: The write was rejected, or a record was modified concurrently.
     """
-    if not await write(call, [record], deleted, [key_of(record), *deleted], table):
+    if not await write(call, [record], (), [key_of(record)], table):
         raise ApiError(500, CHANGED)

@@ -27,10 +27,6 @@ class KvEntry(NamedTuple):
     create_index: int = 0
     modify_index: int = 0
 
-    def pack(self) -> Packed:
-        """Return the fields as a list."""
-        return list(self)
-
 
 Row = tuple[str, bytes, int, int, str, int, int]
 """The stored form of a `KvEntry`.

@@ -32,8 +32,6 @@ PART_BYTES: Final = 1024 * 1024
 """A chunk with large values has fewer rows, because encoding it blocks the event loop."""
 ITEM_BYTES_MAX: Final = 512 * 1024 * 1024
 
-_NIL: Final = msgpack.packb(None)
-
 SESSIONS: Final = "sessions"
 """Header key for the list of sessions."""
 AHEAD_KEY: Final = "ahead"

@@ -28,7 +28,7 @@ def run_transaction(
     If there are errors, the caller must undo the changes. A read-only transaction ignores `index`.
     Its results reflect the state at its first step, even if the state changes afterward.
     """
-    run = _Run(keys, sessions, KeyWriter(keys, sessions, index=index, wall_ms=wall_ms), index)
+    run = _Run(keys, KeyWriter(keys, sessions, index=index, wall_ms=wall_ms), index)
     found: list[OperationResult | SnapshotIterator] = []
     problems: Problems = []
     for number, operation in enumerate(operations):
@@ -63,10 +63,8 @@ def run_transaction(
 
 
 class _Run:
-    def __init__(
-        self, keys: KeySpace, sessions: SessionTable, writer: KeyWriter, index: int
-    ) -> None:
-        self._keys, self._sessions, self._writer, self._index = keys, sessions, writer, index
+    def __init__(self, keys: KeySpace, writer: KeyWriter, index: int) -> None:
+        self._keys, self._writer, self._index = keys, writer, index
 
     def apply(self, operation: KvOperation) -> KvEntry | None:
         """Apply one operation, and return the resulting entry, if any."""

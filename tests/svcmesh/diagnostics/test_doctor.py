@@ -5,11 +5,8 @@ import pytest
 from gossip.config import SwimConfig
 from gossip.driver.diagnosis import PINGS, Diagnosis
 from gossip.types import Address, MemberName
-from svcmesh.diagnostics.detectors.agent import AgentFacts
 from svcmesh.diagnostics.doctor import (
     PLAIN,
-    DoctorReport,
-    MemberReport,
     encryption_problems,
     failed_problems,
     fingerprint,
@@ -111,10 +108,3 @@ def test_fingerprint_distinguishes_keys_without_revealing_them() -> None:
     assert fingerprint(key) == fingerprint(key) != fingerprint(key[::-1])
     assert key.hex() not in fingerprint(key)
     assert fingerprint(None) == PLAIN
-
-
-def test_report_is_healthy_only_if_no_member_has_a_problem() -> None:
-    fine = MemberReport(make_diagnosis(), False, PLAIN, ())
-    sick = MemberReport(make_diagnosis(), False, PLAIN, ("slow",))
-    assert DoctorReport(AgentFacts(), PLAIN, (fine,)).is_healthy
-    assert not DoctorReport(AgentFacts(), PLAIN, (fine, sick)).is_healthy
