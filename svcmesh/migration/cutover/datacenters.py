@@ -24,7 +24,7 @@ def wrong_primary(reports: Mapping[str, AgentReport], primary: str) -> Iterator[
     wrong = sorted(
         node
         for node, report in reports.items()
-        if report.is_server and report.primary_datacenter not in (None, primary)
+        if report.is_server and report.primary_datacenter != primary
     )
     if wrong:
         yield (

@@ -40,8 +40,7 @@ class AgentReport(Struct, frozen=True):
     """Values of `Protection`. They are plain strings so that later releases can add more."""
     faults: tuple[str, ...] = ()
     """Conditions that would make the cutover fail, such as a full disk."""
-    primary_datacenter: str | None = None
-    """None from agents of 1.0.0, which do not report `default_intention_policy` either."""
+    primary_datacenter: str = ""
 
 
 _DECODER: Final = msgspec.json.Decoder(AgentReport)
@@ -129,18 +128,8 @@ def cutover_risks(reports: Mapping[str, AgentReport], consul: ConsulProtections)
             yield f"Less secure than the Consul servers: {remedy}"
         else:
             yield f"The Consul servers do not report a security setting. If they have it, {remedy}"
-    older = sorted(node for node, report in reports.items() if report.primary_datacenter is None)
-    if older and Protection.INTENTIONS_DENY in consul.enabled:
-        yield (
-            f"Cannot check {Protection.INTENTIONS_DENY} on {join_truncated(older, NAMED_MAX)}: "
-            "upgrade svcmesh there, or confirm that it is set"
-        )
 
 
 def _lacks(report: AgentReport, protection: Protection) -> bool:
-    is_reported = report.primary_datacenter is not None or protection not in (
-        Protection.INTENTIONS_DENY,
-        Protection.INTENTIONS_FOLLOW_ACL,
-    )
     is_needed = protection in (ON_SERVERS if report.is_server else ON_ALL_AGENTS)
-    return is_reported and is_needed and protection not in report.protections
+    return is_needed and protection not in report.protections

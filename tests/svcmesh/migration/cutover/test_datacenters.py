@@ -39,7 +39,7 @@ async def test_primary_warns_only_if_it_is_federated() -> None:
 def test_servers_need_the_primary_datacenter_of_the_consul_servers() -> None:
     reports = {
         node: AgentReport(node != "client", frozenset(), (), primary)
-        for node, primary in {"s1": "dc1", "s2": "dc2", "old": None, "client": "dc2"}.items()
+        for node, primary in {"s1": "dc1", "s2": "dc2", "client": "dc2"}.items()
     }
     (risk,) = wrong_primary(reports, "dc1")
     assert risk.endswith('set primary_datacenter = "dc1" on s2')

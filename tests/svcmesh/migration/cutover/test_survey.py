@@ -6,7 +6,9 @@ CONSUL = consul_protections(
     CONSUL_1_8
     | {"ServerMode": True, "VerifyIncoming": True, "ACLsEnabled": True, "ACLDefaultPolicy": "deny"}
 )
-ACLS_ON = frozenset({*GOSSIP, "acl { enabled = true }", "acl { enforce = true }"})
+ACLS_ON = frozenset(
+    {*GOSSIP, "acl { enabled = true }", "acl { enforce = true }", 'default_intention_policy = ""'}
+)
 
 
 def test_servers_need_all_protections_of_consul_and_clients_need_its_acl_settings() -> None:
@@ -38,12 +40,7 @@ def test_setting_that_consul_does_not_report_is_a_risk_where_it_is_off() -> None
     assert risk.endswith("If they have it, set encrypt_verify_incoming = true on s2")
 
 
-def test_intention_policy_of_an_older_agent_is_unknown() -> None:
+def test_client_needs_the_default_intention_policy_of_consul() -> None:
     consul = consul_protections(CONSUL_1_8 | {"DefaultIntentionPolicy": "deny"})
-    reports = {
-        "new": AgentReport(False, frozenset(), primary_datacenter="dc1"),
-        "old": AgentReport(False, frozenset()),
-    }
-    weaker, unknown = cutover_risks(reports, consul)
-    assert weaker.endswith('set default_intention_policy = "deny" on new')
-    assert unknown.startswith('Cannot check default_intention_policy = "deny" on old')
+    (risk,) = cutover_risks({"c1": AgentReport(False, frozenset())}, consul)
+    assert risk.endswith('set default_intention_policy = "deny" on c1')
