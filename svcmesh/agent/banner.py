@@ -8,6 +8,7 @@ from svcmesh.config import AgentConfig
 from svcmesh.config.net_settings import http_listeners
 from svcmesh.lib.domains import display_domain
 from svcmesh.lib.golang.formats import join_host_port
+from svcmesh.net.addresses import reachable_host
 from svcmesh.net.http.listeners import TcpAddress
 from svcmesh.revision import revision
 
@@ -60,7 +61,7 @@ def first_steps(config: AgentConfig) -> Iterator[tuple[str, str]]:
 
     tcp = (one for one in http_listeners(config) if isinstance(one, TcpAddress))
     if (http := next(tcp, None)) is not None:
-        address = join_host_port(_reachable(http.host), http.port)
+        address = join_host_port(reachable_host(http.host), http.port)
         url = f"{'https' if http.is_tls else 'http'}://{address}"
         if config.ui_config.enabled:
             yield "Web UI", f"{url}/ui/"
@@ -69,12 +70,7 @@ def first_steps(config: AgentConfig) -> Iterator[tuple[str, str]]:
     if config.ports.dns > 0 and config.dns_addrs:
         # Every server registers the service `consul`, so this name exists from the start.
         name = f"consul.service.{display_domain(config.domain, config.alt_domain)}"
-        yield "DNS", f"dig @{_reachable(config.dns_addrs[0])} -p {config.ports.dns} {name}"
-
-
-def _reachable(host: str) -> str:
-    """Return loopback for a wildcard address, and any other address unchanged."""
-    return {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)  # noqa: S104 -- not bound
+        yield "DNS", f"dig @{reachable_host(config.dns_addrs[0])} -p {config.ports.dns} {name}"
 
 
 def _aligned(rows: dict[str, str]) -> list[str]:

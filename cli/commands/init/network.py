@@ -114,8 +114,3 @@ def _check_listener(flag: str, address: str, port: int, kind: socket.SocketKind)
             advice = "Stop the agent or other program that uses the port, and try again."
         where = join_host_port(address, port)
         raise CommandError(f"Cannot listen on {where}: {os_reason(error)}. {advice}") from None
-
-
-def local_address(address: str) -> str:
-    """Return the address at which this host reaches its own listener on `address`."""
-    return {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(address, address)  # noqa: S104 -- not bound

@@ -2,7 +2,6 @@
 
 import os
 import platform
-from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
@@ -12,6 +11,7 @@ from msgspec import Struct
 from svcmesh.acl.join_tokens import DATACENTER, PREFIX, JoinRole, JoinToken
 from svcmesh.acl.templates import IDENTITY
 from svcmesh.lib.files import CREDENTIAL_FILE
+from svcmesh.net.addresses import is_ip_address
 from svcmesh.net.rpc import Address
 
 from ...errors import CommandError
@@ -77,7 +77,7 @@ class Options(Struct, frozen=True, kw_only=True):
     @property
     def server_names(self) -> list[str]:
         """The DNS names in `-join` or `-join-wan`."""
-        return [host for host, _ in self.servers if not _is_ip_address(host)]
+        return [host for host, _ in self.servers if not is_ip_address(host)]
 
     def check(self) -> None:
         """Raise `CommandError` if a flag is invalid or contradicts another."""
@@ -159,7 +159,7 @@ class Options(Struct, frozen=True, kw_only=True):
 
 
 def _parse_server(text: str) -> Address:
-    if _is_ip_address(text):
+    if is_ip_address(text):
         return text, RPC_PORT
     try:
         parts = urlsplit(f"//{text}")
@@ -170,11 +170,3 @@ def _parse_server(text: str) -> Address:
     except ValueError:
         pass
     raise CommandError(f'"{text}" is not the address of a server: expected HOST or HOST:PORT.')
-
-
-def _is_ip_address(text: str) -> bool:
-    try:
-        ip_address(text)
-    except ValueError:
-        return False
-    return True

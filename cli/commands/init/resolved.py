@@ -16,12 +16,12 @@ from typing import Final, NamedTuple
 from svcmesh.config import AgentConfig
 from svcmesh.lib.files import SYSTEM_FILE, read_limited
 from svcmesh.lib.golang.formats import join_host_port
+from svcmesh.net.addresses import reachable_host
 
 from ...errors import CommandError
 from ...manual import expand_manual_paths
 from ...output import echo
 from .host import write_public
-from .network import local_address
 from .systemd import is_running, systemctl
 
 UNIT: Final = "systemd-resolved"
@@ -80,7 +80,7 @@ def forward_dns(config: AgentConfig) -> None:
 
 
 def _server(config: AgentConfig) -> str:
-    address, port = local_address(config.dns_addrs[0]), config.ports.dns
+    address, port = reachable_host(config.dns_addrs[0]), config.ports.dns
     return address if port == 53 else join_host_port(address, port)
 
 

@@ -9,6 +9,7 @@ from svcmesh.config import AgentConfig
 from svcmesh.config.net_settings import http_listeners, tls_settings
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.golang.formats import join_host_port
+from svcmesh.net.addresses import reachable_host
 from svcmesh.net.api_connection import resolve_api_connection
 from svcmesh.net.http.listeners import TcpAddress, UnixAddress
 from svcmesh.net.rpc import RpcPool
@@ -20,7 +21,6 @@ from ...client import Client
 from ...errors import ApiError, CommandError
 from ...output import echo
 from .host import Host
-from .network import local_address
 from .progress import NotYetError, keep_trying
 
 UNIT: Final = "svcmesh"
@@ -65,7 +65,7 @@ def _require_leader(config: AgentConfig) -> None:
             case UnixAddress():
                 address = f"unix://{listener.path}"
             case TcpAddress(is_tls=False):
-                address = join_host_port(local_address(listener.host), listener.port)
+                address = join_host_port(reachable_host(listener.host), listener.port)
             case _:
                 continue
         try:
@@ -82,7 +82,7 @@ async def _require_vote(config: AgentConfig) -> None:
     try:
         pool = RpcPool(policy=TlsMaterial(tls_settings(config)).outgoing_policy())
         try:
-            address = local_address(config.bind_addr), config.ports.server
+            address = reachable_host(config.bind_addr), config.ports.server
             request = GetConfiguration((ConsistencyMode.DEFAULT,), hops=0)
             found = await pool.call(address, request, timeout_s=5.0)
         finally:

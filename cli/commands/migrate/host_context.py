@@ -21,6 +21,7 @@ from svcmesh.migration.host.consul_dir import ConsulState, read_consul_dir
 from svcmesh.migration.host.handover import Handover
 from svcmesh.migration.host.ports import are_free, needed_ports
 from svcmesh.migration.host.sidecars import upstream_services
+from svcmesh.net.addresses import reachable_host
 from svcmesh.net.api_connection import AccessError, ApiConnection, TlsFiles, resolve_api_connection
 from svcmesh.net.http.listeners import TcpAddress
 from svcmesh.store.cutover.cutover_state import (
@@ -51,7 +52,6 @@ _SEVERITY: Final = {
     HealthStatus.WARNING: 1,
     HealthStatus.CRITICAL: 2,
 }
-_WILDCARDS: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 -- compared with, not bound
 
 
 class HostContext:
@@ -367,7 +367,7 @@ def agent_address(config: AgentConfig) -> str:
     found = http_listeners(config)
     for listener in found:
         if isinstance(listener, TcpAddress):
-            where = join_host_port(_WILDCARDS.get(listener.host, listener.host), listener.port)
+            where = join_host_port(reachable_host(listener.host), listener.port)
             # Include the scheme, so that CONSUL_HTTP_SSL cannot override it.
             return f"{'https' if listener.is_tls else 'http'}://{where}"
     if found:

@@ -12,6 +12,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from svcmesh.lib.files import SYSTEM_FILE, read_limited
+from svcmesh.net.addresses import is_ip_address
 from svcmesh.net.http.messages import ApiError
 from svcmesh.net.http.settings import GuardSettings
 
@@ -129,7 +130,7 @@ class RequestGuard:
             name = (urlsplit(f"//{host}").hostname or "").rstrip(".")
         except ValueError:
             return False
-        return name in self._hosts or name.endswith(self._domain_suffixes) or _is_address(name)
+        return name in self._hosts or name.endswith(self._domain_suffixes) or is_ip_address(name)
 
     def _may_write(self, client: str | None) -> bool:
         # A Unix socket client has no address, so it is not in any allowed network.
@@ -156,11 +157,3 @@ def local_host_names(hosts_file: Path = HOSTS_FILE) -> set[str]:
         if address.startswith(LOOPBACK) or hostname in aliases:
             names.update(aliases)
     return names
-
-
-def _is_address(text: str) -> bool:
-    try:
-        ip_address(text)
-    except ValueError:
-        return False
-    return True
