@@ -41,7 +41,7 @@ class DeltaStream:
 
     message_type = "DeltaDiscoveryRequest"
 
-    def __init__(self, call: Call, endpoints: ServiceEndpoints, proxies: Proxies | None) -> None:
+    def __init__(self, call: Call, endpoints: ServiceEndpoints, proxies: Proxies) -> None:
         self._call = call
         self._subscribed: dict[str, frozenset[str]] = {}
         """Subscribed names by resource type."""

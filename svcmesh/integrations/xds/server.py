@@ -33,23 +33,22 @@ class XdsServer:
         meter: Meter,
         bounds: ConnectionLimiter,
         tls: ssl.SSLContext | None,
-        proxies: Proxies | None,
+        proxies: Proxies,
     ) -> None:
-        """Create the server without listening. If `proxies` is None, it serves no sidecars."""
+        """Create the server without listening."""
         self._endpoints, self._proxies = endpoints, proxies
         self._addresses = grpc_listeners(config)
         self._tls, self._handshake_timeout_s = tls, config.limits.https_handshake_timeout_s
         self._listeners: list[asyncio.Server] = []
         self._connections: set[Connection] = set()
         self._failures: dict[str, str] = {}
+        calls = proxies.mesh.seen.own
         methods: dict[str, ListenerFactory] = {
             METHOD: lambda call: DiscoveryStream(call, endpoints, proxies),
             delta.METHOD: lambda call: DeltaStream(call, endpoints, proxies),
+            access_log_service.METHOD: lambda call: AccessLogStream(call, proxies, calls),
+            **v2.methods(endpoints, proxies, self._failures),
         }
-        if proxies is not None:
-            calls = proxies.mesh.seen.own
-            methods[access_log_service.METHOD] = lambda call: AccessLogStream(call, proxies, calls)
-            methods |= v2.methods(endpoints, proxies, self._failures)
 
         def count_refused(bound: str) -> None:
             meter.count("xds.refused", (("reason", bound),))
@@ -59,7 +58,7 @@ class XdsServer:
     @property
     def failures(self) -> dict[str, str]:
         """The failed listeners and sidecars, each with the reason."""
-        return self._failures | ({} if self._proxies is None else self._proxies.failures.current())
+        return self._failures | self._proxies.failures.current()
 
     async def start(self) -> None:
         """Listen on the gRPC ports, logging any bind failure instead of raising it.
@@ -91,8 +90,7 @@ class XdsServer:
         await stop_accepting(self._listeners)
         for connection in [*self._connections]:
             connection.close()
-        if self._proxies is not None:
-            await self._proxies.close()
+        await self._proxies.close()
         await self._endpoints.close()
 
     def reconfigure(self, config: AgentConfig) -> None:

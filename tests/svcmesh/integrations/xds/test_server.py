@@ -6,12 +6,14 @@ from pathlib import Path
 
 from svcmesh.config import load_config
 from svcmesh.config.net_settings import tls_settings
+from svcmesh.integrations.xds.proxies import Proxies
 from svcmesh.integrations.xds.server import XdsServer
 from svcmesh.net.tls.contexts import TlsMaterial
 from svcmesh.telemetry.metrics import Metrics
-from tests.builders import new_connection_limiter
+from tests.builders import new_connection_limiter, new_instances
 from tests.patience import until
 from tests.svcmesh.agent.test_integrations import ADDRESS, XdsClient
+from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.integrations.xds.test_endpoints import following
 from tests.svcmesh.net.tls.certificates import make_certificate
 
@@ -29,13 +31,15 @@ async def test_clients_may_connect_by_tls(tmp_path: Path) -> None:
     context.check_hostname = False
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     context.set_alpn_protocols(["h2"])
+    agent = FakeAgent()
+    instances = new_instances(config, agent.view, None, agent.readiness, agent.queries)
     subject = XdsServer(
         config,
         following(),
         Metrics(dict, now_utc=0.0),
         new_connection_limiter(),
         TlsMaterial(tls_settings(config)).grpc,
-        proxies=None,
+        Proxies(agent.local.running, agent.view, agent.mesh, None, instances, node_name="n1"),
     )
     await subject.start()
     transport, client = await asyncio.get_running_loop().create_connection(
