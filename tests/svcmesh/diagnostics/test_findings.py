@@ -12,7 +12,9 @@ from svcmesh.diagnostics.detectors.store import StoreFacts
 from svcmesh.diagnostics.failure_cause import FailureCause
 from svcmesh.diagnostics.findings import Facts, Findings
 from svcmesh.diagnostics.member_summary import MemberSummary
+from svcmesh.diagnostics.outages import Outages
 from svcmesh.diagnostics.problems import Cause, Problem, Severity, Subject, format_problem
+from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.diagnostics.world import World
 
 SERVERS = [
@@ -29,6 +31,15 @@ EVERY_SUBJECT = Facts(
 )
 
 
+async def no_names() -> tuple[()]:
+    return ()
+
+
+def no_outages() -> Outages:
+    agent = FakeAgent()
+    return Outages(agent.queries.engine, agent.changes, agent.router, agent.readiness, no_names)
+
+
 def visible_problems(facts: Facts, policy: str | None = None) -> list[Problem]:
     async def query() -> list[Problem]:
         async def gather() -> Facts:
@@ -38,8 +49,8 @@ def visible_problems(facts: Facts, policy: str | None = None) -> list[Problem]:
             World().explainer,
             lambda name, _: FailureCause(f"{name} is silent"),
             gather,
-            failing_clients=None,
-            outages=None,
+            failing_clients=no_names,
+            outages=no_outages(),
         )
         authorizer = EVERYTHING if policy is None else Authorizer(parse_policy(policy).rules)
         return await findings.problems(ResultFilter(authorizer))
@@ -75,8 +86,8 @@ def test_callers_share_cached_facts_unless_they_require_fresh_ones() -> None:
             World().explainer,
             lambda *_: FailureCause(""),
             gather,
-            failing_clients=None,
-            outages=None,
+            failing_clients=no_names,
+            outages=no_outages(),
         )
         await asyncio.gather(*(findings.all_problems() for _ in range(5)))
         await findings.all_problems()
