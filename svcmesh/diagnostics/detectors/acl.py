@@ -1,6 +1,6 @@
 """Detects weaknesses in the ACL setup, and agent tokens that expire."""
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Final
 
@@ -39,8 +39,6 @@ class AclFacts(Struct, frozen=True, kw_only=True):
     """True if servers authenticate with the names in their certificates."""
     token_expiry_utc: Mapping[TokenKind, float] = {}
     """Expiration time of each agent token that has one; 0 if it has expired or was deleted."""
-    not_enforcing: Collection[str] = ()
-    """Names of the agents that evaluate ACLs but deny nothing (`acl.enforce` is false)."""
     replication_failure: AclReplicationFailure | None = None
     token_errors: Sequence[str] = ()
     """Messages that explain why this agent may be unable to resolve tokens."""
@@ -128,8 +126,7 @@ def access_problems(facts: AclFacts, result_filter: ResultFilter, name: str) -> 
 
 def _enforcement_problems(facts: AclFacts, result_filter: ResultFilter) -> Iterator[Problem]:
     """Yield a warning if some or all agents with ACLs enabled do not enforce them."""
-    enabled = facts.members.acls_enabled
-    not_enforcing = enabled.intersection(facts.not_enforcing)
+    enabled, not_enforcing = facts.members.acls_enabled, facts.members.not_enforcing
     advice = "set acl.enforce = true on each agent and run `svcmesh reload`."
     if len(not_enforcing) == len(enabled) > 0:
         yield _ACCESS.warning(

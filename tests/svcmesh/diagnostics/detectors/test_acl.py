@@ -1,4 +1,5 @@
 import asyncio
+from functools import partial
 from typing import Any
 
 import pytest
@@ -48,10 +49,10 @@ def test_agents_without_acls_and_guessable_tokens_are_listed() -> None:
 
 
 def test_partial_and_missing_enforcement_are_reported() -> None:
-    both = MemberSummary(acls_enabled=frozenset("ab"))
-    (one,) = detect(AclFacts(members=both, not_enforcing={"b", "gone"}))
+    both = partial(MemberSummary, acls_enabled=frozenset("ab"))
+    (one,) = detect(AclFacts(members=both(not_enforcing=["b"])))
     assert one.text.endswith("do not enforce ACLs: b")
-    (every,) = detect(AclFacts(members=both, not_enforcing={"a", "b"}))
+    (every,) = detect(AclFacts(members=both(not_enforcing=["a", "b"])))
     assert "no request is denied" in every.text
 
 
