@@ -21,12 +21,15 @@ class NoOtherDatacenters:
         return None
 
 
-def local_router(view: CatalogView, only_passing: Callable[[], bool] = lambda: False) -> Router:
+def no_remote_targets(view: CatalogView) -> RemoteTargets:
     async def places() -> list[DcPlace]:
         return [DcPlace(view.datacenter, ())]
 
-    remote = RemoteTargets(NoOtherDatacenters(), places, lambda: True, Random(1))
-    return Router(view, remote, only_passing)
+    return RemoteTargets(NoOtherDatacenters(), places, lambda: True, Random(1))
+
+
+def local_router(view: CatalogView, only_passing: Callable[[], bool] = lambda: False) -> Router:
+    return Router(view, no_remote_targets(view), only_passing)
 
 
 def set_policy(view: CatalogView, name: str, *targets: str, **fields: object) -> None:
