@@ -102,6 +102,9 @@ class _Record:
     ejected_until_at: float = 0.0
     failed_after: int = 0
     """Sequence number of the last call that had started when a failure ejected the instance."""
+    failed_at: float = 0.0
+    is_chosen: bool = False
+    """Whether the instance has been chosen since its last counted failure."""
     reported: int = 0
     """Number of pending calls whose outcome `Picker.fail` has already counted."""
 
@@ -214,7 +217,9 @@ class Picker:
             ClientClosedError: The picker or its client is closed.
         """
         with self._lock.get():
-            return self._choose(avoid).candidate.instance
+            record = self._choose(avoid)
+            record.is_chosen = True
+            return record.candidate.instance
 
     @contextmanager
     def use(
@@ -251,11 +256,18 @@ class Picker:
         """Report a failed call that did not raise an exception, such as an HTTP 503 response."""
         arguments.instance_of("instance", instance, Instance)
         with self._lock.get():
-            record = self._records.get(instance.key)
-            if record is not None:
-                # The failed call may still end normally, which must not count as a success.
-                record.reported = min(record.reported + 1, record.candidate.pending)
-                self._record_failure(record, self._calls)
+            record, now = self._records.get(instance.key), self._clock()
+            if record is None:
+                return
+            pending = record.candidate.pending
+            # The failed call may still end normally, which must not count as a success.
+            record.reported = min(record.reported + 1, pending)
+            if not pending and now > record.failed_at + 2 * self._config.ejection_s_max:
+                # Callers of `pick` report no successes, so a time without failures counts as one.
+                record.failures = 0
+            # The failures of calls that started before an ejection count as one.
+            if record.is_chosen or now >= record.ejected_until_at:
+                self._record_failure(record)
 
     # -- internal helpers -------------------------------------------------------------------
 
@@ -295,6 +307,7 @@ class Picker:
         self._calls += 1
         record.candidate.pending += 1
         record.calls += 1
+        record.is_chosen = True
         if record.failures >= self._config.failures_to_eject:
             # This is the trial call. Eject the instance again so other calls avoid it meanwhile.
             record.ejected_until_at = self._clock() + self._ejection_s(record.failures)
@@ -315,12 +328,13 @@ class Picker:
                 record.failures, record.ejected_until_at = 0, 0.0
                 self._refresh_candidates(self._clock())
             elif is_success is False:
-                self._record_failure(record, self._calls)
+                self._record_failure(record)
 
-    def _record_failure(self, record: _Record, latest_call: int) -> None:
+    def _record_failure(self, record: _Record) -> None:
         record.failures += 1
+        record.failed_at, record.is_chosen = self._clock(), False
         if record.failures >= self._config.failures_to_eject:
-            record.failed_after = latest_call
+            record.failed_after = self._calls
             record.ejected_until_at = self._clock() + self._ejection_s(record.failures)
             self._refresh_candidates(self._clock())
 

@@ -298,3 +298,32 @@ def test_occasional_reported_failures_among_concurrent_calls_are_not_consecutive
                 subject.fail(A)
             calls.pop(0).__exit__(None, None, None)
     assert subject.stats()[0].failures == 0
+
+
+def test_reported_failures_of_concurrent_calls_are_one_failure(clock: Clock) -> None:
+    subject = picker(clock, A, B)
+    for expected in 1, 2:
+        for chosen in [subject.pick(avoid=[B]) for _ in range(10)]:
+            subject.fail(chosen)
+        assert subject.stats()[0].failures == expected
+        clock.now += 2
+
+
+def test_reported_failure_of_a_trial_call_extends_the_ejection(clock: Clock) -> None:
+    subject = picker(clock, A, B)
+    for expected in 1, 2, 3:
+        with subject.use(avoid=[B]) as chosen:
+            subject.fail(chosen)
+        assert subject.stats()[0].failures == expected
+        clock.now += 100
+
+
+@pytest.mark.parametrize(("pause_s", "expected"), [(9, 5), (3600, 1)])
+def test_rare_failures_of_untracked_calls_are_not_consecutive(
+    clock: Clock, pause_s: float, expected: int
+) -> None:
+    subject = picker(clock, A, B)
+    for _ in range(5):
+        clock.now += pause_s
+        subject.fail(subject.pick(avoid=[B]))
+    assert subject.stats()[0].failures == expected
