@@ -73,7 +73,7 @@ class Feed:
         self._process = this_process()
         self._task: asyncio.Task[None] | None = None
         self._started_at = 0.0
-        self._stop_reason = ""
+        self._stop_reason = self._local_node = ""
         self._inherited: CachedInstances | None = None
         self._has_fallback = False
         """Whether the picker started with instances from the disk cache or the parent process."""
@@ -128,17 +128,22 @@ class Feed:
         await self._is_loaded.wait()
         if timeout_s is not None and not self._has_fallback:
             await self._wait_for_response(timeout_s)
+        elif not self.picker.instances:
+            await self._wait_for_attempt(timeout_s)
         self._check_running()
         self.is_ready = True
 
     async def prepare(self, timeout_s: float | None) -> None:
         """Like `enter`, but use cached instances only if the first request fails or times out."""
         self.start()
+        await self._wait_for_attempt(timeout_s)
+        await self.enter(timeout_s)
+
+    async def _wait_for_attempt(self, timeout_s: float | None) -> None:
         if timeout_s is not None:
             with suppress(TimeoutError):
                 async with asyncio.timeout_at(self._started_at + timeout_s):
                     await self._has_tried.wait()
-        await self.enter(timeout_s)
 
     async def _wait_for_response(self, timeout_s: float) -> None:
         # The timeout runs from the start, so that an outage does not block each later caller too.
@@ -255,7 +260,9 @@ class Feed:
     async def _read_coordinates(self) -> None:
         agent_info = await self._transport.get("/v1/agent/self", timeout_s=self._call_timeout_s)
         local_node = str(agent_info.value["Config"]["NodeName"])
-        self.picker.update_rtts({local_node: 0.0})
+        if local_node != self._local_node:
+            self._local_node = local_node
+            self.picker.update_rtts({local_node: 0.0})
         response = await self._transport.get("/v1/coordinate/nodes", timeout_s=self._call_timeout_s)
         self.picker.update_rtts(rtts_s(local_node, read_coordinates(response.value)))
 

@@ -22,6 +22,7 @@ from svcmesh.client import (
     RequestRefusedError,
     ServiceQuery,
 )
+from svcmesh.client.cachefile import CacheFile
 from tests.networks import OWN_ADDRESS
 from tests.patience import until
 from tests.svcmesh.client.fakes import EAGER, FakeAgent, agent_and_client
@@ -378,3 +379,34 @@ async def test_nearest_prefers_local_node_without_coordinates() -> None:
         agent.put("own", Node="n1", port=81)
         async with client.picker("web", Nearest()) as picker:
             await until(lambda: {picker.pick().id for _ in range(20)} == {"own"})
+
+
+async def test_picker_with_an_empty_cache_waits_for_the_first_request(tmp_path: Path) -> None:
+    CacheFile(tmp_path, ServiceQuery("web")).save((), saved_utc=1.0)
+    async with agent_and_client(replace(EAGER, cache_dir=tmp_path)) as (agent, client):
+        agent.put("web-1")
+        await agent.stop()
+        async with client.picker("web") as picker:
+            assert picker.freshness.is_stale
+        await agent.start()
+        async with client.picker("web") as picker:
+            assert picker.pick().id == "web-1"
+
+
+async def test_nearest_keeps_its_estimates_if_coordinates_cannot_be_read(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("svcmesh.client.feeds.RTT_REFRESH_S", 0.01)
+    async with agent_and_client() as (agent, client):
+        agent.put("near", Node="n2")
+        agent.put("far", Node="n3", port=81)
+        agent.coordinates = [
+            {"Node": node, "Coord": {"Vec": [at], "Height": 0}}
+            for node, at in (("n1", 0), ("n2", 0.001), ("n3", 0.1))
+        ]
+        async with client.picker("web", Nearest()) as picker:
+            await until(lambda: {picker.pick().id for _ in range(40)} == {"near"})
+            agent.refusals["/coordinate/"] = 500
+            agent.requests.clear()
+            await until(lambda: agent.requests.count("GET /v1/coordinate/nodes") > 1)
+            assert {picker.pick().id for _ in range(40)} == {"near"}
