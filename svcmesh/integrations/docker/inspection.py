@@ -45,6 +45,7 @@ class HostConfig(Struct, rename="pascal"):
 
 class Network(Struct):
     address: str = field(name="IPAddress", default="")
+    ipv6: str = field(name="GlobalIPv6Address", default="")
 
 
 class NetworkSettings(Struct, rename="pascal"):
@@ -53,9 +54,9 @@ class NetworkSettings(Struct, rename="pascal"):
 
     @property
     def addresses(self) -> dict[str, str]:
-        """The container's own IP addresses, by network name."""
-        networks = self.networks or {}
-        return {name: one.address for name, one in networks.items() if one and one.address}
+        """The container's own IP addresses, by network name. IPv4 is preferred."""
+        networks = (self.networks or {}).items()
+        return {name: ip for name, one in networks if one and (ip := one.address or one.ipv6)}
 
 
 class Container(Struct, rename="pascal"):

@@ -65,7 +65,7 @@ def container_ports(
         elif place.uses_internal:
             addresses = owner.network_settings.addresses
             own = [ip for name, ip in addresses.items() if place.network in ("", name)]
-            binding = Binding(own[0], number) if own else None
+            binding = Binding(min(own, key=lambda ip: ":" in ip), number) if own else None
         else:
             binding = _best_binding(bound.get(key) or (), place)
         if binding is not None:

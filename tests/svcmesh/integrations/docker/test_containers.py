@@ -207,3 +207,18 @@ def test_sidecar_on_the_host_network_outlives_the_networks_owner():
     owner["State"]["Running"] = False
     (found,) = services(container("db", mode=f"container:{owner['Id']}") | {"NetworkOwner": owner})
     assert (found["Address"], found["Port"]) == ("10.0.0.5", 6379)
+
+
+@pytest.mark.parametrize(
+    ("other", "expected"),
+    [
+        ({}, "fd00::2"),
+        ({"b": {"IPAddress": "10.1.0.2", "GlobalIPv6Address": "fd01::2"}}, "10.1.0.2"),
+    ],
+)
+def test_internal_address_is_ipv6_only_if_there_is_no_ipv4_address(other, expected) -> None:
+    described = container("db")
+    only_ipv6 = {"IPAddress": "", "GlobalIPv6Address": "fd00::2"}
+    described["NetworkSettings"]["Networks"] = {"a": only_ipv6, **other}
+    (found,) = services(described, Placement("h", "10.0.0.5", uses_internal=True))
+    assert found["Address"] == expected
