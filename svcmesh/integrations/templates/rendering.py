@@ -80,16 +80,18 @@ class Template:
         )
         try:
             text = decode_strictly(read_limited(path, TEMPLATE_FILE))
-            if found := _GO.search(text):
-                raise TemplateError(
-                    f"{path}: {found[0]} is Go template syntax, as used by consul-template; "
-                    "svcmesh templates use Jinja2"
-                )
-            self._template = environment.from_string(text)
         except (OSError, ValueError) as error:
             raise TemplateError(f"{path}: {getattr(error, 'strerror', None) or error}") from error
+        try:
+            self._template = environment.from_string(text)
         except jinja2.TemplateSyntaxError as error:
-            raise TemplateError(f"{path}:{error.lineno}: {error.message}") from error
+            reason = error.message
+            if found := _GO.search(text):
+                reason = (
+                    f"{reason}. {found[0]} is Go template syntax, as used by consul-template; "
+                    "svcmesh templates use Jinja2"
+                )
+            raise TemplateError(f"{path}:{error.lineno}: {reason}") from error
         self._path = path
 
     def render(self) -> str | None:

@@ -409,3 +409,12 @@ async def test_keys_are_read_singly_if_acls_forbid_listing_them(
         NoListing(one=[{"Value": "eA=="}]), [job], wait_s=0.0
     ).run_once()
     assert content(job.target) == "x"
+
+
+def test_go_syntax_in_raw_blocks_and_comments_is_accepted(tmp_path: Path) -> None:
+    go = "{{ range .Alerts }}{{ .Status }}{{ end }}"
+
+    async def story(_: Agent, file: Path) -> None:
+        await wait_for_content(file, go)
+
+    play(tmp_path, '{# was: {{ key "a" }} #}{% raw %}' + go + "{% endraw %}", story)
