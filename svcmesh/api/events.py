@@ -56,18 +56,22 @@ async def list_(reads: ReadService, call: Call) -> Response:
     """List recent user events, optionally by `?name=`. A blocking query awaits a new one."""
     options = read_options(call)
     name, events = call.param("name") or "", call.components.events
-    recent = events.recent(name)
+
+    def readable() -> list[UserEvent]:
+        # A watch repeats every listed event unless its index identifies one of them.
+        keep = result_filter_of(call).named(Resource.EVENT, lambda event: event.name)
+        return list(filter(keep, events.recent(name)))
+
     deadline_at = asyncio.get_running_loop().time() + options.wait_s
     # The index is a hash of the last event's ID, so compare it for equality, not order.
-    while options.index and _index(recent) == options.index:
+    while options.index and _index(readable()) == options.index:
         if not await reads.waiting.next_call(events.watch, deadline_at):
             break
-        recent = events.recent(name)
     if options.index:
         await reauthorize(call)
-    keep = result_filter_of(call).named(Resource.EVENT, lambda event: event.name)
+    recent = readable()
     headers = {"X-Consul-Index": str(_index(recent))}
-    return await json_response(call, Rows(recent, _event_json, keep=keep), headers)
+    return await json_response(call, Rows(recent, _event_json), headers)
 
 
 def _index(events: Sequence[UserEvent]) -> int:

@@ -5,8 +5,10 @@ from uuid import UUID
 
 import pytest
 
-from tests.svcmesh.api.client import Answer, Client
+from svcmesh.api.common.authorization import FILTERED_HEADER
+from tests.svcmesh.api.client import Answer, Client, serving
 from tests.svcmesh.api.fakes import FakeAgent
+from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls, call_as
 
 
 async def fire(client: Client, path: str, payload: bytes = b"") -> Answer:
@@ -91,3 +93,16 @@ async def test_invalid_event_is_rejected(
     answer = await fire(client, path, payload)
     assert answer.status == status
     assert text in answer.text
+
+
+async def test_unreadable_event_does_not_change_the_index() -> None:
+    # Consul's watches repeat all listed events unless the index identifies one of them.
+    agent = agent_with_acls(Tokens({"narrow": "event:r:deploy"}))
+    async with serving(agent) as client:
+        agent.events.fire("deploy", b"")
+        before = await call_as(client, "narrow", "GET", "/v1/event/list")
+        agent.events.fire("hidden", b"")
+        path = f"/v1/event/list?index={before.index}&wait=10ms"
+        after = await call_as(client, "narrow", "GET", path)
+    assert (after.index, after.json) == (before.index, before.json)
+    assert after.headers[FILTERED_HEADER] == "true"
