@@ -77,9 +77,9 @@ class AsyncLogSink(logging.Handler):
                 return
             if self._dropped or self._waiting_size + len(text) > WAITING_MAX:
                 self._dropped += 1
-                return
-            self._waiting.append(text)
-            self._waiting_size += len(text)
+            else:
+                self._waiting.append(text)
+                self._waiting_size += len(text)
             self._condition.notify_all()
 
     def flush(self) -> None:
@@ -87,7 +87,7 @@ class AsyncLogSink(logging.Handler):
         with self._condition:
             time_s = 0.0 if self._is_given_up else FLUSH_S
             is_done = self._condition.wait_for(
-                lambda: not (self._waiting or self._is_writing), time_s
+                lambda: not (self._waiting or self._dropped or self._is_writing), time_s
             )
             self._is_given_up = not is_done
 
@@ -108,8 +108,8 @@ class AsyncLogSink(logging.Handler):
             with self._condition:
                 self._is_writing = False
                 self._condition.notify_all()
-                self._condition.wait_for(lambda: self._waiting or self._is_closed)
-                if not self._waiting:
+                self._condition.wait_for(lambda: self._waiting or self._dropped or self._is_closed)
+                if not (self._waiting or self._dropped):
                     break
                 texts, self._waiting, self._waiting_size = self._waiting, [], 0
                 dropped, self._dropped = self._dropped, 0

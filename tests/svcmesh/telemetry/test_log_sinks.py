@@ -102,3 +102,17 @@ def test_standard_output_is_utf8_with_escaped_surrogates(
         sink.write_text("gr\u00f6\u00dfe \udcff")
         sink.close()
     assert (tmp_path / "out").read_text() == "gr\u00f6\u00dfe \\udcff\n"
+
+
+def test_line_larger_than_the_queue_does_not_stop_the_log(
+    reader: Reader, sink: AsyncLogSink
+) -> None:
+    reader.reads.set()
+    sink.write_text("x" * (log_sinks.WAITING_MAX + 1))
+    sink.flush()
+    sink.write_text("next")
+    sink.flush()
+    assert reader.lines == [
+        "1 log lines were dropped here: they could not be written in time",
+        "next",
+    ]
