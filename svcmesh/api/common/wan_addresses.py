@@ -1,7 +1,7 @@
 """WAN address translation for responses from other datacenters.
 
 As with Consul's `translate_wan_addrs`, a node's or service's `wan` tagged address replaces its
-regular address.
+regular address. Without one, `wan_ipv6` or else `wan_ipv4` does, and the port stays.
 """
 
 import zlib
@@ -49,6 +49,10 @@ def prefer_wan(value: Json) -> Json:
                     translated[f"{prefix}Address"] = address
                 if port:
                     translated[f"{prefix}Port"] = port
+            case {"wan_ipv6": {"Address": address} | str(address)} | {
+                "wan_ipv4": {"Address": address} | str(address)
+            } if address:
+                translated[f"{prefix}Address"] = address
             case _:
                 pass
     return translated

@@ -44,3 +44,13 @@ def test_user_data_named_like_tagged_addresses_is_unchanged() -> None:
     for value in (["tag"], "text", {"wan": 1}, {"wan": ""}, {"wan": {"Address": "", "Port": 0}}):
         body = {"Address": "10.0.0.1", "TaggedAddresses": value}
         assert prefer_wan(body) == body
+
+
+def test_address_of_one_family_is_used_without_a_wan_address() -> None:
+    tagged = {"wan_ipv4": {"Address": "198.51.100.4", "Port": 80}}
+    service = {"Address": "10.0.0.2", "Port": 80, "TaggedAddresses": tagged}
+    assert prefer_wan(service) == service | {"Address": "198.51.100.4"}
+    node = {"Address": "10.0.0.1", "TaggedAddresses": {"wan_ipv6": "2001:db8::1"}}
+    assert prefer_wan(node) == node | {"Address": "2001:db8::1"}
+    both = service | {"TaggedAddresses": tagged | SERVICE_ADDRESSES}
+    assert prefer_wan(both) == both | {"Address": "198.51.100.7", "Port": 8080}
