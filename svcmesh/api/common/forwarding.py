@@ -4,7 +4,7 @@ The client's request is forwarded as it is, and the remote server dispatches it 
 router. Only datacenter-wide endpoints can be reached this way, never agent-local ones.
 
 A catalog index is meaningful only to the agent that issued it. Each response therefore identifies
-its server, and a blocking query with a different server's index returns immediately.
+its server, and a blocking query with a different server's index returns within a second.
 """
 
 from collections.abc import Mapping
@@ -14,6 +14,7 @@ from functools import partial
 from typing import Final
 
 from svcmesh.api.common.authorization import FILTERED_HEADER, given_secret
+from svcmesh.api.common.foreign_indexes import PACED_WAIT_S
 from svcmesh.api.common.forwarded_messages import PackedRequest, PackedResponse
 from svcmesh.api.common.parameters import agent_name, wait_options
 from svcmesh.api.common.readiness import contact_headers
@@ -200,8 +201,11 @@ def pack_request(call: Call, content: bytes, run: str = "") -> PackedRequest:
     return PackedRequest(request.method, target, headers, content, agent_name(call), run)
 
 
-def limit_wait(call: Call, timeout_s: float) -> None:
+def limit_wait(call: Call, timeout_s: float, *, is_foreign: bool) -> None:
     """Shorten a forwarded blocking query's `wait`, so that it returns before its RPC times out.
+
+    `is_foreign` means that a different server may have issued the index, which then says nothing
+    about what the client has seen (`foreign_indexes.py`).
 
     Raises:
         ApiError: 400 if `index` or `wait` is invalid.
@@ -210,6 +214,8 @@ def limit_wait(call: Call, timeout_s: float) -> None:
         return
     _, wait_s = wait_options(call)
     limit_s = wait_limit_s(timeout_s) / WAIT_SPREAD
+    if is_foreign:
+        limit_s = min(limit_s, PACED_WAIT_S)
     if wait_s > limit_s:
         # A wait time of 0 would select the default.
         call.params = {**call.params, "wait": [format_duration(max(limit_s, 0.001))]}

@@ -363,18 +363,41 @@ def test_response_is_compressed_if_the_client_accepts_gzip() -> None:
     run_two(scenario)
 
 
-def test_index_from_a_different_remote_server_does_not_block() -> None:
+@pytest.mark.parametrize("ahead", [0, 5000])
+def test_index_from_a_different_remote_server_gets_a_higher_one(
+    monkeypatch: pytest.MonkeyPatch, ahead: int
+) -> None:
+    monkeypatch.setattr("svcmesh.api.common.foreign_indexes.PACED_WAIT_S", 0.01)
+
     async def scenario(client: Client, local: FakeAgent, remote: FakeAgent) -> None:
-        index = (await client.get("/v1/catalog/nodes?dc=dc2")).index
+        index = (await client.get("/v1/catalog/nodes?dc=dc2")).index + ahead
         other = new_http_api(remote)
         local.remote.others["dc2"] = handler_of(other.remote_methods, "http")
         answer = await client.get(f"/v1/catalog/nodes?dc=dc2&index={index}&wait=5m")
-        assert (answer.status, answer.index) == (200, index)
+        assert answer.status == 200
+        assert answer.index > index
+        index = answer.index
         waiting = asyncio.create_task(client.get(f"/v1/catalog/nodes?dc=dc2&index={index}&wait=5m"))
         await asyncio.sleep(0.05)
         assert not waiting.done(), "the index now belongs to the new server"
-        waiting.cancel()
+        remote.catalog.put_external("ext", _node("ext"))
+        assert (await waiting).index > index
         await other.close()
+
+    run_two(scenario)
+
+
+def test_equal_index_from_an_unknown_server_blocks_only_briefly(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(forwarding, "PACED_WAIT_S", 0.01)
+
+    async def scenario(client: Client, _: FakeAgent, remote: FakeAgent) -> None:
+        # The server has returned this index, but for a different query.
+        index = (await client.get("/v1/catalog/nodes?dc=dc2&pretty")).index
+        async with asyncio.timeout(30):
+            answer = await client.get(f"/v1/catalog/nodes?dc=dc2&index={index}&wait=5m")
+        assert (answer.status, answer.index) == (200, index)
 
     run_two(scenario)
 
