@@ -96,14 +96,18 @@ async def leaf(call: Call) -> Response:
     # The servers authorize the request again. Send the token that was accepted here, which may be
     # the agent's default token.
     secret = given_secret(call) if call.identity is None else call.identity.secret
-    try:
-        found = await leaves.find(service, secret)
-        if index and found.index == index:
-            await leaves.wait(service, index, wait_s=wait_s)
-            await reauthorize(call)
-            found = await leaves.find(service, secret)
-    except SvcmeshError as error:
-        raise ApiError(500, f"cannot get a leaf certificate for {service}: {error}") from error
+
+    async def find() -> ServiceLeaf:
+        try:
+            return await leaves.find(service, secret)
+        except SvcmeshError as error:
+            raise ApiError(500, f"cannot get a leaf certificate for {service}: {error}") from error
+
+    found = await find()
+    if index and found.index == index:
+        await leaves.wait(service, index, wait_s=wait_s)
+        await reauthorize(call)
+        found = await find()
     return await json_response(call, _leaf_json(found), {"X-Consul-Index": str(found.index)})
 
 
