@@ -64,7 +64,7 @@ async def put(call: Call) -> Response:
     guarded = {*deleted, *map(key_of, written)}
     if not await records.write(call, written, deleted, sorted(guarded), table):
         if cas is None:
-            raise ApiError(500, records.CHANGED)
+            raise records.ConflictError
         return await json_response(call, False)
     return await json_response(call, True)
 
@@ -113,7 +113,7 @@ async def delete(call: Call) -> Response:
         is_deleted = is_current and await records.write(call, [], keys, keys, table)
         return await json_response(call, is_deleted)
     if keys and not await records.write(call, [], keys, keys, table):
-        raise ApiError(500, records.CHANGED)
+        raise records.ConflictError
     return await json_response(call, {})
 
 

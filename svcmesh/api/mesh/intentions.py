@@ -32,8 +32,6 @@ from svcmesh.services.definitions.config_entries import ALL, check_intention, re
 
 PATH: Final = "/v1/connect/intentions"
 FAILED: Final = "Bad request: Failed to decode request body"
-REMOVAL_ATTEMPTS_MAX: Final = 100
-"""Concurrent removals from one destination conflict on its header, and one wins each round."""
 
 _FILTERED: Final[Schema] = {
     "ID": Text(lambda intention: intention.id),
@@ -250,18 +248,13 @@ async def _remove_source(
     call: Call, table: MeshTable, intention: Intention, *, moved: Intention | None = None
 ) -> None:
     """Delete `intention`, or replace it with `moved`, which has a different destination."""
-    for _ in range(REMOVAL_ATTEMPTS_MAX):
-        written, deleted = source_removal(table, intention)
-        guarded = [*deleted, *map(key_of, written)]
-        if moved is not None:
-            written.append(moved)
-            deleted.remove(key_of(moved))
-        if await records.write(call, written, deleted, guarded, table):
-            return
-        table = await records.read(call)
-        if table.intention(intention.id) != intention:
-            break
-    raise ApiError(500, records.CHANGED)
+    written, deleted = source_removal(table, intention)
+    guarded = [*deleted, *map(key_of, written)]
+    if moved is not None:
+        written.append(moved)
+        deleted.remove(key_of(moved))
+    if not await records.write(call, written, deleted, guarded, table):
+        raise records.ConflictError
 
 
 def _reject_duplicate(table: MeshTable, intention: Intention) -> None:

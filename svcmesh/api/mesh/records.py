@@ -19,7 +19,15 @@ from svcmesh.mesh.state import MeshState, wait_for
 from svcmesh.mesh.table import MeshTable
 from svcmesh.net.http.messages import ApiError, HandlerResult, await_result
 
-CHANGED: Final = "The record was modified concurrently: try again"
+WRITE_ATTEMPTS_MAX: Final = 100
+"""Concurrent writes to one entry or destination conflict, and one of them wins each round."""
+
+
+class ConflictError(ApiError):
+    """A write has had no effect, because a record changed after the handler had read it."""
+
+    def __init__(self) -> None:
+        super().__init__(500, "The record was modified concurrently: try again")
 
 
 def leader_routes(
@@ -31,12 +39,20 @@ def leader_routes(
     """
 
     def add(method: str, path: str, handler: Handler) -> None:
-        answer = (
-            with_stale_reads(handler) if method == "GET" else at_leader(at_mesh_primary(handler))
-        )
+        if method == "GET":
+            answer = with_stale_reads(handler)
+        else:
+            answer = at_leader(at_mesh_primary(partial(_retry_conflicts, handler)))
         endpoints.add(method, path, answer, permission, DcForwarding.ANY)
 
     return add
+
+
+async def _retry_conflicts(handler: Handler, call: Call) -> HandlerResult:
+    for _ in range(WRITE_ATTEMPTS_MAX):
+        with suppress(ConflictError):
+            return await await_result(handler(call))
+    raise ConflictError
 
 
 def with_stale_reads(handler: Handler) -> Handler:
@@ -164,4 +180,4 @@ async def put(call: Call, table: MeshTable, record: Record) -> None:
         ApiError: The write was rejected, or a record was modified concurrently.
     """
     if not await write(call, [record], (), [key_of(record)], table):
-        raise ApiError(500, CHANGED)
+        raise ConflictError

@@ -210,10 +210,13 @@ async def test_removing_a_source_fails_a_pending_cas(
     assert significant(after) == significant(before) | {"Sources": remaining}
 
 
-async def test_sources_can_be_deleted_concurrently(client: Client) -> None:
+async def test_sources_can_be_deleted_concurrently(
+    client: Client, agent: FakeAgent, monkeypatch: pytest.MonkeyPatch
+) -> None:
     paths = [f"{EXACT}?source={name}&destination=db" for name in NAMES]
     for path in paths:
         await client.put(path, json={"Action": "allow"})
+    delay_commits(agent, monkeypatch)
     answers = await asyncio.gather(*(client.call("DELETE", path) for path in paths))
     assert {answer.status for answer in answers} == {200}
     assert (await client.get("/v1/config/service-intentions")).json == []
@@ -235,3 +238,47 @@ async def test_stale_reads_need_no_leader(client: Client, agent: FakeAgent) -> N
     for path in ("/v1/config/service-intentions", "/v1/connect/intentions"):
         answer = await client.get(f"{path}?stale")
         assert (len(answer.json), answer.headers["X-Consul-Effective-Consistency"]) == (1, "stale")
+
+
+def delay_commits(agent: FakeAgent, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make mesh writes take time, as a Raft commit does, so that concurrent ones conflict."""
+    assert agent.mesh.store is not None
+    change = agent.mesh.store.change
+
+    async def delayed(*arguments: Any) -> bool:
+        await asyncio.sleep(0.01)
+        return await change(*arguments)
+
+    monkeypatch.setattr(agent.mesh.store, "change", delayed)
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "body"),
+    [
+        ("PUT", "/v1/config", {"Kind": "service-defaults", "Name": "db", "Protocol": "http"}),
+        ("PUT", f"{EXACT}?source=web&destination=db", {"Action": "allow"}),
+        ("DELETE", "/v1/config/service-intentions/db", None),
+        ("DELETE", f"{EXACT}?source=web&destination=db", None),
+    ],
+)
+async def test_concurrent_writes_of_one_record_all_succeed(
+    client: Client,
+    agent: FakeAgent,
+    monkeypatch: pytest.MonkeyPatch,
+    method: str,
+    path: str,
+    body: object,
+) -> None:
+    await client.put(f"{EXACT}?source=web&destination=db", json={"Action": "deny"})
+    delay_commits(agent, monkeypatch)
+    answers = await asyncio.gather(*(client.call(method, path, json=body) for _ in range(5)))
+    assert [answer.status for answer in answers] == [200] * 5
+
+
+async def test_only_one_concurrent_check_and_set_succeeds(
+    client: Client, agent: FakeAgent, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    delay_commits(agent, monkeypatch)
+    entry = {"Kind": "service-defaults", "Name": "db"}
+    answers = await asyncio.gather(*(client.put("/v1/config?cas=0", json=entry) for _ in range(3)))
+    assert sorted(answer.json for answer in answers) == [False, False, True]
