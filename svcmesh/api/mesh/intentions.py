@@ -176,12 +176,11 @@ async def check(call: Call, table: MeshTable) -> Response:
     source, destination = pair_of(call)
     if (kind := call.param("source-type") or "consul") != "consul":
         raise ApiError(500, f'unsupported SourceType: "{kind}"')
-    # As in Consul, a token that can read the service but not its intentions always gets false.
+    # As in Consul, this needs no permission on intentions, because it reveals only the outcome.
     require(call, Resource.SERVICE, AccessLevel.READ, destination)
     default = call.components.mesh.allows_by_default
     decision = table.decide(source, destination, default=default)
-    may_know = authorizer_of(call).allows(Resource.INTENTION, AccessLevel.READ, destination)
-    return await json_response(call, {"Allowed": decision.is_allowed and may_know})
+    return await json_response(call, {"Allowed": decision.is_allowed})
 
 
 def intention_json(intention: Intention) -> dict[str, Any]:
