@@ -256,3 +256,8 @@ async def test_redefinitions_have_old_and_new_values(client: Client, agent: Fake
     agent.changes.note(change, is_synced=True, now_utc=time.time() - 1)
     (line,) = (await client.get(f"{HISTORY}?about=versions")).json["Changes"]
     assert describe_change(line) == "cart 2.3.0 → 2.3.1 on n9 (port 8111 → 8011)"
+
+
+async def test_period_of_very_many_days_starts_at_the_epoch(client: Client) -> None:
+    answer = await client.get("/v1/agent/history?since=999999d")
+    assert (answer.status, answer.json["Since"]) == (200, "1970-01-01T00:00:00.000Z")
