@@ -192,6 +192,8 @@ class MeshReplicator:
         if found.is_whole:
             known = map(key_of, local.every())
             deleted = [key for key in known if key not in remote and key != AUTHORITY]
+        # Until it is replaced, an edited intention may have the names that another one has taken.
+        deleted += [key for key in map(key_of, written) if local.get(key) is not None]
         authority = remote.get(AUTHORITY)
         if isinstance(authority, CertificateAuthority):
             changed = await self._intermediate_ca(local.authority, authority)

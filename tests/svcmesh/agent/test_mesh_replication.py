@@ -165,3 +165,18 @@ async def test_unknown_token_from_another_datacenter_is_denied_and_counted() -> 
             ["unknown", *NOTHING], 1.0
         )
     assert guard.denial_log.counted["refused.unknown-token"] == 1
+
+
+@pytest.mark.parametrize("is_whole", [False, True])
+async def test_intention_that_takes_the_names_of_an_edited_one_is_replicated(is_whole) -> None:
+    first, second = FakeMeshStore(FakeStoreParts()), FakeMeshStore(FakeStoreParts())
+    await first.change([Intention("1", "web", "db", "allow")])
+    replicator = replicator_of(second, primary_of(first))
+    version = await replicator._replicate(NOTHING)
+    created = second.table.intention("1").create_index
+    await first.change([Intention("1", "api", "db", "allow")])
+    await first.change([Intention("2", "web", "db", "deny")])
+    await replicator._replicate(NOTHING if is_whole else version)
+    found = [(one.source, one.action) for one in second.table.intentions()]
+    assert found == [("api", "allow"), ("web", "deny")]
+    assert second.table.intention("1").create_index == created
