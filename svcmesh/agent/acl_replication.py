@@ -20,6 +20,7 @@ from svcmesh.acl.records import (
     GLOBAL_READ_ONLY,
     KINDS,
     Policy,
+    Record,
     Role,
     Token,
     decode_record_untrusted,
@@ -45,6 +46,7 @@ from svcmesh.net.rpc import (
 )
 from svcmesh.store.forwarding.acl import AclStore
 from svcmesh.store.forwarding.forwarder import for_rpc, wait_limit_s
+from svcmesh.store.results import StoreError
 from svcmesh.store.state.acl_component import AclComponent
 from svcmesh.store.state.commands import AclDelete, AclSet
 from svcmesh.store.state.steps import Steps
@@ -297,22 +299,28 @@ class AclReplicator:
             if ids := [id_ for record_kind, id_ in deleted if record_kind == kind]:
                 await self._store.service.write(AclDelete(kind, ids))
         changed = [key for key, digest in remote.items() if local.get(key) != digest]
+        rejection = ""
         for start in range(0, len(changed), RECORDS_MAX):
             fetch = FetchRecords(self._secret(), changed[start : start + RECORDS_MAX])
-            await self._write(part, await self._call_primary(fetch))
+            for packed in await self._call_primary(fetch):
+                record = decode_record_untrusted(packed)
+                try:
+                    await self._write(part, record, packed)
+                except StoreError as error:
+                    # Continue, because a later record may revoke a permission.
+                    rejection = rejection or f"{kind_of(record)} {record.id}: {error}"
+        if rejection:
+            raise StoreError(rejection)
         return digests.index
 
-    async def _write(self, part: AclComponent, found: list[bytes]) -> None:
-        now_ms = time.time_ns() // 1_000_000
-        for packed in found:
-            record = decode_record_untrusted(packed)
-            if isinstance(record, Token) and record.is_expired(wall_ms=now_ms):
-                continue
-            if isinstance(record, Policy | Role):
-                await self._free_name(part, record)
-            before = part.find(kind_of(record), record.id)
-            seen = 0 if before is None else before.modify_index
-            await self._store.service.write(AclSet(packed, seen))
+    async def _write(self, part: AclComponent, record: Record, packed: bytes) -> None:
+        if isinstance(record, Token) and record.is_expired(wall_ms=time.time_ns() // 1_000_000):
+            return
+        if isinstance(record, Policy | Role):
+            await self._free_name(part, record)
+        before = part.find(kind_of(record), record.id)
+        seen = 0 if before is None else before.modify_index
+        await self._store.service.write(AclSet(packed, seen))
 
     async def _free_name(self, part: AclComponent, record: Policy | Role) -> None:
         """Resolve a name conflict before `record` is written.

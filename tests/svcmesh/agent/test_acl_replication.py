@@ -21,7 +21,7 @@ from svcmesh.cluster.wan.errors import UnreachableError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc import ErrorCode, RpcError
-from svcmesh.store.results import NoLeaderError
+from svcmesh.store.results import NoLeaderError, StoreError
 from svcmesh.store.state import ACCESS
 from svcmesh.store.state.acl_component import AclComponent
 from svcmesh.store.state.commands import AclDelete, AclSet
@@ -173,3 +173,14 @@ def test_denied_replication_keeps_local_records_and_reports_the_error(
         await until(lambda: not replicator.status.failure)
 
     asyncio.run(scenario(secret, check))
+
+
+async def test_rejected_record_is_reported_and_does_not_hold_back_a_revocation() -> None:
+    primary, secondary = Datacenter(), Datacenter()
+    await secondary.put(Token("local", "same", is_local=True), Token("t2", "s2", policies=("p",)))
+    await primary.put(Token("t1", "same"), Token("t2", "s2"))
+    replicator = AclReplicator(secondary, Remote(primary), make_resolver("copier"), primary="dc1")
+    with pytest.raises(StoreError, match="SecretID is already in use") as failure:
+        await replicator._replicate(0)
+    assert secondary.part.get(Token, "t2").policies == ()
+    assert "token t1" in str(failure.value)
