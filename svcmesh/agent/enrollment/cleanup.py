@@ -99,8 +99,7 @@ class EnrollmentCleanup:
         """Clean up while this server is the leader, until canceled."""
         while True:
             await asyncio.sleep(CHECK_S)
-            # Holding the lease implies that all writes of earlier leaders are applied.
-            if self._consensus.has_lease:
+            if self._consensus.is_established_leader:
                 try:
                     await self._delete_vanished_nodes()
                     await self._delete_expired_join_tokens()

@@ -249,7 +249,8 @@ class RaftOperator:
             others = [server for server in others if server in alive]
             if not others:
                 raise StoreError("cannot transfer leadership: no other voter is alive")
-            wanted = max(others, key=lambda server: raft.match_of(server) or 0)
+            # Gossip lists a dead server as alive for seconds, and an idle log does not reveal it.
+            wanted = max(others, key=lambda id_: (raft.match_of(id_) or 0, -cluster.contact_s(id_)))
         elif to == cluster.id:
             raise StoreError(f'id "{to}" is the leader already')
         elif to not in others:

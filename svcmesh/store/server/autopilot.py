@@ -65,8 +65,7 @@ class InitialAutopilot:
             # A store without settings already uses the defaults.
             return
         while self._store.part(AutopilotComponent).index == AUTOPILOT_UNSET:
-            # Holding the lease implies that all writes of earlier leaders are applied.
-            if self._consensus.has_lease:
+            if self._consensus.is_established_leader:
                 await self._write()
             else:
                 await asyncio.sleep(POLL_INTERVAL_S)

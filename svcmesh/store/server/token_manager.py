@@ -72,8 +72,7 @@ class TokenManager:
         last_error = ""
         while True:
             pause_s = LEADER_POLL_S
-            # Holding the lease implies that all writes of earlier leaders are applied.
-            if self._consensus.has_lease:
+            if self._consensus.is_established_leader:
                 try:
                     await self._ensure_management_token()
                     await self._delete_expired()

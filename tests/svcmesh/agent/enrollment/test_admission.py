@@ -73,7 +73,7 @@ class Server:
         server = Fake(
             state=self.state,
             cluster=Fake(member_names=lambda: self.raft_peers),
-            consensus=Fake(is_leader=True, has_lease=True, raft=Fake(term=1)),
+            consensus=Fake(is_leader=True, is_established_leader=True, raft=Fake(term=1)),
         )
         self.enrollment = Enrollment(
             lambda: self.config,

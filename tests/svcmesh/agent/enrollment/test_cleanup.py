@@ -30,7 +30,7 @@ class Leader:
     def __init__(self) -> None:
         self.state, self.members = StoreState(), list[Any]()
         self.raft = SimpleNamespace(term=1)
-        self.consensus = SimpleNamespace(is_leader=True, has_lease=True, raft=self.raft)
+        self.consensus = SimpleNamespace(is_leader=True, is_established_leader=True, raft=self.raft)
         self.store: Any = SimpleNamespace(service=self)
         server: Any = SimpleNamespace(state=self.state, consensus=self.consensus)
         lan: Any = SimpleNamespace(members=lambda: self.members, force_leave=self._force_leave)
@@ -136,15 +136,15 @@ def test_pruned_ephemeral_node_loses_its_name_at_once() -> None:
     run(scenario())
 
 
-def test_leader_deletes_nothing_until_it_has_a_lease() -> None:
+def test_leader_deletes_nothing_until_it_is_established() -> None:
     async def scenario() -> None:
         leader = Leader()
-        leader.consensus.has_lease = False
+        leader.consensus.is_established_leader = False
         await leader.write(JoinTokenCreate(replace(CLIENT, expires_ns_utc=1)))
         task = asyncio.create_task(leader.cleanup.run())
         await asyncio.sleep(HOUR_S)
         assert leader.state.index == 1
-        leader.consensus.has_lease = True
+        leader.consensus.is_established_leader = True
         await asyncio.sleep(HOUR_S)
         task.cancel()
         assert not leader.state.part(JoinTokenComponent).all()

@@ -106,7 +106,13 @@ def test_lookup_of_the_configured_token_waits_until_a_new_cluster_creates_it() -
             return state.apply(state.index + 1, encode_command(command, wall_ms=1))
 
         raft = SimpleNamespace(term=1, cluster_meta=ClusterMeta(ClusterId("g"), LATEST))
-        leader = SimpleNamespace(is_leader=True, has_lease=True, has_caught_up=True, raft=raft)
+        leader = SimpleNamespace(
+            is_leader=True,
+            has_lease=True,
+            is_established_leader=True,
+            has_caught_up=True,
+            raft=raft,
+        )
         keeper = TokenManager(cast("Consensus", leader), state, propose, management_secret="root")
         settling = SimpleNamespace(settle=nothing)
         server = SimpleNamespace(

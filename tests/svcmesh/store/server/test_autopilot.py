@@ -38,7 +38,7 @@ class Leader:
     """A fake leader that applies proposals directly to its state store."""
 
     def __init__(self) -> None:
-        self.has_lease, self.refusals = False, 0
+        self.is_established_leader, self.refusals = False, 0
         self.store = StoreState()
 
     async def propose(self, command: AnyCommand) -> object:
@@ -77,7 +77,7 @@ def test_server_writes_configured_settings_once_it_is_leader(refusals: int) -> N
         running = asyncio.create_task(leader.initial(OWN).run())
         await asyncio.sleep(0.01)
         assert leader.store.part(AutopilotComponent).index == AUTOPILOT_UNSET
-        leader.has_lease = True
+        leader.is_established_leader = True
         await running
         assert unpack_settings(leader.store.part(AutopilotComponent).settings) == OWN
         assert leader.store.part(AutopilotComponent).index == 10
@@ -87,7 +87,7 @@ def test_server_writes_configured_settings_once_it_is_leader(refusals: int) -> N
 
 def test_later_leader_keeps_existing_settings() -> None:
     async def scenario(leader: Leader) -> None:
-        leader.has_lease = True
+        leader.is_established_leader = True
         await leader.initial(OWN).run()
         await leader.initial(LATER).run()
         assert unpack_settings(leader.store.part(AutopilotComponent).settings) == OWN
@@ -97,7 +97,7 @@ def test_later_leader_keeps_existing_settings() -> None:
 
 def test_concurrent_operator_write_takes_precedence() -> None:
     async def scenario(leader: Leader) -> None:
-        propose, leader.has_lease = leader.propose, True
+        propose, leader.is_established_leader = leader.propose, True
 
         async def propose_late(command: AnyCommand) -> object:
             await propose(AutopilotSet(pack_settings(LATER), None))

@@ -40,7 +40,7 @@ class World:
     def __init__(self, secret: str = "", version: int = LATEST) -> None:
         self.store, self.proposed = StoreState(), list[type]()
         raft = SimpleNamespace(term=1, cluster_meta=ClusterMeta(ClusterId("g"), version))
-        self.leader = SimpleNamespace(has_lease=True, raft=raft)
+        self.leader = SimpleNamespace(is_established_leader=True, raft=raft)
         self.part = self.store.part(AclComponent)
         self.manager = TokenManager(self.leader, self.store, self.propose, management_secret=secret)
 
