@@ -4,7 +4,15 @@ from collections.abc import Iterable, Sequence
 from typing import Generic, TypeVar
 
 from svcmesh.raft.cluster_meta import ClusterMeta
-from svcmesh.raft.types import EntryKind, LogEntry, LogIndex, Membership, SnapshotMeta, Term
+from svcmesh.raft.types import (
+    EntryKind,
+    LogEntry,
+    LogIndex,
+    Membership,
+    ServerId,
+    SnapshotMeta,
+    Term,
+)
 
 T = TypeVar("T")
 
@@ -133,6 +141,14 @@ class RaftLog:
             and self._entries[0].index == 1
             and self._entries[0].kind == EntryKind.CLUSTER_META
         )
+
+    def may_stand(self, server: ServerId) -> bool:
+        """Return True if `server` is a voter, or its removal or demotion is not committed yet.
+
+        In the second case, it may have the only log that can win an election (thesis, 4.2.2).
+        """
+        settled = max(self.commit, LogIndex(self.members_index - 1))
+        return server in self.members.voters or server in self._members.at(settled).voters
 
     def meta_at(self, index: LogIndex) -> SnapshotMeta:
         """Return the metadata for a snapshot at `index`.

@@ -222,7 +222,7 @@ class Raft:
                 leadership.handle_timer(now=now)
         elif now >= self._election_at:
             self._election_at = self._next_election_at(now)
-            if self._id in self.log.members.voters:
+            if self.log.may_stand(self._id):
                 self._stand(is_pre=True, now=now)
         return self._drain_effects()
 

@@ -2,11 +2,11 @@
 
 import pytest
 
-from svcmesh.raft.effects import MembersChanged
+from svcmesh.raft.effects import MembersChanged, Role
 from svcmesh.raft.machine import Busy
-from svcmesh.raft.messages import AppendRequest
+from svcmesh.raft.messages import AppendRequest, VoteReply
 from svcmesh.raft.types import EntryKind, LogEntry, LogIndex, Membership, Term
-from tests.svcmesh.raft.scripted import MEMBERS, A, B, C, D, E, ScriptedServer, entries
+from tests.svcmesh.raft.scripted import CONFIG, MEMBERS, A, B, C, D, E, ScriptedServer, entries
 
 WITH_D = Membership.of({A, B, C, D})
 
@@ -56,3 +56,36 @@ def test_truncating_an_uncommitted_change_restores_the_previous_membership() -> 
     )
     assert server.raft.members == MEMBERS
     assert server.emitted(MembersChanged) == [MembersChanged(MEMBERS)]
+
+
+def test_leader_whose_removal_is_uncommitted_can_be_elected_to_finish_it() -> None:
+    """The others may need its vote, which it denies to a shorter log (thesis, 4.2.2)."""
+    server = ScriptedServer()
+    server.win_election()
+    server.acknowledge_log(B)
+    change(server, Membership.of({B, C}))
+    server.wait(2 * CONFIG.election_timeout_s)
+    assert server.raft.role is Role.FOLLOWER
+    server.wait(2 * CONFIG.election_timeout_s)
+    term = Term(server.raft.term + 1)
+    for is_pre in (True, False):
+        server.finish_saves()
+        server.receive(B, VoteReply(term, True, is_pre))
+        assert server.raft.role is not Role.LEADER  # its own vote does not count
+        server.receive(C, VoteReply(term, True, is_pre))
+    assert server.raft.role is Role.LEADER
+    for follower in (B, C):
+        server.acknowledge_log(follower)
+    server.wait(2 * CONFIG.election_timeout_s)
+    assert server.raft.log.commit == server.raft.log.last_index
+    assert server.raft.role is Role.FOLLOWER
+
+
+def test_learner_whose_addition_is_uncommitted_starts_no_election() -> None:
+    changes = Membership.of({B, C}), Membership.of({B, C}, {A})
+    server = ScriptedServer(
+        LogEntry(LogIndex(index), Term(1), EntryKind.MEMBERS, members.encode())
+        for index, members in enumerate(changes, start=1)
+    )
+    server.wait(2 * CONFIG.election_timeout_s)
+    assert server.raft.role is Role.FOLLOWER
