@@ -346,7 +346,9 @@ def _with_node(body: bytes, node_name: str) -> bytes:
         return body  # let Consul report the error
     if not isinstance(session, dict | None):
         return body
-    # Consul treats null like an omitted value.
-    given = {name: value for name, value in (session or {}).items() if value is not None}
-    has_node = any(name.lower() == "node" for name in given)
-    return body if has_node else json.dumps({"Node": node_name, **given}).encode()
+    given = (session or {}).items()
+    if any(name.lower() == "node" and value is not None for name, value in given):
+        return body
+    # Other null fields stay, because a null list of checks differs from an omitted one.
+    others = {name: value for name, value in given if name.lower() != "node"}
+    return json.dumps({"Node": node_name, **others}).encode()

@@ -168,6 +168,17 @@ def test_session_with_a_null_node_belongs_to_the_local_node(body: bytes) -> None
     run(test)
 
 
+@pytest.mark.parametrize("field", ["Checks", "NodeChecks"])
+def test_null_list_of_session_checks_is_forwarded(field: str) -> None:
+    """Consul binds such a session to no check, but to `serfHealth` if the field is omitted."""
+
+    async def test(agent: Agent, one: FakeConsul) -> None:
+        await agent.ask("PUT", "/v1/session/create", json.dumps({field: None}).encode())
+        assert json.loads(one.requests[0].body) == {"Node": "web-1", field: None}
+
+    run(test)
+
+
 def test_local_node_name_is_filled_in_for_near_and_sessions() -> None:
     async def test(agent: Agent, one: FakeConsul) -> None:
         await agent.ask("GET", "/v1/catalog/nodes?near=_agent&pretty")
