@@ -200,15 +200,18 @@ class ActiveServices:
 
     def drop_service(self, service_id: str, *, failure: str = "") -> None:
         """Remove a service, if it exists, and its removable checks. `failure` describes a crash."""
-        if (service := self._services.pop(service_id, None)) is None:
+        if service_id not in self._services:
             return
+        # Do this first, because only its definition says whose maintenance applies to a sidecar.
+        failed_check = self._recent_failure(service_id)
+        service = self._services.pop(service_id)
         self.configured_services.discard(service_id)
         self._create_indexes.drop(service_id)
         with self._catalog.view.one_step():
             if failure:
                 self._crashes.publish(service.record, failure, is_crash=True)
-            elif check_id := self._recent_failure(service_id):
-                reason = f"check {check_id} was critical"
+            elif failed_check:
+                reason = f"check {failed_check} was critical"
                 self._crashes.publish(service.record, reason, is_crash=False)
             self._publisher.delete(Kind.SERVICE, service_id)
             for check_id in self.removable_check_ids(service_id):

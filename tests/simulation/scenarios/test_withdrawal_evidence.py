@@ -157,6 +157,20 @@ def test_failure_is_known_although_the_deregistration_overtakes_it(cluster):
     assert reasons(s1, "web") == reasons(c1, "web") == ["while check service:a was critical"]
 
 
+@slow
+def test_sidecar_of_a_drained_instance_is_not_reported_as_failed(cluster):
+    s1, c1 = cluster.start("s1 c1")
+    sidecar = {"Checks": [{"Name": "alias", "AliasService": "a"}]}
+    c1.register("web", 80, ID="a", Connect={"SidecarService": sidecar})
+    cluster.wait_until(lambda: s1.dns("web.connect").values)
+    cluster.isolate(c1)
+    act(cluster, s1, c1, "maint a, deregister a")
+    cluster.heal()
+    cluster.wait_until(lambda: not s1.dns("web.connect").values)
+    cluster.advance(2)
+    assert reasons(s1, "web-sidecar-proxy") == ["on request, not by a health check"]
+
+
 def test_crash_of_a_sidecar_is_not_explained_by_a_deployment_of_its_service(cluster):
     (s1,) = cluster.start("s1")
     act(cluster, s1, s1, "register a, deregister a")
