@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import socket
+import struct
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
@@ -97,6 +98,16 @@ async def test_tcp_health_check_of_the_port_logs_no_warning(caplog) -> None:
         assert "dropped gossip messages" not in caplog.text
         await talk(a, b"\x00")
         assert "dropped gossip messages: stream-cut: 1" in caplog.text
+
+
+@pytest.mark.parametrize(("data", "reason"), [(b"", "stream-unused"), (b"\x00", "stream-broken")])
+async def test_reset_connection_is_a_health_check_only_if_it_sent_nothing(data, reason) -> None:
+    async with started("a") as a:
+        with socket.create_connection(a.gossip.address) as sock:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            sock.sendall(data)
+        await until(lambda: any(name.startswith("dropped.") for name in a.gossip.counters))
+        assert a.gossip.counters.get(f"dropped.{reason}") == 1
 
 
 async def test_a_silent_and_a_trickling_stream_are_closed_at_the_deadline() -> None:
