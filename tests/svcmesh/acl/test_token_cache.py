@@ -11,7 +11,7 @@ from svcmesh.acl.denials import rule_text
 from svcmesh.acl.resolver import AclUnavailableError
 from svcmesh.acl.rules import parse_policy
 from svcmesh.acl.token_cache import TokenCache, pack_rules, unpack_rules_untrusted
-from svcmesh.errors import SvcmeshError
+from svcmesh.errors import DecodeError, SvcmeshError
 from tests import virtual
 from tests.svcmesh.net.rpc.simulated_pool import SimulatedPool
 
@@ -85,6 +85,11 @@ def test_lookup_skips_a_stalled_server_unless_no_other_responds(
         assert loop.time() == pytest.approx(first_lookup_s, abs=0.05)
 
     virtual.run(main())
+
+
+def test_malformed_rules_raise_a_decode_error() -> None:
+    with pytest.raises(DecodeError):
+        unpack_rules_untrusted(b"\xc1")
 
 
 def test_rules_support_names_that_are_not_utf_8() -> None:
