@@ -8,7 +8,7 @@ from collections.abc import Generator, Iterator
 from typing import Any, Final
 
 import msgpack
-from msgspec import MsgspecError, Raw, Struct
+from msgspec import Raw, Struct
 from msgspec.msgpack import Decoder
 from msgspec.structs import astuple
 
@@ -180,8 +180,8 @@ def unpack_untrusted(frame: bytes | bytearray, *, containers_max: int | None) ->
             list_hook=count_container,
             object_hook=count_container,
         )
-    except (ValueError, TypeError, RecursionError, MsgspecError, msgpack.UnpackException):
-        # TypeError: a list as the key of a map. MsgspecError: not a ValueError before 0.21.
+    except (ValueError, TypeError, RecursionError, msgpack.UnpackException):
+        # TypeError: a list as the key of a map.
         raise FrameError("frame-unreadable") from None
 
 
