@@ -13,7 +13,6 @@ from typing import Final, Protocol
 from urllib.parse import quote
 
 import h2.config
-import h2.connection
 import h2.errors
 import h2.events
 import h2.exceptions
@@ -24,6 +23,7 @@ from svcmesh.lib.golang.protobuf import MessageError
 from svcmesh.lib.loop.transports import break_transport_cycle, socket_transport
 from svcmesh.lib.system import TCP_KEEPIDLE
 from svcmesh.net.http.limits import ConnectionLimiter
+from svcmesh.net.http2 import Http2State
 
 MESSAGE_BYTES_MAX: Final = 1024 * 1024
 """The size limit of an incoming message. Envoy lists all its extensions in each one."""
@@ -222,9 +222,7 @@ class Connection(asyncio.Protocol):
         """The client's address, once it counts toward the connection limits."""
         self._calls: dict[int, Call] = {}
         self._is_paused = False
-        self._h2 = h2.connection.H2Connection(
-            h2.config.H2Configuration(client_side=False, header_encoding=None)
-        )
+        self._h2 = Http2State(h2.config.H2Configuration(client_side=False, header_encoding=None))
         self._h2.local_settings = h2.settings.Settings(
             client=False,
             initial_values={h2.settings.SettingCodes.MAX_CONCURRENT_STREAMS: CALLS_MAX},

@@ -9,7 +9,6 @@ from contextlib import suppress
 from typing import Final
 
 import h2.config
-import h2.connection
 import h2.errors
 import h2.events
 import h2.exceptions
@@ -24,6 +23,7 @@ from svcmesh.migration.coexistence.connection import (
 )
 from svcmesh.migration.coexistence.request import ConsulRequest
 from svcmesh.net.http.messages import Response
+from svcmesh.net.http2 import Http2State
 
 WINDOW_BYTES: Final = 2**24
 """The flow control window: how much unread data the server may send."""
@@ -44,7 +44,7 @@ class Http2Connection(asyncio.Protocol):
     def __init__(self) -> None:
         self._transport: asyncio.Transport
         self._receiver: asyncio.Transport
-        self._h2 = h2.connection.H2Connection(
+        self._h2 = Http2State(
             h2.config.H2Configuration(client_side=True, header_encoding="latin-1")
         )
         self._responses: dict[int, _PendingResponse] = {}

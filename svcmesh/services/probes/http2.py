@@ -8,15 +8,16 @@ from collections.abc import Iterator
 from typing import Final
 
 import h2.config
-import h2.connection
 import h2.events
 import h2.exceptions
+
+from svcmesh.net.http2 import Http2State
 
 _HEADER_BYTES: Final = 9
 _GOAWAY: Final = 7
 
 
-class Http2Client(h2.connection.H2Connection):
+class Http2Client(Http2State):
     """An HTTP/2 client connection. Pass received data to `events` instead of `receive_data`."""
 
     def __init__(self) -> None:

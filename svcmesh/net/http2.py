@@ -1,0 +1,18 @@
+"""The state of an HTTP/2 connection, for all clients and servers in the agent. No I/O."""
+
+from collections import defaultdict
+
+import h2.config
+import h2.connection
+
+
+class Http2State(h2.connection.H2Connection):
+    """Ignores frames of unsupported types, as RFC 9113 requires in section 5.5.
+
+    `h2` raises `KeyError` for a type that only its frame parser knows, such as ORIGIN (RFC 8336).
+    """
+
+    def __init__(self, config: h2.config.H2Configuration) -> None:
+        super().__init__(config)
+        ignore = self._receive_unknown_frame
+        self._frame_dispatch_table = defaultdict(lambda: ignore, self._frame_dispatch_table)
