@@ -12,6 +12,7 @@ from svcmesh.store.state.acl_component import AclComponent
 from svcmesh.store.state.commands import AclSet
 from tests import virtual
 from tests.svcmesh.store.forwarding.test_operator import known_servers
+from tests.svcmesh.store.server.test_consensus import propose
 from tests.svcmesh.store.servers import cluster
 
 
@@ -20,7 +21,7 @@ def test_expired_tokens_are_deleted_after_a_failed_transfer() -> None:
         async with cluster() as servers:
             leader = servers.leader.server
             token = AclSet(encode_record(Token("t1", "s1", expires_ns_utc=1)), 0)
-            await leader.consensus.propose(encode_command(token, wall_ms=0))
+            await propose(leader.consensus, encode_command(token, wall_ms=0))
             await asyncio.sleep(0.3)
             servers.isolate(servers.follower)
             assert leader.consensus.transfer(servers.follower.server.consensus.id)
