@@ -44,7 +44,6 @@ from svcmesh.lib.files import format_size
 from svcmesh.lib.filters.compiler import REGEXES_MAX
 from svcmesh.lib.filters.parser import DEPTH_MAX, EXPRESSION_CHARS_MAX
 from svcmesh.lib.golang.regex import PROGRAM_SIZE_MAX
-from svcmesh.migration.coexistence.connection import RESPONSE_BYTES_MAX
 from svcmesh.net.http import limits as http
 from svcmesh.net.http.routing import PARAMETERS_MAX
 from svcmesh.net.rpc import RpcLimits
@@ -138,7 +137,8 @@ agents at once | agents can miss events | `gossip.dropped` |
 | Instances of a service in a remote datacenter, over DNS | {INSTANCES_MAX:,} | random subset | |
 | The same, in the result of a prepared query | {ROWS_MAX:,} | subset | |
 | Response to a request with `?dc=` | {format_size(ANSWER_BYTES_MAX)} | 500 | |
-| Response or snapshot from a Consul server during a migration | {format_size(RESPONSE_BYTES_MAX)} \
+| Response or snapshot from a Consul server during a migration \
+| {format_size(http.CONSUL_RESPONSE_BYTES_MAX)} \
 | 500, or the cutover fails: [migrate with a snapshot](migration.md#migrate-with-a-snapshot) | |
 | DNS records of a host name that is a service's or node's address | {RECORDS_MAX} of each type \
 | a subset, which varies if the response is cached | |

@@ -5,11 +5,10 @@ from typing import Final
 
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.transports import break_transport_cycle, socket_transport
+from svcmesh.net.http.limits import CONSUL_RESPONSE_BYTES_MAX
 from svcmesh.net.http.messages import Response
 from svcmesh.net.http_response import InvalidResponseError, ResponseReader
 
-RESPONSE_BYTES_MAX: Final = 256 * 1024 * 1024
-"""About twice the size of a response with 100,000 instances and their checks."""
 HEAD_BYTES_MAX: Final = 64 * 1024
 STALL_TIMEOUT_S: Final = 10.0
 """How long a partly received response may stall before the request fails."""
@@ -63,7 +62,7 @@ class Connection(asyncio.Protocol):
             self.abort()
             return
         reader = self._reader
-        limit = RESPONSE_BYTES_MAX if reader.has_header else HEAD_BYTES_MAX + len(data)
+        limit = CONSUL_RESPONSE_BYTES_MAX if reader.has_header else HEAD_BYTES_MAX + len(data)
         try:
             reader.feed(data)
         except InvalidResponseError as error:

@@ -18,10 +18,10 @@ from msgspec import Struct, field
 from svcmesh.lib.loop.transports import break_transport_cycle, socket_transport
 from svcmesh.migration.coexistence.connection import (
     HOP_HEADERS,
-    RESPONSE_BYTES_MAX,
     IncompleteResponseError,
 )
 from svcmesh.migration.coexistence.request import ConsulRequest
+from svcmesh.net.http.limits import CONSUL_RESPONSE_BYTES_MAX
 from svcmesh.net.http.messages import Response
 from svcmesh.net.http2 import Http2State
 
@@ -134,7 +134,7 @@ class Http2Connection(asyncio.Protocol):
                     self._h2.acknowledge_received_data(size, event.stream_id or 0)
                 if pending is not None:
                     pending.body += event.data or b""
-                    if len(pending.body) > RESPONSE_BYTES_MAX:
+                    if len(pending.body) > CONSUL_RESPONSE_BYTES_MAX:
                         _fail(pending, "response is too large")
             case h2.events.ResponseReceived() if pending is not None:
                 fields = {str(name): str(value) for name, value in event.headers or ()}
