@@ -424,7 +424,8 @@ class ChangeTracker:
         row = (
             node_row.services.get(check.service_id) if (node_row := self._view.node(node)) else None
         )
-        served = served_id(row.record, row.node) if row else ""
+        # An instance can be removed before its checks, as when its node leaves.
+        served = served_id(row.record, row.node) if row else last.served_id if last else ""
         maintenance_utc = self._maintenance_utc(owner, check.service_id, served)
         self._log.add(
             Change(
