@@ -87,6 +87,8 @@ async def test_overlap_grows_with_the_cluster_but_ends_before_the_stop(
     began_at = asyncio.get_running_loop().time()
     await active.sync.hand_over()
     assert asyncio.get_running_loop().time() - began_at == pytest.approx(stop_s, abs=0.1)
+    await world.kill("k1")
+    await asyncio.sleep(0.1)  # The deletions may still be on their way to the observer.
     assert history.steps == ["k1", "k1 k2", "k2"]
 
 
