@@ -3,7 +3,7 @@
 Only function bodies are mutated. Assertions, log calls and f-strings are left alone, as are
 assignments whose deletion would only leave a name undefined.
 
-A dropped condition is still evaluated, and the switch is asked only if its value would change.
+A dropped condition is still evaluated, and the switch is called only if its value would change.
 A test in which a guard never applies then does not reach that mutation, and need not run with it.
 """
 

@@ -40,7 +40,7 @@ class Plan:
     deadline_at: float
     timeout_s_min: float
     effort_s: float
-    """How long the tests of a mutation may pass before it counts as a survivor."""
+    """The duration of passing tests after which a mutation is reported as a survivor."""
     results: Path | None
     scratch: Path
 
@@ -59,7 +59,7 @@ class MutationRun:
         self._notes: dict[int, str] = {}
         self._durations_s: dict[pytest.Item, float] = {}
         self._reaching: dict[str, dict[int, list[pytest.Item]]] = {}
-        """For each file that has run, the tests that reach each mutation."""
+        """The tests that reach each mutation, by test file. Only files that have run are listed."""
         self._killers: list[pytest.Item] = []
         """The tests that have detected a mutation, with the latest first."""
         self._unreliable: set[pytest.Item] = set()

@@ -88,7 +88,7 @@ class Bindings:
 
     @property
     def bound_peers(self) -> Sequence[str]:
-        """The peers that hold their name and ID. Messages from the others are dropped."""
+        """The peers that have not lost a name or ID conflict. Only their messages are accepted."""
         if len(self._by_id) == len(self._claims):
             return self.peers
         return [name for name in self.peers if not self.contest(name, self.node_id(name))]

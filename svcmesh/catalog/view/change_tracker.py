@@ -425,7 +425,8 @@ class ChangeTracker:
             node_row.services.get(check.service_id) if (node_row := self._view.node(node)) else None
         )
         # An instance can be removed before its checks, as when its node leaves.
-        served = served_id(row.record, row.node) if row else last.served_id if last else ""
+        last_served = last.served_id if last else ""
+        served = served_id(row.record, row.node) if row else last_served
         maintenance_utc = self._maintenance_utc(owner, check.service_id, served)
         self._log.add(
             Change(

@@ -16,7 +16,7 @@ HEAD_BYTES_MAX: Final = 1024 * 1024
 BODY_BYTES_MAX: Final = 512 * 1024
 """Default maximum size of a buffered request body. Handlers limit streamed bodies themselves."""
 CONSUL_RESPONSE_BYTES_MAX: Final = 256 * 1024 * 1024
-"""For a response from a Consul server: about twice the size of 100,000 instances with checks."""
+"""Maximum size of a Consul server's response: twice that of 100,000 instances with checks."""
 BODY_AHEAD_BYTES_MAX: Final = 256 * 1024
 """Maximum body bytes buffered before the handler reads them. Beyond this, reading pauses."""
 PIPELINED_MAX: Final = 1000

@@ -59,7 +59,7 @@ def test_truncating_an_uncommitted_change_restores_the_previous_membership() -> 
 
 
 def test_leader_whose_removal_is_uncommitted_can_be_elected_to_finish_it() -> None:
-    """The others may need its vote, which it denies to a shorter log (thesis, 4.2.2)."""
+    """The remaining servers may need its vote, which it denies to a shorter log (thesis, 4.2.2)."""
     server = ScriptedServer()
     server.win_election()
     server.acknowledge_log(B)
