@@ -5,7 +5,6 @@ size. Senders check `is_room` first, for backpressure.
 """
 
 import asyncio
-import socket
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from string import punctuation
@@ -21,7 +20,7 @@ import h2.settings
 from dnsserver.addresses import client_host
 from svcmesh.lib.golang.protobuf import MessageError
 from svcmesh.lib.loop.transports import break_transport_cycle, socket_transport
-from svcmesh.lib.system import TCP_KEEPIDLE
+from svcmesh.lib.system import enable_keepalive
 from svcmesh.net.http.limits import ConnectionLimiter
 from svcmesh.net.http2 import Http2State
 
@@ -33,9 +32,6 @@ UNSENT_BYTES_MAX: Final = 4 * 1024 * 1024
 """A call is closed if its client sends a request while more than this is unsent."""
 UNREAD_BYTES_MAX: Final = 1024 * 1024
 """A connection is aborted if its write buffer, including ping replies, exceeds this."""
-
-KEEPALIVE: Final = {TCP_KEEPIDLE: 60, socket.TCP_KEEPINTVL: 10, socket.TCP_KEEPCNT: 6}
-"""TCP keepalive settings (seconds and probe count) that detect a lost client host."""
 
 PREFIX_BYTES: Final = 5
 """The gRPC message prefix: a compression flag and the message length."""
@@ -243,10 +239,8 @@ class Connection(asyncio.Protocol):
             return
         self._client = client
         self._connections.add(self)
-        connected = transport.get_extra_info("socket")
-        connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        for option, value in KEEPALIVE.items():
-            connected.setsockopt(socket.IPPROTO_TCP, option, value)
+        # An idle stream would otherwise outlive its client's host.
+        enable_keepalive(transport.get_extra_info("socket"), idle_s=60, interval_s=10, probes=6)
         self._h2.initiate_connection()
         self._write()
 

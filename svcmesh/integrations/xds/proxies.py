@@ -21,6 +21,7 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.integrations.xds.callers import Callers, certificate_matchers, rbac_rules
 from svcmesh.integrations.xds.calls import PERMISSION_DENIED, CallError, ResponseStream
 from svcmesh.integrations.xds.clusters import clusters
+from svcmesh.integrations.xds.endpoints import BURST_S, RETRY_S
 from svcmesh.integrations.xds.grpc_mesh import (
     SERVER,
     client_tls,
@@ -73,9 +74,6 @@ ServiceOf = Callable[[str], ServiceName | None]
 
 TYPES: Final = (SECRET, CLUSTER, ROUTE, LISTENER)
 """In the order in which Envoy needs them. Endpoints are served by `endpoints.py`."""
-BURST_S: Final = 0.02
-"""The delay after a change, to batch it with further changes."""
-RETRY_S: Final = 1.0
 REBIND_S_MIN: Final = 0.1
 REBIND_S_MAX: Final = 10.0
 """The delay before rejected listeners are sent again doubles between these limits."""
