@@ -63,6 +63,25 @@ def test_watch_fails_without_an_agent(run: Run) -> None:
     assert result.err.startswith('Error querying Consul agent: Get "http://127.0.0.1:1/v1/agent/')
 
 
+def test_watch_needs_no_agent_read_permission(run: Run, api: StubApi) -> None:
+    api.answer("/v1/agent/self", "lacks permission 'agent:read'", status=403)
+    api.answer("/v1/catalog/services", {"web": []})
+    api.answer("/v1/kv/none", "", status=404)
+    assert json.loads(run("watch", "-type=services").out) == {"web": []}
+    assert run("watch", "-type=key", "-key=none").out == "null\n"
+
+
+def test_watch_fails_if_the_token_may_read_neither_the_agent_nor_the_key(
+    run: Run, api: StubApi
+) -> None:
+    api.answer("/v1/agent/self", "lacks permission 'agent:read'", status=403)
+    api.answer("/v1/kv/k", "lacks permission 'key:read'", status=403)
+    result = run("watch", "-type=key", "-key=k")
+    assert (result.status, result.out) == (1, "")
+    assert result.err.startswith("Error querying Consul agent: Unexpected response code: 403")
+    assert "key:read" in result.err
+
+
 @pytest.mark.parametrize(
     ("args", "path"),
     [
