@@ -49,6 +49,14 @@ def test_unavailable_proxy_defaults_print_a_warning(run: Run, api: StubApi) -> N
     assert bootstrap(run, api, "-no-central-config").err == ""
 
 
+@pytest.mark.parametrize("source", ["lds_config", "cds_config"])
+def test_envoy_is_not_ready_until_it_has_its_configuration(
+    run: Run, api: StubApi, source: str
+) -> None:
+    config = json.loads(bootstrap(run, api).out)
+    assert config["dynamic_resources"][source]["initial_fetch_timeout"] == "0s"
+
+
 def test_envoy_reconnects_within_a_second_and_shares_no_port(run: Run, api: StubApi) -> None:
     result = bootstrap(run, api, "-address=127.0.0.1:1", envoy_stats_bind_addr="127.0.0.1:2")
     config = json.loads(result.out)

@@ -48,7 +48,8 @@ def bootstrap_of(
     Raises:
         CommandError: An address is invalid.
     """
-    ads_source = {"ads": {}, "resource_api_version": "V3"}
+    # By default Envoy stops waiting after 15 s, and reports that it is ready without listeners.
+    ads_source = {"ads": {}, "resource_api_version": "V3", "initial_fetch_timeout": "0s"}
     service: dict[str, object] = {"envoy_grpc": {"cluster_name": AGENT, "retry_policy": RECONNECT}}
     if token:
         service["initial_metadata"] = [{"key": "x-consul-token", "value": token}]
