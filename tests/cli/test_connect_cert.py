@@ -48,6 +48,26 @@ def test_failed_reload_command_is_retried(run: Run, api: StubApi, tmp_path: Path
     assert runs.read_text() == "\n\n"
 
 
+def test_hung_reload_command_does_not_stop_renewals(
+    run: Run, api: StubApi, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("cli.commands.connect.cert.COMMAND_TIMEOUT_S", 0.01)
+    api.then(LEAF, {"PrivateKeyPEM": make_key(), "CertPEM": "RENEWED"}, index=8)
+    # An invalid key makes the command exit.
+    api.then(LEAF, {"PrivateKeyPEM": "none", "CertPEM": ""}, index=9)
+    result = run("connect", "cert", "-service=web", f"-dir={tmp_path}", "sleep", "5")
+    assert result.err.count("sleep: killed after 0.01 s") == 2
+    assert (tmp_path / "leaf.pem").read_text() == "RENEWED"
+
+
+def test_command_has_no_time_limit_with_once(
+    run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("cli.commands.connect.cert.COMMAND_TIMEOUT_S", 0.0)
+    result = run("connect", "cert", "-once", "-service=web", f"-dir={tmp_path}", "sleep", "0.05")
+    assert (result.status, result.err) == (0, "")
+
+
 @pytest.mark.parametrize(("command", "status"), [("true", 0), ("false", 1)])
 def test_once_fails_if_the_command_does(
     run: Run, tmp_path: Path, command: str, status: int

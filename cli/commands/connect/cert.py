@@ -22,6 +22,7 @@ from .grpc_address import grpc_addresses
 WAIT_S: Final = 10
 """Timeout of the blocking query for the leaf certificate. CA roots are polled at this interval."""
 RETRY_S: Final = 5.0
+COMMAND_TIMEOUT_S: Final = 600.0
 LEAF, KEY, ROOTS, GRPC = "leaf.pem", "key.pem", "roots.pem", "grpc.json"
 
 
@@ -71,7 +72,7 @@ def sync_certificate_files(
             _write(directory, files)
             written, needs_reload = files, True
         if needs_reload:
-            needs_reload = not _run(command)
+            needs_reload = not _run(command, None if is_once else COMMAND_TIMEOUT_S)
         if is_once and needs_reload:
             raise CommandError("The certificate files were written, but the command failed")
         if is_once:
@@ -119,12 +120,15 @@ def _write(directory: Path, files: dict[str, bytes]) -> None:
         raise CommandError(f"cannot write to {directory}: {os_reason(error)}") from None
 
 
-def _run(command: Sequence[str]) -> bool:
+def _run(command: Sequence[str], timeout_s: float | None) -> bool:
     """Run the reload command, if there is one. Return True if it succeeded."""
     if not command:
         return True
     try:
-        done = subprocess.run(command, check=False)  # noqa: S603 -- the user chose the command
+        done = subprocess.run(command, check=False, timeout=timeout_s)  # noqa: S603 -- the user chose the command
+    except subprocess.TimeoutExpired:
+        echo(f"{command[0]}: killed after {timeout_s:g} s", err=True)
+        return False
     except OSError as error:
         raise CommandError(start_failure(command, error)) from None
     if done.returncode:

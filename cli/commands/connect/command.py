@@ -195,6 +195,7 @@ def cert(
     in the mesh has a valid certificate.
 
     A renewal keeps the owner, group and permissions of each file. A failed COMMAND is retried.
+    Without -once, it is killed after ten minutes, because renewals wait for it.
     """
     from .cert import sync_certificate_files
 
