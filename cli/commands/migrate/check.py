@@ -130,10 +130,9 @@ def check(
         [*_migrated_settings(config, files.given), _registered(persisted, read_error)],
     )
     echo("Keep the other settings, but replace Consul's data_dir with:")
-    has_default_domain = debug.get("DNSDomain", "consul.") == "consul." and {
-        "domain",
-        "alt_domain",
-    }.isdisjoint(files.given)
+    has_default_domain = {"domain", "alt_domain"}.isdisjoint(files.given) and (
+        debug.get("DNSDomain", "consul.") == "consul." and not debug.get("DNSAltDomain")
+    )
     settings = own_settings(consul_dir, [*servers], has_default_domain=has_default_domain)
     echo("".join(f"\n  {line}" for line in settings.split("\n")))
     return 1 if to_do or report.problems else 0

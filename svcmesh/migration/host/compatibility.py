@@ -184,6 +184,7 @@ def _settings(config: AgentConfig, agent_self: JsonObject) -> Iterator[str]:
             given = "is missing" if configured is None else f'is "{configured}"'
             yield f'{name} {given}: the Consul agent has "{consul_value}"'
     domains = {suffix.strip(".").lower() for suffix in (config.domain, config.alt_domain)}
-    domain = str(debug.get("DNSDomain") or "").strip(".").lower()
-    if domain and domain not in domains:
-        yield f'domain is "{config.domain}": the Consul agent serves "{domain}."'
+    for name, key in ("domain", "DNSDomain"), ("alt_domain", "DNSAltDomain"):
+        domain = str(debug.get(key) or "").strip(".").lower()
+        if domain and domain not in domains:
+            yield f'{name} is "{getattr(config, name)}": the Consul agent serves "{domain}."'

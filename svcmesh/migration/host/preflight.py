@@ -22,6 +22,7 @@ OPEN_HTTP: Final = (
 _FLAG_SETTINGS: Final[Mapping[str, tuple[str, object]]] = {
     "datacenter": ("Datacenter", "dc1"),
     "domain": ("DNSDomain", "consul."),
+    "alt_domain": ("DNSAltDomain", ""),
     "server": ("ServerMode", False),
     "bind_addr": ("BindAddr", "0.0.0.0"),  # noqa: S104 -- only compared, never bound
     "client_addr": ("ClientAddrs", ["127.0.0.1"]),

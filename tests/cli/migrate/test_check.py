@@ -124,6 +124,16 @@ def test_settings_from_the_consul_command_line_are_detected(
     assert f'data_dir = "{tmp_path}/the \\"old\\" consul"' in result.out
 
 
+def test_alt_domain_from_the_consul_command_line_is_kept(
+    run: Run, api: StubApi, files: Path, tmp_path: Path
+) -> None:
+    write_consul_dir(tmp_path / "consul")
+    api.answer("/v1/agent/self", {"DebugConfig": {"DNSDomain": "consul.", "DNSAltDomain": "corp"}})
+    result = run("migrate", "check", f"-http-addr={api.address}", f"-config-dir={files}")
+    assert 'alt_domain = "corp"' in result.out
+    assert 'alt_domain = "svcmesh."' not in result.out
+
+
 def test_blocking_problem_exits_with_1(run: Run, api: StubApi, files: Path, tmp_path: Path) -> None:
     write_consul_dir(tmp_path / "consul", services=(WORKER, SIDECAR))
     (files / "more.hcl").write_text('alt_domain = "example.org"')

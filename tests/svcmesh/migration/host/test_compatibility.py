@@ -103,6 +103,7 @@ def test_sidecar_of_a_configured_service_is_not_reported(tmp_path: Path) -> None
         ({"HTTPBlockEndpoints": ["/v1/kv"]}, "add /v1/kv to http_config.block_endpoints"),
         ({"AllowWriteHTTPFrom": ["10.0.0.0/8"]}, "set http_config.allow_write_http_from"),
         ({"DNSDomain": "example.org."}, 'the Consul agent serves "example.org."'),
+        ({"DNSAltDomain": "corp"}, 'alt_domain is "consul.": the Consul agent serves "corp."'),
     ],
 )
 def test_changed_addresses_and_domain_are_reported(
