@@ -15,7 +15,7 @@ from svcmesh.errors import ConfigError
 from svcmesh.lib.golang.formats import error_list
 from svcmesh.telemetry import logs
 from svcmesh.telemetry.log_sinks import AsyncLogSink
-from svcmesh.telemetry.logs import Syslog, log_failures, set_up_logging
+from svcmesh.telemetry.logs import flush_logs, log_failures, set_up_logging
 from tests.builders import new_log_files
 
 
@@ -40,10 +40,6 @@ class Lines:
         for handler in logging.getLogger().handlers:
             handler.flush()
         return "".join(self._texts)
-
-
-def record(message: str) -> logging.LogRecord:
-    return logging.LogRecord("agent", logging.INFO, "", 0, message, None, None)
 
 
 @pytest.fixture
@@ -198,16 +194,19 @@ def test_failing_log_file_is_reported(root_logger: logging.Logger, tmp_path: Pat
     assert log_failures() == {}
 
 
-def test_syslog_gets_the_lines_with_the_facility(tmp_path: Path) -> None:
-    path = str(tmp_path / "log")
+def test_syslog_gets_every_line_of_a_burst_with_the_facility(
+    root_logger: logging.Logger, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setattr(logs, "SYSLOG_SOCKET", f"{tmp_path}/log")
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as daemon:
-        daemon.bind(path)
-        syslog = Syslog("LOCAL3", path)
-        syslog.emit(record("hello"))
-        assert daemon.recv(1000) == b"<158>svcmesh: hello"  # 19 * 8 + 6
-        for _ in range(10_000):
-            syslog.emit(record("x" * 100))  # The socket is never read, and this must not block.
-        syslog.close()
+        daemon.bind(logs.SYSLOG_SOCKET)
+        daemon.settimeout(10)
+        set_up_logging(config(syslog=True), AsyncLogSink(Lines()))
+        for number in range(1000):
+            root_logger.info("line %d", number)  # The socket is not read, and this must not block.
+        for number in range(1000):
+            line = daemon.recv(1000).decode()
+            assert re.fullmatch(rf"<134>svcmesh: .* root: line {number}\n", line)  # 16 * 8 + 6
 
 
 def test_syslog_that_starts_after_the_agent_gets_the_later_lines(
@@ -220,7 +219,9 @@ def test_syslog_that_starts_after_the_agent_gets_the_later_lines(
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as daemon:
         daemon.bind(f"{tmp_path}/log")
         root_logger.warning("hello")
-        assert daemon.recv(1000, socket.MSG_DONTWAIT).endswith(b"hello")
+        flush_logs()
+        assert b"1 log lines were dropped" in daemon.recv(1000, socket.MSG_DONTWAIT)
+        assert daemon.recv(1000, socket.MSG_DONTWAIT).endswith(b"hello\n")
     root_logger.handlers[-1].close()
 
 
