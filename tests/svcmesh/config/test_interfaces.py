@@ -1,5 +1,6 @@
 """Listing the host's addresses, from fake kernel tables."""
 
+import errno
 from types import SimpleNamespace
 
 import psutil
@@ -43,6 +44,17 @@ def test_best_default_route_with_a_gateway_takes_precedence(addresses_of) -> Non
 def test_address_with_a_label_belongs_to_its_interface(addresses_of) -> None:
     address = addresses_of("br0", "br0:1")["br0:1"]
     assert (address.name, address.flags, address.is_default) == ("br0", {"up"}, True)
+
+
+def test_addresses_are_listed_if_a_link_refuses_to_report_its_speed(
+    addresses_of, monkeypatch
+) -> None:
+    def refuse():
+        raise OSError(errno.ENOTTY, "Inappropriate ioctl for device")
+
+    expected = addresses_of("br0")["br0"]
+    monkeypatch.setattr(psutil, "net_if_stats", refuse)
+    assert interfaces.host_addresses() == [expected]
 
 
 def test_bridge_is_local_without_a_default_route_or_a_port_to_other_hosts(
