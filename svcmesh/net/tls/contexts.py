@@ -7,6 +7,7 @@ invalid files leave the previous contexts in effect.
 
 import hashlib
 import logging
+import re
 import ssl
 import sys
 from collections.abc import Callable, Iterator, Sequence
@@ -208,6 +209,10 @@ class TlsMaterial:
             logger.error("%s", message)
         for message in self._contexts.rejected_cas:
             logger.error("%s", message)
+        profiles = self._settings.internal_rpc, self._settings.https, self._settings.grpc
+        monitored = {"", *(cert.path for cert in self.certificates)}
+        for file in sorted({profile.cert_file for profile in profiles} - monitored):
+            logger.warning("cert_file: %s: nonstandard encoding, so expiry is not monitored", file)
         now = datetime.now(UTC)
         for cert in self.certificates:
             subject = "ca_file: this agent's CA" if cert.is_authority else "cert_file: this agent's"
@@ -423,24 +428,27 @@ def _certificates(tls: TlsProfile, own: bytes, authorities: Sequence[bytes]) -> 
     """Summarize the agent's certificate chain and its CA, with their expiry times.
 
     The chain expires with its earliest certificate. If several CAs match, as during a rotation, the
-    latest expiry is used. Unrelated CAs are ignored.
+    latest expiry is used. Unrelated CAs are ignored. The result is empty if the chain has a
+    nonstandard encoding.
     """
     if not own:
         return []
     # Imported here: it takes 10 MB, and most agents have no certificate.
     from cryptography import x509
 
-    def readable(authority: bytes) -> list[x509.Certificate]:
+    def readable(pem: bytes) -> list[x509.Certificate]:
         try:
-            return x509.load_pem_x509_certificates(authority)
+            loaded = x509.load_pem_x509_certificates(pem)
+            # Names are parsed on first use, which can fail too.
+            return [cert for cert in loaded if None not in (cert.subject, cert.issuer)]
         except ValueError:
-            # OpenSSL decides whether the CA file is valid, and `context` reports its errors.
+            # OpenSSL decides what is valid. Like Go, it accepts more encodings than cryptography.
             return []
 
-    try:
-        chain = x509.load_pem_x509_certificates(own)
-    except ValueError as error:
-        raise ConfigError(f"cert_file: no PEM certificate found: {error}") from error
+    if b"CERTIFICATE-----" not in own:
+        raise ConfigError("cert_file: no PEM certificate found")
+    if not (chain := readable(own)):
+        return []
     try:
         san = chain[0].extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         names = tuple(name.lower() for name in san.get_values_for_type(x509.DNSName))
@@ -454,7 +462,8 @@ def _certificates(tls: TlsProfile, own: bytes, authorities: Sequence[bytes]) -> 
     expiry = attrgetter("not_valid_after_utc")
     found = [replace(summarize(tls.cert_file, min(chain, key=expiry)), names=names)]
     issuers = {cert.issuer for cert in chain}
-    signing = [cert for pem in authorities for cert in readable(pem) if cert.subject in issuers]
+    blocks = re.split(b"(?=-----BEGIN)", b"\n".join(authorities))
+    signing = [cert for pem in blocks for cert in readable(pem) if cert.subject in issuers]
     if signing:
         ca = summarize(tls.ca_file or tls.ca_path, max(signing, key=expiry))
         found.append(replace(ca, is_authority=True))

@@ -482,3 +482,33 @@ def test_encrypted_key_is_rejected_without_a_password_prompt(folder: Path) -> No
     )
     with pytest.raises(ConfigError, match="the key is encrypted"):
         material(folder, "server")
+
+
+def reencode_name(path: Path, name: bytes, tag: bytes, character: bytes) -> None:
+    """Give a name in a certificate another string type and last character, as old CAs wrote it."""
+    der, length = ssl.PEM_cert_to_DER_cert(path.read_text()), bytes([len(name)])
+    changed = der.replace(b"\x0c" + length + name, tag + length + name[:-1] + character)
+    assert changed != der
+    path.write_text(ssl.DER_cert_to_PEM_cert(changed))
+
+
+@pytest.mark.parametrize(
+    "encoding", [(b"\x13", b"&"), (b"\x14", b"\xe4")], ids=["printable-ampersand", "teletex-latin1"]
+)
+class TestNamesThatOnlyOpenSslAndGoAccept:
+    def test_other_ca_in_the_bundle_is_ignored(
+        self, folder: Path, encoding: tuple[bytes, bytes]
+    ) -> None:
+        expected = material(folder, "server").certificates
+        reencode_name(other := folder / "other-ca.pem", b"other-ca", *encoding)
+        (folder / "ca.pem").write_bytes(other.read_bytes() + (folder / "ca.pem").read_bytes())
+        assert material(folder, "server").certificates == expected
+
+    def test_own_certificate_is_used_with_a_warning(
+        self, folder: Path, encoding: tuple[bytes, bytes], caplog: pytest.LogCaptureFixture
+    ) -> None:
+        material(folder, "server")
+        assert "not monitored" not in caplog.text
+        reencode_name(folder / "server.pem", b"server", *encoding)
+        assert material(folder, "server").incoming_policy().tls is not None
+        assert caplog.text.count("server.pem: nonstandard encoding, so expiry is not") == 1
