@@ -172,7 +172,7 @@ def identify(
     Raises:
         LoginError: The JWT is invalid.
     """
-    claims = _verified(token, config.jwt_supported_algs or ALGORITHMS, keys)
+    claims = _verified(token.strip(), config.jwt_supported_algs or ALGORITHMS, keys)
     _check_times(claims, config, now_utc)
     # Keys from OIDC discovery may be shared with other issuers, so check the issuer as well.
     for issuer in (config.bound_issuer, config.oidc_discovery_url):

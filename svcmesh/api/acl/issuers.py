@@ -117,7 +117,8 @@ def _fetch_keys(config: LoginConfig) -> list[Any]:
             )
         url = str(discovery.get("jwks_uri", ""))
     try:
-        return [jwk.key for jwk in jwt.PyJWKSet.from_dict(_fetch(url, ca_cert)).keys]
+        keys = jwt.PyJWKSet.from_dict(_fetch(url, ca_cert)).keys
+        return [jwk.key for jwk in keys if jwk.key_type != "oct"]  # omit symmetric keys
     except jwt.PyJWTError as error:
         raise LoginError(f"fetching keys: {redact_url(url)}: {error}") from None
 

@@ -1,13 +1,16 @@
 """Fetching a JWT issuer's keys: rotation, outages and error messages."""
 
 import io
+import json
 from typing import Any
 from urllib.error import URLError
 
+import jwt
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
+from jwt.algorithms import ECAlgorithm
 
-from svcmesh.acl.logins import LoginError, read_config
+from svcmesh.acl.logins import LoginError, identify, read_config
 from svcmesh.api.acl import issuers
 from tests.svcmesh.api.test_acl import KEY, Caller, run_as_root, signed
 
@@ -66,3 +69,19 @@ async def test_fetch_errors_mask_credentials_in_the_jwks_url(
         await issuers.IssuerKeys().of(read_config({"JWKSURL": url}))
     assert problem in str(raised.value)
     assert "hunter2" not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("other_keys", "suffix"),
+    [([{"kty": "oct", "k": "YWJj"}], ""), ([], "\n")],
+    ids=["symmetric key in the set", "final newline"],
+)
+async def test_jwt_is_verified_despite_what_consul_ignores(
+    other_keys: list[object], suffix: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    body = json.dumps({"keys": [*other_keys, ECAlgorithm.to_jwk(KEY.public_key(), as_dict=True)]})
+    monkeypatch.setattr("urllib.request.urlopen", lambda *_, **__: io.BytesIO(body.encode()))
+    config = read_config({"JWKSURL": "https://issuer.invalid/", "ClaimMappings": {"sub": "name"}})
+    token = jwt.encode({"sub": "web", "exp": 100}, KEY, "ES256") + suffix
+    keys = await issuers.IssuerKeys().of(config)
+    assert identify(token, config, keys, now_utc=50).values == {"name": "web"}
