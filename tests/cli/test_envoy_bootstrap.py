@@ -66,7 +66,9 @@ def test_envoy_reconnects_within_a_second_and_shares_no_port(run: Run, api: Stub
     assert [one["enable_reuse_port"] for one in listeners] == [False, False]
 
 
-@pytest.mark.parametrize("url", ["udp://${HOST_IP}:8125", "$SINK_URL", "udp://127.0.0.7:8125"])
+@pytest.mark.parametrize(
+    "url", ["udp://${HOST_IP}:8125", "udp://$HOST_IP:8125", "$SINK_URL", "udp://127.0.0.7:8125"]
+)
 def test_statsd_url_can_come_from_the_environment(
     run: Run, api: StubApi, monkeypatch: pytest.MonkeyPatch, url: str
 ) -> None:

@@ -4,6 +4,7 @@ Names and formats are those of Consul. They come from `proxy.config`, or from `p
 """
 
 import json
+import re
 from collections.abc import Mapping
 from typing import Final
 
@@ -109,8 +110,10 @@ class EnvoySettings:
             return None
         if url.startswith("$") and url[1:].isidentifier():
             url = self._variable(name, url[1:])
-        elif "${HOST_IP}" in url:
-            url = url.replace("${HOST_IP}", self._variable(name, "HOST_IP"))
+        else:
+            url = re.sub(
+                r"\$(\{HOST_IP\}|HOST_IP\b)", lambda _: self._variable(name, "HOST_IP"), url
+            )
         if not url.startswith(("udp://", "unix://")):
             raise CommandError(f"{name}: expected udp://IP:PORT or unix://PATH, got {url!r:.80}")
         return envoy_address(url.removeprefix("udp://"), name)
