@@ -162,3 +162,10 @@ def test_agent_with_only_a_tls_port_requires_a_ca(
     (tmp_path / "ca.pem").write_text(f"not a certificate\n{CA}")
     result = bootstrap(run, api)
     assert (agent_address(result), trusted_ca(result)) == (("127.0.0.9", 18503), CA)
+
+
+def test_extra_cluster_replaces_the_built_in_admin_cluster(run: Run, api: StubApi) -> None:
+    given = {"name": "self_admin", "connect_timeout": "5s"}
+    result = bootstrap(run, api, envoy_extra_static_clusters_json=json.dumps(given))
+    agent, *others = json.loads(result.out)["static_resources"]["clusters"]
+    assert (agent["name"], others) == ("local_agent", [given])

@@ -57,7 +57,11 @@ class EnvoySettings:
     def apply_to(self, bootstrap: Json) -> None:
         """Add static resources, tracing and the metrics configuration to `bootstrap`."""
         static = bootstrap["static_resources"]
-        static["clusters"] += self._objects("envoy_extra_static_clusters_json")
+        clusters = self._objects("envoy_extra_static_clusters_json")
+        if any(one.get("name") == ADMIN for one in clusters):
+            # As in Consul, it replaces the built-in cluster. Envoy rejects a repeated name.
+            static["clusters"] = [one for one in static["clusters"] if one["name"] != ADMIN]
+        static["clusters"] += clusters
         static["listeners"] += self._objects("envoy_extra_static_listeners_json")
         sections = {
             "tracing": self._object("envoy_tracing_json"),
