@@ -118,17 +118,17 @@ def merge(
 ) -> dict[str, Value]:
     """Merge the sources over the defaults, and return the values by setting path.
 
-    For single values, `fragments` override `flags`, which override `files`. Lists are concatenated
-    and maps are merged, in the order `flags`, `files`, `fragments`.
+    `fragments` override `flags`, which override `files`, and maps are merged key by key. Lists are
+    concatenated in the order `flags`, `files`, `fragments`.
     """
     values: dict[str, Value] = {s.path: s.default for s in SETTINGS if s.default is not None}
-    lists = {path: value for path, value in flags.values.items() if BY_PATH[path].is_list}
-    scalars = {path: value for path, value in flags.values.items() if path not in lists}
-    layers = [
+    lists = {path: value for path, value in flags.values.items() if isinstance(value, tuple)}
+    others = {path: value for path, value in flags.values.items() if path not in lists}
+    layers: list[Mapping[str, Value]] = [
         DEV_VALUES if dev else {},
         lists,
         *(source.values for source in files),
-        scalars,
+        others,
         *(source.values for source in fragments),
     ]
     for layer in layers:

@@ -103,11 +103,6 @@ class Setting(Struct, frozen=True):
         return [*newer, self.path, *(alias for alias in self.aliases if alias not in newer)]
 
     @property
-    def is_list(self) -> bool:
-        """Whether this is a list or map, whose values from several sources are combined."""
-        return self.kind in (Kind.STRINGS, Kind.STRING_MAP, Kind.DURATION_MAP, Kind.STRINGS_MAP)
-
-    @property
     def default_text(self) -> str:
         """The default in configuration file syntax, or "" if there is none."""
         return "" if self.default in (None, "", (), {}) else value_text(self.default)

@@ -106,6 +106,11 @@ def test_own_address_is_removed_from_recursors(client: str, recursor: str) -> No
     assert warning.endswith(":53 is this agent itself, and is ignored")
 
 
+def test_node_meta_flag_overrides_the_same_key_in_a_file(write: Write) -> None:
+    file = write("1.json", {"node_meta": {"rack": "file", "room": "file"}})
+    assert load(file, node_meta=("rack:flag",)).node_meta == {"rack": "flag", "room": "file"}
+
+
 def test_dashboard_templates_require_the_service_key_and_an_http_url(write: Write) -> None:
     def given(**templates: str) -> Path:
         return write("ui.json", {"ui_config": {"dashboard_url_templates": templates}})
