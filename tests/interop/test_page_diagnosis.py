@@ -34,7 +34,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     server = ("-server", "-bootstrap-expect=1", "-hcl=connect { enabled = true }")
     n1 = Svcmesh("n1", f"{ADDRESS}1", directory, "-ui", *server)
     n2 = Svcmesh(
-        "n2", f"{ADDRESS}2", directory, f"-retry-join={ADDRESS}1", "-retry-interval=1s",
+        "n2", f"{ADDRESS}2", directory, f"-retry-join={ADDRESS}1", "-retry-interval=1s", "-ui",
         "-node-meta=rack:r7", f'-hcl=cert_file = "{certificate}"', f'-hcl=key_file = "{key}"',
     )  # fmt: skip
     far = Svcmesh(
@@ -98,6 +98,16 @@ def test_intentions_are_listed_as_text(cluster: Cluster, page: Page) -> None:
     visit(page, "services/orders", "Intentions and denied calls")
     page.click("Intentions and denied calls")
     page.wait_for("web → orders", "deny", HOSTILE, "Denied calls")
+
+
+def test_intentions_are_listed_on_an_agent_without_connect_enabled(
+    cluster: Cluster, browser: Browser
+) -> None:
+    body = {"SourceName": "billing", "DestinationName": "ledger", "Action": "deny"}
+    cluster.n1.http("/v1/connect/intentions", method="POST", body=body)
+    page = browser.open(f"http://{cluster.n2.address}:8500/ui/dc1/intentions")
+    page.wait_for("billing → ledger")
+    page.close()
 
 
 def test_denied_calls_are_listed_with_their_reason(page: Page) -> None:

@@ -7,8 +7,7 @@ import { to } from "./router.js";
 
 export const title = () => "Intentions";
 
-export function sources({ params, about }) {
-  if (about.hasMesh === false) return {};
+export function sources({ params }) {
   return {
     intentions: { at: "/v1/connect/intentions", params, wait: true, everyMs: 5000 },
     seen: { at: "/v1/connect/intentions/seen", params, or: null },
@@ -31,12 +30,6 @@ const denialsOf = memoize((seen) =>
 
 export function view(context, { intentions, seen }) {
   const { dc, query } = context;
-  if (!intentions) {
-    return [
-      heading("Intentions"),
-      h("p.well", "The service mesh is disabled. To enable it, set ", h("code", "connect.enabled"), "."),
-    ];
-  }
   const link = (name) =>
     name === "*" ? "any service" : name ? h("a", { href: to(dc, "services", [name]) }, name) : "unknown";
   const pair = (source, destination) => [link(source), " → ", link(destination)];
