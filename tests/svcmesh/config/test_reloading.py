@@ -149,3 +149,14 @@ def test_advertise_address_is_kept_until_a_restart(
     moved = [on_interface("eth0", "10.0.0.99/24")]
     found = reload_config(running, addresses_of_host=lambda: moved)
     assert found.config.advertise_addr == "10.0.0.5"
+
+
+@pytest.mark.parametrize("name", ["https", "grpc_tls"])
+def test_tls_port_that_gets_its_first_certificate_needs_a_restart(
+    tmp_path: Path, name: str
+) -> None:
+    write(tmp_path, ports={name: 8501})
+    running = load(tmp_path)
+    assert reread(running).restart_lines() == []
+    write(tmp_path, ports={name: 8501}, cert_file="a.pem", key_file="a.key")
+    assert reread(running).restart_lines() == [f"ports.{name}: -1 -> 8501"]
