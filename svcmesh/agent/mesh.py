@@ -55,16 +55,11 @@ def create_mesh(
         disk,
         datacenter=config.datacenter,
         domains=domains,
-        is_enabled=_is_enabled(config),
+        is_enabled=config.connect.enabled,
         allows_by_default=policy == "allow",
         primary=config.followed_datacenter,
         host=host,
     )
-
-
-def _is_enabled(config: AgentConfig) -> bool:
-    # As in Consul, `auto_encrypt` enables the mesh, because it depends on the mesh CA.
-    return config.connect.enabled or (config.server and config.tls.issues_certificates)
 
 
 def primary_methods(store: ConsistentStore, mesh: Mesh, resolver: AclResolver | None) -> RpcMethods:
@@ -101,7 +96,7 @@ def mesh_record_tasks(
             store.mesh, remote, resolver, primary=primary, datacenter=datacenter
         )
         replicate = partial(restart_on_restore, store.server.state, replicator.run)
-        yield _replicate_when_enabled(replicate, store.mesh, is_enabled=_is_enabled(config))
+        yield _replicate_when_enabled(replicate, store.mesh, is_enabled=config.connect.enabled)
 
 
 async def _replicate_when_enabled(

@@ -53,11 +53,7 @@ def debug_config(config: AgentConfig, *, node_id: str, version: str) -> dict[str
         "ClientAddrs": list(config.client_addrs),
         "ConnectEnabled": config.connect.enabled,
         "DNSARecordLimit": dns.a_record_limit,
-        "DNSAddrs": [
-            _url(network, host, ports.dns)
-            for host in config.dns_addrs
-            for network in ("tcp", "udp")
-        ],
+        "DNSAddrs": _urls(config.dns_addrs, ports.dns, ("tcp", "udp")),
         "DNSAllowStale": dns.allow_stale,
         "DNSAltDomain": config.alt_domain,
         "DNSDomain": config.domain,
@@ -87,7 +83,7 @@ def debug_config(config: AgentConfig, *, node_id: str, version: str) -> dict[str
         "DiscoveryMaxStale": duration_string(config.discovery_max_stale_s),
         # `consul debug` fails without this field. svcmesh has no HTTP profiling endpoints.
         "EnableDebug": False,
-        "EnableLocalScriptChecks": config.enable_local_script_checks,
+        "EnableLocalScriptChecks": config.enable_local_script_checks or config.enable_script_checks,
         "EnableRemoteScriptChecks": config.enable_script_checks,
         "EnableUI": config.ui_config.enabled,
         "EncryptKey": HIDDEN,
@@ -112,6 +108,7 @@ def debug_config(config: AgentConfig, *, node_id: str, version: str) -> dict[str
         "HTTPAddrs": [
             address if address.startswith(UNIX) else _url("tcp", address, ports.http)
             for address in config.http_addrs
+            if ports.http > 0 or address.startswith(UNIX)
         ],
         "HTTPBlockEndpoints": list(config.http_config.block_endpoints),
         "HTTPMaxConnsPerClient": config.limits.http_max_conns_per_client,
@@ -166,17 +163,17 @@ def debug_config(config: AgentConfig, *, node_id: str, version: str) -> dict[str
             "Enabled": config.ui_config.enabled,
         },
         "VerifyIncoming": config.tls.defaults.verify_incoming,
-        "VerifyIncomingHTTPS": config.tls.verify_incoming_https,
-        "VerifyIncomingRPC": config.tls.verify_incoming_rpc,
-        "VerifyOutgoing": config.tls.defaults.verify_outgoing,
+        "VerifyIncomingHTTPS": config.tls.https.verify_incoming,
+        "VerifyIncomingRPC": config.tls.internal_rpc.verify_incoming,
+        "VerifyOutgoing": config.tls.verifies_outgoing,
         "VerifyServerHostname": config.tls.verify_server_hostname,
         "Version": version,
     }
 
 
-def _urls(hosts: Iterable[str], port: int) -> list[str]:
-    """Return a listener's TCP URLs, or an empty list if its port is disabled."""
-    return [_url("tcp", host, port) for host in hosts] if port > 0 else []
+def _urls(hosts: Iterable[str], port: int, networks: tuple[str, ...] = ("tcp",)) -> list[str]:
+    """Return a listener's URLs, or an empty list if its port is disabled."""
+    return [_url(network, host, port) for host in hosts for network in networks] if port > 0 else []
 
 
 def _url(network: str, host: str, port: int) -> str:
