@@ -84,7 +84,7 @@ def _rejected(
 
 UNSUPPORTED: Final = (
     # -- ignored with a warning --------------------- ---------------------------------------
-    *_ignored("the web UI is built in and always served at /ui/", "ui_dir",
+    *_ignored("the web UI is built in; ui_config.enabled serves it at /ui/", "ui_dir",
               "ui_content_path", "ui_config.dir", "ui_config.content_path",
               flags="ui-dir ui-content-path"),
     *_ignored("the web UI shows no metrics; link to dashboards with dashboard_url_templates",

@@ -66,7 +66,7 @@ class DnsConfig:
         reloadable=True, within=POSITIVE, synonyms=((0.0, 2.0),),
         doc="How long to wait for a recursor before trying the next one.")
     recursor_strategy: str = setting("dns_config.recursor_strategy", S, "sequential",
-        reloadable=True, choices=("sequential", "random"),
+        reloadable=True, choices=("sequential", "random"), synonyms=(("", "sequential"),),
         doc="Order in which recursors are tried: as listed, or random for each query.")
     enable_recursor_cache: bool = setting("dns_config.enable_recursor_cache", BOOL, True,
         reloadable=True,

@@ -118,7 +118,7 @@ class LimitsConfig:
         doc="Maximum RPCs per second from a client agent to the servers, for the KV store, "
             "sessions and locks. Excess requests get a 429 response. -1 means unlimited.")
     rpc_max_burst: int = setting("limits.rpc_max_burst", INT, 1000,
-        within=NOT_NEGATIVE, reloadable=True,
+        within=POSITIVE, reloadable=True, synonyms=((0, 1000), (-1, 1000)),
         doc="Number of RPCs allowed in a burst before rpc_rate applies.")
     http_max_conns_per_client: int = setting("limits.http_max_conns_per_client", INT, 200,
         within=NOT_NEGATIVE, reloadable=True, synonyms=MINUS_ONE_IS_UNLIMITED,

@@ -149,9 +149,10 @@ def test_recursors_accept_templates_with_a_port_or_several_results() -> None:
     )
 
 
-@pytest.mark.parametrize(
-    ("text", "problem"), [('{{ GetInterfaceIP "eth9" }}', "finds no address"), ("", "invalid ip")]
-)
-def test_recursor_without_an_address_is_an_error(text: str, problem: str) -> None:
-    with pytest.raises(ConfigError, match=f"^recursors.*{problem}"):
-        recursors(text)
+def test_recursor_template_without_an_address_is_an_error() -> None:
+    with pytest.raises(ConfigError, match=r"^recursors.*finds no address"):
+        recursors('{{ GetInterfaceIP "eth9" }}')
+
+
+def test_empty_recursor_is_ignored_as_in_consul() -> None:
+    assert recursors("", "10.0.0.1") == (("10.0.0.1", 53),)

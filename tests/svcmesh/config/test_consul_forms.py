@@ -66,6 +66,9 @@ def test_legacy_replication_token_enables_token_replication_unless_it_is_disable
         ("retry_max = -1", "retry_max", 0),
         ("retry_max_wan = -1", "retry_max_wan", 0),
         ("retry_max = 1", "retry_max", 1),
+        ("limits { rpc_max_burst = 0 }", "limits.rpc_max_burst", 1000),
+        ("limits { rpc_max_burst = -1 }", "limits.rpc_max_burst", 1000),
+        ('dns_config { recursor_strategy = "" }', "dns_config.recursor_strategy", "sequential"),
         ('tls_min_version = ""', "tls_min_version", "tls12"),
         ('tls { https { tls_min_version = "TLS_AUTO" } }', "tls.https.tls_min_version", "tls12"),
     ],
@@ -125,3 +128,14 @@ def test_advertised_address_of_the_wrong_family_is_rejected(
     path = f"advertise_addr_ipv{version}"
     error = load_error(write("1.json", {path: address}))
     assert error == f"{path}: expected a host's IPv{version} address, got {address}"
+
+
+def test_spaces_around_a_write_network_are_ignored(write: Write) -> None:
+    config = load(write("1.hcl", 'http_config { allow_write_http_from = [" 10.0.0.0/8"] }'))
+    assert [*map(str, config.http_config.allow_write_http_from)] == ["10.0.0.0/8"]
+
+
+def test_empty_client_addr_is_reported_unless_the_api_has_its_own_address(write: Write) -> None:
+    [warning] = load(client="").warnings
+    assert warning.startswith("client_addr is empty")
+    assert load(write("1.hcl", 'addresses { http = "127.0.0.1" }'), client="").warnings == ()

@@ -63,7 +63,7 @@ def test_rejected_setting_error_suggests_an_alternative(
 
 def test_unsupported_flags_are_handled_like_keys() -> None:
     assert load(ui_dir=("/ui",), raft_protocol=("3",)).warnings == (
-        "-ui-dir is ignored: the web UI is built in and always served at /ui/",
+        "-ui-dir is ignored: the web UI is built in; ui_config.enabled serves it at /ui/",
         "-raft-protocol is ignored: Raft timing and storage are not configurable",
     )
     assert load_error(segment="x").startswith("-segment: ")
