@@ -50,3 +50,27 @@ def test_list_cannot_be_both_replaced_and_appended_to(run: Run, api: StubApi) ->
     flags = f"-accessor-id={ID}", "-policy-name=a", "-append-policy-name=b"
     assert run("acl", "token", "update", *flags).err.startswith("Cannot combine")
     assert [request.method for request in api.requests] == ["GET"]
+
+
+@pytest.mark.parametrize(
+    ("kind", "flag", "field", "is_cleared"),
+    [
+        ("auth-method", "-config", "Config", False),
+        ("auth-method", "-max-token-ttl", "MaxTokenTTL", False),
+        ("auth-method", "-token-locality", "TokenLocality", False),
+        ("binding-rule", "-bind-name", "BindName", False),
+        ("binding-rule", "-bind-type", "BindType", False),
+        ("auth-method", "-description", "Description", True),
+        ("auth-method", "-display-name", "DisplayName", True),
+        ("binding-rule", "-selector", "Selector", True),
+        ("policy", "-rules", "Rules", True),
+    ],
+)
+def test_empty_flag_clears_only_free_text(
+    run: Run, api: StubApi, kind: str, flag: str, field: str, is_cleared: bool
+) -> None:
+    stored = {"Key": "value"} if field == "Config" else "stored"
+    api.otherwise = (200, STORED | {"Type": "jwt", "AuthMethod": "m", field: stored}, 0)
+    selector = "-name=r" if kind == "auth-method" else f"-id={ID}"
+    assert run("acl", kind, "update", selector, f"{flag}=", "-format=json").status == 0
+    assert api.requests[-1].body[field] == ("" if is_cleared else stored)

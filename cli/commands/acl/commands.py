@@ -42,6 +42,8 @@ FIELDS: Final = {
     "valid_datacenter": "Datacenters",
 }
 """The API field for each flag whose value is sent unchanged."""
+CLEARABLE_FIELDS: Final = ("Description", "DisplayName", "Rules", "Selector")
+"""The fields that an empty flag clears. Other empty flags count as omitted, as in Consul."""
 
 
 def create_command(kind: RecordKind) -> click.Command:
@@ -175,13 +177,13 @@ def _fields_from_flags(flags: Mapping[str, object]) -> dict[str, Json]:
             raise CommandError(f"{name} is not supported: tokens have a description, but no name")
     check_template_flags(flags)
     given: dict[str, Json] = {name: flags.get(flag) for flag, name in FIELDS.items()}
-    given["Name"] = given["Name"] or None
     if isinstance(rules := flags.get("rules"), str):
         given["Rules"] = read_rules(rules)
-    if isinstance(config := flags.get("config"), str):
-        given["Config"] = _read_config(config)
+    if config := flags.get("config"):
+        given["Config"] = _read_config(str(config))
     if isinstance(variables := flags.get("bind_vars"), tuple):
         given["BindVars"] = dict(key_value_pairs("bind-vars", variables)) or None
+    given = {key: value for key, value in given.items() if value != "" or key in CLEARABLE_FIELDS}
     return {name: value for name, value in given.items() if value not in (None, ())}
 
 
