@@ -49,7 +49,7 @@ def debug(
     capture: tuple[str, ...] = flag(
         f"Data to capture: {', '.join(TARGETS)}. Can be repeated. Default: all.", "target"
     ),
-    duration: float = flag("How long to capture.", default="2m0s"),
+    duration: float = flag("How long to capture metrics and logs.", default="2m0s"),
     interval: float = flag("Interval between metrics captures.", default="30s"),
     output: str | None = flag("Output path. Default: svcmesh-debug-UNIX-TIME.", "path"),
 ) -> None:
@@ -81,7 +81,8 @@ def debug(
     recording.write_static(agent_self, interval_s=interval, duration_s=duration)
     try:
         signal.signal(signal.SIGTERM, signal.default_int_handler)
-        recording.run(duration_s=duration, interval_s=interval)
+        if "metrics" in targets or "logs" in targets:
+            recording.run(duration_s=duration, interval_s=interval)
     except KeyboardInterrupt:
         echo("==> Interrupted: keeping what was captured")
     saved = directory

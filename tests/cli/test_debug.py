@@ -163,3 +163,12 @@ def test_current_directory_is_rejected_as_the_output(run: Run, api: StubApi) -> 
     api.answer("/v1/agent/self", {"Config": {"Version": "1.17.0"}})
     result = run("debug", "-output=.")
     assert (result.status, "output directory already exists: ." in result.err) == (1, True)
+
+
+def test_capture_of_static_targets_does_not_wait_for_the_duration(
+    run: Run, api: StubApi, tmp_path: Path
+) -> None:
+    api.answer("/v1/agent/self", ABOUT)
+    flags = "-capture=agent", "-duration=10s", "-interval=5s", "-archive=false"
+    assert run("debug", *flags, f"-output={tmp_path}/out").status == 0
+    assert sorted(path.name for path in tmp_path.glob("out/*")) == ["agent.json", "index.json"]

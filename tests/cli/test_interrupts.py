@@ -32,5 +32,5 @@ def test_debug_archives_what_it_has_captured(
 ) -> None:
     api.answer("/v1/agent/self", {"Config": {"Version": "1.17.0"}})
     monkeypatch.setattr("cli.commands.debug.Capture._interval", terminate)
-    assert run("debug", "-capture=agent", f"-output={tmp_path}/out").status == 0
+    assert run("debug", "-capture=metrics", f"-output={tmp_path}/out").status == 0
     assert [path.name for path in tmp_path.iterdir()] == ["out.tar.gz"]
