@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 DOMAIN: Final = "consul"
 """The default domain of certificates, as in Consul. Agents accept it through `alt_domain`."""
-CA, CA_KEY = "{}-agent-ca.pem", "{}-agent-ca-key.pem"
+CA, CA_KEY = "#DOMAIN#-agent-ca.pem", "#DOMAIN#-agent-ca-key.pem"
 DAYS_MAX: Final = 2_000_000
 """A certificate cannot expire after the year 9999."""
 KEY_MODE: Final = 0o600
@@ -77,7 +77,7 @@ def create_authority(
     """
     from svcmesh.net.tls.certificates import LOCALHOST, create_ca
 
-    certificate, key = (Path(name.format(domain)) for name in (CA, CA_KEY))
+    certificate, key = (Path(name.replace("#DOMAIN#", domain)) for name in (CA, CA_KEY))
     for path in (certificate, key):
         if os.path.exists(path):
             raise CommandError(f"{path} already exists.")
@@ -101,13 +101,13 @@ def create_certificate(
     additional_ipaddress: tuple[str, ...] = flag(
         "Additional IP address, besides 127.0.0.1. Can be repeated."
     ),
-    ca: str | None = flag("The CA's certificate. Default: DOMAIN-agent-ca.pem.", "path"),
+    ca: str = flag("The CA's certificate. `#DOMAIN#` stands for -domain.", "path", default=CA),
     cli: bool = flag("Create a certificate for the CLI and other HTTP API clients."),
     client: bool = flag("Create a certificate for a client agent."),
     days: int = flag("Number of days the certificate is valid.", "int", parse=_days, default="365"),
     dc: str = flag("Datacenter. Agents verify it in server certificates.", default="dc1"),
     domain: str = flag("Cluster domain. Agents verify it in server certificates.", default=DOMAIN),
-    key: str | None = flag("The CA's key. Default: DOMAIN-agent-ca-key.pem.", "path"),
+    key: str = flag("The CA's key. `#DOMAIN#` stands for -domain.", "path", default=CA_KEY),
     node: str | None = flag("With -server, add the name NODE.server.DATACENTER.DOMAIN."),
     server: bool = flag("Create a certificate for a server."),
 ) -> None:
@@ -132,8 +132,7 @@ def create_certificate(
     [purpose] = purposes
     if node and purpose is not Purpose.SERVER:
         raise CommandError("-node requires -server")
-    ca_path = Path(ca or CA.format(domain))
-    key_path = Path(key or CA_KEY.format(domain))
+    ca_path, key_path = (Path(name.replace("#DOMAIN#", domain)) for name in (ca, key))
     authority = CertificatePair(
         read_file(ca_path, failure="Error reading CA: ", limit=CREDENTIAL_FILE),
         read_file(key_path, failure="Error reading CA key: ", limit=CREDENTIAL_FILE),

@@ -245,3 +245,10 @@ def test_empty_additional_constraint_does_not_permit_every_name(run: Run) -> Non
 def test_additional_constraint_without_name_constraint_gets_a_warning(run: Run) -> None:
     result = run("tls", "ca", "create", "-additional-name-constraint=example.com")
     assert (result.status, "can sign for any name" in result.err) == (0, True)
+
+
+def test_domain_placeholder_is_expanded_in_the_ca_paths(run: Run, folder: Path) -> None:
+    run("tls", "ca", "create", "-domain=example")
+    paths = f"-ca={folder}/#DOMAIN#-agent-ca.pem", f"-key={folder}/#DOMAIN#-agent-ca-key.pem"
+    assert run("tls", "cert", "create", "-client", "-domain=example", *paths).status == 0
+    assert load("dc1-client-example-0.pem").issuer == load("example-agent-ca.pem").subject
