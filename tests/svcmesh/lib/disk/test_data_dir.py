@@ -1,16 +1,20 @@
 import asyncio
+import errno
 import json
 import os
 import shutil
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from svcmesh.errors import StorageError
-from svcmesh.lib.disk.data_dir import DataDir, lock_holder
+from svcmesh.lib.disk.data_dir import DAMAGED, JOURNAL, DataDir, lock_holder
 from svcmesh.lib.disk.group_commit import GroupCommitter
+from tests.svcmesh.lib.disk.faults import disk_full_error
+from tests.svcmesh.lib.disk.power_loss import closing_every_file_in
 
 JOURNALED = ("things/",)
 
@@ -163,3 +167,125 @@ def test_failed_write_raises_and_preserves_stored_data(tmp_path: Path) -> None:
     asyncio.run(write_to_a_missing_folder())
     assert data_dir.load("node-id", int) == 12
     assert data_dir.load("epoch", int) == 7
+
+
+@pytest.fixture(params=["disk", "memory"])
+def any_data_dir(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[DataDir]:
+    root = tmp_path if request.param == "disk" else None
+    with closing(DataDir(root, journaled=("things",))) as data_dir:
+        yield data_dir
+
+
+def test_entries_are_selected_by_directory_or_prefix(any_data_dir: DataDir) -> None:
+    any_data_dir.commit({"things/a": thing("a"), "things-2/b": thing("b")})
+    assert names(any_data_dir) == ["a"]
+    assert any_data_dir.names(["things-"]) == ["things-2/b"]
+
+
+@pytest.mark.parametrize("name", ["serf/file", "things/a"])
+def test_corrupt_content_is_reported_as_a_loss_once(any_data_dir: DataDir, name: str) -> None:
+    any_data_dir.commit({name: b"no number"})
+    assert any_data_dir.load(name, int) is any_data_dir.load(name, bytes) is None
+    assert len(any_data_dir.losses) == 1
+
+
+def test_damaged_essential_file_fails_every_load(any_data_dir: DataDir) -> None:
+    any_data_dir.commit({"keys": b"no number"})
+    for _ in range(2):
+        with pytest.raises(StorageError, match=r"keys is damaged .* Restore it"):
+            any_data_dir.load_essential("keys", int, repair="Restore it")
+
+
+def test_corrupt_entry_is_durably_replaced_by_its_substitute(tmp_path: Path) -> None:
+    data_dir = opened(tmp_path)
+    data_dir.commit({"things/a": b"x", "things/b": b"y"})
+    data_dir.load("things/a", int, lambda raw: {"things/substitute": raw})
+    assert not data_dir.has_entry(DAMAGED)
+    data_dir.load("things/b", int)
+    assert reopened(data_dir).names([""]) == ["things/substitute", DAMAGED]
+
+
+def test_corrupt_file_is_moved_within_its_directory_or_fails_the_load(tmp_path: Path) -> None:
+    data_dir = opened(tmp_path)
+    data_dir.commit({"serf/a": b"x", "serf/b": b"y"})
+    data_dir.load("serf/a", int)
+    assert (tmp_path / "serf/a.corrupt").read_bytes() == b"x"
+    (tmp_path / "serf/b.corrupt").mkdir()
+    with pytest.raises(StorageError, match="serf/b"):
+        data_dir.load("serf/b", int)
+
+
+def test_unreadable_file_is_not_mistaken_for_a_missing_one(tmp_path: Path) -> None:
+    (tmp_path / "keys").mkdir()
+    with pytest.raises(StorageError, match="keys"):
+        opened(tmp_path).load("keys", bytes)
+
+
+def test_deleted_data_directory_is_restored_once_and_with_current_content(tmp_path: Path) -> None:
+    with closing_every_file_in(tmp_path):
+        data_dir = opened(tmp_path)
+        data_dir.commit({"epoch": b"1", "obsolete": b"1", "things/a": thing("a")})
+        assert names(data_dir) == ["a"]
+        data_dir.commit({"obsolete": None, "things/a": None})
+        shutil.rmtree(tmp_path)
+        for changes in ({}, {"epoch": b"2"}, {}):
+            data_dir.commit(changes)
+        data_dir.close()
+        data_dir.close()
+    assert set(os.listdir(tmp_path)) == {"epoch", "lock", "serf", JOURNAL}
+    assert (tmp_path / "epoch").read_bytes() == b"2"
+
+
+@pytest.mark.parametrize(("mode", "expected"), [(0o640, 0o600), (0o602, 0o600), (0o400, 0o400)])
+def test_file_that_other_users_can_access_is_restricted_with_a_warning(
+    tmp_path: Path, mode: int, expected: int
+) -> None:
+    data_dir = opened(tmp_path)
+    data_dir.commit({"keys": b"secret"})
+    (tmp_path / "keys").chmod(mode)
+    data_dir.restrict_permissions("keys")
+    assert (tmp_path / "keys").stat().st_mode & 0o777 == expected
+    assert bool(data_dir.warnings) is (mode != expected)
+
+
+def test_missing_file_needs_no_restriction(any_data_dir: DataDir) -> None:
+    any_data_dir.restrict_permissions("keys")
+    assert any_data_dir.warnings == []
+
+
+def test_failure_to_restrict_a_file_is_an_error(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "keys").touch()
+    (tmp_path / "keys").chmod(0o644)
+    monkeypatch.setattr(Path, "chmod", Mock(side_effect=PermissionError))
+    with pytest.raises(StorageError, match="keys"):
+        opened(tmp_path).restrict_permissions("keys")
+
+
+def test_lock_holder_is_the_process_that_has_the_directory_open(tmp_path: Path) -> None:
+    assert lock_holder(tmp_path) is None
+    (tmp_path / "lock").write_text("123456789012345\n")
+    with closing(opened(tmp_path)):
+        assert lock_holder(tmp_path) == os.getpid()
+    assert lock_holder(tmp_path) is None
+
+
+def test_unreadable_lock_file_is_not_mistaken_for_an_unlocked_one(tmp_path: Path) -> None:
+    (tmp_path / "lock").mkdir()
+    for use in (lock_holder, opened):
+        with pytest.raises(StorageError, match="lock: Is a directory"):
+            use(tmp_path)
+
+
+def test_directory_is_locked_on_a_full_disk_but_not_on_a_failing_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    opened(tmp_path).close()
+    monkeypatch.setattr(os, "write", Mock(side_effect=OSError(errno.EIO, "failing")))
+    with pytest.raises(StorageError, match="failing"):
+        opened(tmp_path)
+    assert lock_holder(tmp_path) is None
+    monkeypatch.setattr(os, "write", Mock(side_effect=disk_full_error()))
+    with closing(opened(tmp_path)):
+        assert lock_holder(tmp_path) == 0

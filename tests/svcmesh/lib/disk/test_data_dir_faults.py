@@ -2,6 +2,7 @@
 
 import errno
 import os
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -9,6 +10,7 @@ import pytest
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.data_dir import DataDir
 from tests.svcmesh.lib.disk.faults import Crash, Disk, failing
+from tests.svcmesh.lib.disk.power_loss import after_power_losses
 
 OLD = {"node-id": b"old", "epoch": b"1", "serf/peers.json": b"[1]", "services/a": b"{}"}
 NEW = {"node-id": b"newer", "epoch": b"22", "serf/peers.json": b"[1, 2]", "services/a": b'{"x": 1}'}
@@ -110,3 +112,32 @@ def test_second_agent_is_given_the_pid_of_the_lock_holder(tmp_path: Path) -> Non
     )
     first.close()
     DataDir(tmp_path).close()
+
+
+def test_power_loss_leaves_each_file_old_or_new_and_the_journal_changes_last(
+    tmp_path: Path,
+) -> None:
+    new = NEW | {"node-id": None}
+    with closing(with_old(tmp_path)) as data_dir:
+        during, afterward = after_power_losses(
+            tmp_path, lambda: data_dir.commit(new), lambda copy: frozenset(read(copy).items())
+        )
+    assert afterward == {frozenset(new.items())}
+    for found in during - afterward:
+        assert found <= OLD.items() | new.items()
+        assert dict(found)["services/a"] == OLD["services/a"]
+
+
+def test_power_loss_during_the_first_start_is_not_reported_as_data_loss(tmp_path: Path) -> None:
+    def restart(copy: Path) -> tuple[bool, tuple[str, ...]]:
+        with closing(DataDir(copy / "data")) as data_dir:
+            return data_dir.is_new, tuple(data_dir.warnings)
+
+    def start() -> None:
+        with closing(DataDir(tmp_path / "data")) as data_dir:
+            data_dir.commit({"epoch": b"1"})
+
+    assert after_power_losses(tmp_path, start, restart) == (
+        {(True, ()), (False, ())},
+        {(False, ())},
+    )

@@ -5,12 +5,22 @@ import os
 from collections.abc import Callable
 from itertools import product
 from pathlib import Path
+from unittest.mock import Mock
+from zlib import crc32
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from svcmesh.lib.disk.journal import HEADER, SECTOR_BYTES, SUPERSEDED_MIN, Journal
+from svcmesh.lib.disk.journal import HEADER, HEADER_2, SECTOR_BYTES, SUPERSEDED_MIN, Journal
+from tests.svcmesh.lib.disk.faults import (
+    Disk,
+    disk_full_error,
+    disks_failing_at_each_step,
+    failing,
+    reporting_failure,
+)
+from tests.svcmesh.lib.disk.power_loss import after_power_losses, closing_every_file_in
 
 CHANGES: list[dict[str, bytes | None]] = [
     {"a": b"1", "b": b'{"name": "x y"}'},
@@ -93,7 +103,15 @@ def rows(prefix, count, size=100):
     return {f"{prefix}{number}": b"x" * size for number in range(count)}
 
 
-@pytest.mark.parametrize("last", [rows("new", 3), rows("new", 12), rows("new", 1, size=1500)])
+@pytest.mark.parametrize(
+    "last",
+    [
+        rows("new", 3),
+        rows("new", 12),
+        rows("new", 1, size=1500),
+        rows("new", 4, size=113),  # exactly one sector long
+    ],
+)
 def test_power_loss_may_drop_any_sectors_of_the_last_write(tmp_path, last):
     path, acknowledged = tmp_path / "journal", rows("old", 3)
     content, start = after_commits(path, acknowledged, last)
@@ -256,3 +274,107 @@ def test_superseded_lines_are_compacted(tmp_path: Path) -> None:
 
 def test_file_is_accessible_only_to_its_owner(tmp_path: Path) -> None:
     assert written(tmp_path).stat().st_mode & 0o777 == 0o600
+
+
+OLD, NEW = {"a": b"1"}, {"a": b"2"}
+
+
+def opened(path):
+    journal = Journal(path)
+    journal.load()
+    return journal
+
+
+@pytest.fixture(params=["append", "compact and append", "replace"])
+def change(request, monkeypatch):
+    """Return a function that changes a journal's values to `NEW`."""
+    if request.param == "compact and append":
+        monkeypatch.setattr("svcmesh.lib.disk.journal.SUPERSEDED_MIN", -1)
+    if request.param == "replace":
+        return lambda journal: journal.replace(NEW)
+    return lambda journal: journal.commit(NEW)
+
+
+def test_power_loss_leaves_the_old_or_the_new_values(tmp_path, change):
+    journal = opened(tmp_path / "journal")
+    journal.commit(OLD)
+    with closing_every_file_in(tmp_path):
+        outcomes = after_power_losses(
+            tmp_path, lambda: change(journal), lambda copy: loaded(copy / "journal").get("a")
+        )
+    assert outcomes == ({b"1", b"2"}, {b"2"})
+
+
+def test_failed_change_is_raised_and_does_not_reappear_after_the_next_commit(tmp_path, change):
+    for disk in disks_failing_at_each_step(disk_full_error):
+        journal = opened(tmp_path / "journal")
+        journal.replace(OLD)
+        with reporting_failure(disk, OSError):
+            change(journal)
+        expected = OLD if disk.has_failed else NEW
+        assert journal.values == expected
+        journal.commit({"later": b"9"})
+        assert loaded(tmp_path / "journal") == expected | {"later": b"9"}, disk.calls
+
+
+def test_commit_whose_fsync_failed_does_not_appear_after_a_restart(tmp_path, monkeypatch):
+    journal = opened(tmp_path / "journal")
+    monkeypatch.setattr(os, "fdatasync", Mock(side_effect=disk_full_error()))
+    with pytest.raises(OSError, match="No space"):
+        journal.commit(NEW)
+    assert loaded(tmp_path / "journal") == {}
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_file_is_rewritten_only_when_most_of_its_lines_are_superseded(
+    tmp_path, monkeypatch, restarts
+):
+    monkeypatch.setattr("svcmesh.lib.disk.journal.SUPERSEDED_MIN", 3)
+    journal, rewrites = opened(tmp_path / "journal"), 0
+    for _ in range(15):
+        journal = opened(tmp_path / "journal") if restarts else journal
+        with failing(Disk(0, OSError)) as disk:
+            journal.commit(NEW)
+        rewrites += disk.calls.count("replace")
+    assert 2 <= rewrites <= 4
+
+
+@pytest.mark.parametrize(
+    ("edit", "names", "is_damage"),
+    [
+        (lambda content: content.replace(HEADER, HEADER_2), "ab", False),
+        (lambda content: content[:-1], "a", False),
+        (lambda content: content[:-1] + b"\0", "a", False),
+        (lambda content: content[:-1] + b"?", "a", True),
+        (lambda content: content.removeprefix(HEADER), "ab", True),
+        (lambda content: content + b"%08x c\n" % crc32(b"c"), "ab", True),
+    ],
+    ids=["header 2", "no newline", "zero for newline", "damaged newline", "no header", "no value"],
+)
+def test_only_what_a_crash_cannot_explain_is_damage(tmp_path, edit, names, is_damage):
+    path = tmp_path / "journal"
+    path.write_bytes(edit(after_commits(path, {"a": b"1", "b": b"2"})[0]))
+    journal = opened(path)
+    assert ("".join(journal.values), journal.has_lost_data) == (names, is_damage)
+    assert (tmp_path / "journal.corrupt").exists() is is_damage
+    journal.commit({})
+    assert opened(path).warnings == []
+
+
+def test_zeros_in_an_acknowledged_write_are_damage_although_the_last_write_is_torn(tmp_path):
+    path = tmp_path / "journal"
+    content, _ = after_commits(path, rows("old", 12), rows("new", 1))
+    path.write_bytes(zeroed(content, SECTOR_BYTES, 2 * SECTOR_BYTES)[:-5])
+    journal = opened(path)
+    assert ("old11" in journal.values, journal.has_lost_data) == (True, True)
+
+
+def test_checksum_depends_on_every_name_and_value_but_not_on_their_order(tmp_path):
+    def checksum(**values):
+        journal = Journal(tmp_path / "journal")
+        journal.values = values
+        return journal.checksum()
+
+    assert checksum(a=b"1", b=b"2") == checksum(b=b"2", a=b"1")
+    others = [checksum(a=b"1"), checksum(b=b"2"), checksum(a=b"1", c=b"2"), checksum()]
+    assert checksum(a=b"1", b=b"2") not in [*others, checksum(a=b"1", b=b"3")]
