@@ -4,6 +4,7 @@ from collections.abc import Iterable
 from random import Random
 from typing import Any, TypeVar
 
+from svcmesh.raft.cluster_meta import NO_CLUSTER_META, ClusterHeader, ClusterMeta
 from svcmesh.raft.config import RaftConfig
 from svcmesh.raft.effects import Effect, Role, Save, Send
 from svcmesh.raft.machine import Raft
@@ -35,20 +36,31 @@ def entries(*terms: int, first: int = 1) -> tuple[LogEntry, ...]:
 
 
 class ScriptedServer:
-    """Server `A` of `MEMBERS`, just restarted in term 1. Records all effects."""
+    """Server `A`, by default just restarted in term 1 as one of `MEMBERS`. Records all effects."""
 
-    def __init__(self, log: Iterable[LogEntry] = ()) -> None:
+    def __init__(
+        self,
+        log: Iterable[LogEntry] = (),
+        *,
+        term: int = 1,
+        members: Membership = MEMBERS,
+        cluster_meta: ClusterMeta = NO_CLUSTER_META,
+        config: RaftConfig = CONFIG,
+    ) -> None:
         self.now = 100.0
         self.raft = Raft(
-            CONFIG,
+            config,
             A,
-            hard_state=HardState(Term(1)),
-            snapshot=SnapshotMeta(LogIndex(0), Term(0), MEMBERS),
+            hard_state=HardState(Term(term)),
+            snapshot=SnapshotMeta(LogIndex(0), Term(0), members, cluster_meta),
             entries=log,
             now=self.now,
             rng=Random(1),
         )
         self.effects: list[Effect] = []
+        cluster_meta = self.raft.cluster_meta
+        self.header = ClusterHeader(cluster_meta.cluster_id, cluster_meta.version, False)
+        """The cluster header of received messages."""
 
     def emitted(self, kind: type[T]) -> list[T]:
         return [effect for effect in self.effects if isinstance(effect, kind)]
@@ -64,7 +76,8 @@ class ScriptedServer:
         return result
 
     def receive(self, sender: ServerId, message: Message) -> None:
-        self.effects += self.raft.handle_message(sender, message, now=self.now)
+        header = self.header if self.header.cluster_id else None
+        self.effects += self.raft.handle_message(sender, message, header, now=self.now)
 
     def wait(self, seconds: float) -> None:
         """Advance the clock, then run the timers that are due."""
@@ -90,3 +103,13 @@ class ScriptedServer:
     def acknowledge_heartbeat(self, follower: ServerId) -> None:
         latest = self.sent(Heartbeat, follower)[-1]
         self.receive(follower, HeartbeatReply(latest.term, latest.round))
+
+
+def established_leader(log: Iterable[LogEntry] = (), **options: Any) -> ScriptedServer:
+    """Return a leader whose log and heartbeat `B` has acknowledged, with no effects recorded."""
+    server = ScriptedServer(log, **options)
+    server.win_election()
+    server.acknowledge_log(B)
+    server.acknowledge_heartbeat(B)
+    server.effects.clear()
+    return server

@@ -27,12 +27,14 @@ META = SnapshotMeta(LogIndex(7), Term(3), Membership((ServerId("s1"),)))
         (ClusterMeta(G, 1), ClusterHeader(G, 1, False), True),
         (ClusterMeta(G, 1), ClusterHeader(G, 0, False), True),
         (ClusterMeta(G, 1), ClusterHeader(H, 1, False), False),
+        (ClusterMeta(G, 1), ClusterHeader(H, 0, False), False),
         (ClusterMeta(G, 1), None, False),
         # While an ID is being assigned, some servers lack it, and two IDs may be proposed.
         (NO_CLUSTER_META, None, True),
         (NO_CLUSTER_META, ClusterHeader(G, 0, False), True),
         (ClusterMeta(H, 0), ClusterHeader(G, 0, False), True),
         (ClusterMeta(G, 0), None, True),
+        (ClusterMeta(G, 0), ClusterHeader(G, 1, False), True),
         # From cluster version 1 on, every member has the ID.
         (NO_CLUSTER_META, ClusterHeader(G, 1, False), False),
         (ClusterMeta(H, 0), ClusterHeader(G, 1, False), False),
