@@ -8,7 +8,7 @@ from svcmesh.raft.types import HardState, Membership, SnapshotMeta
 from svcmesh.store.log.clean_stop import CleanStop, LogEnd
 from svcmesh.store.log.disk import CorruptLogError, RaftDisk
 from tests.svcmesh.lib.disk.faults import Disk, failing
-from tests.svcmesh.store.log.test_disk import entry, loaded, save
+from tests.svcmesh.store.log.test_disk import entry, loaded, populated_disk, save
 
 
 def stopped(directory, *saves):
@@ -92,3 +92,23 @@ def test_record_of_a_clean_stop_changes_durably(tmp_path, step):
         record.write(end) if step == "write" else record.remove()
     changed_at = disk.calls.index("replace" if step == "write" else "unlink")
     assert "fsync" in disk.calls[changed_at:]
+
+
+@pytest.mark.parametrize("write", [RaftDisk.append, RaftDisk.rewrite])
+def test_recorded_end_includes_entries_after_the_snapshot(tmp_path, write):
+    with closing(populated_disk(tmp_path)) as disk:
+        before = (tmp_path / "log").read_bytes()
+        write(disk, *save(2, entry(3, 2), entry(4, 2)))
+        disk.record_clean_stop()
+    (tmp_path / "log").write_bytes(before)
+    with pytest.raises(CorruptLogError, match="at index 4"):
+        loaded(tmp_path)
+
+
+def test_stop_after_a_refused_start_keeps_the_record(tmp_path):
+    (tmp_path / "log").write_bytes(stopped(tmp_path, save(1, entry(1)))[:-1])
+    for _ in range(2):
+        with closing(RaftDisk(tmp_path)) as disk:
+            with pytest.raises(CorruptLogError):
+                disk.load()
+            disk.record_clean_stop()

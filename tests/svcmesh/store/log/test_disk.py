@@ -1,7 +1,8 @@
 """Raft files: synced data survives any crash, and corruption is not mistaken for a crash."""
 
+import shutil
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from math import inf
 from pathlib import Path
 from unittest.mock import patch
@@ -24,7 +25,15 @@ from svcmesh.raft.types import (
     Term,
 )
 from svcmesh.store.log import disk as disk_module
-from svcmesh.store.log.disk import LOG_HEADER, CorruptLogError, LoadedState, RaftDisk, frame_of
+from svcmesh.store.log.disk import (
+    LOG_HEADER,
+    CorruptLogError,
+    LoadedState,
+    MemoryDisk,
+    RaftDisk,
+    frame_of,
+    replace_entries,
+)
 from svcmesh.store.log.snapshot_format import HEADER, encode_snapshot, open_snapshot_bytes
 from tests.svcmesh.lib.disk.faults import Crash, Disk, disk_full_error, failing
 
@@ -355,3 +364,154 @@ def test_invalid_snapshot_file_is_rejected_at_startup(tmp_path: Path) -> None:
     (tmp_path / "snapshot").write_bytes(b"something else")
     with pytest.raises(CorruptLogError, match="not a svcmesh Raft snapshot"):
         loaded(tmp_path)
+
+
+def test_gap_between_frames_is_rejected(tmp_path: Path) -> None:
+    frames = frame_of(*save(1, entry(1))) + frame_of(*save(1, entry(3)))
+    (tmp_path / "log").write_bytes(LOG_HEADER + frames)
+    with pytest.raises(CorruptLogError, match="before index 3 are missing"):
+        loaded(tmp_path)
+
+
+def test_gap_of_one_entry_after_the_snapshot_is_rejected(tmp_path: Path) -> None:
+    with closing(populated_disk(tmp_path)) as disk:
+        disk.rewrite(*save(2, entry(4, 2)))
+    with pytest.raises(CorruptLogError, match="from 3 on are missing"):
+        loaded(tmp_path)
+
+
+@pytest.mark.parametrize("first", range(1, 7))
+def test_new_entries_replace_all_from_their_first_index_on(first: int) -> None:
+    entries = [entry(3), entry(4), entry(5)]
+    replace_entries(entries, [entry(first, 2)])
+    assert entries == [*map(entry, range(3, first)), entry(first, 2)]
+
+
+def test_intact_frame_of_an_unknown_format_is_not_mistaken_for_a_torn_one(tmp_path: Path) -> None:
+    (tmp_path / "log").write_bytes(LOG_HEADER + frame_of(*save(1, entry(1)._replace(kind=99))))
+    with pytest.raises(CorruptLogError, match="this version cannot read"):
+        loaded(tmp_path)
+
+
+def test_frame_beyond_the_size_limit_is_not_read(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    frames = [frame_of(*save(1, entry(size, data=bytes(size)))) for size in (1, 2)]
+    monkeypatch.setattr(disk_module, "FRAME_BYTES_MAX", int.from_bytes(frames[0][:4]))
+    (tmp_path / "log").write_bytes(LOG_HEADER + b"".join(frames))
+    assert len(loaded(tmp_path).entries) == 1
+
+
+def test_torn_entry_that_contains_a_frame_header_is_not_corruption(tmp_path: Path) -> None:
+    lookalike = frame_of(*save(1))[:-1] + b"and more data"
+    torn = frame_of(*save(1, entry(1, data=lookalike)))[:-1]
+    (tmp_path / "log").write_bytes(LOG_HEADER + torn)
+    assert loaded(tmp_path).entries == ()
+
+
+@pytest.mark.parametrize(
+    ("files", "warning"),
+    [
+        ({}, None),
+        ({"log.tmp": b"from a crash during the first start"}, None),
+        ({"log": LOG_HEADER, "leaving": b"backup"}, "Raft state was reset"),
+        ({"log": LOG_HEADER, "leaving": b"backup", "servers.json": b""}, "Raft state was reset"),
+        ({"log": LOG_HEADER, "clean-stop": b""}, "from a file backup"),
+        ({"log": LOG_HEADER, "clean-stop": b"damaged"}, None),
+        ({"log": b""}, "has lost its Raft log"),
+    ],
+)
+def test_start_warns_once_if_the_server_may_have_forgotten_its_votes(
+    tmp_path: Path, files: dict[str, bytes], warning: str | None
+) -> None:
+    (tmp_path / "backup").mkdir()
+    for name, content in files.items():
+        (tmp_path / name).write_bytes(content)
+    assert [warning in one for one in loaded(tmp_path).warnings] == [True] * bool(warning)
+    assert loaded(tmp_path).warnings == ()
+
+
+@pytest.mark.parametrize("name", ["log", "snapshot"])
+def test_unreadable_file_prevents_the_start(tmp_path: Path, name: str) -> None:
+    (tmp_path / name).mkdir()
+    with pytest.raises(StorageError, match=f"cannot read .*{name}"):
+        loaded(tmp_path)
+
+
+def test_start_needs_no_disk_space_and_an_outdated_log_is_rewritten_only_once(
+    tmp_path: Path,
+) -> None:
+    with closing(populated_disk(tmp_path)) as disk:
+        disk.write_snapshot(replace(SNAPSHOT, index=9), [b"state"])
+    with closing(RaftDisk(tmp_path)) as disk:
+        with failing(Disk(0, Crash)) as faults:
+            assert disk.load().entries == ()
+        assert faults.calls == ["open"]
+        for index in (10, 11):
+            disk.append(*save(2, entry(index)))
+    assert loaded(tmp_path).entries == (entry(10), entry(11))
+
+
+def test_appends_after_a_restart_keep_the_entries_that_match_the_snapshot(tmp_path: Path) -> None:
+    populated_disk(tmp_path).close()
+    with closing(RaftDisk(tmp_path)) as disk:
+        disk.load()
+        disk.append(*save(2, entry(4, 2)))
+    assert loaded(tmp_path).entries == (entry(3, 2), entry(4, 2))
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_snapshot_is_replaced_unless_the_stored_one_is_newer(
+    tmp_path: Path, restarts: bool
+) -> None:
+    def stored_after_writing(index: int, state: bytes) -> bytes:
+        disk.write_snapshot(replace(SNAPSHOT, index=index), [state])
+        with disk.open_snapshot() as snapshot:
+            return b"".join(snapshot.state())
+
+    disk = populated_disk(tmp_path)
+    if restarts:
+        disk.close()
+        (disk := RaftDisk(tmp_path)).load()
+    with closing(disk):
+        assert stored_after_writing(1, b"older") == b"state"
+        assert stored_after_writing(2, b"same index") == b"same index"
+        start_over(disk)
+        assert stored_after_writing(1, b"new cluster") == b"new cluster"
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("name", ["log", "snapshot", ""])
+def test_deleted_files_are_noticed_by_a_later_append_and_can_be_restored(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, restarts: bool
+) -> None:
+    def is_noticed() -> bool:
+        disk.append(*save(2))
+        return disk.is_gone
+
+    monkeypatch.setattr(disk_module, "FILE_CHECK_INTERVAL_S", 0)
+    disk = populated_disk(tmp_path)
+    if restarts:
+        disk.close()
+        (disk := RaftDisk(tmp_path)).load()
+    with closing(disk):
+        assert not is_noticed()
+        (tmp_path / name).unlink() if name else shutil.rmtree(tmp_path)
+        assert is_noticed()
+        disk.write_snapshot(SNAPSHOT, [b"state"])
+        disk.rewrite(*save(2, entry(3, 2)))
+        assert not disk.is_gone
+        assert loaded(tmp_path).snapshot == SNAPSHOT
+        start_over(disk)
+        assert not is_noticed()
+
+
+def test_memory_disk_tracks_the_log_size_and_forgets_everything_when_set_aside() -> None:
+    disk = MemoryDisk()
+    disk.write_snapshot(SNAPSHOT, [b"state"])
+    disk.append(*save(1, entry(1, data=bytes(100)), entry(2, data=bytes(100))))
+    assert disk.log_bytes > 200
+    disk.set_aside("replaced")
+    assert disk.log_bytes == 0
+    with pytest.raises(StorageError):
+        disk.open_snapshot()

@@ -53,3 +53,20 @@ def test_call_fails_after_event_loop_has_closed() -> None:
     on_loop = asyncio.run(make())
     with pytest.raises(StorageError):
         on_loop.call(lambda: 1)
+
+
+async def test_function_is_not_run_after_close() -> None:
+    on_loop, calls = OnLoop(), []
+    on_loop.close()
+    with pytest.raises(StorageError):
+        await asyncio.to_thread(on_loop.call, lambda: calls.append(1))
+    assert calls == []
+
+
+async def test_call_fails_if_the_event_loop_does_not_respond(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("svcmesh.store.log.on_loop.LOOP_S_MAX", 0)
+    # Calling from the loop's own thread keeps the loop from responding.
+    with pytest.raises(StorageError):
+        OnLoop().call(lambda: 1)

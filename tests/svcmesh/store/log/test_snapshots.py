@@ -4,10 +4,12 @@ import asyncio
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from random import Random
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from svcmesh.errors import StorageError
+from svcmesh.raft.cluster_meta import ClusterMeta
 from svcmesh.raft.config import RaftConfig
 from svcmesh.raft.effects import SendSnapshot
 from svcmesh.raft.machine import Raft
@@ -27,6 +29,7 @@ from svcmesh.store.log.on_loop import OnLoop
 from svcmesh.store.log.snapshot_format import encode_snapshot
 from svcmesh.store.log.snapshots import SnapshotMaker, trailing_entries
 from svcmesh.store.log.writer import RaftWriter
+from svcmesh.store.results import NoLeaderError
 
 OWN, OTHER = ServerId("own"), ServerId("other")
 TERM = Term(1)
@@ -122,6 +125,7 @@ def run(
         (50, 1001, 4000, False),
         (50, 2001, 4000, True),
         # A few large entries.
+        (1, 10_000, 0, False),
         (1, 10_001, 0, True),
         (1, 10_001, 30_000, False),
     ],
@@ -257,5 +261,106 @@ def test_failed_snapshot_is_retried_only_after_a_delay(
         monkeypatch.setattr(snapshots, "RETRY_S", 0)
         bench.maker._retry_at = 0.0
         assert bench.maker.begin_if_due()
+
+    run(scenario)
+
+
+def test_deleted_file_makes_a_snapshot_due_once_an_entry_is_applied() -> None:
+    async def scenario(bench: Bench) -> None:
+        assert not bench.maker.is_due
+        bench.disk.is_gone = True
+        assert bench.maker.is_due
+        bench.replica.applied = LogIndex(0)
+        assert not bench.maker.is_due
+
+    run(scenario, 1, 0)
+
+
+def during_each_write(bench: Bench, action: Callable[[], object]) -> None:
+    write = bench.disk.write_snapshot
+
+    def write_and_act(meta: SnapshotMeta, state: Iterable[bytes]) -> None:
+        write(meta, state)
+        action()
+
+    bench.disk.write_snapshot = write_and_act
+
+
+def test_entries_applied_during_a_snapshot_cause_another_if_it_is_due() -> None:
+    async def scenario(bench: Bench) -> None:
+        bench.replica.applied, bench.disk.is_gone = LogIndex(60), True
+        during_each_write(bench, lambda: setattr(bench.replica, "applied", LogIndex(100)))
+        await bench.maker.make()
+        assert bench.replica.raft.log.snapshot.index == 100
+
+    run(scenario)
+
+
+def test_log_is_not_compacted_if_the_server_stops_during_the_snapshot() -> None:
+    async def scenario(bench: Bench) -> None:
+        during_each_write(bench, lambda: setattr(bench.replica, "is_active", False))
+        await bench.maker.make()
+        assert (bench.replica.raft.log.snapshot, bench.disk.log_bytes) == (FOUNDING, 2000)
+
+    run(scenario)
+
+
+def test_state_is_not_frozen_before_it_is_readable() -> None:
+    async def scenario(bench: Bench) -> None:
+        bench.replica.wait_until_readable = AsyncMock(side_effect=NoLeaderError)
+        assert bench.maker.begin_if_due()
+        await bench.maker.make()
+        assert bench.replica.raft.log.snapshot == FOUNDING
+        assert bench.maker.begin_if_due()
+
+    run(scenario)
+
+
+def test_rewritten_log_file_has_the_hard_state_and_every_retained_entry() -> None:
+    async def scenario(bench: Bench) -> None:
+        bench.disk.rewrite = Mock(wraps=bench.disk.rewrite)
+        bench.replica.applied = LogIndex(60)
+        await bench.maker.make()
+        hard_state, entries = bench.disk.rewrite.call_args.args
+        assert (hard_state.term, [one.index for one in entries]) == (TERM, list(range(51, 101)))
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("spare_bytes", [0, 1])
+def test_only_the_last_chunk_is_marked_as_last(
+    monkeypatch: pytest.MonkeyPatch, spare_bytes: int
+) -> None:
+    async def scenario(bench: Bench) -> None:
+        size_bytes = len(b"".join(encode_snapshot(*bench.replica.freeze())))
+        monkeypatch.setattr(snapshots, "CHUNK_BYTES", size_bytes - spare_bytes)
+        transport = AsyncMock()
+        await bench.maker.send(SendSnapshot(OTHER, TERM), transport)
+        calls = transport.send_snapshot_part.call_args_list
+        assert [call.kwargs["is_last"] for call in calls] == [False] * spare_bytes + [True]
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(("new_id", "sent_index"), [("", 60), ("id", 101)])
+def test_stored_snapshot_is_sent_unless_it_lacks_the_cluster_id(
+    new_id: str, sent_index: int
+) -> None:
+    async def scenario(bench: Bench) -> None:
+        bench.replica.applied = LogIndex(60)
+        await bench.maker.make()
+        last = LogEntry(101, TERM, EntryKind.CLUSTER_META, ClusterMeta(new_id).encode())
+        bench.replica.raft.log.append([last])
+        bench.replica.applied = last.index
+        assert await bench.maker.send(SendSnapshot(OTHER, TERM), AsyncMock()) == (sent_index, True)
+
+    run(scenario)
+
+
+def test_send_fails_if_the_stored_snapshot_cannot_be_read() -> None:
+    async def scenario(bench: Bench) -> None:
+        await bench.maker.make()
+        bench.disk.close()
+        assert await bench.maker.send(SendSnapshot(OTHER, TERM), Parts()) == (0, False)
 
     run(scenario)

@@ -5,8 +5,10 @@ import errno
 import sys
 import threading
 from collections.abc import Callable, Coroutine, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -15,9 +17,10 @@ from svcmesh.raft.effects import Save
 from svcmesh.raft.types import EntryKind, HardState, LogEntry, LogIndex, SaveToken, Term
 from svcmesh.store.log import disk as disk_files
 from svcmesh.store.log import writer
-from svcmesh.store.log.disk import RaftDisk, frame_of
+from svcmesh.store.log.disk import MemoryDisk, RaftDisk, frame_of
 from svcmesh.store.log.writer import RaftWriter, sleep_again_at
 from tests.patience import until
+from tests.svcmesh.store.log.test_disk import loaded
 
 
 def save(number: int) -> Save:
@@ -313,3 +316,193 @@ def test_timed_out_waits_take_at_most_one_percent_of_loop_time(slept_s: float) -
             wasted_s += slept_s
         now += slept_s
     assert 0 < wasted_s <= 0.01 * now + slept_s
+
+
+def test_batch_stores_the_hard_state_of_its_last_save(tmp_path: Path) -> None:
+    async def scenario(bench: Bench) -> None:
+        bench.writer.save(save(1))
+        bench.writer.save(Save(SaveToken(2), HardState(Term(2), "voted"), ()))
+        await until(lambda: bench.reported == [2])
+        assert loaded(tmp_path).hard_state == HardState(Term(2), "voted")
+
+    run(tmp_path, scenario)
+
+
+def test_save_before_a_rewrite_is_written_only_once(tmp_path: Path) -> None:
+    async def scenario(bench: Bench) -> None:
+        bench.writer.save(save(1))
+        bench.writer.rewrite(HardState(Term(1)), ())
+        await asyncio.sleep(0)
+        assert await bench.writer.close()
+        assert (bench.reported, bench.entries()) == ([1], [])
+
+    run(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("in_order", [False, True])
+def test_error_of_a_job_is_raised_to_its_caller(tmp_path: Path, in_order: bool) -> None:
+    async def scenario(bench: Bench) -> None:
+        with pytest.raises(StorageError):
+            await bench.writer.run(Mock(side_effect=StorageError("full")), in_order=in_order)
+        await bench.save(1)
+
+    run(tmp_path, scenario)
+
+
+def test_close_finishes_the_writes_or_reports_a_hung_disk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(bench: Bench) -> None:
+        bench.disk.may_go_on.clear()
+        bench.writer.save(save(1))
+        with monkeypatch.context() as impatient:
+            impatient.setattr(writer, "CLOSE_S", 0)
+            assert not await bench.writer.close()
+        bench.disk.may_go_on.set()
+        assert await bench.writer.close()
+        assert bench.entries() == [1]
+
+    run(tmp_path, scenario)
+
+
+def test_writes_after_one_that_still_fails_at_close_are_dropped(tmp_path: Path) -> None:
+    async def scenario(bench: Bench) -> None:
+        bench.disk.room_bytes = 0
+        bench.writer.save(save(1))
+        bench.writer.rewrite(HardState(Term(1)), save(1).entries)
+        assert await bench.writer.close()
+        assert (bench.reported, bench.entries()) == (["no space"], [])
+
+    run(tmp_path, scenario)
+
+
+class StallTimer:
+    """Takes over the event loop's timers for `STALLED_S`, so that a test can let them expire."""
+
+    def __init__(self) -> None:
+        loop = asyncio.get_running_loop()
+        self._call_later, self.armed = loop.call_later, list[Callable[[], None]]()
+        loop.call_later = self._arm
+
+    def _arm(self, delay_s: float, callback: Callable[..., None], *args: object) -> object:
+        if delay_s != writer.STALLED_S:
+            return self._call_later(delay_s, callback, *args)
+        self.armed.append(call := partial(callback, *args))
+        return Mock(cancel=lambda: call in self.armed and self.armed.remove(call))
+
+    def expire(self) -> None:
+        due, self.armed = self.armed, []
+        for call in due:
+            call()
+
+
+@pytest.mark.parametrize("earlier", ["saves", "job"])
+@pytest.mark.parametrize("is_idle_between", [False, True])
+def test_disk_is_stalled_only_after_a_whole_period_with_work_but_no_progress(
+    tmp_path: Path, earlier: str, is_idle_between: bool
+) -> None:
+    async def scenario(bench: Bench) -> None:
+        timer = StallTimer()
+        if earlier == "saves":
+            await bench.save(1)
+            await bench.save(2)
+        else:
+            await bench.writer.run(lambda: None)
+            # The job's result arrives before the report that the writer has finished it.
+            await bench.save(1)
+        for _ in range(3 * is_idle_between):
+            timer.expire()
+        bench.disk.may_go_on.clear()
+        bench.writer.save(save(1), at_once=True)
+        if not is_idle_between:
+            timer.expire()
+        assert not any(isinstance(report, str) for report in bench.reported)
+        assert len(timer.armed) == 1
+        timer.expire()
+        assert "no Raft log write" in bench.reported[-1]
+        bench.disk.may_go_on.set()
+        await bench.writer.close()
+        assert timer.armed == []
+
+    run(tmp_path, scenario)
+
+
+def test_long_job_is_not_a_stall(tmp_path: Path) -> None:
+    async def scenario(bench: Bench) -> None:
+        timer = StallTimer()
+        bench.disk.may_go_on.clear()
+        job = asyncio.create_task(bench.writer.run(bench.disk.may_go_on.wait))
+        await asyncio.sleep(0)
+        timer.expire()
+        bench.disk.may_go_on.set()
+        await job
+        assert bench.reported == []
+
+    run(tmp_path, scenario)
+
+
+@pytest.mark.usefixtures("patient")
+def test_event_loop_blocks_for_no_write_while_another_job_uses_the_disk(tmp_path: Path) -> None:
+    async def scenario(bench: Bench) -> None:
+        job = asyncio.create_task(bench.writer.run(lambda: None, in_order=False))
+        await asyncio.sleep(0)
+        bench.writer.save(save(1), at_once=True)
+        assert bench.reported == []
+        await job
+        await until(lambda: bench.reported == [1])
+        bench.writer.save(save(2), at_once=True)
+        assert bench.reported == [1, 2]
+
+    run(tmp_path, scenario)
+
+
+def test_event_loop_does_not_block_again_soon_after_a_wait_timed_out(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(bench: Bench) -> None:
+        bench.disk.may_go_on.clear()
+        bench.writer.save(save(1), at_once=True)
+        bench.disk.may_go_on.set()
+        await until(lambda: bench.reported == [1])
+        monkeypatch.setattr(writer, "WAIT_S", 60.0)
+        bench.writer.save(save(2), at_once=True)
+        assert bench.reported == [1]
+
+    monkeypatch.setattr(writer, "WASTED_WAIT_SHARE", 1e-9)
+    run(tmp_path, scenario)
+
+
+async def test_save_to_memory_is_reported_at_once_but_never_before_earlier_jobs() -> None:
+    disk, saved = MemoryDisk(), list[int]()
+    memory = RaftWriter(disk, on_saved=saved.append, on_failure=Mock(), on_recovery=Mock())
+    memory.save(save(1), at_once=True)
+    assert (saved, disk.log_bytes > 0) == ([1], True)
+    memory.rewrite(HardState(), ())
+    memory.save(save(2), at_once=True)
+    assert saved == [1]
+    assert await memory.close()
+    assert saved == [1, 2]
+
+
+async def test_report_that_raises_does_not_hold_back_later_ones() -> None:
+    reports, later = writer._Reports(asyncio.get_running_loop()), Mock()
+    reports.add(lambda: 1 // 0)
+    reports.add(later)
+    with pytest.raises(ZeroDivisionError):
+        reports.sleep(60)
+    await until(lambda: later.called)
+
+
+async def test_report_that_arrives_as_a_wait_times_out_does_not_end_the_next_wait() -> None:
+    reports, report = writer._Reports(asyncio.get_running_loop()), Mock()
+    arrived = reports._arrived
+
+    def acquire(timeout: float = -1) -> bool:
+        if timeout == 60:
+            reports.add(report)
+            return False
+        return arrived.acquire(timeout=timeout)
+
+    reports._arrived = Mock(acquire=acquire, release=arrived.release)
+    assert (reports.sleep(60), report.call_count) == (True, 1)
+    assert not reports.sleep(0)
