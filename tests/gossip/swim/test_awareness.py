@@ -27,3 +27,11 @@ def test_only_missing_nacks_worsen_the_health_score(
     expected: int, received: int, delta: int
 ) -> None:
     assert failed_probe_delta(nacks_expected=expected, nacks_received=received) == delta
+
+
+@pytest.mark.parametrize(("delta", "score"), [(-5, 0), (-1, 1), (0, 2)])
+def test_score_improves_by_the_delta_but_not_below_zero(delta: int, score: int) -> None:
+    awareness = Awareness(8)
+    awareness.apply(2)
+    awareness.apply(delta)
+    assert awareness.score == score

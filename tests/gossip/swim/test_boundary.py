@@ -3,8 +3,9 @@
 import pytest
 
 from gossip.serf.events import PeerReplaced
-from gossip.swim.boundary import ANOTHER_POOL, IGNORE_S
+from gossip.swim.boundary import ANOTHER_POOL, IGNORE_S, PoolBoundary
 from gossip.swim.effects import OpenPushPull, PingedWhileAlone
+from gossip.types import MemberState
 from gossip.wire.messages import Ack, Alive, ErrorReply, PushPull
 from gossip.wire.serf_values import encode_tags
 from tests.gossip.machines import (
@@ -20,6 +21,7 @@ from tests.gossip.machines import (
     ping,
     suspect,
 )
+from tests.gossip.swim.bench import ELSEWHERE, STATES, SwimBench
 
 
 def host(number, identity, incarnation=1):
@@ -120,3 +122,73 @@ def test_only_a_member_without_peers_reports_a_probe(bench):
     assert not of_type(PingedWhileAlone, bench.receive(ping(1), source=address(1)))
     effects = Bench().receive(ping(1), source=address(1))
     assert of_type(PingedWhileAlone, effects) == [PingedWhileAlone(address(1))]
+
+
+def boundary_of(bench):
+    return PoolBoundary(bench.context, bench.delegate)
+
+
+def refusal(boundary, *nodes, join=False):
+    return boundary.check(PushPull(join, nodes), is_reconnect=False, now=1024.0)
+
+
+def refuse_all(_nodes, _is_reconnect):
+    return "refused"
+
+
+@pytest.mark.parametrize("known_as", [*STATES, "reaped"])
+@pytest.mark.parametrize("listed_as", MemberState)
+def test_periodic_sync_needs_admission_only_if_it_would_add_a_member(known_as, listed_as):
+    bench = SwimBench(2, admit_pool=refuse_all)
+    bench.put(1, known_as)
+    adds = known_as not in ("alive", "suspect") and listed_as <= MemberState.SUSPECT
+    assert bool(refusal(boundary_of(bench), node(1, 5, listed_as), node(2))) is adds
+
+
+def test_join_and_known_name_at_a_new_address_always_need_admission():
+    bench = SwimBench(1, admit_pool=refuse_all)
+    boundary = boundary_of(bench)
+    assert refusal(boundary, *bench.swim.nodes()) is None
+    assert refusal(boundary, *bench.swim.nodes(), join=True) == "refused"
+    assert refusal(boundary, node(1)._replace(port=1)) == "refused"
+    assert refusal(boundary, node(1)._replace(addr=ELSEWHERE.packed)) == "refused"
+
+
+@pytest.mark.parametrize(
+    ("nodes", "reason"),
+    [
+        ([FORMER_SELF, host(2, "two")._replace(state=MemberState.DEAD)], ANOTHER_POOL),
+        ([FORMER_SELF, host(2, "two")._replace(state=MemberState.SUSPECT)], None),
+        ([host(9, "new")._replace(name=ME), host(1, "one")], None),
+        ([node(9)._replace(name=ME), host(1, "one")], None),
+        ([host(1, "one")], None),
+    ],
+    ids=["dead peer", "suspect peer", "same host", "no identity", "not listed"],
+)
+def test_sync_is_refused_only_for_a_former_host_without_a_live_common_peer(nodes, reason):
+    bench = SwimBench(tags={"id": "new"})
+    bench.receive(alive(2, tags={"id": "two"}))
+    assert refusal(boundary_of(bench), *nodes) == reason
+
+
+@pytest.mark.parametrize("state", [*STATES, "reaped"])
+def test_address_in_a_refused_pool_is_ignored_unless_a_live_member_has_it(state):
+    bench = SwimBench(2, admit_pool=refuse_all)
+    bench.receive(alive(3, at=address(1)))
+    bench.put(3, "dead")
+    bench.put(1, state)
+    bench.put(2, "dead")
+    boundary = boundary_of(bench)
+    refusal(boundary, node(1), node(4)._replace(addr=b"bad"), join=True)
+    assert boundary.ignores(address(1)) is (state not in ("alive", "suspect"))
+    assert not boundary.ignores(address(2))
+
+
+def test_refused_addresses_accumulate_up_to_members_max():
+    boundary = boundary_of(SwimBench(admit_pool=refuse_all, members_max=2))
+    counts = []
+    for number in range(1, 6):
+        refusal(boundary, node(number))
+        counts.append(sum(boundary.ignores(address(each)) for each in range(1, 6)))
+        assert boundary.ignores(address(number))
+    assert counts == [1, 2, 3, 1, 2]

@@ -2,12 +2,13 @@
 
 from dataclasses import dataclass
 from math import ceil, log10
+from random import Random
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gossip.swim.broadcasts import SKIPPED_MAX, BroadcastQueue, retransmit_limit
+from gossip.swim.broadcasts import SKIPPED_MAX, Backlog, BroadcastQueue, retransmit_limit
 from gossip.types import Address
 from tests.gossip.machines import address
 
@@ -203,3 +204,21 @@ def test_full_queue_does_not_evict_urgent_rumors() -> None:
         queue.queue(b"%d" % number)
     assert urgent in queue
     assert len(queue) == 3
+
+
+def test_backlog_names_and_urgency_follow_the_queued_rumors() -> None:
+    rng, backlog = Random(1), Backlog()
+    queues = [BroadcastQueue(size_max=3, backlog=backlog) for _ in range(2)]
+    queued = {queue: {} for queue in queues}
+    for _ in range(300):
+        queue = rng.choice(queues)
+        if rng.random() < 0.6:
+            about, is_urgent = rng.choice("abcde"), rng.random() < 0.3
+            queued[queue][about] = queue.queue(b"x", name=about, is_urgent=is_urgent), is_urgent
+        else:
+            draw(queue, room_bytes=rng.randrange(10), limit=2)
+        left = {about: urgent for about, (no, urgent) in queued[queue].items() if no in queue}
+        assert len(queue) == len(left) <= 3
+        assert set(filter(queue.is_about, "abcde")) == set(left)
+        assert queue.has_urgent == any(left.values())
+        assert backlog.count == sum(map(len, queues))

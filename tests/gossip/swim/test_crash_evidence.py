@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from gossip.config import SwimConfig, lan
 from gossip.serf.events import Effect, MemberFailed
-from gossip.swim.crash_evidence import CrashEvidence, choose_witnesses
+from gossip.swim.crash_evidence import REFUSALS_MAX, CrashEvidence, choose_witnesses
 from gossip.swim.effects import OpenTcpPing
 from gossip.swim.table import MemberEntry
 from gossip.types import Address, Incarnation, MemberName, MemberState
@@ -278,3 +278,23 @@ def test_refused_field_is_appended_after_memberlist_fields() -> None:
     assert extended.startswith(plain[:1])
     assert plain[2:] in extended
     assert decode_message_untrusted(extended) == refused(1, name(2), 7)
+
+
+def test_remote_refusals_are_counted_once_each_and_up_to_a_limit_but_the_local_one_always() -> None:
+    evidence = CrashEvidence(ME, floor_s=1.5)
+    assert [evidence.record(name(0), now=1.0) for _ in range(2)] == [True, False]
+    counted = [evidence.record(name(n), now=2.0) for n in range(1, REFUSALS_MAX + 1)]
+    assert counted == [True] * (REFUSALS_MAX - 1) + [False]
+    assert (evidence.wants_own, evidence.due_at) == (True, None)
+    assert evidence.record(ME, now=3.0)
+    assert (evidence.wants_own, evidence.due_at) == (False, 2.5)
+
+
+@pytest.mark.parametrize("witnesses", [[], [ME, name(1)]])
+def test_void_evidence_is_never_due_and_accepts_no_refusal(witnesses: list[MemberName]) -> None:
+    evidence = CrashEvidence(ME, floor_s=1.5)
+    for witness in witnesses:
+        evidence.record(witness, now=1.0)
+    evidence.void()
+    assert not evidence.record(name(2), now=2.0)
+    assert (evidence.wants_own, evidence.due_at) == (False, None)

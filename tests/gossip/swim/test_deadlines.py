@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from math import inf
+from random import Random
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -87,3 +88,15 @@ def test_next_at_is_always_the_earliest_armed_deadline(
             deadlines.cancel(timers[which])
             armed.pop(which, None)
         assert deadlines.next_at == min(armed.values(), default=inf)
+
+
+def test_rearming_many_timers_keeps_their_order_and_a_bounded_heap() -> None:
+    rng, deadlines, ran = Random(1), Deadlines(), list[float]()
+    timers = [Deadline() for _ in range(100)]
+    for _ in range(1500):
+        at = rng.random()
+        deadlines.arm(rng.choice(timers), at, lambda _now, at=at: ran.append(at))
+        assert len(deadlines) <= 2 * len(timers) + 1
+        assert deadlines.next_at == min(timer.at for timer in timers)
+    deadlines.run_due(1.0)
+    assert ran == sorted(timer.at for timer in timers)

@@ -127,3 +127,18 @@ def test_latest_lists_the_most_recently_updated_member_first() -> None:
     assert history.latest(9) == [name(1), name(2)]
     assert history.latest(1) == [name(1)]
     assert history.noted == 3
+
+
+def test_only_hearsay_that_repeats_the_last_change_is_skipped() -> None:
+    history = History()
+    changes = [(1, Reason.TIMEOUT), (1, Reason.TIMEOUT), (2, Reason.HEARSAY), (2, Reason.HEARSAY)]
+    for incarnation, reason in changes:
+        history.record(name(1), Step.FAILED, by=ME, incarnation=incarnation, now=0, reason=reason)
+    assert [(one.incarnation, one.reason) for one in history.of(name(1))] == changes[:3]
+
+
+def test_history_of_exactly_members_max_members_is_retained() -> None:
+    history = History()
+    for number in range(MEMBERS_MAX):
+        history.record(name(number), Step.FAILED, by=ME, incarnation=Incarnation(1), now=1.0)
+    assert history.of(name(0))

@@ -8,13 +8,15 @@ from msgspec import structs
 from gossip.config import SwimConfig, lan
 from gossip.serf.events import Effect, MemberFailed
 from gossip.serf.vivaldi import ORIGIN
-from gossip.swim.effects import OpenTcpPing
+from gossip.swim.effects import OpenTcpPing, StallNoticed
+from gossip.swim.tcp_ping import NO_RESPONSE, REFUSED, TIMEOUT
 from gossip.types import Address, SeqNo
 from gossip.wire.messages import (
     Ack,
     IndirectPing,
     Nack,
     Ping,
+    Suspect,
 )
 from gossip.wire.serf_values import encode_coordinate
 from tests.gossip.machines import (
@@ -26,6 +28,7 @@ from tests.gossip.machines import (
     Sent,
     address,
     alive,
+    dead,
     drop_reasons,
     messages,
     name,
@@ -34,6 +37,7 @@ from tests.gossip.machines import (
     sent,
     suspect,
 )
+from tests.gossip.swim.bench import SwimBench, addressed, speaking
 
 NO_TCP = replace(lan(), tcp_pings=False)
 
@@ -338,3 +342,209 @@ class TestUnansweredProbes:
         bench.receive(Nack(direct.seq_no))
         bench.run_for(0.2)
         assert bench.machine.unanswered_probe_count == 0
+
+
+def unanswered_probe(members=4, *, score=0, **settings):
+    """Return a bench that has just pinged a silent member, and the ping. The ring is paused."""
+    bench = SwimBench(members, **settings)
+    if settings.get("ring_pings"):
+        bench.swim.heed_refusals(is_heeded=False)
+    bench.silent = set(map(address, range(1, members + 1)))
+    to, direct = bench.next_ping()
+    bench.silent = {to}
+    bench.context.awareness.apply(score)
+    return bench, direct
+
+
+class TestResponses:
+    @pytest.mark.parametrize(
+        ("delay_s", "payload", "is_sample"),
+        [(0.25, b"x", True), (0.25, None, False), (0.75, b"x", False)],
+    )
+    def test_ack_improves_health_and_only_a_direct_one_is_a_round_trip_sample(
+        self, delay_s, payload, is_sample
+    ):
+        bench, direct = unanswered_probe(score=2)
+        bench.run_for(delay_s)
+        bench.receive(Ack(direct.seq_no, payload))
+        assert bench.round_trips == [(direct.node, b"x", pytest.approx(delay_s))] * is_sample
+        assert bench.swim.health_score == 1
+
+    @pytest.mark.parametrize(("delay_s", "is_remembered"), [(0.25, False), (0.75, True)])
+    def test_sender_of_an_ack_is_remembered_as_a_relay_only_in_the_indirect_phase(
+        self, delay_s, is_remembered
+    ):
+        bench, direct = unanswered_probe(ring_pings=True)
+        relay = 2 if direct.node == name(1) else 1
+        bench.run_for(delay_s)
+        bench.receive(Ack(direct.seq_no), address(relay))
+        assert (bench.context.useful_relay == name(relay)) is is_remembered
+
+    @pytest.mark.parametrize("kind", [Ack, Nack])
+    @pytest.mark.parametrize("delay_s", [0.75, 1.25])
+    def test_response_to_another_ping_does_not_count(self, kind, delay_s):
+        bench, direct = unanswered_probe()
+        bench.run_for(delay_s)
+        bench.receive(kind(SeqNo(999)))
+        bench.run_for(1.25 - delay_s)
+        assert bench.swim.is_suspect(direct.node)
+        assert bench.swim.health_score == 2  # Three nacks are missing, and the next probe passed.
+
+    def test_surplus_late_nacks_do_not_improve_health(self):
+        bench, direct = unanswered_probe(2, score=3)
+        bench.silent = {address(1), address(2)}
+        bench.run_for(1.25)
+        for _ in range(3):
+            bench.receive(Nack(direct.seq_no))
+        assert bench.swim.health_score == 3
+
+    @pytest.mark.parametrize("response", ["nack", "TCP ack"])
+    def test_nack_or_tcp_ack_ends_a_series_of_unanswered_probes(self, response):
+        bench, _ = unanswered_probe(awareness_max=1)
+        bench.silent = set(map(address, range(1, 5)))
+        bench.next_ping()
+        (dial,) = of_type(OpenTcpPing, bench.run_for(0.75))
+        assert bench.swim.unanswered_probe_count == 1
+        bench.receive(Nack(dial.ping.seq_no)) if response == "nack" else bench.finish(dial)
+        bench.run_for(0.5)
+        assert bench.swim.unanswered_probe_count == 0
+
+    def test_ack_after_a_missed_tick_starts_the_next_probe_without_a_stall(self):
+        bench = SwimBench(4, tcp_pings=False)
+        bench.context.awareness.apply(3)
+        bench.silent = set(map(address, range(1, 5)))
+        _, direct = bench.next_ping()
+        bench.run_for(3.5)
+        bench.receive(Ack(direct.seq_no))
+        effects = bench.run_for(0)
+        assert (len(addressed(Ping, effects)), of_type(StallNoticed, effects)) == (1, [])
+
+    @pytest.mark.parametrize(("members", "score"), [(0, 0), (1, 3)])
+    def test_health_recovers_without_probes_only_in_a_pool_of_one(self, members, score):
+        bench = SwimBench(members)
+        bench.receive(dead(name(1), 1, "x"))
+        bench.context.awareness.apply(3)
+        bench.run_for(4)
+        assert bench.swim.health_score == score
+
+
+class TestFallbackPing:
+    @pytest.mark.parametrize(
+        ("tcp_pings", "pmax", "count"), [(True, 3, 1), (True, 2, 0), (False, 3, 0)]
+    )
+    def test_it_must_be_enabled_and_supported(self, tcp_pings, pmax, count):
+        bench, _ = unanswered_probe(1, tcp_pings=tcp_pings)
+        bench.entry(1).vsn = speaking(pmax)
+        assert len(of_type(OpenTcpPing, bench.run_for(0.75))) == count
+
+    @pytest.mark.parametrize("flaw", [None, "timeout", "other stream", "unreached", "not heeded"])
+    def test_only_its_refusal_by_a_host_reached_before_is_crash_evidence(self, flaw):
+        bench, _ = unanswered_probe(1)
+        (dial,) = of_type(OpenTcpPing, bench.run_for(0.75))
+        bench.entry(1).tcp_reached = flaw != "unreached"
+        bench.swim.heed_refusals(is_heeded=flaw != "not heeded")
+        dial = structs.replace(dial, stream_id=999) if flaw == "other stream" else dial
+        bench.finish(dial, TIMEOUT if flaw == "timeout" else REFUSED)
+        (_, accusation), *_ = addressed(Suspect, bench.run_for(0.5))
+        assert accusation.refused is (flaw is None)
+
+    def test_timeout_without_the_ring_does_not_excuse_missing_nacks(self):
+        bench, _ = unanswered_probe(1)
+        (dial,) = of_type(OpenTcpPing, bench.run_for(0.75))
+        bench.finish(dial, TIMEOUT)
+        bench.run_for(0.3)
+        assert (bench.swim.health_score, bench.swim.unanswered_probe_count) == (1, 1)
+
+    def test_probe_also_tries_tcp_until_it_has_reached_the_member(self):
+        bench = SwimBench(1)
+        bench.entry(1).tcp_reached = False
+        assert len(of_type(OpenTcpPing, bench.run_for(10))) == 1
+
+
+class TestSlowTargets:
+    """With `ring_pings`, a short TCP ping precedes the indirect pings."""
+
+    def dialed(self):
+        bench, direct = unanswered_probe(ring_pings=True)
+        (dial,) = bench.run_for(0.51)
+        return bench, direct, dial
+
+    @pytest.mark.parametrize("failure", [None, REFUSED, NO_RESPONSE])
+    def test_relays_are_asked_once_as_soon_as_the_host_is_not_merely_slow(self, failure):
+        bench, _, dial = self.dialed()
+        assert len(addressed(IndirectPing, bench.finish(dial, failure))) == 3
+        assert bench.run_for(0.48) == []
+
+    def test_slow_target_is_probed_indirectly_late_and_suspected_on_time_without_a_penalty(self):
+        bench, direct, dial = self.dialed()
+        bench.silent = set(map(address, range(1, 5)))
+        assert bench.finish(dial, TIMEOUT) == []
+        assert bench.delays(IndirectPing, 0.48) == [0.39] * 3
+        bench.run_for(0.02)
+        assert bench.swim.is_suspect(direct.node)
+        assert (bench.swim.health_score, bench.swim.unanswered_probe_count) == (0, 0)
+
+    def test_relays_are_not_asked_after_an_ack(self):
+        bench, direct, _ = self.dialed()
+        bench.receive(Ack(direct.seq_no))
+        assert bench.run_for(0.48) == []
+
+    def test_relays_get_their_time_after_a_late_wake_up(self):
+        bench, direct, _ = self.dialed()
+        bench.now += 0.48
+        assert len(addressed(IndirectPing, bench.run_for(0.09))) == 3
+        assert not bench.swim.is_suspect(direct.node)
+        bench.run_for(0.02)
+        assert bench.swim.is_suspect(direct.node)
+
+    def test_relays_are_not_held_back_for_a_member_that_tcp_has_never_reached(self):
+        bench, direct = unanswered_probe(ring_pings=True)
+        bench.table.get(direct.node).tcp_reached = False
+        assert bench.delays(IndirectPing, 0.75) == [0.5] * 3
+
+
+@pytest.mark.parametrize(
+    ("fair_hearing", "news", "delays_s"),
+    [
+        (True, [], [0.5, 1.5]),
+        (False, [], []),
+        (True, ["confirmed"], []),
+        (True, ["refuted"], []),
+        (True, ["refuted", "suspected again"], []),
+        (True, ["dead"], []),
+        (True, ["dead", "reaped"], []),
+    ],
+)
+def test_own_suspicion_is_repeated_to_its_target_only_while_it_is_unconfirmed(
+    fair_hearing, news, delays_s
+):
+    bench, direct = unanswered_probe(fair_hearing=fair_hearing)
+    number = int(direct.node[1:])
+    bench.run_for(1.5)
+    bench.silent.clear()
+    bench.run_for(3)
+    claims = {
+        "confirmed": suspect(direct.node, 1, "x"),
+        "refuted": alive(number, 2),
+        "suspected again": suspect(direct.node, 2, "x"),
+        "dead": dead(direct.node, 1, "x"),
+    }
+    for each in news:
+        bench.put(number, each) if each == "reaped" else bench.receive(claims[each])
+    bench.drop_rumors()
+    reminder = [(address(number), suspect(direct.node, 1, ME))]
+    assert [at for at, one in bench.timeline(2) if addressed(object, [one]) == reminder] == delays_s
+
+
+@pytest.mark.parametrize("nack", [False, True])
+@pytest.mark.parametrize("ending", ["ack", "late ack", "timeout"])
+def test_relayed_ping_frees_its_place_however_it_ends(monkeypatch, nack, ending):
+    monkeypatch.setattr("gossip.swim.prober.RELAYED_PINGS_MAX", 1)
+    bench, request = SwimBench(2, probes=False), structs.replace(request_about(2), nack=nack)
+    for _ in range(2):
+        [(_, relayed)] = addressed(Ping, bench.receive(request))
+        assert sent(bench.receive(request)) == []
+        effects = bench.run_for({"ack": 0.125, "late ack": 0.45, "timeout": 0.5}[ending])
+        effects += bench.receive(Ack(relayed.seq_no)) + bench.run_for(1)
+        expected = [Nack] * (nack and ending != "ack") + [Ack] * (ending != "timeout")
+        assert list(map(type, messages(effects))) == expected

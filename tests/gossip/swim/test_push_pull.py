@@ -5,8 +5,11 @@ from collections.abc import Sequence
 import pytest
 
 from gossip.serf.events import Member, MemberJoined, MemberStatus
+from gossip.swim import drops
+from gossip.swim.boundary import ANOTHER_POOL
 from gossip.swim.effects import OpenPushPull, PushPullFinished
-from gossip.swim.push_pull import push_pull_scale
+from gossip.swim.events import UserStateReceived
+from gossip.swim.push_pull import ACCUSER_CHECK_S, push_pull_scale
 from gossip.swim.state_merge import MERGE_BATCH_MAX, MERGE_SCAN_MAX
 from gossip.swim.table import MemberEntry
 from gossip.types import MemberName, MemberState
@@ -28,6 +31,7 @@ from tests.gossip.machines import (
     of_type,
     suspect,
 )
+from tests.gossip.swim.bench import STATES, SwimBench
 
 LEFT = 3
 
@@ -245,3 +249,98 @@ def test_push_pull_state_reflects_each_change_immediately() -> None:
     bench.machine.set_tags({"role": "db"}, now=bench.now)
     assert pushed(ME) == (3, MemberState.ALIVE, tags)
     assert pushed(name(2)) == (1, MemberState.ALIVE, NO_TAGS)
+
+
+def accept_all(*_):
+    return None
+
+
+def refuse_all(*_):
+    return "refused"
+
+
+@pytest.mark.parametrize("hook", [None, "admit", "admit_pool"])
+@pytest.mark.parametrize("own_join", [False, True])
+@pytest.mark.parametrize("expects", [None, bool])
+def test_state_is_withheld_only_until_a_hook_or_an_expectation_has_checked_the_peer(
+    hook, own_join, expects
+):
+    bench = SwimBench(**{hook: accept_all} if hook else {})
+    (request,) = bench.call(bench.swim.push_pull, address(1), own_join=own_join, expects=expects)
+    assert (request.state.nodes == ()) is bool(expects or (own_join and hook))
+
+
+@pytest.mark.parametrize(
+    ("hook", "is_expected", "error"),
+    [
+        ("admit_pool", None, "refused"),
+        ("admit_pool", True, ANOTHER_POOL),
+        ("admit", None, "refused"),
+        ("admit", True, "refused"),
+        (None, False, ANOTHER_POOL),
+    ],
+)
+def test_refused_or_unexpected_pool_gets_no_state_and_is_not_merged(hook, is_expected, error):
+    bench = SwimBench(**{hook: refuse_all} if hook else {})
+    expects = None if is_expected is None else lambda _nodes: is_expected
+    stream_id = bench.swim.push_pull(address(1), own_join=True, expects=expects, now=bench.now)
+    effects = bench.call(bench.swim.handle_push_pull_reply, stream_id, PushPull(True, (node(1),)))
+    assert effects[-1] == PushPullFinished(stream_id, address(1), error)
+    assert drop_reasons(effects) == [drops.MERGE_NOT_ADMITTED] * bool(hook)
+    assert (of_type(OpenPushPull, effects), bench.state(1)) == ([], None)
+
+
+def test_one_rejected_member_does_not_block_a_periodic_sync():
+    bench = SwimBench(admit=reject_m9)
+    bench.receive_state(node(9), node(1))
+    assert (bench.state(1), bench.state(9)) == ("alive", None)
+
+
+def test_unknown_accusers_are_asked_for_their_members_once_per_interval():
+    bench, counts = SwimBench(1, probes=False), []
+    for incarnation in range(1, 6):
+        counts.append(len(of_type(OpenPushPull, bench.receive(suspect(ME, incarnation, "x")))))
+        bench.now += ACCUSER_CHECK_S / 2
+    assert counts == [1, 0, 1, 0, 1]
+
+
+def test_periodic_sync_goes_only_to_alive_peers():
+    bench = SwimBench(4, probes=False, push_pull_interval_s=0.5)
+    for number, state in enumerate(STATES, 1):
+        bench.put(number, state)
+    assert {one.to for one in of_type(OpenPushPull, bench.run_for(10))} == {address(1)}
+
+
+@pytest.mark.parametrize(("interval_s", "members", "count"), [(0, 1, 0), (1, 1, 8), (1, 32, 4)])
+def test_periodic_sync_can_be_disabled_and_is_rarer_in_a_large_pool(interval_s, members, count):
+    bench = SwimBench(members, probes=False, push_pull_interval_s=interval_s)
+    assert len(of_type(OpenPushPull, bench.run_for(8))) == count
+
+
+@pytest.mark.parametrize("user_state", [b"", b"state"])
+def test_user_state_is_passed_up_once_and_only_an_outgoing_exchange_is_finished(user_state):
+    bench, state = SwimBench(), PushPull(False, (), user_state)
+    incoming = bench.call(bench.swim.handle_push_pull, state, source=NON_MEMBER)
+    assert incoming == [UserStateReceived(user_state, None)] * bool(user_state)
+    stream_id = bench.swim.push_pull(address(1), own_join=False, now=bench.now)
+    assert bench.call(bench.swim.handle_push_pull_reply, stream_id, state) == [
+        *[UserStateReceived(user_state, stream_id)] * bool(user_state),
+        PushPullFinished(stream_id, address(1), None),
+    ]
+    assert bench.call(bench.swim.handle_stream_failed, stream_id, "closed") == []
+
+
+@pytest.mark.parametrize("listed_as", MemberState)
+@pytest.mark.parametrize("has_returned", [False, True])
+def test_reply_has_a_tombstone_only_for_a_reaped_member_that_the_peer_lists_as_live(
+    listed_as, has_returned
+):
+    bench = SwimBench(1)
+    bench.put(1, "reaped")
+    if has_returned:
+        bench.receive(alive(1, 2))
+    request = PushPull(False, (node(1, 1, listed_as), node(2)))
+    reply = bench.swim.handle_push_pull(request, source=NON_MEMBER, now=bench.now)
+    objections = [node(1, 1, MemberState.DEAD)] * (listed_as <= MemberState.SUSPECT)
+    about_m1 = [one for one in reply.nodes if one.name != ME]
+    assert about_m1 == ([node(1, 2)] if has_returned else objections)

@@ -1,10 +1,27 @@
 """A dead member that announces itself as alive must ack a ping before it is accepted."""
 
+import pytest
+from msgspec import structs
+
 from gossip.serf.events import MemberJoined, MemberStatus
+from gossip.swim import drops
 from gossip.swim.effects import OpenTcpPing, SendPacket
+from gossip.swim.events import NodeJoined
 from gossip.types import MemberState, SeqNo
 from gossip.wire.messages import Ack, Ping, PushPull
-from tests.gossip.machines import Bench, address, alive, dead, messages, name, node, of_type
+from tests.gossip.machines import (
+    VSN,
+    Bench,
+    address,
+    alive,
+    dead,
+    drop_reasons,
+    messages,
+    name,
+    node,
+    of_type,
+)
+from tests.gossip.swim.bench import STATES, SwimBench, addressed, speaking
 
 
 def bench_with_a_dead_member() -> Bench:
@@ -69,3 +86,73 @@ def test_latest_alive_message_is_applied_after_the_ack() -> None:
         entry for entry in bench.exchange(PushPull(False, ())).nodes if entry.name == name(1)
     ]
     assert (found.incarnation, found.state) == (3, MemberState.ALIVE)
+
+
+def checking(vsn=VSN, **settings):
+    """Return a bench in which the dead m1 has announced its return, and the ping to m1."""
+    bench = SwimBench(3, probes=False, **settings)
+    bench.put(1, "dead")
+    bench.silent = {address(1)}
+    [(_, check)] = addressed(Ping, bench.receive(alive(1, 3, vsn=vsn), address(1)))
+    return bench, check
+
+
+@pytest.mark.parametrize("incarnation", [2, 3])
+def test_further_announcements_cause_no_ping_and_replace_only_an_older_one(incarnation):
+    bench, check = checking()
+    assert bench.receive(alive(1, incarnation, tags={"a": "b"}), address(1)) == []
+    (joined,) = bench.receive(Ack(check.seq_no))
+    assert joined.node == node(1, 3)
+    assert of_type(OpenTcpPing, bench.run_for(2)) == []
+
+
+@pytest.mark.parametrize(
+    ("tcp_pings", "pmax", "has_tcp"), [(True, 3, True), (True, 2, False), (False, 3, False)]
+)
+def test_unanswered_check_ends_so_that_only_a_new_one_can_succeed(tcp_pings, pmax, has_tcp):
+    bench, check = checking(speaking(pmax), tcp_pings=tcp_pings)
+    effects = bench.run_for(1.0 if has_tcp else 0.5)
+    assert len(of_type(OpenTcpPing, effects)) == has_tcp
+    assert drop_reasons(effects) == [drops.REJOIN_PING_FAILED]
+    assert bench.receive(Ack(check.seq_no)) == []
+    [(_, check)] = addressed(Ping, bench.receive(alive(1, 3), address(1)))
+    assert of_type(NodeJoined, bench.receive(Ack(check.seq_no)))
+
+
+def test_tcp_ack_ends_the_check_only_on_its_own_stream():
+    bench, _ = checking()
+    (dial,) = bench.run_for(0.5)
+    assert bench.finish(structs.replace(dial, stream_id=999)) == []
+    assert of_type(NodeJoined, bench.finish(dial))
+    assert drop_reasons(bench.run_for(2)) == []
+
+
+def test_members_above_the_limit_of_pending_checks_return_unchecked(monkeypatch):
+    monkeypatch.setattr("gossip.swim.rejoin_check.PENDING_CHECKS_MAX", 2)
+    bench, _ = checking()
+    for number in 2, 3:
+        bench.put(number, "dead")
+    for number in 2, 3, 1:
+        bench.receive(alive(number, 4), address(number))
+    assert list(map(bench.state, [1, 2, 3])) == ["dead", "dead", "alive"]
+
+
+@pytest.mark.parametrize("state", [*STATES, "reaped"])
+@pytest.mark.parametrize("way", ["itself", "a peer", "incoming push/pull", "push/pull reply"])
+def test_only_a_dead_member_that_may_have_announced_itself_is_checked(state, way):
+    bench = SwimBench(2)
+    bench.put(1, state)
+    if way == "incoming push/pull":
+        bench.receive_state(node(1, 2))
+    elif way == "push/pull reply":
+        bench.fetch_state(address(1), node(1, 2))
+    else:
+        bench.receive(alive(1, 2), address(1 if way == "itself" else 2))
+    is_checked = state in ("dead", "reaped") and way in ("itself", "incoming push/pull")
+    assert (bench.state(1) != "alive") is is_checked
+
+
+def test_new_holder_of_a_reaped_name_is_not_checked():
+    bench = SwimBench(1)
+    bench.put(1, "reaped")
+    assert of_type(NodeJoined, bench.receive_state(node(1)._replace(port=1)))

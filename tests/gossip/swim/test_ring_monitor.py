@@ -5,12 +5,28 @@ from itertools import product
 from zlib import crc32
 
 import pytest
+from msgspec import structs
 
 from gossip import GossipConfig, MemberFailed, SuspicionConfirmed, SuspicionEnded, lan, local, wan
 from gossip.swim.announcer import BATCH_DATAGRAMS
+from gossip.swim.effects import OpenTcpPing
+from gossip.swim.ring_monitor import HEALTH_SCORE_MAX, REST_INTERVALS, RETRIES
 from gossip.swim.slow_members import SlowMembers
-from gossip.wire.messages import IndirectPing, Ping, Suspect
-from tests.gossip.machines import of_type, sent
+from gossip.swim.tcp_ping import NO_RESPONSE, REFUSED, TIMEOUT
+from gossip.types import SeqNo
+from gossip.wire.messages import Ack, IndirectPing, Nack, Ping, Suspect
+from tests.gossip.machines import (
+    ME,
+    NON_MEMBER,
+    address,
+    alive,
+    dead,
+    messages,
+    of_type,
+    sent,
+    suspect,
+)
+from tests.gossip.swim.bench import SwimBench, addressed
 from tests.svcmesh.simulate.pools import Pool, events_of
 
 BOUND_S = 1.5
@@ -300,3 +316,243 @@ def test_host_that_responded_after_a_report_is_reported_again():
         pool.network.heal()
         pool.run_for(3)
     assert announced(pool) == 2
+
+
+class Monitor:
+    """One member's ring monitor, without random probes. It has just pinged its silent successor."""
+
+    def __init__(self, members=5, **settings):
+        self.bench = bench = SwimBench(members, probes=False, ring_pings=True, **settings)
+        self.target, self.second, *_ = bench.table.successors()
+        self.number, self.to = int(self.target.name[1:]), self.target.address
+        bench.silent = {self.to}
+        self.tick()
+
+    def tick(self):
+        """Run until the next ping, and return its destination."""
+        to, self.ping = self.bench.next_ping()
+        return to
+
+    def next_dial(self):
+        for _ in range(9):
+            if dials := of_type(OpenTcpPing, self.bench.step()):
+                return dials[0]
+        raise AssertionError("no connection was opened")
+
+    def start_retries(self):
+        effects = self.bench.finish(self.next_dial(), NO_RESPONSE)
+        (self.dial,) = of_type(OpenTcpPing, effects)
+        self.relays = [to for to, _ in addressed(IndirectPing, effects)]
+        return effects
+
+    def nack(self, source=None):
+        return self.bench.receive(Nack(self.dial.ping.seq_no), source or self.relays[0])
+
+    def reach_last_ping(self):
+        self.start_retries()
+        self.nack()
+        self.bench.finish(self.dial, NO_RESPONSE)
+
+    def is_reported(self):
+        """Run until just before the next interval, and return whether the target is suspected."""
+        self.bench.run_for(0.5)
+        return self.bench.swim.is_suspect(self.target.name)
+
+    def refute(self):
+        self.bench.receive(alive(self.number, self.target.incarnation + 1))
+        self.bench.run_for(0.25)
+        self.bench.drop_rumors()
+
+
+class TestOneProbe:
+    def test_missing_ack_leads_to_a_dial_the_next_successor_and_a_bounded_number_of_retries(self):
+        monitor = Monitor()
+        bench = monitor.bench
+        assert bench.run_for(0.049) == []
+        dial, packet = bench.run_for(0.002)
+        assert (dial.to, packet.to) == (monitor.to, monitor.second.address)
+        first = bench.finish(dial, NO_RESPONSE)
+        (second,) = of_type(OpenTcpPing, first)
+        assert (len(addressed(Ping, first)), len(addressed(IndirectPing, first))) == (1, 3)
+        assert second.deadline_at == pytest.approx(bench.now + 0.35)
+        assert bench.finish(second, NO_RESPONSE) == []
+        later = [type(message) for message in messages(bench.run_for(0.9))]
+        assert later == [Ping, IndirectPing] * (RETRIES - 1)
+
+    @pytest.mark.parametrize("is_nack_first", [False, True])
+    def test_host_is_reported_after_a_nack_two_silent_dials_and_one_last_ping(self, is_nack_first):
+        monitor = Monitor()
+        bench = monitor.bench
+        monitor.start_retries()
+        steps = [monitor.nack, lambda: bench.finish(monitor.dial, NO_RESPONSE)]
+        first, last = steps if is_nack_first else steps[::-1]
+        assert first() == monitor.nack(NON_MEMBER) == []
+        assert [to for to, _ in addressed(Ping, last())] == [monitor.to]
+        assert monitor.nack(monitor.relays[1]) == []
+        assert not addressed(Suspect, bench.run_for(0.009))
+        effects = bench.run_for(0.002)
+        assert SuspicionConfirmed(monitor.target.name) in effects
+        (witness,) = bench.table.at(monitor.relays[0])
+        both = tuple(suspect(monitor.target.name, 1, by) for by in (ME, witness.name))
+        assert len([one for one in sent(effects) if one.messages == both]) == 4
+
+    @pytest.mark.parametrize("flaw", ["other nack", "other sender", "other stream"])
+    def test_result_of_something_else_is_no_evidence(self, flaw):
+        monitor = Monitor()
+        monitor.start_retries()
+        dial, bench = monitor.dial, monitor.bench
+        seq_no = SeqNo(999) if flaw == "other nack" else dial.ping.seq_no
+        bench.receive(Nack(seq_no), NON_MEMBER if flaw == "other sender" else monitor.relays[0])
+        dial = structs.replace(dial, stream_id=999) if flaw == "other stream" else dial
+        bench.finish(dial, NO_RESPONSE)
+        assert not monitor.is_reported()
+
+    @pytest.mark.parametrize(
+        "event", ["first ack", "retry ack", "other ack", "refuted", "dead", "stall"]
+    )
+    def test_ack_news_or_a_local_stall_prevents_the_report_until_the_last_moment(self, event):
+        monitor = Monitor()
+        bench, about = monitor.bench, monitor.target.name
+        monitor.reach_last_ping()
+        news = {
+            "first ack": Ack(monitor.ping.seq_no),
+            "retry ack": Ack(monitor.dial.ping.seq_no),
+            "other ack": Ack(SeqNo(999)),
+            "refuted": alive(monitor.number, 2),
+            "dead": dead(about, 1, "x"),
+        }
+        bench.call(bench.swim.handle_stall, 1) if event == "stall" else bench.receive(news[event])
+        bench.drop_rumors()
+        assert bool(bench.run_for(0.5)) is (event == "other ack")
+
+    @pytest.mark.parametrize("failure", [None, REFUSED, TIMEOUT])
+    def test_any_response_to_a_dial_ends_the_retries(self, failure):
+        monitor = Monitor()
+        monitor.start_retries()
+        assert monitor.bench.finish(monitor.dial, failure) + monitor.bench.run_for(0.5) == []
+
+    def test_relay_that_delivers_an_ack_is_remembered(self):
+        monitor = Monitor()
+        monitor.start_retries()
+        monitor.bench.receive(Ack(monitor.dial.ping.seq_no), monitor.second.address)
+        assert monitor.bench.context.useful_relay == monitor.second.name
+
+    @pytest.mark.parametrize("has_retries", [False, True])
+    def test_probe_without_a_result_expires_before_the_next_interval(self, has_retries):
+        monitor = Monitor()
+        monitor.start_retries() if has_retries else monitor.next_dial()
+        monitor.bench.run_for(0.9)
+        assert monitor.tick() == monitor.to
+
+
+@pytest.mark.parametrize("response", [None, "ack", "TCP ack", "death and return"])
+def test_host_is_reported_again_only_after_a_response_or_a_return(response):
+    monitor = Monitor()
+    bench = monitor.bench
+    monitor.reach_last_ping()
+    assert monitor.is_reported()
+    monitor.refute()
+    if response == "death and return":
+        bench.put(monitor.number, "dead")
+        monitor.tick()
+        monitor.refute()
+    elif response:
+        monitor.tick()
+        is_udp = response == "ack"
+        bench.receive(Ack(monitor.ping.seq_no)) if is_udp else bench.finish(monitor.next_dial())
+    assert monitor.tick() == monitor.to
+    monitor.reach_last_ping()
+    assert monitor.is_reported() is bool(response)
+
+
+@pytest.mark.parametrize(
+    ("condition", "is_skipped"),
+    [
+        ("suspect", False),
+        ("confirmed", True),
+        ("unreached", True),
+        (TIMEOUT, True),
+        (REFUSED, False),
+    ],
+)
+def test_successor_is_skipped_if_confirmed_slow_or_never_reached_by_tcp(condition, is_skipped):
+    monitor = Monitor()
+    bench = monitor.bench
+    if condition in (TIMEOUT, REFUSED):
+        bench.finish(monitor.next_dial(), condition)
+        monitor.tick()
+        bench.finish(monitor.next_dial(), condition)
+    else:
+        bench.receive(Ack(monitor.ping.seq_no))
+        monitor.target.tcp_reached = condition != "unreached"
+    for accuser in {"suspect": "x", "confirmed": "xy"}.get(condition, ""):
+        bench.receive(suspect(monitor.target.name, 1, accuser))
+    bench.effects.clear()
+    assert monitor.tick() == (monitor.second.address if is_skipped else monitor.to)
+    dialed = [dial.to for dial in of_type(OpenTcpPing, bench.effects)]
+    assert dialed == [monitor.to] * (condition == "unreached")
+
+
+def test_successor_with_a_running_probe_is_not_probed_again():
+    monitor = Monitor(probe_timeout_s=0.9)
+    monitor.start_retries()
+    monitor.bench.run_for(0.8)
+    assert monitor.tick() == monitor.second.address
+
+
+@pytest.mark.parametrize(
+    ("members", "score", "count"),
+    [(3, HEALTH_SCORE_MAX, 3), (3, HEALTH_SCORE_MAX + 1, 0), (0, 0, 0)],
+)
+def test_monitor_pings_once_per_interval_while_it_is_healthy_and_has_peers(members, score, count):
+    bench = SwimBench(members, probes=False, ring_pings=True)
+    bench.context.awareness.apply(score)
+    assert len(bench.delays(Ping, 3)) == count
+
+
+def test_ring_ticks_missed_during_a_stall_are_skipped():
+    bench = SwimBench(3, probes=False, ring_pings=True, own_stalls=False)
+    bench.next_ping()
+    bench.now += 3.5
+    assert bench.delays(Ping, 1) == [0, 0.5]
+
+
+@pytest.mark.parametrize(
+    ("round_trips_s", "wait_s", "last_wait_s"),
+    [
+        ([0.001], 0.05, 0.01),
+        ([0.01], 0.05, 0.02),
+        ([0.04], 0.08, 0.05),
+        ([0.04, 0.001], 0.072, 0.05),
+        ([0.3], 0.5, 0.05),
+    ],
+)
+def test_waits_follow_the_recent_round_trip_times_within_bounds(round_trips_s, wait_s, last_wait_s):
+    monitor = Monitor()
+    bench = monitor.bench
+    for entry in bench.table.successors()[1:]:
+        entry.tcp_reached = False
+    for round_trip_s in round_trips_s:
+        bench.run_for(round_trip_s)
+        bench.receive(Ack(monitor.ping.seq_no))
+        monitor.tick()
+    began_at = bench.now
+    monitor.reach_last_ping()
+    assert bench.now - began_at == pytest.approx(wait_s)
+    assert bench.delays(SuspicionConfirmed, 0.1) == [last_wait_s]
+
+
+@pytest.mark.parametrize(("late_s", "pause_s"), [(0.04, 1), (0.7, 1 + REST_INTERVALS)])
+def test_member_that_reads_acks_late_rests_once_from_all_probes(late_s, pause_s):
+    bench = SwimBench(5, ring_pings=True)
+    bench.silent = set(map(address, range(1, 6)))
+    bench.next_ping()
+    began_at = bench.now
+    bench.run_for(0.051)
+    bench.now += late_s
+    for to, request in addressed(Ping, bench.effects):
+        bench.receive(Ack(request.seq_no), to)
+    bench.effects.clear()
+    bench.next_ping()
+    assert bench.now - began_at == pytest.approx(pause_s)
+    assert len(addressed(Ping, bench.effects)) == 2

@@ -16,11 +16,30 @@ from gossip.serf.events import (
     MemberStatus,
     MemberUpdated,
 )
-from gossip.swim.effects import NameConflict, SendPacket
+from gossip.swim import drops
+from gossip.swim.context import U32_MAX
+from gossip.swim.effects import NameConflict, SendPacket, SuspicionConfirmed, SuspicionEnded
+from gossip.swim.events import NodeGone, NodeJoined
+from gossip.swim.piggyback import packet_room_bytes
+from gossip.swim.state_merge import MOVED_S
 from gossip.types import Address, MemberName, MemberState
-from gossip.wire.messages import Alive, Dead, PacketMessage, PushPull, PushPullNode, Suspect
+from gossip.wire.codec import encode_message
+from gossip.wire.limits import INCARNATION_MARGIN, META_BYTES_MAX, NAME_BYTES_MAX
+from gossip.wire.messages import (
+    Ack,
+    Alive,
+    Dead,
+    PacketMessage,
+    Ping,
+    PushPull,
+    PushPullNode,
+    Suspect,
+)
+from gossip.wire.serf_values import encode_tags
 from tests.gossip.machines import (
     ME,
+    MY_ADDRESS,
+    NO_TAGS,
     NON_MEMBER,
     VSN,
     Bench,
@@ -32,9 +51,11 @@ from tests.gossip.machines import (
     name,
     node,
     of_type,
+    ping,
     sent,
     suspect,
 )
+from tests.gossip.swim.bench import ELSEWHERE, STATES, SwimBench, addressed
 
 
 def swim_view(bench: Bench, number: int) -> PushPullNode | None:
@@ -456,3 +477,313 @@ def test_refutation_overrides_a_suspicion_in_any_order(accused: int, above: int)
             bench.receive(claim)
         assert state_of(bench, 1) == ALIVE
         assert incarnation_of(bench, 1) == accused + above
+
+
+ALL_STATES = [*STATES, "reaped"]
+
+
+def told(bench):
+    """Return the numbers of the members that the next gossip round reaches."""
+    return sorted(int(one.to.host.rpartition(".")[2]) for one in sent(bench.run_for(0.2)))
+
+
+class TestMemberTableGuards:
+    """Each guard applies to a member that returns as well as to a new one."""
+
+    @pytest.mark.parametrize("state", ALL_STATES)
+    @pytest.mark.parametrize("at", [address(1), ELSEWHERE], ids=["same address", "new address"])
+    def test_full_table_takes_back_only_a_member_that_still_has_its_place(self, state, at):
+        bench = SwimBench(1, members_max=2, tags={"id": "me"})
+        bench.receive(alive(1, 2, tags={"id": "a", "away": "5"}))
+        bench.put(1, state)
+        bench.receive(alive(2))
+        effects = bench.receive(alive(1, 3, at=at, tags={"id": "a"}))
+        assert drop_reasons(effects) == [drops.MEMBERS_MAX] * (state == "reaped")
+        assert [bench.state(1), bench.state(2)][state == "reaped"] == "alive"
+        assert len(bench.table) == 2
+
+    def test_table_that_fills_up_during_a_rejoin_check_does_not_overflow(self):
+        bench = SwimBench(1, members_max=2)
+        bench.put(1, "reaped")
+        [(_, check)] = addressed(Ping, bench.receive(alive(1, 2), address(1)))
+        bench.receive(alive(2))
+        assert drop_reasons(bench.receive(Ack(check.seq_no))) == [drops.MEMBERS_MAX]
+        assert len(bench.table) == 2
+
+    @pytest.mark.parametrize("state", ALL_STATES)
+    @pytest.mark.parametrize(
+        ("claim", "reason"),
+        [
+            (alive(1, 3, tags={"role": "db"}), drops.NOT_ADMITTED),
+            (alive(1, 3, vsn=b""), drops.BAD_VSN),
+            (alive(1, 3, tags={"id": "b"}), drops.OTHER_HOST),
+        ],
+    )
+    def test_rejected_alive_message_changes_nothing_in_any_state(self, state, claim, reason):
+        bench = SwimBench(1, admit=lambda nodes: "no" if b"db" in nodes[0].meta else None)
+        bench.receive(alive(1, 2, tags={"id": "a"}))
+        bench.put(1, state)
+        before, effects = bench.swim.nodes(), bench.receive(claim, address(1))
+        assert (len(effects), drop_reasons(effects)) == (1, [reason])
+        assert bench.swim.nodes() == before
+
+    def test_new_host_that_replied_to_a_push_pull_replaces_the_old_one(self):
+        bench, meta = SwimBench(1), encode_tags({"id": "b"})
+        bench.receive(alive(1, 2, tags={"id": "a"}))
+        bench.fetch_state(address(1), node(1, 3)._replace(meta=meta))
+        assert bench.entry(1).meta == meta
+
+    def test_longest_name_and_metadata_and_an_ipv6_address_are_accepted(self):
+        claim = alive(1, meta=bytes(META_BYTES_MAX), at=Address("2001:db8::1", 1))
+        claim = replace(claim, node=MemberName("n" * NAME_BYTES_MAX))
+        assert of_type(NodeJoined, SwimBench().receive(claim))
+
+    @pytest.mark.parametrize("state", ["alive", "suspect"])
+    @pytest.mark.parametrize("accuse", [suspect, dead])
+    @pytest.mark.parametrize("excess", [0, 1])
+    def test_accusation_is_dropped_if_the_accusers_name_is_too_long(self, state, accuse, excess):
+        bench = SwimBench(5, probes=False)
+        bench.put(1, state)
+        effects = bench.receive(accuse(name(1), 1, "x" * (NAME_BYTES_MAX + excess)))
+        assert drop_reasons(effects) == [drops.BAD_NAME] * excess
+        assert bool(told(bench)) is not bool(excess)
+
+    @pytest.mark.parametrize("excess", [0, 1])
+    def test_largest_rumor_that_fits_in_a_packet_is_sent(self, excess):
+        bench = SwimBench(2, probes=False, udp_buffer_bytes=512)
+        room_bytes = packet_room_bytes(bench.context.config, keyring_overhead_bytes=0) - 2
+        base_bytes = len(encode_message(alive(1, 2, meta=bytes(300)))) - 300
+        effects = bench.receive(alive(1, 2, meta=bytes(room_bytes - base_bytes + excess)))
+        assert drop_reasons(effects) == [drops.RUMOR_TOO_LARGE] * excess
+        assert told(bench) == [2] * (not excess)
+
+
+class TestTransitions:
+    @pytest.mark.parametrize("state", ALL_STATES)
+    def test_newer_alive_message_is_a_join_only_for_a_member_that_was_gone(self, state):
+        bench = SwimBench(2)
+        bench.put(1, state)
+        is_gone = state not in ("alive", "suspect")
+        assert bench.receive(alive(1, 2)) == [NodeJoined(node(1, 2))] * is_gone
+        assert of_type(NodeGone, bench.run_for(5)) == []
+
+    @pytest.mark.parametrize("state", ALL_STATES)
+    @pytest.mark.parametrize(("accuser", "outcome"), [("x", DEAD), ("m1", LEFT)])
+    def test_member_is_reported_gone_once_and_keeps_the_incarnation_of_the_message(
+        self, state, accuser, outcome
+    ):
+        bench = SwimBench(2)
+        bench.put(1, state)
+        is_present = state in ("alive", "suspect")
+        effects = bench.receive(dead(name(1), 5, accuser)) + bench.receive(alive(1, 5))
+        assert of_type(NodeGone, effects) == [NodeGone(node(1, 5, outcome))] * is_present
+        assert of_type(NodeJoined, effects) == []
+
+    @pytest.mark.parametrize("state", ["alive", "dead", "left", "reaped"])
+    def test_suspicion_starts_only_for_an_alive_member_and_needs_a_higher_refutation(self, state):
+        bench = SwimBench(2, probes=False)
+        bench.put(1, state)
+        bench.receive(suspect(name(1), 5, "x"))
+        assert bool(told(bench)) is (state == "alive")
+        bench.receive(alive(1, 5))
+        assert bench.state(1) == {"alive": "suspect", "reaped": None}.get(state, state)
+
+    @pytest.mark.parametrize("state", ALL_STATES)
+    def test_discarded_member_is_dead_without_an_event_or_a_rumor(self, state):
+        bench = SwimBench(2, probes=False)
+        bench.put(1, state)
+        effects = bench.call(bench.swim.discard, name(1)) + bench.call(bench.swim.discard, ME)
+        assert effects + bench.run_for(30) == []
+        assert bench.state(1) == {"left": "left", "reaped": None}.get(state, "dead")
+        assert not bench.table.get(ME).is_gone
+
+    @pytest.mark.parametrize("ending", ["dead", "discarded"])
+    def test_confirmed_suspicion_ends_with_the_member(self, ending):
+        bench = SwimBench(5)
+        for accuser in "xy":
+            bench.receive(suspect(name(1), 1, accuser))
+        bench.put(1, "dead") if ending == "dead" else bench.call(bench.swim.discard, name(1))
+        assert SuspicionEnded(name(1)) in bench.effects
+
+    @pytest.mark.parametrize("state", STATES)
+    def test_port_unreachable_error_is_investigated_only_for_a_live_peer(self, state):
+        bench = SwimBench(1)
+        bench.put(1, state)
+        assert bench.call(bench.swim.handle_refused, MY_ADDRESS) == []
+        dials = bench.call(bench.swim.handle_refused, address(1))
+        assert len(dials) == (state in ("alive", "suspect"))
+
+
+class TestPushPullEntries:
+    @pytest.mark.parametrize(
+        ("known_as", "outcomes"),
+        [
+            ("unknown", ["alive", "suspect", None, None]),
+            ("alive", ["alive", "suspect", "suspect", "left"]),
+            ("dead", ["alive", "dead", "dead", "dead"]),
+            ("reaped", ["alive", None, None, None]),
+        ],
+    )
+    def test_outcome_of_each_listed_state(self, known_as, outcomes):
+        for listed_as, outcome in zip(MemberState, outcomes, strict=True):
+            bench = SwimBench(0 if known_as == "unknown" else 1)
+            if known_as != "unknown":
+                bench.put(1, known_as)
+            bench.fetch_state(address(2), node(1, 2, listed_as))
+            assert bench.state(1) == outcome, listed_as
+
+    def test_identical_member_list_confirms_a_suspicion(self):
+        bench = SwimBench(5)
+        bench.put(1, "suspect")
+        assert SuspicionConfirmed(name(1)) in bench.receive_state(*bench.swim.nodes())
+
+    def test_outdated_metadata_of_the_local_member_is_refuted(self):
+        bench = SwimBench(1, tags={"a": "b"})
+        bench.receive_state(bench.table.get(ME).as_node()._replace(meta=NO_TAGS))
+        assert bench.swim.incarnation == 2
+
+
+class TestRumorRecipients:
+    """A rumor is not sent to members that are known to have it."""
+
+    @pytest.mark.parametrize(
+        ("state", "claims", "recipients"),
+        [
+            ("alive", [alive(1, 2), alive(1, 2)], [4, 5]),
+            ("alive", [suspect(name(1), 1, "x"), alive(1, 1)], [1, 3, 4, 5]),
+            ("suspect", [suspect(name(1), 1, "y")], [1, 3, 4, 5]),
+            ("alive", [dead(name(1), 1, "x")], [1, 3, 4, 5]),
+            ("alive", [dead(name(1), 1, "x"), dead(name(1), 1, "y")], [1, 4, 5]),
+            ("alive", [dead(name(1), 1, "x"), dead(name(1), 2, "y")], [1, 3, 4, 5]),
+        ],
+    )
+    def test_senders_of_the_same_news_are_skipped(self, state, claims, recipients):
+        bench = SwimBench(5, probes=False, gossip_nodes=9, retransmit_mult=9)
+        bench.put(1, state)
+        for sender, claim in enumerate(claims, 2):
+            bench.receive(claim, address(sender))
+        assert told(bench) == recipients
+
+    def test_member_that_left_is_not_sent_its_own_leave(self):
+        bench = SwimBench(4)
+        bench.receive(dead(name(1), 1, "m1"))
+        assert list(map(type, messages(bench.receive(ping(1))))) == [Ack]
+
+    def test_peer_with_an_identical_member_list_is_skipped(self):
+        bench = SwimBench(4, probes=False, gossip_nodes=9)
+        bench.receive(alive(1, 2))
+        bench.fetch_state(address(2), *bench.swim.nodes())
+        assert told(bench) == [3, 4]
+
+    def test_non_members_do_not_count_toward_all_members_knowing_a_rumor(self):
+        bench = SwimBench(3, probes=False, gossip_nodes=9)
+        for number in range(100, 105):
+            bench.receive(alive(1, 2), address(number))
+        assert told(bench) == [2, 3]
+
+    def test_own_leave_is_sent_even_to_a_member_that_echoed_it(self):
+        bench = SwimBench(3, probes=False, gossip_nodes=9)
+        bench.call(bench.swim.leave)
+        bench.receive(dead(ME, 1, ME), address(1))
+        assert told(bench) == [1, 2, 3]
+
+
+class TestLocalMember:
+    @pytest.mark.parametrize(("incarnation", "after"), [(U32_MAX - 1, U32_MAX), (U32_MAX, U32_MAX)])
+    @pytest.mark.parametrize("cause", ["metadata", "suspicion"])
+    def test_incarnation_never_wraps(self, incarnation, after, cause):
+        bench = SwimBench(1, incarnation=incarnation)
+        if cause == "metadata":
+            bench.call(bench.swim.set_meta, NO_TAGS)
+        else:
+            bench.receive(suspect(ME, incarnation, "m1"))
+        assert bench.swim.incarnation == after
+
+    @pytest.mark.parametrize("accuse", [suspect, dead])
+    def test_highest_refutable_accusation_is_refuted_and_changes_no_state(self, accuse):
+        bench, accused = SwimBench(1), U32_MAX - INCARNATION_MARGIN
+        bench.receive(accuse(ME, accused, "m1"))
+        local = bench.table.get(ME)
+        assert (local.state, local.incarnation) == (ALIVE, accused + 1)
+
+    @pytest.mark.parametrize(("claimed", "after"), [(4, 5), (5, 6), (8, 9)])
+    def test_other_metadata_is_refuted_unless_stale_and_without_the_admission_hook(
+        self, claimed, after
+    ):
+        bench = SwimBench(1, incarnation=5, admit=lambda _nodes: "no")
+        bench.receive(replace(bench.context.local, incarnation=claimed, meta=b"other"))
+        assert (bench.swim.incarnation, bench.table.get(ME).meta) == (after, NO_TAGS)
+
+    def test_leaving_member_refutes_nothing_but_still_accepts_news(self):
+        bench = SwimBench(1)
+        bench.call(bench.swim.leave)
+        for claim in replace(bench.context.local, incarnation=5), suspect(ME, 6, "m1"):
+            bench.receive(claim, address(1))
+        assert (bench.swim.incarnation, bench.table.get(ME).state) == (1, LEFT)
+        assert of_type(NodeJoined, bench.receive(alive(2)))
+
+    def test_only_the_own_leave_is_urgent(self):
+        bench = SwimBench(2)
+        bench.call(bench.swim.set_meta, NO_TAGS)
+        assert not bench.context.rumors.has_urgent
+        bench.call(bench.swim.leave)
+        assert bench.context.rumors.has_urgent
+        bench.drop_rumors()
+        bench.receive(alive(1, 2))
+        assert not bench.context.rumors.has_urgent
+
+    def test_clone_of_the_local_member_is_only_a_conflict(self):
+        bench = SwimBench(1, tags={"id": "a"})
+        clone = replace(bench.context.local, incarnation=9, addr=ELSEWHERE.packed)
+        assert bench.receive(clone) == [NameConflict(ME, MY_ADDRESS, clone)]
+        assert bench.swim.incarnation == 1
+
+
+class TestNewAddress:
+    def bench_with(self, state, tags=None, **settings):
+        bench = SwimBench(3, probes=False, **settings)
+        bench.receive(alive(1, 5, tags={"id": "a", **(tags or {})}))
+        bench.put(1, state)
+        return bench
+
+    @pytest.mark.parametrize(
+        ("state", "away", "identity", "incarnation", "outcome"),
+        [
+            ("alive", "0", "a", 5, "corrected"),
+            ("alive", "9", "a", 5, "corrected"),
+            ("alive", "0", "a", 6, "suspected"),
+            ("alive", "9", "a", 6, "moved"),
+            ("alive", "0", "b", 5, "conflict"),
+            ("alive", "9", "b", 6, "conflict"),
+            ("dead", "0", "a", 5, "challenged"),
+            ("dead", "0", "a", 6, "moved"),
+            ("dead", "0", "b", 6, "conflict"),
+        ],
+    )
+    def test_outcome_of_a_claim(self, state, away, identity, incarnation, outcome):
+        bench = self.bench_with(state, {"away": away})
+        claim = alive(1, incarnation, at=ELSEWHERE, tags={"id": identity})
+        effects = bench.receive(claim, address(2))
+        replies = {"corrected": [address(2)], "challenged": [ELSEWHERE]}.get(outcome, [])
+        assert [one.to for one in sent(effects)] == replies
+        assert bool(of_type(NameConflict, effects)) is (outcome in ("conflict", "suspected"))
+        assert bench.state(1) == {"moved": "alive", "suspected": "suspect"}.get(outcome, state)
+        assert bench.table.has_address(ELSEWHERE) is (outcome == "moved")
+
+    @pytest.mark.parametrize(
+        ("state", "after_s", "is_taken"),
+        [("dead", 2, True), ("dead", 1.5, False), ("alive", 9, False)],
+    )
+    def test_only_a_dead_members_name_is_reclaimed(self, state, after_s, is_taken):
+        bench = self.bench_with(state, dead_node_reclaim_s=2)
+        bench.run_for(after_s)
+        bench.receive(alive(1, 1, at=ELSEWHERE))
+        assert bench.table.has_address(ELSEWHERE) is is_taken
+
+    @pytest.mark.parametrize(("after_s", "is_taken"), [(MOVED_S - 1, True), (MOVED_S, False)])
+    def test_conflicting_claim_is_applied_if_the_name_becomes_free_soon(self, after_s, is_taken):
+        bench = self.bench_with("alive")
+        bench.receive(alive(1, 1, at=ELSEWHERE))
+        bench.run_for(after_s)
+        bench.put(1, "left")
+        assert bench.table.has_address(ELSEWHERE) is is_taken

@@ -85,3 +85,21 @@ def test_a_deadline_never_moves_later_and_never_below_the_minimum(
         suspicion.confirm(MemberName(witness))
         assert 4.0 <= suspicion.deadline_at <= before
         before = suspicion.deadline_at
+
+
+@pytest.mark.parametrize(("lost_s", "extension_s"), [(1.0, 1.0), (9.0, 2.0)])
+@pytest.mark.parametrize(("wanted", "timeout_s"), [(0, 4.0), (1, 24.0)])
+def test_suspicion_is_extended_by_the_lost_time_but_at_most_by_its_age(
+    wanted: int, timeout_s: float, lost_s: float, extension_s: float
+) -> None:
+    suspicion = Suspicion(MemberName("a"), wanted=wanted, s_min=4.0, s_max=24.0, now=100.0)
+    suspicion.extend(lost_s, now=102.0)
+    assert suspicion.deadline_at == suspicion.latest_at == 100 + timeout_s + extension_s
+    suspicion.confirm(MemberName("b"))
+    assert suspicion.deadline_at == 104 + extension_s
+
+
+def test_timeout_never_falls_below_the_minimum_and_an_empty_pool_has_the_smallest() -> None:
+    assert suspicion_timeout_s(9, confirmations_wanted=2, s_min=4.0, s_max=24.0) == 4.0
+    assert suspicion_s_min(0, mult=4, probe_interval_s=1.0) == 4.0
+    assert confirmations_wanted(9, mult=1) == 0

@@ -1,14 +1,17 @@
 """The member table and the probing ring (gossip protocol, 8.1, 8.2)."""
 
 from random import Random
+from zlib import crc32
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from gossip.swim.table import MemberEntry, MemberTable
+from gossip.swim.table import SUCCESSORS_MAX, MemberEntry, MemberTable
 from gossip.types import Address, Incarnation, MemberState
-from tests.gossip.machines import ME, MY_ADDRESS, NO_TAGS, VSN, address, name
+from tests.gossip.machines import ME, MY_ADDRESS, NO_TAGS, VSN, address, name, node
+from tests.gossip.swim.bench import ELSEWHERE, speaking
 
 FOREVER = -1.0
 
@@ -157,3 +160,88 @@ def test_cached_member_list_matches_the_entries_after_any_changes(steps):
         if is_read:
             assert list(table.nodes()) == sorted(each.as_node() for each in table)
         probed(table, 1, forget_before=1.0)
+
+
+def test_successors_are_the_next_live_members_on_the_hash_ring_after_any_change():
+    rng, table = Random(1), table_of()
+    for _ in range(300):
+        number = rng.randrange(1, 3 * SUCCESSORS_MAX)
+        if found := table.get(name(number)):
+            table.set_state(found, rng.choice(list(MemberState)), now=0.0)
+        elif rng.random() < 0.5:
+            table.add(entry(number, rng.choice(list(MemberState))))
+        else:
+            table.adopt([node(number)], now=0.0)
+        live = [each.name for each in table if not each.is_gone]
+        ring = sorted(live, key=lambda each: (crc32(each.encode()) - crc32(b"me")) % 2**32)
+        assert [each.name for each in table.successors()] == ring[1 : 1 + SUCCESSORS_MAX]
+        assert (table.present, table.others_present) == (len(live), len(live) - 1)
+
+
+def test_others_present_excludes_the_local_member_before_it_starts_and_after_it_leaves():
+    table = MemberTable(ME, rng=Random(1))
+    table.add(entry(1))
+    assert table.others_present == 1
+    table.add(entry(0, MemberState.LEFT))
+    assert table.others_present == 1
+
+
+def test_adopted_members_are_listed_and_known_names_are_skipped():
+    table = table_of(entry(1, MemberState.DEAD))
+    before = table.nodes()
+    table.adopt([node(1, 9), node(2)], now=0.0)
+    assert table.nodes() == tuple(sorted([*before, node(2)]))
+    assert table.at(address(2)) == [table.get(name(2))]
+
+
+@pytest.mark.parametrize(
+    ("field", "value", "agrees"),
+    [
+        ("incarnation", 2, False),
+        ("state", MemberState.SUSPECT, False),
+        ("addr", ELSEWHERE.packed, False),
+        ("port", 1, False),
+        ("meta", b"x", True),
+        ("vsn", speaking(4), True),
+    ],
+)
+def test_each_field_reaches_the_push_pull_entry_and_its_comparison(field, value, agrees):
+    changed, other = entry(1), node(1)._replace(**{field: value})
+    assert changed.as_node() == node(1)
+    assert changed.agrees_with(other) is agrees
+    setattr(changed, field, value)
+    assert changed.as_node() == other
+    assert changed.agrees_with(node(1)) is agrees
+
+
+@pytest.mark.parametrize(("before", "is_reaped"), [(10.0, False), (10.5, True)])
+def test_only_members_gone_for_long_enough_are_reaped_from_the_member_list(before, is_reaped):
+    gone = entry(1, MemberState.DEAD, changed_at=10.0)
+    table = table_of(gone, entry(2, MemberState.SUSPECT))
+    table.nodes()
+    probed(table, 9, forget_before=before)
+    table.nodes()
+    table.set_incarnation(gone, Incarnation(2))
+    assert [each.name for each in table.nodes()] == [name(1), name(2), ME][is_reaped:]
+
+
+@pytest.mark.parametrize("how", ["added", "adopted"])
+def test_members_probe_in_different_orders_that_change_with_each_pass(how):
+    orders = set()
+    for seed in 1, 2:
+        table = table_of(*map(entry, range(1, 10) if how == "added" else ()), seed=seed)
+        if how == "adopted":
+            table.adopt(map(node, range(1, 10)), now=0.0)
+        orders |= {tuple(probed(table, 9)) for _ in range(2)}
+    assert len(orders) == 4
+
+
+@pytest.mark.parametrize("members", [8, 30])
+def test_sample_of_a_healthy_pool_has_exactly_the_requested_size(members):
+    table = table_of(*map(entry, range(1, members + 1)))
+    assert {len(set(table.sample(3, lambda _each: True))) for _ in range(30)} == {3}
+
+
+def test_sample_of_a_small_pool_always_finds_the_only_eligible_member():
+    table = table_of(entry(1), entry(2))
+    assert all(table.sample(1, lambda each: each.name == name(1)) for _ in range(300))
