@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from svcmesh.dns import sockets as dns_sockets
-from svcmesh.lib import service_manager
+from svcmesh.lib import kept_sockets, service_manager
 from svcmesh.lib.kept_sockets import EXEC_VARIABLE, FAILED_STARTS_MAX, KeptSockets, socket_name
 from svcmesh.lib.service_manager import send_notification
 
@@ -144,3 +144,91 @@ def test_kept_dns_socket_gets_the_receive_buffer_of_a_new_one(
         take = partial(dns_sockets.take_dns_socket, ("127.0.0.1", 0), old.type, is_dual=False)
         with take(), take() as new:
             assert old.getsockopt(*option) == new.getsockopt(*option)
+
+
+def holding(*names: str) -> tuple[KeptSockets, list[socket.socket]]:
+    kept, socks = KeptSockets(), [bind() for _ in names]
+    kept.keep_only(names)
+    for name, sock in zip(names, socks, strict=True):
+        kept.hold(name, lambda sock=sock: sock)
+    return kept, socks
+
+
+def test_socket_survives_exec_but_is_hidden_from_other_child_processes(manager: Manager) -> None:
+    before, (sock,) = holding("a")
+    before.pass_to_exec()
+    assert sock.get_inheritable()
+    address, after = sock.getsockname(), KeptSockets()
+    fd = sock.detach()
+    after.inherit()
+    assert not os.get_inheritable(fd)
+    after.keep_only(["a"])
+    with after.take("a", pytest.fail) as taken:
+        assert (taken.getsockname(), taken.getblocking()) == (address, False)
+    after.release()
+    after.pass_to_exec()
+    assert EXEC_VARIABLE not in os.environ
+
+
+def test_sockets_from_systemd_are_adopted_by_name_and_other_descriptors_are_skipped(
+    manager: Manager, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    kept = KeptSockets()
+    with bind() as sock, (tmp_path / "file").open("w") as file:
+        monkeypatch.setattr(kept_sockets, "_FIRST_FD", os.dup(sock.fileno()))
+        monkeypatch.setenv("LISTEN_PID", str(os.getpid()))
+        monkeypatch.setenv("LISTEN_FDNAMES", "a")
+        monkeypatch.setenv(EXEC_VARIABLE, f"{os.getpid()}:{file.fileno()}=b")
+        kept.inherit()
+        kept.keep_only(["a", "b"])
+        with kept.take("a", pytest.fail) as a, kept.take("b", bind) as b:
+            assert a.getsockname() == sock.getsockname() != b.getsockname()
+    kept.release()
+
+
+def test_process_that_was_passed_nothing_adopts_nothing_and_counts_no_start(
+    manager: Manager, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("LISTEN_PID", str(os.getpid()))
+    with bind() as sock:
+        monkeypatch.setattr(kept_sockets, "_FIRST_FD", sock.fileno())
+        kept = KeptSockets()
+        kept.inherit()
+    assert (kept.are_held, kept.notifications_after_start()) == (False, [])
+    assert manager.stored_names() == []
+
+
+def test_process_behind_a_wrapper_counts_no_start(
+    manager: Manager, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    manager.run("a")
+    monkeypatch.setenv("SYSTEMD_EXEC_PID", str(os.getppid()))
+    manager.run("a", succeeds=False)
+    assert manager.stored_names() == ["a"]
+
+
+def test_only_a_wanted_socket_is_held_and_only_its_first_user_gets_it(manager: Manager) -> None:
+    kept, (sock,) = holding("a")
+    kept.hold("a", pytest.fail)
+    kept.hold("b", pytest.fail)
+    with kept.take("a", pytest.fail) as first, kept.take("a", bind) as second:
+        assert first.getsockname() == sock.getsockname() != second.getsockname()
+    assert kept.are_held
+    kept.release()
+
+
+@pytest.mark.parametrize("service_manager_is", ["running", "absent", "unreachable"])
+def test_discarded_and_released_sockets_are_closed(
+    manager: Manager, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, service_manager_is: str
+) -> None:
+    if service_manager_is == "absent":
+        monkeypatch.delenv(service_manager.VARIABLE)
+    elif service_manager_is == "unreachable":
+        (tmp_path / "notify").unlink()
+    kept, socks = holding("a", "b")
+    kept.discard("unknown")
+    kept.keep_only(["b"])
+    assert [sock.fileno() < 0 for sock in socks] == [True, False]
+    kept.release()
+    kept.hold("b", pytest.fail)
+    assert (socks[1].fileno(), kept.are_held) == (-1, False)
