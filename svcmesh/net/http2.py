@@ -13,6 +13,8 @@ class Http2State(h2.connection.H2Connection):
     """
 
     def __init__(self, config: h2.config.H2Configuration) -> None:
+        if not config.client_side:
+            self.MAX_CLOSED_STREAMS = 128  # A client could fill the default, which takes 10 MB.
         super().__init__(config)
         ignore = self._receive_unknown_frame
         self._frame_dispatch_table = defaultdict(lambda: ignore, self._frame_dispatch_table)

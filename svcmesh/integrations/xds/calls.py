@@ -32,6 +32,8 @@ UNSENT_BYTES_MAX: Final = 4 * 1024 * 1024
 """A call is closed if its client sends a request while more than this is unsent."""
 UNREAD_BYTES_MAX: Final = 1024 * 1024
 """A connection is aborted if its write buffer, including ping replies, exceeds this."""
+READ_BYTES: Final = 4096
+"""The size of one read. With asyncio's 256 KiB, tiny frames block the event loop for seconds."""
 
 PREFIX_BYTES: Final = 5
 """The gRPC message prefix: a compression flag and the message length."""
@@ -229,6 +231,7 @@ class Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
         self._transport, self._receiving = transport, socket_transport(transport)
+        transport.max_size = READ_BYTES  # type: ignore[attr-defined]  # private to asyncio
         # There is no address if the peer has already disconnected, as health checks do.
         peer = transport.get_extra_info("peername") or ("",)
         client = client_host(str(peer[0]).partition("%")[0])

@@ -1,6 +1,7 @@
 """The gRPC server's framing, flow control, limits and error statuses."""
 
 import asyncio
+import socket
 from typing import Any
 
 import h2.config
@@ -214,3 +215,49 @@ def test_arbitrary_bytes_do_not_raise(data: bytes, has_begun: bool) -> None:
         client.subject.data_received(data)
     else:
         Client().subject.data_received(data)
+
+
+def test_flood_of_frames_is_read_in_small_parts() -> None:
+    unknown_frame = b"\0\0\0\xee" + bytes(5)
+    flood, parts = h2.connection.H2Connection(), list[int]()
+    flood.initiate_connection()
+    data = flood.data_to_send() + unknown_frame * 2000
+
+    async def main() -> None:
+        done = asyncio.Event()
+
+        class Measured(Connection):
+            def data_received(self, part: bytes) -> None:
+                parts.append(len(part))
+                super().data_received(part)
+                if sum(parts) == len(data):
+                    done.set()
+
+        with (
+            socket.create_server(("127.0.0.1", 0)) as listener,
+            socket.create_connection(listener.getsockname()) as client,
+        ):
+            client.sendall(data)
+            transport, _ = await asyncio.get_running_loop().connect_accepted_socket(
+                lambda: Measured({}, new_connection_limiter(), set(), [].append),
+                listener.accept()[0],
+            )
+            await asyncio.wait_for(done.wait(), 30)
+            transport.abort()
+            await asyncio.sleep(0)
+
+    asyncio.run(main())
+    assert max(parts) <= 4096
+
+
+def test_reset_calls_are_not_all_remembered() -> None:
+    client = Client()
+    streams = range(1, 400, 2)
+    for stream in streams:
+        client.call(stream=stream)
+        client.h2.reset_stream(stream)
+    last = streams[-1] + 2
+    client.call(stream=last)
+    client.send(b"hello", stream=last)
+    assert client.data == framed(b"hello")
+    assert len(client.subject._h2._closed_streams) < len(streams)
