@@ -12,7 +12,6 @@ from typing import Final, Protocol
 from urllib.parse import quote
 
 import h2.config
-import h2.errors
 import h2.events
 import h2.exceptions
 import h2.settings
