@@ -20,6 +20,7 @@ from svcmesh.catalog.records import (
     TaggedAddress,
 )
 from svcmesh.catalog.replica.bodies import body_key, decode_body_untrusted, encode_body
+from svcmesh.catalog.replica.broadcast import RELAYED_BYTES_MAX
 from svcmesh.catalog.replica.codec import encode_envelope
 from svcmesh.catalog.replica.digest import BUCKETS
 from svcmesh.catalog.replica.entries import Entry, Origin, RecordKey
@@ -392,3 +393,86 @@ def test_string_instead_of_body_bytes_is_rejected() -> None:
     payload = b"\x80" + msgpack.packb([1, "n", "id", 0, 6, [page], False, False])
     with pytest.raises(DecodeError):
         decode_envelope_untrusted(payload, bytes_max=BYTES_MAX)
+
+
+def round_trips(message: CatalogMessage) -> bool:
+    """Return whether a receiver decodes `message`, or False if it rejects it."""
+    envelope = Envelope("n", NodeId("id"), 0, message)
+    payload = encode_envelope(envelope)
+    try:
+        decoded = decode_envelope_untrusted(payload, bytes_max=len(payload))
+    except DecodeError:
+        return False
+    assert decoded == envelope
+    return True
+
+
+def page_of(after: int, through: int, *seqs: int) -> Page:
+    entries = (Entry(RecordKey("", Kind.SERVICE, str(seq)), seq, None, None) for seq in seqs)
+    return Page(False, UUIDS, 0, 0, after, through, False, tuple(entries))
+
+
+@pytest.mark.parametrize(
+    ("page", "is_valid"),
+    [
+        (page_of(3, 3), True),
+        (page_of(4, 3), False),
+        (page_of(3, 6, 4), True),
+        (page_of(3, 6, 4, 5, 6), True),
+        (page_of(3, 6, 3, 5), False),
+        (page_of(3, 6, 5, 3), False),
+        (page_of(3, 6, 7, 5), False),
+    ],
+)
+def test_all_entries_must_be_within_the_range_of_their_page(page: Page, is_valid: bool) -> None:
+    assert round_trips(Pages((page,), is_answer=False)) is is_valid
+
+
+def test_transfer_of_external_records_may_have_only_external_pages() -> None:
+    assert round_trips(ExternalPage((EXTERNAL_PAGE, EXTERNAL_PAGE), None, 0))
+    assert not round_trips(ExternalPage((EXTERNAL_PAGE, OWN_PAGE), None, 0))
+
+
+def test_summaries_may_not_request_a_bucket_twice() -> None:
+    assert round_trips(Summaries((1, 2), (), is_answer=False))
+    assert not round_trips(Summaries((1, 2, 1), (), is_answer=False))
+
+
+@pytest.mark.parametrize("header", [Relay(1, 0, None, ()), Detour("to", ())], ids=type)
+def test_relayed_pages_together_may_be_as_large_as_the_largest_relayed_record(header) -> None:
+    def with_record_of(size_bytes: int) -> Page:
+        empty = replace(OWN_PAGE.entries[0], raw=b"")
+        return replace(
+            OWN_PAGE, entries=(replace(empty, raw=bytes(size_bytes - empty.size_bytes)),)
+        )
+
+    largest, too_large = with_record_of(RELAYED_BYTES_MAX), with_record_of(RELAYED_BYTES_MAX + 1)
+    assert round_trips(replace(header, pages=(largest,)))
+    assert not round_trips(replace(header, pages=(too_large,)))
+    assert not round_trips(replace(header, pages=(largest, OWN_PAGE)))
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        [1, 7, bytes(9)],
+        [1, 7, "12345678"],
+        [1, 7, [0] * 8],
+        [4, [1, 2], [], False],
+        [4, None, [], False],
+        [5, 7],
+        [5, {}],
+        [5, [7]],
+        [7, 7, 0],
+    ],
+    ids=str,
+)
+def test_packed_field_of_the_wrong_type_or_length_is_rejected(fields: list[object]) -> None:
+    payload = b"\x80" + msgpack.packb([1, "n", "id", 0, *fields])
+    with pytest.raises(DecodeError):
+        decode_envelope_untrusted(payload, bytes_max=BYTES_MAX)
+
+
+def test_message_without_its_optional_packed_fields_is_accepted() -> None:
+    payload = b"\x80" + msgpack.packb([1, "n", "id", 0, 1, 7])
+    assert decode_envelope_untrusted(payload, bytes_max=BYTES_MAX).message == Compare(7)

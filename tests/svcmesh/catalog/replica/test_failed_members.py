@@ -4,6 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from svcmesh.catalog.replica.changes import SendCatalog
+from svcmesh.catalog.replica.failed_members import LATEST_REPORTED, OTHERS_REPORTED, FailedMembers
 from svcmesh.catalog.replica.messages import Compare, Same, Summaries
 from tests.svcmesh.catalog.replica.convergence_checker import converge
 from tests.svcmesh.catalog.replica.replicas import Cluster
@@ -109,3 +110,27 @@ def test_peer_that_compares_failed_members_too_is_not_reported_as_different():
         cluster.put(agents[0], service("web", version))
         cluster.run(0.5)
     assert [agent.replica.agrees for agent in agents] == [True, True]
+
+
+def many_failed():
+    """Return the tracker and the IDs of its members, in the order of their failures."""
+    failed, ids = FailedMembers(), [f"n{number}" for number in range(5 * OTHERS_REPORTED)]
+    for node_id in ids:
+        failed.put(node_id, 1)
+    return failed, ids
+
+
+def test_each_report_has_the_latest_failures_and_the_others_in_turn():
+    failed, ids = many_failed()
+    reports = [failed.next_report() for _ in range(5)]
+    assert set().union(*reports) == set(ids)
+    for report in reports:
+        assert set(ids[-LATEST_REPORTED:]) <= set(report)
+        assert len(set(report)) == len(report) <= LATEST_REPORTED + OTHERS_REPORTED
+
+
+@pytest.mark.parametrize(("value", "is_reported"), [(1, False), (2, True)])
+def test_failed_member_is_reported_out_of_turn_only_if_its_records_changed(value, is_reported):
+    failed, ids = many_failed()
+    failed.put(ids[2 * OTHERS_REPORTED], value)
+    assert (ids[2 * OTHERS_REPORTED] in failed.next_report()) is is_reported

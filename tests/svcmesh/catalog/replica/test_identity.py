@@ -1,15 +1,25 @@
 """Node name and ID conflicts: one agent holds each, and the others are notified and hidden."""
 
+import weakref
+from copy import deepcopy
+from itertools import product
 from random import Random
 
 import pytest
 
 from svcmesh.catalog.records import Kind, NodeId
-from svcmesh.catalog.replica.changes import IdentityContested, IdentityRestored
+from svcmesh.catalog.replica.changes import (
+    IdentityContested,
+    IdentityRestored,
+    NodeBound,
+    NodeHealthChanged,
+    NodeUnbound,
+)
 from svcmesh.catalog.replica.identity import Bindings
+from svcmesh.catalog.replica.messages import Contested
 from svcmesh.catalog.replica.sync_stages import Sync
 from tests.svcmesh.catalog.replica.convergence_checker import assert_converged, converge
-from tests.svcmesh.catalog.replica.replicas import Agent, Cluster
+from tests.svcmesh.catalog.replica.replicas import Agent, Cluster, scenario
 from tests.svcmesh.catalog.replica.rows import service
 
 
@@ -239,3 +249,126 @@ def test_agents_that_start_together_do_not_wait_for_a_conflict_loser(
     cluster.run(15.0)
     assert [agent.replica.sync for agent in (holder, witness)] == [Sync.COMPLETE] * 2
     assert witness.shown.services("web") == {"a": 1}
+
+
+NAMES, IDS = ("web", "Web", "WEB", "db", "DB"), ("1", "2", "3")
+
+
+class Members:
+    """A naive member table, and the bindings that the changes from `Bindings` describe."""
+
+    def __init__(self) -> None:
+        self.claims: dict[str, tuple[str, str]] = {}
+        """The node ID and state of each member, in the order of arrival."""
+        self.holders: dict[str, str] = {}
+        """The name to which each node ID is bound."""
+        self.is_alive: dict[str, bool] = {}
+
+    def change(self, bindings: Bindings, name: str, node_id: str, state: str) -> None:
+        if state == "gone":
+            self.claims.pop(name, None)
+            changes = bindings.gone(name)
+        elif state == "failed":
+            if name in self.claims:
+                self.claims[name] = self.claims[name][0], state
+            changes = bindings.failed(name)
+        else:
+            if name in self.claims and self.claims[name][0] != node_id:
+                del self.claims[name]
+            self.claims[name] = node_id, state
+            changes = bindings.alive(name, node_id, is_peer=True, is_away=state == "away")
+        before = dict(self.holders)
+        for change in changes:
+            match change:
+                case NodeBound(id, holder, is_alive):
+                    assert id not in self.holders
+                    assert self.holder_of_name(holder) is None
+                    self.holders[id], self.is_alive[id] = holder, is_alive
+                case NodeUnbound(id):
+                    del self.holders[id], self.is_alive[id]
+                case NodeHealthChanged(id, is_alive):
+                    assert self.is_alive[id] is not is_alive
+                    self.is_alive[id] = is_alive
+        for id, holder in before.items():
+            if self.claims.get(holder, ("",))[0] != id:
+                continue
+            # A member loses its ID only to a running one.
+            if self.holders[id] == holder:
+                assert NodeUnbound(id) not in changes
+            else:
+                assert self.claims[self.holders[id]] == (id, "running")
+
+    def holder_of_name(self, name: str) -> str | None:
+        return next((id for id, one in self.holders.items() if one.lower() == name.lower()), None)
+
+    def contest(self, name: str, node_id: str) -> Contested | None:
+        rival = self.holder_of_name(name)
+        if rival is not None:
+            return None if rival == node_id else Contested("name", rival)
+        return Contested("id", self.holders[node_id]) if node_id in self.holders else None
+
+    def assert_matches(self, bindings: Bindings) -> None:
+        for id in IDS:
+            eligible = [
+                name
+                for name, claim in self.claims.items()
+                if claim[0] == id and self.holder_of_name(name) in (None, id)
+            ]
+            running = [name for name in eligible if self.claims[name][1] == "running"]
+            assert self.holders.get(id) in (running[:1] or eligible or [None])
+            has_failed = bool(eligible) and self.claims[self.holders[id]][1] == "failed"
+            assert (bindings.is_bound(id), bindings.has_failed(id)) == (bool(eligible), has_failed)
+            assert self.is_alive.get(id, True) is not has_failed
+        for claim in product(NAMES, IDS):
+            assert bindings.contest(*claim) == self.contest(*claim)
+        peers = {name: id for name, (id, state) in self.claims.items() if state != "failed"}
+        accepted = [name for name, id in peers.items() if not self.contest(name, id)]
+        assert sorted(bindings.bound_peers) == sorted([*accepted, "other"])
+
+
+def two_members(own_name: str) -> Bindings:
+    bindings = Bindings(own_name)
+    for name in ("me", "other"):
+        bindings.alive(name, NodeId(name), is_peer=True)
+    return bindings
+
+
+def test_each_id_is_bound_to_its_first_running_claimant_whose_name_is_free() -> None:
+    for seed in range(20):
+        rng, members, bindings = Random(seed), Members(), two_members("me")
+        with scenario(seed):
+            for _ in range(60):
+                state = rng.choice(("running", "running", "away", "failed", "gone"))
+                name, node_id = rng.choice(NAMES), rng.choice(IDS)
+                if name in members.claims and rng.random() < 0.7:
+                    node_id = members.claims[name][0]
+                members.change(bindings, name, node_id, state)
+                members.assert_matches(bindings)
+
+
+@pytest.mark.parametrize("is_adopter_first", [False, True])
+def test_shared_bindings_resolve_conflicts_independently(is_adopter_first: bool) -> None:
+    members, original, adopter = Members(), two_members("other"), two_members("me")
+    members.change(original, "web", "1", "running")
+    members.change(original, "db", "1", "running")
+    adopter.adopt(original)
+    first, second = (adopter, original) if is_adopter_first else (original, adopter)
+    for bindings, expected in ((first, deepcopy(members)), (second, members)):
+        assert bindings.contest("db", NodeId("1")) == Contested("id", "web")
+        expected.change(bindings, "web", "1", "failed")
+        assert expected.holders == {"1": "db"}
+        expected.change(bindings, "db", "1", "gone")
+        assert (expected.holders, bindings.has_failed(NodeId("1"))) == ({"1": "web"}, True)
+        assert len(bindings.peers) == 1
+
+
+def test_id_of_a_removed_member_is_freed() -> None:
+    class TrackedId(str):
+        pass
+
+    bindings, node_id = Bindings("me"), TrackedId("1")
+    reference = weakref.ref(node_id)
+    bindings.alive("web", node_id, is_peer=True)
+    del node_id
+    bindings.gone("web")
+    assert reference() is None

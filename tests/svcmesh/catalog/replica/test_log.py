@@ -2,13 +2,17 @@
 
 from random import Random
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from svcmesh.catalog.records import Kind, NodeId
-from svcmesh.catalog.replica.entries import Entry, Origin, RecordKey
+from svcmesh.catalog.replica import log as log_module
+from svcmesh.catalog.replica.entries import HASH_MASK, Entry, Origin, RecordKey, entry_hashes
 from svcmesh.catalog.replica.log import Log
+from tests.svcmesh.catalog.replica.replicas import scenario
+from tests.svcmesh.catalog.replica.rows import service
 
 ORIGIN = Origin(NodeId("a" * 8), 1)
 
@@ -177,3 +181,132 @@ def test_late_tombstone_is_retained_for_its_full_time_and_delays_those_after_it(
     assert log.forget_deletes(before=15.0, keep_max=10) == []
     assert [e.seq for e in log.forget_deletes(before=25.0, keep_max=10)] == [1, 2]
     assert log.floor == 2
+
+
+SEQ_MAX = 12
+
+
+class NaiveLog:
+    """The latest entry of each key, and the sequence numbers that are known not to be missing."""
+
+    def __init__(self) -> None:
+        self.by_key: dict[RecordKey, Entry] = {}
+        self.covered: set[int] = set()
+
+    def put(self, new: Entry) -> Entry | None:
+        old = self.by_key.get(new.key)
+        if (old and old.seq >= new.seq) or any(e.seq == new.seq for e in self.by_key.values()):
+            return new
+        self.by_key[new.key] = new
+        return old
+
+    def assert_matches(self, log: Log, after: int) -> None:
+        entries = sorted(self.by_key.values(), key=lambda e: e.seq)
+        through = min(set(range(1, SEQ_MAX + 2)) - self.covered) - 1
+        live = [e for e in entries if e.raw is not None]
+        loose = [e for e in entries if e.seq > through]
+        assert (list(log.entries()), log.through) == (entries, through)
+        assert (log.live, log.tombstones) == (len(live), len(entries) - len(live))
+        assert log.size_bytes == sum(len(e.raw) for e in live)
+        assert log.hash == sum(entry_hashes(ORIGIN, live)) & HASH_MASK
+        assert log.loose_hash == sum(entry_hashes(ORIGIN, loose)) & HASH_MASK
+        assert log.loose_count == len(loose)
+        assert list(log.loose(after)) == [e for e in loose if e.seq > after]
+        page = [e for e in entries if after < e.seq <= through]
+        assert log.page(after, sum(e.size_bytes for e in page)) == (page, max(after, through))
+        assert [seq for seq in range(SEQ_MAX + 2) if log.has(seq)] == [e.seq for e in entries]
+        for last in range(after + 1, SEQ_MAX + 1):
+            assert log.covers(after, last) is self.covered.issuperset(range(after + 1, last + 1))
+        assert log.is_empty is not bool(entries or through)
+        assert log.is_new is not bool(entries or self.covered)
+
+
+def test_overlapping_entries_and_ranges_in_any_order_match_a_naive_log() -> None:
+    for seed in range(100):
+        rng, log, naive = Random(seed), Log(ORIGIN), NaiveLog()
+        with scenario(seed):
+            for step in range(12):
+                after = rng.randrange(min(3 * step + 2, SEQ_MAX - 2))
+                entries = [
+                    entry(after + rng.randint(1, 3), key, rng.choice([None, None, b"", b"xy"]))
+                    for key in rng.choices("abcdefgh", k=rng.randrange(4))
+                ]
+                if rng.random() < 0.5:
+                    through = after + rng.randrange(4)
+                    log.advance(after, through)
+                    naive.covered.update(range(after + 1, through + 1))
+                elif log.extend(entries) is None:
+                    assert list(map(log.put, entries)) == list(map(naive.put, entries))
+                else:
+                    assert {naive.put(one) for one in entries} == {None}
+                naive.assert_matches(log, rng.randrange(SEQ_MAX))
+
+
+@pytest.mark.parametrize(
+    ("seqs", "is_appended"),
+    [([3, 4], True), ([2, 3], False), ([3, 3], False), ([3, 5, 4], False), ([], False)],
+)
+def test_only_rising_sequences_above_the_stored_ones_are_appended_in_bulk(seqs, is_appended):
+    log = Log(ORIGIN)
+    log.extend([entry(1, "a", b"x"), entry(2, "b", b"x")])
+    rows = log.extend([entry(seq, f"key{n}", None) for n, seq in enumerate(seqs)])
+    assert (rows is not None) is is_appended
+    assert [e.seq for e in log.entries()] == ([1, 2, *seqs] if is_appended else [1, 2])
+    assert log.tombstones == (len(seqs) if is_appended else 0)
+
+
+def test_range_inside_a_known_range_does_not_shorten_it() -> None:
+    log = Log(ORIGIN)
+    for after, through in ((2, 9), (4, 5), (11, 12), (0, 3)):
+        log.advance(after, through)
+    assert log.through == 9
+    log.advance(9, 15)
+    assert log.through == 15
+
+
+def test_copy_is_independent_of_its_original() -> None:
+    log = written([("a", b"1"), ("b", None)])
+    log.advance(3, 4)
+    other = log.copy()
+    other.put(entry(3, "a", None))
+    other.advance(2, 3)
+    assert (content(other), other.through) == ({"a": (3, None), "b": (2, None)}, 4)
+    assert (content(log), log.tombstones) == ({"a": (1, b"1"), "b": (2, None)}, 1)
+    assert log.covers(3, 4)
+
+
+def test_bodies_leave_out_tombstones_and_records_that_cannot_be_decoded() -> None:
+    log = written([("a", None), ("b", b"future")])
+    record = replace(entry(3, "c", b"raw"), body=service("c"))
+    log.put(record)
+    assert log.bodies() == {record.key: record.body}
+    assert (log.get(record.key), log.get(record.key._replace(id="d"))) == (record, None)
+
+
+def test_log_has_its_base_once_it_is_complete_up_to_that_sequence() -> None:
+    log = Log(ORIGIN, base=2)
+    log.advance(0, 1)
+    assert not log.has_base
+    log.advance(1, 2)
+    assert log.has_base
+
+
+def test_floor_from_a_full_transfer_is_not_lowered_by_purging() -> None:
+    log = Log(ORIGIN, floor=5)
+    assert not log.is_new
+    log.put(entry(1, "a", None))
+    log.advance(0, 1)
+    assert log.forget_deletes(before=1.0, keep_max=10)
+    assert log.floor == 5
+
+
+def test_repeated_purges_remove_each_tombstone_once_it_is_too_old_or_in_excess() -> None:
+    log = written([(key, None) for key in "abcd"])
+    for before, keep_max, purged in [(1.0, 4, []), (1.0, 3, [1]), (2.0, 3, []), (2.5, 3, [2])]:
+        assert [e.seq for e in log.forget_deletes(before=before, keep_max=keep_max)] == purged
+
+
+def test_one_call_purges_a_limited_number_of_tombstones(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(log_module, "FORGET_MAX", 2)
+    log = written([(key, None) for key in "abc"])
+    assert [len(log.forget_deletes(before=9.0, keep_max=9)) for _ in range(3)] == [2, 1, 0]
