@@ -2,6 +2,9 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import wraps
+from itertools import count, pairwise
 from pathlib import Path
 
 import pytest
@@ -9,12 +12,17 @@ from msgspec.structs import replace
 
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.external import journal_writer
-from svcmesh.catalog.external.journal_writer import FILE_NAME, TransactionJournal
+from svcmesh.catalog.external.journal_writer import FILE_NAME, ExternalFile, TransactionJournal
 from svcmesh.catalog.local_node import LocalNode
-from svcmesh.catalog.replica.external.journal_format import replay_untrusted
+from svcmesh.catalog.replica.bodies import body_key, encode_body
+from svcmesh.catalog.replica.entries import Entry
+from svcmesh.catalog.replica.external.journal_format import Transaction, replay_untrusted
 from svcmesh.errors import StorageError
-from svcmesh.lib.disk.journal import Journal
+from svcmesh.lib.disk.journal import HEADER_2, Journal
+from tests import virtual
 from tests.patience import until
+from tests.svcmesh.catalog.replica.external.stores import Agent, entry, key, origin
+from tests.svcmesh.lib.disk.faults import Disk, disk_full_error, failing
 from tests.svcmesh.queries.records import query_record
 
 Work = Callable[[Catalog], Awaitable[None]]
@@ -203,3 +211,286 @@ def test_replaced_token_of_a_query_leaves_the_disk(tmp_path, restarts, token, ro
     if restarts:
         run(tmp_path, create)
     run(tmp_path, update)
+
+
+# -- TransactionJournal ---------------------------------------------------------------------------
+
+
+def read(path):
+    return replay_untrusted(Journal(path).load())
+
+
+def ids(path):
+    return sorted(id_ for _, _, id_ in read(path).content.rows)
+
+
+def reopen(path):
+    journal = Journal(path)
+    return TransactionJournal(journal, replay_untrusted(journal.load()))
+
+
+def changes(*entries):
+    transaction = Transaction()
+    transaction.add(origin("a"), entries)
+    return transaction
+
+
+def query(number, token=""):
+    body = replace(query_record(number=number), token=token)
+    return Entry(body_key(body), 1, encode_body(body), body)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize(("limit", "spare"), [("SPARE_ROWS", 6), ("SPARE_BYTES", 300)])
+def test_compaction_bounds_the_journal_but_gets_rarer_as_the_content_grows(
+    tmp_path, monkeypatch, limit, spare, restarts
+):
+    monkeypatch.setattr(journal_writer, limit, spare)
+    longest = []
+    for key_count in 1, 6:
+        path, counts = tmp_path / str(key_count), []
+        journal = reopen(path)
+        journal.commit(
+            changes(*(entry(f"{n}", n, 7**99 * n) for n in range(key_count))), key_count=1
+        )
+        for _ in range(18):
+            journal = reopen(path) if restarts else journal
+            journal.commit(changes(entry("0", 9, 7**99)), key_count=key_count)
+            counts.append(read(path).row_count - key_count)
+        assert 0 in counts
+        assert (0, 0) not in pairwise(counts)
+        longest.append(max(counts))
+    assert longest[0] < longest[1]
+
+
+def test_commits_without_rows_lead_to_a_compaction_too(tmp_path, monkeypatch):
+    monkeypatch.setattr(journal_writer, "SPARE_ROWS", 2)
+    journal = reopen(tmp_path / FILE_NAME)
+    for _ in range(6):
+        journal.commit(Transaction(), key_count=0)
+    assert len(Journal(tmp_path / FILE_NAME).load()) <= 3
+
+
+def test_unfinished_transaction_is_not_completed_by_the_next_commit(tmp_path, monkeypatch):
+    monkeypatch.setattr("svcmesh.catalog.replica.external.journal_format.BATCH_BYTES", 1)
+    path = tmp_path / FILE_NAME
+    for entries in [entry("kept", 1), entry("removed", 2)], [entry("x", 3), entry("y", 4)]:
+        reopen(path).commit(changes(*entries), key_count=4)
+    path.write_bytes(b"".join(path.read_bytes().splitlines(keepends=True)[:-1]))
+    reopen(path).commit(Transaction({key("removed"): None}), key_count=1)
+    assert (ids(path), path.read_bytes().startswith(HEADER_2)) == (["kept"], True)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize(
+    ("first", "second", "has_former_token", "is_rewritten"),
+    [
+        (query(1, "secret"), query(2), False, False),
+        (query(1), query(1, "secret"), False, True),
+        (query(1, "secret"), query(1, "secret"), False, True),
+        (query(1, "secret"), query(1, "other"), True, True),
+        (query(1, "secret"), None, True, True),
+        (entry("x", 1), entry("x", 2), False, False),
+    ],
+)
+def test_journal_is_rewritten_once_if_it_has_a_superseded_query(
+    tmp_path, restarts, first, second, has_former_token, is_rewritten
+):
+    path = tmp_path / FILE_NAME
+    journal = reopen(path)
+    journal.commit(changes(first), key_count=2)
+    journal = reopen(path) if restarts else journal
+    journal.commit(changes(second) if second else Transaction({first.key: None}), key_count=2)
+    assert journal.has_former_token is has_former_token
+    for expected in is_rewritten, False:
+        with failing(Disk(0, OSError)) as disk:
+            journal.drop_old_queries()
+        assert (bool(disk.calls), journal.has_former_token) == (expected, False)
+    assert read(path).row_count == len(ids(path)) or not is_rewritten
+
+
+@pytest.mark.parametrize("values", [{}, {"b0": b"unreadable"}])
+def test_unreadable_values_are_removed_because_they_may_hold_a_token(tmp_path, values):
+    path = tmp_path / FILE_NAME
+    Journal(path).replace(values)
+    reopen(path).drop_old_queries()
+    assert (read(path).is_damaged, read(path).is_appendable) == (False, bool(values))
+
+
+# -- ExternalFile ---------------------------------------------------------------------------------
+
+
+class Writer:
+    """An `ExternalFile` in virtual time. It also stands in for the thread that does the I/O."""
+
+    def __init__(self, directory, *, is_server=True):
+        self.path, self.aside = directory / FILE_NAME, directory / "aside"
+        self.agent, self.duration_s, self.error = Agent("a"), 0.0, None
+        self.started_at, self.is_closed = [], False
+        journal = Journal(self.path)
+        replay = replay_untrusted(journal.load())
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(journal_writer, "WorkerThread", lambda _: self)
+            self.file = ExternalFile(
+                journal, replay, self.agent.store, datacenter="dc1", is_server=is_server
+            )
+
+    async def run(self, call):
+        self.started_at.append(asyncio.get_running_loop().time())
+        await asyncio.sleep(self.duration_s)
+        if self.error:
+            raise self.error
+        return call()
+
+    def close(self):
+        self.is_closed = True
+
+    def write(self, id_):
+        self.agent.write(**{id_: 1})
+        self.file.note_change()
+
+
+def virtual_time(test):
+    return wraps(test)(lambda **arguments: virtual.run(test(**arguments)))
+
+
+@virtual_time
+@pytest.mark.parametrize(("name", "value"), [("unshared_ms", 5), ("cluster_ids", ("a",))])
+async def test_state_is_saved_once_even_if_no_record_has_changed(tmp_path, name, value):
+    writer = Writer(tmp_path)
+    setattr(writer.file, name, value)
+    for _ in range(2):
+        await writer.file.saved()
+    content = read(writer.path).content
+    assert (getattr(content, name), content.datacenter) == (value, "dc1")
+    assert (len(writer.started_at), writer.file.has_unsaved) == (1, False)
+
+
+@virtual_time
+@pytest.mark.parametrize("wait", ["saved", "close"])
+async def test_write_during_a_commit_is_saved_by_the_next_one_without_a_pause(tmp_path, wait):
+    writer = Writer(tmp_path, is_server=False)
+    writer.duration_s = 1.0
+    writer.write("first")
+    await asyncio.sleep(0.5)
+    writer.agent.write(second=1)
+    await getattr(writer.file, wait)()
+    assert (ids(writer.path), writer.started_at) == (["first", "second"], [0, 1])
+
+
+@virtual_time
+@pytest.mark.parametrize(
+    ("is_server", "is_awaited", "is_prompt"),
+    [(True, False, True), (False, True, True), (False, False, False)],
+)
+async def test_only_a_client_delays_commits_and_only_after_many_that_were_not_awaited(
+    tmp_path, monkeypatch, is_server, is_awaited, is_prompt
+):
+    monkeypatch.setattr(journal_writer, "CLIENT_COMMITS_BURST", 2)
+    writer = Writer(tmp_path, is_server=is_server)
+    await writer.file.saved()
+    for number in range(4):
+        writer.write(f"{number}")
+        if is_awaited:
+            await writer.file.saved()
+        await asyncio.sleep(0.1)
+    writer.write("last")
+    await asyncio.sleep(0.1)
+    assert ("last" in ids(writer.path)) is is_prompt
+    await asyncio.sleep(10)
+    assert "last" in ids(writer.path)
+
+
+@virtual_time
+@pytest.mark.parametrize("is_server", [False, True])
+async def test_writes_in_quick_succession_share_a_commit(tmp_path, is_server):
+    writer = Writer(tmp_path, is_server=is_server)
+    for number in range(5):
+        writer.write(f"{number}")
+        await asyncio.sleep(0.001)
+    await asyncio.sleep(1)
+    assert (len(writer.started_at), len(ids(writer.path))) == (2, 5)
+
+
+@virtual_time
+@pytest.mark.parametrize(
+    ("duration_s", "pause_s"),
+    [
+        (0, journal_writer.RETRY_S),
+        (0.5, 0.5 * journal_writer.RETRY_FACTOR),
+        (100, journal_writer.RETRY_S_MAX),
+    ],
+)
+async def test_failed_commit_is_retried_after_a_bounded_pause(tmp_path, duration_s, pause_s):
+    writer = Writer(tmp_path)
+    writer.duration_s, writer.error = duration_s, disk_full_error()
+    writer.write("x")
+    await asyncio.sleep(duration_s + 0.1)
+    assert writer.file.has_unsaved
+    writer.error = None
+    await asyncio.sleep(1000)
+    assert (ids(writer.path), writer.started_at) == (["x"], [0, duration_s + pause_s])
+
+
+@virtual_time
+async def test_request_to_remove_old_queries_is_served_once_but_not_lost_during_another(tmp_path):
+    writer = Writer(tmp_path)
+    writer.duration_s = 1.0
+    for _ in range(2):
+        writer.file.forget_past()
+        await asyncio.sleep(0.5)
+    await asyncio.sleep(10)
+    await writer.file.saved()
+    assert len(writer.started_at) == 2
+
+
+@virtual_time
+async def test_no_write_is_acknowledged_after_the_writer_has_stopped(tmp_path):
+    writer = Writer(tmp_path)
+    writer.error = RuntimeError("a bug")
+    for _ in range(2):
+        writer.write("x")
+        with pytest.raises(StorageError, match="no longer being written"):
+            await writer.file.saved()
+    assert writer.is_closed
+
+
+@virtual_time
+@pytest.mark.parametrize("state", ["saved", "unsaved", "failed", "being written"])
+async def test_set_aside_file_gets_all_earlier_writes_and_no_later_one(tmp_path, state):
+    writer = Writer(tmp_path)
+    writer.write("first")
+    await writer.file.saved()
+    writer.duration_s, writer.error = 0.5, disk_full_error() if state == "failed" else None
+    writer.agent.write(second=1)
+    if state != "unsaved":
+        writer.file.note_change()
+        await asyncio.sleep(0.1 if state == "being written" else 1)
+    writer.error = None
+    writer.file.set_aside(writer.aside)
+    writer.file.cluster_ids = ("new",)
+    await asyncio.sleep(60)
+    assert (ids(writer.aside), ids(writer.path)) == (["first", "second"], [])
+    writer.write("later")
+    await writer.file.saved()
+    assert (ids(writer.aside), ids(writer.path)) == (["first", "second"], ["later"])
+    assert read(writer.aside).content.cluster_ids == ()
+    assert writer.aside.read_bytes().startswith(HEADER_2)
+
+
+@virtual_time
+async def test_setting_aside_is_completed_after_an_error_in_any_disk_operation(tmp_path):
+    for number in count(1):
+        (tmp_path / f"{number}").mkdir()
+        writer = Writer(tmp_path / f"{number}")
+        writer.write("saved")
+        await writer.file.saved()
+        writer.write("unsaved")
+        writer.file.set_aside(writer.aside)
+        writer.write("later")
+        with failing(Disk(number, disk_full_error)) as disk, suppress(StorageError):
+            await writer.file.saved()
+        await writer.file.close()
+        assert (ids(writer.aside), ids(writer.path)) == (["saved", "unsaved"], ["later"]), number
+        if len(disk.calls) < number:
+            break

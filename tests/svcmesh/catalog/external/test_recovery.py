@@ -9,13 +9,13 @@ from unittest.mock import patch
 import pytest
 from msgspec.structs import replace
 
-from svcmesh.catalog.external.recovery import Recovery
+from svcmesh.catalog.external.recovery import Recovery, salvage
 from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.records import Kind, NodeRecord
 from svcmesh.catalog.replica.entries import RecordKey
 from svcmesh.catalog.replica.errors import CatalogFullError
 from svcmesh.catalog.replica.external.hlc import COUNTER_BITS
-from svcmesh.catalog.replica.external.journal_format import replay_untrusted
+from svcmesh.catalog.replica.external.journal_format import Replay, Row, replay_untrusted
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.journal import Journal
 from svcmesh.routing.definition import parse_policy
@@ -28,6 +28,7 @@ from tests.svcmesh.catalog.external.test_storage import (
     check_statuses,
     lose_withdrawals,
 )
+from tests.svcmesh.catalog.replica.external.stores import Agent, entry, key
 from tests.svcmesh.lib.disk.faults import Disk, failing
 from tests.svcmesh.queries.records import query_record
 
@@ -368,3 +369,77 @@ def test_oldest_unshared_policy_of_an_earlier_release_decides(tmp_path):
     with patch("svcmesh.catalog.external.recovery.replay_untrusted", two_own_writes):
         recovery.open(epoch=1, expired_ms=2000, is_expected=True)
     assert recovery.held
+
+
+def recovery_of(directory, *, is_server=False):
+    return Recovery(directory, node_id="c", datacenter="dc1", is_server=is_server)
+
+
+@pytest.mark.parametrize(("unshared_ms", "is_held"), [(0, False), (999, True), (1000, False)])
+def test_journal_is_held_only_for_an_unshared_write_that_is_older_than_the_tombstones(
+    tmp_path, unshared_ms, is_held
+):
+    agent = Agent("c")
+    agent.write(x=1)
+    Journal(tmp_path / JOURNAL).replace(
+        replace(agent.saved(), unshared_ms=unshared_ms).pack(after=0)
+    )
+    recovery = recovery_of(tmp_path)
+    journal, replay = recovery.open(epoch=1, expired_ms=1000, is_expected=True)
+    assert (bool(recovery.held), not journal.values, not replay.content) == (is_held,) * 3
+    assert ([*tmp_path.glob("*.held")], recovery.losses) == ([*recovery.held], [])
+    assert (tmp_path / JOURNAL).exists()
+
+
+@pytest.mark.parametrize(
+    ("seen_through", "written_ms", "output", "is_dropped"),
+    [
+        (0, 999, 1, True),
+        (1, 999, 1, True),
+        (2, 999, 1, False),
+        (0, 1000, 1, False),
+        (0, 999, None, False),
+    ],
+)
+def test_held_record_is_dropped_if_it_is_old_and_any_purged_deletion_was_missed(
+    tmp_path, seen_through, written_ms, output, is_dropped
+):
+    held, agent, recovery = Agent("c"), Agent("a"), recovery_of(tmp_path)
+    agent.receive("other", through=1)
+    agent.receive("z", entry("gone", 2, None))
+    agent.purge()
+    if seen_through:
+        held.receive("z", through=seen_through)
+    held.wall_ms = written_ms
+    held.write(x=output)
+    dropped = recovery.unsafe_keys(Replay(held.saved()), agent.store, expired_ms=1000)
+    assert (dropped, len(recovery.losses)) == (({key("x")}, 1) if is_dropped else (set(), 0))
+
+
+def test_salvage_writes_only_what_the_catalog_has_neither_seen_nor_replaced():
+    held, agent = Agent("c"), Agent("a")
+    names = ["seen", "replaced", "same", "newer", "ignored"]
+    held.receive("z", *(entry(id_, seq, clock=5) for seq, id_ in enumerate(names, 1)))
+    held.receive("z", entry("deleted", 6, None, clock=7))
+    saved = held.saved()
+    saved.rows["db", "later", "x"] = Row("db", "later", "x", "z", 1, 7, 5, b"of a later release")
+    agent.receive("z", through=1)
+    agent.receive("y", entry("replaced", 1, clock=6), entry("same", 2, clock=5), entry("newer", 3))
+    writes = salvage(saved, agent.store, ignored={key("ignored")})
+    assert [(one.key.id, bool(one.body), one.clock) for one in writes] == [
+        ("damaged-journal", True, 8),
+        ("newer", True, 5),
+        ("deleted", False, 7),
+    ]
+
+
+def test_full_disk_does_not_prevent_a_start_after_a_downgrade_but_is_reported(tmp_path):
+    agent, path = Agent("c"), tmp_path / JOURNAL
+    agent.write(x=1)
+    Journal(path).replace(agent.saved().pack(after=0))
+    path.write_bytes(JOURNAL_OF_1_2_0 + path.read_bytes().partition(b"\n")[2])
+    recovery = recovery_of(tmp_path, is_server=True)
+    with patch("svcmesh.lib.disk.journal.replace_file", side_effect=FULL):
+        recovery.open(epoch=1, expired_ms=0, is_expected=True)
+    assert [[*replay.content.rows] for replay in recovery.held.values()] == [[key("x")]]
+    assert "No space left" in recovery.losses[0]

@@ -10,10 +10,16 @@ import pytest
 
 from gossip.types import Address
 from svcmesh.catalog.catalog import Catalog
+from svcmesh.catalog.external.repair import WAIT_S_MAX, WAIT_S_MIN, ExternalRepair
 from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.records import Body, CheckRecord, Kind, NodeRecord, ServiceRecord
+from svcmesh.catalog.replica.bodies import body_key, encode_body
+from svcmesh.catalog.replica.config import ReplicaConfig
+from svcmesh.catalog.replica.entries import Origin
+from svcmesh.catalog.replica.errors import CatalogFullError
 from svcmesh.catalog.replica.external import store
 from svcmesh.catalog.replica.messages import Want
+from svcmesh.catalog.view.view import CatalogView
 from svcmesh.services.definitions.external import Deregistration
 from svcmesh.services.external import plan_deregistration
 from svcmesh.store.forwarding.external_records import replace_all
@@ -251,5 +257,129 @@ def test_writes_in_partitions_converge_to_their_serial_result(seed: int) -> None
             await asyncio.sleep(rng.choice([0, 0.02, 2]))
         await pool.heal()
         pool.assert_everywhere(*serial_result(writes))
+
+    virtual.run(main())
+
+
+BODIES = {"node": NODE, "old": OLD, "new": NEW, "check": CHECK}
+BODIES["host"] = CheckRecord("host", "host", "critical")
+
+
+class Repairer:
+    """One agent's `ExternalRepair`.
+
+    A write is `NAME@CLOCK`, and a deletion `-NAME@CLOCK`, where `NAME` is a key of `BODIES`.
+    """
+
+    def __init__(self, node_id: str) -> None:
+        self.repairs: list[str] = []
+        self.obstacle = ""
+        view = CatalogView(local_node_id=node_id, datacenter="dc1", index_start=1)
+        self.store = store.ExternalStore(ReplicaConfig(), emit=view.apply, touch=lambda *_: None)
+        self.repair = ExternalRepair(
+            node_id,
+            self.store,
+            view,
+            write=self._write,
+            may_write=lambda: self.obstacle != "not ready",
+        )
+
+    def receive(self, writes: str) -> None:
+        """Store the writes, as those of the agents `writer` and `deleter`."""
+        for write in writes.split():
+            name, clock = write.lstrip("-").split("@")
+            key, is_deletion = body_key(BODIES[name], node="db1"), write.startswith("-")
+            writer = "deleter" if is_deletion else "writer"
+            self._store(writer, key, None if is_deletion else BODIES[name], int(clock))
+
+    def _store(self, writer, key, body, clock) -> None:
+        self.store.write_at(
+            Origin(writer, 1), (key, body and encode_body(body), body), clock, now=0
+        )
+
+    def _write(self, key, body, clock) -> None:
+        if self.obstacle == "full":
+            raise CatalogFullError(1)
+        name = next(name for name, one in BODIES.items() if body_key(one, node="db1") == key)
+        self.repairs.append(f"{'' if body else '-'}{name}@{clock}")
+        self._store("repairer", key, body, clock)
+
+
+@pytest.mark.parametrize(
+    ("first", "then", "expected"),
+    [
+        ("node@1 check@1 old@1", "-node@5", "-old@5 -check@5"),
+        ("-node@5", "old@4", "-old@5"),
+        ("-node@5", "host@4", "-host@5"),
+        ("-node@5 node@6", "check@4", "-check@5"),
+        ("node@1 host@1 new@1 check@1", "-old@5", "-check@5"),
+        ("-old@5 old@6", "host@4 check@4", "-check@5"),
+        ("old@5 host@5", "-node@5", ""),
+        ("node@1 old@6 new@6", "-node@5", "node@6"),
+        ("node@1 host@6", "-node@5", ""),
+        ("node@1 old@6", "-node@5 node@9", ""),
+        ("node@1 check@6 old@1", "-old@5", ""),
+        ("node@1 host@1 new@1", "-check@5", ""),
+        ("", "-node@5", ""),
+    ],
+)
+def test_writers_repair_at_once_and_other_agents_after_a_bounded_wait(first, then, expected):
+    async def main() -> None:
+        for node_id in "writer", "deleter", "bystander":
+            agent = Repairer(node_id)
+            agent.receive(first)
+            await asyncio.sleep(60)
+            agent.receive(then)
+            await asyncio.sleep(0.99 * WAIT_S_MIN)
+            assert agent.repairs == ([] if node_id == "bystander" else expected.split())
+            await asyncio.sleep(WAIT_S_MAX)
+            assert agent.repairs == expected.split()
+
+    virtual.run(main())
+
+
+@pytest.mark.parametrize("obstacle", ["not ready", "full"])
+def test_repair_is_retried_until_it_can_be_written(obstacle):
+    async def main() -> None:
+        agent = Repairer("deleter")
+        agent.obstacle = obstacle
+        agent.receive("node@1 new@6 -node@5")
+        await asyncio.sleep(0.1)
+        agent.receive("old@1")
+        await asyncio.sleep(3 * WAIT_S_MAX)
+        assert agent.repairs == []
+        agent.obstacle = ""
+        await asyncio.sleep(WAIT_S_MAX)
+        assert sorted(agent.repairs) == ["-old@5", "node@6"]
+
+    virtual.run(main())
+
+
+@pytest.mark.parametrize(("node_id", "turns"), [("deleter", 0), ("bystander", 3)])
+def test_nothing_is_repaired_after_close(node_id, turns):
+    async def main() -> None:
+        agent = Repairer(node_id)
+        for writes in "old@1 -node@5", "new@1":
+            agent.receive(writes)
+            for _ in range(turns):
+                await asyncio.sleep(0)
+        agent.repair.close()
+        await asyncio.sleep(60)
+        assert agent.repairs == []
+
+    virtual.run(main())
+
+
+def test_tombstone_that_was_purged_before_its_repair_deletes_nothing():
+    async def main() -> None:
+        agent = Repairer("bystander")
+        agent.receive("old@1 -node@5")
+        await asyncio.sleep(0.1)
+        agent.store.forget_deletes(before=1)
+        agent.receive("-new@2 host@1 check@1 -old@5")
+        agent.store.forget_deletes(before=1)
+        agent.receive("-node@7")
+        await asyncio.sleep(60)
+        assert agent.repairs == ["-host@7", "-check@7"]
 
     virtual.run(main())

@@ -7,8 +7,11 @@ import pytest
 
 from svcmesh.catalog.external import set_aside
 from svcmesh.catalog.external.set_aside import SetAsideJournals, read_journal_untrusted
+from svcmesh.catalog.replica.external.journal_format import Row, Transaction
 from svcmesh.errors import DecodeError
+from svcmesh.lib.disk.journal import Journal
 from tests.svcmesh.catalog.datacenter import Datacenter, simulate
+from tests.svcmesh.catalog.replica.external.test_journal_format import VALUES_OF_1_2_0
 
 
 @pytest.mark.parametrize(
@@ -77,3 +80,32 @@ def test_import_is_rejected(
         read_journal_untrusted(
             tmp_path / "copy", datacenter="dc2" if fault == "datacenter" else "dc1"
         )
+
+
+def packed(*rows: Row, datacenter: str = "dc1") -> dict[str, bytes]:
+    return Transaction({row.key: row for row in rows}, datacenter=datacenter).pack(after=0)
+
+
+@pytest.mark.parametrize(
+    ("values", "appended", "expected"),
+    [
+        ({}, b"", []),
+        (VALUES_OF_1_2_0, b"", ["db"]),
+        (packed(Row("", "later", "unknown", "a", 1, 1, 1, b"raw")), b"", []),
+        (packed(), b"00000000 damaged line\n", None),
+        (packed() | {"b1": b"unreadable"}, b"", None),
+        ({"service-web": b"{}"}, b"", None),
+    ],
+    ids=["empty", "1.2.0", "later release", "damaged line", "damaged batch", "other journal"],
+)
+def test_only_an_intact_journal_of_external_records_is_imported(
+    tmp_path: Path, values: dict[str, bytes], appended: bytes, expected: list[str] | None
+) -> None:
+    path = tmp_path / "copy"
+    Journal(path).replace(values)
+    path.write_bytes(path.read_bytes() + appended)
+    if expected is None:
+        with pytest.raises(DecodeError, match="invalid journal"):
+            read_journal_untrusted(path, datacenter="dc1")
+    else:
+        assert [key.id for key in read_journal_untrusted(path, datacenter="dc1")] == expected

@@ -61,3 +61,17 @@ def test_drift_uses_the_median_of_each_peers_latest_sample() -> None:
     for _ in range(10):
         clocks.note("n2", peer_ms=MS + 8_000, local_ms=MS + 7_000)
     assert clocks.drift_s == 7.0
+
+
+def test_timestamp_after_the_maximum_one_is_still_the_maximum() -> None:
+    clock = HybridClock()
+    clock.witness(READING_MAX + 1)
+    assert [clock.tick(wall_ms=MS) for _ in range(2)] == [READING_MAX] * 2
+
+
+def test_forgotten_peer_does_not_count_toward_drift() -> None:
+    clocks = PeerClocks()
+    clocks.note("n0", peer_ms=MS + 7_000, local_ms=MS)
+    assert clocks.drift_s == -7.0
+    clocks.forget("n0")
+    assert clocks.drift_s == 0.0

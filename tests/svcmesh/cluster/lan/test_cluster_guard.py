@@ -12,7 +12,7 @@ import pytest
 
 from gossip.serf.events import Member, MemberStatus
 from gossip.types import Address, Incarnation, MemberName
-from svcmesh.cluster.lan.cluster_guard import JOIN_S, REPORT_S, ClusterGuard
+from svcmesh.cluster.lan.cluster_guard import CLUSTER_IDS_MAX, JOIN_S, REPORT_S, ClusterGuard
 from svcmesh.cluster.lan.joining import SEARCH_S, STILL_SEARCHING
 from tests import virtual
 
@@ -154,6 +154,7 @@ async def test_refusal_is_reported_until_it_is_outdated(
         ("9: 1:b", "b", True, False),
         ("9: 1:", "", False, True),
         ("9:", "", False, False),
+        ("1: 2:", "", False, False),
     ],
 )
 async def test_report_to_the_catalog(
@@ -164,3 +165,66 @@ async def test_report_to_the_catalog(
     agent.catalog.note_cluster.assert_called_with(tuple(cluster_ids), has_servers="1:" in own)
     assert agent.on_moved.call_count == has_moved
     assert agent.catalog.keep_saved_records.called is keeps_records
+
+
+@virtual_time
+async def test_admitted_pool_is_reported_at_once_and_withdrawn_if_gossip_never_lists_it() -> None:
+    agent = Agent()
+    agent.meet("1:a")
+    await asyncio.sleep(0.001)
+    agent.catalog.note_cluster.assert_called_with(("a",), has_servers=True)
+    # A pool without servers does not extend the wait.
+    await asyncio.sleep(JOIN_S - 1)
+    agent.meet("")
+    await asyncio.sleep(2)
+    agent.catalog.note_cluster.assert_called_with((), has_servers=False)
+
+
+@virtual_time
+async def test_admitted_server_stops_counting_as_live_once_gossip_reports_its_failure() -> None:
+    agent = Agent()
+    agent.meet("1:a")
+    agent.see("-1:a")
+    assert agent.meet("2:b") == "admit"
+
+
+@virtual_time
+async def test_closed_guard_reports_nothing() -> None:
+    agent = Agent()
+    agent.meet("1:a")
+    agent.guard.close()
+    await asyncio.sleep(2 * JOIN_S)
+    agent.catalog.note_cluster.assert_not_called()
+
+
+@virtual_time
+@pytest.mark.parametrize(("seen", "has_moved"), [("1: 1:b 1:b 1:c", True), ("1:a 1:b", False)])
+async def test_only_the_first_cluster_of_a_run_can_be_a_move(seen: str, has_moved: bool) -> None:
+    agent = Agent(remembered="a")
+    for server in seen.split():
+        agent.see(server)
+    assert agent.on_moved.call_count == has_moved
+
+
+@virtual_time
+async def test_report_lists_current_clusters_first_and_is_bounded() -> None:
+    agent = Agent()
+    agent.see(" ".join(f"{number}:{number}:former" for number in range(10, 11 + CLUSTER_IDS_MAX)))
+    expected = tuple(map(str, range(10, 10 + CLUSTER_IDS_MAX)))
+    agent.catalog.note_cluster.assert_called_with(expected, has_servers=True)
+
+
+@virtual_time
+async def test_refusal_names_a_server_of_the_refused_cluster() -> None:
+    assert "10.0.0.3" in Agent("1:a").guard.admit_pool(servers("2: 3:b"), False)
+
+
+@virtual_time
+@pytest.mark.parametrize(
+    ("name", "tags"), [("2", {"role": "node"}), ("2.dc1", {"raft_vsn": "3"})], ids=["client", "WAN"]
+)
+async def test_only_lan_servers_identify_a_cluster(name: str, tags: dict[str, str]) -> None:
+    (server,) = servers("2:b")
+    member = Member(name, server.address, server.tags | tags, server.status, 1, bytes(6))
+    guard = Agent("1:a").guard
+    assert (guard.admit_member(member), guard.admit_pool([member], False)) == (None, None)

@@ -80,3 +80,51 @@ def test_servers_without_a_cluster_are_used_only_until_one_is_selected() -> None
     assert selected(followed, a=BLANK, b=BLANK) == {"a", "b"}
     assert selected(followed, a=of(G), b=BLANK) == {"a"}
     assert selected(followed, "a", a=of(G), b=BLANK) == set()
+
+
+def test_recovered_cluster_is_selected_once_it_has_as_many_live_servers_as_the_old_one() -> None:
+    followed = new_selected_cluster()
+    assert selected(followed, a=of(G), b=of(G)) == {"a", "b"}
+    assert selected(followed, a=of(H, G), b=of(G), x=of("x"), y=of("x")) == {"a"}
+
+
+def test_one_large_enough_successor_replaces_the_old_cluster() -> None:
+    followed = new_selected_cluster()
+    assert selected(followed, a=of(G), b=of(G)) == {"a", "b"}
+    assert selected(followed, a=of(G), b=of(G), c=of(H, G), d=of(H, G), e=of("x", G)) == {"c", "d"}
+
+
+def test_selected_cluster_is_kept_when_most_of_its_servers_are_bootstrapped_again() -> None:
+    followed = new_selected_cluster()
+    assert selected(followed, a=of(G), b=of(G), c=of(G)) == {"a", "b", "c"}
+    assert selected(followed, a=of(H), b=of(H), c=of(G)) == {"c"}
+
+
+def test_servers_of_another_cluster_are_not_followed_when_the_selected_one_fails() -> None:
+    followed = new_selected_cluster()
+    assert selected(followed, a=of(G), x=of(H)) == {"a"}
+    assert selected(followed, "a", a=of(G), x=of(H)) == set()
+
+
+def test_first_server_with_a_cluster_id_is_preferred_to_a_majority_without_one() -> None:
+    followed = new_selected_cluster()
+    assert selected(followed, a=OLDER, b=OLDER, c=OLDER) == {"a", "b", "c"}
+    assert selected(followed, a=of(G), b=UNNAMED, c=UNNAMED) == {"a"}
+
+
+def test_saved_cluster_does_not_replace_a_later_selection() -> None:
+    followed = new_selected_cluster(saved=G)
+    assert selected(followed, a=OLDER) == {"a"}
+    assert selected(followed, a=OLDER, x=of(G)) == {"a"}
+
+
+def test_first_selection_ignores_servers_without_a_cluster() -> None:
+    assert selected(new_selected_cluster(), a=BLANK, b=BLANK, x=of(H)) == {"x"}
+
+
+def test_each_newly_selected_cluster_is_saved_once() -> None:
+    saved: list[str] = []
+    followed = SelectedCluster("", saved.append)
+    for tag in of(G), of(G), of(H, G), of(H, G):
+        selected(followed, a=tag)
+    assert saved == [G, H]
