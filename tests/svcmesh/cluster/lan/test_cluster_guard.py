@@ -168,11 +168,14 @@ async def test_report_to_the_catalog(
 
 
 @virtual_time
-async def test_admitted_pool_is_reported_at_once_and_withdrawn_if_gossip_never_lists_it() -> None:
+@pytest.mark.parametrize("cluster_id", ["a", ""])
+async def test_admitted_pool_is_reported_at_once_and_withdrawn_if_gossip_never_lists_it(
+    cluster_id: str,
+) -> None:
     agent = Agent()
-    agent.meet("1:a")
+    agent.meet(f"1:{cluster_id}")
     await asyncio.sleep(0.001)
-    agent.catalog.note_cluster.assert_called_with(("a",), has_servers=True)
+    agent.catalog.note_cluster.assert_called_with(tuple(cluster_id), has_servers=True)
     # A pool without servers does not extend the wait.
     await asyncio.sleep(JOIN_S - 1)
     agent.meet("")
@@ -228,3 +231,20 @@ async def test_only_lan_servers_identify_a_cluster(name: str, tags: dict[str, st
     member = Member(name, server.address, server.tags | tags, server.status, 1, bytes(6))
     guard = Agent("1:a").guard
     assert (guard.admit_member(member), guard.admit_pool([member], False)) == (None, None)
+
+
+@virtual_time
+@pytest.mark.parametrize("is_reconnect", [False, True])
+async def test_remembered_cluster_keeps_others_out_as_soon_as_it_is_admitted(
+    is_reconnect: bool,
+) -> None:
+    agent = Agent(remembered="a")
+    assert [agent.meet("1:a", is_reconnect=is_reconnect), agent.meet("2:b")] == ["admit", "refuse"]
+
+
+@virtual_time
+async def test_repeated_refusal_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+    agent = Agent("1:a")
+    for _ in range(3):
+        agent.meet("2:b")
+    assert [record.levelname for record in caplog.records] == ["ERROR"]

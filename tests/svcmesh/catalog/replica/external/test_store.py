@@ -342,7 +342,7 @@ def test_request_gets_no_page_if_it_needs_a_purged_tombstone(writer, after, expe
 @pytest.mark.parametrize(
     ("entries", "after", "through", "is_new"),
     [
-        ([entry("gone", 1), entry("late", 3)], 0, 3, False),
+        ([entry("x", 1), entry("y", 3)], 0, 3, False),
         ([entry("loose", 6)], 5, 6, False),
         ([], 3, 4, True),
         ([entry("new", 8)], 7, 8, True),
@@ -354,6 +354,14 @@ def test_page_is_new_only_if_it_adds_an_entry_or_closes_a_gap(entries, after, th
     agent = with_a_gap()
     assert agent.receive("z", *entries, after=after, through=through) is is_new
     assert agent.records().keys() - {"new"} == {"x", "y", "loose"}
+
+
+def test_late_page_does_not_revive_records_whose_tombstones_were_purged():
+    agent, entries = Agent("a"), [entry("x", 1), entry("y", 2)]
+    agent.receive("z", *entries)
+    agent.write(x=None, y=None)
+    agent.purge()
+    assert (agent.receive("z", *entries), agent.records()) == (False, {})
 
 
 def test_only_the_lower_content_hash_fetches_everything_and_only_at_equal_versions():
@@ -441,6 +449,16 @@ def test_merge_keeps_the_local_floor_and_drops_a_record_that_was_the_last_one_se
     agent.purge()
     agent.rebuild(peer)
     assert (agent.records(), agent.store.summary(origin("z")).floor) == ({"y": 1}, 1)
+
+
+def test_merge_saves_only_the_records_that_it_has_changed():
+    agent, peer = Agent("a"), Agent("z")
+    peer.write(same=1, changed=1)
+    agent.pull(peer)
+    agent.saved()
+    peer.write(changed=2)
+    agent.rebuild(peer)
+    assert [*agent.store.take_unsaved().rows] == [key("changed")]
 
 
 def test_merge_leaves_ignored_keys_as_they_are():
