@@ -677,3 +677,14 @@ def test_request_is_answered_for_a_limited_number_of_writers_and_even_without_re
     agent = with_failed_member()
     request = Wants((want("c"),) * anti_entropy.WANTS_MAX + (want("a"),))
     assert agent.receive(request) == [Pages((), is_answer=True)]
+
+
+def test_full_transfer_stops_while_the_external_records_are_withheld():
+    agent = Agent(page_bytes=1)
+    agent.state.store(page("b", 0, 2, is_external=True))
+    (first,) = agent.receive(WantExternal(None, 0))
+    request = WantExternal(first.next_cursor, first.next_after)
+    agent.sync.withholds_records = True
+    assert agent.receive(request) == []
+    agent.sync.withholds_records = False
+    assert agent.receive(request) == [ExternalPage((page("b", 1, 2, is_external=True),), None, 0)]
