@@ -499,6 +499,15 @@ def test_pull_requests_a_limited_number_of_writers_at_a_time(monkeypatch):
     assert agent.receive_pages(page("a", 0, 2), page("b", 0, 1)) == wants(want("b", 1), want("c"))
 
 
+def test_finished_writer_makes_room_for_another_in_a_full_pull(monkeypatch):
+    monkeypatch.setattr(anti_entropy, "PULL_MAX", 2)
+    agent = Agent()
+    agent.receive_announcement(summary("a"), summary("b"))
+    agent.receive_pages(page("a", 0, 2))
+    agent.receive_announcement(summary("c"), summary("d"))
+    assert agent.receive_pages(page("b", 0, 2)) == wants(want("c"))
+
+
 def test_pull_continues_with_the_latest_summaries_that_arrived_while_it_waited():
     agent = Agent()
     agent.receive_announcement(summary("a"), summary("b"))

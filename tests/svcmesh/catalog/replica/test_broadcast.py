@@ -100,3 +100,12 @@ def test_fetched_page_is_split_for_the_tree_without_the_records_above_its_size_l
     parts = list(pages_for_tree(fetched, CONFIG))
     assert sequences(parts) == [[2], [4, 5]]
     assert [(part.after, part.through) for part in parts] == [(1, 2), (3, 5)]
+
+
+@pytest.mark.parametrize(
+    "fetched",
+    [page("a", 1, 3), page("a", 1, 3, is_external=True), replace(page("a", 1, 3), entries=())],
+    ids=["node", "external", "no entries"],
+)
+def test_small_fetched_page_is_passed_to_the_tree_unchanged(fetched: Page) -> None:
+    assert list(pages_for_tree(fetched, CONFIG)) == [fetched]

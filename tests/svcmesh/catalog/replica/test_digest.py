@@ -74,3 +74,12 @@ def test_whole_bucket_is_reported_once_its_change_is_no_longer_among_the_recent_
     for version in range(RECENT_MAX):
         put(server, "busy", version)
     assert differing(server, peer) == neighbors | {"busy"} != {"n0", "busy"}
+
+
+def test_dropped_item_is_not_reported():
+    server, peer = Digest(), Digest()
+    for digest in (server, peer):
+        put(digest, "a", 1)
+    assert differing(server, peer) == set()
+    server.drop(Item(False, "a", 0))
+    assert differing(server, peer) == set()

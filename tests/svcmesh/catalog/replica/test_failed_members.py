@@ -4,6 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from svcmesh.catalog.replica.changes import SendCatalog
+from svcmesh.catalog.replica.digest import Digest, Item
 from svcmesh.catalog.replica.failed_members import LATEST_REPORTED, OTHERS_REPORTED, FailedMembers
 from svcmesh.catalog.replica.messages import Compare, Same, Summaries
 from tests.svcmesh.catalog.replica.convergence_checker import converge
@@ -134,3 +135,15 @@ def test_failed_member_is_reported_out_of_turn_only_if_its_records_changed(value
     failed, ids = many_failed()
     failed.put(ids[2 * OTHERS_REPORTED], value)
     assert (ids[2 * OTHERS_REPORTED] in failed.next_report()) is is_reported
+
+
+def test_live_hashes_leave_out_exactly_the_members_that_are_still_failed():
+    failed, everything, live = FailedMembers(), Digest(), Digest()
+    for node_id, value in (("a", 1), ("b", 2), ("c", 4), ("a", 8)):
+        everything.put(Item(False, node_id, 0), value)
+        failed.put(node_id, value)
+    failed.drop("c")
+    live.put(Item(False, "c", 0), 4)
+    assert failed.live_buckets(everything) == tuple(live.buckets)
+    assert failed.live_total(everything) == live.total
+    assert sorted(failed.next_report()) == ["a", "b"]

@@ -4,6 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from svcmesh.catalog.replica.digest import Item
+from svcmesh.catalog.replica.external.store import CONTENT
 from svcmesh.catalog.replica.peer_consistency import Version
 from tests.svcmesh.catalog.replica.local_states import (
     ALL_BUCKETS,
@@ -32,6 +33,10 @@ def populated(writers=WRITERS) -> LocalState:
     return state
 
 
+def without(*hidden) -> LocalState:
+    return populated([writer for writer in WRITERS if writer not in hidden])
+
+
 def shown(state: LocalState):
     """Return all that a peer can learn from `state` by anti-entropy."""
     requests = [want(node, is_external=is_external) for node, is_external in WRITERS]
@@ -45,8 +50,21 @@ def shown(state: LocalState):
     )
 
 
-def without(*hidden) -> LocalState:
-    return populated([writer for writer in WRITERS if writer not in hidden])
+def test_peers_see_and_can_fetch_the_records_of_each_writer():
+    state = populated()
+    listed = [one for bucket in ALL_BUCKETS for one in state.summaries(bucket)]
+    expected = {(origin(node), is_external) for node, is_external in WRITERS}
+    assert {(one.origin, one.is_external) for one in listed} == {*expected, (CONTENT, True)}
+    for node, is_external in WRITERS:
+        (served,) = state.serve(want(node, is_external=is_external), BUDGET_BYTES)
+        assert (served.origin, served.is_external, served.through) == (origin(node), is_external, 1)
+
+
+def test_different_external_records_at_the_same_version_have_different_hashes():
+    one, other = LocalState(), LocalState()
+    one.publish_external("web")
+    other.publish_external("db")
+    assert one.digest.total != other.digest.total
 
 
 @pytest.mark.parametrize(
