@@ -1,10 +1,24 @@
 """Compares the authorizer with a naive implementation of Consul's documented rules."""
 
+from itertools import product
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from svcmesh.acl.authorizer import ALL_READABLE, EVERYTHING, AccessLevel, Authorizer, Resource, Rule
+from svcmesh.acl.authorizer import (
+    ALL_READABLE,
+    EVERYTHING,
+    AccessLevel,
+    Authorizer,
+    RequiredAccess,
+    RequiredPrefixAccess,
+    Resource,
+    Rule,
+    from_wire_name,
+    to_wire_name,
+)
+from tests.svcmesh.api.test_permissions import rules as short_rules
 
 NAMES = st.text("ab/", max_size=4)
 RULES = st.lists(
@@ -71,3 +85,94 @@ def test_default_allow_does_not_grant_acl_access():
 def test_everything_is_allowed_when_acls_are_disabled(resource):
     assert EVERYTHING.allows(resource, AccessLevel.WRITE, "anything")
     assert EVERYTHING.readable(resource) == ALL_READABLE
+
+
+DENY, READ, LIST, WRITE = AccessLevel
+
+
+def granting(text: str, **options) -> Authorizer:
+    return Authorizer(short_rules(text), **options)
+
+
+@pytest.mark.parametrize(
+    ("text", "prefix", "on_all", "on_some"),
+    [
+        ("", "a", False, False),
+        ("service:w:*", "a", True, True),
+        ("service:w:a*", "a", True, True),
+        ("service:w:a", "a", False, True),
+        ("service:w:ab*", "a", False, True),
+        ("service:w:b*", "a", False, False),
+        ("service:r:a* service:r:ab service:r:ac", "a", False, False),
+        ("service:w:* service:r:ab", "a", False, True),
+        ("service:w:* service:r:ab*", "a", False, True),
+        ("service:w:* service:-:b", "a", True, True),
+        ("service:w:* service:-:Ab", "a", False, True),
+        ("service:w:* service:-:A*", "a", False, False),
+    ],
+)
+def test_access_to_all_or_some_names_under_a_prefix(text, prefix, on_all, on_some):
+    authorizer, need = granting(text), RequiredPrefixAccess(Resource.SERVICE, WRITE, prefix)
+    assert authorizer.missing(need) == (None if on_all else need)
+    assert authorizer.allows_some(*need) is on_some
+
+
+def test_first_missing_permission_is_reported():
+    needs = [RequiredAccess(Resource.KEY, WRITE, name) for name in "abc"]
+    assert granting("key:w:a").first_missing(needs) == needs[1]
+
+
+def test_only_writing_the_wildcard_intention_requires_access_to_every_service():
+    authorizer = granting("intention:w:* intention:-:db key:w:* key:-:db")
+    assert not authorizer.allows(Resource.INTENTION, WRITE, "*")
+    assert authorizer.allows(Resource.INTENTION, READ, "*")
+    assert authorizer.allows(Resource.INTENTION, WRITE, "web")
+    assert authorizer.allows(Resource.KEY, WRITE, "*")
+
+
+@pytest.mark.parametrize("name", ["web", "web*"])
+def test_intention_rule_replaces_the_implied_rule_only_for_the_same_kind_of_match(name):
+    other = "web*" if name == "web" else "web"
+    assert granting(f"service:-:{name} intention:r:{name}").allows(Resource.INTENTION, READ, "web")
+    mixed = granting(f"service:r:{name} intention:-:{other}")
+    assert mixed.allows(Resource.INTENTION, READ, "web") is (name == "web")
+    assert mixed.allows(Resource.INTENTION, READ, "web2") is (name == "web*")
+
+
+def test_operator_rule_also_covers_mesh_and_peering_unless_they_have_a_rule():
+    def writable(text: str) -> set[str]:
+        return {one.value for one in Resource if granting(text).allows(one, WRITE)}
+
+    assert writable("operator:w") == {"operator", "mesh", "peering"}
+    assert writable("operator:w mesh:r") == {"operator", "peering"}
+    assert writable("peering:w") == {"peering"}
+
+
+def test_added_rules_keep_the_default_policy_and_cannot_lift_a_denial():
+    combined = granting("key:-:a", default=READ).with_rules(short_rules("key:w:a key:w:b"))
+    assert [combined.allows(Resource.KEY, READ, name) for name in "abc"] == [False, True, True]
+    assert combined.allows(Resource.KEY, WRITE, "b")
+
+
+def test_matching_rule_is_the_one_that_restricts_the_name():
+    authorizer = granting("service:w:web service:-:WEB service:r:DB", default=WRITE)
+    found = [authorizer.matching_rule(Resource.SERVICE, name) for name in ("web", "db", "other")]
+    assert [rule and rule.name for rule in found] == ["WEB", "DB", None]
+    assert granting("service:w:Web").matching_rule(Resource.SERVICE, "web") is None
+
+
+def test_every_permission_survives_the_wire_format_of_earlier_releases():
+    subsets = {Resource.MESH, Resource.PEERING}
+    for resource, name in [*product(Resource, [""]), (Resource.SERVICE, "mesh")]:
+        sent = to_wire_name(resource, name)
+        assert sent[0] not in subsets
+        assert from_wire_name(*sent) == (resource, name)
+
+
+def test_read_access_is_part_of_the_cache_key_from_a_rule_and_from_the_default_policy():
+    variants = product(["", "key:r:a", "key:r:a*", "key:-:a"], [DENY, READ])
+    keys = {
+        granting(f"key:-:z {text}", default=one).readable(Resource.KEY) for text, one in variants
+    }
+    # Nothing, `a` or `a*` by default deny; everything with or without `a` by default read.
+    assert len(keys) == 5

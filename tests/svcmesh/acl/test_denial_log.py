@@ -5,7 +5,13 @@ import logging
 import pytest
 
 from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
-from svcmesh.acl.denial_log import LINES_MAX, LINES_PER_SUBJECT_MAX, PERIOD_S, DenialLog
+from svcmesh.acl.denial_log import (
+    LINES_MAX,
+    LINES_PER_SUBJECT_MAX,
+    PERIOD_S,
+    REASON_CHARS_MAX,
+    DenialLog,
+)
 from svcmesh.acl.denials import Denials
 
 
@@ -75,3 +81,9 @@ def test_distinct_requests_with_unknown_tokens_are_logged_up_to_the_limit(
             )
     assert caplog.messages[:2] == [f"refused GET /v1/kv/{path}: ACL not found" for path in "ab"]
     assert len(caplog.messages) == LINES_PER_SUBJECT_MAX
+
+
+def test_long_name_cannot_make_a_log_line_long(caplog: pytest.LogCaptureFixture) -> None:
+    Traced().deny("a", "x" * 10 * REASON_CHARS_MAX)
+    (line,) = caplog.messages
+    assert len(line) < 2 * REASON_CHARS_MAX

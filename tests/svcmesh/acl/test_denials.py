@@ -7,8 +7,14 @@ import pytest
 
 from svcmesh.acl import report_sync, reports
 from svcmesh.acl.agent_tokens import AgentTokenStore
-from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
-from svcmesh.acl.denials import NAME_CHARS_MAX, NAMES_MAX, Denials, missing_rules
+from svcmesh.acl.authorizer import (
+    AccessLevel,
+    Authorizer,
+    RequiredAccess,
+    RequiredPrefixAccess,
+    Resource,
+)
+from svcmesh.acl.denials import NAME_CHARS_MAX, NAMES_MAX, UTC_END, Denials, missing_rules
 from svcmesh.acl.rules import parse_policy
 from svcmesh.acl.server_sync import ServerSync
 from svcmesh.config import load_config
@@ -205,3 +211,55 @@ async def test_cached_responses_are_invalidated_so_denials_are_recorded_again() 
     resolver.hide_by_default(WEB, "a DNS query")
     resolver.invalidate_cached_responses()
     assert notifications
+
+
+def key(name: str) -> RequiredAccess:
+    return RequiredAccess(Resource.KEY, AccessLevel.READ, name)
+
+
+def test_denied_prefix_is_not_covered_by_a_rule_for_the_same_name() -> None:
+    found = denials(key("app"), RequiredPrefixAccess(*key("app")), key("app"))
+    assert rules(found) == ['key_prefix "app" { policy = "read" }']
+    exact = Authorizer(parse_policy('key "app" { policy = "read" }').rules)
+    ((_, stats),) = missing_rules(found.by_token()["a"], exact)
+    assert stats.count == 3
+
+
+def test_denied_name_does_not_cover_longer_names() -> None:
+    assert len(rules(denials(key("app/1"), key("app"), key("app/2")))) == 3
+
+
+def test_names_without_a_common_prefix_are_bounded_too() -> None:
+    names = [key(chr(ord("A") + number)) for number in range(NAMES_MAX + 1)]
+    assert len(rules(denials(*names[:-1]))) == NAMES_MAX
+    assert rules(denials(*names)) == ['key_prefix "" { policy = "read" }']
+
+
+@pytest.mark.parametrize(("excess", "kind"), [(0, "key"), (1, "key_prefix")])
+def test_long_name_is_recorded_as_a_prefix(excess: int, kind: str) -> None:
+    name = "x" * NAME_CHARS_MAX
+    assert rules(denials(key(name + "x" * excess))) == [f'{kind} "{name}" {{ policy = "read" }}']
+
+
+def test_merged_denials_span_the_times_of_all_reports() -> None:
+    found = denials()
+    for since, last in ((5, 6), (0, 9), (7, 7)):
+        found.merge_untrusted([["a", "key", "READ", since, last, 1, [["k", False]]]])
+    ((_, stats),) = missing_rules(found.by_token()["a"])
+    assert (stats.since_utc, stats.last_utc, stats.count) == (0, 9, 3)
+
+
+@pytest.mark.parametrize("times", [(-1, 1), (2, 1), (1, UTC_END)])
+def test_report_with_implausible_times_is_rejected(times: tuple[int, int]) -> None:
+    with pytest.raises(DecodeError):
+        denials().merge_untrusted([["a", "key", "READ", *times, 1, []]])
+
+
+def test_only_the_largest_group_of_names_is_merged_into_a_prefix() -> None:
+    found = denials(key("job"), *(key(f"app/{number}") for number in range(NAMES_MAX)))
+    assert [rule.split(" {")[0] for rule in rules(found)] == ['key_prefix "app/"', 'key "job"']
+
+
+def test_missing_rule_has_the_highest_denied_access_in_any_order() -> None:
+    found = denials(WEB._replace(access=AccessLevel.WRITE), WEB)
+    assert rules(found) == ['service "web" { policy = "write" }']

@@ -6,6 +6,7 @@ from svcmesh.acl.join_tokens import (
     JoinToken,
     JoinTokenRecord,
     agent_accessor,
+    hash_secret,
     is_ephemeral,
     replication_accessor,
     token_description,
@@ -44,3 +45,18 @@ def test_edited_or_copied_agent_token_is_not_ephemeral() -> None:
     assert is_ephemeral(token, "dc1")
     for change in ({"description": "A"}, {"nodes": ()}, {"nodes": (web, db)}, {"id": "copy"}):
         assert not is_ephemeral(replace(token, **change), "dc1")
+
+
+def test_token_needs_its_secret_and_is_invalidated_only_by_a_known_different_ca() -> None:
+    record = replace(RECORD, secret_hash=hash_secret("secret"), pin="ca")
+    assert [record.has_secret(given) for given in ("secret", "Secret", "")] == [True, False, False]
+    assert [record.is_invalidated(pin) for pin in ("ca", "", "new")] == [False, False, True]
+    assert not record.is_expired(now_ns_utc=2**62)
+
+
+def test_agent_token_from_an_ordinary_join_token_is_not_ephemeral() -> None:
+    description = token_description("A", replace(RECORD, is_ephemeral=False))
+    token = Token(
+        agent_accessor("web", "dc1"), "", description, nodes=(NodeIdentity("web", "dc1"),)
+    )
+    assert not is_ephemeral(token, "dc1")

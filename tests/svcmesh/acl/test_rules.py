@@ -189,3 +189,38 @@ def test_parsed_rules_agree_with_the_documented_semantics(
     authorizer = Authorizer(compiled, default=AccessLevel[default.upper()])
     allowed = authorizer.allows(Resource(resource), AccessLevel[access.upper()], name)
     assert allowed is plainly_allowed(policies, default, resource, name, access)
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ('operator = ""', []),
+        ('{"operator": null}', []),
+        ('Mesh = "WRITE"', [("mesh", "", False, "write")]),
+        ('\ufeff{"acl": "read"}', [("acl", "", False, "read")]),
+        ('{"acl": {}, "acl": "read"}', [("acl", "", False, "read")]),
+        ('{"key": "x", "key": {"a": {"policy": "deny"}}}', [("key", "a", False, "deny")]),
+        ('{"key": {"\\uD800": {"policy": "deny"}}}', [("key", "\ufffd", False, "deny")]),
+        ('{"key": {"a": {"policy": "write", "POLICY": "deny"}}}', [("key", "a", False, "deny")]),
+        (
+            '{"key": [{"a": {"policy": "deny"}}], "key": [{"b": {"policy": "deny"}}]}',
+            [("key", "a", False, "deny"), ("key", "b", False, "deny")],
+        ),
+        (
+            'service "a" { policy = "read" intentions = "deny" other = "write" }',
+            [("intention", "a", False, "deny"), ("service", "a", False, "read")],
+        ),
+    ],
+)
+def test_unusual_policy_gives_the_rules_that_it_states(text: str, expected: object) -> None:
+    assert rules_of(text) == expected
+
+
+def test_list_access_exists_only_for_keys() -> None:
+    with pytest.raises(RulesError, match="Invalid node policy"):
+        parse_policy('node "a" { policy = "list" }')
+
+
+def test_legacy_rules_that_cannot_be_parsed_are_rejected() -> None:
+    with pytest.raises(RulesError, match="Failed to parse rules"):
+        translate_rules("key {")

@@ -3,27 +3,37 @@
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
-from itertools import count
+from itertools import count, repeat
 from math import inf
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 from uuid import NAMESPACE_DNS, uuid1, uuid3, uuid5
 
 import msgpack
 import pytest
 
+from svcmesh.acl import token_replica
 from svcmesh.acl.agent_tokens import AgentTokenStore, TokenKind
 from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.records import ANONYMOUS, Policy, Role, Token, encode_record
 from svcmesh.acl.resolver import AclUnavailableError
 from svcmesh.acl.server_sync import ServerSync
 from svcmesh.acl.token_cache import TokenCache, pack_rules
-from svcmesh.acl.token_replica import FILE, SAVE_TIME_S, ReplicaClock, TokenReplica
-from svcmesh.acl.token_sync import TokenUpdate, hash_of, is_random
+from svcmesh.acl.token_replica import (
+    CONFIRM_S,
+    FILE,
+    SAVE_S,
+    SAVE_TIME_S,
+    ReplicaClock,
+    TokenReplica,
+)
+from svcmesh.acl.token_sync import NOTHING, TokenUpdate, hash_of, is_random
 from svcmesh.agent.rpc_authorization import authorized_methods
 from svcmesh.config import load_config
+from svcmesh.errors import SvcmeshError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc import RpcError
@@ -36,6 +46,7 @@ from svcmesh.store.state.machine import StoreState
 from tests import virtual
 from tests.builders import new_rpc_pool
 from tests.patience import until
+from tests.svcmesh.acl.test_token_cache import READER, Lookups
 from tests.svcmesh.lib.disk.faults import FullDisk
 from tests.svcmesh.net.rpc.simulated_pool import SimulatedPool
 from tests.svcmesh.net.rpc.wire import handler_of
@@ -527,3 +538,189 @@ async def test_log_says_how_to_join_again_if_the_agent_token_was_deleted(
     replica = new_replica(FullDisk(DataDir(None)))
     replica.handle_error(RpcError("refused", reason), is_refused=True)
     assert ("svcmesh init -join" in caplog.text) is (reason == "ACL not found")
+
+
+DENIED = RpcError("refused", "ACL not found")
+
+
+def packed_update(
+    index: int, *secrets: str, left_ms: int = 0, removed: Sequence[str] = ()
+) -> bytes:
+    """Return an incremental update with tokens that may read the key `k`."""
+    tokens = [(hash_of(secret), f"of-{secret}", 0, left_ms) for secret in secrets]
+    return TokenUpdate((index, 1), False, [READER], tokens, [*removed]).pack()
+
+
+def replica_with(servers: Lookups, disk: GroupCommitter | None = None) -> TokenReplica:
+    sync = ServerSync(servers, list, own_tokens(), node_name="n1", rng=Random(1))
+    return TokenReplica(
+        servers.cache, sync, disk or GroupCommitter(DataDir(None)), datacenter="dc1"
+    )
+
+
+def test_removed_token_is_not_served_from_the_cache_of_individual_lookups() -> None:
+    async def main() -> None:
+        replica = replica_with(Lookups())
+        await replica.find("a")
+        assert (may_read(replica, "a"), replica.left_s("a")) == (True, None)
+        await replica.apply_untrusted(packed_update(1, removed=["of-a"]))
+        assert replica.known("a") is None
+
+    virtual.run(main())
+
+
+def test_full_update_removes_the_tokens_that_it_lacks() -> None:
+    async def main() -> None:
+        replica = replica_with(Lookups())
+        await replica.apply_untrusted(packed_update(1, "a"))
+        assert may_read(replica, "a")
+        await replica.apply_untrusted(TokenUpdate((2, 1), True, [], [], []).pack())
+        assert replica.known("a") is None
+
+    virtual.run(main())
+
+
+@pytest.mark.parametrize(("method", "name"), [("find", "a"), ("find_accessor", "of-a")])
+@pytest.mark.parametrize(("written", "is_down"), [(0, False), (5, False), (6, False), (6, True)])
+def test_server_is_asked_only_while_the_replica_lacks_a_write_and_the_server_responds(
+    method: str, name: str, written: int, is_down: bool
+) -> None:
+    async def main() -> None:
+        servers = Lookups()
+        replica = replica_with(servers)
+        await replica.apply_untrusted(packed_update(5, "a"))
+        servers.tokens, servers.refusing = {}, {"s0"} if is_down else set()
+        servers.cache.observe_write(written)
+        is_asked = written > 5 and not is_down
+        token = await getattr(replica, method)(name)
+        assert (token is None, bool(servers.sent)) == (is_asked, is_asked)
+
+    virtual.run(main())
+
+
+def test_accessor_that_is_not_replicated_is_unavailable_in_an_outage_after_a_write() -> None:
+    async def main() -> None:
+        servers = Lookups()
+        replica = replica_with(servers)
+        servers.refusing.add("s0")
+        servers.cache.observe_write(6)
+        with pytest.raises(AclUnavailableError):
+            await replica.find_accessor("of-a")
+
+    virtual.run(main())
+
+
+def test_only_a_denial_clears_the_replica_and_the_next_update_ends_the_problem(caplog) -> None:
+    async def main() -> None:
+        replica = new_replica(GroupCommitter(DataDir(None)), servers=[("s1", 1)])
+        await replica.apply_untrusted(packed_update(1, "a"))
+        replica.handle_error(SvcmeshError("timeout"), is_refused=False)
+        assert may_read(replica, "a")
+        for _ in range(3):
+            replica.handle_error(DENIED, is_refused=True)
+        assert (replica.known("a"), replica.revision, len(caplog.records)) == (None, NOTHING, 1)
+        assert replica.is_agent_token_unknown
+        await replica.apply_untrusted(packed_update(2, "a"))
+        assert (replica.is_agent_token_unknown, replica.problems) == (False, [])
+
+    virtual.run(main())
+
+
+@pytest.mark.parametrize(
+    ("saved", "response", "wait_s"),
+    [
+        ((), SvcmeshError(), 0),
+        (("a",), SvcmeshError(), CONFIRM_S),
+        (("a",), packed_update(2), 0),
+        (("a",), DENIED, 0),
+    ],
+    ids=["nothing saved", "outage", "update", "denial"],
+)
+def test_saved_tokens_await_a_response_from_a_server_for_a_limited_time(saved, response, wait_s):
+    async def main() -> None:
+        before = new_replica(disk := GroupCommitter(DataDir(None)))
+        await before.apply_untrusted(packed_update(1, *saved))
+        await before.save()
+        call = AsyncMock(side_effect=repeat(response))
+        replica = new_replica(disk, calls=Mock(call=call), servers=[("s1", 1)])
+        assert replica.settled.is_set() is not bool(saved)
+        running = asyncio.create_task(replica.run())
+        await asyncio.wait_for(replica.settled.wait(), 2 * CONFIRM_S)
+        running.cancel()
+        assert asyncio.get_running_loop().time() == pytest.approx(wait_s, abs=0.1)
+
+    virtual.run(main())
+
+
+def test_changes_are_saved_promptly_and_otherwise_only_the_time_is_saved() -> None:
+    async def main() -> None:
+        disk = GroupCommitter(DataDir(None))
+        disk.save, replica = Mock(wraps=disk.save), new_replica(disk)
+        saving = asyncio.create_task(replica.run_persistence())
+
+        async def saves_within(seconds: float, *updates: bytes) -> int:
+            disk.save.reset_mock()
+            for one in updates:
+                await replica.apply_untrusted(one)
+            await asyncio.sleep(seconds)
+            return disk.save.call_count
+
+        assert await saves_within(2 * SAVE_TIME_S) == 0
+        assert await saves_within(2 * SAVE_S, packed_update(1, "a", "b")) == 1
+        assert (
+            await saves_within(2 * SAVE_S, packed_update(2, removed=["of-a"]), packed_update(3))
+            == 1
+        )
+        assert [may_read(new_replica(disk), secret) for secret in "ab"] == [False, True]
+        assert await saves_within(2 * SAVE_S, packed_update(4)) == 0
+        assert await saves_within(SAVE_TIME_S) == 1
+        saving.cancel()
+
+    virtual.run(main())
+
+
+@pytest.mark.parametrize(("saved_after_s", "left_s"), [(4, 6), (10, 0), (20, 0)])
+def test_saved_token_keeps_its_expiration_time_even_if_the_clock_is_set_back(
+    saved_after_s: int, left_s: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def main() -> None:
+        now = 0.0
+        monkeypatch.setattr(token_replica, "time", SimpleNamespace(time=lambda: 1000.0))
+        monkeypatch.setattr(token_replica, "boot_time", lambda: now)
+        before = new_replica(disk := GroupCommitter(DataDir(None)))
+        await before.apply_untrusted(packed_update(1, "a", left_ms=10_000))
+        await before.apply_untrusted(packed_update(2, "b"))
+        now += saved_after_s
+        assert may_read(before, "a") is bool(left_s)
+        await before.save()
+        after = new_replica(disk)
+        assert (after.left_s("a"), after.left_s("b")) == (pytest.approx(left_s, abs=0.01), None)
+        now += left_s + 0.01
+        assert [may_read(after, secret) for secret in "ab"] == [False, True]
+
+    virtual.run(main())
+
+
+async def test_saved_token_expires_while_the_agent_is_stopped(monkeypatch) -> None:
+    before = new_replica(disk := GroupCommitter(DataDir(None)))
+    await before.apply_untrusted(packed_update(1, "a", left_ms=3_600_000))
+    await before.save()
+    assert may_read(new_replica(disk), "a")
+    later = ReplicaClock()() + 3601
+    monkeypatch.setattr(token_replica, "time", SimpleNamespace(time=lambda: later))
+    assert not may_read(new_replica(disk), "a")
+
+
+def test_large_replica_is_saved_less_often(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(token_replica, "SAVED_PER_S", 0.2)
+
+    async def main() -> None:
+        replica = new_replica(disk := GroupCommitter(DataDir(None)))
+        await replica.apply_untrusted(packed_update(1, "a", "b"))
+        saving = asyncio.create_task(replica.run_persistence())
+        for is_saved in (False, True):
+            await asyncio.sleep(6)
+            assert may_read(new_replica(disk), "a") is is_saved
+        saving.cancel()
+
+    virtual.run(main())
