@@ -2,7 +2,9 @@
 
 import asyncio
 from collections.abc import Callable
+from math import inf
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -12,6 +14,7 @@ from svcmesh.acl.records import Policy, Record, Role, Token, encode_record
 from svcmesh.acl.resolver import AclResolver, ResolvedToken
 from svcmesh.agent import acl_replication
 from svcmesh.agent.acl_replication import (
+    WAIT_S,
     AclReplicationEndpoint,
     AclReplicator,
     FetchRecords,
@@ -27,6 +30,7 @@ from svcmesh.store.state.acl_component import AclComponent
 from svcmesh.store.state.commands import AclDelete, AclSet
 from tests.builders import new_acl_resolver
 from tests.patience import until
+from tests.svcmesh.acl.test_resolver import resolver_for
 from tests.svcmesh.api.fake_store import FakeStoreParts
 from tests.svcmesh.api.fakes import config
 from tests.svcmesh.api.test_permissions import Tokens
@@ -184,3 +188,45 @@ async def test_rejected_record_is_reported_and_does_not_hold_back_a_revocation()
         await replicator._replicate(0)
     assert secondary.part.get(Token, "t2").policies == ()
     assert "token t1" in str(failure.value)
+
+
+@pytest.mark.parametrize("request_", [ListDigests("t", 0, 1.0), FetchRecords("t", [])], ids=str)
+@pytest.mark.parametrize("state", ["weak", "unknown", "unavailable"])
+async def test_primary_denies_a_token_without_acl_write_before_it_waits(state, request_, caplog):
+    tokens, access = Tokens({"t": "acl:r operator:w"} if state == "weak" else {}), AsyncMock()
+    tokens.is_unavailable = state == "unavailable"
+    methods = AclReplicationEndpoint(access, resolver_for(tokens)).methods
+    with pytest.raises(RpcError) as caught:
+        await handler_of(methods, request_.METHOD)(request_.body(), 1.0)
+    assert (caught.value.code, access.wait.called) == (ErrorCode.REFUSED, False)
+    assert bool(caplog.records) is (state != "unavailable")
+
+
+async def test_token_that_is_revoked_during_the_wait_gets_no_digests() -> None:
+    tokens = Tokens({"t": "acl:w"})
+
+    async def wait(*_: object, wait_s: float) -> AclComponent:
+        tokens.by_secret.clear()
+        return Datacenter().part
+
+    endpoint = AclReplicationEndpoint(Mock(wait=wait), resolver_for(tokens))
+    with pytest.raises(RpcError, match="ACL not found"):
+        await endpoint.digests(ListDigests("t", 0, 1.0), 10.0)
+
+
+async def test_primary_returns_only_global_records_that_exist() -> None:
+    primary = Datacenter()
+    await primary.put(Token("global", "s1"), Token("local", "s2", is_local=True))
+    endpoint = AclReplicationEndpoint(primary, make_resolver())
+    keys = [("token", name) for name in ("local", "deleted", "global")]
+    assert len(await endpoint.records(FetchRecords("copier", keys), 1.0)) == 1
+    with pytest.raises(RpcError, match="unknown record kind"):
+        await endpoint.records(FetchRecords("copier", [*keys, ("cheese", "x")]), 1.0)
+
+
+@pytest.mark.parametrize("timeout_s", [20.0, inf])
+async def test_wait_for_a_change_is_bounded_and_ends_before_the_callers_deadline(timeout_s) -> None:
+    wait = AsyncMock(return_value=Datacenter().part)
+    endpoint = AclReplicationEndpoint(Mock(wait=wait), make_resolver())
+    await endpoint.digests(ListDigests("copier", 0, inf), timeout_s)
+    assert 0 < wait.call_args.kwargs["wait_s"] <= min(WAIT_S, timeout_s)

@@ -1,7 +1,9 @@
 """Service mesh replication to a secondary datacenter, with its own intermediate CA."""
 
+import asyncio
 import time
 from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from msgspec.structs import replace
@@ -25,11 +27,15 @@ from svcmesh.mesh.certificates import (
 )
 from svcmesh.mesh.leaf_certs import ServiceLeaf
 from svcmesh.mesh.records import SETTINGS, Intention, Leaf
+from svcmesh.mesh.replica import WAIT_S
 from svcmesh.net.rpc import ErrorCode, RpcError
 from svcmesh.store.results import NoLeaderError
+from tests import virtual
 from tests.builders import new_mesh_endpoint
+from tests.svcmesh.acl.test_resolver import resolver_for
 from tests.svcmesh.agent.test_acl_replication import make_resolver
 from tests.svcmesh.api.fake_store import FakeMeshStore, FakeStoreParts
+from tests.svcmesh.api.test_permissions import Tokens
 from tests.svcmesh.migration.snapshot.test_conversion import sample
 from tests.svcmesh.migration.snapshot.test_secondary import imported
 from tests.svcmesh.net.rpc.wire import handler_of, on_the_wire
@@ -180,3 +186,34 @@ async def test_intention_that_takes_the_names_of_an_edited_one_is_replicated(is_
     found = [(one.source, one.action) for one in second.table.intentions()]
     assert found == [("api", "allow"), ("web", "deny")]
     assert second.table.intention("1").create_index == created
+
+
+@pytest.mark.parametrize("secret", ["", "unknown", "reader", "of the mesh"])
+async def test_primary_neither_shares_records_nor_signs_without_operator_write(secret: str) -> None:
+    tokens = Tokens({"anonymous": "", "reader": "operator:r", "of the mesh": "mesh:w acl:w"})
+    methods = PrimaryMesh(None, None, resolver_for(tokens)).methods
+    requests = PollPrimaryMesh(secret, -1, 0), SignIntermediate(secret, "dc2", b"key")
+    assert methods.keys() == {request.METHOD for request in requests}
+    for request in requests:
+        with pytest.raises(RpcError, match=r"operator:write|ACL not found"):
+            await handler_of(methods, request.METHOD)(request.body(), 1.0)
+
+
+@pytest.mark.parametrize("timeout_s", [20.0, 10 * WAIT_S])
+def test_poll_without_a_change_blocks_for_a_bounded_time(timeout_s: float) -> None:
+    async def main() -> None:
+        store = FakeMeshStore(FakeStoreParts())
+        poll = handler_of(PrimaryMesh(store, AsyncMock(), None).methods, PollPrimaryMesh.METHOD)
+        await poll(["", *store.table.revision], timeout_s)
+        assert 1 < asyncio.get_running_loop().time() <= min(WAIT_S, timeout_s)
+
+    virtual.run(main())
+
+
+async def test_primary_without_a_ca_says_so() -> None:
+    endpoint = Mock(authority=AsyncMock(side_effect=SvcmeshError("no CA")))
+    methods = PrimaryMesh(FakeMeshStore(FakeStoreParts()), endpoint, None).methods
+    for request in (PollPrimaryMesh("", -1, 0), SignIntermediate("", "dc2", b"key")):
+        with pytest.raises(RpcError) as caught:
+            await handler_of(methods, request.METHOD)(request.body(), 1.0)
+        assert caught.value.code == ErrorCode.UNSIGNED

@@ -1,26 +1,32 @@
 """ACL enforcement on the RPC port: every method is authorized, and responses are filtered."""
 
 import asyncio
+from contextlib import suppress
 from contextvars import copy_context
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import msgpack
 import pytest
 
 from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.acl.authorizer import Authorizer
+from svcmesh.acl.deferred_authorizer import UndecidedError
 from svcmesh.acl.reports import DenialReport
-from svcmesh.acl.resolver import ResolvedToken
+from svcmesh.acl.resolver import AclUnavailableError, ResolvedToken
+from svcmesh.acl.token_cache import ResolveToken
 from svcmesh.acl.token_sync import PollTokens
 from svcmesh.agent.rpc_authorization import authorized_methods
 from svcmesh.cluster.wan import wan_client
+from svcmesh.cluster.wan.messages import Cancel
 from svcmesh.cluster.wan.summaries.listing import ListGlobalServices
 from svcmesh.config import load_config
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from svcmesh.net.rpc import Reply, RpcError
+from svcmesh.net.rpc import ErrorCode, Reply, RpcError
 from svcmesh.net.rpc.token_context import TOKEN
+from svcmesh.net.rpc.watchdog import Ping
 from svcmesh.store.forwarding.endpoint import StoreEndpoint
 from svcmesh.store.forwarding.messages import ApplyWrites
 from svcmesh.store.forwarding.operator_messages import RaftOperation
@@ -29,7 +35,9 @@ from svcmesh.store.state import encode_command
 from svcmesh.store.state.commands import KvSet
 from svcmesh.store.state.machine import StoreState
 from tests.builders import new_acl_resolver
+from tests.svcmesh.acl.test_resolver import resolver_for
 from tests.svcmesh.api.test_permissions import Tokens
+from tests.svcmesh.net.rpc.simulated_pool import outcome_of
 from tests.svcmesh.net.rpc.wire import received
 from tests.svcmesh.store.state.logs import run_query
 
@@ -214,3 +222,83 @@ def test_malformed_write_is_rejected_before_the_log_and_the_rest_is_applied(toke
 def test_malformed_query_is_rejected(body, text) -> None:
     with pytest.raises(RpcError, match=text):
         Server({}).call(None, "store.query", body)
+
+
+POLL = ["n1", 0, 0]
+
+
+def test_calls_and_notifications_are_kept_apart_and_malformed_notifications_are_dropped() -> None:
+    cancel = Mock()
+    offers = {
+        **Cancel.handled_by(cancel),
+        **Ping.handled_by(Mock()),
+        **PollTokens.handled_by(Mock()),
+    }
+    methods = authorized_methods(offers, None)
+    assert methods.calls.keys() == {Ping.METHOD, PollTokens.METHOD}
+    assert (methods.servers_only, dict(methods.direct)) == ({Ping.METHOD}, {})
+    (notify,) = methods.notifications.values()
+    for body in (7, b"id"):
+        notify(body)
+    cancel.assert_called_once_with(Cancel(b"id"))
+
+
+@pytest.mark.parametrize(
+    ("has_acls", "token", "request_"),
+    [
+        (False, "unknown", PollTokens(*POLL)),
+        (True, None, PollTokens(*POLL)),
+        (True, "unknown", ResolveToken("secret", "s")),
+    ],
+    ids=["ACLs disabled", "call by a server", "open method"],
+)
+async def test_call_that_needs_no_permission_is_handled_on_both_paths(has_acls, token, request_):
+    offers = request_.handled_by(AsyncMock(return_value="handled"), lambda *_: True)
+    methods = authorized_methods(offers, resolver_for(Tokens({})) if has_acls else None)
+    TOKEN.set(token)
+    assert await methods.calls[request_.METHOD](received(request_), 1.0) == "handled"
+    assert methods.direct[request_.METHOD](received(request_), Mock())
+    assert not methods.direct[request_.METHOD]("malformed", Mock())
+
+
+async def test_unknown_token_is_denied_and_an_unresolvable_one_is_sent_to_another_server(caplog):
+    tokens, handler = Tokens({}), AsyncMock()
+    methods = authorized_methods(PollTokens.handled_by(handler), resolver_for(tokens))
+    TOKEN.set("t")
+    for tokens.is_unavailable, code in ((False, ErrorCode.REFUSED), (True, ErrorCode.NO_LEADER)):
+        with pytest.raises(RpcError) as caught:
+            await methods.calls[PollTokens.METHOD](POLL, 1.0)
+        assert (caught.value.code, len(caplog.records), handler.called) == (code, 1, False)
+
+
+async def test_permitted_call_does_not_wait_for_the_leader() -> None:
+    tokens = Tokens({"t": "node:w:n1"})
+    tokens.find = AsyncMock()
+    methods = authorized_methods(PollTokens.handled_by(AsyncMock()), resolver_for(tokens))
+    TOKEN.set("t")
+    await methods.calls[PollTokens.METHOD](POLL, 1.0)
+    tokens.find.assert_not_called()
+
+
+@pytest.mark.parametrize("is_reachable", [True, False])
+async def test_permission_that_consul_decides_is_fetched_and_never_takes_the_fast_path(
+    is_reachable,
+):
+    tokens, handler = Tokens({"t": ""}), AsyncMock()
+    decide = AsyncMock(side_effect=None if is_reachable else AclUnavailableError)
+    tokens.by_secret["t"].authorizer.allows = Mock(side_effect=[UndecidedError(decide), True])
+    resolver = resolver_for(tokens, asks_others=lambda: True)
+    methods = authorized_methods(PollTokens.handled_by(handler, Mock()), resolver)
+    TOKEN.set("t")
+    assert not methods.direct[PollTokens.METHOD](POLL, Mock())
+    outcome = await outcome_of(methods.calls[PollTokens.METHOD](POLL, 1.0))
+    assert handler.called is is_reachable
+    assert is_reachable or outcome.code == ErrorCode.NO_LEADER
+
+
+@pytest.mark.parametrize("node", ["n1", "n2"])
+def test_with_enforcement_an_agent_reports_only_for_its_own_node(node: str) -> None:
+    server = Server({"agent": "node:w:n1"})
+    with suppress(RpcError):
+        server.call("agent", "acl.report", [node, True, []])
+    assert bool(server.written) is (node == "n1")

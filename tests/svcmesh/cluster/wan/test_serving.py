@@ -6,13 +6,27 @@ import weakref
 from collections import Counter
 from math import inf
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
-from svcmesh.cluster.wan.messages import SECONDS_MAX, Cancel, Execute, Forward, Ping, Request, Write
+from svcmesh.cluster.wan.errors import NoPathError, NotDoneError, UnreachableError
+from svcmesh.cluster.wan.messages import (
+    SECONDS_MAX,
+    Cancel,
+    Execute,
+    Forward,
+    Outcome,
+    OutcomeQuery,
+    Ping,
+    Request,
+    Ticket,
+    Write,
+)
 from svcmesh.cluster.wan.serving import RESPONSE_S_MAX, RemoteServing
-from svcmesh.net.rpc import RpcError
+from svcmesh.net.rpc import ErrorCode, OutcomeUnknownError, RpcError
 from tests import virtual
+from tests.svcmesh.net.rpc.simulated_pool import outcome_of
 from tests.svcmesh.net.rpc.wire import RawMethods
 
 
@@ -90,5 +104,90 @@ def test_server_in_a_minority_declines_only_if_a_majority_is_preferred():
         with pytest.raises(RpcError, match="majority"):
             await server.handle(request)
         assert await server.handle(Execute("dc1", "method", 7, b"id", False, 0.0)) == 7
+
+    virtual.run(scenario())
+
+
+WRITE = Request("dc1", "method", 7, b"id", True, 0.0)
+
+
+@pytest.mark.parametrize(
+    ("message", "code"),
+    [
+        (Forward("dc2", "method", 7, b"id", True, 0.0), ErrorCode.REFUSED),
+        (Forward("dc1", "method", 7, b"id", True, 0.0), ErrorCode.REFUSED),
+        (Execute("dc1", "method", 7, b"id", True, 0.0), ErrorCode.REFUSED),
+        (Execute("dc2", "method", 7, b"id", False, 0.0), ErrorCode.NO_PATH),
+        (Execute("dc1", "raft.message", 7, b"id", False, 0.0), ErrorCode.UNKNOWN_METHOD),
+    ],
+)
+async def test_request_needs_this_datacenter_an_offered_method_and_for_a_write_a_ticket(
+    message, code
+):
+    server = Server(method=(method := AsyncMock()))
+    assert (await outcome_of(server.handle(message))).code == code
+    method.assert_not_called()
+
+
+@pytest.mark.parametrize("prefers_majority", [False, True])
+@pytest.mark.parametrize("sees_majority", [False, True])
+@pytest.mark.parametrize("is_write", [False, True])
+async def test_request_that_prefers_a_majority_is_not_started_without_one(
+    is_write: bool, sees_majority: bool, prefers_majority: bool
+) -> None:
+    server = Server(method=(method := AsyncMock()))
+    server.sees_majority = sees_majority
+    write = Write(WRITE, await server.handle(Ping()), None, prefers_majority)
+    request = (
+        write if is_write else Execute("dc1", "method", 7, b"id", False, 0.0, prefers_majority)
+    )
+    await outcome_of(server.handle(request))
+    assert method.called is (sees_majority or not prefers_majority)
+
+
+async def test_read_is_declined_if_the_majority_is_lost_while_it_blocks() -> None:
+    server = Server(
+        method=AsyncMock(side_effect=lambda *_: setattr(server, "sees_majority", False))
+    )
+    request = Execute("dc1", "method", 7, b"id", False, 0.0, prefers_majority=True)
+    assert (await outcome_of(server.handle(request))).code == ErrorCode.MINORITY
+
+
+@pytest.mark.parametrize(
+    ("error", "code"),
+    [
+        (NoPathError(), ErrorCode.NO_PATH),
+        (UnreachableError(), ErrorCode.UNREACHABLE),
+        (OutcomeUnknownError("lost"), ErrorCode.OUTCOME_UNKNOWN),
+        (NotDoneError(), ErrorCode.VOID),
+    ],
+)
+async def test_forwarded_write_and_query_for_its_outcome_report_how_they_failed(
+    error, code
+) -> None:
+    server = Server()
+    fail, ticket, to = AsyncMock(side_effect=error), Ticket(b"boot", 0.0), ("s2", 1)
+    server.writer = SimpleNamespace(forward=fail, forward_query=fail)
+    for message in (Write(WRITE, ticket, to), OutcomeQuery("dc2", b"id", ticket, to)):
+        assert (await outcome_of(server.handle(message))).code == code
+
+
+async def test_error_of_a_write_is_its_outcome_but_a_forgotten_write_has_none() -> None:
+    server = Server(method=AsyncMock(side_effect=RpcError(ErrorCode.REFUSED, "denied")))
+    ticket = await server.handle(Ping())
+    await outcome_of(server.handle(Write(WRITE, ticket)))
+    query = OutcomeQuery("dc1", b"id", ticket)
+    assert await server.handle(query) == Outcome(None, ErrorCode.REFUSED, "denied")
+    assert (await outcome_of(Server().handle(query))).code == ErrorCode.FORGOTTEN
+
+
+def test_cancellation_ends_a_blocking_read():
+    async def scenario():
+        server = Server(method=lambda *_: asyncio.sleep(60))
+        reading = asyncio.create_task(server.handle(read("dc1")))
+        await asyncio.sleep(1)
+        server.serving.methods[Cancel.METHOD].handler(Cancel(b"id"))
+        await asyncio.sleep(1)
+        assert reading.cancelled()
 
     virtual.run(scenario())

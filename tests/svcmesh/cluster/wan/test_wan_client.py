@@ -6,10 +6,15 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
+from gossip import KeyOperation
 from svcmesh.cluster.wan.summaries.listing import ListGlobalServices
 from svcmesh.cluster.wan.topology import DcPlace, ListPlaces
-from svcmesh.cluster.wan.wan_client import WanViaServers, offered
-from svcmesh.net.rpc import RpcError
+from svcmesh.cluster.wan.wan_client import ASKED_MAX, WanDisabled, WanViaServers, offered
+from svcmesh.cluster.wan.wan_keys import KeyChange, WanKeysError
+from svcmesh.errors import JoinError
+from svcmesh.net.rpc import RpcError, RpcRefusedError
+from tests.svcmesh.api.fakes import member
+from tests.svcmesh.dns.test_remote import RemoteDatacenter
 
 
 async def test_list_is_not_taken_from_a_server_whose_wan_join_is_pending() -> None:
@@ -42,3 +47,39 @@ async def test_restarted_server_lists_the_datacenters_that_it_remembers() -> Non
         knows_datacenters=False, is_learning=False, places=AsyncMock(return_value=places)
     )
     assert len(await offered(server)[ListPlaces.METHOD].handler(ListPlaces(), 1.0)) == 2
+
+
+async def test_server_that_is_still_learning_the_datacenters_lists_none() -> None:
+    places = AsyncMock(return_value=[DcPlace("dc1", ()), DcPlace("dc2", ())])
+    server = MagicMock(knows_datacenters=False, is_learning=True, places=places)
+    with pytest.raises(RpcError, match="has not reached"):
+        await offered(server)[ListPlaces.METHOD].handler(ListPlaces(), 1.0)
+
+
+def lan_with(count: int) -> MagicMock:
+    """Return a LAN pool with `count` servers, a Consul server and a server of dc2."""
+    tags = {"role": "consul", "port": "8300", "dc": "dc1", "svcmesh": "1.5.0"}
+    others = (
+        member("consul", role="consul", port="8300", dc="dc1"),
+        member("s", **tags | {"dc": "dc2"}),
+    )
+    lan = MagicMock(servers=[*others, *(member(f"s{number}", **tags) for number in range(count))])
+    lan.pool.gossip.cached_coordinate.return_value = None
+    return lan
+
+
+async def test_agent_outside_the_wan_pool_knows_only_its_own_servers_and_cannot_join() -> None:
+    lan = lan_with(1)
+    for wan in (WanViaServers("dc1", lan, None), WanDisabled("dc1", lan, RemoteDatacenter().view)):
+        assert ([server.name for server in wan.servers("DC1")], wan.servers("dc2")) == (["s0"], [])
+        with pytest.raises(JoinError):
+            await wan.join("s2")
+
+
+async def test_unreachable_servers_are_neither_an_empty_list_nor_a_completed_key_change() -> None:
+    call = AsyncMock(side_effect=RpcRefusedError("down"))
+    wan = WanViaServers("dc1", lan_with(ASKED_MAX + 1), MagicMock(call=call))
+    assert await wan.services() is None
+    with pytest.raises(WanKeysError, match="no server is reachable"):
+        await wan.change_keys(KeyChange(KeyOperation.USE, b"key", 0, False))
+    assert call.call_count == 2 * ASKED_MAX

@@ -1,14 +1,17 @@
 """A client agent forwards WAN keyring operations to a server and receives the report."""
 
 import asyncio
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from gossip import KeyOperation, KeyReport
 from gossip.errors import StateError
 from gossip.types import MemberName
+from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.agent.rpc_authorization import authorized_methods
 from svcmesh.cluster.wan.wan_keys import KeyChange, WanKeysError, forward_key_change, serve
+from svcmesh.net.rpc import RpcTimeoutError
 from tests.builders import new_rpc_pool, new_rpc_server
 
 N1, N2 = MemberName("n1.dc1"), MemberName("n2.dc2")
@@ -52,3 +55,15 @@ def test_server_report_is_returned(report: KeyReport | None) -> None:
 def test_rejection_includes_the_reason() -> None:
     with pytest.raises(WanKeysError, match="did not change the WAN keyring: we are leaving"):
         asyncio.run(ask(StateError("we are leaving")))
+
+
+@pytest.mark.parametrize("operation", KeyOperation)
+def test_only_listing_the_keys_is_allowed_with_keyring_read(operation: KeyOperation) -> None:
+    access = AccessLevel.READ if operation is KeyOperation.LIST else AccessLevel.WRITE
+    assert [*KeyChange(operation, b"", 0, False).needs()] == [(Resource.KEYRING, access, "")]
+
+
+async def test_timeout_is_an_unknown_outcome_and_not_a_success() -> None:
+    calls = Mock(call=AsyncMock(side_effect=RpcTimeoutError("slow")))
+    with pytest.raises(WanKeysError, match="unknown outcome"):
+        await forward_key_change(calls, ("s1", 1), CHANGE)

@@ -52,3 +52,7 @@ def test_malformed_service_list_is_rejected(value: object) -> None:
 def test_arbitrary_value_decodes_or_raises_decode_error(value: object) -> None:
     with contextlib.suppress(DecodeError):
         ListGlobalServices.response_untrusted(value)
+
+
+def test_service_without_instances_is_not_listed() -> None:
+    assert global_services([("dc2", {"gone": Entry(0, 0, 10, 1)})], "dc1", {}) == []
