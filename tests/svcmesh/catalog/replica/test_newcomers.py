@@ -1,5 +1,7 @@
 """Few agents of a large pool sync with a new peer, and the tree delivers its records."""
 
+from random import Random
+
 import pytest
 
 from svcmesh.catalog.records import NodeId
@@ -9,6 +11,7 @@ from svcmesh.catalog.replica.changes import SendCatalog
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.entries import Entry, Origin, RecordKey
 from svcmesh.catalog.replica.messages import Page, Relay, Summaries
+from svcmesh.catalog.replica.newcomers import Newcomers
 from tests.svcmesh.catalog.replica.convergence_checker import converge
 from tests.svcmesh.catalog.replica.replicas import Cluster
 from tests.svcmesh.catalog.replica.rows import service
@@ -77,3 +80,22 @@ def test_fetched_page_is_split_into_adjacent_ranges_without_oversized_records():
         (6, 9, 4),
     ]
     assert [entry.seq for part in parts for entry in part.entries] == [3, 5, 8]
+
+
+@pytest.mark.parametrize(("peers", "least", "most"), [(64, 64, 64), (65, 3, 16), (2000, 3, 16)])
+def test_all_agents_of_a_small_pool_greet_a_newcomer_but_few_of_a_large_one(peers, least, most):
+    subject = Newcomers(ReplicaConfig(broadcast_peers_max=64), rng=Random(1))
+    assert least <= sum(subject.should_greet(peers) for _ in range(peers)) <= most
+
+
+def test_only_a_newcomers_own_deltas_are_broadcast_and_only_shortly_after_each_arrival():
+    subject, new = Newcomers(ReplicaConfig(), rng=Random(1)), NodeId("new")
+    own, *fetched = (
+        Page(False, Origin(NodeId(node), 1), 0, 0, 0, 1, is_full, ())
+        for node, is_full in (("new", False), ("new", True), ("other", False))
+    )
+    for arrived_at in (100.0, 200.0):
+        assert subject.pages_to_broadcast(new, [own], now=arrived_at) == []
+        subject.note(new, now=arrived_at)
+        now = arrived_at + newcomers.NEW_S
+        assert subject.pages_to_broadcast(new, [own, *fetched], now=now) == [own]

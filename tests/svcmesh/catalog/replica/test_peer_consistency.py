@@ -186,3 +186,47 @@ def test_external_writes_that_have_arrived_since_a_comparison_are_no_lag() -> No
         subject.note_versions("peer", ours, theirs, now=float(step))
     assert subject.lag_s(lambda *_: False, now=20.0) == 0.0
     assert difference(subject).lasted_s == 0.0
+
+
+def test_disagreement_lasts_from_its_first_comparison_until_no_difference_is_left() -> None:
+    subject = ConsistencyTracker()
+    subject.note_same("peer", now=1.0)
+    subject.note_different("peer", 3, now=2.0)
+    assert not subject.peers["peer"].agrees
+    subject.note_versions("peer", [have(1)], [have(2)], now=3.0)
+    peer = subject.peers["peer"]
+    assert (peer.agrees, peer.since_at, peer.differing_buckets) == (False, 2.0, 3)
+    subject.note_versions("peer", [have(2)], [have(2)], now=4.0)
+    assert (subject.peers["peer"].agrees, subject.peers["peer"].since_at) == (True, 4.0)
+    subject.forget("peer")
+    assert not subject.peers
+
+
+def test_lag_is_that_of_the_peer_whose_version_has_been_missing_longest() -> None:
+    subject = ConsistencyTracker()
+    for peer, now in (("first", 1.0), ("second", 5.0)):
+        subject.note_versions(peer, [have(1)], [have(2)], now=now)
+    assert subject.lag_s(always, now=10.0) == 9.0
+
+
+def test_lag_starts_again_when_the_other_side_is_behind() -> None:
+    subject = ConsistencyTracker()
+    compared(subject, have(9), have(1), 10.0)
+    compared(subject, None, have(1), 11.0)
+    assert difference(subject).since_at == 11.0
+
+
+def test_each_run_of_an_external_writer_is_compared_separately() -> None:
+    subject = ConsistencyTracker()
+    first, second = (Summary(True, Origin(NodeId("n1"), epoch), 1, 0, 0, 0) for epoch in (1, 2))
+    subject.note_versions("peer", [second], [first, second], now=1.0)
+    assert difference(subject).item == Item(True, "n1", 1)
+
+
+def test_external_content_differs_if_only_one_side_has_any_and_for_as_long_as_it_does() -> None:
+    content = Summary(True, CONTENT, 7, 0, 1, 0)
+    for ours, theirs in ((content, None), (None, content)):
+        subject = ConsistencyTracker()
+        for now in (10.0, 11.0):
+            compared(subject, ours, theirs, now)
+        assert subject.lag_s(lambda *_: False, now=12.0) == 2.0

@@ -1,11 +1,15 @@
 """`Table`, compared with a dict."""
 
+import tracemalloc
 from array import array
+from random import Random
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from svcmesh.catalog.records import Kind, ServiceRecord
+from svcmesh.catalog.replica import table as table_module
 from svcmesh.catalog.replica.bodies import decode_body_untrusted, encode_body
 from svcmesh.catalog.replica.entries import Entry, RecordKey
 from svcmesh.catalog.replica.table import Table
@@ -120,3 +124,51 @@ def test_copies_of_a_table_keep_separate_tombstones() -> None:
     copied.add(tombstone("only in the copy"), 0)
     assert [*map(table.entry, table)] == [*shared, tombstone("only in the original")]
     assert [*map(copied.entry, copied)] == [*shared, tombstone("only in the copy")]
+
+
+@pytest.mark.parametrize("is_external", [False, True])
+@pytest.mark.parametrize("hash_mask", [2**32 - 1, 0x301], ids=["full hashes", "collisions"])
+def test_table_and_its_earlier_copy_match_dicts(monkeypatch, is_external, hash_mask) -> None:
+    monkeypatch.setattr(table_module, "KEY_HASH_MASK", hash_mask)
+    monkeypatch.setattr(table_module, "PART_SLOTS", 32)
+    rng, table, expected = Random(1), Table(is_external=is_external), {}
+    node = "x" if is_external else ""
+    all_keys = [RecordKey(node, Kind.SERVICE, str(n)) for n in range(40)]
+    for seq in range(1, 120):
+        key, clock = rng.choice(all_keys), seq * is_external
+        if seq == 60:
+            copied, copied_entries, view = table.copy(), dict(expected), table.live()
+        if expected.pop(key, None):
+            table.remove(table.find(key))
+            continue
+        body = entry(key, seq).body
+        content = rng.choice([(encode_body(body), body), (None, None), (b"undecodable", None)])
+        added = expected[key] = Entry(key, seq, *content, clock)
+        if seq % 2 or table.extend([added], array("Q", [seq])) is None:
+            table.add(added, seq)
+    for one, live, entries in ((table, table.live(), expected), (copied, view, copied_entries)):
+        rows = {key: number for key in all_keys if (number := one.find(key))}
+        assert (len(one), set(one)) == (len(entries), set(rows.values()))
+        assert {key: one.entry(number) for key, number in rows.items()} == entries
+        assert all(one.hashes[number] == entries[key].seq for key, number in rows.items())
+        assert dict(live) == {key: each.body for key, each in entries.items() if each.body}
+
+
+def test_memory_does_not_grow_while_records_come_and_go() -> None:
+    table = Table(is_external=False)
+    added = Entry(RecordKey("", "x", "a"), 1, None, None)
+    tracemalloc.start()
+    try:
+        for _ in range(1000):
+            table.remove(table.add(added, 0))
+        snapshot = tracemalloc.take_snapshot()
+    finally:
+        tracemalloc.stop()
+    traces = snapshot.filter_traces([tracemalloc.Filter(True, table_module.__file__)]).traces
+    assert sum(trace.size for trace in traces) < 4000
+
+
+def test_any_number_of_tombstones_can_be_added_in_bulk() -> None:
+    table = Table(is_external=False)
+    added = [Entry(RecordKey("", "x", str(n) * 1000), n, None, None) for n in range(100)]
+    assert [*map(table.entry, table.extend(added, array("Q", [0] * 100)))] == added

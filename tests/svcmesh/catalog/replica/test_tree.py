@@ -4,7 +4,7 @@ from functools import reduce
 
 import pytest
 
-from svcmesh.catalog.replica.tree import BroadcastTree
+from svcmesh.catalog.replica.tree import DEPTH_MAX, BroadcastTree
 
 
 def tree_of(names):
@@ -62,3 +62,20 @@ def test_checksum_differs_only_for_the_ancestors_of_a_missing_member():
         if tree.subtree(name, depth).checksum != smaller.subtree(name, depth).checksum
     ]
     assert sorted(depths) == list(range(1, leaf_depth))
+
+
+def test_repeated_join_and_removal_of_a_stranger_change_nothing():
+    names = [f"node-{n}" for n in range(20)]
+    tree = tree_of(names)
+    for other in (tree.with_member(names[0]), tree.without_member("stranger")):
+        assert edges(other, names) == edges(tree, names)
+        assert all(other.subtree(name, 0) == tree.subtree(name, 0) for name in names)
+
+
+def test_ancestors_and_subtrees_are_defined_for_any_name_and_depth():
+    assert BroadcastTree().ancestors("stranger") == ()
+    tree = tree_of(f"node-{n}" for n in range(20))
+    assert tree.subtree("node-0", DEPTH_MAX + 1).children == ()
+    for name in (f"stranger-{n}" for n in range(50)):
+        assert name not in tree
+        assert tree.ancestors(name) == tree.with_member(name).ancestors(name)
