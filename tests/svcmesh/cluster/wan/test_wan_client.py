@@ -19,6 +19,7 @@ from tests.svcmesh.dns.test_remote import RemoteDatacenter
 
 async def test_list_is_not_taken_from_a_server_whose_wan_join_is_pending() -> None:
     server = MagicMock(knows_datacenters=False, places=AsyncMock(return_value=[DcPlace("dc1", ())]))
+    server.is_learning = False
     method = offered(server)[ListPlaces.METHOD]
 
     async def call(*_: object, timeout_s: float) -> object:
