@@ -1,6 +1,7 @@
 """Persistence of external records: background writes, waiting for durability, and retries."""
 
 import asyncio
+import weakref
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import wraps
@@ -263,6 +264,26 @@ def test_compaction_bounds_the_journal_but_gets_rarer_as_the_content_grows(
     assert longest[0] < longest[1]
 
 
+def test_size_limit_counts_every_batch_and_the_compressed_content(tmp_path, monkeypatch):
+    monkeypatch.setattr("svcmesh.catalog.replica.external.journal_format.BATCH_BYTES", 1)
+    monkeypatch.setattr(journal_writer, "SPARE_BYTES", 0)
+    path, entries = tmp_path / FILE_NAME, [entry(f"{n}", n, "x" * 5000) for n in range(5)]
+    reopen(path).commit(changes(*entries), key_count=5)
+    journal = reopen(path)
+    for _ in range(4):
+        journal.commit(changes(*entries), key_count=5)
+        assert read(path).row_count <= 3 * len(entries)
+
+
+def test_first_commit_after_a_move_is_atomic(tmp_path):
+    journal = reopen(tmp_path / FILE_NAME)
+    journal.commit(changes(entry("x", 1)), key_count=1)
+    journal.move_to(tmp_path / "aside", Transaction())
+    with failing(Disk(0, OSError)) as disk:
+        journal.commit(changes(entry("y", 2)), key_count=1)
+    assert "replace" in disk.calls
+
+
 def test_commits_without_rows_lead_to_a_compaction_too(tmp_path, monkeypatch):
     monkeypatch.setattr(journal_writer, "SPARE_ROWS", 2)
     journal = reopen(tmp_path / FILE_NAME)
@@ -430,6 +451,30 @@ async def test_failed_commit_is_retried_after_a_bounded_pause(tmp_path, duration
     writer.error = None
     await asyncio.sleep(1000)
     assert (ids(writer.path), writer.started_at) == (["x"], [0, duration_s + pause_s])
+
+
+@virtual_time
+async def test_failing_disk_neither_floods_the_log_nor_delays_the_stop(tmp_path, caplog):
+    writer, now = Writer(tmp_path), asyncio.get_running_loop().time
+    writer.error = disk_full_error()
+    writer.agent.write(x=1)
+    await asyncio.sleep(1)
+    await writer.file.close()
+    assert (now(), len(writer.started_at), len(caplog.records)) == (1, 2, 1)
+
+
+@virtual_time
+async def test_acknowledged_writes_are_not_remembered(tmp_path, monkeypatch):
+    writer, loop, futures = Writer(tmp_path), asyncio.get_running_loop(), weakref.WeakSet()
+
+    def create_future():
+        futures.add(future := asyncio.Future())
+        return future
+
+    monkeypatch.setattr(loop, "create_future", create_future)
+    for _ in range(30):
+        await writer.file.saved()
+    assert len(futures) < 30
 
 
 @virtual_time

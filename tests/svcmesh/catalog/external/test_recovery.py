@@ -15,7 +15,12 @@ from svcmesh.catalog.records import Kind, NodeRecord
 from svcmesh.catalog.replica.entries import RecordKey
 from svcmesh.catalog.replica.errors import CatalogFullError
 from svcmesh.catalog.replica.external.hlc import COUNTER_BITS
-from svcmesh.catalog.replica.external.journal_format import Replay, Row, replay_untrusted
+from svcmesh.catalog.replica.external.journal_format import (
+    Replay,
+    Row,
+    Transaction,
+    replay_untrusted,
+)
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.journal import Journal
 from svcmesh.routing.definition import parse_policy
@@ -369,6 +374,26 @@ def test_oldest_unshared_policy_of_an_earlier_release_decides(tmp_path):
     with patch("svcmesh.catalog.external.recovery.replay_untrusted", two_own_writes):
         recovery.open(epoch=1, expired_ms=2000, is_expected=True)
     assert recovery.held
+
+
+@pytest.mark.parametrize(
+    ("shared", "clocks", "is_held"),
+    [
+        ({"shared": b"%d" % (5 << COUNTER_BITS)}, (5 << COUNTER_BITS, 1), False),
+        # These are the timestamps of policies that were imported from a file of 1.1.0.
+        ({}, (5 << COUNTER_BITS, 1), True),
+        ({}, (5 << COUNTER_BITS, 2), True),
+    ],
+)
+def test_shared_and_imported_policies_of_an_earlier_release_do_not_count_as_unshared(
+    tmp_path, shared, clocks, is_held
+):
+    rows = {key(f"{one}"): Row("", "r", "id", "c/routing", 1, 1, one, None) for one in clocks}
+    Journal(tmp_path / JOURNAL).replace(shared)
+    recovery, replay = recovery_of(tmp_path), Replay(Transaction(rows), is_old_format=True)
+    with patch("svcmesh.catalog.external.recovery.replay_untrusted", return_value=replay):
+        recovery.open(epoch=1, expired_ms=2000, is_expected=True)
+    assert bool(recovery.held) is is_held
 
 
 def recovery_of(directory, *, is_server=False):

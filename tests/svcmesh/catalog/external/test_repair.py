@@ -323,7 +323,9 @@ class Repairer:
         ("", "-node@5", ""),
     ],
 )
-def test_writers_repair_at_once_and_other_agents_after_a_bounded_wait(first, then, expected):
+def test_writers_repair_at_once_and_other_agents_after_a_bounded_wait(
+    caplog, first, then, expected
+):
     async def main() -> None:
         for node_id in "writer", "deleter", "bystander":
             agent = Repairer(node_id)
@@ -336,6 +338,7 @@ def test_writers_repair_at_once_and_other_agents_after_a_bounded_wait(first, the
             assert agent.repairs == expected.split()
 
     virtual.run(main())
+    assert not caplog.records
 
 
 @pytest.mark.parametrize("obstacle", ["not ready", "full"])
@@ -370,16 +373,14 @@ def test_nothing_is_repaired_after_close(node_id, turns):
     virtual.run(main())
 
 
-def test_tombstone_that_was_purged_before_its_repair_deletes_nothing():
+def test_deletion_that_was_purged_before_its_repair_does_not_hinder_other_repairs():
     async def main() -> None:
         agent = Repairer("bystander")
-        agent.receive("old@1 -node@5")
+        agent.receive("new@1 -node@5")
         await asyncio.sleep(0.1)
         agent.store.forget_deletes(before=1)
-        agent.receive("-new@2 host@1 check@1 -old@5")
-        agent.store.forget_deletes(before=1)
-        agent.receive("-node@7")
+        agent.receive("check@1 -old@7")
         await asyncio.sleep(60)
-        assert agent.repairs == ["-host@7", "-check@7"]
+        assert agent.repairs == ["-check@7"]
 
     virtual.run(main())

@@ -248,7 +248,8 @@ def test_last_acknowledged_change_wins_after_random_restarts(tmp_path: Path, see
         await dc.boot(*agents)
         dc.assert_everywhere(**expected)
         # No log has a gap, which would keep its tombstones forever.
-        await asyncio.sleep(EXPIRED_S)
+        asyncio.get_running_loop().skip(EXPIRED_S - SYNC_S)
+        await asyncio.sleep(SYNC_S)
         assert not any(one.replica.external.has_tombstones for one in dc.running.values())
 
     simulate(tmp_path, scenario, seed)

@@ -41,7 +41,7 @@ def test_records_are_set_aside_only_in_an_unrelated_cluster(
         catalog.note_cluster((), has_servers=False)
         assert catalog.cluster_ids == tuple(saved_in)
         catalog.note_cluster(tuple(found), has_servers=True)
-        catalog.expect_no_peers()
+        catalog.expect_no_peers(any_more=True)
         await catalog.flush()
         expected = ({"web": 1}, []) if is_kept else ({}, ["web"])
         assert (dc.policies("c"), set_aside(dc)) == expected

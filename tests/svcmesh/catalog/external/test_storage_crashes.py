@@ -73,7 +73,7 @@ async def prepare(dc, steps):
 
 async def join(catalog, steps):
     catalog.note_cluster(("b",) if "moved" in steps else ("a",), has_servers=True)
-    catalog.expect_no_peers()
+    catalog.expect_no_peers(any_more=True)
     await catalog.flush()
     await asyncio.sleep(0.001)
 

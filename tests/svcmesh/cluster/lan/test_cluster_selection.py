@@ -128,3 +128,22 @@ def test_each_newly_selected_cluster_is_saved_once() -> None:
     for tag in of(G), of(G), of(H, G), of(H, G):
         selected(followed, a=tag)
     assert saved == [G, H]
+
+
+def test_selection_is_kept_while_its_servers_are_down() -> None:
+    followed = new_selected_cluster()
+    assert selected(followed, a=of(G)) == {"a"}
+    for _ in range(2):
+        assert selected(followed, "a", a=of(G), x=of(H)) == set()
+
+
+def test_cluster_is_a_successor_if_any_of_its_servers_names_the_selected_one() -> None:
+    followed = new_selected_cluster()
+    assert selected(followed, a=of(G)) == {"a"}
+    assert selected(followed, "a", a=of(G), x=of(H, G), y=of(H)) == {"x", "y"}
+
+
+def test_larger_cluster_is_selected_if_the_servers_are_bootstrapped_into_two() -> None:
+    followed = new_selected_cluster()
+    assert selected(followed, a=of(G), b=of(G)) == {"a", "b"}
+    assert selected(followed, a=of(H), b=of("x"), c=of("x")) == {"b", "c"}
