@@ -334,3 +334,12 @@ def test_membership_change_keeps_the_progress_of_the_remaining_followers() -> No
     server.record(server.raft.change_members(Membership.of({A, B}, {D}), now=server.now))
     assert [server.raft.match_of(one) for one in (B, C, D)] == [3, None, 0]
     assert server.sent(AppendRequest, D) == [AppendRequest(2, 4, 2, (), 3)]
+
+
+def test_follower_gets_a_snapshot_if_a_restart_lost_the_term_before_the_retained_entries() -> None:
+    server = established_leader(entries(1, 1, first=3), snapshot_index=3)
+    server.receive(C, AppendReply(2, False, 4, 2, 1))
+    assert (server.emitted(SendSnapshot), server.sent(AppendRequest, C)) == (
+        [SendSnapshot(C, 2)],
+        [],
+    )

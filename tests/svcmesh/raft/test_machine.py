@@ -196,6 +196,16 @@ def test_candidate_wins_once_its_own_vote_is_on_disk_and_only_once():
     assert server.raft.log.last_index == 1
 
 
+@pytest.mark.parametrize(
+    "reply", [VoteReply(2, False, False), VoteReply(2, True, True), VoteReply(1, True, False)]
+)
+def test_refusal_or_vote_in_another_election_does_not_count(reply):
+    server = candidate()
+    server.finish_saves()
+    server.receive(B, reply)
+    assert server.raft.role is Role.CANDIDATE
+
+
 def test_own_vote_counts_only_in_the_election_for_which_it_was_saved():
     server = candidate()
     earlier = server.emitted(Save)[-1]
@@ -219,6 +229,12 @@ def test_leader_that_steps_down_waits_an_election_timeout():
     server.now += 2 * TIMEOUT_S
     assert server.raft.step_down(now=server.now) == [RoleChanged(Role.FOLLOWER, 2, None)]
     assert server.raft.next_deadline_at >= server.now + TIMEOUT_S
+
+
+def test_leader_follows_the_sender_of_a_snapshot_from_a_later_term():
+    server = established_leader()
+    server.raft.handle_snapshot(B, 3, SnapshotMeta(9, 3, MEMBERS), now=server.now)
+    assert (state_of(server), server.raft.log.commit) == ((Role.FOLLOWER, 3, B), 9)
 
 
 def test_leader_ignores_another_leader_of_its_own_term():

@@ -8,7 +8,7 @@ of each directory that it changed. Until then, any subset of those changes may b
 import fcntl
 import os
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import product
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -149,10 +149,11 @@ def closing_every_file_in(directory: Path) -> Iterator[None]:
     """Assert that the block leaves no more files open in `directory` than there were before."""
 
     def count_open() -> int:
-        links = (f"/proc/self/fd/{number}" for number in os.listdir("/proc/self/fd"))
-        return sum(
-            os.path.lexists(link) and os.readlink(link).startswith(str(directory)) for link in links
-        )
+        count = 0
+        for number in os.listdir("/proc/self/fd"):
+            with suppress(FileNotFoundError):  # closed since the listing
+                count += os.readlink(f"/proc/self/fd/{number}").startswith(str(directory))
+        return count
 
     before = count_open()
     yield

@@ -289,3 +289,9 @@ def test_directory_is_locked_on_a_full_disk_but_not_on_a_failing_one(
     monkeypatch.setattr(os, "write", Mock(side_effect=disk_full_error()))
     with closing(opened(tmp_path)):
         assert lock_holder(tmp_path) == 0
+
+
+def test_deleted_entry_is_gone_without_a_restart(any_data_dir: DataDir) -> None:
+    any_data_dir.commit({"things/a": b"1"})
+    any_data_dir.commit({"things/a": None})
+    assert (any_data_dir.has_entry("things/a"), any_data_dir.names([""])) == (False, [])

@@ -145,6 +145,12 @@ def test_stop_before_the_epoch_is_known_records_nothing(tmp_path):
     assert not (tmp_path / CLEAN_STOP).exists()
 
 
+def test_agent_starts_after_a_crash_before_its_first_epoch_was_written(tmp_path):
+    with started(tmp_path) as data_dir:
+        data_dir.record_start()
+    assert not is_damaged(tmp_path)
+
+
 @pytest.mark.parametrize(
     ("restored", "is_from_backup"),
     [

@@ -515,3 +515,10 @@ def test_memory_disk_tracks_the_log_size_and_forgets_everything_when_set_aside()
     assert disk.log_bytes == 0
     with pytest.raises(StorageError):
         disk.open_snapshot()
+
+
+def test_damage_before_a_frame_at_the_very_end_of_the_file_is_corruption(tmp_path: Path) -> None:
+    damaged = frame_of(*save(1, entry(1)))[:-1] + b"?"
+    (tmp_path / "log").write_bytes(LOG_HEADER + damaged + frame_of(*save(2)))
+    with pytest.raises(CorruptLogError):
+        loaded(tmp_path)

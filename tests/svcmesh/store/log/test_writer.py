@@ -7,8 +7,9 @@ import threading
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
 from pathlib import Path
+from queue import SimpleQueue
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -427,6 +428,29 @@ def test_disk_is_stalled_only_after_a_whole_period_with_work_but_no_progress(
     run(tmp_path, scenario)
 
 
+def test_writer_that_has_finished_its_jobs_stops_watching_for_a_stall(tmp_path: Path) -> None:
+    async def scenario(bench: Bench) -> None:
+        timer = StallTimer()
+        bench.writer.save(save(1))
+        for _ in range(2):
+            bench.writer.rewrite(HardState(Term(1)), ())
+        await asyncio.sleep(0)
+        await until(lambda: timer.expire() or not timer.armed)
+
+    run(tmp_path, scenario)
+
+
+def test_idle_thread_waits_for_a_job_instead_of_polling(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(_: Bench) -> None:
+        await until(lambda: jobs.get.called)
+
+    monkeypatch.setattr(writer, "SimpleQueue", lambda: jobs)
+    jobs = Mock(wraps=SimpleQueue())
+    run(tmp_path, scenario)
+
+
 def test_long_job_is_not_a_stall(tmp_path: Path) -> None:
     async def scenario(bench: Bench) -> None:
         timer = StallTimer()
@@ -485,12 +509,13 @@ async def test_save_to_memory_is_reported_at_once_but_never_before_earlier_jobs(
 
 
 async def test_report_that_raises_does_not_hold_back_later_ones() -> None:
-    reports, later = writer._Reports(asyncio.get_running_loop()), Mock()
+    loop, later = asyncio.get_running_loop(), Mock()
+    loop.set_exception_handler(handler := Mock())
+    reports = writer._Reports(loop)
     reports.add(lambda: 1 // 0)
     reports.add(later)
-    with pytest.raises(ZeroDivisionError):
-        reports.sleep(60)
     await until(lambda: later.called)
+    assert handler.call_count == 1
 
 
 async def test_report_that_arrives_as_a_wait_times_out_does_not_end_the_next_wait() -> None:
@@ -506,3 +531,12 @@ async def test_report_that_arrives_as_a_wait_times_out_does_not_end_the_next_wai
     reports._arrived = Mock(acquire=acquire, release=arrived.release)
     assert (reports.sleep(60), report.call_count) == (True, 1)
     assert not reports.sleep(0)
+
+
+async def test_delivering_the_last_report_leaves_the_event_loop_idle() -> None:
+    loop = asyncio.get_running_loop()
+    reports = writer._Reports(loop)
+    reports.add(lambda: None)
+    with patch.object(loop, "call_soon") as call_soon:
+        assert reports.sleep(0)
+    call_soon.assert_not_called()
