@@ -146,8 +146,6 @@ class LeaderState:
         self._progress = {
             s: self._progress.get(s) or Progress(next_index=next_index, now=now) for s in others
         }
-        if self.transferring_to not in self._progress:
-            self.transferring_to = None
 
     def handle_timer(self, *, now: float) -> None:
         """Send heartbeats if they are due, and abort a leadership transfer that has timed out."""
@@ -186,7 +184,6 @@ class LeaderState:
             next_index = LogIndex(self._last_common(reply) + 1)
             progress.record_rejected(reply.index, next_index)
         self._replicate_to(sender)
-        self._maybe_send_timeout_now()
 
     def handle_heartbeat_reply(
         self, sender: ServerId, reply: HeartbeatReply, *, now: float
@@ -232,10 +229,9 @@ class LeaderState:
     def handle_commit(self) -> list[ConfirmedRead]:
         """Handle a possible advance of the commit index, and return the newly confirmed reads.
 
-        This also continues a leadership transfer that was waiting for entries to commit.
+        This also continues a leadership transfer that was waiting for an append reply or a save.
         """
-        if self.transferring_to is not None:
-            self._maybe_send_timeout_now()
+        self._maybe_send_timeout_now()
         return list(self._confirmed_reads()) if self._reads else []
 
     def open_reads(self) -> list[ReadId]:

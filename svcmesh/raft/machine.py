@@ -439,7 +439,6 @@ class Raft:
 
     def _admits(self, message: Message, *, now: float) -> bool:
         """Return True if the message should be handled, first adopting its term if required."""
-        is_vote = isinstance(message, VoteRequest)
         if isinstance(message, VoteRequest) and not message.is_transfer:
             # Ignore vote requests while in contact with a leader (thesis, 6.2, 9.6). The lease
             # depends on this, and it keeps a server that rejoins after a partition from deposing
@@ -452,7 +451,7 @@ class Raft:
             if has_leader and (message.term > self._term or is_for_current_term):
                 return False
         if message.term > self._term:
-            is_pre_vote = is_vote and isinstance(message, VoteRequest) and message.is_pre
+            is_pre_vote = isinstance(message, VoteRequest) and message.is_pre
             is_granted_pre_vote = (
                 isinstance(message, VoteReply) and message.is_pre and message.is_granted
             )
