@@ -14,6 +14,9 @@ from svcmesh.catalog.replica.bodies import decode_body_untrusted, encode_body
 from svcmesh.catalog.replica.entries import Entry, RecordKey
 from svcmesh.catalog.replica.table import Table
 
+NIL = b"\xc0"
+"""An encoded body that decodes to no record, but is not a tombstone."""
+
 keys = st.builds(
     RecordKey, st.sampled_from("xyz"), st.just(Kind.SERVICE), st.sampled_from("abcdefgh")
 )
@@ -142,7 +145,7 @@ def test_table_and_its_earlier_copy_match_dicts(monkeypatch, is_external, hash_m
             table.remove(table.find(key))
             continue
         body = entry(key, seq).body
-        content = rng.choice([(encode_body(body), body), (None, None), (b"undecodable", None)])
+        content = rng.choice([(encode_body(body), body), (None, None), (NIL, None)])
         added = expected[key] = Entry(key, seq, *content, clock)
         if seq % 2 or table.extend([added], array("Q", [seq])) is None:
             table.add(added, seq)
