@@ -18,7 +18,7 @@ from svcmesh.acl.authorizer import (
     from_wire_name,
     to_wire_name,
 )
-from tests.svcmesh.api.test_permissions import rules as short_rules
+from tests.svcmesh.api.acl_fakes import rules as short_rules
 
 NAMES = st.text("ab/", max_size=4)
 RULES = st.lists(

@@ -3,7 +3,7 @@
 from svcmesh.acl.authorizer import Authorizer, Resource
 from svcmesh.acl.cache_key import permissions_key
 from svcmesh.acl.denials import Denials, PermissiveAuthorizer
-from tests.svcmesh.api.test_permissions import rules
+from tests.svcmesh.api.acl_fakes import rules
 
 
 def test_key_changes_with_each_read_permission_with_acl_write_and_with_enforcement() -> None:

@@ -29,8 +29,8 @@ from svcmesh.catalog.view.view import CatalogView
 from svcmesh.services.definitions.external import Deregistration, Registration
 from svcmesh.services.external_txn import Operation
 from tests.svcmesh.agent.acl_server import AclServer, acl_server
+from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, call_as, rules
 from tests.svcmesh.api.client import serving
-from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls, call_as, rules
 
 REGISTER = "/v1/catalog/register"
 NODE = {"Node": "host", "Address": "10.0.0.1", "ID": "11111111-2222-4333-8444-555555555555"}

@@ -23,7 +23,7 @@ from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc import RpcError
 from tests.builders import new_acl_resolver, new_rpc_pool
-from tests.svcmesh.api.test_permissions import Tokens
+from tests.svcmesh.api.acl_fakes import Tokens
 from tests.svcmesh.net.rpc.wire import handler_of
 
 WEB = RequiredAccess(Resource.SERVICE, AccessLevel.READ, "web")

@@ -3,7 +3,7 @@
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredPrefixAccess, Resource
 from svcmesh.acl.denials import Denials, PermissiveAuthorizer, missing_rules
 from svcmesh.acl.result_filter import ResultFilter
-from tests.svcmesh.api.test_permissions import rules
+from tests.svcmesh.api.acl_fakes import rules
 
 
 def test_recursive_write_that_enforcement_would_deny_is_allowed_and_recorded() -> None:

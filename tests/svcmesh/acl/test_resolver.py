@@ -24,8 +24,8 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 from tests import virtual
 from tests.builders import new_acl_resolver
 from tests.svcmesh.acl.test_agent_tokens import configured, with_tokens
+from tests.svcmesh.api.acl_fakes import Tokens
 from tests.svcmesh.api.fakes import config
-from tests.svcmesh.api.test_permissions import Tokens
 from tests.svcmesh.lib.disk.faults import FullDisk
 
 

@@ -8,7 +8,7 @@ from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Reso
 from svcmesh.acl.denials import Denials, PermissiveAuthorizer
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.view.change_log import Change, ChangeKind
-from tests.svcmesh.api.test_permissions import rules
+from tests.svcmesh.api.acl_fakes import rules
 
 
 def filter_for(text: str) -> ResultFilter:

@@ -4,7 +4,7 @@ import pytest
 
 from svcmesh.acl.rules import parse_policy
 from svcmesh.acl.templates import TEMPLATES, template_problem
-from tests.svcmesh.api.test_permissions import rules
+from tests.svcmesh.api.acl_fakes import rules
 
 GRANTS = {
     "builtin/service": "service:w:web service:w:web-sidecar-proxy service:r:* node:r:*",

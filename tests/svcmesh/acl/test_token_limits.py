@@ -18,7 +18,7 @@ from svcmesh.store.forwarding import tokens as stored_tokens
 from svcmesh.store.state.commands import AclSet
 from tests.svcmesh.acl.test_token_replica import SECRET, Server, may_read, new_replica, own_tokens
 from tests.svcmesh.agent.test_acl_replication import Datacenter
-from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls
+from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
 from tests.svcmesh.net.rpc.wire import handler_of
 from tests.svcmesh.store.forwarding.test_tokens import Restarted, command
 from tests.svcmesh.store.state.test_acl_component import World

@@ -31,9 +31,9 @@ from svcmesh.store.state.commands import AclDelete, AclSet
 from tests.builders import new_acl_resolver
 from tests.patience import until
 from tests.svcmesh.acl.test_resolver import resolver_for
+from tests.svcmesh.api.acl_fakes import Tokens
 from tests.svcmesh.api.fake_store import FakeStoreParts
 from tests.svcmesh.api.fakes import config
-from tests.svcmesh.api.test_permissions import Tokens
 from tests.svcmesh.net.rpc.wire import handler_of, on_the_wire, raw
 
 BEARERS = {"copier": ResolvedToken("c", EVERYTHING), "other": ResolvedToken("o", Authorizer(()))}

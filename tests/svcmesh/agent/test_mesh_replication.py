@@ -34,8 +34,8 @@ from tests import virtual
 from tests.builders import new_mesh_endpoint
 from tests.svcmesh.acl.test_resolver import resolver_for
 from tests.svcmesh.agent.test_acl_replication import make_resolver
+from tests.svcmesh.api.acl_fakes import Tokens
 from tests.svcmesh.api.fake_store import FakeMeshStore, FakeStoreParts
-from tests.svcmesh.api.test_permissions import Tokens
 from tests.svcmesh.migration.snapshot.test_conversion import sample
 from tests.svcmesh.migration.snapshot.test_secondary import imported
 from tests.svcmesh.net.rpc.wire import handler_of, on_the_wire

@@ -36,7 +36,7 @@ from svcmesh.store.state.commands import KvSet
 from svcmesh.store.state.machine import StoreState
 from tests.builders import new_acl_resolver
 from tests.svcmesh.acl.test_resolver import resolver_for
-from tests.svcmesh.api.test_permissions import Tokens
+from tests.svcmesh.api.acl_fakes import Tokens
 from tests.svcmesh.net.rpc.simulated_pool import outcome_of
 from tests.svcmesh.net.rpc.wire import received
 from tests.svcmesh.store.state.logs import run_query

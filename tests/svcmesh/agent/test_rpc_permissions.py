@@ -21,7 +21,7 @@ from tests.svcmesh.agent import rpc_table
 from tests.svcmesh.agent.acl_server import ADDRESS, acl_server
 from tests.svcmesh.agent.rpc_table import type_name
 from tests.svcmesh.agent.test_rpc_privileges import ACLS, KEY, SERVER, agent_rpc
-from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls
+from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
 from tests.svcmesh.net.rpc.wire import raw, received
 
 

@@ -6,9 +6,9 @@ from uuid import UUID
 import pytest
 
 from svcmesh.api.common.authorization import FILTERED_HEADER
+from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, call_as
 from tests.svcmesh.api.client import Answer, Client, serving
 from tests.svcmesh.api.fakes import FakeAgent
-from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls, call_as
 
 
 async def fire(client: Client, path: str, payload: bytes = b"") -> Answer:

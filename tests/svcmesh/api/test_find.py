@@ -10,9 +10,9 @@ from svcmesh.catalog.replica.changes import ExternalNode, OwnNode
 from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state import Session
 from svcmesh.store.state.commands import AclSet, SessionCreate
+from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, call_as
 from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.fakes import FakeAgent
-from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls, call_as
 
 FIND = "/v1/agent/find?text="
 

@@ -3,9 +3,9 @@
 import logging
 
 from tests.dnsserver.fakes import wire_name
+from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, call_as
 from tests.svcmesh.api.client import serving
 from tests.svcmesh.api.fakes import FakeAgent
-from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls, call_as
 from tests.svcmesh.diagnostics.lookups.cluster import register
 
 CATALOG = "service:r:* node:r:*"

@@ -14,9 +14,9 @@ from svcmesh.mesh.records import Intention, key_of, pack_records
 from svcmesh.store.results import NoLeaderError, StoreError
 from svcmesh.store.state import encode_command
 from svcmesh.store.state.commands import KvSet, MeshChange
+from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, call_as
 from tests.svcmesh.api.client import Client, serving, waiting
 from tests.svcmesh.api.fakes import FakeAgent
-from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls, call_as
 
 HISTORY = "/v1/agent/history"
 K = ChangeKind

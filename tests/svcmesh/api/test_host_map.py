@@ -22,9 +22,9 @@ from svcmesh.catalog.replica.changes import (
     OwnNode,
 )
 from svcmesh.diagnostics import hosts
+from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, external
 from tests.svcmesh.api.client import serving
 from tests.svcmesh.api.fakes import member
-from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls, external
 
 MAP = "/v1/agent/map"
 VERDICT = "declared failed by n2"

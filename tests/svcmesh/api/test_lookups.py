@@ -9,9 +9,9 @@ from gossip.serf.events import MemberStatus
 from svcmesh.catalog.records import NodeRecord
 from svcmesh.catalog.replica.changes import ExternalNode
 from tests.dnsserver.fakes import wire_name
+from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, call_as
 from tests.svcmesh.api.client import serving, waiting
 from tests.svcmesh.api.fakes import FakeAgent, member
-from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls, call_as
 from tests.svcmesh.diagnostics.lookups.cluster import register
 from tests.svcmesh.routing.fakes import set_policy
 

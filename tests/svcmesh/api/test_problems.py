@@ -13,10 +13,10 @@ from svcmesh.catalog.replica.changes import ExternalNode, RecordChanged
 from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state import encode_command
 from svcmesh.store.state.commands import KvSet
+from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, call_as
 from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.api.test_history import set_intention
-from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls, call_as
 
 OVERVIEW = "/v1/agent/overview"
 LONG_AGO_S = 7200

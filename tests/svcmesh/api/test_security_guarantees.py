@@ -8,9 +8,9 @@ from svcmesh.acl.logins import LoginConfig, LoginError, identify
 from svcmesh.errors import SvcmeshError
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 from tests.svcmesh.api import test_acl
+from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, call_as
 from tests.svcmesh.api.client import http_api, serving
 from tests.svcmesh.api.fakes import FakeAgent, config
-from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls, call_as
 from tests.svcmesh.net.rpc.wire import handler_of
 
 

@@ -9,8 +9,8 @@ from svcmesh.catalog.records import PROXY_KIND, MeshServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode
 from svcmesh.integrations.eureka.instances import Instance, Port
 from svcmesh.integrations.eureka.registry import InstanceRegistry
+from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, call_as, external
 from tests.svcmesh.api.client import serving
-from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls, call_as, external
 from tests.svcmesh.integrations.eureka.test_registry import play
 
 TOKENS = {"web": "service:w:web*", "both": "service:w:web* service:w:db"}

@@ -10,9 +10,9 @@ from svcmesh.catalog.records import (
     MeshServiceRecord,
 )
 from svcmesh.catalog.replica.changes import ExternalNode
+from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, call_as, external
 from tests.svcmesh.api.client import serving
 from tests.svcmesh.api.fakes import config
-from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls, call_as, external
 from tests.svcmesh.api.test_problems import Story
 from tests.svcmesh.routing.fakes import set_policy
 

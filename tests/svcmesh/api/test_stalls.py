@@ -19,9 +19,9 @@ from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.mesh.connection_stats import ConnectionStats
 from svcmesh.mesh.records import Intention
 from tests.stalls import max_lines_per_iteration
+from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, call_as
 from tests.svcmesh.api.client import serving
 from tests.svcmesh.api.fakes import FakeAgent
-from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls, call_as
 from tests.svcmesh.net.http.wire import wired
 
 NODES = 300

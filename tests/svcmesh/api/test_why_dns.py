@@ -8,9 +8,9 @@ from dnsserver.pool import ServicePool
 from svcmesh.acl.authorizer import EVERYTHING
 from svcmesh.catalog.records import CheckRecord, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode
+from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, call_as
 from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.fakes import FakeAgent, config
-from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls, call_as
 from tests.svcmesh.api.test_problems import OVERVIEW
 from tests.svcmesh.api.test_routing import add
 from tests.svcmesh.routing.fakes import NoOtherDatacenters, set_policy

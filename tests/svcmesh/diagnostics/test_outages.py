@@ -16,7 +16,7 @@ from svcmesh.diagnostics.lookups.demand import asking_until_utc
 from svcmesh.diagnostics.lookups.table import Result, Row
 from svcmesh.diagnostics.problems import Severity, format_problem
 from svcmesh.diagnostics.service_health import service_health
-from tests.svcmesh.api.test_permissions import rules
+from tests.svcmesh.api.acl_fakes import rules
 from tests.svcmesh.diagnostics.lookups.cluster import HOST, deregister, in_cluster, register
 from tests.svcmesh.routing.fakes import set_policy
 

@@ -44,7 +44,7 @@ from tests.builders import (
     reconfigure_directory,
 )
 from tests.dnsserver.fakes import Client, query
-from tests.svcmesh.api.test_permissions import Tokens
+from tests.svcmesh.api.acl_fakes import Tokens
 from tests.svcmesh.net.rpc.wire import handler_of
 
 A = NodeId("aaaaaaaa-0000-0000-0000-000000000000")

@@ -30,7 +30,7 @@ from svcmesh.routing.remote import RemoteTargets
 from tests import virtual
 from tests.builders import new_change_log, new_remote_dns_endpoint
 from tests.svcmesh.acl.test_resolver import resolver_for
-from tests.svcmesh.api.test_permissions import Tokens
+from tests.svcmesh.api.acl_fakes import Tokens
 from tests.svcmesh.net.rpc.simulated_pool import outcome_of
 from tests.svcmesh.routing.fakes import no_remote_targets, set_policy
 

@@ -18,8 +18,8 @@ from svcmesh.dns import remote
 from svcmesh.dns.server import DnsRuntime
 from tests import virtual
 from tests.builders import new_remote_dns_endpoint, new_remote_names
+from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
 from tests.svcmesh.api.fakes import config
-from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls
 from tests.svcmesh.dns.test_remote import A, RemoteDatacenter
 from tests.svcmesh.net.rpc.wire import raw
 

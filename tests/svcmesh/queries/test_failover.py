@@ -25,8 +25,8 @@ from svcmesh.queries.remote_methods import QueryMethods
 from svcmesh.queries.result_cache import QueryResult, QueryUnavailableError
 from tests.builders import new_query_failover
 from tests.patience import until
+from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
 from tests.svcmesh.api.fakes import FakeAgent
-from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls
 from tests.svcmesh.net.rpc.wire import handler_of, on_the_wire
 from tests.svcmesh.queries.records import query_record
 

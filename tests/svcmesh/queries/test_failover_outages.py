@@ -24,9 +24,9 @@ from tests.builders import (
     new_query_failover,
     reconfigure_directory,
 )
+from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
 from tests.svcmesh.api.client import serving
 from tests.svcmesh.api.fakes import FakeAgent
-from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls
 from tests.svcmesh.net.rpc.wire import handler_of
 from tests.svcmesh.queries.records import query_record
 from tests.svcmesh.queries.test_failover import Datacenters, add, found

@@ -18,8 +18,8 @@ from svcmesh.queries.codec import (
 from svcmesh.queries.definition import QueryError
 from svcmesh.queries.remote_methods import QueryMethods
 from svcmesh.queries.result_cache import QueryUnavailableError
+from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, external
 from tests.svcmesh.api.fakes import FakeAgent
-from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls, external
 from tests.svcmesh.net.rpc.simulated_pool import outcome_of
 from tests.svcmesh.queries.records import query_record
 

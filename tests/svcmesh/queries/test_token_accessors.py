@@ -11,8 +11,8 @@ from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.queries.token_accessors import TokenAccessorRewriter
 from tests.builders import new_acl_resolver
+from tests.svcmesh.api.acl_fakes import Tokens
 from tests.svcmesh.api.fakes import FakeAgent, FakeRecords
-from tests.svcmesh.api.test_permissions import Tokens
 
 
 @pytest.mark.parametrize("is_lenient", [False, True])

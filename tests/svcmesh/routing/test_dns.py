@@ -12,7 +12,7 @@ from svcmesh.catalog.replica.changes import NodeHealthChanged
 from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.dns.remote_codec import LookupLocalService
 from tests.builders import new_remote_dns_endpoint
-from tests.svcmesh.api.test_permissions import rules
+from tests.svcmesh.api.acl_fakes import rules
 from tests.svcmesh.net.rpc.wire import handler_of
 from tests.svcmesh.routing.fakes import delete_policy
 from tests.svcmesh.routing.world import World, in_world

@@ -15,9 +15,9 @@ from svcmesh.cluster.wan.errors import UnreachableError
 from svcmesh.net.rpc import OutcomeUnknownError, RpcError
 from svcmesh.store.results import NoLeaderError
 from tests.builders import new_http_api
+from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
 from tests.svcmesh.api.client import Client, run, serving
 from tests.svcmesh.api.fakes import FakeAgent, config
-from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls
 from tests.svcmesh.net.rpc.wire import handler_of
 
 Scenario = Callable[[Client, FakeAgent, FakeAgent], Coroutine[None, None, None]]

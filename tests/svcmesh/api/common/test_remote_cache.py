@@ -15,9 +15,9 @@ from svcmesh.acl.resolver import ResolvedToken
 from svcmesh.api.common import remote_cache
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from tests.patience import until
+from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, rules
 from tests.svcmesh.api.client import Answer, Client, serving
 from tests.svcmesh.api.fakes import FakeAgent
-from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls, rules
 
 NODES = "/v1/catalog/nodes?dc=dc2&cached"
 DAY_S = 86_400.0

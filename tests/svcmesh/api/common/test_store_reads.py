@@ -6,8 +6,8 @@ import pytest
 
 from svcmesh.acl.authorizer import Authorizer
 from svcmesh.acl.resolver import ResolvedToken
+from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, call_as
 from tests.svcmesh.api.client import serving
-from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls, call_as
 
 
 @pytest.mark.parametrize("change", ["token is deleted", "rules are removed"])

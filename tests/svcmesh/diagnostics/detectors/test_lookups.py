@@ -3,7 +3,7 @@ from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.detectors.lookups import LookupFacts, with_clients
 from svcmesh.diagnostics.lookups.messages import FailingClient
 from svcmesh.diagnostics.problems import Problem, Severity, Subject, format_problem
-from tests.svcmesh.api.test_permissions import rules
+from tests.svcmesh.api.acl_fakes import rules
 
 ALL = ResultFilter(EVERYTHING)
 DOWN = Problem(Severity.OUTAGE, Subject.SERVICE, "DB", "is down", since_utc=900.0)

@@ -26,8 +26,8 @@ from svcmesh.services.probes.dialing import Dialer
 from svcmesh.services.probes.docker import DockerProbe
 from tests.builders import new_acl_resolver
 from tests.patience import until
+from tests.svcmesh.api.acl_fakes import Tokens
 from tests.svcmesh.api.fakes import config
-from tests.svcmesh.api.test_permissions import Tokens
 from tests.svcmesh.integrations.docker.fake_docker import Docker, container
 from tests.svcmesh.services.test_local import Published, local_state, service
 

@@ -24,7 +24,7 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.loop.events import is_set_within
 from tests import virtual
 from tests.builders import new_acl_resolver
-from tests.svcmesh.api.test_permissions import Tokens
+from tests.svcmesh.api.acl_fakes import Tokens
 from tests.svcmesh.integrations.kubernetes.objects import Json
 
 LATENCY_S = 0.001

@@ -43,8 +43,8 @@ from svcmesh.queries.failover import Requester
 from svcmesh.queries.result_cache import QueryResult, QueryUnavailableError
 from tests.builders import new_instances, new_service_endpoints
 from tests.patience import until
+from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
 from tests.svcmesh.api.fakes import FakeAgent
-from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls
 from tests.svcmesh.dns.test_directory import put, view_with_web
 from tests.svcmesh.integrations.xds.assignments import assignment
 from tests.virtual import run

@@ -25,8 +25,8 @@ from svcmesh.mesh.certificates import with_root
 from svcmesh.mesh.records import ConfigEntry, Intention
 from svcmesh.services.definitions.services import parse_service_definition
 from tests.builders import new_instances, new_service_endpoints
+from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
 from tests.svcmesh.api.fakes import FakeAgent
-from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls
 from tests.virtual import run
 
 UPSTREAM = {"DestinationName": "db", "LocalBindPort": 9000}

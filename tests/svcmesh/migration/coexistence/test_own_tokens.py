@@ -8,7 +8,7 @@ from svcmesh.config import load_config
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from tests.builders import new_acl_resolver
-from tests.svcmesh.api.test_permissions import Tokens
+from tests.svcmesh.api.acl_fakes import Tokens
 
 
 def test_default_authorizer_is_unset_while_tokens_are_resolved_again() -> None:
