@@ -179,8 +179,11 @@ class SwimBench:
             self.receive(suspect(about, incarnation, "x"))
         elif state != "alive":
             self.receive(dead(about, incarnation, about if state == "left" else "x"))
-        while state == "reaped" and self.entry(number):
-            self.table.next_to_probe(forget_before=self.now + 1, forget=self.context.tombstones.add)
+        if state == "reaped":
+            forget = self.context.tombstones.add
+            for _ in range(len(self.table) + 1):
+                self.table.next_to_probe(forget_before=self.now + 1, forget=forget)
+            assert self.entry(number) is None
         self.drop_rumors()
 
 

@@ -6,7 +6,7 @@ from math import inf
 import pytest
 
 from gossip.swim import drops
-from gossip.swim.effects import OpenPushPull, StallNoticed
+from gossip.swim.effects import OpenPushPull, OpenTcpPing, StallNoticed
 from gossip.swim.events import NodeGone, UserMessageReceived
 from gossip.swim.machine import NON_MEMBER_REPLIES_PER_S
 from gossip.types import SeqNo
@@ -201,3 +201,15 @@ class TestReplyAddresses:
 
     def test_ping_for_another_name_gets_no_ack(self):
         assert sent(SwimBench(1).receive(ping(1, "you"))) == []
+
+
+def test_streams_of_all_kinds_have_distinct_ids():
+    bench = SwimBench(5, ring_pings=True, push_pull_interval_s=1)
+    bench.silent = set(map(address, range(1, 6)))
+    for number in 1, 2:
+        bench.put(number, "dead")
+        bench.receive(alive(number, 2), address(number))
+    bench.call(bench.swim.handle_refused, address(3))
+    bench.run_for(3)
+    ids = [one.stream_id for one in of_type(OpenTcpPing | OpenPushPull, bench.effects)]
+    assert len(set(ids)) == len(ids) > 6

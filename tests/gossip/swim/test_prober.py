@@ -548,3 +548,13 @@ def test_relayed_ping_frees_its_place_however_it_ends(monkeypatch, nack, ending)
         effects += bench.receive(Ack(relayed.seq_no)) + bench.run_for(1)
         expected = [Nack] * (nack and ending != "ack") + [Ack] * (ending != "timeout")
         assert list(map(type, messages(effects))) == expected
+
+
+def test_probe_that_passes_by_tcp_improves_health_and_is_followed_by_the_next():
+    bench, _ = unanswered_probe()
+    (dial,) = of_type(OpenTcpPing, bench.run_for(0.75))
+    bench.context.awareness.apply(2)
+    bench.silent = set(map(address, range(1, 5)))
+    bench.finish(dial)
+    assert bench.delays(Ping, 0.5) == [0.25]
+    assert bench.swim.health_score == 1

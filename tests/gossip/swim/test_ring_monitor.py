@@ -556,3 +556,14 @@ def test_member_that_reads_acks_late_rests_once_from_all_probes(late_s, pause_s)
     bench.next_ping()
     assert bench.now - began_at == pytest.approx(pause_s)
     assert len(addressed(Ping, bench.effects)) == 2
+
+
+def test_rest_lets_a_running_random_probe_finish_but_starts_no_other():
+    bench = SwimBench(5, ring_pings=True, awareness_max=1, fair_hearing=False)
+    bench.silent = set(map(address, range(1, 6)))
+    bench.next_ping()
+    (_, random_ping), (to, ring_ping) = addressed(Ping, bench.effects)
+    bench.now += 0.2
+    bench.receive(Ack(ring_ping.seq_no), to)
+    assert bench.delays(Ping, REST_INTERVALS) == []
+    assert bench.swim.is_suspect(random_ping.node)

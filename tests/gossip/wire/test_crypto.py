@@ -194,3 +194,22 @@ def test_room_for_encryption_is_reserved_only_if_datagrams_are_encrypted() -> No
         codec = PacketCodec(pool, keyring, new_nonce=lambda: NONCE)
 
         assert len(codec.encode([bytes(codec.room_bytes(1400))], crc=False)) == 1400
+
+
+@pytest.mark.parametrize("key", [None, A, B])
+def test_decoded_datagram_names_the_key_that_decrypted_it(key: bytes | None) -> None:
+    pool = PoolConfig(verify_incoming=False)
+    datagram = sealed("datagram", pool, key and Keyring([key]))
+
+    assert PacketCodec(pool, Keyring([A, B]), new_nonce=bytes).decode_untrusted(datagram).key == key
+
+
+@pytest.mark.parametrize("excess", [0, 1])
+def test_encrypted_frame_is_accepted_up_to_the_size_limit(
+    monkeypatch: pytest.MonkeyPatch, excess: int
+) -> None:
+    pool, keyring = PoolConfig(), Keyring([A])
+    data = sealed("request", pool, keyring)
+    monkeypatch.setattr("gossip.wire.limits.FRAME_BYTES_MAX", len(data) - 5 - excess)
+
+    assert is_accepted("request", pool, keyring, data) is (not excess)
