@@ -36,6 +36,19 @@ def test_retry_max_ends_a_reloaded_agent_only_if_it_has_never_joined(cluster):
     assert s1.members() == ["c1", "s1"]
 
 
+def test_retry_max_does_not_end_a_member_whose_first_join_address_comes_from_a_reload(cluster):
+    [s1] = cluster.start("s1")
+    [c1] = cluster.add("c1", retry_join=[])
+    c1.start()
+    c1.put(f"agent/join/{s1.ip}")
+
+    c1.settings |= {"retry_join": ["10.1.9.9"], "retry_interval": "1s", "retry_max": 2}
+    c1.reload()
+
+    cluster.advance(60)
+    assert s1.members() == ["c1", "s1"]
+
+
 def test_join_failure_ends_when_others_join_an_agent_that_has_reached_retry_max(cluster):
     s1, s2 = cluster.add("s1 s2", retry_interval="1s", retry_max=2)
     s1.start()
