@@ -134,8 +134,10 @@ def _describe(problem: Problem) -> str:
 
 
 def _in_maintenance(problems: Sequence[Problem]) -> str:
-    # An agent that lists an idle Kubernetes Service is not in maintenance itself.
-    named = [one for one in problems if one.under is None and one.subject is not Subject.AGENT]
+    # An agent that lists an idle Kubernetes Service is not in maintenance itself, and neither is a
+    # routing policy that answers from its failover.
+    unaffected = Subject.AGENT, Subject.ROUTING
+    named = [one for one in problems if one.under is None and one.subject not in unaffected]
     return f"All is well, with {_names(named)} in maintenance" if named else "All is well"
 
 

@@ -148,6 +148,10 @@ def test_only_services_can_blame_a_service_with_passing_checks(subject, blamed) 
             ],
             "All is well, with db and n1 in maintenance",
         ),
+        (
+            [Problem(Severity.MAINTENANCE, Subject.ROUTING, "web", "failover is in effect")],
+            "All is well",
+        ),
     ],
 )
 def test_headline_summarizes_problems(problems: list[Problem], expected: str) -> None:
