@@ -7,7 +7,7 @@ persistence. Comments in this package cite the dissertation as "thesis".
 
 | role | becomes | when |
 | --- | --- | --- |
-| follower | pre-candidate | it is a voter and has had no leader contact for an election timeout |
+| follower | pre-candidate | it `may_stand`, and has had no leader contact for an election timeout |
 | pre-candidate | candidate | a quorum grants its pre-vote |
 | follower | candidate | the leader sends `TimeoutNow` |
 | candidate | leader | a quorum grants its vote |
