@@ -124,8 +124,8 @@ async def test_names_below_and_the_reason_for_an_empty_result_need_permission(ru
     set_policy(server.view, "v3.blue.api", "web=1")
     for lookup in (
         service("WEB", "2"),
-        route("web", "2"),
-        route("api"),
+        route("WEB", "2"),
+        route("API"),
         route("api", "blue"),
         node("RACK"),
     ):
