@@ -3,7 +3,7 @@
 import pytest
 
 from tests.simulation.cluster import GOSSIP, RPC
-from tests.simulation.kernel.network import UDP
+from tests.simulation.kernel.network import UDP, network
 from tests.simulation.ordering.steps import create_indexes
 from tests.simulation.ordering.traffic import is_confirmed
 
@@ -92,6 +92,16 @@ def test_plain_reads_and_unchanged_heartbeats_ask_no_server(cluster):
     assert timed(cluster, c1, "PUT", "agent/check/pass/service:web?note=new")[1] == 0
     assert timed(cluster, c1, "GET", "health/service/web")[1] == 0
     assert timed(cluster, c1, "PUT", "agent/check/fail/service:web") == (False, 1)
+
+
+def test_registration_and_acquisition_each_add_one_round_trip(cluster):
+    _, c1 = cluster.start("s1 c1")
+    register(cluster, c1, "web")
+    session = c1.put("session/create")["ID"]
+    delay_s = network.delay_s
+    network.delay_s = lambda source, target: delay_s(source, target) if source is target else 0.05
+    assert register(cluster, c1, "db") == timed(cluster, c1, "PUT", "kv/key") == (True, 0.1)
+    assert timed(cluster, c1, "PUT", f"kv/lock?acquire={session}") == (True, 0.2)
 
 
 def test_blocking_consistent_query_syncs_only_at_its_start(cluster):
