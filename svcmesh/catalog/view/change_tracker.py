@@ -217,10 +217,11 @@ class ChangeTracker:
 
     def _with_health(self, entry: Change, owner: Owner, *, is_redefined: bool = False) -> Change:
         """Add to an instance's entry whether the instance is failing or in maintenance."""
+        if (node := node_key(owner)) not in self._critical and node not in self._interrupted:
+            return replace(entry, has_failed=False)
         since_utc = self._maintenance_utc(owner, entry.service_id, entry.served_id)
         if since_utc is not None:
             return replace(entry, has_failed=False, maintenance_utc=since_utc)
-        node = node_key(owner)
         failing = self._critical.of(node, entry.service_id)
         if is_redefined:
             # A new definition can bring new checks, which are critical until they have run.
@@ -266,6 +267,8 @@ class ChangeTracker:
         old, new, text = change.old, change.new, ""
         subject = subject_at(change.owner, "s", service.id)
         previous = self._deregistered.pop(subject, None)
+        # Every agent runs this for every change, and most nodes have no critical check.
+        is_healthy = subject[0] not in self._critical
         if isinstance(old, ServiceRecord) and isinstance(new, ServiceRecord):
             what, text, previous = ChangeKind.REDEFINED, _differing(old, new), old
             if replace(new, create_index=old.create_index) == old:
@@ -274,8 +277,9 @@ class ChangeTracker:
             what, self._deregistered[subject] = ChangeKind.DEREGISTERED, service
         else:
             what = ChangeKind.REGISTERED
-            self._critical.forget_removed(subject[0], service.id)
-            self._mark_starting(change.owner, service.id)
+            if not is_healthy:
+                self._critical.forget_removed(subject[0], service.id)
+                self._mark_starting(change.owner, service.id)
         node_row = self._view.node(node)
         entry = Change(
             at_utc,
@@ -291,7 +295,7 @@ class ChangeTracker:
             lost_tags=_lost_tags(old, new),
             writer=self._writer(change),
             served_id=served_id(service, node_row),
-            has_answered=self._has_answered(change.owner, service.id),
+            has_answered=is_healthy or self._has_answered(change.owner, service.id),
         )
         if old is None and node_row and (row := node_row.services.get(service.id)):
             # The checks of an external instance follow it, but are already in the view.

@@ -77,20 +77,25 @@ class CriticalChecks:
     """
 
     def __init__(self) -> None:
-        self._ids: dict[tuple[str, str], set[str]] = {}
-        """Keyed by node and service ID, which is empty for node checks."""
+        self._ids: dict[str, dict[str, set[str]]] = {}
+        """By node, and then by service ID, which is empty for node checks."""
         self._removed_utc: OrderedDict[tuple[str, str, str], float] = OrderedDict()
         """When each check that `discard_later` has kept was removed, oldest first."""
 
+    def __contains__(self, node: str) -> bool:
+        return node in self._ids
+
     def add(self, node: str, service_id: str, check_id: str) -> None:
-        self._ids.setdefault((node, service_id), set()).add(check_id)
+        self._ids.setdefault(node, {}).setdefault(service_id, set()).add(check_id)
         self._removed_utc.pop((node, service_id, check_id), None)
 
     def discard(self, node: str, service_id: str, check_id: str) -> None:
-        if (ids := self._ids.get((node, service_id))) is not None:
+        if (ids := self._ids.get(node, {}).get(service_id)) is not None:
             ids.discard(check_id)
             if not ids:
-                del self._ids[node, service_id]
+                del self._ids[node][service_id]
+            if not self._ids[node]:
+                del self._ids[node]
 
     def discard_later(self, node: str, service_id: str, check_id: str, *, now_utc: float) -> None:
         """Keep a removed check for `REMOVAL_S`, because its instance may be removed right after."""
@@ -113,7 +118,7 @@ class CriticalChecks:
 
     def own(self, node: str, service_id: str) -> list[str]:
         """Return an instance's critical checks, without those of its node."""
-        return sorted(self._ids.get((node, service_id), ()))
+        return sorted(self._ids.get(node, {}).get(service_id, ()))
 
     def of(self, node: str, service_id: str) -> list[str]:
         """Return the critical checks that exclude an instance, its own first."""

@@ -33,6 +33,11 @@ class Interruptions:
         self._returned_at: OrderedDict[NodeId, float] = OrderedDict()
         """When each node that had failed returned, oldest first."""
 
+    @property
+    def has_returned(self) -> bool:
+        """Whether a failed node has returned recently. If not, `find` needs effects to find any."""
+        return bool(self._returned_at)
+
     def find(self, effects: Iterable[CatalogEffect], *, is_late: bool, now: float) -> Set[NodeId]:
         """Return the nodes whose removals among `effects` may not have been requested.
 

@@ -68,11 +68,12 @@ class BoundedDict(OrderedDict[K, V]):
         self._long_bytes = 0
 
     def __setitem__(self, key: K, value: V) -> None:
+        is_short = type(key) is int or (not self._long_keys and key in self)
         super().__setitem__(key, value)
         self.move_to_end(key)
         if len(self) > self._size_max:
             del self[next(iter(self))]
-        if type(key) is not int and (size := text_size(key)) > SHORT_KEY_BYTES_MAX:
+        if not is_short and (size := text_size(key)) > SHORT_KEY_BYTES_MAX:
             self._long_bytes += size - self._long_keys.pop(key, 0)
             while self._long_keys and self._long_bytes > LONG_KEYS_BYTES_MAX:
                 oldest, oldest_size = self._long_keys.popitem(last=False)

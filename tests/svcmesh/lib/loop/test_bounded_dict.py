@@ -42,6 +42,13 @@ def test_long_keys_evict_only_other_long_keys():
     assert list(entries.values()) == [0, "b", "c"]
 
 
+def test_long_key_that_is_set_again_is_evicted_last():
+    entries = BoundedDict(100)
+    for letter in "abac":
+        entries[letter * (LONG_KEYS_BYTES_MAX // 2)] = letter
+    assert list(entries.values()) == ["a", "c"]
+
+
 def test_function_cache_forgets_long_arguments_beyond_their_limit():
     calls = []
     first_of = bounded_cache(100)(lambda text: calls.append(text[0]))
