@@ -298,3 +298,18 @@ def test_old_entries_expire() -> None:
     log = log_of(of_check(PASSING, CRITICAL), of_check(CRITICAL, PASSING))
     log.settle(through=2, now_utc=211.0, age_s_max=10.0)
     assert [logged.at_utc for logged in log.latest()] == [201.0]
+
+
+def test_critical_check_that_arrives_ahead_of_its_instance_counts_as_starting() -> None:
+    check = of_check(None, CRITICAL)
+    instance = RecordChanged(N1, Kind.SERVICE, "web-1", None, WEB)
+    assert not log_of(check).is_starting(N1, ["c"])
+    assert log_of(check, instance).is_starting(N1, ["c"])
+
+
+def test_removed_check_of_an_earlier_registration_does_not_make_a_removal_a_failure() -> None:
+    added = RecordChanged(N1, Kind.SERVICE, "web-1", None, WEB)
+    removed = RecordChanged(N1, Kind.SERVICE, "web-1", WEB, None)
+    log = log_of(added, of_check(None, CRITICAL))
+    log.note(of_check(CRITICAL, None), removed, added, removed, is_synced=True, now_utc=300.0)
+    assert log.last(("id-1", "s", "web-1")).has_failed is False

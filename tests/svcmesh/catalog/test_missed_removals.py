@@ -1,0 +1,39 @@
+"""A removal that a node may have made while it was cut off is not a withdrawal."""
+
+import pytest
+
+from gossip.types import Address
+from svcmesh.catalog.catalog import Catalog
+from svcmesh.catalog.local_node import LocalNode
+from svcmesh.catalog.records import Kind, NodeRecord, ServiceRecord
+from tests.patience import until
+
+
+@pytest.mark.parametrize("has_failed", [False, True])
+async def test_removal_in_a_large_pool_is_a_failure_just_after_its_node_returns(has_failed):
+    catalogs = {}
+
+    def send(to, payload, _by_stream):
+        if to in catalogs:
+            catalogs[to].receive(payload, Address("10.0.0.1", 1))
+
+    for name in ("writer", "reader"):
+        node = LocalNode(name, name, "dc1", epoch=1, index_start=1, expects_peers=False)
+        catalogs[name] = Catalog(node, send=send, raise_epoch=lambda _: None)
+    writer, reader = catalogs.values()
+    for catalog in catalogs.values():
+        for name in catalogs:
+            catalog.member_alive(name, name, is_peer=True)
+    writer.put_own(NodeRecord("writer", "10.0.0.1", "dc1"))
+    writer.put_own(ServiceRecord("web", "web"))
+    await until(lambda: reader.readiness.is_ready and reader.view.service("web"))
+    for number in range(100):
+        reader.member_alive(f"n{number}", f"n{number}", is_peer=True)
+    if has_failed:
+        reader.member_failed("writer")
+        reader.member_alive("writer", "writer", is_peer=True)
+    writer.delete_own(Kind.SERVICE, "web")
+    await until(lambda: not reader.view.service("web"))
+    assert reader.change_log.departure("web", None).has_failed is has_failed
+    for catalog in catalogs.values():
+        await catalog.close()
