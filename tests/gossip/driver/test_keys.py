@@ -60,7 +60,9 @@ class Pool:
         (KeyOperation.REMOVE, listing(OLD), None),
     ],
 )
-async def test_change_is_sent_only_if_it_cuts_no_member_off(operation, response, failure):
+async def test_key_change_is_sent_only_if_all_members_can_still_communicate(
+    operation, response, failure
+):
     pool = Pool(a=listing(OLD, NEW), b=response)
     report = await pool.keys.change(operation, NEW, 0)
     assert pool.operations == [KeyOperation.LIST, *[operation] * (failure is None)]
@@ -110,7 +112,7 @@ async def test_keyring_is_saved_after_each_change_and_only_then():
     assert saved == [(OLD, NEW), (NEW, OLD)]
 
 
-async def test_keyring_is_optional_and_so_is_saving_it():
+async def test_keyring_and_saving_the_keyring_are_both_optional():
     keyring = Keyring([OLD])
     assert await KeyManager(keyring, None, None).apply(KeyOperation.INSTALL, NEW) == DONE
     assert keyring.keys == (OLD, NEW)

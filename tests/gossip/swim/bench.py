@@ -188,7 +188,7 @@ class SwimBench:
 
 
 def addressed(kind: type, effects: Iterable[SwimEffect]) -> list:
-    """Return each sent message of type `kind`, after its destination."""
+    """Return (destination, message) for each sent message of type `kind`."""
     return [(one.to, message) for one in sent(effects) for message in of_type(kind, one.messages)]
 
 

@@ -206,7 +206,7 @@ def test_full_queue_does_not_evict_urgent_rumors() -> None:
     assert len(queue) == 3
 
 
-def test_backlog_names_and_urgency_follow_the_queued_rumors() -> None:
+def test_backlog_names_and_urgency_match_the_queued_rumors() -> None:
     rng, backlog = Random(1), Backlog()
     queues = [BroadcastQueue(size_max=3, backlog=backlog) for _ in range(2)]
     queued = {queue: {} for queue in queues}

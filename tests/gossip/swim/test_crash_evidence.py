@@ -280,7 +280,7 @@ def test_refused_field_is_appended_after_memberlist_fields() -> None:
     assert decode_message_untrusted(extended) == refused(1, name(2), 7)
 
 
-def test_remote_refusals_are_counted_once_each_and_up_to_a_limit_but_the_local_one_always() -> None:
+def test_remote_refusals_count_once_each_up_to_a_limit_and_a_local_one_always_counts() -> None:
     evidence = CrashEvidence(ME, floor_s=1.5)
     assert [evidence.record(name(0), now=1.0) for _ in range(2)] == [True, False]
     counted = [evidence.record(name(n), now=2.0) for n in range(1, REFUSALS_MAX + 1)]
@@ -291,7 +291,9 @@ def test_remote_refusals_are_counted_once_each_and_up_to_a_limit_but_the_local_o
 
 
 @pytest.mark.parametrize("witnesses", [[], [ME, name(1)]])
-def test_void_evidence_is_never_due_and_accepts_no_refusal(witnesses: list[MemberName]) -> None:
+def test_voided_evidence_has_no_deadline_and_ignores_refused_connections(
+    witnesses: list[MemberName],
+) -> None:
     evidence = CrashEvidence(ME, floor_s=1.5)
     for witness in witnesses:
         evidence.record(witness, now=1.0)

@@ -1,4 +1,4 @@
-"""The rules of the SWIM state machine itself: scheduling, contact, and whom it replies to."""
+"""The SWIM state machine's scheduling, contact tracking, and rules for replying."""
 
 from itertools import product
 from math import inf
@@ -45,7 +45,9 @@ def test_state_and_incarnation_are_reported_for_each_member():
 
 
 @pytest.mark.parametrize(("is_configured", "is_heeded"), [*product([False, True], repeat=2)])
-def test_refusals_are_investigated_only_if_configured_and_heeded(is_configured, is_heeded):
+def test_port_unreachable_is_checked_only_if_crash_evidence_is_on_and_not_suspended(
+    is_configured, is_heeded
+):
     bench = SwimBench(1, crash_evidence=is_configured)
     bench.swim.heed_refusals(is_heeded=is_heeded)
     effects = bench.call(bench.swim.handle_refused, address(1))
@@ -106,7 +108,7 @@ class TestGossipRounds:
 
 class TestStalls:
     @pytest.mark.parametrize(("stalled_s", "is_noticed"), [(0.125, False), (0.25, True)])
-    def test_stall_counts_from_stall_s_min(self, stalled_s, is_noticed):
+    def test_stall_is_reported_only_if_it_lasts_at_least_stall_s_min(self, stalled_s, is_noticed):
         expected = [StallNoticed(stalled_s)] * is_noticed
         late, told = SwimBench(probes=False), SwimBench(probes=False)
         late.context.deadlines.call_at(late.now + 1, lambda _now: None)
@@ -127,7 +129,7 @@ CONTACTS = {
 @pytest.mark.parametrize(
     ("silent_s", "fair_hearing", "total_s"), [(2, True, 24), (10, True, 34), (10, False, 24)]
 )
-def test_any_message_ends_an_isolation_and_extends_suspicions_by_it(
+def test_any_message_ends_isolation_and_extends_suspicions_by_its_duration(
     contact, silent_s, fair_hearing, total_s
 ):
     bench = SwimBench(5, probes=False, fair_hearing=fair_hearing)
@@ -150,7 +152,7 @@ class TestUnknownAccusers:
         assert [one.to for one in sent(effects)] == [source] * is_corrected
         assert bool(of_type(OpenPushPull, effects)) is not is_corrected
 
-    def test_accuser_is_not_asked_for_its_members_about_a_peer_or_during_a_leave(self):
+    def test_unknown_accuser_causes_no_sync_if_it_accuses_a_peer_or_during_a_leave(self):
         bench = SwimBench(2)
         assert bench.receive(suspect(name(1), 1, "x")) == []
         bench.call(bench.swim.leave)

@@ -20,7 +20,7 @@ def test_stall_leaves_a_full_probe_timeout_and_never_shortens_the_round(stall_at
 
 
 @pytest.mark.parametrize("event", [ProbeRound.handle_stall, ProbeRound.handle_timer])
-def test_ack_is_no_round_trip_sample_after_a_stall_or_the_timeout(event):
+def test_ack_is_not_a_round_trip_sample_after_a_stall_or_the_timeout(event):
     probe = new_round()
     assert probe.is_direct()
     event(probe, now=0.5)
@@ -30,7 +30,7 @@ def test_ack_is_no_round_trip_sample_after_a_stall_or_the_timeout(event):
 @pytest.mark.parametrize(
     ("is_slow", "delta", "counted"), [(False, 2, [True, True, False]), (True, 0, [False] * 3)]
 )
-def test_late_nacks_make_up_for_no_more_than_the_penalty(is_slow, delta, counted):
+def test_late_nacks_offset_at_most_the_health_penalty(is_slow, delta, counted):
     probe = new_round()
     probe.is_target_slow = is_slow
     probe.expect_nacks(2)

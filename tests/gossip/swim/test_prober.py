@@ -432,13 +432,13 @@ class TestFallbackPing:
     @pytest.mark.parametrize(
         ("tcp_pings", "pmax", "count"), [(True, 3, 1), (True, 2, 0), (False, 3, 0)]
     )
-    def test_it_must_be_enabled_and_supported(self, tcp_pings, pmax, count):
+    def test_tcp_ping_is_sent_only_if_enabled_and_supported(self, tcp_pings, pmax, count):
         bench, _ = unanswered_probe(1, tcp_pings=tcp_pings)
         bench.entry(1).vsn = speaking(pmax)
         assert len(of_type(OpenTcpPing, bench.run_for(0.75))) == count
 
     @pytest.mark.parametrize("flaw", [None, "timeout", "other stream", "unreached", "not heeded"])
-    def test_only_its_refusal_by_a_host_reached_before_is_crash_evidence(self, flaw):
+    def test_refused_tcp_ping_is_crash_evidence_only_if_the_host_was_reached_before(self, flaw):
         bench, _ = unanswered_probe(1)
         (dial,) = of_type(OpenTcpPing, bench.run_for(0.75))
         bench.entry(1).tcp_reached = flaw != "unreached"
@@ -470,7 +470,9 @@ class TestSlowTargets:
         return bench, direct, dial
 
     @pytest.mark.parametrize("failure", [None, REFUSED, NO_RESPONSE])
-    def test_relays_are_asked_once_as_soon_as_the_host_is_not_merely_slow(self, failure):
+    def test_indirect_pings_are_sent_once_as_soon_as_the_tcp_ping_rules_out_a_slow_host(
+        self, failure
+    ):
         bench, _, dial = self.dialed()
         assert len(addressed(IndirectPing, bench.finish(dial, failure))) == 3
         assert bench.run_for(0.48) == []
@@ -484,12 +486,12 @@ class TestSlowTargets:
         assert bench.swim.is_suspect(direct.node)
         assert (bench.swim.health_score, bench.swim.unanswered_probe_count) == (0, 0)
 
-    def test_relays_are_not_asked_after_an_ack(self):
+    def test_indirect_pings_are_not_sent_after_an_ack(self):
         bench, direct, _ = self.dialed()
         bench.receive(Ack(direct.seq_no))
         assert bench.run_for(0.48) == []
 
-    def test_relays_get_their_time_after_a_late_wake_up(self):
+    def test_suspicion_waits_for_indirect_pings_after_a_late_timer(self):
         bench, direct, _ = self.dialed()
         bench.now += 0.48
         assert len(addressed(IndirectPing, bench.run_for(0.09))) == 3
@@ -497,7 +499,7 @@ class TestSlowTargets:
         bench.run_for(0.02)
         assert bench.swim.is_suspect(direct.node)
 
-    def test_relays_are_not_held_back_for_a_member_that_tcp_has_never_reached(self):
+    def test_indirect_pings_are_not_delayed_for_a_member_never_reached_by_tcp(self):
         bench, direct = unanswered_probe(ring_pings=True)
         bench.table.get(direct.node).tcp_reached = False
         assert bench.delays(IndirectPing, 0.75) == [0.5] * 3
@@ -538,7 +540,7 @@ def test_own_suspicion_is_repeated_to_its_target_only_while_it_is_unconfirmed(
 
 @pytest.mark.parametrize("nack", [False, True])
 @pytest.mark.parametrize("ending", ["ack", "late ack", "timeout"])
-def test_relayed_ping_frees_its_place_however_it_ends(monkeypatch, nack, ending):
+def test_relayed_ping_frees_its_slot_on_every_outcome(monkeypatch, nack, ending):
     monkeypatch.setattr("gossip.swim.prober.RELAYED_PINGS_MAX", 1)
     bench, request = SwimBench(2, probes=False), structs.replace(request_about(2), nack=nack)
     for _ in range(2):
@@ -550,7 +552,7 @@ def test_relayed_ping_frees_its_place_however_it_ends(monkeypatch, nack, ending)
         assert list(map(type, messages(effects))) == expected
 
 
-def test_probe_that_passes_by_tcp_improves_health_and_is_followed_by_the_next():
+def test_probe_that_succeeds_over_tcp_improves_health_and_probing_continues():
     bench, _ = unanswered_probe()
     (dial,) = of_type(OpenTcpPing, bench.run_for(0.75))
     bench.context.awareness.apply(2)

@@ -296,7 +296,7 @@ def test_one_rejected_member_does_not_block_a_periodic_sync():
     assert (bench.state(1), bench.state(9)) == ("alive", None)
 
 
-def test_unknown_accusers_are_asked_for_their_members_once_per_interval():
+def test_push_pull_with_unknown_accusers_starts_once_per_interval():
     bench, counts = SwimBench(1, probes=False), []
     for incarnation in range(1, 6):
         counts.append(len(of_type(OpenPushPull, bench.receive(suspect(ME, incarnation, "x")))))

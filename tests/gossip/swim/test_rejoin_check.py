@@ -127,7 +127,7 @@ def test_tcp_ack_ends_the_check_only_on_its_own_stream():
     assert drop_reasons(bench.run_for(2)) == []
 
 
-def test_members_above_the_limit_of_pending_checks_return_unchecked(monkeypatch):
+def test_members_above_the_limit_of_pending_checks_rejoin_unchecked(monkeypatch):
     monkeypatch.setattr("gossip.swim.rejoin_check.PENDING_CHECKS_MAX", 2)
     bench, _ = checking()
     for number in 2, 3:

@@ -397,7 +397,7 @@ class TestOneProbe:
         assert len([one for one in sent(effects) if one.messages == both]) == 4
 
     @pytest.mark.parametrize("flaw", ["other nack", "other sender", "other stream"])
-    def test_result_of_something_else_is_no_evidence(self, flaw):
+    def test_unrelated_nack_or_dial_result_is_not_evidence_of_a_failure(self, flaw):
         monitor = Monitor()
         monitor.start_retries()
         dial, bench = monitor.dial, monitor.bench
@@ -410,7 +410,9 @@ class TestOneProbe:
     @pytest.mark.parametrize(
         "event", ["first ack", "retry ack", "other ack", "refuted", "dead", "stall"]
     )
-    def test_ack_news_or_a_local_stall_prevents_the_report_until_the_last_moment(self, event):
+    def test_ack_state_change_or_local_stall_cancels_the_report_even_after_the_last_ping(
+        self, event
+    ):
         monitor = Monitor()
         bench, about = monitor.bench, monitor.target.name
         monitor.reach_last_ping()
@@ -543,7 +545,7 @@ def test_waits_follow_the_recent_round_trip_times_within_bounds(round_trips_s, w
 
 
 @pytest.mark.parametrize(("late_s", "pause_s"), [(0.04, 1), (0.7, 1 + REST_INTERVALS)])
-def test_member_that_reads_acks_late_rests_once_from_all_probes(late_s, pause_s):
+def test_member_that_reads_acks_late_pauses_all_probes_once(late_s, pause_s):
     bench = SwimBench(5, ring_pings=True)
     bench.silent = set(map(address, range(1, 6)))
     bench.next_ping()
@@ -558,7 +560,7 @@ def test_member_that_reads_acks_late_rests_once_from_all_probes(late_s, pause_s)
     assert len(addressed(Ping, bench.effects)) == 2
 
 
-def test_rest_lets_a_running_random_probe_finish_but_starts_no_other():
+def test_pause_lets_a_running_random_probe_finish_but_starts_no_new_probe():
     bench = SwimBench(5, ring_pings=True, awareness_max=1, fair_hearing=False)
     bench.silent = set(map(address, range(1, 6)))
     bench.next_ping()

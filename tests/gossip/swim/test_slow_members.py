@@ -9,7 +9,7 @@ from tests.gossip.machines import name
 @pytest.mark.parametrize(
     ("after_s", "is_spared"), [(RECOVERY_INTERVALS - 0.5, True), (RECOVERY_INTERVALS, False)]
 )
-def test_each_member_is_spared_only_for_its_own_recent_delays(after_s, is_spared):
+def test_backoff_of_a_member_depends_only_on_its_own_recent_delays(after_s, is_spared):
     slow = SlowMembers(1.0)
     slow.record(name(1), now=0)
     slow.record(name(2), now=after_s)

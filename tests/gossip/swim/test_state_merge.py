@@ -492,7 +492,7 @@ class TestMemberTableGuards:
 
     @pytest.mark.parametrize("state", ALL_STATES)
     @pytest.mark.parametrize("at", [address(1), ELSEWHERE], ids=["same address", "new address"])
-    def test_full_table_takes_back_only_a_member_that_still_has_its_place(self, state, at):
+    def test_full_table_readmits_only_a_member_that_has_not_been_reaped(self, state, at):
         bench = SwimBench(1, members_max=2, tags={"id": "me"})
         bench.receive(alive(1, 2, tags={"id": "a", "away": "5"}))
         bench.put(1, state)
@@ -624,7 +624,9 @@ class TestPushPullEntries:
             ("reaped", ["alive", None, None, None]),
         ],
     )
-    def test_outcome_of_each_listed_state(self, known_as, outcomes):
+    def test_merged_state_depends_on_the_local_state_and_the_state_in_the_push_pull(
+        self, known_as, outcomes
+    ):
         for listed_as, outcome in zip(MemberState, outcomes, strict=True):
             bench = SwimBench(0 if known_as == "unknown" else 1)
             if known_as != "unknown":
@@ -657,7 +659,7 @@ class TestRumorRecipients:
             ("alive", [dead(name(1), 1, "x"), dead(name(1), 2, "y")], [1, 3, 4, 5]),
         ],
     )
-    def test_senders_of_the_same_news_are_skipped(self, state, claims, recipients):
+    def test_members_that_sent_the_same_rumor_are_skipped(self, state, claims, recipients):
         bench = SwimBench(5, probes=False, gossip_nodes=9, retransmit_mult=9)
         bench.put(1, state)
         for sender, claim in enumerate(claims, 2):
@@ -707,14 +709,14 @@ class TestLocalMember:
         assert (local.state, local.incarnation) == (ALIVE, accused + 1)
 
     @pytest.mark.parametrize(("claimed", "after"), [(4, 5), (5, 6), (8, 9)])
-    def test_other_metadata_is_refuted_unless_stale_and_without_the_admission_hook(
+    def test_different_local_metadata_is_refuted_unless_stale_and_bypasses_admission(
         self, claimed, after
     ):
         bench = SwimBench(1, incarnation=5, admit=lambda _nodes: "no")
         bench.receive(replace(bench.context.local, incarnation=claimed, meta=b"other"))
         assert (bench.swim.incarnation, bench.table.get(ME).meta) == (after, NO_TAGS)
 
-    def test_leaving_member_refutes_nothing_but_still_accepts_news(self):
+    def test_leaving_member_refutes_nothing_but_still_accepts_updates(self):
         bench = SwimBench(1)
         bench.call(bench.swim.leave)
         for claim in replace(bench.context.local, incarnation=5), suspect(ME, 6, "m1"):
@@ -722,7 +724,7 @@ class TestLocalMember:
         assert (bench.swim.incarnation, bench.table.get(ME).state) == (1, LEFT)
         assert of_type(NodeJoined, bench.receive(alive(2)))
 
-    def test_only_the_own_leave_is_urgent(self):
+    def test_only_the_leave_of_the_local_member_is_urgent(self):
         bench = SwimBench(2)
         bench.call(bench.swim.set_meta, NO_TAGS)
         assert not bench.context.rumors.has_urgent
@@ -760,7 +762,9 @@ class TestNewAddress:
             ("dead", "0", "b", 6, "conflict"),
         ],
     )
-    def test_outcome_of_a_claim(self, state, away, identity, incarnation, outcome):
+    def test_alive_from_a_new_address_is_handled_by_state_identity_and_incarnation(
+        self, state, away, identity, incarnation, outcome
+    ):
         bench = self.bench_with(state, {"away": away})
         claim = alive(1, incarnation, at=ELSEWHERE, tags={"id": identity})
         effects = bench.receive(claim, address(2))

@@ -1,4 +1,4 @@
-"""When suspicions time out, and who checks a suspect for a crash."""
+"""Suspicion timeouts, and the choice of the members that check a suspect for a crash."""
 
 import pytest
 
@@ -97,7 +97,7 @@ class TestTimeouts:
         (1, True, False, True, False),
     ],
 )
-def test_in_a_tiny_pool_only_the_ring_makes_the_first_confirmation_news(
+def test_tiny_pool_gossips_the_first_confirmation_only_with_ring_pings(
     members, ring_pings, is_restarting, is_news, is_reported
 ):
     bench = SwimBench(members, probes=False, ring_pings=ring_pings)
@@ -126,7 +126,9 @@ class TestCrashChecks:
         assert len(investigate(bench)) == count
 
     @pytest.mark.parametrize("reason", ["restart", "not heeded"])
-    def test_refusals_are_neither_sought_nor_counted_while_the_rule_is_suspended(self, reason):
+    def test_refusals_are_neither_checked_nor_counted_while_crash_evidence_is_suspended(
+        self, reason
+    ):
         bench = SwimBench(2, probes=False)
         restarting(bench) if reason == "restart" else bench.swim.heed_refusals(is_heeded=False)
         assert investigate(bench) + accuse(bench, "m2", ME, refused=True) == []
@@ -177,7 +179,9 @@ class TestFinalPing:
         assert bench.delays(OpenTcpPing, 3) == []
 
     @pytest.mark.parametrize("is_heeded", [False, True])
-    def test_refusal_kills_only_if_refusals_are_still_heeded(self, is_heeded):
+    def test_refused_ping_marks_the_suspect_dead_unless_crash_evidence_is_suspended(
+        self, is_heeded
+    ):
         bench = self.bench_with_evidence()
         (dial,) = of_type(OpenTcpPing, bench.run_for(1.5))
         bench.swim.heed_refusals(is_heeded=is_heeded)

@@ -11,7 +11,7 @@ from tests.gossip.swim.bench import ELSEWHERE, SwimBench, speaking
 
 
 class Pinger:
-    """A `TcpPinger` whose pool has m1, which TCP has reached, and m2, which it has not."""
+    """A `TcpPinger` with the peers m1 and m2. Only m1 has been reached by TCP."""
 
     def __init__(self, **settings):
         self.bench = bench = SwimBench(2, probes=False, **settings)
@@ -34,7 +34,7 @@ class Pinger:
 @pytest.mark.parametrize(
     ("tcp_pings", "pmax", "is_sent"), [(True, 3, True), (True, 2, False), (False, 3, False)]
 )
-def test_ping_that_is_disabled_or_unsupported_ends_at_once_without_a_refusal(
+def test_disabled_or_unsupported_ping_ends_immediately_and_is_not_reported_as_refused(
     tcp_pings, pmax, is_sent
 ):
     tcp = Pinger(tcp_pings=tcp_pings)
@@ -66,7 +66,7 @@ CHANGES = {
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_refusal_counts_only_for_the_live_member_that_was_dialed(change):
+def test_refused_connection_counts_only_for_the_live_member_that_was_dialed(change):
     tcp = Pinger()
     entry, (dial,) = tcp.bench.entry(1), tcp.dial()
     CHANGES[change](tcp.bench)

@@ -39,7 +39,7 @@ def test_merge_requires_mutually_supported_versions(vsn: bytes, state: int, refu
 
 
 @pytest.mark.parametrize("at", [0, 3], ids=["protocol", "delegate"])
-def test_members_are_compatible_exactly_if_each_supports_the_others_version(at: int) -> None:
+def test_members_are_compatible_only_if_they_support_each_others_version(at: int) -> None:
     def vsn(*triple: int) -> bytes:
         return SERF[:at] + bytes(triple) + SERF[at + 3 :]
 
@@ -67,5 +67,5 @@ def test_range_of_a_member_without_a_delegate_version_still_applies() -> None:
         (bytes((1, 5, 5, 2, 5, 6)), "'m2' speaks delegate 6"),
     ],
 )
-def test_refusal_names_the_member_and_its_unsupported_version(vsn: bytes, text: str) -> None:
+def test_rejection_names_the_member_and_its_unsupported_version(vsn: bytes, text: str) -> None:
     assert text in merge_obstacle([node(1, vsn=SERF)], [node(2, 1, DEAD, vsn)])

@@ -36,7 +36,7 @@ def test_retry_max_ends_a_reloaded_agent_only_if_it_has_never_joined(cluster):
     assert s1.members() == ["c1", "s1"]
 
 
-def test_retry_max_does_not_end_a_member_whose_first_join_address_comes_from_a_reload(cluster):
+def test_retry_max_does_not_stop_a_member_whose_first_join_address_comes_from_a_reload(cluster):
     [s1] = cluster.start("s1")
     [c1] = cluster.add("c1", retry_join=[])
     c1.start()

@@ -232,7 +232,7 @@ def test_listeners_use_the_configured_addresses_and_ports(cluster):
     }
 
 
-def test_unreachable_wan_addresses_end_the_agent_as_configured(cluster):
+def test_unreachable_wan_addresses_stop_the_agent_as_configured(cluster):
     s1, s2 = cluster.add("s1 s2")
     s1.settings |= {"start_join_wan": ["127.0.0.9:1"]}
     s1.start()

@@ -250,7 +250,7 @@ def test_wiped_host_is_not_taken_back_while_it_waits_to_form_a_new_cluster(clust
     assert (s1.members(), c1.members()) == (["s1"], ["c1"])
 
 
-def test_wiped_host_is_taken_back_once_a_reload_removes_its_unreachable_join_address(cluster):
+def test_wiped_host_rejoins_once_a_reload_removes_its_unreachable_join_address(cluster):
     _, c1 = cluster.start("s1 c1", **STAY)
     wipe(cluster, c1, down_s=20)
     c1.settings["retry_join"] = ["10.1.9.9"]

@@ -1,7 +1,7 @@
 """Every RPC between datacenters responds about a hidden name as about one that never existed.
 
-The exceptions are those of Consul's HTTP API: the index of a blocking query, which is `version` in
-a DNS lookup and `Cursor` in the cluster map, and the header that marks a filtered result.
+As in Consul's HTTP API, the exceptions are the index of a blocking query, which is `version`
+in a DNS lookup and `Cursor` in the cluster map, and the header that marks a filtered result.
 """
 
 import re

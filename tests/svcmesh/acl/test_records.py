@@ -44,7 +44,7 @@ def test_templated_policies_are_replicated_and_marked_as_a_newer_feature(record)
     assert (newer_field(record), newer_field(changed)) == (None, "TemplatedPolicies")
 
 
-def test_digest_follows_the_content_and_not_the_indexes() -> None:
+def test_digest_depends_on_the_content_and_not_on_the_indexes() -> None:
     policy = Policy("p", "p")
     assert digest_of(replace(policy, create_index=1, modify_index=2)) == digest_of(policy)
     assert digest_of(replace(policy, text="x")) != digest_of(policy)

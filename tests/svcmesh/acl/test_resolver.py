@@ -57,7 +57,7 @@ def granted(token: ResolvedToken) -> list[RequiredAccess]:
 
 
 async def outcome(finding: Awaitable[ResolvedToken]) -> object:
-    """Return what a token is granted, or the type of the error."""
+    """Return the token's permissions, or the type of the error."""
     try:
         return granted(await finding)
     except (UnknownTokenError, AclUnavailableError) as error:
@@ -122,7 +122,7 @@ async def test_without_enforcement_the_number_of_remembered_tokens_is_bounded(mo
         ("unknown", {}, [AGENT], UnknownTokenError),
         ("unavailable", {}, [AGENT], AclUnavailableError),
         ("local", {}, [KEY, AGENT], [KEY]),
-        # A server is asked only if a setting suggests that the secret is also an ACL token.
+        # A server is queried only if a setting suggests that the secret is also an ACL token.
         ("remote", {}, [AGENT], [KEY]),
         ("remote", {"agent": "r"}, [KEY, AGENT], [KEY]),
         ("unknown", {"agent": "r"}, [AGENT], UnknownTokenError),
@@ -297,7 +297,7 @@ def test_cached_dns_responses_are_invalidated_once_after_a_name_was_hidden(monke
 
 
 @pytest.mark.parametrize(("secret", "resolved"), [("t", "t"), ("", "anonymous")])
-async def test_request_without_a_token_stands_for_the_anonymous_token(secret, resolved) -> None:
+async def test_request_without_a_token_uses_the_anonymous_token(secret, resolved) -> None:
     source = readers("t", "anonymous")
     source.find, resolver = AsyncMock(), resolver_for(source)
     assert resolver.known(secret).accessor == f"of-{resolved}"

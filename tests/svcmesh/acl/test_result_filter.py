@@ -42,13 +42,13 @@ ROWS = {
     "tally": (lambda sees: sees.change(change(ChangeKind.TALLY)), {"all nodes", "service"}),
     "node tally": (lambda sees: sees.change(change(ChangeKind.TALLY, "")), {"node"}),
 }
-"""For each kind of row, a function that returns whether it is visible, and what that requires."""
+"""A visibility test and the required permissions for each kind of row."""
 NODE_RULES = {"node:r:other": set(), "node:r:n1": {"node"}, "node:r:*": {"node", "all nodes"}}
 SERVICE_RULES = {"service:r:other": set(), "service:r:web": {"service"}, "service:r:*": {"service"}}
 
 
 @pytest.mark.parametrize("kind", ROWS)
-def test_row_is_visible_only_with_all_its_permissions_and_hiding_it_is_noted(kind: str) -> None:
+def test_row_is_visible_only_with_all_its_permissions_and_hiding_it_is_recorded(kind: str) -> None:
     is_visible, needed = ROWS[kind]
     for node_rule, of_node in NODE_RULES.items():
         for service_rule, of_service in SERVICE_RULES.items():

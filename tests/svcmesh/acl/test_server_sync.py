@@ -1,4 +1,4 @@
-"""The token, the server and the pace with which an agent calls its servers."""
+"""An agent's calls to its servers: the token, the choice of server, and the request rate."""
 
 import asyncio
 from collections.abc import Sequence

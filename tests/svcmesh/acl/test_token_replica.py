@@ -582,7 +582,7 @@ def test_full_update_removes_the_tokens_that_it_lacks() -> None:
 
 @pytest.mark.parametrize(("method", "name"), [("find", "a"), ("find_accessor", "of-a")])
 @pytest.mark.parametrize(("written", "is_down"), [(0, False), (5, False), (6, False), (6, True)])
-def test_server_is_asked_only_while_the_replica_lacks_a_write_and_the_server_responds(
+def test_server_is_queried_only_while_the_replica_lacks_a_write_and_the_server_responds(
     method: str, name: str, written: int, is_down: bool
 ) -> None:
     async def main() -> None:
@@ -610,7 +610,7 @@ def test_accessor_that_is_not_replicated_is_unavailable_in_an_outage_after_a_wri
     virtual.run(main())
 
 
-def test_only_a_denial_clears_the_replica_and_the_next_update_ends_the_problem(caplog) -> None:
+def test_only_a_denial_clears_the_replica_and_the_next_update_resets_the_error(caplog) -> None:
     async def main() -> None:
         replica = new_replica(GroupCommitter(DataDir(None)), servers=[("s1", 1)])
         await replica.apply_untrusted(packed_update(1, "a"))

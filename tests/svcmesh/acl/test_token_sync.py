@@ -1,4 +1,4 @@
-"""Which secret IDs are safe to replicate as hashes, and the validation of updates."""
+"""Detection of secret IDs that are unsafe to replicate as hashes, and validation of updates."""
 
 import pytest
 

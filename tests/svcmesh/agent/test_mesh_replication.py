@@ -210,7 +210,7 @@ def test_poll_without_a_change_blocks_for_a_bounded_time(timeout_s: float) -> No
     virtual.run(main())
 
 
-async def test_primary_without_a_ca_says_so() -> None:
+async def test_primary_without_a_ca_returns_the_unsigned_error() -> None:
     endpoint = Mock(authority=AsyncMock(side_effect=SvcmeshError("no CA")))
     methods = PrimaryMesh(FakeMeshStore(FakeStoreParts()), endpoint, None).methods
     for request in (PollPrimaryMesh("", -1, 0), SignIntermediate("", "dc2", b"key")):

@@ -118,7 +118,9 @@ async def test_instance_needs_both_permissions_and_a_missing_one_is_recorded(
 
 
 @pytest.mark.parametrize("rules", [READ_ALL, f"{READ_ALL} service:-:other", ""])
-async def test_names_below_and_the_reason_for_an_empty_result_need_permission(rules: str) -> None:
+async def test_existence_of_subdomains_and_the_reason_for_an_empty_result_need_permission(
+    rules: str,
+) -> None:
     server, may_read = Server(rules), bool(rules)
     server.add("n2", ServiceRecord("db", "db"), CheckRecord("c", "c", "critical", service_id="db"))
     set_policy(server.view, "v3.blue.api", "web=1")
@@ -150,13 +152,13 @@ async def test_routing_policy_applies_only_if_the_token_can_read_it(rules: str) 
     assert [target.datacenter for target in found.targets] == ["dc1"]
 
 
-async def test_name_with_instances_is_answered_even_if_a_policy_is_below_it() -> None:
+async def test_name_with_instances_resolves_even_if_a_subdomain_has_a_policy() -> None:
     server = Server()
     set_policy(server.view, "blue.web", "web=1")
     assert nodes_of(await server.ask(LookupLocalService("web", None))) == ["n1.rack"]
 
 
-async def test_policy_without_instances_has_names_below_only_if_its_service_has_tags() -> None:
+async def test_policy_without_instances_has_subdomains_only_if_its_service_has_tags() -> None:
     server = Server()
     server.add("n2", ServiceRecord("db", "db"))
     for name, tag, is_parent in (("web", None, True), ("web", "blue", False), ("db", None, False)):
@@ -214,7 +216,7 @@ async def test_incomplete_catalog_gives_no_empty_result_and_none_at_all_to_a_sta
         assert isinstance(await outcome_of(server.ask(lookup)), RpcError)
 
 
-async def test_empty_route_is_an_error_if_the_catalog_became_incomplete_meanwhile() -> None:
+async def test_empty_route_is_an_error_if_the_catalog_became_incomplete_during_the_lookup() -> None:
     def look_up(_: object) -> ServicePool:
         server.readiness.change(Sync.PARTIAL)
         return ServicePool(None)

@@ -134,7 +134,7 @@ def test_read_is_confirmed_only_by_a_later_heartbeat_and_includes_every_commit()
     assert server.emitted(ReadReady) == [ReadReady(read, index)]
 
 
-def test_delayed_heartbeat_reply_takes_back_no_confirmation_or_lease() -> None:
+def test_delayed_heartbeat_reply_does_not_revert_a_confirmation_or_lease() -> None:
     server = ScriptedServer()
     server.win_election()
     server.now += CONFIG.lease_s

@@ -113,7 +113,7 @@ def test_snapshot_overrides_the_configuration_in_the_entries_that_it_covers():
     ("count", "commit", "candidates"),
     [(0, 0, "abc"), (2, 1, "abc"), (2, 2, "bc"), (4, 0, "bc"), (4, 3, "bc"), (4, 4, "b")],
 )
-def test_removed_voter_may_stand_until_its_removal_is_known_to_be_committed(
+def test_removed_voter_may_campaign_until_its_removal_is_known_to_be_committed(
     count, commit, candidates
 ):
     log = RaftLog(START, CHANGES[:count])
@@ -121,7 +121,7 @@ def test_removed_voter_may_stand_until_its_removal_is_known_to_be_committed(
     assert "".join(filter(log.may_stand, "abcd")) == candidates
 
 
-def test_voter_may_stand_before_its_addition_is_committed():
+def test_voter_may_campaign_before_its_addition_is_committed():
     added = LogEntry(1, 1, EntryKind.MEMBERS, MEMBERS.encode())
     assert RaftLog(SnapshotMeta(0, 0, WITHOUT_A), [added]).may_stand(A)
 

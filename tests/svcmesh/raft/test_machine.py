@@ -1,4 +1,4 @@
-"""How one Raft server answers each message, in each role and for each cluster header."""
+"""How one Raft server handles each message, in each role and for each cluster header."""
 
 from math import nextafter
 
@@ -199,7 +199,7 @@ def test_candidate_wins_once_its_own_vote_is_on_disk_and_only_once():
 @pytest.mark.parametrize(
     "reply", [VoteReply(2, False, False), VoteReply(2, True, True), VoteReply(1, True, False)]
 )
-def test_refusal_or_vote_in_another_election_does_not_count(reply):
+def test_denied_vote_or_vote_from_another_election_is_not_counted(reply):
     server = candidate()
     server.finish_saves()
     server.receive(B, reply)
@@ -335,7 +335,7 @@ def test_server_without_a_leader_rejects_every_request():
     assert raft.change_cluster_meta(OWN_CLUSTER, now=0.0) == rejected
 
 
-def test_only_voter_serves_reads_alone_and_cannot_be_removed():
+def test_sole_voter_serves_reads_alone_and_cannot_be_removed():
     server = ScriptedServer(members=Membership.of({A}))
     server.wait(2 * TIMEOUT_S)
     for _ in range(2):

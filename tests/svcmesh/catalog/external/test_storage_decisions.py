@@ -115,7 +115,7 @@ async def test_oldest_write_is_saved_as_unshared_until_a_peer_agrees_after_the_l
 
 
 @virtual_time
-async def test_agreement_just_after_a_write_does_not_share_it(tmp_path):
+async def test_agreement_just_after_a_write_does_not_mark_the_write_as_shared(tmp_path):
     started, replica = start(tmp_path)
     await asyncio.sleep(10)
     started.note_write()

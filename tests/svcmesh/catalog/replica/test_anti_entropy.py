@@ -167,7 +167,7 @@ def test_only_a_complete_catalog_offers_to_compare_without_failed_members(is_syn
         (True, "other", None, "live", "all buckets", False),
     ],
 )
-def test_reply_to_a_comparison_and_whether_it_proves_that_the_peer_has_the_records(
+def test_hashes_in_a_comparison_determine_the_reply_and_whether_a_match_is_recorded(
     is_syncing, fingerprint, ignored, live, reply, is_match
 ):
     agent = with_failed_member(is_syncing=is_syncing)
@@ -195,7 +195,7 @@ def test_agreement_proves_a_match_only_as_of_the_start_of_the_round():
     assert agent.protocol.matched_at == 1.0
 
 
-def test_agreement_that_may_rest_on_an_ignored_difference_leaves_the_last_match_unchanged():
+def test_agreement_that_may_hide_an_ignored_difference_leaves_the_last_match_unchanged():
     agent = Agent()
     agent.receive(Compare(agent.state.digest.total))
     agent.compare_in_vain()
@@ -298,7 +298,7 @@ def test_bucket_hashes_are_compared_with_or_without_failed_members_as_the_peer_s
     assert agent.agrees() is is_live
 
 
-def test_buckets_of_the_two_agents_come_first_and_the_others_take_turns():
+def test_buckets_of_the_two_agents_come_first_and_other_buckets_rotate():
     agent = Agent()
     differing = [bucket(node) for node in ("me", "a", "b", "c", "d")]
     orders = [agent.find_difference(differing)[0].buckets for _ in range(20)]
@@ -375,7 +375,7 @@ def test_difference_is_ignored_after_two_whole_rounds_that_found_nothing_to_fetc
         (True, ALL_BUCKETS[1:], "a"),
     ],
 )
-def test_peer_that_is_behind_is_asked_only_once_more_unless_the_sync_needs_its_agreement(
+def test_lagging_peer_is_queried_only_once_more_unless_the_sync_needs_its_agreement(
     is_syncing, buckets, after_confirmation
 ):
     agent = Agent(is_syncing=is_syncing, peers="ab")
@@ -632,7 +632,7 @@ def test_full_transfer_continues_to_its_end_and_is_confirmed_if_it_changed_the_c
 # Forgetting
 
 
-def test_failed_peer_is_no_longer_asked_or_reported():
+def test_failed_peer_is_no_longer_queried_or_reported():
     agent = Agent()
     agent.find_difference()
     agent.receive_summaries(summary("b"))
@@ -682,7 +682,7 @@ def test_reply_has_pages_until_the_byte_budget_is_used_up(extra_bytes, count):
     assert agent.receive(Wants(tuple(map(want, "abcd")))) == [Pages(pages[:count], is_answer=True)]
 
 
-def test_request_is_answered_for_a_limited_number_of_writers_and_even_without_records():
+def test_reply_covers_a_limited_number_of_writers_and_is_sent_even_without_records():
     agent = with_failed_member()
     request = Wants((want("c"),) * anti_entropy.WANTS_MAX + (want("a"),))
     assert agent.receive(request) == [Pages((), is_answer=True)]

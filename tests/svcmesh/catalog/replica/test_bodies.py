@@ -134,7 +134,7 @@ def test_record_may_have_exactly_the_maximum_size():
     ],
     ids=["most tags", "too many tags", "invalid UTF-8", "coordinate", "coordinate out of range"],
 )
-def test_writer_is_told_about_a_record_that_peers_could_not_decode(body, is_valid):
+def test_replication_problem_reports_a_record_that_peers_could_not_decode(body, is_valid):
     assert (replication_problem(body) is None) is is_valid
 
 

@@ -121,7 +121,7 @@ def many_failed():
     return failed, ids
 
 
-def test_each_report_has_the_latest_failures_and_the_others_in_turn():
+def test_each_report_has_the_latest_failures_and_rotates_through_older_ones():
     failed, ids = many_failed()
     reports = [failed.next_report() for _ in range(5)]
     assert set().union(*reports) == set(ids)

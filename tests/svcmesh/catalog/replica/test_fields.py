@@ -20,7 +20,7 @@ def test_only_a_canonical_uuid_is_packed_and_every_node_id_round_trips(node_id):
 
 
 @pytest.mark.parametrize("length", [15, 17])
-def test_bytes_of_another_length_are_not_taken_for_a_uuid(length):
+def test_bytes_of_the_wrong_length_are_not_decoded_as_a_uuid(length):
     assert unpack_id_untrusted(bytes(length)) == bytes(length)
 
 

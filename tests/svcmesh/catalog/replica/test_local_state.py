@@ -1,4 +1,4 @@
-"""Which records an agent shows to its peers, accepts from them, and includes in its hashes."""
+"""The records that an agent exposes to peers, accepts from them, and includes in its hashes."""
 
 import pytest
 from msgspec.structs import replace
@@ -38,7 +38,7 @@ def without(*hidden) -> LocalState:
 
 
 def shown(state: LocalState):
-    """Return all that a peer can learn from `state` by anti-entropy."""
+    """Return the data that a peer can fetch from `state` by anti-entropy."""
     requests = [want(node, is_external=is_external) for node, is_external in WRITERS]
     return (
         state.live_fingerprint,
@@ -169,7 +169,7 @@ def test_membership_applies_to_a_nodes_own_records_but_not_to_its_external_write
 
 
 @pytest.mark.parametrize("item", [Item(False, "a", 0), Item(True, "a", EPOCH)])
-def test_only_a_later_version_is_lacking(item):
+def test_only_a_later_version_counts_as_missing(item):
     state = populated([("a", item.is_external)])
     assert [state.lacks(item, Version(EPOCH, seq)) for seq in range(3)] == [False, False, True]
 

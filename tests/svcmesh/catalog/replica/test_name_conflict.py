@@ -34,7 +34,7 @@ def test_report_that_names_this_agent_as_the_holder_is_ignored(tracker, what, ho
     assert tracker.is_lost is is_conflict
 
 
-def test_agent_gives_way_once_in_each_conflict_and_only_after_repeated_reports(tracker):
+def test_agent_yields_once_in_each_conflict_and_only_after_repeated_reports(tracker):
     for start in (100, 200):
         times = [start + elapsed_s for elapsed_s in (0, 1, 2, 3)]
         assert report(tracker, *times) == [False, False, True, False]

@@ -36,7 +36,7 @@ def page(after, through, text="", *, node=NODE, epoch=1, base=0, floor=0, full=F
 
 
 class Copy:
-    """A record store, and what a reader sees of it according to its effects."""
+    """A record store, and the records that its effects have made visible to readers."""
 
     def __init__(self, *pages, members=(NODE,), **limits):
         self.members, self.effects, self.touched = set(members), [], set()
@@ -363,7 +363,7 @@ def test_duplicate_page_can_announce_a_larger_initial_set():
 
 
 @pytest.mark.parametrize("is_stalled", [False, True])
-def test_transfer_of_a_later_run_gives_way_only_if_it_has_stalled(is_stalled):
+def test_transfer_of_a_later_run_is_replaced_only_if_it_has_stalled(is_stalled):
     copy = Copy(*RESTARTING)
     copy.apply(page(0, 2 if is_stalled else 3, "a2", epoch=4, base=9), now=BUILDING_S - 1)
     copy.apply(page(0, 1, "z1", epoch=3), now=BUILDING_S)
@@ -380,14 +380,14 @@ def test_transfer_of_a_later_run_has_priority_from_its_first_page_even_without_r
 
 
 @pytest.mark.parametrize("text", ["a1 b2 c3 d4", "a1 b2 c3 -x4 d5"])
-def test_record_over_the_limit_is_refused_but_updates_and_deletes_are_not(text):
+def test_record_over_the_limit_is_rejected_but_updates_and_deletes_are_not(text):
     copy = Copy(page(0, 5, text), records_per_origin_max=3)
     assert (copy.visible, copy.version, copy.count(CatalogDropped)) == ("a1 b2 c3", (1, 0), 1)
     copy.apply(page(5, 8, "a6 -b7 e8"))
     assert copy.visible == "a6 c3 e8"
 
 
-def test_page_is_not_applied_beyond_its_first_refused_record():
+def test_page_is_not_applied_beyond_its_first_rejected_record():
     copy = Copy(page(0, 1, "a1"), page(1, 3, "b2 -a3"), records_per_origin_max=1)
     assert (copy.visible, copy.version) == ("a1", (1, 1))
 
@@ -415,7 +415,7 @@ def test_out_of_order_records_are_limited_but_a_page_that_closes_the_gap_is_not(
 
 
 @pytest.mark.parametrize("release", ["bind", "drop", "expire"])
-def test_place_of_an_unknown_node_is_released_exactly_once(release):
+def test_slot_of_an_unknown_node_is_released_exactly_once(release):
     first, second, third = (page(0, 1, "a1", node=node) for node in OTHERS)
     copy = Copy(first, unbound_max=1)
     assert copy.apply(second, page(0, 1, "a1")) == [False, True]

@@ -65,7 +65,7 @@ WRITES = {
 
 
 @pytest.mark.parametrize("write", WRITES)
-def test_record_of_the_maximum_size_is_broadcast_at_once_and_a_larger_one_is_refused(write):
+def test_record_of_the_maximum_size_is_broadcast_at_once_and_a_larger_one_is_rejected(write):
     largest = service("a", padding_bytes=100)
     writer = Writer(record_bytes_max=len(encode_body(largest)))
     with pytest.raises(RecordTooLargeError):
@@ -114,7 +114,7 @@ def test_local_write_wins_over_a_page_that_has_just_arrived_from_a_peer_whose_cl
         assert writer.state.external.winner(EXTERNAL_KEY).body == service("a", 2)
 
 
-def test_new_record_is_refused_at_the_limit():
+def test_new_record_is_rejected_at_the_limit():
     writer = Writer(records_per_origin_max=1)
     writer.put_own(service("a"), now=0.0)
     with pytest.raises(CatalogFullError):

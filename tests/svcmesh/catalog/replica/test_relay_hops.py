@@ -1,4 +1,4 @@
-"""What one agent of the broadcast tree sends, and when, if its peers reply as scripted."""
+"""The messages and timing of one agent in the broadcast tree, with scripted peers."""
 
 from functools import reduce
 from math import inf
@@ -267,7 +267,7 @@ def test_backlog_of_a_child_that_fails_early_still_reaches_its_descendants(windo
 
 @pytest.mark.parametrize("silent_peers_max", [1, 8])
 @pytest.mark.parametrize(("name", "peer", "kind"), [(B, A, "up"), (ROOT, A, "down")])
-def test_packet_that_is_given_up_frees_its_place_in_the_window(
+def test_abandoned_packet_frees_its_slot_in_the_window(
     monkeypatch, window_of_one, silent_peers_max, name, peer, kind
 ):
     monkeypatch.setattr(relay, "SILENT_PEERS_MAX", silent_peers_max)
@@ -403,7 +403,7 @@ def test_acknowledgments_in_any_order_leave_only_the_deadlines_of_the_other_pack
 
 @pytest.fixture
 def deaf(monkeypatch):
-    """An agent that has taken the silence of its parent for a fault of its own."""
+    """An agent that has attributed its parent's silence to a local fault."""
     monkeypatch.setattr(relay, "SILENT_PEERS_MAX", 1)
     agent = Agent(B)
     agent.submit(page(1))

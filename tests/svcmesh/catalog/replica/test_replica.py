@@ -212,7 +212,7 @@ def test_call_that_ends_a_partial_catalog_announces_the_change(servers, call, sy
     assert agent.call(*call)[-1] == ReadinessChanged(sync, False)
 
 
-def test_readiness_is_announced_when_an_agent_stands_alone_meets_a_peer_and_loses_it():
+def test_readiness_is_announced_when_an_agent_is_standalone_finds_a_peer_and_loses_it():
     agent = Agent("", is_synced=False)
     assert agent.call("expect_no_peers")[-1] == ReadinessChanged(Sync.COMPLETE, False)
     assert agent.join("a")[-1] == ReadinessChanged(Sync.SYNCING, False)
@@ -325,7 +325,7 @@ def test_records_are_sent_and_requested_on_demand_only_if_there_are_any():
         (Detour("b", ()), Pages),
     ],
 )
-def test_each_request_is_answered(message, reply):
+def test_each_request_type_gets_a_reply(message, reply):
     assert isinstance(Agent().receive(message)[0].envelope.message, reply)
 
 
@@ -426,7 +426,7 @@ def test_peer_is_greeted_each_time_it_appears_unless_the_pool_is_large(
     assert agent.recipients(Compare) == (list("abc") if is_greeted else [])
 
 
-def test_isolated_agent_compares_at_once_with_the_peer_that_it_hears_again():
+def test_isolated_agent_compares_immediately_with_a_peer_that_resumes_contact():
     agent = Agent("abcdef", repair_interval_s=1000.0)
     for peer in "abc":
         agent.run(11)

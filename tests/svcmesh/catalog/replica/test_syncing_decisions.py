@@ -275,7 +275,7 @@ def test_overdue_sync_waits_only_for_peers_that_may_have_further_records(reason)
     assert agent.time_out().stage is (Stage.STARTING if reason else Stage.COMPLETE)
 
 
-def test_any_peer_will_do_until_the_first_agreement():
+def test_sync_may_use_any_peer_until_the_first_agreement():
     assert agent_in(Stage.STARTING).next_peers(NOW) == {None}
 
 
@@ -447,7 +447,7 @@ def test_agent_without_its_name_is_not_ready_whatever_happens_until_it_has_the_n
 
 
 @pytest.mark.parametrize("any_more", [False, True])
-def test_agent_in_contact_with_a_peer_stands_alone_only_if_peers_are_no_longer_expected(any_more):
+def test_agent_in_contact_with_a_peer_is_standalone_only_if_peers_are_no_longer_expected(any_more):
     agent = agent_in(Stage.STARTING)
     agent.expect_no_peers(any_more=any_more)
     assert (agent.is_ready, agent.deadline_at == inf) == (any_more, any_more)

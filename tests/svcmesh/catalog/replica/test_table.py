@@ -157,7 +157,7 @@ def test_table_and_its_earlier_copy_match_dicts(monkeypatch, is_external, hash_m
         assert dict(live) == {key: each.body for key, each in entries.items() if each.body}
 
 
-def test_memory_does_not_grow_while_records_come_and_go() -> None:
+def test_memory_does_not_grow_while_records_are_added_and_removed() -> None:
     table = Table(is_external=False)
     added = Entry(RecordKey("", "x", "a"), 1, None, None)
     tracemalloc.start()

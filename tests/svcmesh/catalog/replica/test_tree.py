@@ -64,7 +64,7 @@ def test_checksum_differs_only_for_the_ancestors_of_a_missing_member():
     assert sorted(depths) == list(range(1, leaf_depth))
 
 
-def test_repeated_join_and_removal_of_a_stranger_change_nothing():
+def test_repeated_join_and_removal_of_a_non_member_change_nothing():
     names = [f"node-{n}" for n in range(20)]
     tree = tree_of(names)
     for other in (tree.with_member(names[0]), tree.without_member("stranger")):

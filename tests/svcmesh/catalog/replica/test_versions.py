@@ -1,4 +1,4 @@
-"""Which record versions an agent offers to a server, and which of the server's it waits for."""
+"""The record versions that an agent offers to a server, and the versions that it waits for."""
 
 import pytest
 
@@ -53,7 +53,7 @@ def test_offer_starts_with_the_external_writes_even_if_there_are_none(state):
     assert described(Versions(state).offer([PEER])) == [(True, OWN, 1), *nodes]
 
 
-def test_differing_versions_are_those_of_writers(state):
+def test_differing_versions_include_only_nodes_that_have_written(state):
     versions = Versions(state)
     assert versions.differing(versions.buckets) == []
     write_external(state)

@@ -202,7 +202,9 @@ async def test_closed_guard_reports_nothing() -> None:
 
 @virtual_time
 @pytest.mark.parametrize(("seen", "has_moved"), [("1: 1:b 1:b 1:c", True), ("1:a 1:b", False)])
-async def test_only_the_first_cluster_of_a_run_can_be_a_move(seen: str, has_moved: bool) -> None:
+async def test_move_is_reported_only_for_the_first_cluster_seen_after_startup(
+    seen: str, has_moved: bool
+) -> None:
     agent = Agent(remembered="a")
     for server in seen.split():
         agent.see(server)
@@ -218,7 +220,7 @@ async def test_report_lists_current_clusters_first_and_is_bounded() -> None:
 
 
 @virtual_time
-async def test_refusal_names_a_server_of_the_refused_cluster() -> None:
+async def test_rejection_names_a_server_of_the_rejected_cluster() -> None:
     assert "10.0.0.3" in Agent("1:a").guard.admit_pool(servers("2: 3:b"), False)
 
 
@@ -235,7 +237,7 @@ async def test_only_lan_servers_identify_a_cluster(name: str, tags: dict[str, st
 
 @virtual_time
 @pytest.mark.parametrize("is_reconnect", [False, True])
-async def test_remembered_cluster_keeps_others_out_as_soon_as_it_is_admitted(
+async def test_remembered_cluster_excludes_other_clusters_as_soon_as_it_is_admitted(
     is_reconnect: bool,
 ) -> None:
     agent = Agent(remembered="a")
@@ -243,7 +245,7 @@ async def test_remembered_cluster_keeps_others_out_as_soon_as_it_is_admitted(
 
 
 @virtual_time
-async def test_repeated_refusal_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+async def test_repeated_rejection_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     agent = Agent("1:a")
     for _ in range(3):
         agent.meet("2:b")

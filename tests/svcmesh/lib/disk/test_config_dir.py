@@ -1,4 +1,4 @@
-"""Which entries of a configuration directory are read."""
+"""Selection of the files to read from a configuration directory."""
 
 from pathlib import Path
 

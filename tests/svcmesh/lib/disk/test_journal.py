@@ -351,7 +351,9 @@ def test_file_is_rewritten_only_when_most_of_its_lines_are_superseded(
     ],
     ids=["header 2", "no newline", "zero for newline", "damaged newline", "no header", "no value"],
 )
-def test_only_what_a_crash_cannot_explain_is_damage(tmp_path, edit, names, is_damage):
+def test_journal_is_reported_as_damaged_only_if_a_crash_cannot_explain_its_content(
+    tmp_path, edit, names, is_damage
+):
     path = tmp_path / "journal"
     path.write_bytes(edit(after_commits(path, {"a": b"1", "b": b"2"})[0]))
     journal = opened(path)

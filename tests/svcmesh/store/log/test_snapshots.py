@@ -305,7 +305,7 @@ def test_log_is_not_compacted_if_the_server_stops_during_the_snapshot() -> None:
     run(scenario)
 
 
-def test_state_is_not_frozen_before_it_is_readable() -> None:
+def test_state_is_not_captured_before_it_is_readable() -> None:
     async def scenario(bench: Bench) -> None:
         bench.replica.wait_until_readable = AsyncMock(side_effect=NoLeaderError)
         assert bench.maker.begin_if_due()

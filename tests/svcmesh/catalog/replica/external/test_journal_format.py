@@ -77,7 +77,7 @@ def test_size_of_a_row_includes_its_body():
 
 
 @pytest.mark.parametrize("garbage", [b"?", b64encode(b"\xc1"), b64encode(zlib.compress(b"\x01"))])
-def test_unreadable_value_is_damage_and_the_others_are_read_once(garbage):
+def test_unreadable_value_marks_the_journal_damaged_and_other_values_are_read_once(garbage):
     values = journal(transaction("a", entry("x", 1)))
     for damaged in (
         {"b7": garbage} | values,
@@ -97,7 +97,7 @@ def test_values_of_1_2_0_are_read_without_the_batches_from_before_the_downgrade(
     assert (replay.is_old_format, replay.is_damaged, replay.is_appendable) == (True, False, False)
 
 
-def test_entries_are_taken_in_small_steps_by_writer_and_sequence(monkeypatch):
+def test_take_entries_yields_small_batches_ordered_by_writer_and_sequence(monkeypatch):
     monkeypatch.setattr(journal_format, "RESTORED_MAX", 2)
     saved, writers = (
         Transaction({key("removed"): None}),

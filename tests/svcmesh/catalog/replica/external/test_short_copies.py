@@ -1,4 +1,4 @@
-"""Which writes get a short copy. `../test_short_copies.py` follows the copies through a cluster."""
+"""Selection of writes that get a short copy. `../test_short_copies.py` has the cluster tests."""
 
 from svcmesh.catalog.replica.external.short_copies import ShortCopies
 from svcmesh.catalog.replica.log import Log

@@ -1,4 +1,4 @@
-"""Which entry wins a key, and how many tombstones are retained."""
+"""Conflict resolution between entries with the same key, and tombstone retention."""
 
 from itertools import permutations
 from math import inf

@@ -1,4 +1,4 @@
-"""The rules of `ExternalStore`. `../test_external.py` has them in whole clusters."""
+"""The rules of `ExternalStore`. `../test_external.py` tests them in clusters."""
 
 from contextlib import nullcontext
 from itertools import product
