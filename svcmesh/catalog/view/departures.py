@@ -78,7 +78,7 @@ class CriticalChecks:
 
     def __init__(self) -> None:
         self._ids: dict[str, dict[str, set[str]]] = {}
-        """By node, and then by service ID, which is empty for node checks."""
+        """Keyed by node, and then by service ID, which is empty for node checks."""
         self._removed_utc: OrderedDict[tuple[str, str, str], float] = OrderedDict()
         """When each check that `discard_later` has kept was removed, oldest first."""
 

@@ -35,7 +35,7 @@ class Interruptions:
 
     @property
     def has_returned(self) -> bool:
-        """Whether a failed node has returned recently. If not, `find` needs effects to find any."""
+        """Whether a failed node has returned recently, so that `find` may report it at any call."""
         return bool(self._returned_at)
 
     def find(self, effects: Iterable[CatalogEffect], *, is_late: bool, now: float) -> Set[NodeId]:

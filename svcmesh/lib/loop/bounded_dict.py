@@ -68,6 +68,7 @@ class BoundedDict(OrderedDict[K, V]):
         self._long_bytes = 0
 
     def __setitem__(self, key: K, value: V) -> None:
+        # Avoid measuring a key that is already stored, if none of the stored keys is long.
         is_short = type(key) is int or (not self._long_keys and key in self)
         super().__setitem__(key, value)
         self.move_to_end(key)
