@@ -10,7 +10,6 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from functools import partial
 from importlib import import_module
 from queue import SimpleQueue
 from typing import Any, TypeVar
@@ -23,7 +22,7 @@ async def in_thread(call: Callable[[], T]) -> T:
 
     If the caller is canceled, the thread keeps running and its result is discarded.
     """
-    return await asyncio.wrap_future(_start_thread(call))
+    return await _run_with(_start_thread, call)
 
 
 class WorkerThread:
@@ -46,9 +45,7 @@ class WorkerThread:
             jobs: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
             threading.Thread(target=_work, args=[jobs], name=self._name, daemon=True).start()
             self._jobs = jobs
-        job, outcome = _make_job(call)
-        self._jobs.put(job)
-        return await asyncio.wrap_future(outcome)
+        return await _run_with(self._jobs.put, call)
 
     def close(self) -> None:
         """Let the thread exit after the pending calls, without waiting for them."""
@@ -68,16 +65,28 @@ def prefetch(values: Iterator[T]) -> Iterator[T]:
 
     No value may be None. This helps with work that releases the GIL, such as decompression.
     """
-    next_value = _start_thread(partial(next, values, None))
+
+    def fetch() -> Future[T | None]:
+        job, outcome = _make_job(lambda: next(values, None))
+        _start_thread(job)
+        return outcome
+
+    next_value = fetch()
     while (value := next_value.result()) is not None:
-        next_value = _start_thread(partial(next, values, None))
+        next_value = fetch()
         yield value
 
 
-def _start_thread(call: Callable[[], T]) -> Future[T]:
-    job, outcome = _make_job(call)
+def _start_thread(job: Callable[[], None]) -> None:
     threading.Thread(target=job, name="in_thread", daemon=True).start()
-    return outcome
+
+
+async def _run_with(start: Callable[[Callable[[], None]], None], call: Callable[[], T]) -> T:
+    job, outcome = _make_job(call)
+    # Wrap it first: with a finished future, Python 3.14 would not yield to the event loop.
+    result = asyncio.wrap_future(outcome)
+    start(job)
+    return await result
 
 
 def _make_job(call: Callable[[], T]) -> tuple[Callable[[], None], Future[T]]:

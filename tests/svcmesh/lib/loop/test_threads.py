@@ -98,3 +98,16 @@ async def test_import_that_outlives_its_canceled_caller_is_awaited_by_the_next(
         assert await second == 7
     finally:
         del sys.modules["slow_to_import"]
+
+
+async def test_callbacks_that_a_fast_call_scheduled_run_before_its_result_is_returned(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def start_and_wait(thread: threading.Thread, start=threading.Thread.start) -> None:
+        start(thread)
+        thread.join()
+
+    monkeypatch.setattr(threading.Thread, "start", start_and_wait)
+    loop, called = asyncio.get_running_loop(), list[int]()
+    await in_thread(lambda: loop.call_soon_threadsafe(called.append, 1))
+    assert called == [1]
