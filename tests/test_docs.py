@@ -29,6 +29,12 @@ def test_relative_links_and_anchors_exist(page: Path) -> None:
         assert not anchor or anchor in anchors(found), target
 
 
+def test_table_rows_are_not_wrapped() -> None:
+    for page in PAGES:
+        prose = re.sub(r"```.*?```", "", page.read_text(), flags=re.DOTALL)
+        assert re.findall(r"^ *\| .*[^|\n]$", prose, re.MULTILINE) == [], page.name
+
+
 def test_link_targets_are_installed_with_the_manual() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     folders = project["tool"]["setuptools"]["data-files"].values()
