@@ -86,7 +86,8 @@ def reason_to_report(
         return Departure(max(0.0, now_utc - AGREEMENT_S), has_failed=True)
     if instances and classify(instances, departure, log) is Absence.WITHDRAWN:
         # Agents disagree on when maintenance began, so any departure takes precedence.
-        return departure if departure and not departure.has_failed else Departure(0.0, False)
+        at_utc = departure.at_utc if departure and not departure.has_failed else 0.0
+        return Departure(at_utc, has_failed=False, seen_utc=now_utc)
     return departure
 
 
@@ -173,14 +174,15 @@ def departure_of_query(view: CatalogView, log: ChangeLog, query: QueryRecord) ->
 
 
 def is_outdated(reported: Departure | None, log: ChangeLog, service: str) -> bool:
-    """Return whether this agent has seen a service registered after its reported withdrawal.
+    """Return whether a service was registered after its `reported` withdrawal was observed.
 
     An agent whose disk was restored from a backup reports the deployments of that time.
     """
-    if reported is None or reported.has_failed or not reported.at_utc:
+    if reported is None or reported.has_failed:
         return False
-    return any(
-        change.what is ChangeKind.REGISTERED and change.at_utc > reported.at_utc + ROUNDING_S
+    seen_utc = max(reported.at_utc, reported.seen_utc)  # Release 1.4.0 reports only `at_utc`.
+    return seen_utc > 0 and any(
+        change.what is ChangeKind.REGISTERED and change.at_utc > seen_utc + ROUNDING_S
         for changes in log.of_service(service)
         for change in changes
     )

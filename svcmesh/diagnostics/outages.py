@@ -100,12 +100,10 @@ class Outages:
         for asked in await self._asked.get(min(age_s_max, ASKED_STALE_S)):
             if slicer.should_pause:
                 await slicer.pause()
-            name, service = asked.name, asked.service
-            own = own_departure(self._engine, log, name, service)
-            departure = best_known(own, asked.departure)
-            # A departure in maintenance has the date of the maintenance, so it can look outdated.
-            if departure is not own and name == service and is_outdated(departure, log, name):
-                departure = None
+            name, service, reported = asked.name, asked.service, asked.departure
+            if name == service and is_outdated(reported, log, name):
+                reported = None
+            departure = best_known(own_departure(self._engine, log, name, service), reported)
             query = prepared_query(self._engine, name, service)
             if asked.is_denied:
                 spelled = next((row.record.name for row in view.service_rows(service)), service)

@@ -29,6 +29,8 @@ class Departure(Struct, frozen=True, array_like=True, gc=False):
     at_utc: Annotated[float, Meta(ge=0, le=2**36)]
     has_failed: bool
     """Whether one of them had failed. Otherwise all were withdrawn on request."""
+    seen_utc: Annotated[float, Meta(ge=0, le=2**36)] = 0.0
+    """When the agent observed this, or 0 if unknown. `at_utc` can be the start of maintenance."""
 
 
 def latest(departures: Iterable[Departure | None]) -> Departure | None:

@@ -125,8 +125,10 @@ class Snapshot(Struct, array_like=True):
         self.known_since_utc = convert(self.known_since_utc)
         for row in self.rows:
             row.first_utc, row.last_utc = convert(row.first_utc), convert(row.last_utc)
-            if (departure := row.departure) is not None:
-                row.departure = Departure(convert(int(departure.at_utc)), departure.has_failed)
+            if (old := row.departure) is not None:
+                # 0 means unknown on every clock.
+                at_utc, seen_utc = (one and convert(int(one)) for one in (old.at_utc, old.seen_utc))
+                row.departure = Departure(at_utc, old.has_failed, seen_utc)
 
 
 class LookupTable:

@@ -231,3 +231,28 @@ def test_withdrawal_holds_although_an_instance_was_registered_during_maintenance
     keep_asking(cluster, c1, 15)
     assert_state(s1, False)
     assert_state(c1, False)
+
+
+@slow
+def test_withdrawal_holds_on_agents_that_disagree_on_when_maintenance_began(cluster):
+    s1, c1 = cluster.start("s1 c1")
+    act(cluster, s1, c1, "register a, maint a, leave, wait, start, wait")
+    act(cluster, s1, s1, "register b, deregister b, wait")
+    act(cluster, s1, c1, "deregister a")
+    keep_asking(cluster, s1, 15)
+    assert_state(s1, False)
+    assert_state(c1, False)
+
+
+@slow
+@pytest.mark.parametrize("missed", ["deregister a", "kill"])
+def test_server_learns_a_withdrawal_that_it_missed_after_a_reboot_in_maintenance(cluster, missed):
+    s1, c1, c2 = cluster.start("s1 c1 c2")
+    act(cluster, s1, c1, "register a, maint a, leave, wait, start, wait")
+    if missed == "deregister a":
+        act(cluster, s1, c1, "register b, deregister b, wait")
+    s1.stop()
+    act(cluster, s1, c1, missed)
+    s1.start()
+    keep_asking(cluster, c2, 45)
+    assert_state(s1, False)

@@ -10,10 +10,12 @@ from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import NODE_MAINTENANCE, CheckRecord, Kind, QueryRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode, RecordChanged
+from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.catalog.view.departures import Departure
 from svcmesh.diagnostics.lookups.counts import Protocol
 from svcmesh.diagnostics.lookups.demand import asking_until_utc
-from svcmesh.diagnostics.lookups.table import Result, Row
+from svcmesh.diagnostics.lookups.messages import AskedName
+from svcmesh.diagnostics.lookups.table import Result, Row, Snapshot
 from svcmesh.diagnostics.problems import Severity, format_problem
 from svcmesh.diagnostics.service_health import service_health
 from tests.svcmesh.api.acl_fakes import rules
@@ -148,7 +150,8 @@ async def test_agent_remembers_the_names_while_no_server_responds(cluster):
     for cluster.is_connected in True, False:
         await sleep(2)
         (asked,) = await cluster.client.stats.asked_names()
-        assert (asked.name, asked.service, asked.departure) == ("db", "db", Departure(1.0, True))
+        assert (asked.name, asked.service) == ("db", "db")
+        assert asked.departure == Departure(1.0, True, seen_utc=1.0)
 
 
 @in_cluster
@@ -217,3 +220,51 @@ async def test_client_that_asks_longest_decides_and_a_scrape_sees_it_soon(cluste
     (asked,) = await cluster.server.stats.server.asked_names()
     assert asked.left_s > 80
     assert await cluster.catalog.findings.unanswered(age_s_max=1000)
+
+
+@pytest.mark.parametrize(
+    ("reported", "is_own_known", "is_outage"),
+    [
+        (Departure(200.0, False, seen_utc=400.0), False, False),
+        (Departure(200.0, False, seen_utc=250.0), False, True),
+        (Departure(0.0, False, seen_utc=250.0), False, True),
+        # Agents of release 1.4.0 do not report when they observed a departure.
+        (Departure(0.0, False), False, False),
+        (Departure(200.0, False), False, True),
+        (Departure(200.0, False), True, False),
+    ],
+)
+def test_reported_withdrawal_is_ignored_if_it_was_observed_before_a_registration(
+    reported, is_own_known, is_outage
+):
+    @in_cluster
+    async def scenario(cluster):
+        async def asked_names():
+            return [AskedName("old", "old", 60, reported)]
+
+        agent = cluster.catalog
+        entry = Change(300.0, ChangeKind.REGISTERED, "host", "", "old", "old")
+        agent.changes.add(entry)
+        if is_own_known:
+            removal = replace(entry, at_utc=400.0, what=ChangeKind.DEREGISTERED)
+            agent.changes.add(replace(removal, has_failed=False, maintenance_utc=100.0))
+        agent.lookups = cluster.server.stats
+        cluster.server.stats.asked_names = asked_names
+        (found,) = await agent.findings.unanswered()
+        assert found.is_withdrawn is not is_outage
+
+    scenario()
+
+
+@pytest.mark.parametrize(
+    ("departure", "expected"),
+    [
+        (Departure(10.0, False, seen_utc=50.0), Departure(40.0, False, seen_utc=80.0)),
+        (Departure(0.0, False), Departure(0.0, False)),
+    ],
+)
+def test_clock_correction_shifts_only_the_known_times_of_a_departure(departure, expected):
+    row = Row("db", "", Protocol.DNS, "db", False, True, Result.UNKNOWN, False, 2, 1, 0, 100)
+    row.departure = departure
+    Snapshot(1, 0, [row]).shift(30, now_utc=200)
+    assert row.departure == expected

@@ -168,9 +168,9 @@ def test_initial_sync_is_not_reported() -> None:
 def test_crash_report_that_arrives_after_the_deregistration_corrects_it() -> None:
     report = replace(CRITICAL, id=f"{CRASH_PREFIX}web-1", output="status 1")
     log = log_of(RecordChanged(N1, Kind.SERVICE, "web-1", WEB, None))
-    assert log.departure("web", None) == Departure(200.0, has_failed=False)
+    assert log.departure("web", None) == Departure(200.0, has_failed=False, seen_utc=200.0)
     log.note(RecordChanged(N1, Kind.CHECK, report.id, None, report), is_synced=True, now_utc=203.0)
-    assert log.departure("web", None) == Departure(200.0, has_failed=True)
+    assert log.departure("web", None) == Departure(200.0, has_failed=True, seen_utc=200.0)
     assert reported(log)[0] == "deregistered n1 web after a crash: status 1"
 
 
@@ -179,7 +179,7 @@ def test_deregistration_of_an_earlier_release_is_a_failure_if_it_has_a_reason(
     text, has_failed
 ) -> None:
     entry = Change(5.0, ChangeKind.DEREGISTERED, "n1", "id-1", "web", "web-1", text=text)
-    assert log_of(earlier=[entry]).departure("WEB", None) == Departure(5.0, has_failed)
+    assert log_of(earlier=[entry]).departure("WEB", None) == Departure(5.0, has_failed, 5.0)
 
 
 # -- the history of a check -----------------------------------------------------------------------
