@@ -148,10 +148,11 @@ def local_targets(policy: RoutingRecord, datacenter: str) -> list[Selector]:
 def departure_of(log: ChangeLog, selectors: Sequence[Selector], name: str) -> Departure | None:
     """Return the latest departure that this agent has observed from the `selectors` of `name`.
 
-    If the name's routing policy has changed since, other instances may have answered meanwhile.
+    A withdrawal before a change of the name's policy is ignored: other targets may have answered.
     """
     found = latest(log.departure(one.service, one.tag) for one in selectors)
-    return found if found and found.at_utc + TOGETHER_S >= log.policy_written_utc(name) else None
+    is_old = found and found.seen_utc + TOGETHER_S < log.policy_written_utc(name)
+    return found if found and (found.has_failed or not is_old) else None
 
 
 def departure_of_query(view: CatalogView, log: ChangeLog, query: QueryRecord) -> Departure | None:

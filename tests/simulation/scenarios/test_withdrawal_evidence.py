@@ -256,3 +256,17 @@ def test_server_learns_a_withdrawal_that_it_missed_after_a_reboot_in_maintenance
     s1.start()
     keep_asking(cluster, c2, 45)
     assert_state(s1, False)
+
+
+@pytest.mark.parametrize("is_outage", [False, True])
+def test_state_outlasts_a_policy_change_during_maintenance(cluster, is_outage):
+    (s1,) = cluster.start("s1")
+    act(cluster, s1, s1, "register a, maint a")
+    if is_outage:
+        act(cluster, s1, s1, "register b, crash b")
+    cluster.advance(15)
+    s1.put("routing/web", BLUE)
+    if not is_outage:
+        act(cluster, s1, s1, "deregister a")
+    keep_asking(cluster, s1, 9)
+    assert_state(s1, is_outage)
