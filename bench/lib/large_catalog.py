@@ -9,6 +9,7 @@ from multiprocessing.synchronize import Event
 
 from bench.catalog import scale
 from bench.lib.agents import Agent, Program, running, wait_for
+from bench.lib.external_nodes import register_external
 
 SIZE = Namespace(origins=1000, instances=20, checks=1, changes=0, name="n0")
 SERVICES = [f"svc{number}" for number in range(1000)]
@@ -25,7 +26,7 @@ def large_catalog(program: Program) -> Iterator[list[Agent]]:
     with running(1, program) as agents:
         wait_for(lambda server: server.http("/v1/kv/ready", "PUT", 1), agents[0])
         if program.command.endswith("consul"):
-            _register_external_nodes(agents[0])
+            register_external(agents[0], SERVICES, INSTANCES_PER_SERVICE)
             yield agents
             return
         is_loaded = multiprocessing.Event()
@@ -50,16 +51,3 @@ async def _simulate_hosts(is_loaded: Event) -> None:
     await scale.load(SIZE)
     is_loaded.set()
     await asyncio.Event().wait()
-
-
-def _register_external_nodes(server: Agent) -> None:
-    for number in range(SIZE.origins):
-        node = {"Node": scale.origin_name(number), "Address": f"10.0.{number >> 8}.{number & 255}"}
-        operations: list[object] = [{"Node": {"Verb": "set", "Node": node}}]
-        for instance in range(number * SIZE.instances, (number + 1) * SIZE.instances):
-            name, host = SERVICES[instance % len(SERVICES)], {"Node": node["Node"]}
-            service = {"ID": name, "Service": name, "Port": 8000}
-            check = {**host, "CheckID": name, "Name": name, "ServiceID": name, "Status": "passing"}
-            operations.append({"Service": {"Verb": "set", **host, "Service": service}})
-            operations.append({"Check": {"Verb": "set", "Check": check}})
-        server.http("/v1/txn", "PUT", operations)
