@@ -1,13 +1,18 @@
-"""Compare the throughput and CPU time of repeated requests between executables.
+"""Compare the throughput and CPU time of requests between executables.
 
     python -m bench.queries.throughput --bin consul --bin .venv/bin/svcmesh
-        [--servers 3] [--traced] [--only dns,http,kv]
+        [--servers 3] [--traced] [--only dns,http,kv,distinct]
 
 For each workload, prints the CPU time of all servers per request, which is stable on a busy
 machine, and requests per second, which requires an idle one. Ratios to the first executable are in
 parentheses. The executables run alternately, the load goes to the first server, and the results are
 medians. With `--traced`, every request has a unique header value, as with a proxy or distributed
 tracing. Requires dnsperf and wrk.
+
+Most workloads repeat a few requests, which favors an agent that caches responses. The `distinct`
+workloads instead read 5,000 services in turn, which is more than svcmesh's response cache holds.
+These services have three instances with one check each, and are registered after the other
+workloads have run.
 """
 
 import argparse
@@ -19,12 +24,19 @@ import time
 from collections import defaultdict
 
 from bench.lib.agents import Agent, Program, running, until
+from bench.lib.external_nodes import register_external
 
 GET = "request = function() return wrk.format(nil, nil, headers()) end"
 PUT = """local i = 0
 request = function()
   i = i + 1
   return wrk.format("PUT", "/v1/kv/bench/k" .. (i % 1000), headers(), "hello")
+end"""
+DISTINCT_SERVICES = [f"app{number}" for number in range(5000)]
+GET_DISTINCT = f"""local i = 0
+request = function()
+  i = (i + 1) % {len(DISTINCT_SERVICES)}
+  return wrk.format(nil, (wrk.path:gsub("NAME", "app" .. i)), headers())
 end"""
 PLAIN = "local function headers() return nil end\n"
 TRACED = """local n = 0
@@ -41,6 +53,8 @@ HTTP = {
     "kv, written by 1": ("/", PUT, 1),
     "kv, written by 16": ("/", PUT, 16),
     "kv, written by 64": ("/", PUT, 64),
+    "distinct, health": ("/v1/health/service/NAME?passing=1", GET_DISTINCT, 16),
+    "distinct, catalog": ("/v1/catalog/service/NAME", GET_DISTINCT, 16),
 }
 NAMES = [f"svc{number}.service.consul" for number in range(20)]
 DNS = {
@@ -121,6 +135,9 @@ def main() -> None:
                 until(populate, [agent], time.monotonic(), 60)
                 time.sleep(2)
                 for load in loads:
+                    if load == "distinct, health":
+                        register_external(agent, DISTINCT_SERVICES, 3)
+                        time.sleep(2)
                     before_s, began_at = sum(map(Agent.cpu_s, agents)), time.monotonic()
                     if load in DNS:
                         count = run_dnsperf(agent, load, options.seconds)
