@@ -5,7 +5,6 @@ import { overviewSource } from "./api.js";
 import { aftermath, latest } from "./changes.js";
 import { h } from "./dom.js";
 import { followHosts } from "./hosts.js";
-import { memoize } from "./list.js";
 import { clusterMap, redrawMap } from "./map.js";
 import {
   at,
@@ -38,19 +37,9 @@ const hold = steady();
 const FULL_LINES = 24;
 const CHANGES_SHOWN = 12;
 
-/** Fill in the fields that older agents omit, such as those in a remote datacenter. */
-const withDefaults = memoize((overview) => ({
-  ...{ Datacenters: [], Each: [], Single: [], SingleCount: 0 },
-  ...overview,
-  Problems: overview.Problems.map((one) => ({
-    ...{ About: {}, Before: [], BeforeCount: 0, Clients: [], ...one },
-    Causes: one.Causes.map((cause) => ({ Count: 1, Names: [], ...cause })),
-  })),
-}));
-
 export function view(context, values) {
   const { dc, query, redraw } = context;
-  const overview = withDefaults(values.overview);
+  const { overview } = values;
   const isAll = overview.Problems.length === totalOf(overview);
   const problems = hold.problems(overview.Problems, dc, redraw, isAll);
   const isHealthy = !problems.length;
