@@ -41,7 +41,7 @@ from svcmesh.catalog.records import (
     TaggedAddress,
     TextMap,
 )
-from svcmesh.catalog.replica.entries import RecordKey
+from svcmesh.catalog.replica.entries import RecordKey, new_key
 from svcmesh.catalog.replica.fields import unpack_untrusted
 from svcmesh.errors import DecodeError
 
@@ -158,9 +158,9 @@ def body_key(body: Body, *, node: str = "") -> RecordKey:
     """
     match body:
         case ServiceRecord():
-            return RecordKey(node, Kind.SERVICE, body.id)
+            return new_key((node, Kind.SERVICE, body.id))
         case CheckRecord():
-            return RecordKey(node, Kind.CHECK, body.id)
+            return new_key((node, Kind.CHECK, body.id))
         case NodeRecord():
             return RecordKey(node, Kind.NODE, "")
         case QueryRecord():
@@ -202,9 +202,7 @@ def _decode_service(raw: bytes) -> ServiceRecord:
             or (mesh.kind, mesh.stands_for, mesh.proxy, mesh.is_native) != _NO_MESH
         ):
             return mesh
-        read = ServiceRecord(
-            **{name: getattr(mesh, name) for name in ServiceRecord.__struct_fields__}
-        )
+        read = msgspec.convert(mesh, ServiceRecord, from_attributes=True)
     if len(raw) > SHARED_BYTES_MAX:
         return read
     return replace(

@@ -13,7 +13,6 @@ Each message has the fields of its class in `messages.py`, with three exceptions
 """
 
 from collections.abc import Callable, Iterable
-from functools import partial
 from typing import Annotated, Any, ClassVar, Final
 
 import msgpack
@@ -23,7 +22,7 @@ from msgspec.structs import astuple
 from svcmesh.catalog.records import RECORD_BYTES_MAX, NodeId, Number
 from svcmesh.catalog.replica.bodies import decode_body_untrusted, shared_text
 from svcmesh.catalog.replica.broadcast import RELAYED_BYTES_MAX
-from svcmesh.catalog.replica.entries import Entry, Origin, RecordKey
+from svcmesh.catalog.replica.entries import Entry, Origin, new_key
 from svcmesh.catalog.replica.fields import pack_id, unpack_id_untrusted, unpack_untrusted
 from svcmesh.catalog.replica.messages import (
     Ack,
@@ -141,10 +140,6 @@ class _PackedEnvelope(Struct, array_like=True):
     message: _Message
 
 
-_new_key: Final[Callable[[tuple[str, str, str]], RecordKey]] = partial(tuple.__new__, RecordKey)
-"""Equivalent to calling `RecordKey`, but twice as fast. A page has hundreds of keys."""
-
-
 def encode_envelope(envelope: Envelope) -> bytes:
     """Encode a catalog message for the wire, including the leading type byte."""
     number: Any = envelope.message.__struct_config__.tag
@@ -199,10 +194,10 @@ def read_envelope_untrusted(sender_fields: list[Any], message_fields: list[Any])
 
 def _message(read: _Message) -> CatalogMessage:
     match read:
-        case _PackedPages():
-            return Pages(tuple(map(_page, read.pages)), read.is_answer, read.pass_on)
         case _PackedRelay():
             return Relay(read.number, read.attempt, read.depth, _relayed_pages(read.pages))
+        case _PackedPages():
+            return Pages(tuple(map(_page, read.pages)), read.is_answer, read.pass_on)
         case _PackedDetour():
             return Detour(read.to, _relayed_pages(read.pages))
         case _PackedExternalPage():
@@ -245,7 +240,7 @@ def _decode_entries(packed: list[Any], is_external: bool) -> tuple[Entry, ...]:
         [
             Entry(
                 # Many records are of one node.
-                _new_key((shared_text(row.node), row.kind, row.id)),
+                new_key((shared_text(row.node), row.kind, row.id)),
                 row.seq,
                 row.raw,
                 None if row.raw is None else read(row.kind, row.id, row.raw),

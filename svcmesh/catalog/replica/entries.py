@@ -2,7 +2,8 @@
 
 import sys
 from array import array
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from functools import partial
 from hashlib import blake2b
 from typing import Annotated, Final, NamedTuple
 
@@ -28,6 +29,10 @@ class RecordKey(NamedTuple):
     node: str
     kind: str
     id: str
+
+
+new_key: Final[Callable[[tuple[str, str, str]], RecordKey]] = partial(tuple.__new__, RecordKey)
+"""Equivalent to calling `RecordKey`, but twice as fast. A page has hundreds of keys."""
 
 
 class Usage(NamedTuple):
