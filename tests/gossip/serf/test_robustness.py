@@ -1,8 +1,9 @@
 """No sequence of peer messages raises an exception or grows state without bound."""
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
+from hypothesis.stateful import RuleBasedStateMachine, invariant, rule, run_state_machine_as_test
 
 from gossip.config import SerfConfig, SwimConfig
 from gossip.serf.events import Member, MemberStatus
@@ -26,6 +27,7 @@ from gossip.wire.messages import (
 )
 from gossip.wire.serf import encode_serf
 from tests.gossip.machines import ME, NO_TAGS, NON_MEMBER, VSN, Bench, address
+from tests.sampling import sampled
 
 MEMBERS_MAX = 6
 
@@ -192,5 +194,8 @@ class AnyPeers(RuleBasedStateMachine):
         assert self.bench.machine.next_deadline_at is not None
 
 
-TestAnyPeers = AnyPeers.TestCase
-TestAnyPeers.settings = settings(max_examples=60, stateful_step_count=30, deadline=None)
+@pytest.mark.parametrize("examples", sampled([15, 60], quick=1))
+def test_invariants_hold_with_any_peers(examples: int) -> None:
+    run_state_machine_as_test(
+        AnyPeers, settings=settings(max_examples=examples, stateful_step_count=30)
+    )

@@ -22,6 +22,7 @@ from gossip.types import Address
 from svcmesh.simulate.member import SimulatedMember
 from svcmesh.simulate.network import Link
 from tests.gossip.machines import drop_reasons
+from tests.sampling import sampled
 from tests.svcmesh.simulate.pools import Pool, events_of, status_of
 
 ALIVE, FAILED, LEFT = MemberStatus.ALIVE, MemberStatus.FAILED, MemberStatus.LEFT
@@ -44,7 +45,12 @@ def reported_failures(pool: Pool) -> list[str]:
 class TestConvergence:
     @pytest.mark.parametrize(
         ("count", "limit_s"),
-        [(2, 1), (10, 3), (64, 6), pytest.param(128, 8, marks=pytest.mark.slow)],
+        [
+            (2, 1),
+            (10, 3),
+            pytest.param(64, 6, marks=pytest.mark.slow),
+            pytest.param(128, 8, marks=pytest.mark.slow),
+        ],
     )
     def test_pool_converges_after_sequential_joins(
         self, seed: int, count: int, limit_s: float
@@ -257,14 +263,15 @@ class TestPartitions:
         pool.network.heal()
         assert pool.run_until(pool.all_see_all_alive, limit_s=120)
 
-    def test_partition_heals_after_both_sides_reaped_each_other(self, seed: int) -> None:
+    @pytest.mark.parametrize("half", sampled([3, 10], quick=1))
+    def test_partition_heals_after_both_sides_reaped_each_other(self, seed: int, half: int) -> None:
         config = GossipConfig(serf=SerfConfig(reconnect_timeout_s=120, reap_interval_s=5))
         pool = Pool(seed=seed, config=config)
-        members = pool.add_joined(20)
-        here, there = members[:10], members[10:]
+        members = pool.add_joined(2 * half)
+        here, there = members[:half], members[half:]
         pool.network.partition([m.address for m in here], [m.address for m in there])
         pool.run_for(600)
-        assert all(len(m.machine.members()) == 10 for m in members)
+        assert all(len(m.machine.members()) == half for m in members)
         pool.network.heal()
         healed_from = pool.clock.now
         assert pool.run_until(pool.all_see_all_alive, limit_s=30)
@@ -275,6 +282,7 @@ class TestPartitions:
             failed = events_of(member, MemberFailed)
             assert [at for at, _ in failed if at > healed_from] == []
 
+    @pytest.mark.slow
     def test_member_partitioned_for_a_week_rejoins_automatically(self, seed: int) -> None:
         quiet = replace(lan(), probe_interval_s=60, push_pull_interval_s=0)
         config = GossipConfig(swim=quiet, serf=SerfConfig(reap_interval_s=600))
@@ -295,15 +303,17 @@ class TestPartitions:
         members[3].restart()
         assert pool.run_until(pool.all_see_all_alive, limit_s=15)
 
-    def test_pool_converges_after_all_members_restart(self, seed: int) -> None:
+    @pytest.mark.parametrize("count", sampled([15, 50], quick=1))
+    def test_pool_converges_after_all_members_restart(self, seed: int, count: int) -> None:
         pool = Pool(seed=seed)
-        members = pool.add_joined(50)
+        members = pool.add_joined(count)
         for member in members:
             member.crash()
             member.restart()
             pool.run_for(0.02)
         assert pool.run_until(pool.all_see_all_alive, limit_s=30)
 
+    @pytest.mark.slow
     def test_reconnects_fill_gaps_left_by_gossip_after_a_mass_restart(self, seed: int) -> None:
         # Each rumor is sent a few times only and full states are not exchanged.
         sparse = replace(lan(), retransmit_mult=1, push_pull_interval_s=0)

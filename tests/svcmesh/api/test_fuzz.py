@@ -12,12 +12,12 @@ from typing import Any
 from urllib.parse import quote
 
 import pytest
-from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from svcmesh.catalog.records import CheckRecord, NodeId, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode, OwnNode
 from svcmesh.config import AgentConfig
+from tests.sampling import given_sampled
 from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.fakes import NODE_ID, FakeAgent
 
@@ -186,8 +186,7 @@ def run_cases(cases: list[Any], send: Callable[[Client, FakeAgent, Any], Any]) -
 CASES = 40
 
 
-@settings(max_examples=25, deadline=None)
-@given(st.lists(changed_bodies(BODIES), min_size=CASES, max_size=CASES))
+@given_sampled(st.lists(changed_bodies(BODIES), min_size=CASES, max_size=CASES), quick=5, slow=25)
 def test_fuzzed_body_is_accepted_or_rejected_without_changes(
     bodies: list[tuple[str, bytes]],
 ) -> None:
@@ -203,8 +202,9 @@ def test_fuzzed_body_is_accepted_or_rejected_without_changes(
     run_cases(bodies, send)
 
 
-@settings(max_examples=25, deadline=None)
-@given(st.lists(changed_bodies(WITH_CHECKS), min_size=CASES, max_size=CASES))
+@given_sampled(
+    st.lists(changed_bodies(WITH_CHECKS), min_size=CASES, max_size=CASES), quick=5, slow=25
+)
 def test_fuzzed_check_is_accepted_or_rejected_without_changes(
     bodies: list[tuple[str, bytes]],
 ) -> None:
@@ -223,8 +223,7 @@ def test_fuzzed_check_is_accepted_or_rejected_without_changes(
     run_cases(bodies, send)
 
 
-@settings(max_examples=25, deadline=None)
-@given(st.lists(odd_queries(), min_size=CASES, max_size=CASES))
+@given_sampled(st.lists(odd_queries(), min_size=CASES, max_size=CASES), quick=5, slow=25)
 def test_fuzzed_query_causes_no_internal_error(queries: list[str]) -> None:
     async def send(client: Client, agent: FakeAgent, query: str) -> None:
         before = agent.view.index
@@ -238,8 +237,7 @@ def test_fuzzed_query_causes_no_internal_error(queries: list[str]) -> None:
     run_cases(queries, send)
 
 
-@settings(max_examples=25, deadline=None)
-@given(st.lists(odd_requests(), min_size=CASES, max_size=CASES))
+@given_sampled(st.lists(odd_requests(), min_size=CASES, max_size=CASES), quick=5, slow=25)
 def test_fuzzed_path_causes_no_internal_error(requests: list[tuple[str, str]]) -> None:
     async def send(client: Client, agent: FakeAgent, case: tuple[str, str]) -> None:
         before = agent.view.index

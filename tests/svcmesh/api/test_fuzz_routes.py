@@ -12,12 +12,13 @@ from typing import NamedTuple
 from urllib.parse import quote
 
 import pytest
-from hypothesis import Phase, given, settings
+from hypothesis import Phase
 from hypothesis import strategies as st
 
 from svcmesh.api import unsupported
 from svcmesh.store.state.reads import AutopilotGet, KvList, SessionList
 from tests.builders import new_http_api
+from tests.sampling import given_sampled
 from tests.svcmesh.api import test_fuzz as seeds
 from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.fakes import FakeAgent, config
@@ -230,8 +231,9 @@ async def _try(client: Client, agent: FakeAgent, case: Case, errors: Errors) -> 
 
 
 # Skip shrinking, which would take minutes. Forty requests are few enough to read.
-@settings(max_examples=25, phases=[Phase.generate])
-@given(st.lists(cases(), min_size=40, max_size=40))
+@given_sampled(
+    st.lists(cases(), min_size=40, max_size=40), quick=6, slow=25, phases=[Phase.generate]
+)
 def test_every_route_survives_fuzzing_and_rejections_change_nothing(
     requests: list[Case],
 ) -> None:

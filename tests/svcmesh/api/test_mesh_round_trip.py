@@ -9,13 +9,14 @@ from urllib.parse import quote
 import pytest
 
 from svcmesh.services.definitions.services import parse_service_definition
+from tests.sampling import sampled
 from tests.svcmesh.api.client import Client
 from tests.svcmesh.api.fakes import FakeAgent
 
 CA = "/v1/connect/ca/configuration"
 EXACT = "/v1/connect/intentions/exact"
 NAMES = ["web", "api", "Orders", "db.eu", "zeta_1"]
-SEEDS = range(4)
+SEEDS = sampled(range(4), quick=1)
 WRITES = 25
 
 Json = dict[str, Any]

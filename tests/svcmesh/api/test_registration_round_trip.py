@@ -5,12 +5,13 @@ from typing import Any
 
 import pytest
 
+from tests.sampling import sampled
 from tests.svcmesh.api.client import Client, run
 from tests.svcmesh.api.fakes import FakeAgent
 
 Json = dict[str, Any]
 
-SEEDS = range(5)
+SEEDS = sampled(range(5), quick=1)
 OBJECTS = 30
 DEFINITION_TEXTS = (
     "HTTP", "Method", "Body", "TCP", "UDP", "GRPC", "H2PING", "OSService", "TLSServerName",

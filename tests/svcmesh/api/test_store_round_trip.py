@@ -7,12 +7,13 @@ from urllib.parse import quote
 
 import pytest
 
+from tests.sampling import sampled
 from tests.svcmesh.api.client import Client, run
 from tests.svcmesh.api.fakes import FakeAgent
 
 Json = dict[str, Any]
 
-SEEDS = range(5)
+SEEDS = sampled(range(5), quick=1)
 OBJECTS = 30
 
 

@@ -12,6 +12,7 @@ from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.messages import Relay
 from svcmesh.catalog.replica.replica import Replica
 from svcmesh.simulate.network import Link
+from tests.sampling import sampled
 from tests.svcmesh.catalog.replica.convergence_checker import (
     assert_converged,
     converge,
@@ -22,7 +23,7 @@ from tests.svcmesh.catalog.replica.replicas import Agent, Cluster, scenario
 from tests.svcmesh.catalog.replica.resurrection_checker import ResurrectionChecker
 from tests.svcmesh.catalog.replica.rows import check, node_record, service
 
-SEEDS = range(4)
+SEEDS = sampled(range(4), quick=2)
 LOSSY = Link(latency_s_min=0.0005, latency_s_max=0.02, loss=0.1, duplicate=0.05)
 
 

@@ -10,12 +10,13 @@ from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.errors import CatalogFullError
 from svcmesh.catalog.replica.external.store import WRITERS_FACTOR
 from svcmesh.catalog.view.queries import QueryTable
+from tests.sampling import sampled
 from tests.svcmesh.catalog.replica.convergence_checker import converge
 from tests.svcmesh.catalog.replica.replicas import Agent, Cluster, scenario
 from tests.svcmesh.catalog.replica.rows import node_record, service
 from tests.svcmesh.queries.records import query_record
 
-SEEDS = range(4)
+SEEDS = sampled(range(4), quick=2)
 EXTERNAL = "external:db"
 
 

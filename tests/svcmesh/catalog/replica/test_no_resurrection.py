@@ -8,13 +8,14 @@ import pytest
 
 from svcmesh.catalog.records import Kind
 from svcmesh.catalog.replica.config import ReplicaConfig
+from tests.sampling import sampled
 from tests.svcmesh.catalog.replica.convergence_checker import assert_converged, converge
 from tests.svcmesh.catalog.replica.equality_checker import EqualityChecker
 from tests.svcmesh.catalog.replica.replicas import Cluster, scenario
 from tests.svcmesh.catalog.replica.resurrection_checker import ResurrectionChecker
 from tests.svcmesh.catalog.replica.rows import service
 
-SEEDS = range(4)
+SEEDS = sampled(range(4), quick=2)
 TOMBSTONE_S = 5.0
 FORGOTTEN_S = 30.0
 """Long enough for the tombstone's age and the housekeeping's interval."""

@@ -14,12 +14,13 @@ from hypothesis import strategies as st
 from svcmesh.catalog.records import Kind, QueryRecord
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.external.journal_format import replay_untrusted
+from tests.sampling import sampled
 from tests.svcmesh.catalog.replica.convergence_checker import converge
 from tests.svcmesh.catalog.replica.replicas import Agent, Cluster, scenario
 from tests.svcmesh.catalog.replica.rows import node_record, service
 from tests.svcmesh.queries.records import query_record
 
-SEEDS = range(6)
+SEEDS = sampled(range(6), quick=2)
 EXTERNAL = "external:db"
 FORGETFUL = ReplicaConfig(tombstone_s=20.0)
 

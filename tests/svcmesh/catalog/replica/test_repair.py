@@ -28,6 +28,7 @@ from svcmesh.catalog.replica.messages import (
 )
 from svcmesh.catalog.replica.replica import Replica
 from svcmesh.simulate.network import Link
+from tests.sampling import sampled
 from tests.svcmesh.catalog.replica.convergence_checker import assert_converged, converge
 from tests.svcmesh.catalog.replica.replicas import (
     WALL_START_MS,
@@ -38,7 +39,7 @@ from tests.svcmesh.catalog.replica.replicas import (
 )
 from tests.svcmesh.catalog.replica.rows import node_record, service
 
-SEEDS = range(4)
+SEEDS = sampled(range(4), quick=2)
 FORGETFUL = ReplicaConfig(tombstone_s=5.0)
 FORGOTTEN_S = 30.0
 IDLE_MESSAGES_PER_S = 8

@@ -11,12 +11,13 @@ from svcmesh.catalog.replica.changes import (
 )
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.simulate.network import Link
+from tests.sampling import sampled
 from tests.svcmesh.catalog.replica.convergence_checker import assert_converged, converge
 from tests.svcmesh.catalog.replica.replicas import Agent, Cluster, scenario
 from tests.svcmesh.catalog.replica.resurrection_checker import ResurrectionChecker
 from tests.svcmesh.catalog.replica.rows import service
 
-SEEDS = range(4)
+SEEDS = sampled(range(4), quick=2)
 
 
 def raised_epochs(agent: Agent) -> list[int]:

@@ -4,6 +4,7 @@ import pytest
 
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.simulate.network import Link
+from tests.sampling import sampled
 from tests.svcmesh.catalog.replica.replicas import Agent, Cluster, scenario
 from tests.svcmesh.catalog.replica.rows import service
 
@@ -125,7 +126,7 @@ def test_serving_agent_does_not_wait_for_newly_started_peers() -> None:
     assert unready_s < 0.5
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", sampled(range(4), quick=1))
 def test_agents_that_start_together_do_not_wait_for_each_other(seed: int) -> None:
     with scenario(seed):
         cluster = Cluster(seed)
@@ -155,7 +156,7 @@ def test_missing_known_peer_delays_readiness_only_briefly() -> None:
     assert cluster.run_until(lambda: all(peer.is_ready for peer in agents), limit_s=6.0) > 2.0
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", sampled(range(4), quick=2))
 def test_new_agent_keeps_syncing_after_meeting_another_new_agent(seed: int) -> None:
     with scenario(seed):
         cluster = Cluster(seed)
@@ -181,7 +182,7 @@ def test_name_conflict_loser_is_not_ready_until_the_conflict_ends() -> None:
     assert len(clone.shown.services(holder.name)) == 5
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", sampled(range(6), quick=2))
 def test_late_replies_from_an_earlier_round_do_not_complete_the_sync(seed: int) -> None:
     with scenario(seed):
         names = [f"n{n}" for n in range(4)]

@@ -11,6 +11,7 @@ from random import Random
 import pytest
 
 from svcmesh.store.state.cutover_component import CutoverPhase
+from tests.sampling import sampled
 from tests.svcmesh.store.cutover.world import Leader, World
 from tests.virtual import run
 
@@ -95,6 +96,6 @@ async def storm(seed: int, *, consul_servers: int) -> World:
 
 
 @pytest.mark.parametrize("consul_servers", [1, 3])
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", sampled(range(8), quick=2))
 def test_cutover_and_rollback_under_faults_lose_no_writes(seed: int, consul_servers: int) -> None:
     run(storm(seed, consul_servers=consul_servers))

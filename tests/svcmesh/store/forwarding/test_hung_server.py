@@ -22,6 +22,7 @@ from svcmesh.store.state.entries import decode_forwarded_untrusted
 from svcmesh.store.state.reads import KvGet
 from tests import virtual
 from tests.builders import new_forwarder
+from tests.sampling import sampled
 from tests.svcmesh.net.rpc.simulated_pool import SimulatedPool, outcome_of
 
 SERVERS = [
@@ -95,7 +96,7 @@ class Cluster:
         return [["ok", True]] * len(body[0])
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", sampled(range(3), quick=1))
 def test_writes_go_directly_to_the_leader_and_follow_a_transfer(seed: int) -> None:
     async def main() -> None:
         cluster = Cluster(seed)
@@ -120,7 +121,7 @@ def test_idle_agent_with_a_blocking_query_sends_nothing_else() -> None:
     virtual.run(main())
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", sampled(range(5), quick=1))
 def test_hung_follower_fails_and_delays_no_request(seed: int) -> None:
     async def main() -> None:
         cluster = Cluster(seed)
@@ -132,7 +133,7 @@ def test_hung_follower_fails_and_delays_no_request(seed: int) -> None:
     virtual.run(main())
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", sampled(range(5), quick=1))
 def test_hung_leader_fails_only_the_writes_that_were_sent_to_it(seed: int) -> None:
     async def main() -> None:
         cluster = Cluster(seed)

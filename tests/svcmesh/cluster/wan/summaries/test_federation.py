@@ -5,6 +5,7 @@ import pytest
 from svcmesh.catalog.records import Kind
 from svcmesh.catalog.replica.changes import RecordChanged
 from svcmesh.simulate.network import Link
+from tests.sampling import sampled
 from tests.svcmesh.cluster.wan.summaries.federation import LAN_S, SimulatedFederation
 
 
@@ -22,7 +23,7 @@ def agree_within(found: SimulatedFederation, limit_s: float) -> None:
     assert took is not None, f"no agreement within {limit_s} s, seed {found.pool.seed}"
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", sampled(range(3), quick=1))
 def test_summaries_converge_after_datacenters_join(seed: int) -> None:
     found = federation(seed=seed, loss=0.05)
     agree_within(found, 5)
@@ -31,7 +32,7 @@ def test_summaries_converge_after_datacenters_join(seed: int) -> None:
     assert len(summary) == 40
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", sampled(range(3), quick=1))
 def test_change_propagates_within_seconds_despite_packet_loss(seed: int) -> None:
     found = federation(seed=seed, loss=0.2)
     agree_within(found, 15)
@@ -41,7 +42,7 @@ def test_change_propagates_within_seconds_despite_packet_loss(seed: int) -> None
     assert healthy == 0
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", sampled(range(3), quick=1))
 def test_another_server_publishes_when_the_publisher_has_crashed(seed: int) -> None:
     found = federation(seed=seed)
     agree_within(found, 10)
@@ -57,7 +58,7 @@ def test_another_server_publishes_when_the_publisher_has_crashed(seed: int) -> N
     agree_within(found, 10)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", sampled(range(3), quick=1))
 def test_changes_during_a_partition_propagate_after_it_heals(seed: int) -> None:
     found = federation(seed=seed)
     agree_within(found, 10)
