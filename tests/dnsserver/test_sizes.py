@@ -197,6 +197,7 @@ def test_a_large_tcp_response_has_correct_names_beyond_16_kib_and_fits() -> None
     assert len(client.ask("huge.service.svcmesh", is_tcp=True).answer) == 3000
 
 
+@pytest.mark.slow
 def test_each_instance_is_selected_equally_often() -> None:
     client = Client(directory_of(10), seed=7)
     rounds = 4000

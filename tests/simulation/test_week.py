@@ -13,7 +13,14 @@ PROMTOOL = shutil.which("promtool")
 slow = pytest.mark.slow
 
 
-@pytest.mark.parametrize(("settings", "seed"), [("default", 11), ("default", 1022), ("init", 1006)])
+@pytest.mark.parametrize(
+    ("settings", "seed"),
+    [
+        ("default", 1022),
+        pytest.param("default", 11, marks=slow),
+        pytest.param("init", 1006, marks=slow),
+    ],
+)
 def test_random_week_violates_no_invariant(cluster, settings, seed):
     assert run_schedule(cluster, random_schedule(seed, settings), promtool=PROMTOOL) == {}
 
@@ -40,6 +47,7 @@ def test_crash_violates_the_invariants(cluster, monkeypatch):
     }
 
 
+@slow
 def test_traffic_that_does_not_return_to_idle_violates_an_invariant(cluster):
     site = Site(cluster)
     _, c1 = cluster.start("s1 c1")

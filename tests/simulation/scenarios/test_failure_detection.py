@@ -31,7 +31,9 @@ def test_agent_without_gossip_returns_servfail_instead_of_nxdomain(cluster):
     cluster.wait_until(lambda: c1.dns("web.service") == ("NOERROR", [80]))
 
 
-@pytest.mark.parametrize("secure", [False, True], ids=["default", "init"])
+@pytest.mark.parametrize(
+    "secure", [False, pytest.param(True, marks=pytest.mark.slow)], ids=["default", "init"]
+)
 def test_acknowledged_write_survives_a_crash_of_the_leader(cluster, secure):
     s1, _, _, c1, t1 = cluster.start("s1 s2 s3 c1 t1", secure=secure)
     c1.put("kv/color", "green")

@@ -12,6 +12,7 @@ def warnings(cluster, text):
     return {line.split()[1] for line in cluster.log.lines if "[WARNING]" in line and text in line}
 
 
+@slow
 def test_missing_leader_is_a_warning_only_if_no_election_succeeds(cluster):
     s1, s2, _ = cluster.start("s1 s2 s3")
     s1.stop()
@@ -59,6 +60,7 @@ def test_blocked_udp_is_a_warning(cluster):
     assert warnings(cluster, "check whether UDP is blocked") == {"s1", "c1"}
 
 
+@slow
 def test_certificates_that_are_missing_for_a_moment_after_a_start_are_no_warning(cluster):
     s1, c1 = cluster.start("s1 c1", secure=True)
     for node in (c1, s1):

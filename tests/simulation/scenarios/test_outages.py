@@ -35,6 +35,7 @@ def reasons(node, name):
     return [one["Reason"] for one in node.get(f"agent/why/service/{name}?former")["Former"]]
 
 
+@slow
 def test_outage_outlasts_automatic_deregistration_and_ends_with_the_repair(cluster):
     s1, c1 = cluster.start("s1 c1")
     c1.register("web", 80, ID="web-1", Check=EXPIRING)

@@ -6,6 +6,7 @@ from tests.simulation.cluster import GOSSIP
 from tests.simulation.node import FAILED
 
 
+@pytest.mark.slow
 def test_dead_server_stays_a_reported_voter_until_it_is_removed(cluster):
     s1, s2, s3, c1 = cluster.start("s1 s2 s3 c1", reconnect_timeout="3s")
     s3.power_off()
@@ -40,6 +41,7 @@ def test_client_without_servers_does_not_report_an_empty_list_of_peers(cluster):
     assert c1.http("GET", "status/peers").status == 500
 
 
+@pytest.mark.slow
 def test_leader_without_gossip_hands_over_and_no_write_or_session_is_lost(cluster):
     s1, s2, _, c1 = cluster.start("s1 s2 s3 c1", secure=True)
     session = c1.put("session/create")["ID"]

@@ -231,6 +231,7 @@ async def test_cpu_time_of_every_route_is_linear_in_its_input(agent_with_places,
     assert await slow_places(connection, found, units) == []
 
 
+@pytest.mark.slow
 async def test_no_route_keeps_long_text_that_it_did_not_store(agent_with_places, monkeypatch):
     connection, found = agent_with_places
     chars, numbers, leaks = 70_000, itertools.count(), []

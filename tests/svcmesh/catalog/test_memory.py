@@ -13,6 +13,7 @@ from tests.memory import retained_bytes
 NODE = LocalNode("n1", "a" * 8, "dc1", epoch=1, index_start=1, expects_peers=False)
 
 
+@pytest.mark.slow
 async def test_deleted_service_with_a_check_retains_under_200_bytes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -5,6 +5,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from svcmesh.lib import installation
 from svcmesh.lib.installation import installation_failures, is_caused_by_missing_files
 from svcmesh.services import probes
@@ -18,6 +20,7 @@ def test_deleted_files_are_reported_and_explain_any_error(tmp_path, monkeypatch)
     assert is_caused_by_missing_files(FileNotFoundError())
 
 
+@pytest.mark.slow
 def test_preloading_covers_every_lazy_import_of_the_probes():
     source = "".join(path.read_text() for path in Path(probes.__file__).parent.glob("*.py"))
     lazy = set(

@@ -161,7 +161,7 @@ async def encode_many_lists(_: Server) -> None:
     [
         read_all,
         list_folders,
-        delete_all,
+        pytest.param(delete_all, marks=pytest.mark.slow),
         read_all_in_a_transaction,
         follow_all,
         follow_one_key,

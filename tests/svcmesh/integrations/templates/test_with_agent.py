@@ -226,6 +226,7 @@ def test_interruption_is_a_failure(address, tmp_path, name, flags) -> None:
     assert f"Interrupted by SIG{name}" in child.output()
 
 
+@pytest.mark.slow
 def test_thousands_of_keys_need_few_connections(address, tmp_path) -> None:
     template = "{% for n in range(5000) %}{{ key('many/' ~ n, 'x') }}{% endfor %}"
     child, out = start(address, tmp_path, template), tmp_path / "out"
