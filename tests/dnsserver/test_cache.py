@@ -9,6 +9,7 @@ import pytest
 
 from dnsserver import CacheValidity, DnsConfig, NodeAnswer, ServiceAnswer, ServicePool, responder
 from tests.dnsserver.fakes import NOW_UTC, Client, FakeDirectory, decode, opt_record, query, soa
+from tests.sampling import sampled
 
 
 class PooledDirectory(FakeDirectory):
@@ -157,7 +158,7 @@ def test_cname_response_is_not_cached() -> None:
 
 @pytest.mark.parametrize("type_", ["A", "SRV"])
 @pytest.mark.parametrize("edns", [None, 1232])
-@pytest.mark.parametrize("count", [2, 3, 5, 10, 40, 250, 1000])
+@pytest.mark.parametrize("count", sampled([5, 250, 2, 3, 10, 40, 1000], quick=2))
 def test_load_is_spread_evenly_over_ten_thousand_queries(
     type_: str, edns: int | None, count: int
 ) -> None:
@@ -280,19 +281,22 @@ def test_distinct_queries_for_large_service_use_little_memory() -> None:
 def test_cache_is_bounded_by_response_size(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(responder, "CACHE_BYTES_MAX", 1 << 20)
+    # All entries would fit if each were charged only the minimum, but they hold four times as much.
+    entries = 16
+    bytes_max = entries * responder.REPLY_BYTES_MIN
+    monkeypatch.setattr(responder, "CACHE_BYTES_MAX", bytes_max)
     client = Client(directory_with(30))
     tracemalloc.start()
     try:
         before = tracemalloc.get_traced_memory()[0]
-        for size in range(2000, 2200):
+        for size in range(2000, 2000 + entries):
             packet = query(WEB, "SRV", opt=opt_record(size))
             for _ in range(32):
                 assert len(client.raw(packet) or b"") > 1000
         grown = tracemalloc.get_traced_memory()[0] - before
     finally:
         tracemalloc.stop()
-    assert grown < 2 << 20
+    assert grown < 2 * bytes_max
 
 
 def test_udp_query_never_gets_cached_tcp_response() -> None:

@@ -221,7 +221,10 @@ async def test_burst_of_changes_reserves_indexes_without_waiting_for_a_save():
         await until(lambda index=index: run.disk.index_reserved >= index + RESERVED_MIN // 2)
 
 
-async def test_failed_write_is_retried_when_the_disk_has_space() -> None:
+async def test_failed_write_is_retried_when_the_disk_has_space(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("svcmesh.lib.disk.group_commit.RETRY_S", 0.01)
     async with Run() as run:
         run.disk.is_full = True
         run.member.clocks = times(5)

@@ -38,9 +38,12 @@ from tests.svcmesh.raft.test_simulation import storm
 SEEDS = range(300)
 
 
-def found_in_storms() -> bool:
-    """Return True if any seed produces a safety violation."""
-    for seed in SEEDS:
+def found_in_storms(*, first_seed: int = 0) -> bool:
+    """Return True if any seed produces a safety violation.
+
+    To save time, pass a seed that is known to produce one as `first_seed`.
+    """
+    for seed in (*SEEDS[first_seed:], *SEEDS[:first_seed]):
         for size in (3, 5):
             try:
                 storm(seed, size=size)
@@ -58,7 +61,7 @@ def test_skipping_fsync_violates_safety(monkeypatch: pytest.MonkeyPatch) -> None
         self._act(self.machine.handle_saved(save.token, now=self.now))
 
     monkeypatch.setattr(SimServer, "_begin_save", begin_unsynced)
-    assert found_in_storms()
+    assert found_in_storms(first_seed=14)
 
 
 def test_forgetting_the_vote_violates_safety(monkeypatch: pytest.MonkeyPatch) -> None:

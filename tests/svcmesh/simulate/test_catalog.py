@@ -99,14 +99,22 @@ def treat_all_slots_as_bursts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("svcmesh.simulate.bursts.BURST_MIN", 1)
 
 
+LARGE = replace(SCENARIO, members=70, start=Start.FIXED, link=Link(loss=0.2), duration_s=9)
+
+
+@pytest.fixture(scope="module")
+def usual_result() -> object:
+    return to_json([run(LARGE, 1)])
+
+
 @pytest.mark.parametrize("change", [read_from_bytes, share_no_logs, treat_all_slots_as_bursts])
 def test_optimizations_do_not_change_results(
-    monkeypatch: pytest.MonkeyPatch, change: Callable[[pytest.MonkeyPatch], None]
+    monkeypatch: pytest.MonkeyPatch,
+    change: Callable[[pytest.MonkeyPatch], None],
+    usual_result: object,
 ) -> None:
-    scenario = replace(SCENARIO, members=70, start=Start.FIXED, link=Link(loss=0.2), duration_s=9)
-    as_always = to_json([run(scenario, 1)])
     change(monkeypatch)
-    assert to_json([run(scenario, 1)]) == as_always
+    assert to_json([run(LARGE, 1)]) == usual_result
 
 
 def test_restarted_host_recovers_all_services() -> None:

@@ -15,15 +15,17 @@ from svcmesh.simulate.recorder import FailureKind
 from svcmesh.simulate.results import summarize, to_json
 from svcmesh.simulate.runner import Run, run
 from svcmesh.simulate.scenario import Action, Expectations, Fault, Scenario, Start
+from tests.sampling import sampled
 
 QUIET = Scenario(name="quiet", members=8, duration_s=20)
 REPLAYED = """
 import json
+import sys
 from dataclasses import replace
 from svcmesh.simulate.results import to_json
 from svcmesh.simulate.runner import run
 from svcmesh.simulate.scenario_files import load
-scenario = replace(load("lossy"), duration_s=150.0, members=20)
+scenario = replace(load("lossy"), duration_s=150.0, members=int(sys.argv[1]))
 print(json.dumps(to_json([run(scenario, 7)])))
 """
 
@@ -33,12 +35,12 @@ def played(scenario: Scenario, *faults: Fault, seed: int = 1, **expect: object) 
     return run(replace(scenario, faults=faults, expect=expectations), seed)
 
 
-def test_one_seed_gives_one_result_in_every_process() -> None:
+@pytest.mark.parametrize("members", sampled([6, 20], quick=1))
+def test_one_seed_gives_one_result_in_every_process(members: int) -> None:
     def result(hash_seed: str) -> str:
         environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
-        done = subprocess.run(
-            [sys.executable, "-c", REPLAYED], env=environment, capture_output=True, check=True
-        )
+        command = [sys.executable, "-c", REPLAYED, str(members)]
+        done = subprocess.run(command, env=environment, capture_output=True, check=True)
         return done.stdout.decode()
 
     first, second = result("1"), result("2")
@@ -205,7 +207,8 @@ def test_a_blocked_member_that_dies_stays_dead_when_its_block_would_end() -> Non
     assert crash.all_at is not None
 
 
-def test_event_delivered_by_the_first_push_pull_is_emitted() -> None:
+@pytest.mark.parametrize("seed", sampled(range(5), quick=1))
+def test_event_delivered_by_the_first_push_pull_is_emitted(seed: int) -> None:
     # Frequent push/pulls. In an established pool none is a join, which would skip old events.
     busy = GossipConfig(
         swim=replace(lan(), push_pull_interval_s=0.05, gossip_interval_s=2.0, gossip_nodes=1),
@@ -213,10 +216,8 @@ def test_event_delivered_by_the_first_push_pull_is_emitted() -> None:
     )
     scenario = replace(QUIET, members=40, duration_s=2, gossip=busy)
     event = Fault(do=Action.EVENT, at_s=0.0)
-    for seed in range(5):
-        done = run(replace(scenario, faults=(event,)), seed)
-        (rumor,) = done.record.rumors.values()
-        assert len(rumor.heard_at) == 40
+    (rumor,) = played(scenario, event, seed=seed).record.rumors.values()
+    assert len(rumor.heard_at) == 40
 
 
 def test_small_share_of_members_is_at_least_one_member() -> None:

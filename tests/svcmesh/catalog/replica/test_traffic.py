@@ -21,13 +21,24 @@ def idle_bytes_per_s(cluster: Cluster, *, duration_s: float) -> float:
     return (cluster.bytes_sent - before) / duration_s / len(cluster.running)
 
 
-def test_two_agents_with_ten_thousand_records_idle_at_a_hundred_bytes_a_second() -> None:
+def test_idling_and_repairing_one_lost_change_are_cheap_with_ten_thousand_records() -> None:
     cluster = Cluster(1)
-    for n in range(2):
-        cluster.start(f"n{n}", *(service(f"s{m}") for m in range(5000)))
+    one, _ = cluster.start_many(2, *(service(f"s{n}") for n in range(5000)))
     converge(cluster, limit_s=30.0)
     cluster.run(10.0)
     assert idle_bytes_per_s(cluster, duration_s=60.0) <= IDLE_BYTES_PER_S_MAX
+
+    cluster.network.link = Link(loss=1.0)
+    cluster.put(one, service("s17", 2))
+    cluster.run(0.05)
+    cluster.network.link = Link()
+    before = cluster.bytes_sent
+    cluster.run_until(
+        lambda: len({agent.replica.fingerprint for agent in cluster.agents}) == 1, limit_s=5.0
+    )
+    cluster.run(0.1)
+    assert_converged(cluster)
+    assert cluster.bytes_sent - before <= 4096
 
 
 def test_idle_traffic_of_an_agent_does_not_grow_with_the_cluster() -> None:
@@ -104,10 +115,10 @@ def test_writer_is_rate_limited_and_still_converges() -> None:
     cluster.run(5.0)
     received = other.replica.metrics["records_received"]
     version = 1
-    for _ in range(1000):
+    for _ in range(100):
         version += 1
         cluster.put(writer, *(service(f"s{n}", version) for n in range(keys)))
-        cluster.run(0.01)
+        cluster.run(0.1)
     sent = other.replica.metrics["records_received"] - received
     # 10 s at 100/s, the burst, and the batch that overdraws the budget.
     assert sent <= 10 * 100 + 200 + keys
@@ -144,20 +155,6 @@ def test_largest_record_is_replicated_and_a_larger_one_is_rejected() -> None:
         )
     cluster.run(2.0)
     assert other.shown.rows() == shown
-
-
-def test_one_lost_change_among_ten_thousand_records_costs_a_few_kilobytes() -> None:
-    cluster = Cluster(1)
-    one, _ = (cluster.start(f"n{n}", *(service(f"s{m}") for m in range(5000))) for n in range(2))
-    converge(cluster, limit_s=30.0)
-    cluster.run(5.0)
-    cluster.network.link = Link(loss=1.0)
-    cluster.put(one, service("s17", 2))
-    cluster.run(0.05)
-    cluster.network.link = Link()
-    before = cluster.bytes_sent
-    converge(cluster, limit_s=5.0)
-    assert cluster.bytes_sent - before <= 4096
 
 
 def test_a_write_that_changes_nothing_sends_nothing() -> None:

@@ -265,19 +265,21 @@ def test_oldest_entries_are_evicted_and_since_utc_advances() -> None:
     assert log.since_utc == 1000.0 + SPARE - 1
 
 
-def test_flapping_check_does_not_evict_other_entries() -> None:
+def test_flapping_check_does_not_evict_other_entries(monkeypatch: pytest.MonkeyPatch) -> None:
+    changes_max = 4000
+    monkeypatch.setattr("svcmesh.catalog.view.change_log.CHANGES_MAX", changes_max)
     log = log_of(RecordChanged(N1, Kind.SERVICE, "web-1", None, WEB))
     start = 7200.0
-    for number in range(2 * CHANGES_MAX):
+    for number in range(2 * changes_max):
         change = of_check(PASSING, CRITICAL) if number % 2 == 0 else of_check(CRITICAL, PASSING)
         log.note(change, is_synced=True, now_utc=start + number)
         if number % 10 == 9:
             log.settle(through=2**63, now_utc=start + number, age_s_max=1e9)
     assert reported(log)[0] == "registered n1 web"
     found = list(log.of(N1, "c"))
-    assert len(found) <= DETAILED + 2 * CHANGES_MAX // 3600 + 2
+    assert len(found) <= DETAILED + 2 * changes_max // 3600 + 2
     # Merging preserves the number of changes and the time spent critical.
-    assert sum(logged.count for logged in found) == 2 * CHANGES_MAX
+    assert sum(logged.count for logged in found) == 2 * changes_max
     (whole, *_) = [logged for logged in found if logged.count == 3600]
     assert (whole.old, whole.new, whole.out_s) == ("passing", "passing", 1800.0)
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import shutil
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
@@ -28,17 +29,24 @@ SERVER = "server.dc1.consul"
 MUTUAL = "verify_incoming = true verify_outgoing = true verify_server_hostname = true"
 
 
+@pytest.fixture(scope="module")
+def certificates(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    directory = tmp_path_factory.mktemp("certificates")
+    make_certificate(directory, "ca")
+    make_certificate(directory, "other-ca")
+    make_certificate(directory, "server", issuer="ca", names=(SERVER, "localhost"))
+    make_certificate(directory, "client", issuer="ca", names=("client.dc1.consul",))
+    make_certificate(directory, "dc2", issuer="ca", names=("server.dc2.consul",))
+    make_certificate(directory, "expired", issuer="ca", days=(-2, -1), names=(SERVER,))
+    make_certificate(directory, "early", issuer="ca", days=(1, 2), names=(SERVER,))
+    make_certificate(directory, "stranger", issuer="other-ca", names=(SERVER,))
+    return directory
+
+
 @pytest.fixture
-def folder(tmp_path: Path) -> Path:
-    make_certificate(tmp_path, "ca")
-    make_certificate(tmp_path, "other-ca")
-    make_certificate(tmp_path, "server", issuer="ca", names=(SERVER, "localhost"))
-    make_certificate(tmp_path, "client", issuer="ca", names=("client.dc1.consul",))
-    make_certificate(tmp_path, "dc2", issuer="ca", names=("server.dc2.consul",))
-    make_certificate(tmp_path, "expired", issuer="ca", days=(-2, -1), names=(SERVER,))
-    make_certificate(tmp_path, "early", issuer="ca", days=(1, 2), names=(SERVER,))
-    make_certificate(tmp_path, "stranger", issuer="other-ca", names=(SERVER,))
-    return tmp_path
+def folder(certificates: Path, tmp_path: Path) -> Path:
+    """A copy of the certificates, which the test may change."""
+    return shutil.copytree(certificates, tmp_path, dirs_exist_ok=True)
 
 
 def configured(folder: Path, name: str, hcl: str = MUTUAL) -> AgentConfig:
