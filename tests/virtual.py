@@ -48,9 +48,16 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
 
 def _wrap_finished(outcome: Future[T]) -> asyncio.Future[T]:
-    """Block until a thread has set `outcome`. Otherwise, the clock would race with the thread."""
-    wait([outcome])
-    return wrap_future(outcome)
+    """Block the loop until a thread has set `outcome`, so that the clock cannot race with it.
+
+    This happens in a task, because the caller may start the thread only after this call.
+    """
+
+    async def finish() -> T:
+        wait([outcome])
+        return await wrap_future(outcome)
+
+    return asyncio.create_task(finish())
 
 
 def run(main: Coroutine[Any, Any, T]) -> T:
