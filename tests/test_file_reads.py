@@ -1,6 +1,7 @@
 """Whole files are read through `svcmesh.lib.files`, which enforces a size limit."""
 
 import ast
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -19,6 +20,8 @@ PACKAGE_DATA_READERS = {
 
 READS_ALL = {"read_text", "read_bytes", "readlines", "readall"}
 PARSES_ALL = {"json.load", "tomllib.load"}
+MAY_READ = re.compile("|".join([*READS_ALL, r"\.load\(", r"open\(", "stdin"]))
+"""Finds the few files that are worth parsing."""
 
 
 def is_open_call(node: ast.expr) -> bool:
@@ -27,6 +30,8 @@ def is_open_call(node: ast.expr) -> bool:
 
 def unlimited_reads(source: str) -> Iterator[int]:
     """Yield the lines that read a file or standard input to its end."""
+    if not MAY_READ.search(source):
+        return
     nodes = [*ast.walk(ast.parse(source))]
     files = {"sys.stdin", "sys.stdin.buffer"}
     for node in nodes:

@@ -1,7 +1,8 @@
 """Check the import rules between packages (docs/architecture.md)."""
 
 import ast
-from collections.abc import Iterator
+import re
+from collections.abc import Collection, Iterator
 from pathlib import Path
 
 import pytest
@@ -27,9 +28,15 @@ MAY_IMPORT = {
 }
 
 
-def imported_modules(path: Path) -> Iterator[tuple[str, str]]:
-    """Yield (module, imported name) for every import in a file, including nested imports."""
-    for node in ast.walk(ast.parse(path.read_text())):
+def imported_modules(path: Path, suspects: Collection[str]) -> Iterator[tuple[str, str]]:
+    """Yield (module, imported name) for every import in a file, including nested imports.
+
+    To save time, skip a file that has no relative import and imports none of `suspects`.
+    """
+    source = path.read_text()
+    if not re.search(rf"from \.|(from|import) (.*, )?({'|'.join(suspects)})", source):
+        return
+    for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.Import):
             yield from ((alias.name, "") for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
@@ -41,11 +48,12 @@ def imported_modules(path: Path) -> Iterator[tuple[str, str]]:
 
 @pytest.mark.parametrize("package", MAY_IMPORT)
 def test_packages_import_in_one_direction_only(package: str) -> None:
+    forbidden = MAY_IMPORT.keys() - MAY_IMPORT[package]
     wrong = [
         f"{path.relative_to(ROOT)} imports {module}"
         for path in (ROOT / package).rglob("*.py")
-        for module, _ in imported_modules(path)
-        if module.split(".")[0] in MAY_IMPORT.keys() - MAY_IMPORT[package]
+        for module, _ in imported_modules(path, forbidden)
+        if module.split(".")[0] in forbidden
     ]
     assert wrong == []
 
@@ -55,17 +63,18 @@ def test_sans_io_packages_import_no_clock_socket_or_global_rng(core: str) -> Non
     wrong = [
         f"{path.relative_to(ROOT)} imports {name} of {module}"
         for path in (ROOT / core).rglob("*.py")
-        for module, name in imported_modules(path)
+        for module, name in imported_modules(path, IO_MODULES)
         if module.split(".")[0] in IO_MODULES and (module, name) != ("random", "Random")
     ]
     assert wrong == []
 
 
 def test_catalog_does_not_import_the_api_or_the_agent() -> None:
+    forbidden = ("svcmesh.api", "svcmesh.agent.agent", "svcmesh.runtime")
     wrong = [
         f"{path.relative_to(ROOT)} imports {module}"
         for path in (ROOT / "svcmesh/catalog").rglob("*.py")
-        for module, _ in imported_modules(path)
-        if module.startswith(("svcmesh.api", "svcmesh.agent.agent", "svcmesh.runtime"))
+        for module, _ in imported_modules(path, forbidden)
+        if module.startswith(forbidden)
     ]
     assert wrong == []

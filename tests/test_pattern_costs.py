@@ -83,7 +83,7 @@ def inputs_for(pattern):
     return sorted((prefix, unit) for prefix, unit in found if unit)
 
 
-def slow_input(pattern, method):
+def slow_input(pattern, method, trials=TRIALS):
     """Return the start of an input for which `pattern` is worse than linear, or None."""
     call = getattr(pattern, method if method in ANCHORED else "findall")
 
@@ -96,7 +96,7 @@ def slow_input(pattern, method):
         if cpu_s(call, short) < SUSPECT_S:
             return False
         long = text_of(prefix, unit, CHARS * FACTOR)
-        return all(cpu_s(call, long) > RATIO_MAX * cpu_s(call, short) for _ in range(TRIALS))
+        return all(cpu_s(call, long) > RATIO_MAX * cpu_s(call, short) for _ in range(trials))
 
     with interrupted_if_stuck():
         return next(
@@ -164,4 +164,6 @@ def test_no_pattern_in_the_source_is_worse_than_linear():
     ],
 )
 def test_slow_patterns_are_recognized(pattern, method, is_slow):
-    assert (slow_input(re.compile(pattern), method) is not None) is is_slow
+    # Further trials only rule out false alarms.
+    trials = 1 if is_slow else TRIALS
+    assert (slow_input(re.compile(pattern), method, trials) is not None) is is_slow

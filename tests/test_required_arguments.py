@@ -13,19 +13,29 @@ import pytest
 
 ROOT = Path(__file__).parents[1]
 PUBLIC = ("svcmesh/client/", "svcmesh/testing", "svcmesh/simulate/")
+MAY_HAVE_DEFAULT = re.compile(r"def __init__\((?:(?!\) -> None:)[^=])*=")
+"""Finds the few files that are worth parsing."""
 
 
 def defaults_that_every_call_replaces(sources):
     """Return CLASS.ARGUMENT for each such default. `sources` maps paths to their source code."""
-    constructors, calls = [], defaultdict(list)
-    for path, source in sources.items():
-        is_internal = path.startswith("svcmesh/") and not path.startswith(PUBLIC)
-        for node in ast.walk(ast.parse(source)):
-            if isinstance(node, ast.Call):
-                calls[getattr(node.func, "id", None) or getattr(node.func, "attr", "")].append(node)
-            elif isinstance(node, ast.ClassDef) and is_internal and not node.name.endswith("Error"):
-                inits = (one for one in node.body if getattr(one, "name", "") == "__init__")
-                constructors += [(node.name, init.args) for init in inits]
+    constructors = [
+        (node.name, init.args)
+        for path, source in sources.items()
+        if path.startswith("svcmesh/") and not path.startswith(PUBLIC)
+        if MAY_HAVE_DEFAULT.search(source)
+        for node in ast.walk(ast.parse(source))
+        if isinstance(node, ast.ClassDef) and not node.name.endswith("Error")
+        for init in node.body
+        if getattr(init, "name", "") == "__init__" and optional(init.args)
+    ]
+    calls, spellings = defaultdict(list), [f"{name}(" for name, _ in constructors]
+    for source in sources.values():
+        if any(spelling in source for spelling in spellings):
+            for node in ast.walk(ast.parse(source)):
+                if isinstance(node, ast.Call):
+                    name = getattr(node.func, "id", None) or getattr(node.func, "attr", "")
+                    calls[name].append(node)
     return [
         f"{name}.{argument}"
         for name, parameters in constructors
