@@ -9,6 +9,7 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack
 
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 from svcmesh.lib.loop.gc_tuning import freezing_new_objects
 from tests import missing_programs
@@ -34,9 +35,14 @@ install_patient_loop()
 SEED_VARIABLE = "SVCMESH_SEED"
 
 
+@pytest.hookimpl(trylast=True)  # after Hypothesis has loaded the profile
 def pytest_configure(config: pytest.Config) -> None:
     # Hypothesis looks for references to its generator, and cannot see them in frozen objects.
     config.addinivalue_line("filterwarnings", "ignore:It looks like `register_random` was passed")
+    if settings.default.derandomize:
+        # Hypothesis also draws the constants of the imported source modules. Finding them takes
+        # seconds in each process, and would make the examples depend on unrelated modules.
+        providers.is_local_module_file = lambda _: False
     if os.environ.get(missing_programs.VARIABLE):
         config.pluginmanager.register(missing_programs)
     # Interop tests use fixed addresses, so each parallel worker needs its own network namespace.
