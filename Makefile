@@ -20,6 +20,12 @@ unexport PYTHONDONTWRITEBYTECODE
 TWICE := twice() { "$$@" || { sleep 5; "$$@"; }; }; twice
 # The newest release of a dependency may have no wheel for this system, and would then need a compiler.
 PIP_INSTALL := $(TWICE) $(BIN)/pip install --disable-pip-version-check --no-compile --prefer-binary
+# uv installs the test tools in seconds, where pip needs over a minute. It does not read pip's configuration,
+# so pip remains in use if that names another index, and if uv fails.
+TOOLS_INSTALL = ! $(BIN)/pip config list | grep -qE '\.(index-url|no-index)=' && \
+	{ $(PIP_INSTALL) --quiet uv $(PINS:%=--constraint %); } && \
+	$(BIN)/uv pip install --no-cache --python $(BIN)/python --editable $(1) $(PINS:%=--constraint %) || \
+	{ $(PIP_INSTALL) --editable $(1) $(PINS:%=--constraint %); }
 NPM_INSTALL := $(TWICE) timeout 120 npm install --no-audit --no-fund --prefix $(VENV)
 CONDA_CREATE := $(TWICE) micromamba create --yes --override-channels --channel conda-forge
 APT_INSTALL := $(shell [ "$$(id -u)" = 0 ] || echo sudo) .ci/install
@@ -34,12 +40,11 @@ cluster: $(PROGRAM) dig  ## Start three agents on 127.0.0.2-4 and print commands
 datacenters: $(PROGRAM) dig  ## Start two datacenters of three servers each and print commands to try.
 	$(BIN)/python examples/start.py multi-dc
 
-# While the type checker uses one core, collecting the tests compiles them on the other. Otherwise, every worker would.
 test: $(INSTALLED)  ## Run the linters, the type checker and the quick tests, which need only Python.
-	@$(BIN)/pytest --collect-only >/dev/null 2>&1 & .ci/parts lint types quick
+	@.ci/parts 'types&' lint quick
 
 test-extended: $(INSTALLED)  ## Install third-party programs, then run the slow tests and the interop tests.
-	@.ci/parts programs types-macos slow interop
+	@.ci/parts 'types-macos&' programs slow interop
 
 NEWEST_PYTHON := 3.14
 NEWEST := $(CURDIR)/.venv-$(NEWEST_PYTHON)
@@ -51,9 +56,8 @@ $(NEWEST)/conda/bin/python:
 	@$(CONDA_CREATE) --root-prefix $(NEWEST)/conda-cache --prefix $(NEWEST)/conda python=$(NEWEST_PYTHON)
 	@rm -rf $(NEWEST)/conda-cache
 
-# The quick tests spend about half of their time waiting, so four workers keep two cores busy.
 quick: $(INSTALLED)  ## Run the quick tests.
-	$(PYTEST) -n 4 --dist worksteal
+	$(BIN)/python -m tests.parallel -rfEs -p no:anyio -p no:xdist --ignore tests/interop
 
 slow: $(INSTALLED)  ## Run the tests that take several seconds or more each.
 	$(PYTEST) -n 2 --dist worksteal -m "slow and not interop and not alone"
@@ -153,7 +157,6 @@ lint: $(INSTALLED)
 	$(BIN)/lint-imports
 
 types: $(INSTALLED)
-	@echo "Checking types. The first run takes about half a minute."
 	$(BIN)/mypy
 	$(BIN)/mypy --strict examples/fastapi-app/*.py tests/svcmesh/client/typing_sample.py
 	$(BIN)/mypy --strict examples/django-celery/*.py
@@ -174,7 +177,7 @@ site: $(VENV)/site  ## Build the manual as a searchable site in build/site.
 	@echo "To read it, run: python3 -m http.server --bind 127.0.0.1 --directory build/site"
 
 $(VENV)/site: pyproject.toml $(PINS)
-	$(call INSTALL,'.[site]' $(PINS:%=--constraint %))
+	$(call INSTALL,$(call TOOLS_INSTALL,'.[site]'))
 
 .PHONY: dist deb pins
 dist:  ## Build the single file and the archive of the last commit in dist/, for ARCH. Needs micromamba and binutils.
@@ -187,6 +190,7 @@ pins: $(PROGRAM)  ## Pin the newest interpreter, OpenSSL and dependencies for `m
 	$(BIN)/python packaging/pin_tools.py
 	$(BIN)/python packaging/bundle/pin.py
 
+# Creates the virtual environment, and runs the installation command that is its argument.
 define INSTALL
 	@[ "$(PYTHON)" != python3 ] || command -v python3 >/dev/null || \
 		{ echo "Python is missing. Installing the Debian package python3-venv."; $(APT_INSTALL) python3-venv; }
@@ -196,17 +200,17 @@ define INSTALL
 		{ echo "Python's venv module is missing. Installing the Debian package python3-venv."; $(APT_INSTALL) python3-venv; }
 	@echo "Creating a virtual environment in $(VENV)"
 	@$(PYTHON) -m venv $(VENV)
-	@$(PIP_INSTALL) --editable $(1)
+	@$(1)
 	@echo "Compiling bytecode"
 	@$(BIN)/python -m compileall -q -j 0 cli dnsserver gossip svcmesh
 	@touch $@
 endef
 
 $(VENV)/program: pyproject.toml
-	$(call INSTALL,.)
+	$(call INSTALL,$(PIP_INSTALL) --editable .)
 
 $(INSTALLED): pyproject.toml $(PINS)
-	$(call INSTALL,'.[dev]' $(PINS:%=--constraint %))
+	$(call INSTALL,$(call TOOLS_INSTALL,'.[dev]'))
 
 .PHONY: dig
 dig:

@@ -1,0 +1,198 @@
+"""Runs the quick tests in several processes: `python -m tests.parallel [PYTEST_OPTIONS] [PATHS]`.
+
+With pytest-xdist, every worker collects all tests, which for this suite costs more than a minute
+of CPU time. Here a worker claims the next test file, collects only that file, and runs it. The main
+process prints the reports as if it had run the tests. Use xdist for the slow tests, whose files are
+too long to be the unit of work.
+"""
+
+import importlib
+import os
+import signal
+import sys
+import warnings
+from contextlib import suppress
+from multiprocessing.connection import Pipe, wait
+from pathlib import Path
+
+import pytest
+
+from svcmesh.lib.loop.gc_tuning import freezing_new_objects
+
+WORKER_COUNT = 5
+"""Many tests wait for timers or processes, so two cores need more than two workers."""
+PACKAGES = ("cli", "dnsserver", "gossip", "svcmesh")
+ROOT = Path(__file__).parents[1]
+COMPLETE = (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED, pytest.ExitCode.NO_TESTS_COLLECTED)
+
+
+class Controller:
+    """The plugin of the main process, which prints the workers' reports."""
+
+    def __init__(self, connections):
+        self.current_files = dict.fromkeys(connections, "its startup")
+        """The file that each unfinished worker has claimed last."""
+        self._done_count = self._test_count = 0
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_collection(self):
+        return True
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtestloop(self, session):
+        directory = session.config._tmp_path_factory.getbasetemp()
+        for index, connection in enumerate(self.current_files):
+            connection.send(directory / f"worker-{index}")
+        while self.current_files:
+            for connection in wait(self.current_files):
+                self._receive(session, connection)
+            if session.shouldfail:
+                raise session.Failed(session.shouldfail)
+        session.testscollected = self._test_count
+        return True
+
+    def _receive(self, session, connection):
+        try:
+            message = connection.recv()
+        except (EOFError, ConnectionError):
+            message = None
+        match message:
+            case "claimed", name:
+                self.current_files[connection] = name
+            case "reports", reports, file_count:
+                self._done_count += 1
+                for data in reports:
+                    self._print(session, data, self._done_count / file_count)
+            case "finished", status if status in COMPLETE:
+                del self.current_files[connection]
+            case _:
+                session.shouldfail = f"a worker stopped during {self.current_files[connection]}"
+
+    def _print(self, session, data, progress):
+        hook = session.config.hook
+        report = hook.pytest_report_from_serializable(config=session.config, data=data)
+        if isinstance(report, pytest.CollectReport):
+            hook.pytest_collectreport(report=report)
+            return
+        self._test_count += report.when == "setup"
+        # The terminal shows a percentage of this total, which is known only at the end.
+        session.testscollected = int(self._test_count / progress)
+        hook.pytest_runtest_logreport(report=report)
+
+
+class Worker:
+    """The plugin of a worker, which runs the files that no other worker has claimed."""
+
+    def __init__(self, connection, claims):
+        self._connection, self._claims = connection, claims
+        self._files, self._reports = [], []
+        self._claimed = None
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_make_collect_report(self, collector):
+        """List a test file without importing it, unless this worker has claimed it."""
+        if isinstance(collector, pytest.Module) and collector is not self._claimed:
+            self._files.append(collector)
+            return pytest.CollectReport(collector.nodeid, "passed", None, [])
+        return None
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_collection(self, session):
+        if self._claimed is None:
+            return None
+        session.items = [*session.genitems(self._claimed)]
+        session.config.hook.pytest_collection_modifyitems(
+            session=session, config=session.config, items=session.items
+        )
+        return True
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtestloop(self, session):
+        for number, file in enumerate(self._files):
+            try:
+                (self._claims / f"claim-{number}").touch(exist_ok=False)
+            except FileExistsError:
+                continue
+            self._claimed = file
+            self._connection.send(("claimed", file.nodeid))
+            session.config.hook.pytest_collection(session=session)
+            # With the session as the last successor, its fixtures remain for the next file.
+            for item, successor in zip(session.items, [*session.items[1:], session], strict=False):
+                item.ihook.pytest_runtest_protocol(item=item, nextitem=successor)
+            self._send_reports(session.config)
+        if self._reports:  # the errors of directories, if this worker got no file
+            self._send_reports(session.config)
+        return True
+
+    def pytest_collectreport(self, report):
+        if not report.passed:
+            self._reports.append(report)
+
+    def pytest_runtest_logreport(self, report):
+        self._reports.append(report)
+
+    def pytest_internalerror(self, excrepr):
+        print(excrepr, file=sys.__stderr__)  # standard output is discarded
+
+    @pytest.hookimpl(trylast=True)
+    def pytest_sessionfinish(self, exitstatus):
+        with suppress(ConnectionError):  # the main process has stopped first
+            self._connection.send(("finished", exitstatus))
+
+    def _send_reports(self, config):
+        serialize = config.hook.pytest_report_to_serializable
+        reports = [serialize(config=config, report=report) for report in self._reports]
+        self._reports.clear()
+        self._connection.send(("reports", reports, len(self._files)))
+
+
+def import_source():
+    """Import every source module, once for all workers.
+
+    This also keeps tests independent of the files that ran before them: a module that is first
+    imported during a test would keep that test's patches.
+    """
+    for package in PACKAGES:
+        for path in sorted((ROOT / package).rglob("*.py")):
+            if path.stem != "__main__":
+                name = ".".join(path.relative_to(ROOT).with_suffix("").parts)
+                importlib.import_module(name.removesuffix(".__init__"))
+
+
+def work(connection):
+    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+    os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
+    directory = connection.recv()
+    worker = Worker(connection, directory.parent)
+    return pytest.main([*sys.argv[1:], f"--basetemp={directory}"], plugins=[worker])
+
+
+def main():
+    # The quick tests need no public CA. Loading them doubles the time that aiohttp takes to import,
+    # in each process that a test starts.
+    os.environ["SSL_CERT_FILE"] = os.devnull
+    with freezing_new_objects(), warnings.catch_warnings(action="error"):
+        import_source()
+    workers = {}
+    for _ in range(WORKER_COUNT):
+        connection, other_end = Pipe()
+        if (pid := os.fork()) == 0:
+            for inherited in (connection, *workers):
+                inherited.close()
+            return work(other_end)
+        other_end.close()
+        workers[connection] = pid
+    controller = Controller(workers)
+    try:
+        return pytest.main(plugins=[controller])
+    finally:
+        # An interrupted worker still tears down its fixtures.
+        for connection in controller.current_files:
+            os.kill(workers[connection], signal.SIGINT)
+        for connection, pid in workers.items():
+            connection.close()
+            os.waitpid(pid, 0)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
