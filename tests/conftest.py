@@ -52,6 +52,8 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
+    # `tests.parallel` collects between files. Frozen garbage would raise no ResourceWarning.
+    gc.collect()
     with freezing_new_objects():
         return (yield)
 

@@ -63,7 +63,7 @@ class Controller:
                 self._done_count += 1
                 for data in reports:
                     self._print(session, data, self._done_count / file_count)
-            case "finished", status if status in COMPLETE:
+            case "finished":
                 del self.current_files[connection]
             case _:
                 session.shouldfail = f"a worker stopped during {self.current_files[connection]}"
@@ -87,6 +87,7 @@ class Worker:
         self._connection, self._claims = connection, claims
         self._files, self._reports = [], []
         self._claimed = None
+        self.has_run_all = False
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_make_collect_report(self, collector):
@@ -122,6 +123,7 @@ class Worker:
             self._send_reports(session.config)
         if self._reports:  # the errors of directories, if this worker got no file
             self._send_reports(session.config)
+        self.has_run_all = True
         return True
 
     def pytest_collectreport(self, report):
@@ -133,11 +135,6 @@ class Worker:
 
     def pytest_internalerror(self, excrepr):
         print(excrepr, file=sys.__stderr__)  # standard output is discarded
-
-    @pytest.hookimpl(trylast=True)
-    def pytest_sessionfinish(self, exitstatus):
-        with suppress(ConnectionError):  # the main process has stopped first
-            self._connection.send(("finished", exitstatus))
 
     def _send_reports(self, config):
         serialize = config.hook.pytest_report_to_serializable
@@ -164,7 +161,12 @@ def work(connection):
     os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
     directory = connection.recv()
     worker = Worker(connection, directory.parent)
-    return pytest.main([*sys.argv[1:], f"--basetemp={directory}"], plugins=[worker])
+    status = pytest.main([*sys.argv[1:], f"--basetemp={directory}"], plugins=[worker])
+    # A test can exit pytest with any status, and pytest's own cleanup can still raise an error.
+    if worker.has_run_all and status in COMPLETE:
+        with suppress(ConnectionError):  # the main process has stopped first
+            connection.send("finished")
+    return status
 
 
 def main():

@@ -60,11 +60,19 @@ def test_each_test_runs_once_and_is_reported(tmp_path, source, status, output):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("call", ["os._exit(0)", "pytest.exit('stop')"])
+@pytest.mark.parametrize("call", ["os._exit(0)", "pytest.exit('stop')", "pytest.exit('stop', 1)"])
 def test_worker_that_stops_early_fails_the_run(tmp_path, call):
     done = run_tests(tmp_path, f"import os, pytest\ndef test_stops(): {call}")
     assert done.returncode == 1
     assert "a worker stopped during test_3_special.py" in done.stdout
+
+
+@pytest.mark.slow
+def test_error_in_the_final_cleanup_of_a_worker_fails_the_run(tmp_path):
+    source = "def test_fails_late(pytestconfig): pytestconfig.add_cleanup(lambda: 1 / 0)"
+    done = run_tests(tmp_path, source)
+    assert done.returncode == 1
+    assert "ZeroDivisionError" in done.stderr
 
 
 @pytest.mark.parametrize(
