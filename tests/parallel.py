@@ -12,6 +12,7 @@ import signal
 import sys
 import warnings
 from contextlib import suppress
+from hashlib import sha256
 from multiprocessing.connection import Pipe, wait
 from pathlib import Path
 
@@ -23,6 +24,12 @@ WORKER_COUNT = 5
 """Many tests wait for timers or processes, so two cores need more than two workers."""
 PACKAGES = ("cli", "dnsserver", "gossip", "svcmesh")
 ROOT = Path(__file__).parents[1]
+PLUGIN_OPTIONS = ("--disable-plugin-autoload", "-p", "_hypothesis_pytestplugin")
+"""If pytest found this plugin by itself, each process would rewrite all of Hypothesis's asserts."""
+SIMULATION = "tests/simulation/"
+"""One worker runs this whole directory, because it needs seconds to start a second pytest."""
+LONGEST = (SIMULATION, "tests/svcmesh/store/server/test_consensus.py")
+"""These run first, so that no core is idle at the end."""
 COMPLETE = (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED, pytest.ExitCode.NO_TESTS_COLLECTED)
 
 
@@ -87,6 +94,7 @@ class Worker:
         self._connection, self._claims = connection, claims
         self._files, self._reports = [], []
         self._claimed = None
+        self._own_claims = set()
         self.has_run_all = False
 
     @pytest.hookimpl(tryfirst=True)
@@ -109,11 +117,8 @@ class Worker:
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtestloop(self, session):
-        for number, file in enumerate(self._files):
-            try:
-                (self._claims / f"claim-{number}").touch(exist_ok=False)
-            except FileExistsError:
-                continue
+        self._files.sort(key=lambda file: not file.nodeid.startswith(LONGEST))
+        for file in filter(self._claim, self._files):
             self._claimed = file
             self._connection.send(("claimed", file.nodeid))
             session.config.hook.pytest_collection(session=session)
@@ -135,6 +140,14 @@ class Worker:
 
     def pytest_internalerror(self, excrepr):
         print(excrepr, file=sys.__stderr__)  # standard output is discarded
+
+    def _claim(self, file):
+        """Return True if `file` is this worker's to run."""
+        name = SIMULATION if file.nodeid.startswith(SIMULATION) else str(file.path)
+        with suppress(FileExistsError):
+            (self._claims / sha256(name.encode()).hexdigest()).touch(exist_ok=False)
+            self._own_claims.add(name)
+        return name in self._own_claims
 
     def _send_reports(self, config):
         serialize = config.hook.pytest_report_to_serializable
@@ -161,7 +174,8 @@ def work(connection):
     os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
     directory = connection.recv()
     worker = Worker(connection, directory.parent)
-    status = pytest.main([*sys.argv[1:], f"--basetemp={directory}"], plugins=[worker])
+    options = [*PLUGIN_OPTIONS, *sys.argv[1:], f"--basetemp={directory}"]
+    status = pytest.main(options, plugins=[worker])
     # A test can exit pytest with any status, and pytest's own cleanup can still raise an error.
     if worker.has_run_all and status in COMPLETE:
         with suppress(ConnectionError):  # the main process has stopped first
@@ -175,6 +189,7 @@ def main():
     os.environ["SSL_CERT_FILE"] = os.devnull
     with freezing_new_objects(), warnings.catch_warnings(action="error"):
         import_source()
+        importlib.import_module("hypothesis.stateful")
     workers = {}
     for _ in range(WORKER_COUNT):
         connection, other_end = Pipe()
@@ -186,7 +201,7 @@ def main():
         workers[connection] = pid
     controller = Controller(workers)
     try:
-        return pytest.main(plugins=[controller])
+        return pytest.main([*PLUGIN_OPTIONS, *sys.argv[1:]], plugins=[controller])
     finally:
         # An interrupted worker still tears down its fixtures.
         for connection in controller.current_files:
