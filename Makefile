@@ -57,9 +57,9 @@ $(NEWEST)/conda/bin/python:
 	@rm -rf $(NEWEST)/conda-cache
 
 quick: $(INSTALLED)  ## Run the quick tests.
-	$(BIN)/python -m tests.parallel -rfEs -p no:anyio -p no:xdist --ignore tests/interop
+	$(BIN)/python -m tests.parallel -rfEs --ignore tests/interop
 
-slow: $(INSTALLED)  ## Run the tests that take several seconds or more each.
+slow: $(INSTALLED)  ## Run the tests that are too expensive for the quick suite.
 	$(PYTEST) -n 2 --dist worksteal -m "slow and not interop and not alone"
 	$(PYTEST) -m alone
 
@@ -190,7 +190,8 @@ pins: $(PROGRAM)  ## Pin the newest interpreter, OpenSSL and dependencies for `m
 	$(BIN)/python packaging/pin_tools.py
 	$(BIN)/python packaging/bundle/pin.py
 
-# Creates the virtual environment, and runs the installation command that is its argument.
+# Creates the virtual environment, and runs the installation command that is its argument. A second core
+# compiles the bytecode meanwhile.
 define INSTALL
 	@[ "$(PYTHON)" != python3 ] || command -v python3 >/dev/null || \
 		{ echo "Python is missing. Installing the Debian package python3-venv."; $(APT_INSTALL) python3-venv; }
@@ -199,10 +200,8 @@ define INSTALL
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || \
 		{ echo "Python's venv module is missing. Installing the Debian package python3-venv."; $(APT_INSTALL) python3-venv; }
 	@echo "Creating a virtual environment in $(VENV)"
-	@$(PYTHON) -m venv $(VENV)
-	@$(1)
-	@echo "Compiling bytecode"
-	@$(BIN)/python -m compileall -q -j 0 cli dnsserver gossip svcmesh
+	@$(PYTHON) -m compileall -q cli dnsserver gossip svcmesh & \
+		$(PYTHON) -m venv $(VENV) && { $(1); } && wait $$!
 	@touch $@
 endef
 
