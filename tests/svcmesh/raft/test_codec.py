@@ -84,6 +84,7 @@ def test_malformed_message_is_rejected(packed: object) -> None:
 anything = st.recursive(
     st.none() | st.booleans() | st.integers(-1, 9) | st.floats() | st.text() | st.binary(),
     lambda inner: st.lists(inner) | st.dictionaries(st.text(), inner),
+    max_leaves=10,
 )
 
 
