@@ -61,6 +61,7 @@ def test_nameserver_answers_an_srv_query(tmp_path):
     assert [str(one.rdata) for one in response.ar] == ["192.0.2.1"]
 
 
+@pytest.mark.slow
 def test_pool_nameserver_resolves_another_member(tmp_path):
     with killed_on_exit(member := example("member.py", tmp_path / "a", "a", "0")):
         address = wait_for_line(member, "MemberJoined a (.+)")

@@ -23,6 +23,7 @@ def test_machine():
 MODULE = "import pytest; pytest.importorskip('no_such_module', reason='it is not installed')"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("value", "summary"), [("", "3 skipped in"), ("1", "1 failed, 1 skipped, 1 error in")]
 )

@@ -3,6 +3,7 @@
 from pathlib import Path
 from urllib.request import urlopen
 
+import pytest
 from dnslib import DNSRecord
 
 from svcmesh.client import Client, Registration
@@ -17,6 +18,7 @@ print("optional packages are blocked", flush=True)
 """
 
 
+@pytest.mark.slow
 def test_agent_serves_without_the_optional_packages(tmp_path, monkeypatch):
     (tmp_path / "sitecustomize.py").write_text(BLOCK_IMPORTS)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))

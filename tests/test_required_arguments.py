@@ -57,6 +57,7 @@ def passed(call, parameters):
     return [one.arg for one in parameters.args[1 : len(call.args) + 1]] + keywords
 
 
+@pytest.mark.slow
 def test_no_internal_constructor_has_a_default_that_only_tests_use():
     paths = [*ROOT.glob("svcmesh/**/*.py"), *ROOT.glob("cli/**/*.py")]
     sources = {path.relative_to(ROOT).as_posix(): path.read_text() for path in paths}

@@ -4,6 +4,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from svcmesh.api.routes import LAZY_AREAS
 
 LISTENING = """
@@ -86,6 +88,7 @@ def test_agent_startup_does_not_import_optional_modules() -> None:
     assert found & NEEDED_LATER == set()
 
 
+@pytest.mark.slow
 def test_creating_a_client_agent_does_not_import_optional_modules(tmp_path: Path) -> None:
     found = loaded(CLIENT_AGENT, str(tmp_path))
     assert "svcmesh.store.store" in found

@@ -94,6 +94,7 @@ def test_child_runs_with_the_lock_and_keys_are_cleaned_up(
     assert agent.fake.keys == {}
 
 
+@pytest.mark.slow
 def test_pass_stdin_forwards_standard_input(agent: AgentThread) -> None:
     command = started("-pass-stdin", "lk/test", "cat")
     assert command.communicate("for the child", timeout=DEADLINE_S) == ("for the child", "")
@@ -111,6 +112,7 @@ def test_waiting_for_a_held_lock_times_out(agent: AgentThread, run: Run) -> None
         assert (result.status, result.out, result.err) == (1, "", text)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_deaf", [False, True])
 def test_lost_lock_kills_the_child_and_its_descendants(
     agent: AgentThread, tmp_path: Path, is_deaf: bool
@@ -140,6 +142,7 @@ def is_running(pid: int) -> bool:
         return False
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGQUIT, signal.SIGUSR1])
 def test_signal_terminates_the_child_and_releases_the_lock(
     agent: AgentThread, number: signal.Signals, tmp_path: Path
@@ -166,6 +169,7 @@ def test_every_spelling_of_a_prefix_uses_the_same_key(
     assert f": {HELD}: the key does not belong to a " in result.err
 
 
+@pytest.mark.slow
 def test_job_under_a_shell_finishes_its_cleanup(agent: AgentThread, tmp_path: Path) -> None:
     job = CleanupJob(tmp_path)
     command = started("lk/test", job.command)
@@ -175,6 +179,7 @@ def test_job_under_a_shell_finishes_its_cleanup(agent: AgentThread, tmp_path: Pa
     assert job.has_cleaned_up()
 
 
+@pytest.mark.slow
 def test_sighup_under_nohup_leaves_the_child_running(agent: AgentThread) -> None:
     line = ["nohup", sys.executable, "-m", "svcmesh_cli", "lock", "-pass-stdin", "lk/test"]
     with subprocess.Popen(
@@ -189,6 +194,7 @@ def test_sighup_under_nohup_leaves_the_child_running(agent: AgentThread) -> None
     assert ignored & 1 << signal.SIGHUP - 1
 
 
+@pytest.mark.slow
 def test_timeout_without_a_leader_ends_the_command(api: StubApi) -> None:
     api.answer("/v1/agent/self", {})
     api.answer("/v1/session/create", "No cluster leader", status=500)

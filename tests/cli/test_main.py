@@ -224,6 +224,7 @@ def _lines(group: LazyGroup, *path: str) -> Iterator[list[str]]:
                     yield from (line, [*line, "x"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("long", [NO_UTF8, 300 * "x"])
 def test_no_command_crashes_on_non_utf8_or_overlong_arguments(
     run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, long: str

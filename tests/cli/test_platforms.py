@@ -81,6 +81,7 @@ def test_only_platform_modules_import_what_windows_lacks() -> None:
     }
 
 
+@pytest.mark.slow
 def test_agent_and_commands_import_without_unix_modules() -> None:
     script = """
 import svcmesh.agent.process, svcmesh.store.forwarding.archive, svcmesh_cli.bundle.copies
@@ -98,6 +99,7 @@ import_all(ROOT, "")
     assert python(LIKE_WINDOWS + script).stderr == ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["agent -server", "watch true", "snapshot agent"])
 def test_command_that_needs_unix_prints_a_one_line_error(command: str) -> None:
     result = python(LIKE_WINDOWS + MAIN, *command.split())

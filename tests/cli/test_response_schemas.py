@@ -104,21 +104,31 @@ def test_every_command_is_covered() -> None:
     assert tried | OFFLINE_COMMANDS | EXEMPT_COMMANDS.keys() == {*commands()}
 
 
-@pytest.mark.parametrize("line", QUERYING_COMMANDS)
-def test_response_that_is_not_from_an_agent_is_reported(
-    run: Run, api: StubApi, line: str, tmp_path: Path
-) -> None:
+@pytest.fixture
+def args(line: str, tmp_path: Path) -> list[str]:
     (tmp_path / "file").write_text('{"Kind": "k", "Name": "n"}')
     rows = json.dumps([{"key": "a", "flags": 0, "value": ""}])
     places = {"file": tmp_path / "file", "folder": tmp_path, "rows": shlex.quote(rows)}
-    args = shlex.split(line.format(**places))
+    return shlex.split(line.format(**places))
+
+
+@pytest.mark.parametrize("line", QUERYING_COMMANDS)
+def test_response_that_is_not_from_an_agent_is_reported(
+    run: Run, api: StubApi, line: str, args: list[str]
+) -> None:
     api.otherwise = (200, {"error": "not found"}, 0)
     result = run(*args)
     assert result.status == (2 if line in FAILS_WITH_2 else 1)
     assert 'response is not from an agent: {"error": "not found"}' in result.err
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("line", QUERYING_COMMANDS)
+def test_unexpected_json_crashes_no_command(run: Run, api: StubApi, args: list[str]) -> None:
     for value in UNEXPECTED_BODIES:
         api.otherwise = (200, json.dumps(value), 0)
-        run(*args)  # Must not raise. Some of these, such as an empty list, are valid.
+        # Some of these, such as an empty list, are valid.
+        assert isinstance(run(*args).status, int)
 
 
 def test_template_writes_no_file_from_an_unexpected_response(

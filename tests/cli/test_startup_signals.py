@@ -34,6 +34,7 @@ def agent(log, preamble, *flags, prefix=()):
             process.kill()
 
 
+@pytest.mark.slow
 def test_sighup_during_imports_causes_a_reload_after_startup(tmp_path):
     log = tmp_path / "log"
     with agent(log, SIGNAL_AT_IMPORT.format(number=signal.SIGHUP)) as process:
@@ -51,6 +52,7 @@ def test_stop_signal_during_imports_ends_the_process_quietly(tmp_path, number, p
     assert (tmp_path / "log").read_text() == ""
 
 
+@pytest.mark.slow
 def test_stop_signal_does_not_wait_for_a_join_that_hangs(tmp_path):
     preamble = "from svcmesh.agent import process; process.START_GRACE_S = 0"
     with (
@@ -64,6 +66,7 @@ def test_stop_signal_does_not_wait_for_a_join_that_hangs(tmp_path):
     assert "before startup was complete" in (tmp_path / "log").read_text()
 
 
+@pytest.mark.slow
 def test_agent_survives_the_signals_that_do_not_stop_consul(tmp_path):
     log = tmp_path / "log"
     with agent(log, "") as process:

@@ -158,7 +158,7 @@ def test_cname_response_is_not_cached() -> None:
 
 @pytest.mark.parametrize("type_", ["A", "SRV"])
 @pytest.mark.parametrize("edns", [None, 1232])
-@pytest.mark.parametrize("count", sampled([5, 250, 2, 3, 10, 40, 1000], quick=2))
+@pytest.mark.parametrize("count", sampled([5, 250, 2, 3, 10, 40, 1000], quick=1))
 def test_load_is_spread_evenly_over_ten_thousand_queries(
     type_: str, edns: int | None, count: int
 ) -> None:
@@ -207,6 +207,7 @@ def test_truncated_responses_sample_instances_evenly() -> None:
     assert client.counters.shortened == 10_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("type_", ["A", "AAAA"])
 def test_large_response_tracks_instance_changes(type_: str) -> None:
     """Add and remove instances, some with shared addresses or the other IP version."""
@@ -242,6 +243,7 @@ def critical(degrees: int) -> float:
     return float(degrees * (1 - spread + 3.09 * spread**0.5) ** 3)
 
 
+@pytest.mark.slow
 def test_flood_of_names_keeps_cache_bounded_and_correct(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -263,6 +265,7 @@ def test_flood_of_names_keeps_cache_bounded_and_correct(
     assert grown < 200_000
 
 
+@pytest.mark.slow
 def test_distinct_queries_for_large_service_use_little_memory() -> None:
     # Each EDNS0 payload size gets its own cache entry.
     client = Client(directory_with(2000))
@@ -278,6 +281,7 @@ def test_distinct_queries_for_large_service_use_little_memory() -> None:
     assert grown < 8 << 20
 
 
+@pytest.mark.slow
 def test_cache_is_bounded_by_response_size(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -250,6 +250,7 @@ def test_idle_or_stalled_connection_is_closed(sent: bytes) -> None:
     run_with_server(scenario, limits=ServerLimits(tcp_idle_timeout_s=0.05))
 
 
+@pytest.mark.slow
 def test_client_that_does_not_read_is_disconnected() -> None:
     async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
         sock = socket.socket(socket.AF_INET, socket.SOCK_STREAM)

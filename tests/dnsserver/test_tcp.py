@@ -211,6 +211,7 @@ def test_garbage_causes_only_error_responses(data: bytes) -> None:
     run(scenario)
 
 
+@pytest.mark.slow
 def test_reading_pauses_while_client_does_not_read() -> None:
     async def scenario(bench: Harness) -> None:
         assert bench.wire.high == BATCH_BYTES

@@ -13,14 +13,8 @@ PROMTOOL = shutil.which("promtool")
 slow = pytest.mark.slow
 
 
-@pytest.mark.parametrize(
-    ("settings", "seed"),
-    [
-        ("default", 1022),
-        pytest.param("default", 11, marks=slow),
-        pytest.param("init", 1006, marks=slow),
-    ],
-)
+@slow
+@pytest.mark.parametrize(("settings", "seed"), [("default", 1022), ("default", 11), ("init", 1006)])
 def test_random_week_violates_no_invariant(cluster, settings, seed):
     assert run_schedule(cluster, random_schedule(seed, settings), promtool=PROMTOOL) == {}
 

@@ -159,6 +159,7 @@ async def test_streams_share_a_memory_limit(monkeypatch: pytest.MonkeyPatch) -> 
         writer.close()
 
 
+@pytest.mark.slow
 def test_a_large_stream_does_not_stall_the_loop() -> None:
     async def main(watch: Callable[[], None]) -> None:
         async with started("a") as a:
@@ -172,6 +173,7 @@ def test_a_large_stream_does_not_stall_the_loop() -> None:
     assert max_lines_per_iteration(main) < 200_000  # decoding in one step would take a million
 
 
+@pytest.mark.slow
 def test_large_member_list_is_decoded_for_admission_in_several_steps():
     request = encoded(PushPull(True, tuple(node(number, 77) for number in range(6000))))
 

@@ -3,6 +3,8 @@
 from dataclasses import replace
 from statistics import median
 
+import pytest
+
 from gossip.config import GossipConfig, lan
 from gossip.serf.events import MemberFailed, MemberStatus
 from svcmesh.simulate.member import SimulatedMember
@@ -58,6 +60,7 @@ def test_crash_right_after_joining_is_detected_as_fast_as_later(seed: int) -> No
     assert median(durations) < 2.6
 
 
+@pytest.mark.slow
 def test_unreachable_host_gets_the_full_suspicion_timeout(seed: int) -> None:
     for config in (GossipConfig(), EVIDENCE_OFF):
         pool = settled_pool(seed, config=config)
@@ -121,6 +124,7 @@ def test_restart_grace_period_is_capped_at_30_seconds(seed: int) -> None:
     assert 30 <= min(failed_after_s(pool, liar, since)) < 35
 
 
+@pytest.mark.slow
 def test_members_restarted_together_do_not_fail_each_other(seed: int) -> None:
     pool = settled_pool(seed)
     pool.network.link = Link(loss=0.05)

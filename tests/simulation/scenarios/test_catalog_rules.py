@@ -139,6 +139,7 @@ def clients_without_their_server(cluster):
     return s1, c1, c2
 
 
+@slow
 def test_clients_that_sync_only_with_each_other_deny_nothing(cluster):
     s1, c1, c2 = clients_without_their_server(cluster)
     assert resolved(c2, "old") == [*NAMES]

@@ -21,6 +21,7 @@ def test_pruned_host_is_a_member_again_when_it_returns(cluster):
     assert s1.members() == ["c1", "s1"]
 
 
+@pytest.mark.slow
 def test_single_agent_is_healthy_again_after_a_stall(cluster):
     [s1] = cluster.start("s1")
 
@@ -147,6 +148,7 @@ def test_blocking_query_follows_a_server_to_its_new_address(cluster):
     assert query.wait(15).status == 200
 
 
+@pytest.mark.slow
 def test_doctor_is_quiet_once_a_replacement_has_taken_over_the_name(cluster):
     s1, c1, _ = cluster.start("s1 c1 c2")
     c1.power_off()

@@ -52,6 +52,7 @@ def test_denial_of_a_name_in_use_is_an_outage_until_it_is_undone(cluster, name, 
     assert outages(s1) == []
 
 
+@slow
 def test_name_that_was_always_hidden_is_only_a_warning(cluster):
     (s1,) = cluster.start("s1", secure=True)
     allow(s1, 'node_prefix "" { policy = "read" }')

@@ -21,6 +21,7 @@ def writers(monkeypatch):
     return origins
 
 
+@pytest.mark.slow
 def test_further_clients_write_through_the_leader_unless_there_is_none(cluster, writers):
     s1, c1, c2 = cluster.start("s1 c1 c2", secure=True)
     external = KINDS["external"]

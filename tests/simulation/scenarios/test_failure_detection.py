@@ -45,6 +45,7 @@ def test_acknowledged_write_survives_a_crash_of_the_leader(cluster, secure):
     assert any("s1" in problem for problem in c1.doctor())
 
 
+@pytest.mark.slow
 def test_agent_redials_the_peer_that_it_lost_as_soon_as_another_one_answers(cluster):
     s1, c1, c2 = cluster.start("s1 c1 c2")
     for host in s1, c2:

@@ -37,6 +37,7 @@ def test_no_remote_read_fails_while_a_server_is_killed_and_restarted(cluster):
     assert [response for read in reads if not (response := read.wait()).json] == []
 
 
+@pytest.mark.slow
 def test_new_server_knows_a_datacenter_that_is_down_until_it_is_removed(cluster):
     s1, t1 = cluster.start("s1 t1")
     t1.kill()
@@ -54,6 +55,7 @@ def test_new_server_knows_a_datacenter_that_is_down_until_it_is_removed(cluster)
     cluster.wait_until(lambda: "No path" in error("dc2"))
 
 
+@pytest.mark.slow
 def test_prepared_query_fails_over_and_back(cluster):
     s1, c1, t1 = cluster.start("s1 c1 t1")
     s1.register("web", 81)

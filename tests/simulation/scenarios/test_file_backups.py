@@ -7,6 +7,7 @@ import pytest
 EXTERNAL = {"Node": "rds", "Address": "192.0.2.1", "Service": {"Service": "db", "Port": 5432}}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_from_1_3", [False, True])
 @pytest.mark.parametrize("names", ["s1", "s1 c1"])
 def test_backup_of_a_running_agent_restores_over_a_stopped_one(cluster, names, is_from_1_3):

@@ -13,6 +13,7 @@ def register(cluster, node, id_="a"):
     cluster.advance(11)
 
 
+@slow
 def test_slow_first_start_is_a_warning_until_clients_ask(cluster):
     s1, c1 = cluster.start("s1 c1")
     register(cluster, c1)

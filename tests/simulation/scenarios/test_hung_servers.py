@@ -40,6 +40,7 @@ def test_hung_leader_fails_only_the_first_writes(cluster):
     assert c1.put("kv/color", "blue")
 
 
+@pytest.mark.slow
 def test_catalog_writes_are_read_back_from_another_server_even_if_one_hangs(cluster):
     writer, reader, hung = cluster.start("s1 s2 s3")
 

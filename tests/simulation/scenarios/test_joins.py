@@ -2,6 +2,8 @@
 
 import re
 
+import pytest
+
 
 def contacted(cluster, node):
     """Start an agent, and return the number of addresses with which its first join succeeded."""
@@ -11,6 +13,7 @@ def contacted(cluster, node):
     return int(re.search(r"contacted=(\d+)", "\n".join(cluster.log.lines[first_line:]))[1])
 
 
+@pytest.mark.slow
 def test_only_a_client_stops_at_the_first_server_and_only_if_it_has_a_leader(cluster):
     s1, s2, s3 = cluster.start("s1 s2 s3")
     assert contacted(cluster, *cluster.add("c1")) == 1
@@ -36,6 +39,7 @@ def test_retry_max_ends_a_reloaded_agent_only_if_it_has_never_joined(cluster):
     assert s1.members() == ["c1", "s1"]
 
 
+@pytest.mark.slow
 def test_retry_max_does_not_stop_a_member_whose_first_join_address_comes_from_a_reload(cluster):
     [s1] = cluster.start("s1")
     [c1] = cluster.add("c1", retry_join=[])

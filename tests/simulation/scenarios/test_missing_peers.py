@@ -67,6 +67,7 @@ def test_agent_that_restarts_without_peers_returns_errors_until_force_leave(clus
     assert c1.dns("db.service") == NXDOMAIN
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("repair", ["heal", "force-leave"])
 def test_doctor_names_the_clients_that_a_sole_server_cannot_reach(cluster, restarts, repair):
@@ -87,6 +88,7 @@ def test_doctor_names_the_clients_that_a_sole_server_cannot_reach(cluster, resta
     cluster.wait_until(lambda: s1.doctor() == [], within_s=120)
 
 
+@pytest.mark.slow
 def test_doctor_is_quiet_on_a_sole_server_whose_clients_have_left(cluster):
     s1, c1 = cluster.start("s1 c1")
     c1.leave()

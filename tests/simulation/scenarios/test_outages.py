@@ -112,6 +112,7 @@ def test_name_in_another_datacenter_is_an_outage_where_it_is_looked_up(cluster):
     assert outages(s1) == []
 
 
+@slow
 def test_agent_that_is_cut_off_claims_no_agreement_and_fails_the_scrape(cluster):
     s1, _, c2 = cluster.start("s1 c1 c2")
     cluster.wait_until(lambda: s1.get("agent/overview")["ComparedAll"])
@@ -185,6 +186,7 @@ def test_redirect_does_not_hide_the_failing_lookups_of_a_client_that_bypasses_it
     assert outages(s1) == []
 
 
+@slow
 @pytest.mark.parametrize("fault", ["untagged", "deregistered", "left"])
 def test_vanished_tag_is_withdrawn_for_a_client_that_never_saw_it(cluster, fault):
     s1, c1 = cluster.start("s1 c1")

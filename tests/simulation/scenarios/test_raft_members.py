@@ -23,6 +23,7 @@ def test_dead_server_stays_a_reported_voter_until_it_is_removed(cluster):
     cluster.wait_until(lambda: c1.doctor() == [])
 
 
+@pytest.mark.slow
 def test_pruned_server_is_removed_from_raft(cluster):
     s1, s2, s3 = cluster.start("s1 s2 s3")
     s3.kill()

@@ -200,6 +200,7 @@ def move(cluster, hosts, staging, target, *, down_h=0):
         host.start()
 
 
+@slow
 def test_moved_client_sets_its_records_aside_until_an_operator_deletes_them(cluster):
     s1, c1, s7, c7 = two_clusters(cluster, staging="s7 c7")
     move(cluster, [c7], [s7, c7], s1)

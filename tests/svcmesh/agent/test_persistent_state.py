@@ -60,6 +60,7 @@ def test_incarnation_increases_up_to_the_maximum() -> None:
     assert reserve_incarnation(data_dir, wall_s=2**40) == INCARNATION_MAX
 
 
+@pytest.mark.slow
 def test_indexes_rise_and_fit_32_bits_after_100_000_starts():
     class Unlucky(Random):
         def randint(self, _, highest):

@@ -262,6 +262,7 @@ async def test_reregistration_keeps_status_and_replaces_checks_only_on_request(
     assert await seen("?replace-existing-checks") == {"a": "passing"} | maintenance
 
 
+@pytest.mark.slow
 async def test_long_check_list_is_complete(client: Client, agent: FakeAgent) -> None:
     for number in range(450):
         await agent.local.register_check(

@@ -214,15 +214,10 @@ async def slow_places(connection, found, units):
         ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "units",
-    [
-        ["1s/a."],
-        *(
-            pytest.param(units, marks=pytest.mark.slow)
-            for units in (["a", "1", "a/"], ["a.", "a,", ":"], ["(", "\\", "${a}"])
-        ),
-    ],
+    [["1s/a."], ["a", "1", "a/"], ["a.", "a,", ":"], ["(", "\\", "${a}"]],
     ids=" ".join,
 )
 async def test_cpu_time_of_every_route_is_linear_in_its_input(agent_with_places, units):

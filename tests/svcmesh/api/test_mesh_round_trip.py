@@ -103,6 +103,7 @@ async def test_ca_configurations_are_read_back(client: Client, seed: int) -> Non
         assert (await client.get(CA)).json["Config"] == config
 
 
+@pytest.mark.slow
 async def test_key_type_and_root_lifetime_apply_to_the_next_root(client: Client) -> None:
     body = {"Config": {"PrivateKeyType": "rsa", "RootCertTTL": "17520h"}}
     for _ in range(2):

@@ -59,15 +59,18 @@ def fill(agent: FakeAgent, in_web: int = 3, on_first: int = SERVICES) -> None:
 @pytest.mark.parametrize(
     "target",
     [
-        "/v1/catalog/services?filter=ServiceName+matches+%22(a%7Cb%7Cs).*[0-9]$%22",
+        pytest.param(
+            "/v1/catalog/services?filter=ServiceName+matches+%22(a%7Cb%7Cs).*[0-9]$%22",
+            marks=pytest.mark.slow,
+        ),
         "/v1/catalog/services?node-meta=rack:1",
-        "/v1/agent/why/service/web",
-        "/v1/agent/why/dns/web?type=AAAA",
+        pytest.param("/v1/agent/why/service/web", marks=pytest.mark.slow),
+        pytest.param("/v1/agent/why/dns/web?type=AAAA", marks=pytest.mark.slow),
         "/v1/health/service/web?near=n7",
         "/v1/catalog/service/web?filter=ServiceTags+contains+v1",
         pytest.param("/v1/internal/ui/services", marks=pytest.mark.slow),
         pytest.param("/v1/agent/find?text=10.0.0.1:80+v1", marks=pytest.mark.slow),
-        "/v1/agent/find?text=s1",
+        pytest.param("/v1/agent/find?text=s1", marks=pytest.mark.slow),
         pytest.param("/v1/agent/history", marks=pytest.mark.slow),
         "/v1/agent/changes",
         "/v1/connect/intentions/seen",
@@ -77,6 +80,7 @@ def test_large_read_does_not_stall_the_loop(target: str) -> None:
     assert max_lines_per_iteration(partial(fill_and_get, target, 3)) < LINES_MAX
 
 
+@pytest.mark.slow
 def test_large_service_summary_does_not_stall_the_loop() -> None:
     assert (
         max_lines_per_iteration(partial(fill_and_get, "/v1/internal/ui/services", SERVICES // 2))
@@ -84,6 +88,7 @@ def test_large_service_summary_does_not_stall_the_loop() -> None:
     )
 
 
+@pytest.mark.slow
 def test_node_with_many_services_does_not_stall_the_loop() -> None:
     assert (
         max_lines_per_iteration(partial(fill_and_get, "/v1/internal/ui/node/n0", 3, on_first=4000))
@@ -112,6 +117,7 @@ def test_denial_reports_of_many_agents_do_not_stall_the_loop() -> None:
     assert max_lines_per_iteration(work) < LINES_MAX
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("target", ["/v1/connect/intentions", "/v1/config/service-intentions"])
 def test_thousands_of_intentions_do_not_stall_the_loop(target: str) -> None:
     every = [Intention(f"{number}", "web", f"s{number}", "allow") for number in range(2000)]

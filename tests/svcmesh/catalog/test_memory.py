@@ -38,6 +38,7 @@ async def test_deleted_service_with_a_check_retains_under_200_bytes(
     assert retained_bytes(run_job, warm_up=600, count=1400) < 200
 
 
+@pytest.mark.slow
 def test_strings_of_discarded_records_are_freed() -> None:
     def decode(number: int) -> None:
         name = f"job-{number:0200}"

@@ -97,6 +97,7 @@ def test_inherited_picker_and_watch_follow_the_catalog_in_both_processes(
     run(agent, program, patch=patch)
 
 
+@pytest.mark.slow
 @with_and_without_gevent
 def test_child_neither_holds_nor_ends_the_locks_and_registrations_of_its_parent(
     agent: AgentThread, patch: str
@@ -126,6 +127,7 @@ def test_child_neither_holds_nor_ends_the_locks_and_registrations_of_its_parent(
     assert (set(agent.fake.services), agent.fake.sessions) == ({"old", "new"}, {})
 
 
+@pytest.mark.slow
 def test_fork_during_a_pick_and_after_a_close(agent: AgentThread) -> None:
     program = """
         class Forking(RoundRobin):
@@ -148,6 +150,7 @@ def test_fork_during_a_pick_and_after_a_close(agent: AgentThread) -> None:
     run(agent, program)
 
 
+@pytest.mark.slow
 def test_child_without_an_agent_uses_the_parents_instances_as_stale(agent: AgentThread) -> None:
     program = """
         import logging, socket
@@ -166,6 +169,7 @@ def test_child_without_an_agent_uses_the_parents_instances_as_stale(agent: Agent
     run(agent, program)
 
 
+@pytest.mark.slow
 def test_workers_do_not_make_the_same_random_choices(agent: AgentThread) -> None:
     program = """
         web = client.picker("web", RandomChoice())
@@ -176,6 +180,7 @@ def test_workers_do_not_make_the_same_random_choices(agent: AgentThread) -> None
     run(agent, program)
 
 
+@pytest.mark.slow
 def test_async_client_and_its_picker_report_a_fork(agent: AgentThread) -> None:
     program = """
         def child():
@@ -199,6 +204,7 @@ def test_async_client_and_its_picker_report_a_fork(agent: AgentThread) -> None:
     run(agent, program)
 
 
+@pytest.mark.slow
 def test_greenlets_keep_running_and_see_no_event_loop(agent: AgentThread, tmp_path: Path) -> None:
     program = """
         import gevent
@@ -223,6 +229,7 @@ def test_greenlets_keep_running_and_see_no_event_loop(agent: AgentThread, tmp_pa
     run(agent, program, str(tmp_path), patch=PATCH)
 
 
+@pytest.mark.slow
 def test_certificates_are_still_verified_after_a_late_monkey_patch(
     agent: AgentThread, tmp_path: Path
 ) -> None:
@@ -252,6 +259,7 @@ def test_certificates_are_still_verified_after_a_late_monkey_patch(
     run(agent, program, str(tmp_path / "ca.pem"))
 
 
+@pytest.mark.slow
 def test_descendant_with_the_process_id_of_an_ancestor_has_its_own_state(
     agent: AgentThread,
 ) -> None:
@@ -273,6 +281,7 @@ def test_descendant_with_the_process_id_of_an_ancestor_has_its_own_state(
     run(agent, program)
 
 
+@pytest.mark.slow
 def test_loop_thread_pauses_at_exit_under_gevent_until_it_is_needed(agent: AgentThread) -> None:
     program = """
         import atexit
@@ -292,6 +301,7 @@ def test_loop_thread_pauses_at_exit_under_gevent_until_it_is_needed(agent: Agent
     run(agent, program, patch=PATCH)
 
 
+@pytest.mark.slow
 def test_child_does_not_wait_for_its_parents_loop_thread_at_exit(agent: AgentThread) -> None:
     program = f"""
         import signal
@@ -304,6 +314,7 @@ def test_child_does_not_wait_for_its_parents_loop_thread_at_exit(agent: AgentThr
     run(agent, program, patch=PATCH)
 
 
+@pytest.mark.slow
 def test_fork_that_runs_no_python_hooks_is_noticed(agent: AgentThread) -> None:
     program = """
         import ctypes
@@ -319,6 +330,7 @@ def test_fork_that_runs_no_python_hooks_is_noticed(agent: AgentThread) -> None:
     run(agent, program)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "call", ['lock("k")', 'semaphore("k", 1)', 'register(Registration("a"))', 'picker("web")']
 )
@@ -343,6 +355,7 @@ def test_child_leaves_its_parents_async_block_without_any_effect(
     run(agent, program)
 
 
+@pytest.mark.slow
 def test_registration_created_before_a_fork_belongs_to_the_child_that_enters_it(
     agent: AgentThread,
 ) -> None:
@@ -360,6 +373,7 @@ def test_registration_created_before_a_fork_belongs_to_the_child_that_enters_it(
     run(agent, program)
 
 
+@pytest.mark.slow
 def test_child_that_cannot_start_its_loop_gets_the_error_and_can_retry(agent: AgentThread) -> None:
     program = """
         from unittest.mock import patch

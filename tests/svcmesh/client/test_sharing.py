@@ -89,6 +89,7 @@ async def test_service_has_the_worst_status_and_stays_until_the_last_process_lea
         assert agent.services == {}
 
 
+@pytest.mark.slow
 async def test_killed_process_counts_as_gone_even_if_its_child_lives() -> None:
     async with agent_and_client() as (agent, client), worker(agent) as process:
         async with client.register(WEB):
@@ -98,6 +99,7 @@ async def test_killed_process_counts_as_gone_even_if_its_child_lives() -> None:
         assert agent.services == {}
 
 
+@pytest.mark.slow
 async def test_forked_child_that_exits_leaves_the_parent_undisturbed() -> None:
     async with agent_and_client() as (agent, _):
         async with worker(agent) as process:
@@ -204,6 +206,7 @@ async def test_directory_that_others_can_write_to_is_not_used(
     assert caplog.text.count("cannot share the registration") == 1
 
 
+@pytest.mark.slow
 def test_client_imports_without_posix_modules() -> None:
     program = (
         "import aiohttp, sys; sys.modules.update(dict.fromkeys(['fcntl', 'pwd', 'resource']));"

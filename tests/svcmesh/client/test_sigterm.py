@@ -31,6 +31,7 @@ def run(agent: AgentThread, program: str, patch: str = "") -> None:
     test_forks.run(agent, SERVER + dedent(program), patch=patch)
 
 
+@pytest.mark.slow
 @with_and_without_gevent
 def test_server_gets_sigterm_once_after_the_longest_drain(agent: AgentThread, patch: str) -> None:
     program = """
@@ -62,6 +63,7 @@ def test_instance_leaves_at_once_and_the_end_of_the_block_ends_the_delay(
     run(agent, program)
 
 
+@pytest.mark.slow
 def test_sigterm_is_delayed_only_in_the_process_and_block_with_drain_s(agent: AgentThread) -> None:
     program = """
         def stops_at_once():
@@ -88,6 +90,7 @@ def test_sigterm_is_delayed_only_in_the_process_and_block_with_drain_s(agent: Ag
     run(agent, program)
 
 
+@pytest.mark.slow
 def test_program_without_a_handler_is_terminated_after_the_drain(agent: AgentThread) -> None:
     program = """
         def child():
@@ -103,6 +106,7 @@ def test_program_without_a_handler_is_terminated_after_the_drain(agent: AgentThr
     run(agent, program)
 
 
+@pytest.mark.slow
 def test_instance_stays_while_another_holder_remains(agent: AgentThread) -> None:
     program = """
         def recycled():
@@ -117,6 +121,7 @@ def test_instance_stays_while_another_holder_remains(agent: AgentThread) -> None
     run(agent, program)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keeps", [False, True])
 def test_master_withdraws_the_instance_although_its_workers_hold_it(
     agent: AgentThread, keeps: bool
@@ -156,6 +161,7 @@ def test_master_withdraws_the_instance_although_its_workers_hold_it(
     assert sum("deregister" in request for request in agent.fake.requests) == (0 if keeps else 2)
 
 
+@pytest.mark.slow
 def test_hung_agent_does_not_hold_up_the_stop(agent: AgentThread) -> None:
     agent.fake.deregistrations.clear()
     program = """
@@ -168,6 +174,7 @@ def test_hung_agent_does_not_hold_up_the_stop(agent: AgentThread) -> None:
     run(agent, program)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "after"),
     [

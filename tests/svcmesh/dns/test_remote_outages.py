@@ -58,6 +58,7 @@ def unwatched(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(remote, "WATCHED_MAX", 0)
 
 
+@pytest.mark.slow
 def test_thousand_names_resolve_in_an_outage_despite_queries_for_nonexistent_ones() -> None:
     async def scenario() -> None:
         world, services = World(), [f"s{number}" for number in range(1000)]

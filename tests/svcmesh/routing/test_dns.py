@@ -69,6 +69,7 @@ async def test_ttl_is_that_of_the_policys_service(world: World) -> None:
     assert [one.ttl for one in (await world.ask("shop")).rr] == [7]
 
 
+@pytest.mark.slow
 @in_world
 async def test_each_response_has_one_target_chosen_by_weight(world: World) -> None:
     world.add(A, "Canary")

@@ -107,6 +107,7 @@ def usual_result() -> object:
     return to_json([run(LARGE, 1)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", [read_from_bytes, share_no_logs, treat_all_slots_as_bursts])
 def test_optimizations_do_not_change_results(
     monkeypatch: pytest.MonkeyPatch,

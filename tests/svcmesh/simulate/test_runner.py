@@ -35,7 +35,8 @@ def played(scenario: Scenario, *faults: Fault, seed: int = 1, **expect: object) 
     return run(replace(scenario, faults=faults, expect=expectations), seed)
 
 
-@pytest.mark.parametrize("members", sampled([6, 20], quick=1))
+@pytest.mark.slow
+@pytest.mark.parametrize("members", [6, 20])
 def test_one_seed_gives_one_result_in_every_process(members: int) -> None:
     def result(hash_seed: str) -> str:
         environment = {**os.environ, "PYTHONHASHSEED": hash_seed}

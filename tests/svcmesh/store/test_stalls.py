@@ -160,12 +160,12 @@ async def encode_many_lists(_: Server) -> None:
     "situation",
     [
         read_all,
-        list_folders,
+        pytest.param(list_folders, marks=pytest.mark.slow),
         pytest.param(delete_all, marks=pytest.mark.slow),
         read_all_in_a_transaction,
-        follow_all,
-        follow_one_key,
-        restore_many_tokens,
+        pytest.param(follow_all, marks=pytest.mark.slow),
+        pytest.param(follow_one_key, marks=pytest.mark.slow),
+        pytest.param(restore_many_tokens, marks=pytest.mark.slow),
         encode_many_lists,
     ],
 )

@@ -58,6 +58,7 @@ def test_round_trip_time_is_reported(agent: str) -> None:
     run(scenario, Wire(0.7))
 
 
+@pytest.mark.slow
 @from_both
 def test_largest_response_is_sent_once_and_does_not_delay_others(agent: str) -> None:
     async def scenario(world: Datacenters) -> None:

@@ -59,6 +59,7 @@ async def test_graceful_restart_has_no_gap_and_the_agent_returns_as_standby(worl
     assert history.observer.roles() == {"k1": "standby", "k2": "active"}
 
 
+@pytest.mark.slow
 @in_world
 async def test_stopping_agent_sends_all_deletions_despite_the_rate_limit(
     world, monkeypatch

@@ -153,6 +153,7 @@ def test_denied_key_fails_without_a_token_under_default_allow(tmp_path, monkeypa
         assert render(agent.address, tmp_path, "key('app/secret', '-')", "") is None
 
 
+@pytest.mark.slow
 def test_missing_key_needs_no_request_of_its_own_without_acls(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr("svcmesh.integrations.templates.keys.SINGLE_KEYS_MAX", 0)
     spy = create_autospec(Transport.get, side_effect=Transport.get)
@@ -201,6 +202,7 @@ def start(address: str, folder: Path, template: str, *flags: str, command: str =
     return Child([*limited, *SVCMESH, "template", *flags], folder / "log", cwd=folder)
 
 
+@pytest.mark.slow
 def test_sighup_reloads_the_template_and_the_token(address, tmp_path) -> None:
     child, out = start(address, tmp_path, "{{ tree('')[0].key }}"), tmp_path / "out"
     with killed_on_exit(child):
@@ -216,6 +218,7 @@ def test_sighup_reloads_the_template_and_the_token(address, tmp_path) -> None:
         assert child.terminate() == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "flags"), [("TERM", ["-once"]), ("HUP", ["-once"]), ("USR1", [])])
 def test_interruption_is_a_failure(address, tmp_path, name, flags) -> None:
     child = start(address, tmp_path, "text", *flags, command="echo started; exec sleep 50")
@@ -238,6 +241,7 @@ def test_thousands_of_keys_need_few_connections(address, tmp_path) -> None:
     assert "WARNING" not in child.output()
 
 
+@pytest.mark.slow
 def test_service_id_cannot_add_lines_or_control_codes_to_the_log(address, tmp_path) -> None:
     portless = {"Name": "portless", "ID": "a\x1b[2J\nforged"}
     put_as_root(address, "agent/service/register", portless)

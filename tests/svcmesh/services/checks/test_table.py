@@ -89,6 +89,7 @@ def test_missed_runs_are_skipped_after_a_pause() -> None:
     assert len(bench.starts) - before <= 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("status", "first_per_s"), [(PASSING, 0), (CRITICAL, 400)])
 def test_runs_are_spread_over_the_interval_from_the_start(
     status: HealthStatus, first_per_s: int

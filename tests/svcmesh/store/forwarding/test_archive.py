@@ -121,6 +121,7 @@ def test_multi_member_gzip_file_is_read() -> None:
     assert read(bytes(100).join(parts) + bytes(100)) == b"state" * 100
 
 
+@pytest.mark.slow
 def test_huge_file_name_is_not_loaded_into_memory() -> None:
     name = tarfile.TarInfo("././@LongLink")
     name.type, name.size = tarfile.GNUTYPE_LONGNAME, 64 * 1024 * 1024

@@ -5,6 +5,8 @@ from collections.abc import Callable
 from io import BytesIO
 from itertools import repeat
 
+import pytest
+
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.records import (
@@ -101,6 +103,7 @@ def test_many_records_are_published_in_few_batches() -> None:
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_many_records_are_packed_incrementally() -> None:
     async def main(watch: Callable[[], None]) -> None:
         records = repeat((RecordKey("mainframe", Kind.SERVICE, "legacy"), SERVICE), 20_000)

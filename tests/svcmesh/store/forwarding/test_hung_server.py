@@ -166,6 +166,7 @@ def test_first_write_after_a_pause_is_not_lost_to_a_hung_leader() -> None:
     virtual.run(main())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("size", "stalled"), [(1, ["s0"]), (3, ["s0"]), (3, ["s1", "s2"]), (3, ["s0", "s1", "s2"])]
 )

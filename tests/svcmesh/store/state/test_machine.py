@@ -62,6 +62,7 @@ def test_arbitrary_body_gets_a_response_and_leaves_a_restorable_state(
     restored(b"".join(store.freeze()))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "command",
     [
