@@ -75,6 +75,16 @@ def test_error_in_the_final_cleanup_of_a_worker_fails_the_run(tmp_path):
     assert "ZeroDivisionError" in done.stderr
 
 
+@pytest.mark.slow
+def test_resource_that_the_last_test_of_a_file_leaks_fails_the_run(tmp_path):
+    (tmp_path / "conftest.py").write_text("from tests.conftest import *")
+    (tmp_path / "pytest.ini").write_text("[pytest]\nfilterwarnings = error")
+    source = "def test_leaks(): cycle = [open(__file__)]; cycle.append(cycle)"
+    done = run_tests(tmp_path, source)
+    assert done.returncode == 1
+    assert "unclosed file" in done.stdout + done.stderr
+
+
 @pytest.mark.parametrize(
     ("parts", "status", "verdicts"),
     [
