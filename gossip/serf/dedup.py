@@ -20,7 +20,7 @@ class DedupResult(Struct, frozen=True):
 
     is_new: bool
     drop_reason: str | None = None
-    """None for new messages and for duplicates, which are normal."""
+    """None for new messages, duplicates, and messages from before a join or restart."""
 
 
 _NEW = DedupResult(True)
@@ -49,12 +49,12 @@ class EventBuffer:
         self._slots = slots
         self._ring: dict[int, _EventSlot] = {}
         self._bytes = 0
-        self._ltime_min = LamportTime(0)
+        self._ltime_min = self._evicted_before = LamportTime(0)
         self._as_slots: tuple[UserEventSlot, ...] | None = None
         """Cached result of `slots`, or None if the buffer has changed since."""
 
     def ignore_before(self, ltime: LamportTime) -> None:
-        """Reject events older than `ltime` from now on."""
+        """Ignore events older than `ltime` from now on."""
         self._ltime_min = max(self._ltime_min, ltime)
 
     def record(self, event: UserEvent, *, clock: LamportTime) -> DedupResult:
@@ -62,7 +62,9 @@ class EventBuffer:
 
         `clock` is the event Lamport clock, which must already have witnessed the event's time.
         """
-        if event.ltime < self._ltime_min or _is_too_old(event.ltime, clock, self._slots):
+        if event.ltime < self._ltime_min:
+            return _DUPLICATE
+        if event.ltime < self._evicted_before or _is_too_old(event.ltime, clock, self._slots):
             return DedupResult(False, drops.EVENT_TOO_OLD)
         entry = UserEventEntry(event.name, event.payload)
         entry_bytes = len(event.name.encode(errors="surrogateescape")) + len(event.payload)
@@ -96,7 +98,7 @@ class EventBuffer:
 
     def _drop_oldest(self) -> None:
         index = min(self._ring, key=lambda index: self._ring[index].ltime)
-        self.ignore_before(LamportTime(self._ring[index].ltime + 1))
+        self._evicted_before = LamportTime(self._ring[index].ltime + 1)
         self._drop(index)
 
     def _drop(self, index: int) -> None:
@@ -120,7 +122,7 @@ class QueryBuffer:
         self._ltime_min = LamportTime(0)
 
     def ignore_before(self, ltime: LamportTime) -> None:
-        """Reject queries older than `ltime` from now on."""
+        """Ignore queries older than `ltime` from now on."""
         self._ltime_min = max(self._ltime_min, ltime)
 
     def record(self, query: Query, *, clock: LamportTime) -> DedupResult:
@@ -128,7 +130,9 @@ class QueryBuffer:
 
         `clock` is the query Lamport clock, which must already have witnessed the query's time.
         """
-        if query.ltime < self._ltime_min or _is_too_old(query.ltime, clock, self._slots):
+        if query.ltime < self._ltime_min:
+            return _DUPLICATE
+        if _is_too_old(query.ltime, clock, self._slots):
             return DedupResult(False, drops.QUERY_TOO_OLD)
         index = query.ltime % self._slots
         slot = self._ring.get(index)

@@ -1,7 +1,7 @@
 """Incoming user events, queries and relays (gossip protocol, 10.1, 10.10 to 10.12, 14.3)."""
 
 from gossip.config import SerfConfig
-from gossip.serf.dedup import EVENTS_BYTES_MAX, EventBuffer
+from gossip.serf.dedup import EVENTS_BYTES_MAX, DedupResult, EventBuffer, QueryBuffer
 from gossip.serf.events import UserPayloadReceived
 from gossip.types import LamportTime
 from gossip.wire.messages import (
@@ -95,8 +95,9 @@ class TestUserEvents:
         bench.machine.handle_push_pull_reply(
             stream_id, PushPull(True, (node(1),), encode_serf(state)), now=bench.now
         )
-        assert drop_reasons(bench.receive(user(event(49)))) == ["serf-event-too-old"]
-        assert drop_reasons(bench.receive(user(event(50)))) == []
+        for ltime in (49, 50):
+            assert drop_reasons(bench.receive(user(event(ltime)))) == []
+        assert [slot.ltime for slot in state_of(bench).events] == [50]
 
     def test_old_events_in_push_pull_are_not_reported_as_drops(self) -> None:
         # A Consul server resends events from before our join in every push/pull.
@@ -161,6 +162,12 @@ class TestQueries:
         bench = quiet_bench()
         bench.receive(user(query(1000)))
         assert drop_reasons(bench.receive(user(query(400)))) == ["serf-query-too-old"]
+
+    def test_query_from_before_a_restart_is_ignored_without_a_warning(self) -> None:
+        queries = QueryBuffer(512)
+        queries.ignore_before(LamportTime(50))
+        results = [queries.record(query(ltime), clock=LamportTime(51)) for ltime in (49, 50)]
+        assert results == [DedupResult(is_new=False), DedupResult(is_new=True)]
 
     def test_at_most_256_queries_are_accepted_per_lamport_time(self) -> None:
         bench = quiet_bench()
