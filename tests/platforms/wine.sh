@@ -5,12 +5,13 @@
 # DIRECTORY and the current directory.
 set -euo pipefail
 tools=$(realpath "$1") root=$(realpath "$1/wine")
+mkdir -p "$root"/{etc,tmp}
+# This comes first, because the checkout may be in /tmp.
+mount -t tmpfs tmpfs "$root/tmp"
 for directory in /dev /proc "$PWD" "$tools"; do
     mkdir -p "$root$directory"
     mount --bind "$directory" "$root$directory"
 done
-mkdir -p "$root"/{etc,tmp}
-mount -t tmpfs tmpfs "$root/tmp"
 cp /etc/hosts /etc/passwd "$root/etc/"
 
 export WINEPREFIX=$tools/wine-prefix WINESERVER=/usr/lib/wine/wineserver64 WINEPATH=Z:$tools/windows-python/Library/bin
