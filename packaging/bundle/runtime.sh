@@ -18,7 +18,8 @@ install_interpreter() {
     XDG_CACHE_HOME=$work MAMBA_REGISTER_ENVS=false MAMBA_ADD_PIP_AS_PYTHON_DEPENDENCY=false CONDA_OVERRIDE_GLIBC=2.28 \
         micromamba create --platform "linux-${1#x86_}" \
         --yes --quiet --override-channels --channel conda-forge --no-deps --no-pyc --always-copy --skip-run-link-scripts \
-        --root-prefix "$work/conda-$1" --prefix "$2" --relocate-prefix /nonexistent/svcmesh "${specs[@]}"
+        --root-prefix "$work/conda-$1" --prefix "$2" --relocate-prefix /nonexistent/svcmesh "${specs[@]}" ||
+        { echo "micromamba could not install the packages in $pins" >&2; exit 1; }
     grep -v '^#' "$pins" | while read -r name version build hash; do
         echo "$hash  $(find "$work/conda-$1" -name "$name-$version-$build.conda")"
     done | sha256sum --check --quiet --strict
