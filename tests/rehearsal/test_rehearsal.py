@@ -39,7 +39,9 @@ def site(
         require_program(program)
     upgrade = test_upgrade_from_the_previous_release.__name__
     starts_old = any(item.name == upgrade for item in request.session.items)
-    package = debian_package(PREVIOUS_RELEASE if starts_old else "HEAD", packages)
+    # Build both now, because the site's network namespace cannot reach the package index.
+    current = debian_package("HEAD", packages)
+    package = debian_package(PREVIOUS_RELEASE, packages) if starts_old else current
     with ExitStack() as stack:
         site = Site(stack, tmp_path_factory.mktemp("site"), package, packages)
         stack.enter_context(repeating([site.request]))
