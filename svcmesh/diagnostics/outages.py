@@ -26,8 +26,10 @@ from svcmesh.diagnostics.absence import (
     is_outdated,
     lacking_targets,
 )
+from svcmesh.diagnostics.detectors.routing import blamed_for
 from svcmesh.diagnostics.lookups.demand import local_selector, own_departure, prepared_query
 from svcmesh.diagnostics.lookups.messages import AskedName
+from svcmesh.diagnostics.problems import Ref
 from svcmesh.diagnostics.recent import Recent
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.time_slicing import TimeSlicer, collect, run_sliced
@@ -60,6 +62,7 @@ class Unanswered(Struct, frozen=True):
     """When instances last left the name, if that is known."""
     is_denied: bool = False
     """Whether ACLs hide the name from DNS clients that have resolved it before."""
+    blames: tuple[Ref, ...] = ()
 
 
 class Outages:
@@ -124,7 +127,8 @@ class Outages:
         for routed in await self._without_answer([*policies]):
             policy = routed.policy
             is_withdrawn = are_targets_withdrawn(view, log, routed, policies[policy])
-            found.append(Unanswered(policy.id, policy.service, is_withdrawn, routed))
+            blames = blamed_for(routed, view)
+            found.append(Unanswered(policy.id, policy.service, is_withdrawn, routed, blames=blames))
         return found + await self._remote(remote)
 
     async def _without_answer(self, policies: Sequence[RoutingRecord]) -> list[Routed]:

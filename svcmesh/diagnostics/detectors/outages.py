@@ -40,7 +40,8 @@ def with_unanswered(
         if one.is_denied:
             found.append(_denied(one.service))
         elif one.routed is not None:
-            found.append(unanswered_problem(one.routed, severity, result_filter))
+            problem = unanswered_problem(one.routed, severity, result_filter)
+            found.append(replace(problem, blames=one.blames))
         elif one.departures is not None:
             readable = [*filter(result_filter.change, one.departures)]
             found.append(_vanished(one.service, severity, readable))

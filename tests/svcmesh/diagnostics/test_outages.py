@@ -16,7 +16,7 @@ from svcmesh.diagnostics.lookups.counts import Protocol
 from svcmesh.diagnostics.lookups.demand import asking_until_utc
 from svcmesh.diagnostics.lookups.messages import AskedName
 from svcmesh.diagnostics.lookups.table import Result, Row, Snapshot
-from svcmesh.diagnostics.problems import Severity, format_problem
+from svcmesh.diagnostics.problems import Ref, Severity, Subject, format_problem
 from svcmesh.diagnostics.service_health import service_health
 from tests.svcmesh.api.acl_fakes import rules
 from tests.svcmesh.diagnostics.lookups.cluster import HOST, deregister, in_cluster, register
@@ -90,6 +90,23 @@ def test_name_in_use_without_an_answer_is_one_outage(fault, lookup, expected):
         assert len(found) == (expected is not None)
         assert all(expected in text and "1 client since then: n2" in text for text in found)
         assert await outages(cluster, Authorizer(rules("node:r:*"))) == []
+
+    scenario()
+
+
+@pytest.mark.parametrize(("tag", "cause"), [("blue", Ref(Subject.SERVICE, "db")), ("blu", None)])
+def test_failing_service_explains_a_policy_only_if_an_instance_has_the_targets_tag(tag, cause):
+    @in_cluster
+    async def scenario(cluster):
+        set_policy(cluster.catalog.view, "shop", f"{tag}.db=1")
+        cluster.client.dns("shop.service")
+        await sleep(11)
+        register(cluster.catalog, "db", "blue", status="critical")
+        cluster.client.dns("shop.service", NXDOMAIN)
+        await sleep(11)
+        cluster.catalog.lookups = cluster.server.stats
+        problems = await cluster.catalog.findings.problems(ResultFilter(EVERYTHING), age_s_max=0)
+        assert [one.under for one in problems if one.subject is Subject.ROUTING] == [cause]
 
     scenario()
 
