@@ -73,9 +73,7 @@ async def forward_key_change(
     try:
         return _unpack(await calls.call(address, change, timeout_s=TIMEOUT_S))
     except RpcError as error:
-        is_too_old = error.code == ErrorCode.UNKNOWN_METHOD
-        why = "its version does not support this" if is_too_old else error.text
-        raise WanKeysError(f"{address[0]} did not change the WAN keyring: {why}") from error
+        raise WanKeysError(f"{address[0]} did not change the WAN keyring: {error.text}") from error
     except (RpcClosedError, RpcTimeoutError, DecodeError) as error:
         raise WanKeysError(f"the WAN keyring change has an unknown outcome: {error}") from error
 

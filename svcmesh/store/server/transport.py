@@ -4,8 +4,6 @@ import logging
 from collections.abc import Callable
 from typing import Any
 
-from msgspec.structs import astuple
-
 from svcmesh.net.rpc import Address, Notification, Rpc, RpcPool
 from svcmesh.raft.cluster_meta import ClusterHeader
 from svcmesh.raft.codec import pack_message
@@ -28,10 +26,6 @@ class RaftMessage(Notification, frozen=True):
     """The result of `pack_message`."""
     header: ClusterHeader | None = None
 
-    def body(self) -> object:
-        # Earlier releases reject None in place of a header.
-        return astuple(self)[:2] if self.header is None else self
-
 
 class SnapshotChunk(Rpc[bool], frozen=True):
     """Carries a part of the leader's snapshot. The response is whether it was accepted."""
@@ -44,9 +38,6 @@ class SnapshotChunk(Rpc[bool], frozen=True):
     chunk: bytes
     is_last: bool
     header: ClusterHeader | None = None
-
-    def body(self) -> object:
-        return astuple(self)[:5] if self.header is None else self
 
 
 class PeerTransport:
