@@ -184,6 +184,34 @@ def test_name_in_a_removed_datacenter_is_an_outage_only_if_that_had_failed(clust
 
 
 @slow
+@pytest.mark.parametrize("other_server", [None, "up", "failed", "reaped"])
+def test_leaving_remote_server_causes_an_outage_only_if_another_has_failed(cluster, other_server):
+    names = "s1 t1 t2" if other_server else "s1 t1"
+    s1, t1, *others = cluster.start(names, reconnect_timeout_wan="1m")
+    t1.register("web", 80)
+    keep_asking(cluster, s1, 3, "web.service.dc2")
+    t1.put("agent/service/maintenance/web?enable=true")
+    is_outage = other_server in ("failed", "reaped")
+    if is_outage:
+        others[0].power_off()
+        cluster.advance(200 if other_server == "reaped" else 45)
+    keep_asking(cluster, s1, 12, "web.service.dc2")
+    cluster.advance(3)  # The cached result expires.
+
+    t1.begin("PUT", "agent/leave")
+    cluster.advance(0.1)
+    states = set()
+    for _ in range(12):
+        text = s1.http("GET", "agent/metrics/services").text
+        states.add('consul_service_outage{service="web",name="web.service.dc2"} 1' in text)
+        assert 'name="web.service.dc2"' in text
+        cluster.advance(0.25)
+    assert max(states) == is_outage
+    if is_outage:
+        assert s1.dns("web.service.dc2")[0] == "SERVFAIL"
+
+
+@slow
 def test_failure_of_a_remote_failover_is_an_outage_despite_local_maintenance(cluster):
     s1, t1 = cluster.start("s1 t1")
     t1.register("web", 80)
