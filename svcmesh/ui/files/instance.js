@@ -77,7 +77,6 @@ export function view(context, { node, overview, why, policies }) {
       ["Routing", exclusionsOf(policies, node.Node, id, record.Tags ?? [])],
       [
         "Queries",
-        // Older agents omit this field.
         some(known?.Queries ?? [], (one) => h("a", { href: to(dc, "queries", [one.ID]) }, one.Name)),
       ],
       ["Weights", `${record.Weights.Passing} if passing, ${record.Weights.Warning} if warning`],
