@@ -53,7 +53,12 @@ def test_defaults_are_servers_only_and_acl_write() -> None:
 def test_restricted_rpc_cannot_be_offered_to_other_datacenters() -> None:
     for request in (rpc_table.SERVERS_ONLY[0], rpc_table.AUTHORIZED[0][0]):
         with pytest.raises(AssertionError):
-            RemoteServing(Mock(), request.handled_by(Mock()), sees_majority=lambda: True)
+            RemoteServing(
+                Mock(),
+                request.handled_by(Mock()),
+                sees_majority=lambda: True,
+                is_retired=lambda: False,
+            )
 
 
 @pytest.mark.parametrize(("asked", "tokens"), rpc_table.AUTHORIZED, ids=type_name)

@@ -81,7 +81,10 @@ class Server:
             topology=world,
         )
         self.serving = RemoteServing(
-            self.remote, RawMethods(self.methods), sees_majority=lambda: True
+            self.remote,
+            RawMethods(self.methods),
+            sees_majority=lambda: True,
+            is_retired=lambda: False,
         )
         offered = self.serving.methods
         self._handle_ping = offered[messages.Ping.METHOD].handler

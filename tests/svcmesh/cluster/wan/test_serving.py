@@ -38,7 +38,9 @@ class Server:
 
     def __init__(self, **methods) -> None:
         self.counters: Counter[str] = Counter()
-        self.serving = RemoteServing(self, RawMethods(methods), lambda: self.sees_majority)
+        self.serving = RemoteServing(
+            self, RawMethods(methods), lambda: self.sees_majority, is_retired=lambda: False
+        )
 
     async def read(self, request: Request, ends_at: float) -> object:
         self.read_task = weakref.ref(asyncio.current_task())
