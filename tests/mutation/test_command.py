@@ -156,8 +156,8 @@ def test_root_cannot_write_to_system_directories_once_it_is_isolated():
     code = "import os; from tests.mutation.isolation import isolate; isolate(); "
     code += "print(os.access('/etc', os.W_OK))"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True)
-    if "namespace" in done.stderr:
-        pytest.skip("this host does not permit namespaces")
+    if "namespace" in done.stderr or "--make-rprivate" in done.stderr:
+        pytest.skip("this host does not permit a private mount namespace, as in a chroot")
     assert done.stdout == "False\n", done.stderr
     assert os.access("/etc", os.W_OK)
 
