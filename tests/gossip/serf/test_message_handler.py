@@ -134,6 +134,13 @@ class TestUserEvents:
         assert held <= EVENTS_BYTES_MAX
         assert not any(ring.record(each, clock=clock).is_new for each in accepted)
 
+    def test_reused_slot_holds_only_the_new_events_and_frees_the_space_of_the_old(self) -> None:
+        ring, payload = EventBuffer(2), bytes(4096)
+        last = 2 * EVENTS_BYTES_MAX // len(payload)
+        for ltime in range(1, last + 1):
+            assert ring.record(event(ltime, payload=payload), clock=LamportTime(ltime)).is_new
+        assert sorted(slot.ltime for slot in ring.slots()) == [last - 1, last]
+
     def test_the_queue_is_bounded(self) -> None:
         bench = Bench(members=3, serf=SerfConfig(queue_depth_max=50))
         for number in range(200):

@@ -112,6 +112,21 @@ def test_failing_service_explains_a_policy_only_if_an_instance_has_the_targets_t
 
 
 @in_cluster
+async def test_vanished_service_explains_the_policy_that_targets_it(cluster):
+    set_policy(cluster.catalog.view, "shop", "db=1")
+    for rcode in 0, NXDOMAIN:
+        if rcode:
+            vanish(cluster.catalog)
+        for name in "db.service", "shop.service":
+            cluster.client.dns(name, rcode)
+        await sleep(11)
+    cluster.catalog.lookups = cluster.server.stats
+    problems = await cluster.catalog.findings.problems(ResultFilter(EVERYTHING), age_s_max=0)
+    causes = [one.under for one in problems if one.subject is Subject.ROUTING]
+    assert causes == [Ref(Subject.SERVICE, "db")]
+
+
+@in_cluster
 async def test_typos_search_domains_and_unused_services_are_no_outage(cluster):
     cluster.client.dns("db.service")
     await sleep(1)
