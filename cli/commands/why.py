@@ -91,7 +91,6 @@ def _explain_connection(client: Client, source: str, destination: str, *, as_jso
     echo_lines(f"{source} {'may' if found['Allowed'] else 'may not'} call {destination}: {reason}")
     if change := last_intention_change(client, source, destination):
         echo_lines(f"  {change}")
-    # Older agents do not send this field.
     if nodes := found.get("UnreachableNodes"):
         echo_lines(
             f"  This may not be in effect on {join_truncated(nodes, NODES_SHOWN)}: a node that "
@@ -181,7 +180,6 @@ def service_report(found: dict[str, Json]) -> Iterator[str]:
         if not instance["Checks"]:
             yield "  it has no health checks"
         yield from _policy_lines(instance)
-        # Older agents do not send this field.
         if queries := instance.get("Queries"):
             more = ", and more" if instance.get("MoreQueries") else ""
             names = ", ".join(query["Name"] for query in queries)
@@ -190,7 +188,6 @@ def service_report(found: dict[str, Json]) -> Iterator[str]:
 
 def _other_reasons(instance: dict[str, Json]) -> Iterator[str]:
     """Yield why DNS leaves out an instance, apart from its checks."""
-    # Older agents do not send these fields.
     yield from filter(None, (instance.get("HiddenByACLs"), instance.get("Omitted")))
     for policy in instance.get("Policies", ()):
         if policy["Reason"] and policy["Name"] == instance["Service"].lower():
