@@ -103,7 +103,7 @@ def are_targets_withdrawn(
     found = {
         classify(
             instances_of(view, local),
-            best_known(departure_of(log, local, routed.policy.id), reported),
+            best_known(departure_of(view, log, local, routed.policy.id), reported),
             log,
         ),
         *(_remote_absence(one) for one in targets if one.of.target.datacenter),
@@ -145,14 +145,18 @@ def local_targets(policy: RoutingRecord, datacenter: str) -> list[Selector]:
     return [one.selector for one in targets if one.weight and not one.target.datacenter]
 
 
-def departure_of(log: ChangeLog, selectors: Sequence[Selector], name: str) -> Departure | None:
+def departure_of(
+    view: CatalogView, log: ChangeLog, selectors: Sequence[Selector], name: str
+) -> Departure | None:
     """Return the latest departure that this agent has observed from the `selectors` of `name`.
 
-    A withdrawal before a change of the name's policy is ignored: other targets may have answered.
+    One from before a change of the name's policy is ignored, because other targets may have
+    answered since. A failure still counts if instances remain, whose maintenance would hide it.
     """
     found = latest(log.departure(one.service, one.tag) for one in selectors)
-    is_old = found and found.seen_utc + TOGETHER_S < log.policy_written_utc(name)
-    return found if found and (found.has_failed or not is_old) else None
+    if found and found.seen_utc + TOGETHER_S < log.policy_written_utc(name):
+        return found if found.has_failed and instances_of(view, selectors) else None
+    return found
 
 
 def departure_of_query(view: CatalogView, log: ChangeLog, query: QueryRecord) -> Departure | None:

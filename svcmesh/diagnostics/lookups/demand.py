@@ -86,11 +86,11 @@ def own_departure(engine: QueryEngine, log: ChangeLog, name: str, service: str) 
     """Return how instances last left a row's name, as far as this agent has seen it."""
     view = engine.view
     if (policy := view.routing.get(name)) is not None:
-        return departure_of(log, local_targets(policy, view.datacenter.lower()), name)
+        return departure_of(view, log, local_targets(policy, view.datacenter.lower()), name)
     if (query := prepared_query(engine, name, service)) is not None:
         return departure_of_query(view, log, query)
     selector = local_selector(view, name, service)
-    return None if selector is None else departure_of(log, [selector], name)
+    return None if selector is None else departure_of(view, log, [selector], name)
 
 
 def local_selector(view: CatalogView, name: str, service: str) -> Selector | None:

@@ -227,7 +227,7 @@ class LookupNames:
         if query is not None:
             return departure_of_query(self._view, self._log, query)
         selectors = [name] if policy is None else local_targets(policy, self._datacenter)
-        return departure_of(self._log, selectors, text)
+        return departure_of(self._view, self._log, selectors, text)
 
     def _has_instance(self, service: str, tag: str | None, query: QueryRecord | None) -> bool:
         """Return whether a name has an instance, healthy or not, and so is not a typo."""

@@ -270,3 +270,18 @@ def test_state_outlasts_a_policy_change_during_maintenance(cluster, is_outage):
         act(cluster, s1, s1, "deregister a")
     keep_asking(cluster, s1, 9)
     assert_state(s1, is_outage)
+
+
+@slow
+def test_deleting_a_policy_does_not_revive_a_crash_that_it_had_repaired(cluster):
+    (s1,) = cluster.start("s1")
+    act(cluster, s1, s1, "register a, crash a")
+    s1.register("shop", 81, Check=None)
+    s1.put("routing/web", {"Targets": [{"Name": "shop", "Weight": 1}]})
+    keep_asking(cluster, s1, 15)
+    s1.put("agent/service/deregister/shop")
+    keep_asking(cluster, s1, 15)
+    assert_state(s1, False)
+    s1.delete("routing/web")
+    keep_asking(cluster, s1, 15)
+    assert_state(s1, False)
