@@ -127,7 +127,7 @@ class Outages:
         for routed in await self._without_answer([*policies]):
             policy = routed.policy
             is_withdrawn = are_targets_withdrawn(view, log, routed, policies[policy])
-            blames = blamed_for(routed, view)
+            blames = blamed_for(routed, view, log)
             found.append(Unanswered(policy.id, policy.service, is_withdrawn, routed, blames=blames))
         return found + await self._remote(remote)
 

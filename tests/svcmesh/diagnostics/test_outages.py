@@ -127,6 +127,27 @@ async def test_vanished_service_explains_the_policy_that_targets_it(cluster):
 
 
 @in_cluster
+async def test_service_that_lost_a_tag_explains_the_policy_that_targets_the_tag(cluster):
+    set_policy(cluster.catalog.view, "shop", "primary.db=1")
+    primary = ServiceRecord("db-1", "db", tags=("primary",))
+    check = CheckRecord("c", "c", "critical", service_id="db-1")
+    cluster.catalog.change(HOST, primary)
+    for rcode in 0, NXDOMAIN:
+        if rcode:
+            crash = RecordChanged(HOST, Kind.SERVICE, "db-1", primary, None)
+            cluster.catalog.view.apply(crash)
+            failure = RecordChanged(HOST, Kind.CHECK, "c", None, check)
+            cluster.catalog.changes.note(failure, crash, is_synced=True, now_utc=1.0)
+        for name in "primary.db.service", "shop.service":
+            cluster.client.dns(name, rcode)
+        await sleep(11)
+    cluster.catalog.lookups = cluster.server.stats
+    problems = await cluster.catalog.findings.problems(ResultFilter(EVERYTHING), age_s_max=0)
+    causes = [one.under for one in problems if one.subject is Subject.ROUTING]
+    assert causes == [Ref(Subject.SERVICE, "db")]
+
+
+@in_cluster
 async def test_typos_search_domains_and_unused_services_are_no_outage(cluster):
     cluster.client.dns("db.service")
     await sleep(1)
