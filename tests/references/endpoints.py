@@ -41,6 +41,7 @@ sections after the table:
 - [Cached results from other datacenters](#cached-results-from-other-datacenters)
 - [Metrics](#metrics), [service metrics](#service-metrics) and
   [replacements for Consul metrics](#replacements-for-consul-metrics)
+- [Differences from Consul](#differences-from-consul) in individual endpoints
 
 | Endpoint | Purpose | Permission | `?dc` |
 | --- | --- | --- | --- |
