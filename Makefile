@@ -32,7 +32,7 @@ APT_INSTALL := $(shell [ "$$(id -u)" = 0 ] || echo sudo) .ci/install
 # List failed and skipped tests, with the reasons.
 PYTEST := $(BIN)/pytest -rfEs
 
-.PHONY: cluster datacenters test test-extended test-newest-python quick slow interop simulations nightly mutate lint types types-macos docs
+.PHONY: cluster datacenters test test-extended test-newest-python quick slow interop simulations nightly mutate lint types types-examples types-macos docs
 
 cluster: $(PROGRAM) dig  ## Start three agents on 127.0.0.2-4 and print commands to try.
 	$(BIN)/python examples/start.py local-cluster
@@ -44,7 +44,7 @@ test: $(INSTALLED)  ## Run the linters, the type checker and the quick tests, wh
 	@.ci/parts 'types&' lint quick
 
 test-extended: $(INSTALLED)  ## Install third-party programs, then run the slow tests and the interop tests.
-	@.ci/parts 'types-macos&' programs slow interop
+	@.ci/parts 'types-macos&' types-examples programs slow interop
 
 NEWEST_PYTHON := 3.14
 NEWEST := $(CURDIR)/.venv-$(NEWEST_PYTHON)
@@ -158,6 +158,8 @@ lint: $(INSTALLED)
 
 types: $(INSTALLED)
 	$(BIN)/mypy
+
+types-examples: $(INSTALLED)  ## Check programs that use the Python client, as their authors would.
 	$(BIN)/mypy --strict examples/fastapi-app/*.py tests/svcmesh/client/typing_sample.py
 	$(BIN)/mypy --strict examples/django-celery/*.py
 

@@ -1,4 +1,4 @@
-"""Calls that users' type checkers must accept. `make types` checks this file; it is never run."""
+"""Calls that users' type checkers must accept. Only `make types-examples` reads this file."""
 
 from typing import assert_type
 
