@@ -19,7 +19,7 @@ import psutil
 
 from svcmesh.integrations.xds.messages import ENDPOINTS
 from svcmesh.lib.golang.protobuf import text
-from tests.interop.processes import Svcmesh, running
+from tests.interop.processes import Svcmesh, running, wait_until
 from tests.svcmesh.agent.test_integrations import XdsClient
 
 ADDRESS = "127.0.85.1"
@@ -139,6 +139,8 @@ async def main() -> None:
         flags = ("-server", "-bootstrap", "-grpc-port=8502", "-eureka-port=8761")
         agent = Svcmesh("n1", ADDRESS, Path(folder), *flags)
         with running(agent):
+            # The HTTP API responds a moment before the gRPC port is open.
+            wait_until(lambda: "agent running" in agent.output(), what="the agent has started")
             process = psutil.Process(agent.process.pid)
             await xds(agent, process, options.clients)
             if options.seconds:
