@@ -190,8 +190,6 @@ def main():
     with freezing_new_objects(), warnings.catch_warnings(action="error"):
         import_source()
         importlib.import_module("hypothesis.stateful")
-        # In a new checkout, each worker would otherwise spend seconds on the tables of Unicode.
-        importlib.import_module("hypothesis.strategies").text().validate()
     workers = {}
     for _ in range(WORKER_COUNT):
         connection, other_end = Pipe()
