@@ -265,6 +265,16 @@ async def test_reason_for_an_empty_result_needs_access_to_the_registered_spellin
     assert (await server.ask(service("db"))).absence == absence
 
 
+@pytest.mark.parametrize(
+    ("rules", "absence"), [("service:r:db", "outage"), ("service:r:* service:-:db", "nothing")]
+)
+async def test_reason_for_an_empty_result_needs_access_to_a_service_without_history(rules, absence):
+    server = Server(f"node:r:* {rules}")
+    for body in ServiceRecord("db", "db"), CheckRecord("c", "c", "critical", service_id="db"):
+        server.view.apply(RecordChanged(ExternalNode("n1.rack"), *body_key(body)[1:], None, body))
+    assert (await server.ask(service("db"))).absence == absence
+
+
 async def test_instance_of_a_node_that_is_not_in_the_catalog_is_not_returned() -> None:
     server = Server()
     for body in (NodeRecord("gone", "10.0.0.2", "dc1"), ServiceRecord("web", "web")):
