@@ -272,7 +272,6 @@ def test_state_outlasts_a_policy_change_during_maintenance(cluster, is_outage):
     assert_state(s1, is_outage)
 
 
-@slow
 def test_deleting_a_policy_does_not_revive_a_crash_that_it_had_repaired(cluster):
     (s1,) = cluster.start("s1")
     act(cluster, s1, s1, "register a, crash a")
