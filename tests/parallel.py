@@ -20,8 +20,8 @@ import pytest
 
 from svcmesh.lib.loop.gc_tuning import freezing_new_objects
 
-WORKER_COUNT = 5
-"""Many tests wait for timers or processes, so two cores need more than two workers."""
+WORKER_COUNT = 4
+"""Many tests wait, so two cores need more than two workers. Each one takes seconds to start."""
 PACKAGES = ("cli", "dnsserver", "gossip", "svcmesh")
 ROOT = Path(__file__).parents[1]
 PLUGIN_OPTIONS = ("--disable-plugin-autoload", "-p", "_hypothesis_pytestplugin")
