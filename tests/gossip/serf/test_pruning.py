@@ -3,6 +3,7 @@
 import pytest
 
 from gossip import GossipConfig, MemberStatus, lan, wan
+from tests.sampling import sampled
 from tests.svcmesh.simulate.pools import Pool, status_of
 
 
@@ -31,7 +32,7 @@ def test_pruned_member_is_listed_again_when_it_returns(profile, size, how):
     assert pool.run_until(pool.all_see_all_alive, limit_s=90 if how == "partition" else 10)
 
 
-@pytest.mark.parametrize("pool_seed", range(4))
+@pytest.mark.parametrize("pool_seed", sampled(range(4), quick=1))
 def test_member_that_left_minutes_ago_is_pruned_on_all_members(pool_seed):
     pool = Pool(seed=pool_seed)
     left, *others = pool.add_joined(8)

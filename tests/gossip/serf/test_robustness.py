@@ -1,7 +1,7 @@
 """No sequence of peer messages raises an exception or grows state without bound."""
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule, run_state_machine_as_test
 
@@ -27,7 +27,7 @@ from gossip.wire.messages import (
 )
 from gossip.wire.serf import encode_serf
 from tests.gossip.machines import ME, NO_TAGS, NON_MEMBER, VSN, Bench, address
-from tests.sampling import sampled
+from tests.sampling import given_sampled, sampled
 
 MEMBERS_MAX = 6
 
@@ -91,7 +91,7 @@ push_pulls = st.builds(
 )
 
 
-@given(st.lists(packet_messages, max_size=20))
+@given_sampled(st.lists(packet_messages, max_size=20), quick=15, slow=50)
 def test_no_sequence_of_messages_raises(history: list[PacketMessage]) -> None:
     bench = Bench(members=2)
     for message in history:

@@ -114,6 +114,7 @@ class TestFailing:
         assert pool.run_until(lambda: pool.all_see(members[4], FAILED), limit_s=30)
         assert [m.machine.stats()["failed"] for m in pool.running()] == [1] * 9
 
+    @pytest.mark.slow
     def test_median_detection_of_a_dead_host_is_under_eight_seconds(self, seed: int) -> None:
         durations = []
         for run in range(9):

@@ -5,12 +5,12 @@ import json
 from typing import Any
 
 import pytest
-from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from svcmesh.services.definitions.checks import CheckDefinition
 from svcmesh.services.probes.http import HttpProbe
 from svcmesh.services.probes.tcp import TcpProbe
+from tests.sampling import given_sampled
 from tests.svcmesh.api.client import Client, run, serving
 from tests.svcmesh.api.fakes import FakeAgent
 
@@ -504,8 +504,11 @@ def state_of(agent: FakeAgent) -> tuple[object, ...]:
     )
 
 
-@settings(max_examples=30, deadline=None, suppress_health_check=[HealthCheck.too_slow])
-@given(st.lists(st.tuples(st.sampled_from([REGISTER, REGISTER_CHECK]), BODIES), max_size=20))
+@given_sampled(
+    st.lists(st.tuples(st.sampled_from([REGISTER, REGISTER_CHECK]), BODIES), max_size=20),
+    quick=10,
+    slow=30,
+)
 def test_hostile_bodies_get_4xx_and_change_nothing(requests: list[tuple[str, Any]]) -> None:
     async def scenario(client: Client, agent: FakeAgent) -> None:
         for path, body in requests:
@@ -519,8 +522,7 @@ def test_hostile_bodies_get_4xx_and_change_nothing(requests: list[tuple[str, Any
     run(scenario)
 
 
-@settings(max_examples=50, deadline=None)
-@given(st.lists(st.binary(max_size=60), max_size=10))
+@given_sampled(st.lists(st.binary(max_size=60), max_size=10), quick=10, slow=50)
 def test_hostile_bytes_get_4xx(bodies: list[bytes]) -> None:
     async def scenario(client: Client, agent: FakeAgent) -> None:
         for body in bodies:

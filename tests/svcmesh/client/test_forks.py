@@ -9,6 +9,7 @@ from textwrap import dedent
 import pytest
 
 from tests.patience import DEADLINE_S
+from tests.sampling import sampled
 from tests.svcmesh.client.fakes import AgentThread
 from tests.svcmesh.client.test_transport import server_context
 
@@ -51,7 +52,9 @@ def raises(kind, text=""):
 
 PATCH = "from gevent import monkey; monkey.patch_all()\n"
 
-with_and_without_gevent = pytest.mark.parametrize("patch", ["", PATCH], ids=["threads", "gevent"])
+with_and_without_gevent = pytest.mark.parametrize(
+    "patch", sampled(["", PATCH], quick=1), ids=["threads", "gevent"]
+)
 
 
 @pytest.fixture

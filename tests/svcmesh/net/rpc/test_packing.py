@@ -2,7 +2,6 @@
 
 import msgpack
 import pytest
-from hypothesis import given
 from hypothesis import strategies as st
 
 from svcmesh.net.rpc.frames import (
@@ -13,11 +12,16 @@ from svcmesh.net.rpc.frames import (
 )
 from svcmesh.net.rpc.packing import pack, typed_decoder
 from svcmesh.store.state.steps import run_to_completion
+from tests.sampling import given_sampled
 
 NAMES = st.binary(max_size=6).map(lambda raw: raw.decode("utf-8", "surrogateescape"))
 
 
-@given(st.recursive(NAMES | st.binary(), lambda one: st.lists(one) | st.dictionaries(NAMES, one)))
+@given_sampled(
+    st.recursive(NAMES | st.binary(), lambda one: st.lists(one) | st.dictionaries(NAMES, one)),
+    quick=15,
+    slow=50,
+)
 def test_non_utf8_strings_round_trip(said: object) -> None:
     assert unpack_untrusted(pack(said), containers_max=None) == said
 

@@ -96,6 +96,6 @@ async def storm(seed: int, *, consul_servers: int) -> World:
 
 
 @pytest.mark.parametrize("consul_servers", [1, 3])
-@pytest.mark.parametrize("seed", sampled(range(8), quick=2))
+@pytest.mark.parametrize("seed", sampled(range(8), quick=1))
 def test_cutover_and_rollback_under_faults_lose_no_writes(seed: int, consul_servers: int) -> None:
     run(storm(seed, consul_servers=consul_servers))
