@@ -44,7 +44,7 @@ test: $(INSTALLED)  ## Run the linters, the type checker and the quick tests, wh
 	@.ci/parts 'types&' lint quick
 
 test-extended: $(INSTALLED)  ## Install third-party programs, then run the slow tests and the interop tests.
-	@.ci/parts 'types-macos&' types-examples programs slow interop
+	@.ci/parts 'types-macos&' types-examples programs slow-others 'slow-simulations&' interop
 
 NEWEST_PYTHON := 3.14
 NEWEST := $(CURDIR)/.venv-$(NEWEST_PYTHON)
@@ -59,9 +59,19 @@ $(NEWEST)/conda/bin/python:
 quick: $(INSTALLED)  ## Run the quick tests.
 	$(BIN)/python -m tests.parallel -rfEs --ignore tests/interop
 
-slow: $(INSTALLED)  ## Run the tests that are too expensive for the quick suite.
-	$(PYTEST) -n 2 --dist worksteal -m "slow and not interop and not alone"
-	$(PYTEST) -m alone
+# The test files that use a marker. Collecting all the others would cost each worker half a minute.
+FILES_MARKED = $$(grep -rl --include='test_*.py' 'mark\.$(1)' tests | sort)
+
+.PHONY: slow-others slow-simulations
+slow: slow-others slow-simulations  ## Run the tests that are too expensive for the quick suite.
+
+slow-others: $(INSTALLED)
+	$(PYTEST) -n 2 --dist worksteal -m "slow and not interop and not alone" --ignore tests/simulation
+	$(PYTEST) -m alone $(call FILES_MARKED,alone)
+
+# These run in virtual time, so `test-extended` gives them only the CPU time that the interop tests leave unused.
+slow-simulations: $(INSTALLED)
+	nice -n 19 $(PYTEST) -n 2 --dist worksteal -m slow tests/simulation
 
 # Interop tests mostly wait, so they benefit from more workers than cores. They use fixed addresses, so they can run
 # in parallel only if each worker can have its own network namespace.
@@ -74,7 +84,7 @@ interop: export CHECKPOINT_DISABLE := 1
 
 interop: $(INSTALLED)  ## Test against real programs. Tests whose programs are unavailable are skipped and listed.
 	-@$(MAKE) --no-print-directory programs
-	$(PYTEST) -n $(INTEROP_WORKERS) --dist loadfile -m interop
+	$(PYTEST) -n $(INTEROP_WORKERS) --dist loadfile --no-loadscope-reorder -m interop $(call FILES_MARKED,interop)
 
 .PHONY: test-containers test-docker test-kubernetes docker-programs kubernetes-programs
 CONTAINER_TOOLS := $(abspath $(VENV))/containers
@@ -193,7 +203,7 @@ pins: $(PROGRAM)  ## Pin the newest interpreter, OpenSSL and dependencies for `m
 	$(BIN)/python packaging/bundle/pin.py
 
 # Creates the virtual environment, and runs the installation command that is its argument. A second core
-# compiles the bytecode meanwhile.
+# compiles the bytecode meanwhile, except for the files that pytest compiles in its own way.
 define INSTALL
 	@[ "$(PYTHON)" != python3 ] || command -v python3 >/dev/null || \
 		{ echo "Python is missing. Installing the Debian package python3-venv."; $(APT_INSTALL) python3-venv; }
@@ -202,7 +212,7 @@ define INSTALL
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || \
 		{ echo "Python's venv module is missing. Installing the Debian package python3-venv."; $(APT_INSTALL) python3-venv; }
 	@echo "Creating a virtual environment in $(VENV)"
-	@$(PYTHON) -m compileall -q cli dnsserver gossip svcmesh & \
+	@$(PYTHON) -m compileall -q -x '/(test_|conftest)[^/]*$$' cli dnsserver gossip svcmesh tests & \
 		$(PYTHON) -m venv $(VENV) && { $(1); } && wait $$!
 	@touch $@
 endef
