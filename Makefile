@@ -1,7 +1,7 @@
 # Setup, demo clusters and checks. `make cluster`, `make datacenters` and `make test` require only Debian 12
 # or later; the first two also run on macOS. They install a system package only if Python, its venv module or
 # dig is missing, with sudo unless you are root. `make test-extended` installs many more; see
-# docs/development.md.
+# docs/testing.md.
 
 # Prefer the system Python: its profile-guided build is about 10% faster than most other builds.
 PYTHON ?= $(firstword $(wildcard /usr/bin/python3.11) python3)

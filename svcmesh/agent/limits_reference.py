@@ -133,7 +133,8 @@ agents at once | agents can miss events | `gossip.dropped` |
 | DNS query | {format_size(QUERY_BYTES_MAX)} | FORMERR | `dns.rejected` `oversized` |
 | DNS response over TCP | 64 KiB: 4,000 addresses | random subset | `dns.shortened` |
 | DNS response forwarded by BIND \
-| 100 records of one type, or [BIND's `max-records-per-type`](dns.md) | SERVFAIL from BIND | |
+| 100 records of one type, or [BIND's `max-records-per-type`](dns-forwarding.md) \
+| SERVFAIL from BIND | |
 | Instances of a service in a remote datacenter, over DNS | {INSTANCES_MAX:,} | random subset | |
 | The same, in the result of a prepared query | {ROWS_MAX:,} | subset | |
 | Response to a request with `?dc=` | {format_size(ANSWER_BYTES_MAX)} | 500 | |
@@ -305,7 +306,7 @@ to have failed are not waited for, and at most two others for about a second eac
 | A server has just started | It reports an unknown datacenter as unreachable until the other \
 local servers have told it which datacenters exist. If it knew another datacenter before, or its \
 `retry_join_wan` is failing, that lasts until it reaches one |
-| The host loses the agent's [address](cluster-operations.md#which-address-the-agent-chooses), \
+| The host loses the agent's [address](restarts.md#which-address-the-agent-chooses), \
 whether private, public or IPv6 | If it was on an interface with a default route, the agent waits \
 for an address on that interface, or on another with a default route. It therefore does not \
 switch to a bridge such as `docker0` while its uplink is down |

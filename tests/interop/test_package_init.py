@@ -75,7 +75,7 @@ def test_one_command_per_host_creates_a_healthy_cluster(
             """)
 
         list(pool.map(install, hosts))
-        assert "dns.md" in client.machine.run("svcmesh", "init", "-forward-dns").stderr
+        assert "dns-forwarding.md" in client.machine.run("svcmesh", "init", "-forward-dns").stderr
         start_resolved(client.machine, resolved)
         first.machine.shell("""
             echo 'service { name = "web", port = 80 }' >/etc/svcmesh.d/web.hcl

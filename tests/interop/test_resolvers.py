@@ -193,7 +193,7 @@ def test_bind_forwards_a_part_of_the_zone(tmp_path: Path) -> None:
     hints.write_text(f". 3600 NS root.\nroot. 3600 A {ADDRESS}\n")
 
     # Use the manual's setting. By default, BIND accepts only 100 records per type.
-    limit = re.search(r"max-records-per-type \d+;", (ROOT / "docs/dns.md").read_text())
+    limit = re.search(r"max-records-per-type \d+;", (ROOT / "docs/dns-forwarding.md").read_text())
     assert limit is not None
 
     async def main() -> None:

@@ -32,16 +32,9 @@ are enabled:
 - *Any token* includes the anonymous token. *None* also accepts a token that does not exist.
 
 The last column marks the endpoints that `?dc=NAME` forwards to another datacenter. For parameters
-and responses, see [Consul's reference](https://developer.hashicorp.com/consul/api-docs) and the
-sections after the table:
-
-- [Additional endpoints](#additional-endpoints), which Consul does not have
-- The settings of [auth methods](#auth-method-configuration), the [mesh CA](#mesh-ca-configuration)
-  and [prepared queries](#prepared-query-fields)
-- [Cached results from other datacenters](#cached-results-from-other-datacenters)
-- [Metrics](#metrics), [service metrics](#service-metrics) and
-  [replacements for Consul metrics](#replacements-for-consul-metrics)
-- [Differences from Consul](#differences-from-consul) in individual endpoints
+and responses, see [Consul's reference](https://developer.hashicorp.com/consul/api-docs), the
+[differences from it](consul-compatibility.md#http-api-differences), and the
+[additional endpoints](#additional-endpoints).
 
 | Endpoint | Purpose | Permission | `?dc` |
 | --- | --- | --- | --- |

@@ -50,7 +50,7 @@ def site(
 
 
 def upgrade(site: Site) -> None:
-    site.admin(quoted("cluster-operations.md", "svcmesh snapshot save backup.snap"))
+    site.admin(quoted("upgrading.md", "svcmesh snapshot save backup.snap"))
     for host in site.hosts:
         site.install(host)
         site.wait_until_servers_are_healthy()
@@ -158,12 +158,12 @@ def test_ca_rotation(site: Site) -> None:
         write(site.lb, "/etc/prometheus/svcmesh-ca.pem", certificates)
 
     with site.routine():
-        site.admin(f"mkdir /root/ca; cd /root/ca; {quoted('security.md', 'svcmesh tls ca create')}")
+        site.admin(f"mkdir /root/ca; cd /root/ca; {quoted('tls.md', 'svcmesh tls ca create')}")
         new, key = (site.admin(f"cat /root/ca/consul-agent-ca{end}.pem") for end in ("", "-key"))
         trust(site.ca_certificate() + new)
         for server in site.servers:
             write(server, "/consul-agent-ca-key.pem", key, "600")
-            site.admin(f"{block('security.md', 'install -o svcmesh')}svcmesh reload", server)
+            site.admin(f"{block('tls.md', 'install -o svcmesh')}svcmesh reload", server)
         trust(new)
 
 
@@ -201,7 +201,7 @@ def test_replacing_a_server(site: Site) -> None:
         new = join(site, "s4", "server")
         site.servers.append(new)
         site.enable_scraping(new)
-        site.admin(quoted("membership.md", "svcmesh leave"), old)
+        site.admin(quoted("cluster-operations.md", "svcmesh leave"), old)
         site.servers.remove(old)
         moved = f"sed -i 's/\"{old.address}\\b/\"{new.address}/'"
         for host in site.hosts:

@@ -54,7 +54,7 @@ class Observer:
         return None
 
     def _remove_old_names(self, node):
-        # This is the operator's job: docs/membership.md#remove-a-host
+        # This is the operator's job: docs/cluster-operations.md#remove-a-host
         if self._state.old_names and node.is_running and node.is_listening():
             for name in self._state.old_names.intersection(node.members(FAILED)):
                 node.http("PUT", f"agent/force-leave/{name}")

@@ -17,7 +17,7 @@ from tests.simulation.week.site import CHECK_INTERVAL_S, DRAIN_S
 
 def reboot(site):
     """Reboot a host, whose applications stop before its agent and start after it."""
-    # docs/cluster-operations.md#reboot-a-host
+    # docs/restarts.md#reboot-a-host
     node = _choose_host(site)
     running = [one for one in site.find(node=node) if one.serves_since < inf]
     site.stop(*running)
@@ -28,7 +28,7 @@ def reboot(site):
 
 def maintain_host(site):
     """Reboot a host in maintenance mode, whose applications stay registered."""
-    # docs/cluster-operations.md#reboot-a-host
+    # docs/restarts.md#reboot-a-host
     node = _choose_host(site)
     running = [one for one in site.find(node=node) if one.serves_since < inf]
     for one in running:
@@ -85,7 +85,7 @@ def autoscale(site):
 
 def restart_agents(site, change=lambda node: None):
     """Restart the servers and then the clients, one at a time, after applying `change` to each."""
-    # docs/cluster-operations.md#rolling-upgrade
+    # docs/upgrading.md#rolling-upgrade
     nodes = site.rng.sample(site.cluster.nodes, len(site.cluster.nodes))
     for node in sorted(nodes, key=lambda node: not node.is_server):
         change(node)

@@ -211,7 +211,7 @@ class Site:
         return withdrawn
 
     def start_agent(self, node):
-        """Start an agent, and wait as in docs/cluster-operations.md#rolling-upgrade"""
+        """Start an agent, and wait as in docs/upgrading.md#rolling-upgrade"""
         node.start()
         self.admit(node)
         if self.cluster.servers(node.datacenter) == [node]:
@@ -223,7 +223,8 @@ class Site:
 
     def had_no_server(self, since, until):
         """Return whether a datacenter's only server was restarting at any time in a period."""
-        # Requests between datacenters need a server on each side: docs/datacenters.md#failures
+        # Requests between datacenters need a server on each side:
+        # docs/consistency.md#requests-to-other-datacenters
         return any(began_at <= until and since <= ended_at for began_at, ended_at in self._wan_gaps)
 
     def wait_for_autopilot(self, datacenter="dc1"):
