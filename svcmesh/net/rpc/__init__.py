@@ -32,6 +32,7 @@ The protocol is symmetric, but among agents only the side that dialed makes call
 msgpack value. `declarations.py` converts it to and from the type that each method declares.
 """
 
+from svcmesh.net.rpc.any_server import ask_any, call_any
 from svcmesh.net.rpc.connection import Connection, RpcLimits
 from svcmesh.net.rpc.declarations import (
     Address,
@@ -79,5 +80,7 @@ __all__ = [
     "RpcRefusedError",
     "RpcServer",
     "RpcTimeoutError",
+    "ask_any",
+    "call_any",
     "seconds_untrusted",
 ]

@@ -17,7 +17,7 @@ to prefer other servers, never as the sole reason to fail a request.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final, Protocol, TypeVar
@@ -72,6 +72,10 @@ class Watchdog:
             return False
         self._start_ping(server)
         return True
+
+    def responsive_first(self, servers: Iterable[Address]) -> list[Address]:
+        """Return the servers in the given order, but with the unresponsive ones last."""
+        return sorted(servers, key=self.is_unresponsive)
 
     def attempts(self, servers: Sequence[Address]) -> Iterator[tuple[Address, bool]]:
         """Yield the servers to try for a request, each with whether it is a last resort.
