@@ -71,10 +71,7 @@ class PollTokens(ReplicaPoll, frozen=True):
     """The agent's copy of `TokenUpdate.servers_deny`. If it is outdated, the query does not block.
     """
     may_block: bool = True
-    """False while requests wait for a starting agent's first update.
-
-    Servers of 1.4 block regardless.
-    """
+    """False while requests wait for a starting agent's first update."""
 
     def missing(self, authorizer: Authorizer) -> RequiredAccess | None:
         # Enforced even in permissive mode, because this exposes ACL data.

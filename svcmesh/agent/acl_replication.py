@@ -17,7 +17,6 @@ from msgspec.structs import replace
 from svcmesh.acl.agent_tokens import TokenKind, TokenReplacedError
 from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
 from svcmesh.acl.records import (
-    GLOBAL_READ_ONLY,
     KINDS,
     Policy,
     Record,
@@ -70,7 +69,6 @@ OPERATION: Final = "ACL replication to another datacenter"
 
 Key = tuple[str, str]
 """A record's kind and ID."""
-_READ_ONLY: Final[Key] = ("policy", GLOBAL_READ_ONLY)
 
 
 class Digests(Struct, frozen=True, array_like=True):
@@ -293,8 +291,7 @@ class AclReplicator:
             # Leadership was lost during the query. Discard the digests, because the new leader may
             # have replicated newer records.
             return known_index
-        # A primary datacenter of an earlier release lacks the built-in read-only policy.
-        deleted = [key for key in local if key not in remote and key != _READ_ONLY]
+        deleted = [key for key in local if key not in remote]
         for kind in KINDS:
             if ids := [id_ for record_kind, id_ in deleted if record_kind == kind]:
                 await self._store.service.write(AclDelete(kind, ids))

@@ -166,8 +166,7 @@ agents at once | agents can miss events | `gossip.dropped` |
 | Pending reads from one agent to one server, including those that a server forwards for others \
 | {RpcLimits().reads_max:,} | another server is tried, then 500 | |
 | Pending RPCs of any kind from one agent to one server | {RpcLimits().calls_max:,} | 500 | |
-| Response from a server to another agent | {format_size(RpcLimits().response_bytes_max)}, or \
-{format_size(RpcLimits().frame_bytes_max)} if either runs 1.4 | 500 \
+| Response from a server to another agent | {format_size(RpcLimits().response_bytes_max)} | 500 \
 | `rpc.dropped` `answer-too-large` |
 | Time for which an agent reads none of a server's responses | {RpcLimits().stall_s:.0f} s \
 | connection closed | `rpc.dropped` `stalled` |

@@ -9,8 +9,6 @@ moved to another cluster. Only the host knows whether it has, so the two sides e
 3. If the host is alone and unused, it sets aside any cluster that it has bootstrapped, and joins.
    Otherwise it stays outside, and `svcmesh doctor` reports it on both sides. A host without a
    cluster ignores invitations while its join addresses lead to no other agent.
-
-Agents of 1.4.0 ignore the notices.
 """
 
 import asyncio

@@ -36,7 +36,6 @@ from ...client import (
     ForbiddenError,
     HttpStatusError,
     Json,
-    NotFoundError,
     access_from_flags,
 )
 from ...errors import ApiError, CommandError
@@ -161,8 +160,6 @@ class HostContext:
         """Return the outcome of each check's latest probe, or None if the request fails."""
         try:
             response = self.agent.read("/v1/agent/check-results", timeout_s=AGENT_TIMEOUT_S)
-        except NotFoundError:
-            return {}  # An agent of the previous release does not have the endpoint.
         except ApiError:
             return None
         return dict(response.value)

@@ -36,15 +36,11 @@ class ConfirmationEndpoint:
         verify = self._verify_leadership
         return verify is not None and self._catalog.is_ready and await verify()
 
-    async def _handle(self, request: ConfirmRecords, _: float) -> Confirmation | int:
+    async def _handle(self, request: ConfirmRecords, _: float) -> Confirmation:
         origin, exchange = Origin(request.origin_id, request.epoch), request.exchange
-        nodes = () if exchange is None else exchange.nodes
-        offered = (Summary(True, origin, request.wanted, 0, 0, 0), *nodes)
-        writers = [summary.origin.node_id for summary in nodes]
-        has_offered = await self._catalog.wait_for_records(offered, writers, BROADCAST_S)
-        if exchange is None:
-            return self._through(origin)
-        if not has_offered:
+        offered = (Summary(True, origin, request.wanted, 0, 0, 0), *exchange.nodes)
+        writers = [summary.origin.node_id for summary in exchange.nodes]
+        if not await self._catalog.wait_for_records(offered, writers, BROADCAST_S):
             return Confirmation(missing=self._catalog.wants(offered))
         # Checked after the records have arrived, so that any later leader finds them here.
         is_leader = exchange.needs_leader and await self.is_leader()

@@ -151,11 +151,7 @@ class ServerLink:
         claims = tuple(needs.claims[:ELEMENTS_MAX])
         exchange = Exchange(tuple(nodes), needs.leader, needs.reads_all, claims, buckets)
         request = ConfirmRecords(*external.origin, external.through, exchange)
-        answer = await self._calls.call(self._address, request, timeout_s=CONFIRM_S)
-        if isinstance(answer, Confirmation):
-            return answer
-        missing = (Want(True, external.origin, max(0, answer), None),)
-        return Confirmation(missing if answer < external.through else None)
+        return await self._calls.call(self._address, request, timeout_s=CONFIRM_S)
 
     def _overtake_broadcast(self, offered: Iterable[Summary]) -> None:
         """Send unconfirmed records directly to the server, because the tree batches changes."""

@@ -44,11 +44,10 @@ class Confirmation(Struct, frozen=True, array_like=True):
     """The final `CreateIndex` of each claim whose provisional one was too low."""
 
 
-class ConfirmRecords(Rpc[Confirmation | int], frozen=True):
+class ConfirmRecords(Rpc[Confirmation], frozen=True):
     """Asks a server whether it has an origin's external records up to sequence number `wanted`.
 
-    The server waits up to `BROADCAST_S` for them. Release 1.4.0 neither sends nor reads `exchange`.
-    The response is then the sequence number up to which the server has the records.
+    The server waits up to `BROADCAST_S` for them.
     """
 
     METHOD = "catalog.confirm"
@@ -57,7 +56,7 @@ class ConfirmRecords(Rpc[Confirmation | int], frozen=True):
     origin_id: NodeId
     epoch: int
     wanted: int
-    exchange: Exchange | None = None
+    exchange: Exchange
 
 
 class SaveRecords(Rpc[int], frozen=True):

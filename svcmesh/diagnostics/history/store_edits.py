@@ -4,10 +4,8 @@ from collections.abc import Hashable, Iterable
 from typing import TYPE_CHECKING, Final
 
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, Resource
-from svcmesh.cluster.lan.servers import ServerLiveness
 from svcmesh.lib.loop.time_slicing import collect
-from svcmesh.store.results import ConsistencyMode, ReadResult, StoreError
-from svcmesh.store.state.cluster_version import EDIT_HISTORY
+from svcmesh.store.results import ConsistencyMode, ReadResult
 from svcmesh.store.state.intention_edits import IntentionEdit
 from svcmesh.store.state.key_edits import KeyEdit
 from svcmesh.store.state.reads import IntentionEdits, KvEdits, Query, may_read_intention
@@ -62,12 +60,4 @@ class StoreEdits:
         return found, result.index
 
     async def _query(self, query: Query[Result]) -> ReadResult[Result]:
-        # An older server would record the unknown query as an ACL denial against the token.
-        older = [
-            server.name
-            for server in self._store.known_servers()
-            if server.presence is ServerLiveness.ALIVE and server.store.version_max < EDIT_HISTORY
-        ]
-        if older:
-            raise StoreError(f"not every server records them yet. Upgrade {', '.join(older)}")
         return await self._store.service.query(query, mode=ConsistencyMode.STALE)

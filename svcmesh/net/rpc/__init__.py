@@ -21,7 +21,7 @@ Control messages manage the connection. Unknown ones are ignored.
 - `parts`: the sender accepts frames in parts. A dialer sends it only to another datacenter, whose
   server responds in kind.
 - `large`: the dialer accepts responses in parts, and larger than a frame. It sends this only within
-  its datacenter. Servers of 1.4 ignore it.
+  its datacenter.
 - `cancel`: the caller no longer waits for the call with this ID. Servers of 1.4 ignore it.
 - `token`: the ACL token on whose behalf the following calls are made.
 - `server`: the response to the challenge in `ready`, which proves that the peer has the gossip

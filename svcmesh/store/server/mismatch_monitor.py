@@ -133,14 +133,13 @@ class MismatchMonitor:
 def bootstrap_problem(servers: Iterable[KnownServer]) -> str | None:
     """Return why the Raft cluster cannot bootstrap, judging by the servers' gossip tags.
 
-    Return None if it is already bootstrapped or about to be, if no server is alive, or if a server
-    is too old to advertise its Raft state.
+    Return None if it is already bootstrapped or about to be, or if no server is alive.
     """
     expecting: dict[int, list[str]] = {}
     for server in servers:
         if server.presence is ServerLiveness.LEFT:
             continue
-        if server.store.group or not server.store.version_max:  # 0.1.0 has no such tag
+        if server.store.group:
             return None
         if server.presence is ServerLiveness.ALIVE:
             expecting.setdefault(server.expects, []).append(server.name)

@@ -43,7 +43,7 @@ class PeerObservation(Struct, frozen=True):
         if self.server.presence is not ServerLiveness.ALIVE and not self.answer.listens:
             return False
         tag = self.server.store
-        # An older version without the gossip tag is assumed to have it.
+        # A server that gossip does not list has no tag, and is assumed to have the state.
         return not tag.version_max or tag.group == (own.cluster_id or STATE_WITHOUT_GROUP)
 
     def may_be_alive(self, *, most_clients_alive: bool) -> bool:

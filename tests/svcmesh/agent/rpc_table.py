@@ -17,7 +17,7 @@ from svcmesh.agent.enrollment.cleanup import GetUnseen
 from svcmesh.agent.enrollment.messages import HasAclToken, Hello, Join
 from svcmesh.agent.mesh_replication import PollPrimaryMesh, SignIntermediate
 from svcmesh.api.common.forwarded_messages import LeaderRequest, PackedRequest, PrimaryRequest
-from svcmesh.catalog.confirmation.messages import ConfirmRecords, SaveRecords
+from svcmesh.catalog.confirmation.messages import ConfirmRecords, Exchange, SaveRecords
 from svcmesh.catalog.records import QueryRecord
 from svcmesh.cluster.remote_commands.command import PollCommand, RemoteCommand, SubmitCommand
 from svcmesh.cluster.wan import messages as wan
@@ -52,6 +52,7 @@ from tests.svcmesh.store.forwarding.test_request_permissions import ACL_WRITE, r
 
 ADDED_AFTER_1_0 = {
     "acl.token-at-index",
+    "catalog.confirm",
     "catalog.save",
     "dc.has_leader",
     "dc.link",
@@ -176,7 +177,7 @@ OPEN_TO_ALL = [
     wan.Write(wan.Request(*TUNNELED), TICKET),
     # They return status that no ACL rule protects.
     GetReplicationFailure(None, 1),
-    ConfirmRecords("node-id", 1, 2),
+    ConfirmRecords("node-id", 1, 2, Exchange((), False, False, (), None)),
     SaveRecords("node-id", 1),
     PollCutoverState("n1", "0:", False, 1),
     Hello(),

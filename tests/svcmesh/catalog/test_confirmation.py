@@ -35,7 +35,6 @@ class Pair:
         self.blocks_datagrams = False
         self.is_responsive = asyncio.Event()
         self.error: RpcError | None = None
-        self.is_server_old = False
         self.answers: list[Any] = []
         self.writer, self.server = self._catalog("writer"), self._catalog("server")
         calls = cast("RpcPool", self)
@@ -65,7 +64,6 @@ class Pair:
         if self.error is not None:
             raise self.error
         await self.is_responsive.wait()
-        body = body[:3] if self.is_server_old else body
         answer = await handler_of(self._serving.methods, method)(body, timeout_s)
         self.answers.append(answer)
         self.is_lossy = False
@@ -85,10 +83,8 @@ def set_timeout(monkeypatch: pytest.MonkeyPatch, timeout_s: float) -> None:
         monkeypatch.setattr(module, "CONFIRM_S", timeout_s)
 
 
-@pytest.mark.parametrize("is_server_old", [False, True])
-async def test_write_reaches_the_server_although_the_broadcast_is_lost(is_server_old) -> None:
+async def test_write_reaches_the_server_although_the_broadcast_is_lost() -> None:
     pair = Pair()
-    pair.is_server_old = is_server_old
     pair.is_responsive.set()
     await pair.write("db")
     assert pair.server.view.node("db") is not None
@@ -260,20 +256,6 @@ def test_reads_share_an_exchange_only_if_it_starts_after_they_arrive() -> None:
         pair.is_responsive.set()
         assert all(await asyncio.gather(first, *later))
         assert len(pair.answers) == 2
-        await pair.close()
-
-    virtual.run(scenario())
-
-
-def test_server_of_the_previous_release_confirms_no_node_write_and_delays_none() -> None:
-    async def scenario() -> None:
-        pair, clock = Pair(), asyncio.get_running_loop().time
-        pair.is_server_old, started_at = True, clock()
-        pair.is_responsive.set()
-        pair.writer.put_own(NodeRecord("writer", "10.0.0.1", "dc1"))
-        assert not await pair.waiting.confirm()
-        assert not await pair.waiting.sync_with_leader()
-        assert clock() == started_at
         await pair.close()
 
     virtual.run(scenario())

@@ -5,7 +5,6 @@ from svcmesh.cluster.lan.tags import StoreTag
 from tests.builders import new_selected_cluster
 
 G, H = "group-g", "group-h"
-OLDER = StoreTag()
 """The tag of a version that predates cluster IDs."""
 BLANK, UNNAMED = StoreTag(1), StoreTag(1, "-")
 
@@ -52,7 +51,7 @@ def test_saved_cluster_without_a_live_server_is_not_waited_for() -> None:
 
 def test_nothing_is_saved_while_the_servers_have_no_cluster_id() -> None:
     saved: list[str] = []
-    assert selected(SelectedCluster("", saved.append), a=OLDER, b=UNNAMED) == {"a", "b"}
+    assert selected(SelectedCluster("", saved.append), a=UNNAMED, b=UNNAMED) == {"a", "b"}
     assert saved == []
 
 
@@ -70,8 +69,8 @@ def test_rebootstrapped_servers_stay_selected() -> None:
 
 def test_servers_stay_selected_when_they_receive_a_cluster_id() -> None:
     followed = new_selected_cluster()
-    assert selected(followed, a=OLDER, b=OLDER, c=OLDER) == {"a", "b", "c"}
-    assert selected(followed, a=UNNAMED, b=OLDER, c=BLANK) == {"a", "b"}
+    assert selected(followed, a=UNNAMED, b=UNNAMED, c=UNNAMED) == {"a", "b", "c"}
+    assert selected(followed, a=UNNAMED, b=UNNAMED, c=BLANK) == {"a", "b"}
     assert selected(followed, a=of(G), b=UNNAMED, x=of(H), y=of(H)) == {"a"}
 
 
@@ -108,14 +107,14 @@ def test_servers_of_another_cluster_are_not_followed_when_the_selected_one_fails
 
 def test_first_server_with_a_cluster_id_is_preferred_to_a_majority_without_one() -> None:
     followed = new_selected_cluster()
-    assert selected(followed, a=OLDER, b=OLDER, c=OLDER) == {"a", "b", "c"}
+    assert selected(followed, a=UNNAMED, b=UNNAMED, c=UNNAMED) == {"a", "b", "c"}
     assert selected(followed, a=of(G), b=UNNAMED, c=UNNAMED) == {"a"}
 
 
 def test_saved_cluster_does_not_replace_a_later_selection() -> None:
     followed = new_selected_cluster(saved=G)
-    assert selected(followed, a=OLDER) == {"a"}
-    assert selected(followed, a=OLDER, x=of(G)) == {"a"}
+    assert selected(followed, a=UNNAMED) == {"a"}
+    assert selected(followed, a=UNNAMED, x=of(G)) == {"a"}
 
 
 def test_first_selection_ignores_servers_without_a_cluster() -> None:

@@ -5,6 +5,7 @@ import pytest
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
+from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.diagnostics.detectors.certificates import CertificateFacts
 from svcmesh.diagnostics.detectors.store import ConsulOutage, StoreFacts, store_problems
 from svcmesh.diagnostics.findings import Facts, problems_of
@@ -12,7 +13,8 @@ from svcmesh.diagnostics.member_summary import MemberSummary
 from svcmesh.diagnostics.problems import Severity, format_problem
 from svcmesh.store.server.no_leader import NoLeaderCause, NoLeaderDiagnosis
 
-SERVERS = [KnownServer("a", "n1", ("10.0.0.1", 8300), 3, ServerLiveness.ALIVE)]
+TAG = StoreTag(1, "cluster-id")
+SERVERS = [KnownServer("a", "n1", ("10.0.0.1", 8300), 3, ServerLiveness.ALIVE, store=TAG)]
 
 
 def messages(facts: StoreFacts, authorizer: Authorizer = EVERYTHING) -> list[str]:

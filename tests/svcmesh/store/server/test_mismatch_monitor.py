@@ -97,10 +97,9 @@ def test_bootstrap_problem_explains_what_is_missing(
         [],
         [founder("a", 1)],
         [founder("a", 3), founder("b", 0, G)],
-        [founder("a", 3), founder("b", 3, OLDER)],
         [founder("a", 3), server("b", G, ServerLiveness.FAILED)],
     ],
-    ids=["none", "enough", "existing cluster", "older version", "failed cluster"],
+    ids=["none", "enough", "existing cluster", "failed cluster"],
 )
 def test_no_bootstrap_problem_if_cluster_exists_or_can_form(servers: list[KnownServer]) -> None:
     assert bootstrap_problem(servers) is None
