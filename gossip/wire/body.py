@@ -9,7 +9,8 @@ Like current upstream versions, it also accepts text in the bin formats, which m
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from msgpack import ExtraData, Packer, Unpacker, unpackb
+import msgspec
+from msgpack import Packer, Unpacker, unpackb
 
 from gossip.errors import DecodeError
 from gossip.wire import limits, reasons
@@ -22,6 +23,8 @@ pack: Final[Callable[[object], bytes]] = Packer(
 The packer is shared because each new one allocates a buffer. It has no state between calls.
 """
 
+_skip_object: Final = msgspec.msgpack.Decoder(msgspec.Raw).decode
+
 
 def unpack_untrusted(data: bytes) -> object:
     """Decode the first msgpack object in `data`, ignoring any trailing bytes.
@@ -31,13 +34,31 @@ def unpack_untrusted(data: bytes) -> object:
     """
     try:
         value: object = unpackb(
-            data, raw=True, strict_map_key=False, max_array_len=limits.ARRAY_ITEMS_MAX
+            _first_object(data),
+            raw=True,
+            strict_map_key=False,
+            max_array_len=limits.ARRAY_ITEMS_MAX,
         )
-    except ExtraData as extra:
-        value = extra.unpacked
     except Exception as error:  # msgpack's decoding errors have no common base class
         raise DecodeError(reasons.BAD_BODY, repr(error)) from error
     return value
+
+
+def _first_object(data: bytes) -> bytes:
+    """Return the bytes of the first msgpack object, or raise an exception if it is incomplete.
+
+    Decoding allocates each array at its declared length, even if the items are missing. Skipping
+    over the object allocates nothing.
+    """
+    try:
+        _skip_object(data)
+    except msgspec.DecodeError:
+        # msgspec skips much faster than msgpack, but rejects trailing bytes.
+        unpacker = new_unpacker(max(len(data), 1))
+        unpacker.feed(data)
+        unpacker.skip()
+        return data[: unpacker.tell()]
+    return data
 
 
 def new_unpacker(buffer_bytes_max: int) -> Unpacker:

@@ -3,11 +3,11 @@
 from functools import lru_cache
 from typing import Annotated, Any, Final
 
-import msgpack
 from msgspec import Meta
 
 from svcmesh.catalog.records import ELEMENTS_MAX, NodeId
 from svcmesh.errors import DecodeError
+from svcmesh.lib.msgpack_decoding import unpack_msgpack_untrusted
 
 NAME_LENGTH_MAX: Final = 1024
 
@@ -51,7 +51,7 @@ def unpack_untrusted(raw: bytes) -> Any:  # noqa: ANN401 -- whatever msgpack car
     """
     size = len(raw)
     try:
-        return msgpack.unpackb(
+        return unpack_msgpack_untrusted(
             raw,
             raw=False,
             strict_map_key=True,
@@ -63,5 +63,5 @@ def unpack_untrusted(raw: bytes) -> Any:  # noqa: ANN401 -- whatever msgpack car
             max_map_len=ELEMENTS_MAX,
             max_ext_len=0,
         )
-    except (ValueError, TypeError, msgpack.UnpackException, RecursionError) as error:
+    except ValueError as error:
         raise DecodeError("catalog-malformed", type(error).__name__) from error

@@ -19,6 +19,7 @@ from svcmesh.catalog.records import ServiceRecord
 from svcmesh.errors import DecodeError, SvcmeshError, limit_exceeded
 from svcmesh.lib.golang.regex import GoRegexError, compile_go_regex
 from svcmesh.lib.loop.bounded_dict import bounded_cache
+from svcmesh.lib.msgpack_decoding import unpack_msgpack_untrusted
 from svcmesh.services.definitions.watches import event_index
 
 logger: Final = logging.getLogger("agent.event")
@@ -182,8 +183,8 @@ def decode_user_event_untrusted(payload: bytes, *, ltime: int) -> UserEvent:
     """
     try:
         # Raw: payloads may come as text, names as bytes, depending on the sender's codec.
-        fields = msgpack.unpackb(payload, raw=True, strict_map_key=False)
-    except Exception as error:  # msgpack has no common root for what bad input makes it raise
+        fields = unpack_msgpack_untrusted(payload, raw=True, strict_map_key=False)
+    except ValueError as error:
         raise DecodeError("user-event-malformed", repr(error)) from error
     if not isinstance(fields, dict):
         raise DecodeError("user-event-malformed", "not a map")

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from svcmesh.errors import IntentionError
 from svcmesh.lib.golang.json_fields import FieldError, JsonFields, is_empty
+from svcmesh.lib.msgpack_decoding import unpack_msgpack_untrusted
 from svcmesh.mesh.entries import entry_changes
 from svcmesh.mesh.records import Intention
 from svcmesh.mesh.table import MeshTable
@@ -47,7 +48,9 @@ class MeshReader:
         kind, raw = decode_strings(unpacker.unpack()), unpacker.unpack()[b"Entry"]
         if kind not in KINDS:
             return
-        fields = decode_strings(msgpack.unpackb(raw, raw=True) if isinstance(raw, bytes) else raw)
+        fields = decode_strings(
+            unpack_msgpack_untrusted(raw, raw=True) if isinstance(raw, bytes) else raw
+        )
         if kind == ProxyDefaults.KIND:
             fields.pop("Protocol", None)  # Consul derives it from `Config`.
         try:

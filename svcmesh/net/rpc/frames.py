@@ -8,11 +8,11 @@ from collections.abc import Generator, Iterator
 from typing import Any, Final
 
 import msgpack
-from msgspec import Raw, Struct
-from msgspec.msgpack import Decoder
+from msgspec import Struct
 from msgspec.structs import astuple
 
 from svcmesh.errors import SvcmeshError
+from svcmesh.lib.msgpack_decoding import unpack_msgpack_untrusted
 from svcmesh.net.rpc.packing import pack, read_extension
 
 Body = Any
@@ -64,7 +64,6 @@ _NESTING: Final = (list, tuple, Struct)
 _BIN_32: Final = b"\xc6"
 _CALL_PREFIX: Final = bytes((_FIXARRAY + 5, FrameType.CALL))
 _RESPONSE_PREFIX: Final = bytes((_FIXARRAY + 3, FrameType.RESPONSE))
-_skip_value: Final = Decoder(Raw).decode
 
 
 class FrameError(SvcmeshError):
@@ -159,11 +158,8 @@ def unpack_untrusted(frame: bytes | bytearray, *, containers_max: int | None) ->
         FrameError: The frame is not valid msgpack, or exceeds the limit.
     """
     try:
-        if containers_max is not None:
-            # msgpack allocates each list at its declared length, so first check that all are whole.
-            _skip_value(frame)
         if containers_max is None or len(frame) <= SMALL_BYTES:
-            return msgpack.unpackb(frame, strict_map_key=False, ext_hook=read_extension)
+            return unpack_msgpack_untrusted(frame, strict_map_key=False, ext_hook=read_extension)
         count = containers_max
 
         def count_container(container: Body) -> Body:
@@ -173,15 +169,14 @@ def unpack_untrusted(frame: bytes | bytearray, *, containers_max: int | None) ->
                 raise ValueError("an RPC message has too many lists and maps")
             return container
 
-        return msgpack.unpackb(
+        return unpack_msgpack_untrusted(
             frame,
             strict_map_key=False,
             ext_hook=read_extension,
             list_hook=count_container,
             object_hook=count_container,
         )
-    except (ValueError, TypeError, RecursionError, msgpack.UnpackException):
-        # TypeError: a list as the key of a map.
+    except ValueError:
         raise FrameError("frame-unreadable") from None
 
 

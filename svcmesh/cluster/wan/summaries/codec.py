@@ -22,6 +22,7 @@ from msgspec.structs import astuple, replace
 
 from svcmesh.cluster.wan.summaries.table import NAME_BYTES_MAX, Change, Entry
 from svcmesh.errors import DecodeError
+from svcmesh.lib.msgpack_decoding import unpack_msgpack_untrusted
 from svcmesh.net.rpc.bodies import read_untrusted
 
 SUMMARY_BYTE: Final = 0x82
@@ -108,11 +109,10 @@ def decode_untrusted(payload: bytes) -> tuple[str, SummaryMessage]:
         raise DecodeError("summary-type")
     try:
         # Every string in a message is a name.
-        body = msgpack.unpackb(
+        body = unpack_msgpack_untrusted(
             memoryview(payload)[1:], strict_map_key=False, max_str_len=NAME_BYTES_MAX
         )
-    except (ValueError, TypeError, msgpack.UnpackException, RecursionError) as error:
-        # TypeError: a map with a key that Python cannot hash.
+    except ValueError as error:
         raise DecodeError("summary-form", str(error)) from error
     match body:
         case [3, sender, *fields, changes]:
