@@ -14,7 +14,7 @@ from typing import Final
 
 from svcmesh.lib.kept_sockets import KEPT_SOCKETS
 from svcmesh.lib.loop.backoff import retry_delays_s
-from svcmesh.lib.loop.children import managed_child
+from svcmesh.lib.loop.children import managed_child, read_tail
 from svcmesh.lib.service_manager import VARIABLE, Notification, is_managed, send_notification
 
 POLL_S: Final = 0.1
@@ -26,6 +26,7 @@ SYSTEMCTL_TIMEOUT_S: Final = 5.0
 _SYSTEM_STATE_COMMAND: Final = ("systemctl", "is-system-running")
 _UNKNOWN_STATES: Final = (b"", b"unknown", b"offline")
 """The outputs of that command when it cannot reach systemd."""
+_STATE_BYTES_MAX: Final = 256
 
 logger = logging.getLogger("agent")
 
@@ -54,6 +55,7 @@ async def is_host_shutting_down() -> bool | None:
     """
     if not is_managed():
         return None
+    output = bytearray()
     with suppress(OSError, TimeoutError):
         async with (
             asyncio.timeout(SYSTEMCTL_TIMEOUT_S),
@@ -61,7 +63,8 @@ async def is_host_shutting_down() -> bool | None:
                 _SYSTEM_STATE_COMMAND, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
             ) as process,
         ):
-            output, _ = await process.communicate()
+            await read_tail(process.stdout, output, _STATE_BYTES_MAX)
+            await process.wait()
         if (state := output.strip()) not in _UNKNOWN_STATES:
             return state == b"stopping"
     logger.warning(

@@ -4,7 +4,7 @@ import asyncio
 import logging
 import os
 import sys
-from asyncio.subprocess import DEVNULL, PIPE
+from asyncio.subprocess import PIPE
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
@@ -19,13 +19,16 @@ from svcmesh.config.join_sources import Ec2Instances, Pods, Program, parse_join_
 from svcmesh.errors import ConfigError, JoinError
 from svcmesh.lib.files import CREDENTIAL_FILE, read_limited
 from svcmesh.lib.golang.formats import PORT_MAX, join_host_port
-from svcmesh.lib.loop.children import managed_child
+from svcmesh.lib.loop.children import managed_child, read_tail, send_input
 from svcmesh.lib.loop.sandbox import with_sandbox_hint
 from svcmesh.lib.loop.threads import in_thread
 
 logger = logging.getLogger("agent.join")
 
 TIMEOUT_S: Final = 30.0
+OUTPUT_BYTES_MAX: Final = 1024 * 1024
+"""The longest list of addresses that a program may print."""
+ERROR_BYTES_MAX: Final = 4096
 SERVICE_ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 """Where Kubernetes mounts a pod's token and the API server's CA certificate."""
 PORT_ANNOTATION: Final = "consul.hashicorp.com/auto-join-port"
@@ -129,16 +132,26 @@ async def _query_ec2(instances: Ec2Instances) -> list[str]:
     return await _run(command, name="provider=aws", stdin=msgspec.json.encode(instances))
 
 
-async def _run(command: Sequence[str], *, name: str, stdin: bytes | None = None) -> list[str]:
+async def _run(command: Sequence[str], *, name: str, stdin: bytes = b"") -> list[str]:
     """Return the words that a program prints. `name` stands for the program in errors."""
-    source = DEVNULL if stdin is None else PIPE
+    out, err = bytearray(), bytearray()
     try:
-        async with managed_child(command, stdin=source, stdout=PIPE, stderr=PIPE) as child:
-            out, err = await asyncio.wait_for(child.communicate(stdin), TIMEOUT_S)
+        async with (
+            managed_child(command, stdin=PIPE, stdout=PIPE, stderr=PIPE) as child,
+            asyncio.timeout(TIMEOUT_S),
+        ):
+            _, total_bytes, _ = await asyncio.gather(
+                send_input(child, stdin),
+                read_tail(child.stdout, out, OUTPUT_BYTES_MAX),
+                read_tail(child.stderr, err, ERROR_BYTES_MAX),
+            )
+            await child.wait()
     except TimeoutError:
         raise JoinError(f"{name}: timed out after {TIMEOUT_S:g}s") from None
     except OSError as error:
         raise JoinError(with_sandbox_hint(f"{name}: {error.strerror}")) from error
+    if total_bytes > OUTPUT_BYTES_MAX:
+        raise JoinError(f"{name}: the list of addresses is longer than {OUTPUT_BYTES_MAX} bytes")
     addresses = out.decode(errors="replace").split()
     if child.returncode or not addresses:
         why = " ".join(err.decode(errors="replace").split()) or "it printed no address"

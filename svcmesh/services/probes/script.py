@@ -11,7 +11,7 @@ from svcmesh.lib.loop.sandbox import with_sandbox_hint
 from svcmesh.services.probes.errors import ProbeError
 from svcmesh.services.probes.kind import ProbeContext, ProbeResult, Texts
 
-READ_BYTES: Final = 4096
+SHEBANG_BYTES_MAX: Final = 4096
 CRLF_REASON: Final = "the script has Windows (CRLF) line endings: convert it with dos2unix"
 
 _NOT_EXECUTED: Final = (126, 127)
@@ -31,20 +31,16 @@ class ScriptProbe(Struct, frozen=True):
         """Run the command. On cancellation, kill its whole process group."""
         from asyncio.subprocess import DEVNULL, PIPE, STDOUT
 
-        from svcmesh.lib.loop.children import managed_child
+        from svcmesh.lib.loop.children import managed_child, read_tail
         from svcmesh.lib.loop.threads import in_thread
 
-        tail, total = context.partial_output, 0
+        tail = context.partial_output
         try:
             async with managed_child(
                 self.args, stdin=DEVNULL, stdout=PIPE, stderr=STDOUT
             ) as process:
-                assert process.stdout is not None
-                while chunk := await process.stdout.read(READ_BYTES):
-                    total += len(chunk)
-                    tail += chunk
-                    # Keep the end of the output, as Consul does.
-                    del tail[: -context.output_bytes_max]
+                # Keep the end of the output, as Consul does.
+                total = await read_tail(process.stdout, tail, context.output_bytes_max)
                 code = await process.wait()
         except (OSError, ValueError) as error:
             raise ProbeError(with_sandbox_hint(_start_failure(self.args[0], error))) from error
@@ -89,7 +85,7 @@ def _has_crlf_shebang(program: str) -> bool:
 
     try:
         with open(which(program) or program, "rb") as file:
-            line = file.readline(READ_BYTES)
+            line = file.readline(SHEBANG_BYTES_MAX)
     except OSError:
         return False
     return line.startswith(b"#!") and line.endswith(b"\r\n")

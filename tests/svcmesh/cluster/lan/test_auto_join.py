@@ -122,3 +122,10 @@ def test_failed_source_is_reported_if_other_addresses_remain() -> None:
     addresses, error = asyncio.run(find_addresses(["exec=false", "10.0.0.1"]))
     assert addresses == ["10.0.0.1"]
     assert error.startswith("false: exit status 1")
+
+
+def test_overlong_list_of_addresses_is_rejected_instead_of_cut(monkeypatch) -> None:
+    monkeypatch.setattr(auto_join, "OUTPUT_BYTES_MAX", len("10.0.0.1\n"))
+    assert found("exec=echo 10.0.0.1") == ["10.0.0.1"]
+    with pytest.raises(JoinError, match="echo: the list of addresses is longer than 9 bytes"):
+        found("exec=echo 110.0.0.1")

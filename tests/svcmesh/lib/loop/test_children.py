@@ -1,6 +1,7 @@
 """Child processes get the agent's original file descriptor limit."""
 
 import asyncio
+import gc
 import os
 import resource
 from asyncio.subprocess import PIPE
@@ -67,3 +68,22 @@ async def test_job_under_a_shell_finishes_its_cleanup_after_sigterm(tmp_path) ->
     async with managed_child(["sh", "-c", job.command], grace_s=60):
         await until(job.has_started)
     assert job.has_cleaned_up()
+
+
+@pytest.mark.parametrize(
+    ("command", "total_bytes"),
+    [(["cat"], 1_000_003), (["printf", "end"], 3)],
+    ids=["read", "unread"],
+)
+async def test_large_input_does_not_block_reading_the_end_of_the_output(
+    command, total_bytes, caplog
+):
+    tail = bytearray()
+    async with managed_child(command, stdin=PIPE, stdout=PIPE) as child:
+        sending = children.send_input(child, bytes(1_000_000) + b"end")
+        reading = children.read_tail(child.stdout, tail, 3)
+        assert await asyncio.gather(sending, reading) == [None, total_bytes]
+        assert await child.wait() == 0
+    del child
+    gc.collect(1)
+    assert (tail, caplog.messages) == (b"end", [])
