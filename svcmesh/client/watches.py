@@ -1,20 +1,11 @@
-"""Watches of services and keys, built on blocking queries.
-
-`WatchState` decides when to send the next request, and with which index:
-
-| last result                 | next index                      | earliest next request           |
-|-----------------------------|---------------------------------|---------------------------------|
-| same or higher index        | the response's index            | `pace_s` after the last request |
-| lower index                 | 0: the agent has restarted      | `pace_s` after the last request |
-| response without an index   | 0                               | `poll_s` after the response     |
-| failure                     | 0: the agent may have restarted | exponential backoff with jitter |
-"""
+"""Watches of services and keys, built on blocking queries."""
 
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass
+from functools import partial
 from random import Random
 from typing import Final, Generic, Self, TypeVar
 
@@ -30,6 +21,7 @@ from svcmesh.client.instances import Instance, ServiceQuery
 from svcmesh.client.transport import JsonResponse, Transport
 from svcmesh.lib.golang.urls import path_segment
 from svcmesh.net.acl_filtering import instances_permission
+from svcmesh.net.watch_state import WatchState
 
 logger = logging.getLogger("svcmesh.client")
 
@@ -77,43 +69,17 @@ def retry_pause_s(failures: int, *, least_s: float, most_s: float, rng: Random) 
     return rng.uniform(longest_s / 2, longest_s)
 
 
-class WatchState:
-    """Tracks the index and send time of the next blocking query. `now` is monotonic seconds."""
-
-    def __init__(self, config: WatchConfig, *, now: float, rng: Random) -> None:
-        self.index = 0
-        """Index to block on. With 0, the agent responds immediately."""
-        self.request_at = now
-        self.failures = 0
-        """Number of consecutive failures."""
-        self._config, self._rng = config, rng
-        self._sent_at = now
-
-    def handle_sent(self, *, now: float) -> None:
-        """Record that a request was sent."""
-        self._sent_at = now
-
-    def handle_response(self, index: int, *, now: float) -> None:
-        """Schedule the next request after a response. `index` is 0 if the response had none."""
-        self.failures = 0
-        if index <= 0:
-            self.index = 0
-            self.request_at = now + self._config.poll_s * self._rng.uniform(0.9, 1.1)
-            return
-        self.index = 0 if index < self.index else index
-        self.request_at = max(now, self._sent_at + self._config.pace_s)
-
-    def handle_failure(self, *, now: float) -> None:
-        """Reset the index and schedule a retry with backoff after a failed request."""
-        self.failures += 1
-        # The agent may be restarted or replaced, which would invalidate the index.
-        self.index = 0
-        self.request_at = now + retry_pause_s(
-            self.failures,
-            least_s=self._config.retry_s_min,
-            most_s=self._config.retry_s_max,
-            rng=self._rng,
-        )
+def new_watch_state(config: WatchConfig, *, now: float, rng: Random) -> WatchState:
+    return WatchState(
+        wait_s=config.wait_s,
+        pace_s=config.pace_s,
+        poll_s=config.poll_s,
+        retry_s=partial(
+            retry_pause_s, least_s=config.retry_s_min, most_s=config.retry_s_max, rng=rng
+        ),
+        now=now,
+        rng=rng,
+    )
 
 
 class BlockingQuery(Generic[T]):
@@ -149,15 +115,12 @@ class BlockingQuery(Generic[T]):
             ClientError: The request failed. Calling again retries after a backoff.
         """
         clock, config = asyncio.get_running_loop().time, self._config
-        state = self._state = self._state or WatchState(config, now=clock(), rng=self._rng)
+        state = self._state = self._state or new_watch_state(config, now=clock(), rng=self._rng)
         if (pause_s := state.request_at - clock()) > 0:
             await self._transport.pause(pause_s)
         state.handle_sent(now=clock())
-        query, timeout_s = [*self._query], self._call_timeout_s
-        if state.index:
-            query += [("index", str(state.index)), ("wait", f"{config.wait_s:g}s")]
-            # The agent adds up to 1/16 of the wait time as jitter.
-            timeout_s += config.wait_s * 17 / 16
+        query = [*self._query, *state.parameters()]
+        timeout_s = self._call_timeout_s + state.blocking_s_max()
         try:
             async with self._slots if self._slots and not state.index else nullcontext():
                 response = await self._transport.get(

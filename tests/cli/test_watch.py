@@ -153,14 +153,19 @@ def test_a_child_gets_every_new_result_as_one_line_and_its_index(
     result = run("watch", "-type=nodes", child)
     assert (result.status, result.err) == (1, "Error executing handler: exit status 1\n")
     assert seen.read_text() == '5 [{"Node":"n1"}]\n7 [{"Node":"n1"},{"Node":"n2"}]\n'
-    assert api.paths()[1:] == [NODES, f"{NODES}?index=5", f"{NODES}?index=5", f"{NODES}?index=6"]
+    assert api.paths()[1:] == [
+        NODES,
+        f"{NODES}?index=5&wait=300s",
+        f"{NODES}?index=5&wait=300s",
+        f"{NODES}?index=6&wait=300s",
+    ]
 
 
 def test_decreasing_index_restarts_the_query(run: Run, api: StubApi) -> None:
     for name, index in (("n1", 50), ("n2", 3), ("n3", 4)):
         api.then(NODES, [{"Node": name}], index=index)
     run("watch", "-type=nodes", "test $CONSUL_INDEX != 4")
-    assert api.paths()[1:] == [NODES, f"{NODES}?index=50", NODES]
+    assert api.paths()[1:] == [NODES, f"{NODES}?index=50&wait=300s", NODES]
 
 
 def test_a_child_gets_new_events_only(run: Run, api: StubApi, tmp_path: Path) -> None:
@@ -359,3 +364,23 @@ def test_job_under_a_shell_finishes_its_cleanup(api: StubApi, tmp_path: Path) ->
         wait_until(job.has_started, what="the job runs")
         watch.terminate()
     assert job.has_cleaned_up()
+
+
+def test_failed_query_does_not_repeat_events(run, api, tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("cli.commands.watch.RETRY_S", 0.0)
+    events = [{"ID": f"00000000-0000-{index:04x}-0000-000000000000"} for index in (3, 7)]
+    api.then("/v1/event/list", events[:1], index=3)
+    api.then("/v1/event/list", "overloaded", status=500)
+    api.then("/v1/event/list", events[:1], index=3)
+    api.then("/v1/event/list", events, index=7)
+    seen = tmp_path / "seen"
+    run("watch", "-type=event", f"cat >>'{seen}'; test $CONSUL_INDEX != 7")
+    assert [*map(json.loads, seen.read_text().splitlines())] == [events[:1], events[1:]]
+
+
+@pytest.mark.parametrize("status", [403, 500])
+def test_token_advice_is_given_only_if_the_query_is_denied(run, api, status) -> None:
+    denied = "Permission denied: anonymous token lacks permission 'key:read'"
+    api.answer("/v1/agent/self", denied, status=403)
+    api.answer("/v1/kv/k", denied if status == 403 else "No leader", status=status)
+    assert ("No ACL token" in run("watch", "-type=key", "-key=k").err) is (status == 403)

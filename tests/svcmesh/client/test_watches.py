@@ -4,13 +4,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from svcmesh.client.watches import WatchConfig, WatchState, retry_pause_s
+from svcmesh.client.watches import WatchConfig, new_watch_state, retry_pause_s
+from svcmesh.net.watch_state import WatchState
 
 CONFIG = WatchConfig(pace_s=0.5, poll_s=10.0, retry_s_min=1.0, retry_s_max=30.0)
 
 
 def state() -> WatchState:
-    return WatchState(CONFIG, now=0.0, rng=Random(1))
+    return new_watch_state(CONFIG, now=0.0, rng=Random(1))
 
 
 def test_first_request_is_immediate_and_non_blocking() -> None:
