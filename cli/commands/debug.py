@@ -7,7 +7,6 @@ The layout matches that of `consul debug`, so that existing tools can read it:
 """
 
 import json
-import os
 import shutil
 import signal
 import tarfile
@@ -20,6 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from svcmesh import __version__
+from svcmesh.lib.disk.durable import replacing_file
 from svcmesh.lib.golang.formats import duration_string
 from svcmesh.net.http_response import InvalidResponseError
 
@@ -222,10 +222,7 @@ def _write(path: Path, value: Json) -> None:
 def _archive(directory: Path) -> Path:
     """Replace `directory` with a .tar.gz archive of it, and return the archive's path."""
     archive = directory.with_name(f"{directory.name}.tar.gz")
-    unfinished = directory.with_name(f".{directory.name}.tar.gz.unfinished")
-    unfinished.touch(mode=0o600, exist_ok=False)
-    with tarfile.open(unfinished, "w:gz") as tar:
+    with replacing_file(archive) as file, tarfile.open(archive, "w:gz", file) as tar:
         tar.add(directory, arcname=directory.name)
-    os.replace(unfinished, archive)
     shutil.rmtree(directory)
     return archive

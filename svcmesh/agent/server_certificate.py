@@ -98,7 +98,7 @@ class ServerCertificate:
             pem = b""
         now = datetime.now(UTC)
         if reason := ca.reason_to_replace(pem, names, now_utc=now):
-            replace_file(path, ca.issue(names, now_utc=now))
+            replace_file(path, ca.issue(names, now_utc=now), syncs_directory=False)
             self._is_unused = True
             fsync_directory(path.parent)
             logger.info("ca_key_file: wrote a new certificate to %s, because %s", path, reason)

@@ -13,6 +13,7 @@ from svcmesh.store.state import encode_command
 from svcmesh.store.state.commands import KvSet
 from svcmesh.store.state.machine import StoreState
 from tests.cli.conftest import Run, StubApi
+from tests.svcmesh.lib.disk.power_loss import after_power_losses
 
 CONSUL_SNAPSHOT = Path(__file__).parents[1] / "svcmesh/migration/snapshot/samples/mesh.snap"
 TOKENS = (("a", ""), ("b", "ann"))
@@ -73,6 +74,17 @@ def test_save_fails_without_a_leader_or_a_writable_path(
     result = run("snapshot", "save", "none/dir/s.snap")
     assert result.err.startswith("Error writing unverified snapshot file: open none/dir/s.snap")
     assert result.err.endswith(": no such file or directory\n")
+
+
+def test_saved_snapshot_survives_a_power_loss(run: Run, api: StubApi, folder: Path) -> None:
+    (folder / "s.snap").write_bytes(b"older")
+    api.answer("/v1/snapshot", newer := archive(), index=12)
+    outcomes = after_power_losses(
+        folder,
+        lambda: run("snapshot", "save", "s.snap"),
+        lambda copy: (copy / "s.snap").read_bytes(),
+    )
+    assert outcomes == ({b"older", newer}, {newer})
 
 
 def test_restore(run: Run, api: StubApi, folder: Path) -> None:

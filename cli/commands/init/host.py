@@ -18,7 +18,7 @@ from svcmesh.acl.token_sync import is_random
 from svcmesh.cluster.lan.peers import LAN_FILES, WAN_FILES
 from svcmesh.config.sources import read_files
 from svcmesh.lib.disk.config_dir import list_config_files
-from svcmesh.lib.disk.durable import fsync_directory, write_all
+from svcmesh.lib.disk.durable import fsync_directory, replacing_file, write_all
 from svcmesh.lib.files import CREDENTIAL_FILE, read_limited, read_stream
 
 from ...bundle.ownership import User, open_trusted
@@ -230,22 +230,14 @@ def write_public(path: Path, content: bytes) -> None:
 
 def _write(path: Path, content: bytes, mode: int, *, owner: int = -1) -> None:
     """Atomically and durably replace a file. It has its mode before it has any content."""
-    temporary = path.with_name(f".{path.name}.tmp")
-    temporary.unlink(missing_ok=True)
-    fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
     try:
-        # The umask may have removed permissions.
-        os.fchmod(fd, mode)
-        os.fchown(fd, owner, -1)
-        write_all(fd, content)
-        os.fsync(fd)
-        temporary.replace(path)
+        with replacing_file(path, mode=mode) as file:
+            # The umask may have removed permissions.
+            os.fchmod(file.fileno(), mode)
+            os.fchown(file.fileno(), owner, -1)
+            write_all(file.fileno(), content)
     except OSError as error:
-        temporary.unlink(missing_ok=True)
         raise OSError(error.errno, error.strerror, str(path)) from error
-    finally:
-        os.close(fd)
-    fsync_directory(path.parent)
 
 
 def _create_directory(path: Path, mode: int) -> None:

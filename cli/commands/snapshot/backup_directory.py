@@ -13,7 +13,6 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
-from errno import EINVAL
 from hashlib import sha256
 from pathlib import Path
 from typing import Annotated, Final, NamedTuple
@@ -21,7 +20,7 @@ from typing import Annotated, Final, NamedTuple
 import msgspec
 from msgspec import Meta, Struct
 
-from svcmesh.lib.disk.durable import fsync_directory, replace_file
+from svcmesh.lib.disk.durable import replace_file
 from svcmesh.lib.files import STATE_FILE, read_limited
 from svcmesh.store.forwarding.archive import ArchiveMeta, read_meta_untrusted
 
@@ -102,12 +101,6 @@ class BackupDirectory:
         ]
         backups.append(Backup(newest.name, meta.id, meta.index))
         replace_file(manifest, msgspec.json.encode(Manifest(self._writer, tuple(backups))))
-        try:
-            fsync_directory(self.path)
-        except OSError as error:
-            # Some network file systems cannot sync a directory.
-            if error.errno != EINVAL:
-                raise
         for backup in backups[:-retained] if retained else ():
             (self.path / backup.name).unlink(missing_ok=True)
 

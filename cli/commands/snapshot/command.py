@@ -4,10 +4,11 @@ import os
 import shutil
 import tempfile
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import IO, Final
 
+from svcmesh.lib.disk.durable import replacing_file
 from svcmesh.lib.golang.formats import os_reason
 
 from ...client import READER, Client, Json, get_agent_self
@@ -72,36 +73,29 @@ def save_archive(client: Client, name: str) -> int:
     """
     unverified = Path(name + UNVERIFIED)
     try:
-        return _save_through(client, unverified, name)
-    finally:
-        with suppress(OSError):
-            unverified.unlink()
-
-
-def _save_through(client: Client, unverified: Path, name: str) -> int:
-    try:
-        with open(unverified, "wb", opener=_open_private) as file:
+        with replacing_file(Path(name), temporary=unverified) as file:
             index = client.download(PATH, file)
-            os.fsync(file.fileno())
+            file.seek(0)
+            _verify_download(file)
     except ApiError as error:
         raise CommandError(f"Error saving snapshot: {error}") from None
     except OSError as error:
-        text = f"Error writing unverified snapshot file: open {unverified}: {os_reason(error)}"
-        raise CommandError(text) from None
+        if error.filename2:
+            text = f'Error renaming "{unverified}" to "{name}": rename {unverified} {name}'
+        else:
+            text = f"Error writing unverified snapshot file: open {unverified}"
+        raise CommandError(f"{text}: {os_reason(error)}") from None
+    return index
+
+
+def _verify_download(file: IO[bytes]) -> None:
     # Lazy import: other commands do not need it.
     from svcmesh.store.forwarding.archive import ArchiveError, verify_archive_untrusted
 
     try:
-        with unverified.open("rb") as saved:
-            verify_archive_untrusted(saved)
+        verify_archive_untrusted(file)
     except (ArchiveError, OSError) as error:
         raise CommandError(f"Error verifying snapshot file: {error}") from None
-    try:
-        unverified.replace(name)
-    except OSError as error:
-        text = f'Error renaming "{unverified}" to "{name}": rename {unverified} {name}'
-        raise CommandError(f"{text}: {os_reason(error)}") from None
-    return index
 
 
 @snapshot.subcommand("Restore a snapshot from a file", arguments="FILE")
@@ -223,8 +217,3 @@ def _open_seekable(name: str) -> Iterator[IO[bytes]]:
 
 def _cannot_open(name: str, error: OSError) -> CommandError:
     return CommandError(f"Error opening snapshot file: open {name}: {os_reason(error)}")
-
-
-def _open_private(path: str, flags: int) -> int:
-    """Open a file, creating it with mode 0600 because a snapshot contains all KV data."""
-    return os.open(path, flags, 0o600)

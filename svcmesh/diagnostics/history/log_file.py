@@ -19,7 +19,7 @@ from msgspec import Struct
 
 from svcmesh.catalog.view.change_log import Change
 from svcmesh.diagnostics.history.inventory import Tallies, apply_changes
-from svcmesh.lib.disk.durable import fsync_directory, replace_file, write_all
+from svcmesh.lib.disk.durable import replace_file, write_all
 from svcmesh.lib.files import STATE_FILE, read_limited
 
 logger = logging.getLogger("agent")
@@ -135,7 +135,6 @@ class ChangeLogFile:
         head = _HEADER % (since_utc, until_utc)
         retained, size_bytes = _newest([*changes])
         replace_file(self._path, chain([head], _chunks(retained), [last]))
-        fsync_directory(self._path.parent)
         self._size_bytes = len(head) + size_bytes + len(last)
 
 

@@ -115,7 +115,6 @@ class Handover:
         """
         with self._writing():
             replace_file(self.over_file, b"")
-            fsync_directory(self._directory)
         self.begin()
 
     def want_copy(self) -> None:

@@ -241,7 +241,7 @@ def test_existing_agent_starts_on_a_full_disk_but_not_after_an_io_error(
     data_dir = DataDir(tmp_path)
     first, saved = reserve_epoch(data_dir, wall_ms=1000), reserve_indexes(data_dir, Random(0))
 
-    def refuse(path: Path, content: bytes) -> None:
+    def refuse(path: Path, content: bytes, **options: bool) -> None:
         raise OSError(number, "no")
 
     monkeypatch.setattr("svcmesh.lib.disk.data_dir.replace_file", refuse)

@@ -3,11 +3,12 @@
 import errno
 import os
 import stat
+from unittest.mock import Mock
 
 import pytest
 
+from svcmesh.lib.disk import durable
 from svcmesh.lib.disk.durable import (
-    fsync_directory,
     is_out_of_space,
     make_directory,
     publish_file,
@@ -51,25 +52,42 @@ def mode_of(path):
 
 @each_replacement
 def test_power_loss_leaves_the_old_or_the_new_content(path, replace):
-    def replace_durably():
-        replace(path)
-        fsync_directory(path.parent)
-
     path.with_name("file.tmp").write_bytes(b"left by an earlier crash")
     with closing_every_file_in(path.parent):
         outcomes = after_power_losses(
-            path.parent, replace_durably, lambda copy: (copy / "file").read_bytes()
+            path.parent, lambda: replace(path), lambda copy: (copy / "file").read_bytes()
         )
     assert outcomes == ({b"old", b"new"}, {b"new"})
 
 
 @each_replacement
-def test_disk_error_is_raised_and_leaves_only_the_old_file(path, replace):
+def test_disk_error_before_the_rename_leaves_only_the_old_file(path, replace, monkeypatch):
+    monkeypatch.setattr(durable, "fsync_directory", Mock())
     for disk in disks_failing_at_each_step(disk_full_error):
         with closing_every_file_in(path.parent), reporting_failure(disk, OSError):
             replace(path)
         assert path.read_bytes() == (b"old" if disk.has_failed else b"new")
         assert os.listdir(path.parent) == ["file"]
+
+
+@pytest.mark.parametrize("number", [errno.EACCES, errno.EINVAL, errno.ENOTSUP])
+def test_file_is_replaced_in_a_directory_that_cannot_be_synced(path, monkeypatch, number):
+    monkeypatch.setattr(durable, "fsync_directory", Mock(side_effect=OSError(number, "no")))
+    replace_file(path, b"new")
+    assert path.read_bytes() == b"new"
+
+
+def test_io_error_in_the_directory_sync_is_raised(path, monkeypatch):
+    monkeypatch.setattr(durable, "fsync_directory", Mock(side_effect=OSError(errno.EIO, "broken")))
+    replace_file(path, b"new", syncs_directory=False)
+    with pytest.raises(OSError, match="broken"):
+        replace_file(path, b"new")
+
+
+def test_leftover_temporary_file_does_not_pass_on_its_mode(path):
+    path.with_name("file.tmp").touch(0o644)
+    replace_file(path, b"secret")
+    assert mode_of(path) == 0o600
 
 
 def test_published_file_gets_the_given_mode_only_if_it_is_new(tmp_path):
