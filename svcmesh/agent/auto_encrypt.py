@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct
 
 from svcmesh.acl.agent_tokens import MISSING_TOKEN
-from svcmesh.acl.resolver import NOT_FOUND
+from svcmesh.acl.resolver import NOT_FOUND, is_denial
 from svcmesh.acl.rpc_methods import NodeRpc
 from svcmesh.agent.rpc import AgentRpc
 from svcmesh.errors import SvcmeshError
@@ -24,7 +24,7 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.loop.threads import import_in_thread
 from svcmesh.mesh.serving import MeshEndpoint
 from svcmesh.mesh.state import wait_for
-from svcmesh.net.rpc import Address, ErrorCode, RpcError, RpcMethods, RpcPool
+from svcmesh.net.rpc import Address, ErrorCode, RpcError, RpcMethods, RpcPool, call_any
 from svcmesh.net.rpc.security import NOT_ISSUED, UNKNOWN_TOKEN
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 
@@ -262,23 +262,16 @@ class CertificateRenewer:
         proof = next(iter(self._rpc.enrollment_proofs(public_key)), b"")
         request = Enroll(self._node_name, public_key, proof)
         self._rng.shuffle(servers)
-        errors: dict[Address, SvcmeshError] = {}
         pool = RpcPool(policy=self._rpc.enrollment_policy())
         try:
-            for server in servers:
-                try:
-                    return await pool.call(server, request, timeout_s=SIGN_S)
-                except SvcmeshError as error:
-                    errors[server] = error
+            return await call_any(pool, servers, request, timeout_s=SIGN_S, is_final=is_denial)
+        except RpcError:
+            raise
+        except SvcmeshError as error:
+            advice = "the servers need auto_encrypt.allow_tls and a certificate"
+            raise SvcmeshError(f"{error} ({advice})") from error
         finally:
             await pool.close()
-        # Choose by address, so that the reason changes and is logged again only if the cause does.
-        ordered = [errors[server] for server in sorted(errors)]
-        if responses := [error for error in ordered if isinstance(error, RpcError)]:
-            raise responses[0]
-        raise SvcmeshError(
-            f"{ordered[0]} (the servers need auto_encrypt.allow_tls and a certificate)"
-        )
 
 
 def _denial(error: SvcmeshError) -> str:

@@ -9,7 +9,7 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.mesh.records import Leaf
 from svcmesh.mesh.serving import MeshEndpoint, SignLeaf
 from svcmesh.mesh.state import MeshUnknownError
-from svcmesh.net.rpc import ErrorCode, RpcError
+from svcmesh.net.rpc import Address, ask_any
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 
 SIGN_S: Final = 10.0
@@ -51,17 +51,15 @@ class OwnServers:
             return _read(await self._offer.sign(service, public))
         TOKEN.set(token or ANONYMOUS)
         request = SignLeaf(service, public, is_for_root)
-        servers = [*self._servers.alive()]
+        if not (servers := [*self._servers.alive()]):
+            raise MeshUnknownError("no server is alive")
         self._servers.rng.shuffle(servers)
-        why: SvcmeshError = MeshUnknownError("no server is alive")
-        for server in servers:
-            try:
-                return _read(await self._servers.calls.call(server, request, timeout_s=SIGN_S))
-            except SvcmeshError as error:
-                why = error
-                if isinstance(error, RpcError) and error.code == ErrorCode.REFUSED:
-                    break
-        raise why
+        calls = self._servers.calls
+
+        async def ask(server: Address) -> Leaf:
+            return _read(await calls.call(server, request, timeout_s=SIGN_S))
+
+        return await ask_any(calls, servers, ask)
 
 
 def _read(answer: bytes) -> Leaf:

@@ -14,7 +14,7 @@ from svcmesh.catalog.records import NodeId
 from svcmesh.catalog.replica.entries import Origin
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.tasks import BackgroundTasks
-from svcmesh.net.rpc import Address, RpcPool
+from svcmesh.net.rpc import Address, RpcPool, ask_any
 
 ELECTION_POLL_S: Final = 0.1
 
@@ -47,12 +47,16 @@ class WriteConfirmation:
 
     async def save_on_server(self, origin: Origin, through: int) -> bool:
         """Return whether a server has saved the writes of `origin` up to sequence `through`."""
-        for _, address in [*self._alive()]:
-            with suppress(SvcmeshError):
-                saved = await self._calls.call(address, SaveRecords(*origin), timeout_s=CONFIRM_S)
-                if saved >= through:
-                    return True
-        return False
+
+        async def save(server: Address) -> None:
+            if await self._calls.call(server, SaveRecords(*origin), timeout_s=CONFIRM_S) < through:
+                raise SvcmeshError("the server has not saved all writes")
+
+        try:
+            await ask_any(self._calls, [address for _, address in self._alive()], save)
+        except SvcmeshError:
+            return False
+        return True
 
     async def sync_with_servers(self) -> None:
         """Fetch the records that the live servers have, as a new leader must."""

@@ -126,10 +126,10 @@ class Delivery:
         The next server is tried only if the command was certainly not delivered, so that it never
         runs twice. `passed` is the number of servers that have already handled the command.
         """
-        for server in servers:
+        for server in self._calls.watchdog.responsive_first(one.address for one in servers):
             try:
                 request = SubmitCommand(command, passed)
-                await self._calls.call(server.address, request, timeout_s=ANSWER_S)
+                await self._calls.call(server, request, timeout_s=ANSWER_S)
                 return
             except RpcError as error:
                 if error.code not in (ErrorCode.UNREACHED, ErrorCode.UNKNOWN_METHOD):

@@ -13,7 +13,7 @@ from msgspec import Meta, Struct
 from gossip.types import MemberName
 from svcmesh.cluster.wan.keepalive import GRACE_ROUND_TRIPS, ROUND_TRIP_S_MAX, UNMEASURED_S
 from svcmesh.cluster.wan.topology import DATACENTERS_MAX, DcServer, Topology
-from svcmesh.errors import DecodeError
+from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.net.rpc import (
     Address,
     AllowedCallers,
@@ -24,6 +24,7 @@ from svcmesh.net.rpc import (
     RpcPool,
     RpcRefusedError,
     RpcTimeoutError,
+    ask_any,
 )
 
 ASK_TIMEOUT_S: Final = 15.0
@@ -127,23 +128,14 @@ class DcHealthTable:
         if self._asked is None:
             names = self._wan.datacenters()
             return list(await asyncio.gather(*map(self._check, names)))
-        for address in self._asked():
-            try:
-                return await self._ask(address)
-            except RpcError:
-                return []
-            except (RpcRefusedError, RpcClosedError, RpcTimeoutError, TimeoutError, DecodeError):
-                continue
-        return []
+        try:
+            return await ask_any(self._calls, self._asked(), self._ask)
+        except SvcmeshError:
+            return []
 
-    async def _ask(self, address: Address) -> list[DcHealth]:
-        def on_silence(silent_s: float) -> None:
-            if silent_s >= SILENT_S_MAX and not limit.expired():
-                limit.reschedule(0.0)
-
-        async with asyncio.timeout(None) as limit:
-            call = self._calls.call(address, GetDcHealth(), timeout_s=ASK_TIMEOUT_S)
-            return await self._calls.watchdog.wait(address, call, on_silence)
+    async def _ask(self, server: Address) -> list[DcHealth]:
+        call = self._calls.call(server, GetDcHealth(), timeout_s=ASK_TIMEOUT_S)
+        return await self._calls.watchdog.wait_if_responsive(server, call, grace_s=SILENT_S_MAX)
 
     async def _handle(self, _: GetDcHealth, __: float) -> list[DcHealth]:
         return await self.all()

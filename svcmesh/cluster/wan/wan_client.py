@@ -30,23 +30,23 @@ from svcmesh.cluster.wan.wan_keys import (
     forward_key_change,
     serve,
 )
-from svcmesh.errors import DecodeError, JoinError
+from svcmesh.errors import JoinError, SvcmeshError
 from svcmesh.net.rpc import (
+    Address,
     ErrorCode,
     Rpc,
-    RpcClosedError,
     RpcError,
     RpcMethods,
     RpcPool,
     RpcRefusedError,
-    RpcTimeoutError,
+    call_any,
 )
 
 T = TypeVar("T")
 
 ASK_TIMEOUT_S: Final = 2.0
 ASKED_MAX: Final = 3
-"""The maximum number of servers to try, one at a time."""
+"""The maximum number of servers to try."""
 
 
 class _NonMember:
@@ -112,18 +112,21 @@ class WanViaServers(_NonMember):
 
     async def change_keys(self, change: KeyChange) -> KeyReport | None:
         """Forward a WAN keyring operation to a local server; see `wan_keys.ChangeKeys`."""
-        for server in self.servers(self._datacenter)[:ASKED_MAX]:
+        for server in self._servers_to_ask():
             with suppress(RpcRefusedError):
-                return await forward_key_change(self._calls, server.address, change)
+                return await forward_key_change(self._calls, server, change)
         raise WanKeysError("cannot manage the WAN keyring: no server is reachable")
 
     async def _query(self, request: Rpc[T]) -> T | None:
-        for server in self.servers(self._datacenter)[:ASKED_MAX]:
-            try:
-                return await self._calls.call(server.address, request, timeout_s=ASK_TIMEOUT_S)
-            except (RpcError, RpcRefusedError, RpcClosedError, RpcTimeoutError, DecodeError):
-                continue
-        return None
+        servers = self._servers_to_ask()
+        try:
+            return await call_any(self._calls, servers, request, timeout_s=ASK_TIMEOUT_S)
+        except SvcmeshError:
+            return None
+
+    def _servers_to_ask(self) -> list[Address]:
+        nearest = (server.address for server in self.servers(self._datacenter))
+        return self._calls.watchdog.responsive_first(nearest)[:ASKED_MAX]
 
 
 class WanDisabled(_NonMember):

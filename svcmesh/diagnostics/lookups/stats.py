@@ -34,7 +34,7 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.loop.tasks import SharedTasks, cancel_and_wait
 from svcmesh.lib.loop.ticks import next_tick
 from svcmesh.lib.loop.time_slicing import run_sliced
-from svcmesh.net.rpc import Address, Rpc, RpcMethods, RpcPool
+from svcmesh.net.rpc import Address, Rpc, RpcMethods, RpcPool, call_any
 from svcmesh.queries.execution import QueryEngine
 
 if TYPE_CHECKING:
@@ -214,12 +214,12 @@ class LookupStats:
             return []
         self._act_as_agent()
         servers = self._servers()
-        for server in self._rng.sample(servers, min(len(servers), SERVERS_TRIED)):
-            try:
-                return await self._calls.call(server, request, timeout_s=FAILING_TIMEOUT_S)
-            except SvcmeshError as error:
-                logger.debug("failed to fetch failing lookups from a server: %s", error)
-        return []
+        chosen = self._rng.sample(servers, min(len(servers), SERVERS_TRIED))
+        try:
+            return await call_any(self._calls, chosen, request, timeout_s=FAILING_TIMEOUT_S)
+        except SvcmeshError as error:
+            logger.debug("failed to fetch failing lookups from a server: %s", error)
+            return []
 
     async def _record(self, now: float) -> None:
         now_utc = round(self._wall_clock())

@@ -9,7 +9,7 @@ A request that must run at most once takes only its order from `Watchdog.respons
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import TypeVar
 
@@ -33,15 +33,22 @@ def _is_refusal(error: RpcError) -> bool:
 
 
 async def call_any(
-    pool: RpcPool, servers: Iterable[Address], request: Rpc[Result], *, timeout_s: float
+    pool: RpcPool,
+    servers: Sequence[Address],
+    request: Rpc[Result],
+    *,
+    timeout_s: float,
+    is_final: Callable[[RpcError], bool] = _is_refusal,
 ) -> Result:
     """Return the first response to `request`. Each server gets `timeout_s`. See `ask_any`."""
-    return await ask_any(pool, servers, lambda to: pool.call(to, request, timeout_s=timeout_s))
+    return await ask_any(
+        pool, servers, lambda to: pool.call(to, request, timeout_s=timeout_s), is_final=is_final
+    )
 
 
 async def ask_any(
     pool: RpcPool,
-    servers: Iterable[Address],
+    servers: Sequence[Address],
     ask: Callable[[Address], Awaitable[T]],
     *,
     is_final: Callable[[RpcError], bool] = _is_refusal,
@@ -58,9 +65,9 @@ async def ask_any(
         SvcmeshError: A final error, or else the most specific one once all servers have failed.
         RpcRefusedError: `servers` is empty.
     """
-    unasked = deque(pool.watchdog.responsive_first(servers))
-    if not unasked:
+    if not servers:
         raise RpcRefusedError("no server is alive")
+    unasked = deque(pool.watchdog.responsive_first(servers))
     pending: dict[asyncio.Task[T], Address] = {}
     errors: dict[Address, SvcmeshError] = {}
     silent: set[Address] = set()

@@ -120,15 +120,19 @@ class Watchdog:
         finally:
             end_watch()
 
-    async def wait_if_responsive(self, server: Address, call: Awaitable[T]) -> T:
-        """Like `wait`, but cancel the call if the server becomes unresponsive.
+    async def wait_if_responsive(
+        self, server: Address, call: Awaitable[T], *, grace_s: float = 0.0
+    ) -> T:
+        """Like `wait`, but cancel the call once the server is unresponsive.
+
+        The server may be silent for at least `grace_s`.
 
         Raises:
             RpcTimeoutError: The server is unresponsive. The call may still be executed.
         """
 
-        def give_up(_: float) -> None:
-            if not timeout.expired():
+        def give_up(silent_s: float) -> None:
+            if silent_s >= grace_s and not timeout.expired():
                 timeout.reschedule(0.0)
 
         try:

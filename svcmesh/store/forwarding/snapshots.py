@@ -7,8 +7,8 @@ state to the Raft log in chunks. A final command activates it on all servers at 
 
 import asyncio
 import time
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
-from contextlib import ExitStack, nullcontext, suppress
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from functools import partial
 from typing import IO, TYPE_CHECKING, BinaryIO, Final
 from uuid import uuid4
@@ -16,6 +16,7 @@ from uuid import uuid4
 from msgspec import Struct, field
 from msgspec.structs import replace
 
+from svcmesh.acl.resolver import is_denial
 from svcmesh.acl.rpc_methods import AuthorizedRpc
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.records import Body
@@ -37,6 +38,7 @@ from svcmesh.net.rpc import (
     RpcPool,
     RpcRefusedError,
     RpcTimeoutError,
+    ask_any,
 )
 from svcmesh.net.rpc.packing import pack
 from svcmesh.raft.types import LogIndex
@@ -179,7 +181,7 @@ class SnapshotService:
             file, found = await self._create(mode)
             return _saved(found, _pieces(file))
         server, found = await self._open(mode)
-        return _saved(found, self._fetch(server.address, found.id, found.size_bytes))
+        return _saved(found, self._fetch(server, found.id, found.size_bytes))
 
     async def restore(self, file: IO[bytes], convert: "Convert") -> None:
         """Replace the state on all servers with a snapshot archive, at one log index.
@@ -366,11 +368,10 @@ class SnapshotService:
 
     # -- on another agent -------------------------------------------------------------------------
 
-    async def _open(self, mode: ConsistencyMode) -> tuple[KnownServer, SnapshotInfo]:
+    async def _open(self, mode: ConsistencyMode) -> tuple[Address, SnapshotInfo]:
         """Ask a server to create a snapshot. Return the server and the snapshot's metadata.
 
-        The leader is asked, unless `mode` is stale, in which case each live server is tried in
-        turn.
+        The leader is asked, unless `mode` is stale, in which case any live server can respond.
 
         Raises:
             NoLeaderError: No suitable server responded.
@@ -380,17 +381,14 @@ class SnapshotService:
         if mode is not ConsistencyMode.STALE:
             leader = await self._find_leader()
             servers = [server for server in servers if server.id == leader]
-        failure: SvcmeshError = NoLeaderError()
-        for server in servers:
-            try:
-                found = await self._call(server.address, OpenSnapshot(mode), timeout_s=MAKING_S_MAX)
-            except NoLeaderError:
-                continue
-            except StoreError as error:
-                failure = error
-            else:
-                return server, found
-        raise failure
+
+        async def ask(server: Address) -> tuple[Address, SnapshotInfo]:
+            return server, await self._pool.call(server, OpenSnapshot(mode), timeout_s=MAKING_S_MAX)
+
+        addresses = [server.address for server in servers]
+        with _as_store_errors():
+            # A server also refuses if it is busy or its disk is full, and then another may not.
+            return await ask_any(self._pool, addresses, ask, is_final=is_denial)
 
     async def _fetch(
         self, address: Address, held_id: str, size_bytes: int
@@ -410,18 +408,25 @@ class SnapshotService:
                 await self._call(address, CloseSnapshot(held_id), timeout_s=PIECE_S_MAX)
 
     async def _call(self, address: Address, request: Rpc[Result], *, timeout_s: float) -> Result:
-        try:
+        with _as_store_errors():
             return await self._pool.call(address, request, timeout_s=timeout_s)
-        except DecodeError as error:
-            raise StoreError(f"a server returned a malformed snapshot: {error}") from error
-        except RpcError as error:
-            if error.code == ErrorCode.REFUSED:
-                raise StoreError.from_message(error.text) from error
-            raise NoLeaderError from error
-        except RpcTimeoutError as error:
-            raise StoreError(f"a server did not send the snapshot in time: {error}") from error
-        except (RpcRefusedError, RpcClosedError) as error:
-            raise NoLeaderError from error
+
+
+@contextmanager
+def _as_store_errors() -> Iterator[None]:
+    """Convert the failure of a snapshot RPC to `StoreError` or `NoLeaderError`."""
+    try:
+        yield
+    except DecodeError as error:
+        raise StoreError(f"a server returned a malformed snapshot: {error}") from error
+    except RpcError as error:
+        if error.code == ErrorCode.REFUSED:
+            raise StoreError.from_message(error.text) from error
+        raise NoLeaderError from error
+    except RpcTimeoutError as error:
+        raise StoreError(f"a server did not send the snapshot in time: {error}") from error
+    except (RpcRefusedError, RpcClosedError) as error:
+        raise NoLeaderError from error
 
 
 async def _pieces(file: BinaryIO) -> AsyncGenerator[bytes, None]:

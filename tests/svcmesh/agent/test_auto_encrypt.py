@@ -15,6 +15,7 @@ from svcmesh.errors import ConfigError, SvcmeshError
 from svcmesh.migration.host.preflight import advice
 from svcmesh.net.rpc import RpcError
 from svcmesh.net.tls.client_ca import ClientCa, generate_key
+from tests.svcmesh.net.rpc.simulated_pool import IdleWatchdog
 from tests.svcmesh.net.rpc.wire import handler_of
 from tests.virtual import run
 
@@ -36,7 +37,7 @@ def test_certificate_is_renewed_before_it_expires_and_only_after_the_cutover(
     async def sign(*_: object, timeout_s: float) -> object:
         return auto_encrypt.Issued(b"certificate", "ca", HOUR_S)
 
-    pool = SimpleNamespace(call=sign, close=nothing)
+    pool = SimpleNamespace(call=sign, watchdog=IdleWatchdog(), close=nothing)
     monkeypatch.setattr(auto_encrypt, "RpcPool", lambda policy: pool)
     monkeypatch.setattr(auto_encrypt, "import_in_thread", nothing)
     monkeypatch.setattr(auto_encrypt, "time", SimpleNamespace(time=now))
@@ -97,7 +98,7 @@ def test_rejected_certificate_is_replaced_after_a_ca_rotation_or_a_clock_correct
         )
         return auto_encrypt.Issued(certificate, ca.id, HOUR_S)
 
-    pool = SimpleNamespace(call=sign, close=nothing, counters=Counter())
+    pool = SimpleNamespace(call=sign, watchdog=IdleWatchdog(), close=nothing, counters=Counter())
     monkeypatch.setattr(auto_encrypt, "RpcPool", lambda policy: pool)
     monkeypatch.setattr(auto_encrypt, "import_in_thread", nothing)
     monkeypatch.setattr(auto_encrypt, "time", SimpleNamespace(time=lambda: now_utc))
@@ -134,7 +135,7 @@ def test_each_new_reason_for_a_failure_is_logged_once(
             raise SvcmeshError(f"{server[0]} timed out")
         raise RpcError("refused", "Permission denied")
 
-    pool, denied_at = SimpleNamespace(call=sign, close=nothing), 0.0
+    pool, denied_at = SimpleNamespace(call=sign, watchdog=IdleWatchdog(), close=nothing), 0.0
     monkeypatch.setattr(auto_encrypt, "RpcPool", lambda policy: pool)
     monkeypatch.setattr(auto_encrypt, "import_in_thread", nothing)
     rpc: Any = SimpleNamespace(

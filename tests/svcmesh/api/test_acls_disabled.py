@@ -12,6 +12,7 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.mesh.certificates import make_key
 from svcmesh.mesh.signing import OwnServers
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
+from tests.svcmesh.net.rpc.simulated_pool import IdleWatchdog
 
 
 @pytest.mark.parametrize(
@@ -39,7 +40,9 @@ async def test_certificate_is_requested_anonymously_without_a_token() -> None:
         raise SvcmeshError(f"sent as {TOKEN.get()}")
 
     servers: Any = SimpleNamespace(
-        alive=lambda: [("s1", 1)], rng=Random(1), calls=SimpleNamespace(call=call)
+        alive=lambda: [("s1", 1)],
+        rng=Random(1),
+        calls=SimpleNamespace(call=call, watchdog=IdleWatchdog()),
     )
     with pytest.raises(SvcmeshError, match=f"sent as {ANONYMOUS}"):
         await OwnServers(None, servers).sign("web", make_key(), "", is_for_root=False)

@@ -24,11 +24,14 @@ from svcmesh.net.rpc import Address, RpcError, RpcPool
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.routing.definition import parse_policy
 from tests import virtual
+from tests.svcmesh.net.rpc.simulated_pool import IdleWatchdog
 from tests.svcmesh.net.rpc.wire import handler_of, on_the_wire
 
 
 class Pair:
     """A writer and a server. Gossip drops the messages that precede the first RPC response."""
+
+    watchdog = IdleWatchdog()
 
     def __init__(self) -> None:
         self.is_lossy = True
@@ -214,7 +217,9 @@ def test_one_server_is_enough_and_none_receives_the_callers_token() -> None:
             return await pair.call(address, *args, **options)
 
         servers = [("server", ("host", 1)), ("dead", ("dead", 1))]
-        waiting = WriteConfirmation(pair.writer, SimpleNamespace(call=call), lambda: servers, None)
+        waiting = WriteConfirmation(
+            pair.writer, SimpleNamespace(call=call, watchdog=IdleWatchdog()), lambda: servers, None
+        )
         TOKEN.set("secret")
         pair.writer.put_external("", parse_policy("web", {}))
         assert await waiting.wait()

@@ -23,6 +23,7 @@ from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 from svcmesh.store.results import NoLeaderError
 from tests.builders import new_mesh_endpoint
 from tests.svcmesh.api.fake_store import FakeMeshStore, FakeStoreParts
+from tests.svcmesh.net.rpc.simulated_pool import IdleWatchdog
 from tests.svcmesh.net.rpc.wire import handler_of, on_the_wire
 from tests.virtual import run
 
@@ -31,6 +32,8 @@ SERVER = ("10.0.0.1", 8300)
 
 class World:
     """A server's mesh endpoint, and a fake RPC pool that reaches it."""
+
+    watchdog = IdleWatchdog()
 
     def __init__(self) -> None:
         self.parts = FakeStoreParts()

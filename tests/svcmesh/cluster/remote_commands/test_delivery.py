@@ -27,6 +27,7 @@ from svcmesh.net.rpc import ErrorCode, RpcClosedError, RpcRefusedError
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.services.definitions.services import ServiceDefinition
 from tests.patience import until
+from tests.svcmesh.net.rpc.simulated_pool import IdleWatchdog
 from tests.svcmesh.net.rpc.wire import handler_of, on_the_wire
 
 
@@ -80,6 +81,8 @@ class FakeResolver:
 
 class Cluster:
     """Servers s1 and s2, which can be called, and the clients c1 and c2."""
+
+    watchdog = IdleWatchdog()
 
     def __init__(self) -> None:
         self.carried: list[Any] = []

@@ -17,6 +17,7 @@ from svcmesh.net.rpc import Methods
 from svcmesh.net.rpc.errors import RpcError, RpcRefusedError
 from tests import virtual
 from tests.builders import new_dc_health_table, new_rpc_pool
+from tests.svcmesh.net.rpc.simulated_pool import IdleWatchdog
 from tests.svcmesh.net.rpc.virtual_network import Host, Network, Wire
 from tests.svcmesh.net.rpc.wire import on_the_wire
 
@@ -48,7 +49,7 @@ class Calls:
 
     def __init__(self, offered: DcHealthTable | None = None) -> None:
         self._offered = offered
-        self.watchdog = SimpleNamespace(wait=lambda _, call, __: call)
+        self.watchdog = IdleWatchdog()
 
     async def connect(self, *_: object, **__: object) -> None:
         """Succeed, so that `call` decides."""

@@ -15,6 +15,7 @@ from svcmesh.errors import JoinError
 from svcmesh.net.rpc import RpcError, RpcRefusedError
 from tests.svcmesh.api.fakes import member
 from tests.svcmesh.dns.test_remote import RemoteDatacenter
+from tests.svcmesh.net.rpc.simulated_pool import IdleWatchdog
 
 
 async def test_list_is_not_taken_from_a_server_whose_wan_join_is_pending() -> None:
@@ -25,7 +26,7 @@ async def test_list_is_not_taken_from_a_server_whose_wan_join_is_pending() -> No
     async def call(*_: object, timeout_s: float) -> object:
         return await method.handler(ListPlaces(), timeout_s)
 
-    wan: Any = WanViaServers("dc1", MagicMock(), MagicMock(call=call))
+    wan: Any = WanViaServers("dc1", MagicMock(), MagicMock(call=call, watchdog=IdleWatchdog()))
     wan.servers = lambda _: [SimpleNamespace(address=("server", 8300))]
     await wan.places()
     is_known_at_first = wan.knows_datacenters
@@ -79,7 +80,9 @@ async def test_agent_outside_the_wan_pool_knows_only_its_own_servers_and_cannot_
 
 async def test_unreachable_servers_are_neither_an_empty_list_nor_a_completed_key_change() -> None:
     call = AsyncMock(side_effect=RpcRefusedError("down"))
-    wan = WanViaServers("dc1", lan_with(ASKED_MAX + 1), MagicMock(call=call))
+    wan = WanViaServers(
+        "dc1", lan_with(ASKED_MAX + 1), MagicMock(call=call, watchdog=IdleWatchdog())
+    )
     assert await wan.services() is None
     with pytest.raises(WanKeysError, match="no server is reachable"):
         await wan.change_keys(KeyChange(KeyOperation.USE, b"key", 0, False))

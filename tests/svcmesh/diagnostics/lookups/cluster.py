@@ -18,6 +18,7 @@ from svcmesh.net.rpc import RpcRefusedError
 from svcmesh.net.rpc.packing import pack
 from tests.dnsserver.fakes import wire_name
 from tests.svcmesh.api.fakes import FakeAgent, config
+from tests.svcmesh.net.rpc.simulated_pool import IdleWatchdog
 from tests.svcmesh.net.rpc.wire import handler_of, on_the_wire
 from tests.virtual import run
 
@@ -79,6 +80,8 @@ class Node:
 
 class Cluster:
     """The server `s1` and the client agent `n2`, which share a catalog with `db` and `legacy`."""
+
+    watchdog = IdleWatchdog()
 
     def __init__(self) -> None:
         self.catalog = FakeAgent()

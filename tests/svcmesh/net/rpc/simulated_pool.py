@@ -97,3 +97,15 @@ async def outcome_of(work: Awaitable[object]) -> object:
         return await work
     except SvcmeshError as error:
         return error
+
+
+class IdleWatchdog:
+    """The watchdog of a fake pool whose servers never hang."""
+
+    def responsive_first(self, servers):
+        return list(servers)
+
+    def wait(self, _server, call, *_, **__):
+        return call
+
+    wait_if_responsive = wait
