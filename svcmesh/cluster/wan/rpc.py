@@ -19,11 +19,9 @@ from functools import partial
 from math import inf
 from typing import Final, Protocol
 
-from msgspec.structs import replace
-
 from svcmesh.cluster.wan.errors import NoPathError, NoServersError, UnreachableError
 from svcmesh.cluster.wan.keepalive import KeepaliveMonitor
-from svcmesh.cluster.wan.messages import NOT_DONE, Cancel, GetLink, Link, Request, from_rpc
+from svcmesh.cluster.wan.messages import NOT_DONE, GetLink, Link, Request, from_rpc
 from svcmesh.cluster.wan.read_order import Attempt, ReadOrder
 from svcmesh.cluster.wan.routing import Router
 from svcmesh.cluster.wan.server_failures import ServerAddress
@@ -153,9 +151,8 @@ class DatacenterRpc:
             RpcError: The method returned an error.
             DecodeError: The response is malformed.
         """
-        wrapped = Request(
-            datacenter, request.METHOD, request.body(), new_request_id(), is_write, waits_s
-        )
+        write_id = new_request_id() if is_write else b""
+        wrapped = Request(datacenter, request.METHOD, request.body(), write_id, is_write, waits_s)
         self.counters["calls"] += 1
         send = self.writer.write if is_write else self.read
         return request.response_untrusted(await send(wrapped, self._loop.time() + timeout_s))
@@ -257,9 +254,6 @@ class DatacenterRpc:
         self, request: Request, ends_at: float, servers: Sequence[ServerAddress]
     ) -> object:
         """Send a read, hedging to a second server if needed, and return the first response."""
-        # A client agent may have sent the same read through another local server as well. With a
-        # shared ID, that server's `Cancel` would end this read too.
-        request = replace(request, id=new_request_id())
         failed = {*self._router.failed(request.datacenter), *self._keepalive.down(servers)}
         order = ReadOrder(servers, failed)
         pending: dict[asyncio.Task[object], Attempt] = {}
@@ -298,9 +292,8 @@ class DatacenterRpc:
                     ):
                         raise _InterruptedError
         finally:
-            for task, (to, *_) in pending.items():
-                task.cancel()
-                self._pool.notify(to.address, Cancel(request.id), datacenter=to.datacenter)
+            for task in pending:
+                task.cancel()  # The RPC connection then cancels the call on the server.
 
     async def _wait_unless_slow(
         self, reads: "Collection[asyncio.Task[object]]", to: ServerAddress, request: Request

@@ -1,8 +1,6 @@
 """The limits that a server applies to cross-datacenter requests, and its cleanup."""
 
 import asyncio
-import gc
-import weakref
 from collections import Counter
 from math import inf
 from types import SimpleNamespace
@@ -43,7 +41,6 @@ class Server:
         )
 
     async def read(self, request: Request, ends_at: float) -> object:
-        self.read_task = weakref.ref(asyncio.current_task())
         return SimpleNamespace(waits_s=request.waits_s, ends_at=ends_at)
 
     async def handle(self, message, timeout_s: float = 1.0):
@@ -68,19 +65,6 @@ def test_read_for_the_local_datacenter_is_not_forwarded():
     async def scenario():
         server = Server(method=lambda body, _: asyncio.sleep(0, body))
         assert await server.handle(read("DC1")) == 7
-
-    virtual.run(scenario())
-
-
-def test_finished_read_is_forgotten_and_canceling_it_has_no_effect():
-    async def scenario():
-        server = Server()
-        await server.handle(read("dc2"))
-        await asyncio.sleep(0)
-        gc.collect()
-        assert server.read_task() is None
-        server.serving.methods[Cancel.METHOD].handler(Cancel(b"id"))
-        assert not server.counters["cancelled"]
 
     virtual.run(scenario())
 
@@ -183,13 +167,12 @@ async def test_error_of_a_write_is_its_outcome_but_a_forgotten_write_has_none() 
     assert (await outcome_of(Server().handle(query))).code == ErrorCode.FORGOTTEN
 
 
-def test_cancellation_ends_a_blocking_read():
+def test_cancel_message_of_the_previous_release_is_accepted_and_ends_no_other_read():
     async def scenario():
-        server = Server(method=lambda *_: asyncio.sleep(60))
+        server = Server(method=lambda *_: asyncio.sleep(60, "result"))
         reading = asyncio.create_task(server.handle(read("dc1")))
         await asyncio.sleep(1)
-        server.serving.methods[Cancel.METHOD].handler(Cancel(b"id"))
-        await asyncio.sleep(1)
-        assert reading.cancelled()
+        server.serving.methods[Cancel.METHOD].handler(Cancel(b""))
+        assert await reading == "result"
 
     virtual.run(scenario())
