@@ -10,7 +10,7 @@ from zlib import crc32
 
 from svcmesh.cluster.wan.errors import NoPathError, NoServersError, UnreachableError
 from svcmesh.cluster.wan.server_failures import ServerAddress
-from svcmesh.cluster.wan.topology import SERVERS_MAX, Topology
+from svcmesh.cluster.wan.topology import SERVERS_MAX, DcServer, Topology
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.net.rpc import Address
 
@@ -34,7 +34,8 @@ class Router:
         self._datacenter, self._node_name = datacenter, node_name
         self._own_servers, self._lost_servers, self._topology = own_servers, lost_servers, topology
         self.is_client: Final = topology is None
-        self._distances_s: BoundedDict[ServerAddress, float] = BoundedDict(SERVERS_MAX)
+        self._listed: BoundedDict[ServerAddress, DcServer] = BoundedDict(SERVERS_MAX)
+        """The state of each remote server when `next_hops` last returned it."""
 
     def next_hops(self, datacenter: str) -> Sequence[ServerAddress]:
         """Return the servers to send a request for `datacenter` to, in order of preference.
@@ -50,25 +51,20 @@ class Router:
         wanted = datacenter.lower()
         if wanted == self._datacenter:
             raise NoPathError
-        name = next((each for each in self._topology.datacenters() if each.lower() == wanted), None)
-        if name is None:
+        servers = self._topology.servers(wanted)
+        if not servers and wanted not in map(str.lower, self._topology.datacenters()):
             raise NoPathError if self._topology.knows_datacenters else UnreachableError
-        found = {
-            ServerAddress(server.address, name): server.distance_s
-            for server in self._topology.servers(name)
-        }
-        self._distances_s.update(found)
+        found = {ServerAddress(server.address, wanted): server for server in servers}
+        self._listed.update(found)
         return list(found)
 
     def lost_hops(self) -> Sequence[ServerAddress]:
         """Return the local servers that a client agent that is alone can still try for a read."""
         return self._local_hops(self._lost_servers())
 
-    def failed(self, datacenter: str) -> Sequence[ServerAddress]:
-        """Return a remote datacenter's servers that WAN gossip has declared failed."""
-        name = datacenter.lower()
-        servers = () if self._topology is None else self._topology.servers(name)
-        return [ServerAddress(one.address, name) for one in servers if not one.is_alive]
+    def failed(self, hops: Sequence[ServerAddress]) -> Sequence[ServerAddress]:
+        """Return those results of `next_hops` that WAN gossip has declared failed."""
+        return [to for to in hops if to in self._listed and not self._listed[to].is_alive]
 
     def nearest(self) -> Sequence[ServerAddress]:
         """Return the nearest servers of each remote datacenter, or none on a client agent."""
@@ -79,7 +75,10 @@ class Router:
 
     def distance_s(self, to: ServerAddress) -> float:
         """Return gossip's estimate of the round-trip time to a server; infinite if it has none."""
-        return self._distances_s.get(to, inf) if to.datacenter else 0.0
+        if not to.datacenter:
+            return 0.0
+        server = self._listed.get(to)
+        return inf if server is None else server.distance_s
 
     def _local_hops(self, addresses: Sequence[Address]) -> list[ServerAddress]:
         return [ServerAddress(address, "") for address in sorted(addresses, key=self._preference)]

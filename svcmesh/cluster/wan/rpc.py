@@ -176,7 +176,8 @@ class DatacenterRpc:
         A client agent returns the last value from a local server, and updates it in the background.
         """
         if not self._router.is_client:
-            return self.link(datacenter).round_trip_s
+            hops = self._known_hops(datacenter)
+            return self._keepalive.round_trip_s(hops[0]) if hops else 0.0
         name, now = datacenter.lower(), self._loop.time()
         asked_at, round_trip_s = self._reported.get(name, (-inf, 0.0))
         if now - asked_at >= LINK_VALID_S:
@@ -254,7 +255,7 @@ class DatacenterRpc:
         self, request: Request, ends_at: float, servers: Sequence[ServerAddress]
     ) -> object:
         """Send a read, hedging to a second server if needed, and return the first response."""
-        failed = {*self._router.failed(request.datacenter), *self._keepalive.down(servers)}
+        failed = {*self._router.failed(servers), *self._keepalive.down(servers)}
         order = ReadOrder(servers, failed)
         pending: dict[asyncio.Task[object], Attempt] = {}
         sent_at: dict[ServerAddress, float] = {}

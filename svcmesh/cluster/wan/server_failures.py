@@ -66,6 +66,8 @@ class ServerFailures:
             UnreachableError: There are no targets, or each has been unresponsive for at least
                 `HOLD_S` and last failed within `FAIL_FAST_S`.
         """
+        if targets and not self._lost:
+            return targets
         lost = self.among(targets, now)
         is_known = all(now - loss.seen_at < FAIL_FAST_S for loss in lost.values())
         if len(lost) == len(targets) and is_known and not self.may_return(targets, now=now):

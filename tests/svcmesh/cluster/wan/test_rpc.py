@@ -51,7 +51,7 @@ class Map:
         return list(self.addresses)
 
     def servers(self, datacenter: str) -> Sequence[Place]:
-        return [Place(address) for address in self.addresses[datacenter]]
+        return [Place(address) for address in self.addresses.get(datacenter, ())]
 
 
 class Server:
