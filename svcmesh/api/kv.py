@@ -45,8 +45,8 @@ RAW_HEADERS: Final = {
 
 
 _FRESH_HEADERS: Final = {**JSON_HEADERS, **FROM_LEADER}
-_FAST_PATH_PARAMETERS: Final = frozenset({"raw"})
-"""Parameters that only change the response format, and so still allow the fast path."""
+_FAST_PATH_PARAMETERS: Final = frozenset({"raw", "dc"})
+"""Parameters that allow the fast path. When the handler runs, `dc` is the local datacenter."""
 
 SHARED_ROWS_MIN: Final = 50
 SHARED_BYTES_MIN: Final = 64 * 1024
@@ -86,7 +86,8 @@ def get(
     - `changes`: each change since `index`.
     - `history`: all retained revisions of a key.
     """
-    if call.rest and call.request.is_ordinary and call.params.keys() <= _FAST_PATH_PARAMETERS:
+    is_ordinary = call.request.is_ordinary or call.origin is not None
+    if call.rest and is_ordinary and call.params.keys() <= _FAST_PATH_PARAMETERS:
         # Fast path for the most common read. Its response is the same as that of `_get`.
         service = call.components.store.service
         if service.is_fresh:
@@ -116,13 +117,15 @@ def _entry(cache: KvResponseCache, call: Call) -> Response | None:
         return _missing({**_FRESH_HEADERS, "X-Consul-Index": str(max(1, keys.index))})
     entry, wants_gzip = KvEntry._make(row), call.request.accepts_gzip
     headers = {**_FRESH_HEADERS, "X-Consul-Index": str(entry.modify_index)}
-    if call.params:
+    if "raw" in call.params:
         response = Response(entry.value, {**headers, **RAW_HEADERS})
     else:
         response = Response(json_bytes([entry_json(entry)]), headers)
         if len(response.body) >= COMPRESS_BYTES_MIN and wants_gzip:
             return None
-    cache.put((call.request.target, wants_gzip), call.rest, row, response)
+    # A forwarded request was not checked against this agent's `block_endpoints`.
+    if call.origin is None:
+        cache.put((call.request.target, wants_gzip), call.rest, row, response)
     return response
 
 

@@ -108,27 +108,29 @@ class DatacenterForwarder:
     async def _read(self, call: Call, datacenter: str, dc: DcForwarding) -> Response:
         index, wait_s = wait_options(call)
         waits_s = wait_s * WAIT_SPREAD if index else 0.0
-        request = query_key_of(call.request)[0]
-        run = ""
-        if index and dc is DcForwarding.CATALOG:
-            run = self._runs.get((datacenter.lower(), request, index), "")
+        is_catalog = dc is DcForwarding.CATALOG
+        run = self._runs.get(_run_key(call, datacenter, index), "") if index and is_catalog else ""
         error_headers = (
             _FAILED_READ_HEADERS if dc in (DcForwarding.CATALOG, DcForwarding.INDEXED) else None
         )
         answer = await _call_datacenter(
             call, datacenter, run=run, waits_s=waits_s, error_headers=error_headers
         )
-        if call.components.config.translate_wan_addrs and dc is DcForwarding.CATALOG:
+        if call.components.config.translate_wan_addrs and is_catalog:
             answer = translated_answer(answer)
         response = response_untrusted(answer)
         if not given_secret(call):
             # The remote server saw this agent's default token, but the client presented none.
             response.headers.pop(FILTERED_HEADER, None)
-        index_text = response.headers.get(INDEX_HEADER, "")
-        with suppress(ValueError):  # the response has no index
-            key = (datacenter.lower(), request, parse_uint(index_text))
-            self._runs[key] = answer.run
+        if is_catalog:
+            with suppress(ValueError):  # the response has no index
+                issued = parse_uint(response.headers.get(INDEX_HEADER, ""))
+                self._runs[_run_key(call, datacenter, issued)] = answer.run
         return response
+
+
+def _run_key(call: Call, datacenter: str, index: int) -> tuple[str, str, int]:
+    return datacenter.lower(), query_key_of(call.request)[0], index
 
 
 async def forward_write(call: Call, datacenter: str) -> Response:
@@ -273,4 +275,5 @@ def response_untrusted(packed: PackedResponse) -> Response:
 
 
 def _has_line_break(headers: Mapping[str, str]) -> bool:
-    return any("\n" in text or "\r" in text for item in headers.items() for text in item)
+    text = "".join([*headers, *headers.values()])
+    return "\n" in text or "\r" in text
