@@ -17,7 +17,7 @@ from svcmesh.acl.resolver import AclResolver, AclUnavailableError, ResolvedToken
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.api.components import Call
 from svcmesh.diagnostics.detectors.backups import SERVICE as SNAPSHOT_AGENT
-from svcmesh.net.http.messages import ApiError, describe_request
+from svcmesh.net.http.messages import ApiError, describe_request, header_token
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 
 TOKEN_HEADER: Final = "x-consul-token"  # noqa: S105 -- a header name
@@ -195,10 +195,9 @@ def given_secret(call: Call) -> str:
 
 def secret_in(headers: Mapping[str, str], params: Mapping[str, list[str]]) -> str:
     """Return the ACL token in a request's query parameters or headers, or an empty string."""
-    if found := params.get("token", [""])[0] or headers.get(TOKEN_HEADER, "").strip():
+    if found := params.get("token", [""])[0]:
         return found
-    kind, value, *_ = [*headers.get("authorization", "").split(), "", ""]
-    return value if kind.lower() == "bearer" else ""
+    return header_token(headers.get(TOKEN_HEADER, ""), headers.get("authorization", ""))
 
 
 async def reauthorize(call: Call) -> None:

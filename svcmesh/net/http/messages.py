@@ -71,6 +71,14 @@ class ClientConnection(Protocol):
         """Close the connection immediately."""
 
 
+def header_token(consul_token: str, authorization: str) -> str:
+    """Return the ACL token in the values of `X-Consul-Token` and `Authorization`, or ""."""
+    if found := consul_token.strip():
+        return found
+    scheme, value, *_ = [*authorization.split(), "", ""]
+    return value if scheme.lower() == "bearer" else ""
+
+
 @bounded_cache(256)
 def accepts_gzip(accept_encoding: str) -> bool:
     """Return whether an Accept-Encoding header value allows gzip. `gzip` overrides `*`."""

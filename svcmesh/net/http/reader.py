@@ -22,12 +22,12 @@ from httptools import (
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.bounded_dict import bounded_cache
 from svcmesh.net.http.limits import BODY_AHEAD_BYTES_MAX, HEAD_BYTES_MAX
-from svcmesh.net.http.messages import ClientConnection, Request, accepts_gzip
+from svcmesh.net.http.messages import ClientConnection, Request, accepts_gzip, header_token
 
-FAST_PATH_HEADERS: Final = ("accept-encoding", "host", "x-consul-token")
+FAST_PATH_HEADERS: Final = ("accept-encoding", "host", "x-consul-token", "authorization")
 """The only headers that the fast path inspects."""
-_CONNECTION_HEADERS: Final = frozenset({"connection", "expect", "upgrade"})
-"""Headers that affect the connection, and therefore always rule out the fast path."""
+_CONNECTION_HEADERS: Final = frozenset({"expect", "upgrade"})
+"""Headers that change the exchange of messages, and therefore always rule out the fast path."""
 _NO_ASCII: Final = re.compile(rb"[^\x00-\x7f]")
 
 
@@ -206,7 +206,8 @@ class RequestReader:
         self._fields.clear()
         self._has_head = self._is_dispatched = False
         self._head_bytes = 0
-        if not (request.is_ordinary and request.keeps_alive):
+        request.is_http10 = parser.get_http_version() != "1.1"
+        if not request.is_ordinary:
             self._apply_connection_headers(fields, request)
         request.is_plain = (
             request.keeps_alive and not request.is_http10 and request.method != "HEAD"
@@ -214,12 +215,10 @@ class RequestReader:
         return request
 
     def _apply_connection_headers(self, fields: Mapping[str, str], request: Request) -> None:
-        """Apply the HTTP version and the Expect and Upgrade headers."""
-        parser = self._parser
-        request.is_http10 = parser.get_http_version() != "1.1"
+        """Apply the Expect and Upgrade headers."""
         if "expect" in fields:
             request.expects_continue = fields["expect"].lower() == "100-continue"
-        if "upgrade" in fields and parser.should_upgrade():
+        if "upgrade" in fields and self._parser.should_upgrade():
             for name in ("content-length", "transfer-encoding"):
                 if fields.get(name, "0") != "0":
                     head = f"PUT / HTTP/1.1\r\n{name}: {fields[name]}\r\n\r\n"
@@ -242,13 +241,19 @@ class RequestReader:
         if request is None:
             parser, fields, url = self._parser, self._fields, self.url
             _, known = _names_of(tuple(fields), self._slow_path_headers)
-            if known is not None and parser.get_method() == b"GET" and parser.should_keep_alive():
-                coding, host, token = known
+            # Any other request needs a `Connection` header in its response.
+            is_persistent = parser.should_keep_alive() and parser.get_http_version() == "1.1"
+            if known is not None and parser.get_method() == b"GET" and is_persistent:
+                coding, host, token, authorization = known
                 target = (url[0] if len(url) == 1 else b"".join(url)).decode()
                 gzip = coding != b"" and _accepts_gzip(fields[coding])
                 key: FastPathKey = target, gzip
                 if self._has_tokens:
-                    key = target, gzip, fields.get(token, b"").decode("utf-8", "replace")
+                    secret = header_token(
+                        fields.get(token, b"").decode("utf-8", "replace"),
+                        fields.get(authorization, b"").decode("utf-8", "replace"),
+                    )
+                    key = target, gzip, secret
                 is_host_allowed = self._hosts is None or fields.get(host) in self._hosts
                 if is_host_allowed and self._fast_path(key):
                     self._last_key = key
@@ -287,7 +292,7 @@ def escape_line(data: bytes) -> bytes:
 @bounded_cache(1024)
 def _names_of(
     fields: tuple[bytes, ...], slow_path_headers: frozenset[str]
-) -> tuple[tuple[str, ...], tuple[bytes, bytes, bytes] | None]:
+) -> tuple[tuple[str, ...], tuple[bytes, ...] | None]:
     """Return the lowercase header names, and how each of `FAST_PATH_HEADERS` was spelled.
 
     A missing header's spelling is empty. The second item is None if any header rules out the fast
@@ -297,8 +302,7 @@ def _names_of(
     if not (_CONNECTION_HEADERS | slow_path_headers).isdisjoint(names):
         return names, None
     sent = dict(zip(names, fields, strict=True))
-    coding, host, token = (sent.get(name, b"") for name in FAST_PATH_HEADERS)
-    return names, (coding, host, token)
+    return names, tuple(sent.get(name, b"") for name in FAST_PATH_HEADERS)
 
 
 @bounded_cache(1024)

@@ -155,7 +155,6 @@ def test_irrelevant_headers_do_not_prevent_cache_hits(name: str) -> None:
         (b"Cache-Control: max-age=x", b"400"),
         (b"CACHE-CONTROL: max-age=x", b"400"),
         (b"Cache-Control: max-age=1", b"200"),
-        (b"Connection: keep-alive", b"200"),
     ],
 )
 def test_relevant_headers_bypass_the_fast_path(field: bytes, status: bytes) -> None:
@@ -165,6 +164,45 @@ def test_relevant_headers_bypass_the_fast_path(field: bytes, status: bytes) -> N
             head, _ = await wire.exchange(WEB.replace(b"Host", field + b"\r\nHost"))
             assert head.startswith(b"HTTP/1.1 " + status)
         assert wire.fast_path_hits == 0
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("field", [b"Connection: keep-alive", b"connection: Keep-Alive, TE"])
+def test_keep_alive_header_does_not_prevent_cache_hits(field):
+    async def scenario(wire):
+        for _ in range(REPEATS):
+            await wire.exchange(WEB.replace(b"Host", field + b"\r\nHost"))
+        assert wire.fast_path_hits == 2
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(
+    "request_end",
+    [
+        b"HTTP/1.1\r\nConnection: close",
+        b"HTTP/1.1\r\nconnection: TE, Close",
+        b"HTTP/1.1\r\nConnection: keep-alive\r\nConnection: close",
+        b"HTTP/1.0",
+    ],
+)
+def test_connection_closes_on_request_although_the_response_is_cached(request_end):
+    async def scenario(wire):
+        _, body = await wire.exchange(WEB)
+        assert (await wire.exchange(WEB.replace(b"HTTP/1.1", request_end)))[1] == body
+        assert await wire.reader.read() == b""
+
+    run(scenario)
+
+
+def test_http_1_0_client_is_told_that_its_connection_stays_open():
+    request = WEB.replace(b"HTTP/1.1", b"HTTP/1.0\r\nConnection: keep-alive")
+
+    async def scenario(wire):
+        for _ in range(REPEATS):
+            head, _ = await wire.exchange(request)
+            assert b"Connection: keep-alive" in head_lines(head)
 
     run(scenario)
 
