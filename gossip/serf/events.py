@@ -58,6 +58,8 @@ class MemberUpdated:
 @dataclass(frozen=True, slots=True)
 class MemberFailed:
     member: Member
+    is_copied: bool = field(default=False, compare=False)
+    """True for an earlier failure from `Gossip.apply_reports`. No `MemberJoined` precedes it."""
 
 
 @dataclass(frozen=True, slots=True)

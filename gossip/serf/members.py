@@ -15,6 +15,7 @@ intents about the local member.
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import lru_cache
+from itertools import takewhile
 from math import inf
 
 from msgspec import Struct
@@ -25,6 +26,7 @@ from gossip.serf import drops
 from gossip.serf.events import (
     Effect,
     Member,
+    MemberEvent,
     MemberFailed,
     MemberJoined,
     MemberLeft,
@@ -34,6 +36,7 @@ from gossip.serf.events import (
 )
 from gossip.serf.failed_peers import FailedPeers
 from gossip.serf.intents import RecentIntents
+from gossip.serf.removals import Cause, HostKey, Removal, Removals, host_key
 from gossip.swim.effects import MessageDropped
 from gossip.swim.history import History, Reason, Step
 from gossip.types import Address, LamportTime, MemberName, MemberState
@@ -56,13 +59,14 @@ class MemberRecord(Struct):
     member: Member
     status_ltime: LamportTime
     gone_at: float = inf
-    """When the member failed or left. Meaningful only while it has one of those statuses."""
+    """When the member failed or left. Infinite while it is alive or leaving."""
 
 
 class Members:
     """All members that have not been reaped, with indexes of the failed and left ones.
 
-    `lost` holds the failed peers to reconnect to, including those already reaped.
+    `lost` holds the failed peers to reconnect to, including those already reaped. `removals` holds
+    hosts that are neither live nor failed any more.
 
     Invariants: each index holds exactly the members with its status, ordered by `gone_at`. Above
     `members_max`, the members that failed or left earliest are reaped first.
@@ -80,6 +84,9 @@ class Members:
         self._config, self._members_max = config, members_max
         self._identity_tag, self._history, self._emit = identity_tag, history, emit
         self.lost = FailedPeers(size_max=config.lost_peers_max)
+        self.removals = Removals()
+        self.keeps_restored = False
+        """Whether `confirm_restored` has no effect."""
         self.revision = 0
         """Incremented whenever the data sent in a push/pull changes: the member names, their status
         times or the left members.
@@ -90,6 +97,8 @@ class Members:
         self._intents = RecentIntents(size_max=config.recent_intents_max)
         self._restored: set[MemberName] = set()
         """Failed members restored after a restart and not yet checked against a peer's state."""
+        self._changed: dict[MemberName, None] | None = None
+        """The next result of `take_changed`, or None before its first call."""
 
     def __len__(self) -> int:
         return len(self._records)
@@ -112,14 +121,45 @@ class Members:
                 record = MemberRecord(member, LamportTime(0), gone_at)
                 self._records[member.name] = self._failed[member.name] = record
                 self._restored.add(member.name)
+                self._note_change(member.name)
         self.revision += 1
 
     def confirm_restored(self, known: Container[MemberName]) -> None:
         """Reap restored failed members that are not in `known`, a peer's newer member list."""
+        if not self.keeps_restored:
+            self.reap_restored(known)
+
+    def reap_restored(self, known: Container[MemberName] = ()) -> None:
+        """Reap the members that have been failed since before the restart, unless in `known`."""
         restored, self._restored = self._restored, set()
         for name in sorted(restored.intersection(self._failed)):
             if name not in known:
                 self._erase(name)
+
+    def copy_failed(self, member: Member, *, failed_at: float) -> None:
+        """Add a member whose failure only a peer has seen. That peer keeps redialing it.
+
+        Do nothing if the list is full, or if anything more recent is known about the name.
+        """
+        name, record = member.name, self._records.get(member.name)
+        if record is None:
+            if len(self) >= self._members_max or self._intents.leave_ltime(name) is not None:
+                return
+        elif record.gone_at >= failed_at:
+            return
+        else:
+            self._note_removal(record.member, Cause.PRUNED, now=failed_at)
+            self._erase(name)
+        self.removals.discard(self.key_of(member))
+        self._records[name] = self._failed[name] = MemberRecord(member, LamportTime(0), failed_at)
+        self._failed = dict(sorted(self._failed.items(), key=lambda item: item[1].gone_at))
+        self.revision += 1
+        self._report(MemberFailed(member, is_copied=True))
+
+    def take_changed(self) -> Iterable[MemberName]:
+        """Return the names of the members that changed since the last call, or at first all."""
+        changed, self._changed = self._changed, {}
+        return self._records if changed is None else changed
 
     @property
     def present_count(self) -> int:
@@ -140,6 +180,9 @@ class Members:
     def identity_of(self, member: Member) -> str:
         """Return the value of the tag that is unique to a member's host, or "" if it has none."""
         return member.tags.get(self._identity_tag, "")
+
+    def key_of(self, member: Member) -> HostKey:
+        return host_key(member.name, self.identity_of(member))
 
     def status_ltimes(self) -> dict[MemberName, LamportTime]:
         """Return the Lamport time of each member's last join or leave intent, sorted by name."""
@@ -177,10 +220,11 @@ class Members:
         else:
             ltime = self._intents.join_ltime(node.name) or ltime
         member = self._member_of(node, status)
+        self._note_alive(member, record, now=now)
         was_missed = self.lost.mark_returned(member.name, member.address, now=now)
         self._records[node.name] = MemberRecord(member, ltime)
         self.revision += 1
-        self._emit(MemberJoined(member))
+        self._report(MemberJoined(member))
         while len(self._records) > self._members_max and self._forget_longest_gone():
             pass
         return was_missed
@@ -193,14 +237,16 @@ class Members:
             if member.name not in self._records:
                 self._records[member.name] = MemberRecord(member, no_intent)
 
-    def handle_updated(self, node: PushPullNode) -> None:
+    def handle_updated(self, node: PushPullNode, *, now: float) -> None:
         """Update a member's tags after SWIM reports new metadata."""
         record = self._records.get(node.name)
         if record is None:
             self._emit(MessageDropped(drops.UNKNOWN_MEMBER, node.name))
             return
-        record.member = self._member_of(node, record.member.status)
-        self._emit(MemberUpdated(record.member))
+        member = self._member_of(node, record.member.status)
+        self._note_alive(member, record, now=now)
+        record.member = member
+        self._report(MemberUpdated(member))
 
     def handle_gone(self, node: PushPullNode, *, now: float) -> None:
         """Mark a member as left if it announced its leave, and otherwise as failed."""
@@ -216,13 +262,15 @@ class Members:
         if has_left and record.member.status in (MemberStatus.LEAVING, MemberStatus.ALIVE):
             record.member = self._member_of(node, MemberStatus.LEFT)
             self._left[node.name] = record
-            self._emit(MemberLeft(record.member, is_graceful=node.state == MemberState.LEFT))
+            is_graceful = node.state == MemberState.LEFT
+            self._note_removal(record.member, Cause.LEFT if is_graceful else Cause.FORCED, now=now)
+            self._report(MemberLeft(record.member, is_graceful=is_graceful))
         elif record.member.status == MemberStatus.ALIVE:
             record.member = self._member_of(node, MemberStatus.FAILED)
             self._failed[node.name] = record
             identity = self.identity_of(record.member)
             self.lost.add(node.name, record.member.address, identity=identity, now=now)
-            self._emit(MemberFailed(record.member))
+            self._report(MemberFailed(record.member))
 
     def handle_join_intent(self, intent: JoinIntent, *, now: float) -> bool:
         """Apply a join intent. Return True if it is new and should be rebroadcast (10.5)."""
@@ -258,36 +306,66 @@ class Members:
                 record.member = replace(record.member, status=MemberStatus.LEAVING)
                 return True
             case MemberStatus.FAILED:
-                self._record(Step.LEFT, record.member, now=now)
-                self._unlist(intent.node)
-                record.member = replace(record.member, status=MemberStatus.LEFT)
-                # Differs from Serf: the tombstone timeout starts now rather than at the failure.
-                record.gone_at = now
-                self._left[intent.node] = record
-                self._emit(MemberLeft(record.member, is_graceful=False))
+                self.remove_failed(record, prune=intent.prune, now=now)
             case MemberStatus.NONE:
                 return False
             case MemberStatus.LEAVING | MemberStatus.LEFT:
-                pass
-        if intent.prune:
-            self.prune(intent.node)
+                if intent.prune:
+                    self.prune(intent.node, now=now)
         return True
 
-    def prune(self, name: MemberName) -> None:
+    def remove_failed(self, record: MemberRecord, *, prune: bool, now: float) -> None:
+        """Mark a failed member as left, and with `prune` also reap it."""
+        name = record.member.name
+        self._record(Step.LEFT, record.member, now=now)
+        self._note_removal(record.member, Cause.PRUNED if prune else Cause.FORCED, now=now)
+        self._unlist(name)
+        self.lost.forget(name)
+        record.member = replace(record.member, status=MemberStatus.LEFT)
+        # Differs from Serf: the tombstone timeout starts now rather than at the failure.
+        record.gone_at = now
+        self._left[name] = record
+        self.revision += 1
+        self._report(MemberLeft(record.member, is_graceful=False))
+        if prune:
+            self._erase(name)
+
+    def prune(self, name: MemberName, *, now: float) -> None:
         """Reap a member if its status is still leaving or left."""
         record = self._records.get(name)
         if record is not None and record.member.status in _DEPARTED:
+            self._note_removal(record.member, Cause.PRUNED, now=now)
             self._erase(name)
 
     def reap(self, *, now: float) -> None:
         """Reap failed and left members and buffered intents whose timeouts have passed (10.7)."""
-        for gone, timeout_s in (
-            (self._failed, self._config.reconnect_timeout_s),
-            (self._left, self._config.tombstone_timeout_s),
-        ):
-            while gone and now - next(iter(gone.values())).gone_at > timeout_s:
-                self._erase(next(iter(gone)))
+        failed_s, left_s = self._config.reconnect_timeout_s, self._config.tombstone_timeout_s
+        for member in _gone_before(self._failed, now - failed_s):
+            self._note_removal(member, Cause.EXPIRED, now=now)
+            self._erase(member.name)
+        for member in _gone_before(self._left, now - left_s):
+            self._erase(member.name)
+        self.removals.forget_before(now - max(failed_s, left_s))
         self._intents.forget_before(now - self._config.recent_intent_timeout_s)
+
+    def _note_alive(self, member: Member, former: MemberRecord | None, *, now: float) -> None:
+        """Cancel a live host's removal, and record that of another host that had its name."""
+        if former is not None and self.identity_of(former.member) != self.identity_of(member):
+            self._note_removal(former.member, Cause.PRUNED, now=now)
+        self.removals.discard(self.key_of(member))
+        self._restored.discard(member.name)
+
+    def _note_removal(self, member: Member, cause: Cause, *, now: float) -> None:
+        removal = Removal(self.key_of(member), member.name, member.incarnation, cause)
+        self.removals.add(removal, at=now)
+
+    def _note_change(self, name: MemberName) -> None:
+        if self._changed is not None:
+            self._changed[name] = None
+
+    def _report(self, event: MemberEvent) -> None:
+        self._note_change(event.member.name)
+        self._emit(event)
 
     def _record(self, step: Step, member: Member, *, now: float) -> None:
         self._history.record(
@@ -316,11 +394,15 @@ class Members:
     def _erase(self, name: MemberName) -> None:
         self._unlist(name)
         self.revision += 1
-        self._emit(MemberReaped(self._records.pop(name).member))
+        self._report(MemberReaped(self._records.pop(name).member))
 
     def _unlist(self, name: MemberName) -> None:
         self._failed.pop(name, None)
         self._left.pop(name, None)
+
+
+def _gone_before(index: Mapping[MemberName, MemberRecord], cutoff_at: float) -> list[Member]:
+    return [one.member for one in takewhile(lambda one: one.gone_at < cutoff_at, index.values())]
 
 
 @lru_cache(maxsize=8192)

@@ -305,7 +305,9 @@ class MessageHandler:
         if is_new and intent.prune and self._members.get(intent.node) is not None:
             # The member is still alive, so allow the time that a graceful leave takes.
             delay_s = self._config.broadcast_timeout_s + self._config.leave_propagate_delay_s
-            self._deadlines.call_at(now + delay_s, lambda _now: self._members.prune(intent.node))
+            self._deadlines.call_at(
+                now + delay_s, lambda now: self._members.prune(intent.node, now=now)
+            )
         return is_new
 
     def _handle_event(self, event: UserEvent, *, now: float) -> bool:
