@@ -9,7 +9,8 @@ import pytest
 from svcmesh import __version__
 
 ROOT = Path(__file__).parents[1]
-PAGES = [*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"), *ROOT.glob("bench/*.md")]
+DIRECTORIES = (".", "bench", "dnsserver", "docs", "examples", "gossip")
+PAGES = [page for name in DIRECTORIES for page in sorted((ROOT / name).glob("*.md"))]
 
 
 def anchors(page: Path) -> set[str]:
@@ -87,3 +88,9 @@ def test_index_lists_every_page() -> None:
     index = (ROOT / "docs/README.md").read_text()
     unlisted = [page.name for page in ROOT.glob("docs/*.md") if f"({page.name})" not in index]
     assert unlisted == ["README.md"]
+
+
+def test_readme_of_the_examples_lists_every_example() -> None:
+    readme = (ROOT / "examples/README.md").read_text()
+    names = [path.name for path in ROOT.glob("examples/[a-z]*") if path.is_dir()]
+    assert [name for name in names if f"`{name}`" not in readme] == []

@@ -4,6 +4,7 @@ import asyncio
 import pydoc
 import re
 import signal
+import subprocess
 import sys
 from pathlib import Path
 from typing import get_args
@@ -37,6 +38,17 @@ def test_manual_shows_the_whole_example(name):
     source = (EXAMPLES / name).read_text()
     assert source in (ROOT / "docs/libraries.md").read_text()
     assert len(source.splitlines()) <= 25
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("package", ["gossip", "dnsserver"])
+def test_readme_has_a_working_example_and_names_existing_files(package):
+    readme = (ROOT / package / "README.md").read_text()
+    source, output = re.search(r"(?s)```python\n(.*?)```\s+This prints `(.*?)`", readme).groups()
+    printed = subprocess.check_output([sys.executable, "-c", source], text=True, timeout=120)
+    assert printed == f"{output}\n"
+    files = re.findall(r"`([\w/]+\.py)`", readme)
+    assert [name for name in files if not (ROOT / package / name).is_file()] == []
 
 
 def test_members_find_each_other_and_report_a_leave(tmp_path, request):

@@ -1,4 +1,4 @@
-"""The tutorial, the quickstart and `make cluster` behave as the manual shows."""
+"""The commands of the README, the tutorial and the quickstart print the documented output."""
 
 import re
 import shlex
@@ -48,6 +48,22 @@ def test_quickstart_commands_print_the_documented_output() -> None:
 
 
 @sandboxed
+def test_readme_commands_join_two_datacenters_by_hand() -> None:
+    require_program("dig")
+    with closing(Terminal(FOLDER)) as terminal:
+        for step in steps(ROOT / "README.md", "Build a cluster by hand"):
+            terminal.follow(step)
+
+
+@sandboxed
+def test_cluster_without_servers_resolves_a_service_of_another_agent() -> None:
+    require_program("dig")
+    with closing(Terminal(FOLDER)) as terminal:
+        for step in steps(ROOT / "docs/membership.md", "A cluster without servers"):
+            terminal.follow(step)
+
+
+@sandboxed
 def test_broken_service_of_the_local_cluster_leaves_dns_until_it_is_repaired() -> None:
     require_program("dig")
     require_program("curl")
@@ -56,10 +72,9 @@ def test_broken_service_of_the_local_cluster_leaves_dns_until_it_is_repaired() -
     with closing(Terminal(FOLDER)) as terminal:
         terminal.run(f"{start} &> start.log &")
         wait_until(lambda: "Ctrl-C" in (FOLDER / "start.log").read_text(), what="the cluster is up")
+        (FOLDER / ".venv").symlink_to(sys.prefix)
         for step in (
-            Step(dig, "127.0.0.2\n127.0.0.3"),
-            Step("curl -s -X POST 127.0.0.3:18080/break", "web-2 is broken"),
-            Step(dig, "127.0.0.2"),
+            *steps(ROOT / "README.md", "Try it"),
             Step("curl -s -X POST 127.0.0.3:18080/repair", "web-2 is healthy"),
             Step(dig, "127.0.0.2\n127.0.0.3"),
             Step("kill $!; wait", ""),

@@ -9,7 +9,9 @@ from textwrap import dedent
 from tests.interop.processes import wait_until
 
 # These commands are repeated until their output matches. All others run once.
-_IDEMPOTENT = re.compile(r"dig |yes |svcmesh (members|resolve|lookups|routing|services register)")
+_IDEMPOTENT = re.compile(
+    r"dig |yes |svcmesh (join |members|resolve|lookups|routing|services register)"
+)
 # A command with its continuation lines or here-document, followed by its output.
 _STEP = re.compile(r"^\$ (.*<<'EOF'\n(?:.*\n)*?EOF|(?:.*\\\n)*.*)\n((?:(?!\$ ).*\n)*)", re.M)
 # Times, and the counts of `uniq -c` and `svcmesh lookups`.
@@ -25,8 +27,13 @@ class Step:
     output: str
 
 
-def steps(page: Path) -> list[Step]:
-    blocks = re.findall(r"```console\n(.*?)^ *```", page.read_text(), re.DOTALL | re.MULTILINE)
+def steps(page: Path, heading: str = "") -> list[Step]:
+    """Return the commands of `page`, or only those of its section `heading`."""
+    text = page.read_text()
+    if heading:
+        text = text.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+    blocks = re.findall(r"```console\n(.*?)^ *```", text, re.DOTALL | re.MULTILINE)
+    assert blocks, f"{page.name} has no commands under {heading!r}"
     return [Step(*found) for block in blocks for found in _STEP.findall(dedent(block))]
 
 
