@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from random import Random
 
 from gossip.serf.events import Member, MemberStatus
@@ -41,13 +41,15 @@ class SummaryRuntime:
         """Stop the timer."""
         self._alarm.close()
 
-    def set_members(self, members: Iterable[Member]) -> None:
-        """Update the summary peers from the WAN pool's member table."""
+    def set_members(self, members: Iterable[Member], excluded: Container[str]) -> None:
+        """Update the summary peers from the WAN pool's members, except the `excluded` names."""
+        self.summaries.ignored_senders = excluded
         present = [one for one in members if one.status is not MemberStatus.LEFT]
         alive = [
             Peer(one.name, one.tags["dc"], one.tags["id"])
             for one in present
             if one.status is MemberStatus.ALIVE and {"svcmesh", "dc", "id"} <= one.tags.keys()
+            if one.name not in excluded
         ]
         datacenters = {one.tags.get("dc", "") for one in present}
         self.summaries.set_peers(alive, datacenters - {""}, now=self._loop.time())

@@ -16,7 +16,6 @@ from gossip.types import MemberName
 from gossip.wire.messages import Coordinate
 from svcmesh.cluster.lan.tags import (
     NO_STORE_TAG,
-    STATE_WITHOUT_GROUP,
     STORE_TAG,
     StoreTag,
     is_server,
@@ -168,11 +167,16 @@ def nearest_first(servers: Iterable[DcServer]) -> list[DcServer]:
     return sorted(servers, key=lambda one: (not one.is_alive, one.distance_s, one.name))
 
 
+def by_datacenter(servers: Iterable[DcServer]) -> dict[str, list[DcServer]]:
+    grouped: dict[str, list[DcServer]] = {}
+    for server in servers:
+        grouped.setdefault(server.datacenter, []).append(server)
+    return grouped
+
+
 def datacenters_by_distance(servers: Iterable[DcServer], own: str) -> list[str]:
     """Return datacenter names: `own`, others by median distance, then those with no live server."""
-    by_name: dict[str, list[DcServer]] = {own: []}
-    for server in servers:
-        by_name.setdefault(server.datacenter, []).append(server)
+    by_name = {own: [], **by_datacenter(servers)}
 
     def key(name: str) -> tuple[bool, bool, float, str]:
         known = [one.distance_s for one in by_name[name] if one.distance_s < inf]
@@ -185,10 +189,7 @@ def datacenters_by_distance(servers: Iterable[DcServer], own: str) -> list[str]:
 
 def with_several_clusters(servers: Iterable[DcServer]) -> dict[str, list[DcServer]]:
     """Return the live servers of each datacenter name that more than one Raft cluster uses."""
-    by_name: dict[str, list[DcServer]] = {}
-    for server in servers:
-        if server.is_alive and server.store.group not in ("", STATE_WITHOUT_GROUP):
-            by_name.setdefault(server.datacenter, []).append(server)
+    by_name = by_datacenter(one for one in servers if one.is_alive and one.store.lineage)
     return {
         name: found
         for name, found in by_name.items()

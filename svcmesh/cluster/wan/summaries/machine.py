@@ -22,7 +22,7 @@ Nothing is sent while there is only one datacenter.
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from hashlib import blake2b
 from math import inf
 from random import Random
@@ -155,6 +155,8 @@ class Summaries:
         self._relays: dict[str, Peer] = {}
         """The publisher of each remote datacenter, which relays changes to its other servers."""
         self._local_peers: list[Peer] = []
+        self.ignored_senders: Container[str] = ()
+        """The servers whose datacenter name belongs to another cluster."""
         self._datacenter_of: dict[str, str] = {}
         self._unconfirmed: Counter[str] = Counter()
         """For each datacenter, the rounds started since a matching `Hello` arrived by UDP."""
@@ -237,6 +239,9 @@ class Summaries:
             sender, message = decode_untrusted(payload)
         except DecodeError as error:
             self.metrics[f"dropped.{error.reason}"] += 1
+            return []
+        if sender in self.ignored_senders:
+            self.metrics["dropped.summary-of-other-cluster"] += 1
             return []
         match message:
             case Hello(digest):

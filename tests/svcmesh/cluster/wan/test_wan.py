@@ -92,6 +92,7 @@ async def test_two_clusters_with_one_datacenter_name_are_reported(
     pool = restarted(
         monkeypatch, server("dc2", "10.0.2.1", "a"), server("dc2", "10.0.9.1", cluster)
     )
+    pool._refresh()
     assert ("10.0.2.1 and 10.0.9.1" in str(pool.failures())) is is_reported
 
 
