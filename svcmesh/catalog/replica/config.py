@@ -1,9 +1,17 @@
 """Tuning parameters of catalog replication."""
 
+from typing import Final
+
 from msgspec import Struct
 
 from svcmesh.catalog.records import RECORD_BYTES_MAX
 from svcmesh.errors import ConfigError
+
+TRANSFER_FACTOR: Final = 1.5
+"""During a transfer, a purge is postponed until the tombstones exceed this multiple of their limit.
+
+A purge makes the transfer start again, so a slow one would otherwise never finish.
+"""
 
 
 class ReplicaConfig(Struct, frozen=True, kw_only=True):
@@ -50,6 +58,12 @@ class ReplicaConfig(Struct, frozen=True, kw_only=True):
     """In a large pool, a record too large for the tree is announced to this many peers."""
     tombstone_s: float = 24 * 3600.0
     """How long tombstones are retained, by the local monotonic clock."""
+    foreign_tombstone_s: float = 600.0
+    """A shorter retention for the tombstones of other agents' nodes.
+
+    A node has one writer, so its version keeps deleted records from returning. Its tombstones only
+    save a peer that has missed them from fetching all of the node's records.
+    """
     tombstones_max: int = 65_536
     """Tombstones retained per origin. The oldest are purged first."""
     unbound_s: float = 60.0

@@ -1,6 +1,6 @@
 """Compact storage for tombstones, the markers of deleted catalog records.
 
-Tombstones are retained for a day, so they far outnumber the records if services are short-lived. An
+Tombstones last up to a day, so they can far outnumber the records if services are short-lived. An
 object for each would be several times the size of its contents. `table.py` indexes them.
 """
 

@@ -45,7 +45,7 @@ class Versions:
             one.origin.node_id
             for one in summaries
             if not (one.is_external or self._state.is_of_failed_member(one))
-            and one.through > self.base(one)
+            and (one.floor or one.through > self.base(one))
         )
 
     def has(self, summaries: Iterable[Summary], writers: Iterable[NodeId]) -> bool:

@@ -29,9 +29,10 @@ from svcmesh.catalog.replica.external.hlc import COUNTER_BITS, READING_MAX, Hybr
 from svcmesh.catalog.replica.external.journal_format import SavedVersion, Transaction
 from svcmesh.catalog.replica.external.markers import marker_key
 from svcmesh.catalog.replica.external.space import ExternalSpace, Stamp
+from svcmesh.catalog.replica.external.transfers import OutgoingTransfers
 from svcmesh.catalog.replica.log import Log
 from svcmesh.catalog.replica.messages import ExternalPage, Page, Summary, Want, WantExternal
-from svcmesh.catalog.replica.paging import advance, loose_pages, next_page, size_bytes
+from svcmesh.catalog.replica.paging import advance, loose_pages, next_page
 
 CONTENT = Origin(NodeId("*"), 0)
 """A pseudo-origin whose summary carries the content hash of all external records."""
@@ -81,6 +82,7 @@ class ExternalStore:
         self._space = ExternalSpace()
         self._clock = HybridClock()
         self._rebuild: _Rebuild | None = None
+        self._outgoing = OutgoingTransfers(config)
         self._unsaved: Transaction | None = None
         """Changes not yet persisted, or None if this agent does not persist external records."""
         self.on_stored: Callable[[Entry, Entry | None], None] = lambda _entry, _replaced: None
@@ -228,16 +230,25 @@ class ExternalStore:
             raise CatalogFullError(writers_max, "agent runs that write external records")
         while len(space) + sum(key not in space for key, _, _ in records) > self._keys_max:
             tombstones = space.tombstones
-            self.forget_deletes(before=-inf)
+            self._purge(before=-inf)
             if space.tombstones == tombstones:
                 raise CatalogFullError(records_max)
 
     def forget_deletes(self, *, before: float) -> None:
-        """Purge tombstones received before `before`, and those over the limit."""
+        """Purge tombstones received before `before`, and those over the limit.
+
+        A full transfer to a peer can postpone this (`transfers.py`).
+        """
+        if not self._outgoing.postpone_purge(self._space):
+            self._purge(before=before)
+
+    def _purge(self, *, before: float) -> None:
         config = self._config
         forgotten = self._space.forget_deletes(
             before=before, keep_max=config.tombstones_max, total_max=config.external_records_max
         )
+        if forgotten:
+            self._outgoing.invalidate()
         if self._unsaved is not None:
             for origin, key in forgotten:
                 self._unsaved.rows[key] = None
@@ -281,6 +292,7 @@ class ExternalStore:
         The unsaved changes then consist of everything that remains.
         """
         before, self._space, self._rebuild = self._space, ExternalSpace(), None
+        self._outgoing.invalidate()
         self.track_changes()
         if (kept := before.logs.get(origin)) is not None:
             log = self._space.log(origin, floor=kept.floor)
@@ -426,20 +438,9 @@ class ExternalStore:
         self._rebuild = _Rebuild(peer, now + self._config.reply_timeout_s)
         return FROM_ITS_START
 
-    def external_page(self, want: WantExternal, budget_bytes: int) -> ExternalPage:
+    def external_page(self, peer: str, want: WantExternal, budget_bytes: int) -> ExternalPage:
         """Return the requested part of a full transfer of external records."""
-        pages: list[Page] = []
-        for origin in self._space.origins_from(want.cursor):
-            if pages and budget_bytes <= 0:
-                return ExternalPage(tuple(pages), origin, 0)
-            log = self._space.logs[origin]
-            after = want.after if origin == want.cursor else 0
-            page = next_page(log, after, budget_bytes, is_external=True)
-            pages.append(page)
-            if page.through < log.through:
-                return ExternalPage(tuple(pages), origin, page.through)
-            budget_bytes -= size_bytes(page)
-        return ExternalPage(tuple(pages), None, 0)
+        return self._outgoing.next_part(self._space, peer, want, budget_bytes)
 
     def apply_external_page(
         self, peer: str, answer: ExternalPage, *, now: float
@@ -495,6 +496,7 @@ class ExternalStore:
                     remote.put(seen, replace(entry))
             seen.advance(covered, log.through)
         self._space = remote
+        self._outgoing.invalidate()
         self._note_all(local, remote)
         for entry in local.winners():
             if entry.key not in remote:

@@ -18,6 +18,7 @@ from tests.svcmesh.catalog.replica.local_states import (
 )
 
 BUDGET_BYTES = 10_000
+DAY_S = 24 * 3600
 WRITERS = [("me", False), ("a", False), ("me", True), ("a", True)]
 
 
@@ -230,7 +231,7 @@ def test_overlapping_page_is_new_only_in_part_and_does_not_restore_a_purged_reco
     first, overlapping = (page("a", 0, through, is_external=is_external) for through in (1, 3))
     deletion = tombstone(2, "s1", node=first.entries[0].key.node)
     state.store(first, replace(first, after=1, through=2, entries=(deletion,)))
-    state.purge(deletes_before=1.0, unbound_before=0.0)
+    state.purge(now=DAY_S + 1)
     assert state.store(first, overlapping, overlapping) == [overlapping]
     log = state.external.log(origin("a")) if is_external else state.own.log("a")
     assert ([entry.key.id for entry in log.entries()], log.floor) == (["s3"], 2)
@@ -239,5 +240,17 @@ def test_overlapping_page_is_new_only_in_part_and_does_not_restore_a_purged_reco
 def test_purge_drops_the_records_of_nodes_that_never_became_members():
     state = LocalState()
     state.store(page("a", 0, 1), page("unknown", 0, 1))
-    state.purge(deletes_before=0.0, unbound_before=1.0)
+    state.purge(now=61.0)
     assert [state.own.log(node) is None for node in ("a", "unknown")] == [False, True]
+
+
+def test_only_the_tombstones_of_other_agents_nodes_are_purged_after_ten_minutes():
+    state = LocalState()
+    for is_external in False, True:
+        first = page("a", 0, 1, is_external=is_external)
+        state.store(replace(first, entries=(tombstone(1, "s1", node=first.entries[0].key.node),)))
+    state.own.write(state.own_log, tombstone(1, "s1"))
+    logs = state.own.log("a"), state.own_log, state.external.log(origin("a"))
+    for now, kept in (599, [1, 1, 1]), (601, [0, 1, 1]), (DAY_S, [0, 1, 1]), (DAY_S + 1, [0, 0, 0]):
+        state.purge(now=now)
+        assert [log.tombstones for log in logs] == kept

@@ -94,8 +94,8 @@ class Copy:
 class Writer(Copy):
     """The agent that owns the node."""
 
-    def __init__(self, names=""):
-        super().__init__()
+    def __init__(self, names="", **limits):
+        super().__init__(**limits)
         self.epoch = 0
         self.restart(names)
 
@@ -117,7 +117,8 @@ class Writer(Copy):
 
     def delete_and_purge(self, name):
         self.write(name, is_deleted=True)
-        self.store.forget_deletes(before=1.0)
+        while self.log.tombstones:  # A transfer postpones the first purge.
+            self.store.forget_deletes(before=lambda _: 1.0)
 
 
 # Changes in the middle of a transfer
@@ -154,6 +155,37 @@ def test_transfer_ends_with_the_writers_records_if_they_change_between_pages(cha
             assert (copy.version, copy.visible) == (writer.version, writer.visible)
 
 
+@pytest.mark.parametrize(("deleted", "is_postponed"), [("bcd", True), ("bcde", False)])
+def test_transfer_postpones_a_purge_up_to_a_bound(deleted, is_postponed):
+    writer, copy = Writer("abcdefgh", tombstones_max=2), Copy()
+    writer.delete_and_purge("a")
+    for name in deleted:
+        copy.apply(*copy.request(writer))
+        writer.write(name, is_deleted=True)
+        writer.store.forget_deletes(before=lambda _: 1.0)
+    assert (copy.request(writer)[0].after > 0) is is_postponed
+    copy.catch_up(writer)
+
+
+def test_transfer_of_one_page_postpones_no_purge():
+    writer = Writer("ab")
+    writer.write("a", is_deleted=True)
+    writer.store.pages(Want(False, writer.log.origin, 0, 0), 10_000)
+    writer.store.forget_deletes(before=lambda _: 1.0)
+    assert writer.log.tombstones == 0
+
+
+def test_records_that_were_updated_after_a_purge_stay_visible_during_a_full_transfer():
+    writer, copy = Writer("abcd"), Copy()
+    copy.catch_up(writer)
+    writer.delete_and_purge("a")
+    for name in "bcd":
+        writer.write(name)
+    while any(copy.apply(*copy.request(writer))):
+        assert copy.visible in ("a1 b2 c3 d4", "b6 c7 d8")
+    assert copy.visible == "b6 c7 d8"
+
+
 def test_copies_with_equal_versions_have_equal_records_despite_late_pages_and_purges():
     for seed in range(SEEDS):
         with scenario(seed):
@@ -163,7 +195,7 @@ def test_copies_with_equal_versions_have_equal_records_despite_late_pages_and_pu
                 if chance < 0.02:
                     writer.restart(rng.sample("abcdef", 3))
                 elif chance < 0.1:
-                    rng.choice([writer, copy]).store.forget_deletes(before=1.0)
+                    rng.choice([writer, copy]).store.forget_deletes(before=lambda _: 1.0)
                 elif chance < 0.3:
                     in_flight.append((copy, [writer.write(name, is_deleted=rng.random() < 0.5)]))
                 elif chance < 0.7:
@@ -280,7 +312,7 @@ def test_request_for_another_run_or_an_unknown_node_gets_no_records(origin):
 )
 def test_page_changes_only_records_that_it_has_in_a_newer_version(received, is_new, visible):
     copy = Copy(page(0, 3, "a1 -b3"), page(8, 9, "e9"))
-    copy.store.forget_deletes(before=1.0)
+    copy.store.forget_deletes(before=lambda _: 1.0)
     assert (copy.apply(received), copy.visible) == ([is_new], visible)
 
 
@@ -395,7 +427,7 @@ def test_page_is_not_applied_beyond_its_first_rejected_record():
 def test_tombstones_are_limited_on_arrival_and_reduced_further_by_a_purge():
     copy = Copy(page(0, 2, "-a1 -b2"), page(2, 5, "-c3 -d4 -e5"), tombstones_max=2)
     assert (copy.store.log(NODE).tombstones, copy.version) == (4, (1, 2))
-    copy.store.forget_deletes(before=-1.0)
+    copy.store.forget_deletes(before=lambda _: -1.0)
     assert copy.store.log(NODE).tombstones == 2
 
 
@@ -403,7 +435,7 @@ def test_tombstone_is_retained_from_the_time_of_its_receipt():
     copy = Copy()
     copy.apply(page(0, 1, "-a1"), now=50.0)
     for before, floor in ((49.0, 0), (51.0, 1)):
-        copy.store.forget_deletes(before=before)
+        copy.store.forget_deletes(before=lambda _, at=before: at)
         assert copy.store.summary(NODE).floor == floor
 
 

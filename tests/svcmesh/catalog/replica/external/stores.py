@@ -65,13 +65,14 @@ class Agent:
         return self.store.apply(page(*arguments, **options), now=self.now)
 
     def purge(self):
-        self.store.forget_deletes(before=inf)
+        for _ in range(2):  # A transfer postpones the first purge.
+            self.store.forget_deletes(before=inf)
 
     def rebuild(self, peer, after_page=lambda number: None):
         """Fetch all records of `peer`, one in each page. Return the number of pages."""
         want, count = self.store.start_rebuild("peer", now=self.now), 0
         while want is not None:
-            answer, count = peer.store.external_page(want, 1), count + 1
+            answer, count = peer.store.external_page("agent", want, 1), count + 1
             assert count < 50
             after_page(count)
             want = self.store.apply_external_page("peer", answer, now=self.now)

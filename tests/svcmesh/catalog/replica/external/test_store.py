@@ -385,9 +385,9 @@ def test_only_the_lower_content_hash_fetches_everything_and_only_at_equal_versio
 def test_transfer_excludes_others_until_it_ends_or_its_peer_is_silent():
     agent, peer = Agent("a"), Agent("z")
     peer.write(x=1, y=1)
-    store, whole = agent.store, peer.store.external_page(FROM_ITS_START, 1000)
+    store, whole = agent.store, peer.store.external_page("agent", FROM_ITS_START, 1000)
     assert store.apply_external_page("peer", whole, now=0) is None
-    first = peer.store.external_page(store.start_rebuild("peer", now=0), 1)
+    first = peer.store.external_page("agent", store.start_rebuild("peer", now=0), 1)
     assert store.start_rebuild("other", now=TIMEOUT_S - 1) is None
     assert store.apply_external_page("peer", first, now=1)
     assert store.start_rebuild("other", now=TIMEOUT_S) is None
@@ -413,7 +413,7 @@ def test_transfer_fills_each_answer_to_its_budget_and_sends_each_record_once():
         agent, answers = Agent("b"), []
         want = agent.store.start_rebuild("peer", now=0)
         while want and len(answers) < 9:
-            answer = peer.store.external_page(want, budget_bytes)
+            answer = peer.store.external_page("agent", want, budget_bytes)
             answers.append(" ".join(one.key.id for part in answer.pages for one in part.entries))
             want = agent.store.apply_external_page("peer", answer, now=0)
         assert ("|".join(answers), agent.records()) == (expected, peer.records())
@@ -487,11 +487,7 @@ def outdated_agent_and_peer():
 
 @pytest.mark.parametrize(
     ("event", "id_"),
-    [
-        *product(["update", "delete", "run ahead"], ["early1", "own1", "late2"]),
-        # The purge of "early1" is missing because it can be undone: see docs/known-issues.md.
-        *product(["purge"], ["own1", "late2"]),
-    ],
+    [*product(["update", "delete", "run ahead", "purge"], ["early1", "own1", "late2"])],
 )
 def test_change_between_two_pages_of_a_transfer_is_neither_lost_nor_undone(event, id_):
     for at_page in range(1, len(IDS)):
@@ -508,12 +504,38 @@ def test_change_between_two_pages_of_a_transfer_is_neither_lost_nor_undone(event
 
         agent.rebuild(peer, change)
         assert "gone" not in agent.shown
+        assert event != "purge" or id_ not in agent.shown
         expected = dict.fromkeys([*IDS, "during"], 1) | {id_: value}
         # A write must replace every record that the agent has received, whatever its timestamp.
         if value and id_ in agent.shown and agent.shown[id_].output == "2":
             agent.write(**{id_: 3})
             expected[id_] = 3
         assert converge(agent, peer) == {k: v for k, v in expected.items() if v}, at_page
+
+
+@pytest.mark.parametrize("limit", ["tombstones_max", "external_records_max"])
+@pytest.mark.parametrize(("count", "is_postponed"), [(6, True), (7, False)])
+def test_transfer_postpones_a_purge_up_to_a_bound(limit, count, is_postponed):
+    agent, peer = Agent("a"), Agent("z", **{limit: 4})
+    peer.receive("b", entry("r0", 1), entry("kept", 2))
+
+    def delete(number):
+        if number == 1:
+            peer.write(**{f"r{n}": None for n in range(count)})
+            peer.store.forget_deletes(before=1.0)
+
+    agent.rebuild(peer, delete)
+    assert (agent.records(), peer.store.has_tombstones) == ({"kept": 1}, is_postponed)
+
+
+def test_transfer_starts_again_if_the_sender_learns_of_a_purged_deletion_from_a_third_agent():
+    agent, peer, third = Agent("a"), Agent("m"), Agent("z")
+    peer.write(x=1, y=1)
+    third.pull(peer)
+    third.write(x=None)
+    third.purge()
+    agent.rebuild(peer, lambda number: number == 1 and peer.pull(third))
+    assert agent.records() == {"y": 1}
 
 
 def test_transfer_starts_again_if_the_peer_purges_the_tombstone_of_a_received_record():
@@ -540,7 +562,7 @@ def test_agent_that_leaves_a_cluster_keeps_only_its_own_writes_and_ends_its_tran
         agent.write(own=1)
     agent.saved()
     agent.receive("y", entry("unsaved", 1))
-    answer = peer.store.external_page(agent.store.start_rebuild("peer", now=0), 1000)
+    answer = peer.store.external_page("agent", agent.store.start_rebuild("peer", now=0), 1000)
     agent.store.discard_others(agent.origin)
     agent.disk = Transaction()
     agent.store.apply_external_page("peer", answer, now=0)
