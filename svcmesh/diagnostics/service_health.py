@@ -8,7 +8,7 @@ from typing import Final
 from msgspec import Struct
 
 from svcmesh.acl.result_filter import ResultFilter
-from svcmesh.catalog.records import HealthStatus
+from svcmesh.catalog.records import HealthStatus, MeshServiceRecord, is_maintenance
 from svcmesh.catalog.view.change_log import ChangeLog
 from svcmesh.catalog.view.maintenance import is_in_maintenance
 from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
@@ -25,7 +25,7 @@ PREPARED_QUERY: Final = "prepared query"
 """Stands for the names of a service's prepared queries, which the token may not be able to read."""
 
 # What the checks of an instance or node say, as bits. `enum.Flag` is too slow here.
-_WARNING, _CRITICAL = 1, 2
+_WARNING, _CRITICAL, _MAINTENANCE = 1, 2, 4
 _BITS: Final[Mapping[str, int]] = {
     HealthStatus.PASSING.value: 0,
     HealthStatus.CRITICAL.value: _CRITICAL,
@@ -95,7 +95,9 @@ def _count(
             if may_read is not None and not may_read(row):
                 continue
             is_visible, bits = True, _bits_of(row.checks) | bits_of_node(row.node)
-            is_planned = bits & _CRITICAL and is_in_maintenance(row)
+            # `is_in_maintenance` is slow. Only a sidecar can inherit another service's maintenance.
+            may_be_planned = bits & _MAINTENANCE or isinstance(row.record, MeshServiceRecord)
+            is_planned = bits & _CRITICAL and may_be_planned and is_in_maintenance(row)
             if not bits:
                 health.passing += 1
             elif is_planned:
@@ -121,7 +123,10 @@ def _count(
 def _bits_of(checks: Iterable[CheckRow]) -> int:
     bits = 0
     for check in checks:
-        bits |= _BITS.get(check.record.status, _WARNING)
+        bit = _BITS.get(check.record.status, _WARNING)
+        bits |= bit
+        if bit == _CRITICAL and is_maintenance(check.record.id):
+            bits |= _MAINTENANCE
     return bits
 
 
