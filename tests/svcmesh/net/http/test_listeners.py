@@ -25,6 +25,7 @@ from svcmesh.net.tls.contexts import TlsMaterial
 from tests.builders import new_http_api
 from tests.networks import OWN_ADDRESS, needs_ipv6
 from tests.svcmesh.api.fakes import FakeAgent, config
+from tests.svcmesh.net.http.wire import wired
 from tests.svcmesh.net.tls.certificates import make_certificate
 
 
@@ -278,3 +279,13 @@ def test_writes_are_allowed_only_from_configured_networks(
     rules.check("GET", "/v1/x", client)
     with nullcontext() if may else pytest.raises(ApiError, match="Access is restricted"):
         rules.check("PUT", "/v1/x", client)
+
+
+@pytest.mark.parametrize("name", ["content-type", "X-CONSUL-DEFAULT-ACL-POLICY"])
+async def test_configured_header_replaces_a_built_in_one_regardless_of_case(name):
+    settings = f'http_config {{ response_headers {{ "{name}" = "configured" }} }}'
+    given = load_config({"dev": True, "hcl": (settings,)}, [])
+    async with wired(FakeAgent(config=given)) as wire:
+        head, _ = await wire.exchange(b"GET /v1/catalog/nodes HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    lines = [line for line in head.decode().lower().splitlines() if line.startswith(name.lower())]
+    assert lines == [f"{name.lower()}: configured"]
