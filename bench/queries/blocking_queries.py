@@ -20,6 +20,7 @@ import time
 import urllib.request
 
 from bench.lib.agents import Agent, Program, running, until
+from bench.lib.http_clients import HEADER_LINES
 
 
 class Watcher:
@@ -36,7 +37,9 @@ class Watcher:
     def send_query(self, index: str) -> None:
         """Send a blocking query for the next change after `index`."""
         path = f"/v1/health/service/{self.name}?index={index}&wait=5m"
-        self.socket.sendall(f"GET {path} HTTP/1.1\r\nHost: {self._host}\r\n\r\n".encode())
+        self.socket.sendall(
+            f"GET {path} HTTP/1.1\r\nHost: {self._host}\r\n{HEADER_LINES}\r\n".encode()
+        )
 
     @property
     def has_complete_response(self) -> bool:

@@ -24,6 +24,7 @@ from pathlib import Path
 from dnslib import DNSRecord
 
 from bench.lib.agents import Agent, Program, wait_for
+from bench.lib.http_clients import WRK
 from bench.lib.large_catalog import SERVICES, has_synced, large_catalog
 from bench.lib.namespace import enter_namespace
 
@@ -68,7 +69,7 @@ def get_at_once(agent: Agent, paths: list[str], tls: ssl.SSLContext | None = Non
 
 def flood(agent: Agent, path: str) -> None:
     url = f"http://{agent.address}:8500{path}"
-    subprocess.run(["wrk", "-t1", f"-c{CLIENTS}", "-d2", url], check=True, capture_output=True)
+    subprocess.run([*WRK, f"-c{CLIENTS}", "-d2", url], check=True, capture_output=True)
 
 
 def bursts(agent: Agent, folder: Path) -> dict[str, Callable[[], None]]:

@@ -17,6 +17,7 @@ import time
 from collections import defaultdict
 
 from bench.lib.agents import Agent, Program, running, until
+from bench.lib.http_clients import WRK
 
 WRK_SCRIPT = "request = function() return wrk.format({}, {}, nil, {}) end"
 REQUESTS = [
@@ -93,7 +94,7 @@ def cost_us(agent: Agent, request: tuple[str, ...]) -> float:
         file.flush()
         before_s = agent.cpu_s()
         output = subprocess.run(
-            ["wrk", "-t1", "-c16", "-d1", "-s", file.name, f"http://{agent.address}:8500"],
+            [*WRK, "-c16", "-d1", "-s", file.name, f"http://{agent.address}:8500"],
             capture_output=True, text=True, check=True,
         ).stdout  # fmt: skip
     count = int(output.partition(" requests in")[0].split()[-1])

@@ -25,6 +25,7 @@ from collections import defaultdict
 
 from bench.lib.agents import Agent, Program, running, until
 from bench.lib.external_nodes import register_external
+from bench.lib.http_clients import WRK
 
 GET = "request = function() return wrk.format(nil, nil, headers()) end"
 PUT = """local i = 0
@@ -94,7 +95,7 @@ def run_wrk(agent: Agent, load: str, headers: str, seconds: int) -> int:
         file.write(headers + script)
         file.flush()
         output = subprocess.run(
-            ["wrk", "-t1", f"-c{connections}", f"-d{seconds}", "-s", file.name,
+            [*WRK, f"-c{connections}", f"-d{seconds}", "-s", file.name,
              f"http://{agent.address}:8500{path}"],
             capture_output=True, text=True, check=True,
         ).stdout  # fmt: skip

@@ -24,6 +24,7 @@ from random import Random
 from urllib.error import HTTPError
 
 from bench.lib.agents import Agent, Program, cpu_s, running, until
+from bench.lib.http_clients import WRK
 
 SERVICES = 2000
 QUERIES = 30_000
@@ -133,7 +134,7 @@ def http_cost_us(pid: int, path: str) -> float:
         script.flush()
         before = cpu_s(pid)
         output = subprocess.run(
-            ["wrk", "-t1", "-c8", "-d3", "-s", script.name, "http://127.0.0.2:8500/"],
+            [*WRK, "-c8", "-d3", "-s", script.name, "http://127.0.0.2:8500/"],
             capture_output=True, text=True, check=True,
         ).stdout  # fmt: skip
         spent_s = cpu_s(pid) - before

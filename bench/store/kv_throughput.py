@@ -13,6 +13,7 @@ import time
 from pathlib import Path
 
 from bench.lib.agents import Agent, Program, running, until, wait_for_each_other
+from bench.lib.http_clients import WRK
 
 SERVERS = 3
 WRITES = """local i = 0
@@ -40,7 +41,7 @@ def wrk(agent: Agent, connections: int, seconds: int, script: Path | None) -> di
     options = ["-s", str(script)] if script else []
     path = "/" if script else "/v1/kv/bench/a"
     output = subprocess.run(
-        ["wrk", "-t1", f"-c{connections}", f"-d{seconds}", "--latency", *options,
+        [*WRK, f"-c{connections}", f"-d{seconds}", "--latency", *options,
          f"http://{agent.address}:8500{path}"],
         capture_output=True, text=True, check=True,
     ).stdout  # fmt: skip

@@ -14,6 +14,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from bench.lib.agents import Agent, Program, running, wait_for, wait_for_each_other
+from bench.lib.http_clients import WRK
 
 KEYS = 500
 ROOT = "5d0c7a3e-91b4-4f26-8c57-e2a9b61d04f8"
@@ -46,7 +47,7 @@ def cpu_us_per_read(
     """Read on 16 connections, and return the cost on the client and on the server."""
     client_s, server_s = client.cpu_s(), server.cpu_s()
     output = subprocess.run(
-        ["wrk", "-t1", "-c16", f"-d{seconds}", "-s", script, f"http://{client.address}:8500"],
+        [*WRK, "-c16", f"-d{seconds}", "-s", script, f"http://{client.address}:8500"],
         capture_output=True, text=True, check=True,
     ).stdout  # fmt: skip
     count = re.search(r"([1-9]\d*) requests in", output)
