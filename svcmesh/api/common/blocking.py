@@ -14,7 +14,7 @@ from typing import Final
 from msgspec import Struct
 
 from svcmesh.api.common.authorization import filtered_header, is_still_authorized, reauthorize
-from svcmesh.api.common.foreign_indexes import ForeignIndexes
+from svcmesh.api.common.foreign_indexes import ForeignIndexes, alias_headers
 from svcmesh.api.common.parameters import ReadOptions, read_options
 from svcmesh.api.common.readiness import (
     UnknownResultError,
@@ -140,7 +140,7 @@ class ReadService:
         index = self._view.topic_index(read.topics)
         alias = self.foreign.to_client(options, index, source=read.topics)
         response = self._shared_response(call, options, read, index)
-        return response if alias == index else _with_index(response, alias)
+        return response if alias == index else _with_alias(response, alias, index)
 
     def _shared_response(
         self, call: Call, options: ReadOptions, read: Read, index: int
@@ -217,9 +217,9 @@ def _cache_key(call: Call, options: ReadOptions) -> QueryKey:
     return f"{key[0]} stale={call.is_stale} alias={has_alias}", key[1], call.request.visibility
 
 
-async def _with_index(response: Response | Awaitable[Response], index: int) -> Response:
+async def _with_alias(response: Response | Awaitable[Response], alias: int, index: int) -> Response:
     shared = response if isinstance(response, Response) else await response
-    return Response(shared.body, {**shared.headers, "X-Consul-Index": str(index)})
+    return Response(shared.body, {**shared.headers, **alias_headers(alias, index)})
 
 
 def _unless_empty(steps: Steps, doubt: Doubt, call: Call) -> Steps:

@@ -27,7 +27,20 @@ PACED_WAIT_S: Final = 1.0
 """The longest wait of a query that would otherwise spin."""
 BALANCED_S: Final = 60.0
 """A client that sends two foreign indexes within this time is behind a load balancer."""
+BALANCED_S_MIN: Final = 5.0
+BALANCED_MULTIPLE: Final = 4
+"""A client counts as load-balanced for this multiple of the time for which it has been sending
+foreign indexes, from `BALANCED_S_MIN` to `BALANCED_S`. Several watchers on one host look like one
+such client after their agent's restart, but only for a moment.
+"""
 ENTRIES_MAX: Final = 32_768
+LOCAL_INDEX_HEADER: Final = "X-Svcmesh-Local-Index"
+"""The index that a response's alias stands for. A cache gives this one to other clients."""
+
+
+def alias_headers(alias: int, index: int) -> dict[str, str]:
+    """Return the headers that replace a response's local `index` with `alias`, if they differ."""
+    return {} if alias == index else {"X-Consul-Index": str(alias), LOCAL_INDEX_HEADER: str(index)}
 
 
 class _ForeignQuery(NamedTuple):
@@ -37,6 +50,13 @@ class _ForeignQuery(NamedTuple):
     local_index: int = 0
     received_at: float = -inf
     is_balanced: bool = False
+    first_at: float = 0.0
+    """Since when the client has sent foreign indexes without a pause of `BALANCED_S`."""
+
+    @property
+    def paced_until(self) -> float:
+        lasted_s = self.received_at - self.first_at
+        return self.received_at + max(BALANCED_S_MIN, BALANCED_MULTIPLE * lasted_s)
 
 
 class ForeignIndexes:
@@ -69,10 +89,11 @@ class ForeignIndexes:
         local = current if is_own else aliased
         if local is None:
             is_balanced |= is_recent and given != last.given
-            self._clients[hash(client)] = _ForeignQuery(given, current, now, is_balanced)
+            first_at = last.first_at if is_recent else now
+            self._clients[hash(client)] = _ForeignQuery(given, current, now, is_balanced, first_at)
             is_repeated = is_recent and last.local_index == current
             local = current if is_repeated or given == current else 0
-        elif not is_balanced:
+        elif not is_balanced or now >= last.paced_until:
             return options if is_own else replace(options, index=local, index_min=given)
         # The agents behind a load balancer take turns to raise a client's index. Small steps make
         # the range last, but then equal indexes are common, and even a known one proves nothing.

@@ -17,6 +17,7 @@ from msgspec import Struct
 
 from svcmesh.acl.cache_key import permissions_key
 from svcmesh.acl.resolver import AclUnavailableError, UnknownTokenError
+from svcmesh.api.common.foreign_indexes import LOCAL_INDEX_HEADER
 from svcmesh.api.common.parameters import cache_control, wait_options
 from svcmesh.api.components import Call
 from svcmesh.cluster.wan.errors import NoPathError
@@ -137,7 +138,7 @@ class RemoteResponseCache:
         if not policy.is_cached:
             return await fetch()
         response = await self._refresh(key, policy, fetch, is_blocking=True)
-        if "Warning" in response.headers and response.headers.get("X-Consul-Index") == str(index):
+        if "Warning" in response.headers and not _is_newer(response, index):
             await asyncio.sleep(min(wait_s, BLOCK_S))
         return response
 
@@ -198,7 +199,7 @@ class RemoteResponseCache:
             return
         self._drop(key)
         if response.status == HTTPStatus.OK and len(response.body) <= ANSWER_BYTES_MAX:
-            self._entries[key] = (current_at, _with_headers(response, {}))
+            self._entries[key] = (current_at, _without_alias(response))
             self._bytes += _size(key, response)
             while self._bytes > CACHE_BYTES_MAX:
                 self._drop(next(iter(self._entries)))
@@ -250,6 +251,21 @@ async def _key_of(call: Call, datacenter: str, secret: str) -> Key | None:
 
 def _with_headers(response: Response, headers: dict[str, str]) -> Response:
     return Response(response.body, {**response.headers, **headers}, response.status)
+
+
+def _without_alias(response: Response) -> Response:
+    """Return a copy with the server's own index, instead of one that is meant for one client."""
+    shared = _with_headers(response, {})
+    if (index := shared.headers.pop(LOCAL_INDEX_HEADER, None)) is not None:
+        shared.headers["X-Consul-Index"] = index
+    return shared
+
+
+def _is_newer(response: Response, index: int) -> bool:
+    try:
+        return int(response.headers.get("X-Consul-Index", "")) > index
+    except ValueError:
+        return False
 
 
 def _size(key: Key, response: Response) -> int:

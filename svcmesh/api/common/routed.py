@@ -22,6 +22,7 @@ from svcmesh.api.common.authorization import (
     result_filter_of,
 )
 from svcmesh.api.common.blocking import Endpoint, Read, ReadService, client_of, read_headers
+from svcmesh.api.common.foreign_indexes import alias_headers
 from svcmesh.api.common.parameters import flag, read_options
 from svcmesh.api.common.readiness import require_no_doubt, wait_for_catalog_sync
 from svcmesh.api.common.rows import health_json
@@ -115,7 +116,7 @@ class RoutedLists:
                 deadline_at = clock() + options.wait_s
             if found.index != options.index or waiting.is_closed or clock() >= deadline_at:
                 index = foreign.to_client(options, found.index, source=client)
-                headers = read_headers(call, options, index)
+                headers = read_headers(call, options, index) | alias_headers(index, found.index)
                 return Response(found.body, {**JSON_HEADERS, **headers, **found.headers})
             if view.topic_index(topics) == seen:
                 poll_at = clock() + REMOTE_POLL_S if found.uses_remote else deadline_at

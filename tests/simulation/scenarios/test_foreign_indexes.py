@@ -84,3 +84,13 @@ def test_watcher_with_a_foreign_index_does_not_wake_one_with_the_agents_own(clus
     own, started_at = second.wait(1).index, cluster.now
     assert s1.http("GET", f"{path}&index={own}&wait=5s").index == own
     assert cluster.now - started_at >= 5
+
+
+@pytest.mark.slow
+def test_cache_for_another_datacenter_does_not_share_one_clients_alias(cluster):
+    (s1, t1), path = cluster.start("s1 t1"), "health/service/web?dc=dc2&cached"
+    t1.register("web", 80)
+    own = s1.http("GET", path).index
+    assert s1.http("GET", f"{path}&index={2**30}").index > 2**30
+    cached = s1.http("GET", path)
+    assert (cached.headers["x-cache"], cached.index) == ("HIT", own)

@@ -113,3 +113,16 @@ def test_alias_keeps_its_meaning_when_the_agents_own_index_reaches_it():
     assert agent.ask(0, client="other") == (0, alias)
     assert agent.ask(alias) == (0, alias + 1)
     assert agent.ask(alias + 1) == (WAIT_S, alias + 1)
+
+
+def test_watchers_on_one_host_with_different_aliases_block_again_soon_after_a_restart():
+    agent = Agent(100)
+    aliases = [agent.ask(index, now=0.1)[1] for index in (5000, 9000, 7000)]
+    assert [agent.ask(alias, now=6) for alias in aliases] == [(WAIT_S, one) for one in aliases]
+
+
+def test_watcher_that_has_long_been_behind_a_load_balancer_is_paced_for_a_minute():
+    agent = Agent(100)
+    *_, alias = (agent.ask(5000 * now, now=now)[1] for now in range(1, 31, 3))
+    assert agent.ask(alias, now=80) == (PACED_WAIT_S, alias + 1)
+    assert agent.ask(alias + 1, now=90) == (WAIT_S, alias + 1)

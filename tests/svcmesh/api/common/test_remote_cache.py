@@ -140,13 +140,14 @@ async def test_wait_for_a_response_grows_with_the_round_trip_time(
         assert (await world.get()).body == b"second"
 
 
-async def test_blocking_query_shares_the_cache_and_is_held_in_an_outage() -> None:
+@pytest.mark.parametrize("index", [7, 2**30])
+async def test_blocking_query_shares_the_cache_and_is_held_in_an_outage(index) -> None:
     async with started() as world:
         await world.get(f"{NODES}&index=3")
         world.fail()
         assert (await world.get()).body == b"first"
         assert (await world.get(f"{NODES}&index=3")).index == 7
-        held = asyncio.create_task(world.get(f"{NODES}&index=7&wait=200ms"))
+        held = asyncio.create_task(world.get(f"{NODES}&index={index}&wait=200ms"))
         assert not (await asyncio.wait([held], timeout=0.05))[0]
         assert "Warning" in (await held).headers
 
