@@ -59,6 +59,11 @@ def merge_failed_nodes(
     return found
 
 
+def is_zone_down(problem: Problem) -> bool:
+    """Return whether a problem is about a zone whose hosts have failed, and not only its agents."""
+    return problem.subject is Subject.ZONE and problem.advice == ZONE_ADVICE
+
+
 def describe_failures(failed: Sequence[Problem]) -> str:
     """Return the predicate for several failed nodes, such as `do not answer`."""
     without_agent = sum(bool(problem.is_host_up) for problem in failed)

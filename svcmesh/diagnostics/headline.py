@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from itertools import takewhile
 from typing import Final
 
-from svcmesh.diagnostics.failed_nodes import describe_failures
+from svcmesh.diagnostics.failed_nodes import describe_failures, is_zone_down
 from svcmesh.diagnostics.problems import Problem, Severity, Subject, subject_label
 from svcmesh.diagnostics.redaction import HIDDEN
 from svcmesh.diagnostics.references import addresses_in
@@ -41,7 +41,7 @@ def headline(problems: Sequence[Problem]) -> str:
     others = [
         problem
         for problem in problems
-        if problem.severity is Severity.OUTAGE or problem.subject is Subject.ZONE
+        if problem.severity is Severity.OUTAGE or is_zone_down(problem)
         if problem.ref not in covered
     ]
     if others:

@@ -192,3 +192,13 @@ def test_merged_nodes_are_as_severe_as_the_worst_of_them(hosts, others, severity
     hosts.add("c1 c2 c3 c4 c5 c6")
     hosts.fail(f"c1 c2 c3 c4 c5 c6 {others}", ANNOUNCED_STOP)
     assert [one.severity for one in hosts.problems()] == [severity]
+
+
+@pytest.mark.parametrize("verdict", [None, ANNOUNCED_STOP])
+def test_headline_calls_a_second_zone_down_only_if_its_hosts_have_failed(verdict):
+    hosts = Hosts()
+    hosts.add("a1 a2 a3", "web", meta={"zone": "a"})
+    hosts.add("b1 b2 b3", meta={"zone": "b"})
+    hosts.fail("a1 a2 a3")
+    hosts.fail("b1 b2 b3", verdict)
+    assert hosts.headline().endswith("b is down too") is (verdict is None)
