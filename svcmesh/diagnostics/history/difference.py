@@ -44,7 +44,7 @@ def compare(
     """Return the net change and the downtime between `since_utc` and `until_utc`.
 
     `changes` are all changes in the period, oldest first. `not_passing` has the last change of each
-    check that is failing now, and `outages` the lowercase services that have an outage now.
+    check that was failing at its end, and `outages` the lowercase services with an outage now.
     Services and nodes that the caller cannot read are omitted.
     """
     found, tallies = Difference(), dict[tuple[str, str], tuple[str, str]]()

@@ -1,5 +1,7 @@
 """A sidecar is in maintenance while the instance that it serves is."""
 
+import pytest
+
 from tests.simulation.scenarios.test_downtime import downtime
 from tests.simulation.scenarios.test_outages import keep_asking, withdrawn
 
@@ -35,3 +37,25 @@ def test_sidecar_that_is_deregistered_during_maintenance_is_withdrawn(cluster):
     s1.put("agent/service/deregister/web")
     keep_asking(cluster, s1, 6, "web-sidecar-proxy.service")
     assert withdrawn(s1) == ["web-sidecar-proxy"]
+
+
+@pytest.mark.parametrize("times", [1, pytest.param(8, marks=pytest.mark.slow)])
+def test_sidecar_that_recovers_just_after_the_maintenance_has_no_downtime(cluster, times):
+    (s1,) = cluster.start("s1")
+    check = {"CheckID": "proxy", "TTL": "1h", "Status": "passing"}
+    s1.register("web", 80, Connect={"SidecarService": {"Checks": [check]}})
+
+    def maintain(recovery_s):
+        set_maintenance(cluster, s1, "true")
+        s1.put("agent/check/fail/proxy")
+        cluster.advance(3)
+        s1.put("agent/service/maintenance/web?enable=false")
+        # An alias check follows within milliseconds, but takes no simulated time.
+        cluster.advance(recovery_s)
+        s1.put("agent/check/pass/proxy")
+
+    for _ in range(times):
+        maintain(0.01)
+    assert downtime(s1) == []
+    maintain(2)
+    assert downtime(s1) == [("web-sidecar-proxy", 2, False)]
