@@ -10,6 +10,7 @@ from svcmesh.acl.agent_tokens import REPLACE_TOKEN
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Subject
 from svcmesh.diagnostics.redaction import redact_nodes
+from svcmesh.net.rpc.cluster_check import UNRELATED_CLUSTER
 from svcmesh.net.rpc.security import NOT_ISSUED, UNKNOWN_TOKEN
 from svcmesh.store.server_connectivity import CLOSED, SILENT
 
@@ -27,6 +28,7 @@ _REASON_TEXT: Final = {
     ),
     UNKNOWN_TOKEN: "its agent token does not exist, so it gets no certificate",
     NOT_ISSUED: "the servers do not issue it a certificate (auto_encrypt)",
+    UNRELATED_CLUSTER: "the servers that it reaches belong to an unrelated cluster",
     CLOSED: "nothing listens on the servers' RPC port",
     SILENT: "connections to the servers' RPC port time out",
 }
@@ -39,6 +41,7 @@ _ADVICE: Final = {
     **dict.fromkeys((CLOSED, SILENT), "Allow it to reach the servers' port 8300 (ports.server)."),
     UNKNOWN_TOKEN: f"{REPLACE_TOKEN}.",
     NOT_ISSUED: "Run `svcmesh doctor` on its host, or see its log, for the servers' reason.",
+    UNRELATED_CLUSTER: "Run `svcmesh doctor` on each server, to find those that lost their data.",
     "expired": "Correct its clock, or renew the servers' certificates.",
     "not-yet-valid": "Check its clock, and synchronize it with a time service such as chrony.",
 }

@@ -17,6 +17,7 @@ Control messages manage the connection. Unknown ones are ignored.
   differs from that of a TLS handshake (22). One port can thus serve both while TLS is rolled out.
 - `ready` or `refused`: the server accepts the connection, or rejects it with a reason. No call is
   sent before `ready`, so a call that fails on a rejection, even by TLS, was certainly not executed.
+- `cluster`: the server's Raft cluster (`cluster_check.py`). Servers of 1.5 do not send it.
 - `leaving`: send no new calls on this connection. Calls in progress still get responses.
 - `parts`: the sender accepts frames in parts. A dialer sends it only to another datacenter, whose
   server responds in kind.

@@ -131,6 +131,7 @@ class Connection(asyncio.Protocol):
         on_made: Callable[["Connection", asyncio.Transport], None] = lambda _, __: None,
         on_lost: Callable[["Connection"], None] = lambda _: None,
         on_large: Callable[["Connection"], None] = lambda _: None,
+        on_cluster: Callable[["Connection"], None] = lambda _: None,
     ) -> None:
         """Create a connection that has no transport yet.
 
@@ -144,10 +145,14 @@ class Connection(asyncio.Protocol):
             on_made: Called when connected, before any data is read.
             on_lost: Called once when the connection closes, if `on_made` was called.
             on_large: Called when the connection buffers a lot of data (see `held_bytes`).
+            on_cluster: Called when `peer_cluster` changes, before any later frame is handled.
         """
         self._limits = limits = limits or RpcLimits()
         self._counters: Counter[str] = Counter() if counters is None else counters
         self._on_made, self._on_lost, self._on_large = on_made, on_lost, on_large
+        self._on_cluster = on_cluster
+        self.peer_cluster = ""
+        """The cluster that the accepting side has named, if any. Read-only outside this class."""
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._socket_transport: asyncio.Transport
@@ -253,6 +258,10 @@ class Connection(asyncio.Protocol):
         self.distrust()
         self._challenge, self._proofs = nonce, proofs
         self._served.is_proof_waived = lambda: not proofs(nonce)
+
+    def announce_cluster(self, cluster: str) -> None:
+        """Tell the dialer which cluster the following responses come from."""
+        self._send_control(ControlMessage.CLUSTER, cluster)
 
     def limit_lifetime(self, seconds: float) -> None:
         """Abort the connection if it is still open after `seconds`."""
@@ -437,6 +446,11 @@ class Connection(asyncio.Protocol):
         """Close the connection immediately, discarding unsent data."""
         if self._transport is not None:
             self._transport.abort()
+
+    def abandon(self) -> None:
+        """Like `abort`, but also fail the calls whose response is received and not yet handled."""
+        self.abort()
+        self._waiting.close()
 
     def drop(self, reason: str) -> None:
         """Abort the connection and increment the `dropped.REASON` counter."""
@@ -696,6 +710,9 @@ class Connection(asyncio.Protocol):
                 self._transition(State.OPEN)
                 self._challenge = text
                 self._greeted.set_result(None)
+            case ControlMessage.CLUSTER if self._is_dialer:
+                self.peer_cluster = text
+                self._on_cluster(self)
             case ControlMessage.TOKEN:
                 self._served.token = text
             case ControlMessage.SERVER if self._served.is_proof_waived() or any(

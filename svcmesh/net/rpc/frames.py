@@ -47,6 +47,7 @@ class ControlMessage:
     """Names of the control messages that manage an RPC connection."""
 
     HELLO: Final = "hello"
+    CLUSTER: Final = "cluster"
     READY: Final = "ready"
     REFUSED: Final = "refused"
     LEAVING: Final = "leaving"

@@ -13,7 +13,8 @@ from typing import Any, Final
 from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.loop.callbacks import Done, retrieve_exception
-from svcmesh.net.rpc.connection import Connection, RpcLimits
+from svcmesh.net.rpc.cluster_check import unrelated_error
+from svcmesh.net.rpc.connection import Connection, RpcLimits, State
 from svcmesh.net.rpc.declarations import Address, Notification, Result, Rpc
 from svcmesh.net.rpc.errors import RpcRefusedError
 from svcmesh.net.rpc.frames import Body
@@ -75,6 +76,8 @@ class RpcPool:
         """The connections used for new calls."""
         self._connections: dict[Connection, Peer] = {}
         """All connections, including those that are draining."""
+        self._unrelated: dict[Connection, frozenset[str]] = {}
+        """The connections to servers of unrelated clusters, with the methods that they allow."""
         self._dialing: dict[Peer, asyncio.Task[Connection]] = {}
         self._dialed_at: dict[Peer, float] = {}
         self._backoffs: dict[Peer, RedialBackoff] = {}
@@ -101,7 +104,7 @@ class RpcPool:
         Raises:
             RpcError: The agent responded with an error.
             RpcRefusedError: The call was not sent, because the agent is unreachable, too many calls
-                are pending, or either side rejected the connection.
+                are pending, either side rejected the connection, or it is in an unrelated cluster.
             RpcClosedError, RpcTimeoutError: The outcome of the call is unknown.
             DecodeError: The agent executed the call, but its response is malformed.
         """
@@ -112,6 +115,8 @@ class RpcPool:
             ends_at = loop.time() + timeout_s
             connection = await self._connected(peer, timeout_s=timeout_s)
             timeout_s = ends_at - loop.time()
+        if connection in self._unrelated and request.METHOD not in self._unrelated[connection]:
+            raise unrelated_error(to)
         response = await connection.call(
             request.METHOD,
             request.body(),
@@ -166,7 +171,7 @@ class RpcPool:
         `done` receives the response or error. After False, the caller can fall back to `call`.
         """
         connection = self._open.get(self._peer(to, ""))
-        if connection is None:
+        if connection is None or connection in self._unrelated:
             return False
         on_response = partial(_decode_response, request, done)
         try:
@@ -236,6 +241,24 @@ class RpcPool:
             candidate for candidate, peer in self._connections.items() if peer[:2] == to
         ]:
             connection.abort()
+
+    def check_clusters(self) -> None:
+        """Check the cluster of each connected server again, because this agent's may be new."""
+        for connection in list(self._connections):
+            self._check_cluster(connection)
+
+    def _check_cluster(self, connection: Connection) -> None:
+        host, port, datacenter = self._connections[connection]
+        check, cluster = self._policy.cluster_check, connection.peer_cluster
+        if check is None or datacenter != self._policy.datacenter.lower():
+            return
+        if not (cluster and check.is_unrelated((host, port), cluster)):
+            self._unrelated.pop(connection, None)
+        elif connection not in self._unrelated:
+            self._unrelated[connection] = check.probes
+            if connection.state is not State.GREETING:
+                # Calls in progress, such as blocking queries, must not get its responses either.
+                connection.abandon()
 
     async def wait_for_disconnect(self) -> None:
         """Wait until the next time that any connection in the pool closes."""
@@ -372,6 +395,7 @@ class RpcPool:
                 counters=self.counters,
                 on_made=lambda made, _: self._connections.update({made: peer}),
                 on_lost=self._on_lost,
+                on_cluster=self._check_cluster,
             )
 
         try:
@@ -441,6 +465,7 @@ class RpcPool:
 
     def _on_lost(self, lost: Connection) -> None:
         peer = self._connections.pop(lost)
+        self._unrelated.pop(lost, None)
         if self._open.get(peer) is lost:
             del self._open[peer]
         self._loss.set()

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
+from svcmesh.net.rpc.cluster_check import ClusterCheck
 from svcmesh.net.rpc.errors import RpcRefusedError
 from svcmesh.net.tls.host_names import matches
 from svcmesh.net.tls.mesh_ca import is_from_mesh_ca
@@ -101,6 +102,8 @@ class OutgoingTlsPolicy(Struct, frozen=True, kw_only=True):
     """Fingerprints of CAs that may certify servers despite a SPIFFE URI (`tls/mesh_ca.py`)."""
     prove: Callable[[str], str] | None = None
     """Computes this server's response to a challenge. None on client agents."""
+    cluster_check: ClusterCheck | None = None
+    """None allows calls to the servers of any cluster."""
     expires_utc: float = inf
     """The Unix time at which this agent's certificate expires."""
 

@@ -72,6 +72,7 @@ class RpcServer:
         self._enrollment_methods = enrollment_methods
         self._policy = policy or IncomingTlsPolicy()
         self._held_bytes_max = held_bytes_max
+        self._cluster = ""
         self._warnings = ThrottledLog(asyncio.get_running_loop().time)
         self._listener: socket.socket | None = None
         self._by_address: Counter[str] = Counter()
@@ -112,6 +113,12 @@ class RpcServer:
         if not policy.has_same_tls(previous):
             for connection in list(self.connections):
                 connection.leave()
+
+    def announce_cluster(self, cluster: str) -> None:
+        """Name this server's cluster on all present and future connections (`cluster_check.py`)."""
+        self._cluster = cluster
+        for connection in self.connections:
+            connection.announce_cluster(cluster)
 
     async def drain(self, *, within_s: float) -> None:
         """Stop listening, and wait up to `within_s` for peers to finish and disconnect."""
@@ -206,6 +213,8 @@ class RpcServer:
             elif policy.proofs is not None:
                 connection.challenge(secrets.token_hex(CHALLENGE_BYTES), policy.proofs)
             connection.set_caller_address(host)
+            if self._cluster:
+                connection.announce_cluster(self._cluster)
             self.connections.add(connection)
             if not is_encrypted:
                 self._plain[connection] = host

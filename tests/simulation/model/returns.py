@@ -5,6 +5,7 @@ The rules are those of docs/consistency.md#unrelated-clusters.
 
 from svcmesh.cluster.lan.joining import SEARCH_S
 from tests.simulation.model.soak import SoakSteps
+from tests.simulation.model.workload import KvClients
 
 READMISSION_S = 60
 """The time in which a cluster redials a wiped host, and takes it back."""
@@ -48,6 +49,35 @@ class ReturnSteps(SoakSteps):
             if len(node.http("GET", "agent/members").json or ()) > 1:
                 return
         self._state.report("wiped-host-returns", f"{node} is alone after {READMISSION_S} s")
+
+    def bootstrap_again(self, node):
+        """Wipe one of several servers, and let it found a cluster while clients use the others.
+
+        It keeps its node ID, so the other agents still list it. It ends up stopped and wiped.
+        """
+        state, cluster, settings = self._state, self._cluster, node.settings
+        if state.faulty or state.cut_off or len(cluster.servers(node.datacenter)) < 3:
+            return
+        node_id = (node.data_dir / "node-id").read_text().strip()
+        clients = KvClients([one for one in cluster.agents(node.datacenter) if one is not node])
+
+        def use_store(duration_s):
+            for _ in cluster.during(duration_s, every_s=0.05):
+                clients.poll()
+
+        use_store(0.3)
+        self.stop(node)
+        self.wipe(node)
+        node.settings = settings | {"node_id": node_id, "bootstrap_expect": 1}
+        self.no_join(node)
+        node.start(wait=False)
+        use_store(4)
+        self.kill(node)
+        node.wipe()
+        node.settings = settings
+        use_store(0.5)
+        for violation in clients.finish():
+            state.report("wiped-server-is-not-used", str(violation))
 
     def start_from_elsewhere(self, node):
         super().start_from_elsewhere(node)

@@ -276,3 +276,24 @@ def test_client_without_join_addresses_takes_back_its_only_server(cluster):
 
     cluster.wait_until(lambda: c1.http("PUT", "kv/color", 1).status == 200, within_s=90)
     cluster.wait_until(lambda: s1.dns("db.service").values == [1])
+
+
+@pytest.mark.parametrize("keeps_id", [True, False])
+def test_running_agents_do_not_use_the_cluster_that_a_wiped_server_founds(cluster, keeps_id):
+    s1, s2, _, c1 = grown_cluster(cluster)
+    c1.put("kv/color", "green")
+    if keeps_id:
+        s1.settings["node_id"] = s1.get("agent/self")["Config"]["NodeID"]
+    s1.stop()
+    s1.wipe()
+    s1.start(wait=False)
+
+    reads, writes = [], {}
+    for _ in cluster.during(4, every_s=0.1):
+        for agent in s2, c1:
+            key = f"after/{len(writes)}"
+            writes[key] = agent.begin("PUT", f"kv/{key}", 1)
+            reads.append(agent.begin("GET", "kv/color"))
+
+    assert {request.wait().status for request in (*reads, *writes.values())} == {200}
+    assert s2.get("kv/after/?keys") == sorted(writes)

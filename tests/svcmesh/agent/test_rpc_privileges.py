@@ -23,6 +23,7 @@ from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 from svcmesh.net.tls.client_ca import ClientCa, generate_key
 from svcmesh.net.tls.cluster_ca import ClusterCa, create_cluster_ca
 from svcmesh.net.tls.contexts import TlsMaterial
+from tests.builders import new_servers
 from tests.svcmesh.net.rpc.wire import RawMethods, raw
 from tests.svcmesh.net.tls.certificates import make_certificate
 
@@ -36,7 +37,7 @@ def agent_rpc(hcl: str, *keys: bytes) -> AgentRpc:
     config = load_config({"data-dir": "/data", "bind": "127.0.0.1", "hcl": (hcl,)}, [])
     current: Any = SimpleNamespace(config=config)
     pool: Any = SimpleNamespace(keys=SimpleNamespace(keys=keys) if keys else None)
-    return AgentRpc(current, TlsMaterial(tls_settings(config)), pool)
+    return AgentRpc(current, TlsMaterial(tls_settings(config)), pool, new_servers(tuple))
 
 
 async def token_of_caller(_: object, __: float) -> object:
