@@ -2,7 +2,8 @@
 
 Two clusters are *related* if they have the same ID, or if one was recovered from the other. A pool
 without a live server that has an ID merges with any other, so that clusters can form and lost
-servers can be replaced, but an agent that remembers a cluster first looks for that one.
+servers can be replaced, but an agent that remembers a cluster first looks for that one. That
+search ends early if all its remembered servers and join addresses lead to the new cluster.
 
 This module also reports the agent's cluster to the catalog, which must not share the external
 records that it saved in an unrelated one (`catalog/external/storage.py`).
@@ -14,7 +15,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from math import inf
 from typing import Final
 
-from gossip.serf.events import Member
+from gossip.serf.events import Member, MemberStatus
 from gossip.types import Address
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.cluster.lan.joining import SEARCH_S, STILL_SEARCHING
@@ -49,13 +50,18 @@ class ClusterGuard:
         datacenter: str,
         is_dev: bool,
         on_moved: Callable[[], None],
+        remembered_servers: Callable[[], Iterable[Address | None]],
+        check_join_addresses: Callable[[Callable[[], None]], None],
     ) -> None:
         """Create the guard of the agent at `address`.
 
         `servers` returns the server members. `on_moved` is called if the first cluster that this
         run finds is unrelated to that of the previous run. `is_dev` turns the refusals off: every
         development agent founds a cluster of its own, and they must be able to join each other.
+        For the other two, see `FormerPeers.server_addresses` and `Joiner.check_addresses`.
         """
+        self._remembered_servers = remembered_servers
+        self._check_join_addresses = check_join_addresses
         self._is_dev = is_dev
         self._catalog, self._servers, self._on_moved = catalog, servers, on_moved
         self._address, self._datacenter = address, datacenter
@@ -94,6 +100,9 @@ class ClusterGuard:
         if is_reconnect and (reason := self._refusal(offered, self._catalog.cluster_ids)):
             return reason
         if are_unrelated(_cluster_ids(offered), self._catalog.cluster_ids) and self._is_searching():
+            answered = {one.address for one in members if one.status is MemberStatus.ALIVE}
+            if {self._address, *answered}.issuperset(self._remembered_servers()):
+                self._check_join_addresses(self._end_search)
             return STILL_SEARCHING
         if offered:
             self._joining |= offered
@@ -105,6 +114,11 @@ class ClusterGuard:
     def allow_move(self) -> None:
         """Stop preferring the remembered cluster, until the agent has been in one again."""
         self._may_move_at = -inf
+
+    def _end_search(self) -> None:
+        """Allow the move, unless the remembered cluster has been found in the meantime."""
+        if self._may_move_at != inf:
+            self.allow_move()
 
     def _is_searching(self) -> bool:
         """Start the time limit for finding the remembered cluster. Return whether it still runs."""

@@ -297,3 +297,50 @@ def test_running_agents_do_not_use_the_cluster_that_a_wiped_server_founds(cluste
 
     assert {request.wait().status for request in (*reads, *writes.values())} == {200}
     assert s2.get("kv/after/?keys") == sorted(writes)
+
+
+@pytest.mark.parametrize("leaves", [True, False])
+@pytest.mark.parametrize(("silent", "search_s"), [([], 0), (["10.1.9.9"], SEARCH_S)])
+def test_restarted_client_searches_only_while_an_address_is_silent(
+    cluster, leaves, silent, search_s
+):
+    s1, c1 = cluster.start("s1 c1", retry_interval="2s")
+    c1.leave() if leaves else c1.kill()
+    wipe(cluster, s1, down_s=0)
+    s1.start()
+    cluster.wait_until(cluster.leader)
+    s1.register("db", 1)
+    cluster.advance(1)
+    c1.settings["retry_join"] += silent
+    c1.start()
+    started_at = cluster.now
+
+    cluster.wait_until(lambda: "s1" in c1.members() and c1.dns("db.service").values, within_s=30)
+    assert search_s - 1 < cluster.now - started_at < 2 * search_s + 1
+
+
+@pytest.mark.parametrize(("keeps_id", "down_s"), [(False, 0), (False, 20), (True, 20)])
+def test_running_client_follows_its_only_server_into_a_new_cluster(cluster, keeps_id, down_s):
+    s1, c1 = cluster.start("s1 c1", retry_interval="2s")
+    if keeps_id:
+        s1.settings["node_id"] = s1.get("agent/self")["Config"]["NodeID"]
+    wipe(cluster, s1, down_s=down_s)
+    s1.start()
+    s1.register("db", 1)
+
+    cluster.wait_until(lambda: c1.dns("db.service").values, within_s=6)
+    assert c1.put("kv/color", 1)
+
+
+def test_client_whose_only_join_address_was_wiped_waits_for_the_servers_that_it_remembers(cluster):
+    s1, s2, s3, c1 = grown_cluster(cluster)
+    for host in s2, s3, c1:
+        host.power_off()
+    wipe(cluster, s1, down_s=0)
+    s1.start()
+    cluster.advance(3)
+    c1.settings["retry_join"] = [s1.ip]
+    c1.start()
+
+    cluster.advance(SEARCH_S - 1)
+    assert c1.members() == ["c1"]

@@ -38,6 +38,7 @@ class Agent:
     def __init__(self, own: str = "", remembered: str = "", *, is_dev: bool = False) -> None:
         self.catalog, self.on_moved = MagicMock(cluster_ids=tuple(remembered)), MagicMock()
         self._servers = servers(own)
+        self.remembered_servers, self.join_checks = [Address("10.0.0.1", 8301)], []
         self.guard = ClusterGuard(
             self.catalog,
             lambda: self._servers,
@@ -45,6 +46,8 @@ class Agent:
             datacenter="dc1",
             is_dev=is_dev,
             on_moved=self.on_moved,
+            remembered_servers=lambda: self.remembered_servers,
+            check_join_addresses=self.join_checks.append,
         )
 
     def meet(self, offered: str, *, is_reconnect: bool = False) -> str:
@@ -250,3 +253,34 @@ async def test_repeated_rejection_is_logged_once(caplog: pytest.LogCaptureFixtur
     for _ in range(3):
         agent.meet("2:b")
     assert [record.levelname for record in caplog.records] == ["ERROR"]
+
+
+@virtual_time
+@pytest.mark.parametrize(
+    ("others", "offered", "verdict"),
+    [
+        ([], "1:b", "admit"),
+        ([], "-1:b 2:b", "wait"),
+        ([2], "1:b", "wait"),
+        ([2], "1:b 2:b", "admit"),
+        ([9], "1:b", "admit"),
+        ([None], "1:b", "wait"),
+    ],
+)
+async def test_search_ends_once_no_remembered_server_can_return(others, offered, verdict):
+    agent = Agent(remembered="a")
+    agent.remembered_servers += [one and Address(f"10.0.0.{one}", 8301) for one in others]
+    assert agent.meet(offered) == "wait"
+    for end_search in agent.join_checks:
+        end_search()
+    assert agent.meet(offered) == verdict
+
+
+@virtual_time
+async def test_check_that_finds_the_remembered_cluster_does_not_shorten_the_next_search():
+    agent = Agent(remembered="a")
+    agent.meet("1:b")
+    agent.see("2:a")
+    agent.join_checks[0]()
+    agent.see("-2:a")
+    assert agent.meet("1:b") == "wait"
