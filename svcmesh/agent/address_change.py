@@ -13,7 +13,9 @@ from functools import partial
 from typing import Final
 
 from svcmesh.config import AgentConfig, load_config
+from svcmesh.config.address_templates import is_template
 from svcmesh.config.interfaces import InterfaceAddress, host_addresses
+from svcmesh.config.values import TypedValues
 from svcmesh.errors import ConfigError
 from svcmesh.lib.loop.threads import in_thread
 from svcmesh.lib.loop.ticks import next_tick
@@ -24,8 +26,6 @@ logger = logging.getLogger("agent")
 POLL_S: Final = 10.0
 """Interval between address checks."""
 
-_ADDRESS_SETTINGS: Final = ("advertise_addr", "advertise_addr_wan", "bind_addr", "serf_wan")
-
 
 class AddressMonitor:
     """Compares the addresses that the agent advertises with those of its host."""
@@ -33,7 +33,7 @@ class AddressMonitor:
     def __init__(self, config: Callable[[], AgentConfig]) -> None:
         self._config = config
         # An address behind NAT is never on the host, so it cannot be lost.
-        self._local = [*filter(is_local_address, dict.fromkeys(_advertised(config())))]
+        self._local = [*filter(is_local_address, dict.fromkeys(_advertised(config()).values()))]
 
     def failures(self) -> dict[str, str]:
         """Return an error for `svcmesh doctor` if the host has lost an advertised address."""
@@ -68,7 +68,7 @@ def new_address(
     *,
     addresses_of_host: Callable[[], list[InterfaceAddress]] = host_addresses,
 ) -> str:
-    """Return the LAN or WAN address that a restart would advertise in place of a lost one.
+    """Return the address that a restart would advertise in place of a lost one.
 
     Return "" if the host still has the current addresses or lacks a new one, or if a restart is not
     safe because the configuration files were edited or are invalid. This rereads them, so it blocks
@@ -76,7 +76,7 @@ def new_address(
     """
     addresses = addresses_of_host()
     current = {str(address.ip) for address in addresses if address.is_forwardable}
-    if current.issuperset(_advertised(config)) or not current:
+    if current.issuperset(_advertised(config).values()) or not current:
         return ""
     try:
         reloaded = load_config(
@@ -89,8 +89,9 @@ def new_address(
         return ""  # A restart would fail.
     if reloaded.values != config.values:
         return ""  # A restart would apply the edits prematurely.
-    pairs = zip(_advertised(config), _advertised(reloaded), strict=True)
-    for old, new in pairs:
+    after_restart = _advertised(reloaded)
+    for purpose, old in _advertised(config).items():
+        new = after_restart.get(purpose, "")
         if old not in current and new in _replacements(old, at_start, addresses):
             return new
     return ""
@@ -112,12 +113,22 @@ def _replacements(
     }
 
 
-def _advertised(config: AgentConfig) -> tuple[str, str]:
-    return config.advertise_addr, config.advertise_addr_wan
+def _advertised(config: AgentConfig) -> dict[str, str]:
+    """Return the addresses at which the agent tells others to reach its host, by purpose.
+
+    Those in the `tagged_addresses` setting are omitted, because they may move between hosts.
+    """
+    given = TypedValues(config.values).mapping("tagged_addresses")
+    return {
+        "advertise_addr": config.advertise_addr,
+        "advertise_addr_wan": config.advertise_addr_wan,
+        "docker.address": config.docker.address,
+        **{tag: ip for tag, ip in config.tagged_addresses.items() if tag not in given},
+    }
 
 
 def _depends_on_host(config: AgentConfig) -> bool:
-    """Return whether an advertised address is detected, or comes from an address template."""
+    """Return whether the advertised address is detected, or any setting is an address template."""
     values = config.values
     is_detected = not values.get("advertise_addr") and config.bind_addr in ("0.0.0.0", "::")  # noqa: S104 -- compared with, not bound
-    return is_detected or any("{{" in str(values.get(name)) for name in _ADDRESS_SETTINGS)
+    return is_detected or any(map(is_template, values.values()))

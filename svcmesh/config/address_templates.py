@@ -30,6 +30,11 @@ _TEMPLATE: Final = re.compile(r"\{\{-?((?:(?!\{\{).)*?)-?\}\}", re.DOTALL)
 _WORD: Final = re.compile(r'\s*(?:"((?:\\.|[^"\\])*)"|`([^`]*)`|(\|)|([^\s|"`]+))')
 
 
+def is_template(value: object) -> bool:
+    """Return whether a setting's value is a string with a template in it."""
+    return isinstance(value, str) and "{{" in value
+
+
 def expand(text: str, host_addresses: HostAddresses, *, at: str) -> str:
     """Replace the go-sockaddr templates in `text` with this host's addresses.
 

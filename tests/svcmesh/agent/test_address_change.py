@@ -1,6 +1,7 @@
 """Detecting that the host's address no longer matches the advertise address."""
 
 import asyncio
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -93,3 +94,39 @@ def test_lost_address_is_reported_unless_it_is_behind_nat(monkeypatch: pytest.Mo
     assert monitor.failures() == {}
     here.clear()
     assert "no longer has the address 10.0.0.2. " in monitor.failures()["advertise_addr"]
+
+
+@pytest.mark.parametrize(
+    ("setting", "network"),
+    [
+        ("advertise_addr_ipv4 = %s", "10.1.0."),
+        ("advertise_addr_ipv6 = %s", "fd00::"),
+        ("advertise_addr_wan_ipv4 = %s", "10.1.0."),
+        ("advertise_addr_wan_ipv6 = %s", "fd00::"),
+        ("docker { address = %s }", "10.1.0."),
+    ],
+)
+async def test_every_templated_address_follows_the_host(monkeypatch, caplog, setting, network):
+    lan = on_interface("eth0", "10.0.0.2/24")
+    hcl = 'bind_addr = "10.0.0.2"\n' + setting % '"{{ GetInterfaceIP `eth1` }}"'
+    config = started(lan, on_interface("eth1", f"{network}2/24"), hcl=hcl)
+    assert new_address(config, addresses_of_host=lambda: [lan]) == ""
+
+    now = [lan, on_interface("eth1", f"{network}3/24")]
+    monkeypatch.setattr(address_change, "host_addresses", list)
+    monkeypatch.setattr(address_change, "POLL_S", 0.01)
+    monkeypatch.setattr(
+        address_change, "new_address", partial(new_address, addresses_of_host=lambda: now)
+    )
+    await asyncio.wait_for(AddressMonitor(lambda: config).wait_for_change(), 30)
+    assert f"host address changed to {network}3" in caplog.text
+
+
+def test_lost_ipv6_address_is_reported_but_a_floating_tagged_address_is_not(monkeypatch) -> None:
+    here = {"10.0.0.2", "10.0.0.9", "fd00::2"}
+    monkeypatch.setattr(address_change, "is_local_address", here.__contains__)
+    hcl = 'bind_addr = "10.0.0.2" advertise_addr_ipv6 = "fd00::2"\n'
+    config = started(hcl=hcl + 'tagged_addresses { virtual = "10.0.0.9" }')
+    monitor = AddressMonitor(lambda: config)
+    here -= {"10.0.0.9", "fd00::2"}
+    assert "no longer has the address fd00::2. " in monitor.failures()["advertise_addr"]
