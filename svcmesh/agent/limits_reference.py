@@ -55,6 +55,7 @@ from svcmesh.routing.definition import POLICIES_MAX
 from svcmesh.services.checks.maintenance import REASON_CHARS_MAX
 from svcmesh.services.checks.publishing import PUBLISHED_OUTPUT_CHARS_MAX
 from svcmesh.services.checks.runner import PROBES_MAX
+from svcmesh.services.definitions import proxy_config
 from svcmesh.services.definitions.check_parsing import CHECKS_MAX
 from svcmesh.services.definitions.services import (
     META_KEY_BYTES_MAX,
@@ -110,6 +111,9 @@ unless that column names a different metric.
 | Idle time between two requests | {http.KEEP_ALIVE_S:.0f} s | connection closed | |
 | Length of a `filter` expression | {EXPRESSION_CHARS_MAX:,} characters | 500 | `filter` |
 | Nesting depth of parentheses or `not` in a filter | {DEPTH_MAX} | 500 | `filter` |
+| Nesting depth of `Config` in a proxy, `proxy-defaults`, an upstream | \
+{proxy_config.PROXY_DEPTH_MAX}, {proxy_config.DEFAULTS_DEPTH_MAX}, \
+{proxy_config.UPSTREAM_DEPTH_MAX} | 400 | |
 | Regular expressions in a filter | {REGEXES_MAX} | 500 | `filter` |
 | Regular expression in a filter or query template | {PROGRAM_SIZE_MAX:,} RE2 instructions: about \
 as many literal characters, or 100 dots. `\\pL` alone has more | "expression too large" | |

@@ -22,6 +22,7 @@ from svcmesh.services.definitions.mesh_modes import (
     read_mode,
     read_proxy_mode,
 )
+from svcmesh.services.definitions.proxy_config import DEFAULTS_DEPTH_MAX, read_proxy_config
 
 RESOLVER: Final = "service-resolver"
 GLOBAL: Final = "global"
@@ -107,7 +108,12 @@ class ProxyDefaults(_Defaults, frozen=True):
 
     @classmethod
     def parse(cls, fields: JsonFields) -> Self:
-        return cls(config=fields.mapping("Config"))._with_modes(fields)
+        if fields.options.where:
+            # A configuration file that earlier releases accepted must not stop the agent.
+            config = fields.mapping("Config")
+        else:
+            config = read_proxy_config(fields, DEFAULTS_DEPTH_MAX)
+        return cls(config=config)._with_modes(fields)
 
 
 class Source(Struct, frozen=True, rename="pascal"):

@@ -19,6 +19,11 @@ from svcmesh.services.definitions.mesh_modes import (
     read_mode,
     read_proxy_mode,
 )
+from svcmesh.services.definitions.proxy_config import (
+    PROXY_DEPTH_MAX,
+    UPSTREAM_DEPTH_MAX,
+    read_proxy_config,
+)
 
 SERVICE: Final = "service"
 PREPARED_QUERY: Final = "prepared_query"
@@ -88,7 +93,7 @@ def read_proxy(fields: JsonFields) -> ProxyDefinition:
         destination_service_id=fields.string("DestinationServiceID"),
         local_service_address=fields.string("LocalServiceAddress"),
         local_service_port=_read_port(fields, "LocalServicePort", "Proxy"),
-        config=fields.mapping("Config"),
+        config=read_proxy_config(fields, PROXY_DEPTH_MAX),
         upstreams=[_read_upstream(one) for one in fields.nested_list("Upstreams") if one],
         mode=read_proxy_mode(fields),
         mesh_gateway=read_mesh_gateway(fields, is_checked_later=True),
@@ -128,7 +133,7 @@ def _read_upstream(fields: JsonFields) -> UpstreamDefinition:
         datacenter=datacenter,
         local_bind_address=address,
         local_bind_port=port,
-        config=fields.mapping("Config"),
+        config=read_proxy_config(fields, UPSTREAM_DEPTH_MAX),
         destination_namespace=read_mode(fields, "DestinationNamespace", "default", "namespaces"),
         destination_partition=read_mode(
             fields, "DestinationPartition", "default", "admin partitions"
