@@ -118,6 +118,7 @@ def mesh_facts(mesh: Mesh, *, has_access_control: bool) -> MeshFacts:
             for cert in mesh.leaves.all
             if now - cert.renew_s_utc > min(OVERDUE_S, cert.expires_s_utc - now)
         ],
+        root_begins_s_utc=0 if root is None else root.begins_s_utc,
         root_expires_s_utc=0 if root is None or root.is_ours else root.ends_s_utc,
         age_s=0.0 if authority is None else mesh.known.age_s,
         is_open=authority is not None and not has_access_control,

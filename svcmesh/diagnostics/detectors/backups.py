@@ -62,12 +62,17 @@ def as_backups(problem: Problem) -> Problem:
         return problem
     if problem.is_planned:
         return replace(problem, severity=Severity.MAINTENANCE, subject=Subject.BACKUPS, name="")
+    text = "are not being saved"
+    if problem.severity is Severity.DEGRADED:
+        # The service has a healthy instance, so another snapshot agent can save them.
+        nodes = ", ".join(sorted({cause.node for cause in problem.causes if cause.node}))
+        text = f"have a failing snapshot agent on {nodes or 'one of their hosts'}"
     return replace(
         problem,
         severity=Severity.DEGRADED,
         subject=Subject.BACKUPS,
         name="",
-        text="are not being saved",
+        text=text,
         is_predicate=True,
         summary="",
         advice=(

@@ -1,7 +1,7 @@
 """Detects mesh problems: an unusable CA, expiring certificates, stale intentions and no ACLs."""
 
 from collections.abc import Iterator, Sequence
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from msgspec import Struct
@@ -9,10 +9,11 @@ from msgspec import Struct
 from svcmesh.acl.authorizer import Resource
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.problems import Problem, ProblemSource, Severity, Subject
+from svcmesh.net.tls.certificate import notice_period
 
 OVERDUE_S: Final = 3600.0
 """A leaf certificate is reported this long after its renewal was due, or halfway to its expiry."""
-ROOT_DAYS: Final = 90
+ROOT_NOTICE_MAX: Final = timedelta(days=90)
 STALE_S: Final = 60.0
 """Local intentions are reported as stale if no server has confirmed them for this long."""
 NEW_SIGNER: Final = (
@@ -27,6 +28,7 @@ class MeshFacts(Struct, frozen=True):
 
     overdue: Sequence[tuple[str, int]] = ()
     """Services whose leaf certificate is overdue for renewal, each with its expiration time."""
+    root_begins_s_utc: int = 0
     root_expires_s_utc: int = 0
     """When the active root certificate expires; 0 if it rotates automatically or there is none."""
     age_s: float = 0.0
@@ -71,7 +73,9 @@ def mesh_problems(
             "Any server can sign a new certificate. Check this agent's log for the error.",
             is_predicate=True,
         )
-    if facts.root_expires_s_utc and facts.root_expires_s_utc - now_utc < ROOT_DAYS * 86400:
+    lifetime = timedelta(seconds=facts.root_expires_s_utc - facts.root_begins_s_utc)
+    notice_s = notice_period(lifetime, ROOT_NOTICE_MAX).total_seconds()
+    if facts.root_expires_s_utc and facts.root_expires_s_utc - now_utc < notice_s:
         expires = datetime.fromtimestamp(facts.root_expires_s_utc, UTC)
         yield store.warning(
             f"has a service mesh root certificate that expires on {expires:%Y-%m-%d}",

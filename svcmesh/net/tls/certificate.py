@@ -19,13 +19,18 @@ class Certificate(Struct, frozen=True):
     lifetime: timedelta = timedelta.max
 
     def is_due(self, *, now_utc: datetime) -> bool:
-        """Return whether the certificate expires so soon that it should have been replaced.
-
-        A short-lived certificate is due in the last quarter of its lifetime, because renewal jobs
-        usually replace it when a third is left.
-        """
-        return self.expires_utc - now_utc < min(NOTICE_MAX, self.lifetime / 4)
+        """Return whether the certificate expires so soon that it should have been replaced."""
+        return self.expires_utc - now_utc < notice_period(self.lifetime, NOTICE_MAX)
 
     def __str__(self) -> str:
         """Describe the certificate's path and expiry date, for logs and reports."""
         return f"{self.path} expires on {self.expires_utc:%Y-%m-%d}"
+
+
+def notice_period(lifetime: timedelta, longest: timedelta) -> timedelta:
+    """Return how long before its expiry a certificate is reported.
+
+    A short-lived certificate is reported in the last quarter of its lifetime, because renewal jobs
+    usually replace it when a third is left.
+    """
+    return min(longest, lifetime / 4)

@@ -9,7 +9,7 @@ from svcmesh.diagnostics.detectors import backups
 from svcmesh.diagnostics.detectors.backups import SERVICE, as_backups
 from svcmesh.diagnostics.findings import Facts, problems_of
 from svcmesh.diagnostics.member_summary import MemberSummary
-from svcmesh.diagnostics.problems import Problem, Severity, Subject
+from svcmesh.diagnostics.problems import Cause, Problem, Severity, Subject
 
 
 def test_snapshot_service_outage_becomes_a_backup_problem() -> None:
@@ -42,3 +42,15 @@ def test_enabled_unit_needs_a_service_with_its_name_or_tag(
     assert backups.is_unregistered([ServiceRecord(id="a", name="web", port=0)])
     assert not backups.is_unregistered([ServiceRecord(id="a", name=SERVICE, port=0)])
     assert not backups.is_unregistered([ServiceRecord(id="a", name="b", port=0, tags=(SERVICE,))])
+
+
+@pytest.mark.parametrize(
+    ("severity", "text"),
+    [
+        (Severity.OUTAGE, "are not being saved"),
+        (Severity.DEGRADED, "have a failing snapshot agent on s2"),
+    ],
+)
+def test_backups_are_called_unsaved_only_if_all_snapshot_agents_fail(severity, text) -> None:
+    causes = (Cause("disk full", node="s2"),)
+    assert as_backups(Problem(severity, Subject.SERVICE, SERVICE, "", causes=causes)).text == text

@@ -29,3 +29,13 @@ def test_each_mesh_problem_is_reported(facts, words):
 def test_healthy_mesh_has_no_problem():
     facts = MeshFacts(root_expires_s_utc=int(NOW) + 91 * 86400, age_s=59)
     assert [*mesh_problems(facts, ResultFilter(EVERYTHING), "n1", now_utc=NOW)] == []
+
+
+@pytest.mark.parametrize(
+    ("lifetime_days", "left_days", "count"),
+    [(60, 16, 0), (60, 14, 1), (3650, 91, 0), (3650, 89, 1)],
+)
+def test_short_lived_root_is_reported_only_in_its_last_quarter(lifetime_days, left_days, count):
+    ends = int(NOW) + left_days * 86400
+    facts = MeshFacts(root_begins_s_utc=ends - lifetime_days * 86400, root_expires_s_utc=ends)
+    assert len([*mesh_problems(facts, ResultFilter(EVERYTHING), "n1", now_utc=NOW)]) == count
