@@ -225,17 +225,25 @@ def _list(agent: Client, path: str, errors: list[str]) -> list[Json]:
 
 
 def _servers(agent: Client, debug: Json, tls: TlsFiles, errors: list[str]) -> dict[str, str]:
-    """Return {address: error, or "" if reachable} for each Consul server, trying HTTPS first."""
+    """Return {address: error, or "" if reachable} for each Consul server, trying HTTPS first.
+
+    An unreachable server is named with the local agent's port, which it most likely uses too.
+    """
     found = {}
-    ports = [("https://", debug.get("HTTPSPort", 0)), ("https://", HTTPS_PORT)]
-    ports += [("", debug.get("HTTPPort", 0)), ("", HTTP_PORT)]
+    own_http, own_https = ("", debug.get("HTTPPort", 0)), ("https://", debug.get("HTTPSPort", 0))
+    ports = [own_https, ("https://", HTTPS_PORT), own_http, ("", HTTP_PORT)]
+    likeliest = next(pair for pair in (own_http, own_https, ("", HTTP_PORT)) if pair[1] > 0)
     for server in _list(agent, "/v1/catalog/service/consul", errors):
-        address, reason = "", None
+        failures = {}
         for scheme, port in dict.fromkeys(pair for pair in ports if pair[1] > 0):
             address = scheme + join_host_port(server["Address"], port)
             if (reason := probe_server(address, tls)) is None:
+                found[address] = ""
                 break
-        found[address] = f"cannot reach this Consul server's HTTP API: {reason}" if reason else ""
+            failures[scheme, port] = address, reason
+        else:
+            address, reason = failures[likeliest]
+            found[address] = f"cannot reach this Consul server's HTTP API: {reason}"
     return found
 
 

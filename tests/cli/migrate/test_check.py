@@ -183,3 +183,23 @@ def test_unreadable_discovery_chain_is_reported(run: Run, api: StubApi, files: P
     api.answer("/v1/discovery-chain/db", "Permission denied", status=403)
     result = run("migrate", "check", f"-http-addr={api.address}", f"-config-dir={files}")
     assert 'upstream "db": cannot read its discovery chain' in result.out
+
+
+@pytest.mark.parametrize(
+    ("ports", "address"),
+    [
+        ({"HTTPPort": 18500, "HTTPSPort": -1}, "127.0.0.9:18500"),
+        ({"HTTPPort": -1, "HTTPSPort": 18501}, "https://127.0.0.9:18501"),
+        ({}, "127.0.0.9:8500"),
+    ],
+)
+def test_unreachable_server_is_named_with_the_local_agents_port(
+    run, api, files, monkeypatch, ports, address
+) -> None:
+    monkeypatch.setattr("cli.commands.migrate.check.probe_server", lambda at, _: f"{at} refuses")
+    api.answer("/v1/agent/self", {"Config": {}, "DebugConfig": ports})
+    api.answer("/v1/catalog/service/consul", [{"Node": "s1", "Address": "127.0.0.9"}])
+    out = run("migrate", "check", f"-config-dir={files}", f"-http-addr={api.address}").out
+    assert f"{address}: cannot reach this Consul server's HTTP API: {address} " in " ".join(
+        out.split()
+    )
