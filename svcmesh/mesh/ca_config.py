@@ -104,13 +104,18 @@ def has_root_settings(packed_records: bytes) -> bool:
         return False
 
 
+def duration_text(value: object) -> str:
+    """Return a duration of a CA configuration as a string. A number means nanoseconds."""
+    return f"{int(value / 1e9)}s" if isinstance(value, int | float) else str(value)
+
+
 def _duration(fields: JsonFields, name: str) -> str:
     """Read a duration, given as a string or in nanoseconds. Return "" if it is absent."""
     value = fields.raw(name)
     if value is None:
         return ""
     try:
-        text = f"{int(value / 1e9)}s" if isinstance(value, int | float) else str(value)
+        text = duration_text(value)
         if abs(parse_duration(text)) <= LIFE_S_MAX:
             return text
     except (ValueError, OverflowError):

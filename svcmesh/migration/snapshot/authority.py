@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.golang.formats import parse_duration
-from svcmesh.mesh.ca_config import parse_config
+from svcmesh.mesh.ca_config import duration_text, parse_config
 from svcmesh.mesh.certificates import (
     AuthorityError,
     expiry_s_utc,
@@ -78,7 +78,9 @@ class CaReader:
         if not self._roots[0][b"Active"] or not self._config.get("ClusterID"):
             raise AuthorityError("it has no active root or no trust domain")
         given = self._config["Config"] or {}
-        settings = {name: str(given.get(name) or default) for name, default in SETTINGS.items()}
+        settings = {
+            name: duration_text(given.get(name) or default) for name, default in SETTINGS.items()
+        }
         roots = self._convert_roots(leaf_life_s=parse_duration(settings["LeafCertTTL"]))
         candidates = [
             CertificateAuthority(

@@ -144,3 +144,12 @@ def test_acls_of_a_secondary_cannot_be_bootstrapped_again() -> None:
     assert restored(sample("secondary")).part(AclComponent).is_bootstrapped
     assert restored(build_snapshot(anonymous, (17, TOKEN))).part(AclComponent).is_bootstrapped
     assert not restored(build_snapshot(anonymous)).part(AclComponent).is_bootstrapped
+
+
+def test_leaf_ttl_in_nanoseconds_is_imported() -> None:
+    with sample("mesh") as given:
+        records = [one for one in read_untrusted(given.file()) if one.type != HEADER]
+    (settings,) = (one.value for one in records if one.type == RecordType.CA_SETTINGS)
+    settings[b"Config"][b"LeafCertTTL"] = 7200 * 10**9
+    authority = imported(build_snapshot(*((one.type, one.value) for one in records)))
+    assert authority.settings["LeafCertTTL"] == "7200s"
