@@ -103,8 +103,6 @@ class IssuerKeys:
 
 def _fetch_keys(config: LoginConfig) -> list[Any]:
     """Fetch the JWKS keys, using OIDC discovery if no JWKS URL is set. This call blocks."""
-    import jwt
-
     url, ca_cert = config.jwks_url, config.jwks_ca_cert
     if not url:
         ca_cert = config.oidc_discovery_ca_cert
@@ -116,11 +114,25 @@ def _fetch_keys(config: LoginConfig) -> list[Any]:
                 f'got "{issuer}"'
             )
         url = str(discovery.get("jwks_uri", ""))
+    listed = _fetch(url, ca_cert).get("keys")
+    keys = [*filter(None, map(_public_key, listed))] if isinstance(listed, list) else []
+    if not keys:
+        raise LoginError(f"fetching keys: {redact_url(url)}: The JWK Set has no usable public key")
+    return keys
+
+
+def _public_key(jwk: object) -> object | None:
+    """Load a JSON Web Key. Return None if it is symmetric, private, unsupported or malformed."""
+    import jwt
+
+    # A private key has the parameter `d`. Once it is published, its signatures prove nothing.
+    if not isinstance(jwk, dict) or jwk.get("kty") == "oct" or "d" in jwk:
+        return None
     try:
-        keys = jwt.PyJWKSet.from_dict(_fetch(url, ca_cert)).keys
-        return [jwk.key for jwk in keys if jwk.key_type != "oct"]  # omit symmetric keys
-    except jwt.PyJWTError as error:
-        raise LoginError(f"fetching keys: {redact_url(url)}: {error}") from None
+        key: object = jwt.PyJWK(jwk).key
+    except (jwt.PyJWTError, ValueError, TypeError, LookupError, NotImplementedError):
+        return None
+    return key
 
 
 def _fetch(url: str, ca_cert: str) -> dict[str, Any]:

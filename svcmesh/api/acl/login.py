@@ -23,6 +23,7 @@ from svcmesh.api.acl.issuers import IssuerKeys
 from svcmesh.api.acl.records import TENANTS, write
 from svcmesh.api.acl.tokens import destroy_token, own_token, token_response
 from svcmesh.api.components import Call
+from svcmesh.lib.golang.strings import quote
 from svcmesh.net.http.bodies import read_fields
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.store.state.acl_component import AclComponent
@@ -39,7 +40,7 @@ async def login(issuers: IssuerKeys, call: Call) -> Response:
     fields.finish()
     method = (await call.components.store.access.read()).named(AuthMethod, name)
     if method is None:
-        raise ApiError(403, NOT_FOUND)
+        raise ApiError(403, f"{NOT_FOUND}: auth method {quote(name)} not found")
     if method.makes_global and call.components.config.replicates_acls:
         # The method predates this datacenter's role. Replication would delete the token.
         text = "creates global tokens, which only the primary datacenter may do"

@@ -7,8 +7,8 @@ from urllib.error import URLError
 
 import jwt
 import pytest
-from cryptography.hazmat.primitives.asymmetric import ec
-from jwt.algorithms import ECAlgorithm
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from jwt.algorithms import ECAlgorithm, RSAAlgorithm
 
 from svcmesh.acl.logins import LoginError, identify, read_config
 from svcmesh.api.acl import issuers
@@ -85,3 +85,27 @@ async def test_jwt_is_verified_despite_what_consul_ignores(
     token = jwt.encode({"sub": "web", "exp": 100}, KEY, "ES256") + suffix
     keys = await issuers.IssuerKeys().of(config)
     assert identify(token, config, keys, now_utc=50).values == {"name": "web"}
+
+
+async def test_private_and_malformed_keys_in_a_jwks_are_skipped(monkeypatch) -> None:
+    public = ECAlgorithm.to_jwk(KEY.public_key(), as_dict=True)
+    unusable = [
+        RSAAlgorithm.to_jwk(rsa.generate_private_key(65537, 1024), as_dict=True),
+        public | {"x": public["y"]},
+        public | {"x": 1},
+        public | {"alg": "none"},
+        {"kty": "RSA", "n": "A", "e": ""},
+        "text",
+    ]
+    body = json.dumps({"keys": [*unusable, public]})
+    monkeypatch.setattr("urllib.request.urlopen", lambda *_, **__: io.BytesIO(body.encode()))
+    config = read_config({"JWKSURL": "https://issuer.invalid/"})
+    assert await issuers.IssuerKeys().of(config) == [KEY.public_key()]
+
+
+def test_login_says_that_its_auth_method_is_unknown() -> None:
+    async def scenario(call: Caller) -> None:
+        answer = await call("POST", "login", {"AuthMethod": "typo", "BearerToken": signed(KEY)})
+        assert (answer.status, answer.text) == (403, 'ACL not found: auth method "typo" not found')
+
+    run_as_root(scenario)
