@@ -57,7 +57,7 @@ async def bootstrap(call: Call) -> Response:
             "Permission denied: ACL bootstrap no longer allowed: a concurrent request succeeded",
         )
     if reset_index and reset_file is not None:
-        await in_thread(partial(reset_file.unlink, missing_ok=True))
+        await in_thread(partial(_delete_reset_file, reset_file))
     logger.info("created the ACL bootstrap token: accessor=%s", token.id)
     # Older clients read the secret ID from the `ID` field.
     return await token_response(
@@ -83,6 +83,14 @@ async def _chosen_secret(call: Call, acls: AclComponent) -> str:
     if acls.has_token_id(secret):
         raise ApiError(400, "Bad request: BootstrapSecret is already in use")
     return secret
+
+
+def _delete_reset_file(path: Path) -> None:
+    try:
+        path.unlink(missing_ok=True)
+    except OSError as error:
+        # The token exists and must be returned. The file's index allows no further bootstrap.
+        logger.warning("cannot delete %s: %s. Delete it by hand", path, error.strerror)
 
 
 def _reset_index(path: Path) -> int:

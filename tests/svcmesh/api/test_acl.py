@@ -10,6 +10,7 @@ from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import jwt
 import pytest
@@ -297,6 +298,19 @@ async def test_second_bootstrap_requires_the_index_in_the_reset_file(tmp_path: P
         second = await call("PUT", "bootstrap", token="")
         assert second.json["SecretID"] != first.json["SecretID"]
         assert not path.exists()
+
+
+async def test_bootstrap_returns_its_token_if_the_reset_file_cannot_be_deleted(tmp_path, caplog):
+    agent = agent_with_acls()
+    async with serving(agent) as client:
+        agent.config = replace(agent.config, data_dir=tmp_path)
+        call = Caller(client)
+        first = await call("PUT", "bootstrap", token="")
+        (tmp_path / "acl-bootstrap-reset").write_text(str(first.json["CreateIndex"]))
+        with patch.object(Path, "unlink", side_effect=PermissionError):
+            assert (await call("PUT", "bootstrap", token="")).status == 200
+        assert "cannot delete" in caplog.text
+        assert "Invalid bootstrap reset index" in (await call("PUT", "bootstrap", token="")).text
 
 
 @pytest.mark.parametrize(
