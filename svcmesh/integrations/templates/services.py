@@ -5,6 +5,7 @@ import logging
 import re
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
+from itertools import compress
 from pathlib import Path
 from typing import Any, Final
 
@@ -91,6 +92,8 @@ class ServiceFunctions:
         found = self._instances(name, tag, dc, "usable", is_routed=True)
         selected = [one for one in found if one.routing or one.status is HealthStatus.PASSING]
         usable = self._with_ip_and_port(name, selected)
+        # An instance without a share is omitted, because nginx rejects a weight of 0.
+        usable = [*compress(usable, shares_of(usable))]
         shares = shares_of(usable)
         weights = whole_weights(shares)
         if not self._reader.missing:

@@ -45,7 +45,7 @@ def entry(
         ([entry("c", 0.2), entry("s1", 0.8, 3), entry("s2", 0.8, 1)], "c=1 s1=3 s2=1"),
         ([entry("c", 0.0001), entry("s", 0.9999)], "c=1 s=256"),
         ([entry("c", 0.5), entry("s1", 0.5, 0), entry("s2", 0.5, 0)], "c=2 s1=1 s2=1"),
-        ([entry("s1", 1, 0), entry("s2", 1, 1)], "s1=1 s2=256"),
+        ([entry("s1", 1, 0), entry("s2", 1, 1)], "s2=1"),
         # Fail-open.
         ([entry("s", 1, status="critical")], "s=1"),
         # The target's other instance takes the share of the one with a host name.
