@@ -1,5 +1,6 @@
 import sys
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -27,3 +28,18 @@ def test_missing_jinja_gets_an_install_command_for_this_environment(
     monkeypatch.setitem(sys.modules, "jinja2", None)
     result = run("template", "-template=a:b")
     assert (result.status, result.err) == (1, f"Templates require Jinja2: {command}\n")
+
+
+@pytest.mark.parametrize(("text", "expected"), [("2s", (2, 2)), ("2s:1m", (2, 60))])
+def test_wait_takes_a_duration_or_a_range(run: Run, monkeypatch, text, expected) -> None:
+    runner = Mock(return_value=Mock(run_once=AsyncMock()))
+    monkeypatch.setattr("svcmesh.integrations.templates.runner.TemplateRunner", runner)
+    assert run("template", "-template=a:b", "-once", f"-wait={text}").status == 0
+    assert (runner.call_args.kwargs["wait_s"], runner.call_args.kwargs["wait_s_max"]) == expected
+
+
+@pytest.mark.parametrize("text", ["2s:1s", "2s:", "1s:2s:3s"])
+def test_invalid_wait_is_rejected(run: Run, text: str) -> None:
+    result = run("template", "-template=a:b", f"-wait={text}")
+    assert result.status != 0
+    assert "-wait" in result.err.splitlines()[0]

@@ -21,6 +21,7 @@ from svcmesh.integrations.templates.runner import Job
 from svcmesh.integrations.templates.services import safe_name
 from svcmesh.lib.loop import backoff
 from svcmesh.net.api_connection import ApiConnection
+from tests import virtual
 from tests.builders import new_template_runner
 from tests.interop.processes import wait_until
 from tests.patience import until
@@ -418,3 +419,24 @@ def test_go_syntax_in_raw_blocks_and_comments_is_accepted(tmp_path: Path) -> Non
         await wait_for_content(file, go)
 
     play(tmp_path, '{# was: {{ key "a" }} #}{% raw %}' + go + "{% endraw %}", story)
+
+
+@pytest.mark.parametrize(("changes", "rendered_s"), [(1, 3), (4, 6), (20, 10)])
+def test_rendering_waits_for_a_quiet_period_up_to_the_maximum(tmp_path, changes, rendered_s):
+    async def scene() -> None:
+        (tmp_path / "in").write_text(WEB)
+        agent, target = Agent(web=[instance("10.0.0.2")]), tmp_path / "out"
+        runner = new_template_runner(
+            agent, [Job(tmp_path / "in", target)], wait_s=2.5, wait_s_max=9.5
+        )
+        running = asyncio.create_task(runner.run())
+        await asyncio.sleep(20)
+        for second in range(rendered_s):
+            assert content(target) == "10.0.0.2:80\n"
+            if second < changes:
+                agent.say("web", [instance("10.0.0.3", 81 + second)])
+            await asyncio.sleep(1)
+        assert content(target).startswith("10.0.0.3")
+        running.cancel()
+
+    virtual.run(scene())
