@@ -110,6 +110,13 @@ class Stream:
             self._socket.shutdown(socket.SHUT_RDWR)
 
 
+def lookup_reason(error: OSError | UnicodeError) -> str:
+    """Describe why a host name did not resolve."""
+    if isinstance(error, OSError) and error.errno != socket.EAI_NONAME:
+        return error.strerror or str(error)
+    return "no such host"
+
+
 @contextmanager
 def failing(prefix: str) -> Iterator[None]:
     """Convert an `ApiError` into a `CommandError` whose message starts with `prefix`."""
@@ -367,7 +374,7 @@ class Client:
         if access.socket_path:
             return f"dial unix {access.socket_path}: connect: {reason}"
         if isinstance(error, socket.gaierror):
-            return f"dial tcp: lookup {access.host}: no such host"
+            return f"dial tcp: lookup {access.host}: {lookup_reason(error)}"
         if access.scheme == "https" and (tls_failure := _tls_failure(error)):
             return tls_failure
         where = join_host_port(access.host, access.port)

@@ -78,3 +78,13 @@ def test_hanging_lookup_blocks_neither_the_executor_nor_shutdown(
         assert time.monotonic() - started_at < 60
     finally:
         released.set()
+
+
+def test_temporary_resolver_failure_is_not_reported_as_an_unknown_host(monkeypatch) -> None:
+    def fail(*_: object, **__: object) -> None:
+        raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
+
+    monkeypatch.setattr(socket, "getaddrinfo", fail)
+    lookup = resolve_target("a.invalid", default_port=1, family=AddressFamily("::1"), timeout_s=5)
+    with pytest.raises(TargetError, match=r"lookup a\.invalid: Temporary failure"):
+        asyncio.run(lookup)
