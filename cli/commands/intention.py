@@ -65,7 +65,8 @@ def _read_intention(path: str) -> dict[str, Json]:
         raise CommandError(f"Error: {path}: {error}") from None
     if not isinstance(fields, dict):
         raise CommandError(f"Error: {path}: expected a JSON object")
-    return fields
+    # An exported intention has an ID, but the servers assign their own.
+    return {name: value for name, value in fields.items() if name.lower() != "id"}
 
 
 def _create(client: Client, body: dict[str, Json], *, replace: bool) -> None:

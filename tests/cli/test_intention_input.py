@@ -58,3 +58,11 @@ def test_invalid_file_or_conflicting_flag_creates_nothing(
     (bad := tmp_path / "bad").write_text(text)
     assert run("intention", "create", "-file", *flags, str(good), str(bad)).status == 1
     assert api.requests == []
+
+
+def test_id_in_an_exported_intention_is_ignored(run: Run, api: StubApi, tmp_path: Path) -> None:
+    body = {"SourceName": "web", "DestinationName": "db", "Action": "deny"}
+    (tmp_path / "file").write_text(json.dumps(body | {"ID": "old"}))
+    api.answer(PATH, {"ID": "new"})
+    assert run("intention", "create", "-file", str(tmp_path / "file")).status == 0
+    assert api.requests[-1].body == body

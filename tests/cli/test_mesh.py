@@ -238,3 +238,11 @@ def test_config_write_sends_both_cas_and_datacenter(run: Run, api: StubApi, tmp_
 def test_config_entry_name_is_escaped(run: Run, api: StubApi, verb: str) -> None:
     run("config", verb, "-kind=service-defaults", "-name=web?v=%41")
     assert api.paths()[-1:] == ["/v1/config/service-defaults/web%3Fv%3D%2541"]
+
+
+def test_envoy_admin_address_without_a_host_is_loopback(run: Run, api: StubApi) -> None:
+    proxy = {"ID": "p", "Kind": "connect-proxy", "Proxy": {"DestinationServiceName": "web"}}
+    api.answer("/v1/agent/services", {"p": proxy})
+    flags = "-proxy-id=p", "-bootstrap", "-grpc-addr=127.0.0.1:8502", "-admin-bind=:19005"
+    admin = json.loads(run("connect", "envoy", *flags).out)["admin"]
+    assert admin["address"] == {"socket_address": {"address": "127.0.0.1", "port_value": 19005}}

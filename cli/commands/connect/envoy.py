@@ -3,6 +3,7 @@
 `envoy_settings.py` adds what the proxy's settings ask for, and `envoy_process.py` starts Envoy.
 """
 
+import re
 import socket
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -10,7 +11,7 @@ from typing import Final
 from svcmesh.lib.golang.formats import PORT_MAX
 from svcmesh.services.probes.localnet import is_port_in_use
 
-from ...client import Json
+from ...client import Json, lookup_reason
 from ...errors import CommandError
 
 AGENT: Final = "local_agent"
@@ -58,6 +59,9 @@ def bootstrap_of(
         "@type": f"type.googleapis.com/{_OPTIONS}",
         "explicit_http_config": {"http2_protocol_options": keepalive},
     }
+    if re.fullmatch(r":\d+", admin):
+        # The admin interface has no authentication, so `:PORT` does not mean all interfaces.
+        admin = f"127.0.0.1{admin}"
     admin_section = {"address": envoy_address(admin, "-admin-bind")}
     if admin_log:
         file = {"@type": f"{_TYPE}access_loggers.file.v3.FileAccessLog", "path": admin_log}
@@ -133,8 +137,8 @@ def envoy_address(text: str, origin: str) -> Json:
     try:
         # Envoy requires an IP address here. Prefer IPv4, which agents listen on by default.
         found = sorted(socket.getaddrinfo(host.strip("[]"), port, type=socket.SOCK_STREAM))
-    except (OSError, UnicodeError):
-        raise CommandError(f"{origin}: {text!r}: no such host") from None
+    except (OSError, UnicodeError) as error:
+        raise CommandError(f"{origin}: {text!r}: {lookup_reason(error)}") from None
     return {"socket_address": {"address": found[0][4][0], "port_value": int(port)}}
 
 
