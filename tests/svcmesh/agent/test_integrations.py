@@ -86,6 +86,17 @@ async def test_service_registered_through_any_api_is_visible_through_all(tmp_pat
             async with http.get(EUREKA.replace("apps", f"vips/{name}")) as answer:
                 assert answer.status == 200
                 assert len((await answer.json())["applications"]["application"]) == count
+        for method, path in (
+            ("GET", "apps/delta/"),
+            ("GET", f"apps/SHOP/{ADDRESS}/"),
+            ("GET", f"instances/{ADDRESS}/"),
+            ("GET", "vips/web/"),
+            ("PUT", f"apps/SHOP/{ADDRESS}/"),
+            ("PUT", f"apps/SHOP/{ADDRESS}/metadata/?a=b"),
+        ):
+            async with http.request(method, EUREKA.replace("apps", path)) as answer:
+                assert answer.status == 200, path
+                assert "vips" not in path or ADDRESS in await answer.text()
         async with http.delete(f"{EUREKA}/SHOP/{ADDRESS}/metadata") as answer:
             assert answer.status == 405
         async with http.delete(f"{EUREKA}/SHOP/{ADDRESS}") as answer:
