@@ -6,8 +6,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from ..main import main
-from .copies import is_copy, lock_if_copy
+from .copies import is_damaged_copy, lock_if_copy
 from .environment import restore_environment
 
 status: int | None = None
@@ -32,9 +31,11 @@ lock_if_copy(Path(sys.prefix))
 # Commands that name this program, such as `consul-link`, need the launcher and not this module.
 sys.argv[:2] = [os.path.abspath(sys.argv[1])]
 try:
+    from ..main import main
+
     status = main()
-except ImportError as error:
-    if not is_copy(Path(sys.prefix)):
+except Exception as error:
+    if not is_damaged_copy(Path(sys.prefix), error):
         raise
     sys.exit(f"svcmesh: {error}. Delete {sys.prefix}, so that the next run unpacks it again.")
 sys.exit(status)

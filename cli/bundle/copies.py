@@ -25,6 +25,17 @@ def is_copy(prefix: Path) -> bool:
     return re.fullmatch(COPY_NAME, prefix.name) is not None
 
 
+def is_damaged_copy(prefix: Path, error: Exception) -> bool:
+    """Return whether `error` shows that the copy at `prefix` has a missing or corrupt file."""
+    if not is_copy(prefix):
+        return False
+    if isinstance(error, OSError):
+        return Path(str(error.filename)).is_relative_to(prefix)
+    # Corrupt bytecode has no exception type of its own.
+    is_bad_bytecode = re.search("marshal data|EOF read where", str(error)) is not None
+    return is_bad_bytecode or isinstance(error, ImportError | SyntaxError)
+
+
 def lock_if_copy(prefix: Path) -> None:
     """Keep `delete_old_copies` and systemd-tmpfiles from deleting a copy until the process ends."""
     if is_copy(prefix):

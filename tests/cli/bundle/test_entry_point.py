@@ -27,3 +27,33 @@ def test_exit_keeps_the_status_output_threads_and_handlers(ending: str, status: 
     done = subprocess.run(command, capture_output=True, text=True)
     assert (done.returncode, done.stdout) == (status, "command members\nthread\nhandler\n")
     assert bool(done.stderr) is (status == 1)
+
+
+DAMAGED = """
+import runpy, sys
+
+class Damaged:
+    def find_spec(name, *_):
+        if name == "svcmesh_cli.main":
+            raise {error}
+
+sys.meta_path.insert(0, Damaged)
+sys.prefix = sys.argv[1]
+runpy.run_module("svcmesh_cli.bundle", run_name="__main__", alter_sys=True)
+"""
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        "ImportError('gone')",
+        "EOFError('marshal data too short')",
+        "FileNotFoundError(2, '', sys.prefix + '/a')",
+    ],
+)
+def test_damaged_copy_names_the_directory_to_delete(tmp_path, error: str) -> None:
+    copy = tmp_path / f"svcmesh-{'0' * 32}"
+    command = [sys.executable, "-E", "-c", DAMAGED.format(error=error), copy]
+    done = subprocess.run(command, capture_output=True, text=True)
+    assert (done.returncode, done.stderr.count("\n")) == (1, 1)
+    assert f"Delete {copy}," in done.stderr
