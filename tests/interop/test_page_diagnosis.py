@@ -107,6 +107,8 @@ def test_intentions_are_listed_on_an_agent_without_connect_enabled(
     cluster.n1.http("/v1/connect/intentions", method="POST", body=body)
     page = browser.open(f"http://{cluster.n2.address}:8500/ui/dc1/intentions")
     page.wait_for("billing → ledger")
+    page.go(f"http://{cluster.n2.address}:8500/ui/dc1/services/orders")
+    page.wait_for("Intentions and denied calls")
     page.close()
 
 

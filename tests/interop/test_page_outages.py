@@ -28,11 +28,16 @@ def agent(tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def page(agent, tmp_path_factory):
+def browser(tmp_path_factory):
     with Browser(tmp_path_factory.mktemp("browser")) as browser:
-        page = browser.open(UI)
-        yield page
-        assert page.errors == []
+        yield browser
+
+
+@pytest.fixture(scope="module")
+def page(agent, browser):
+    page = browser.open(UI)
+    yield page
+    assert page.errors == []
 
 
 @pytest.mark.parametrize(
@@ -67,3 +72,20 @@ def test_instances_are_on_the_first_screen_and_headings_take_one_line(page, widt
     page.go(f"{UI}/services")
     page.wait_for("2 of 2 healthy")
     assert box(page, ".columns", "height") < 30
+
+
+def test_withdrawn_name_is_listed_below_the_healthy_overview(browser, tmp_path):
+    address = "127.0.83.42"
+    with running(
+        Svcmesh("n2", address, tmp_path, "-ui", "-server", "-bootstrap-expect=1")
+    ) as alone:
+        wait_until(lambda: alone.http("/v1/status/leader"), what="a leader")
+        for name in "web", "old":
+            alone.register(Name=name, Port=80)
+        alone.http("/v1/agent/service/deregister/old", method="PUT")
+        assert alone.http("/v1/health/service/old?routed") == []
+        page = browser.open(f"http://{address}:8500/ui/dc1")
+        text = page.wait_for("is no longer registered")
+        page.close()
+    assert "All is well" in text
+    assert "Single-instance services" in text

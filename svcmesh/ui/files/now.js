@@ -42,7 +42,7 @@ export function view(context, values) {
   const { overview } = values;
   const isAll = overview.Problems.length === totalOf(overview);
   const problems = hold.problems(overview.Problems, dc, redraw, isAll);
-  const isHealthy = !problems.length;
+  const isHealthy = problems.every(isWithdrawn);
   const shown = wanted(entries(problems), query).map(addChanges);
   const isWell = isHealthy && overview.SeesAll && overview.Complete !== false;
   // The map has a column of its own, so that it stays in place when a problem appears.
@@ -65,7 +65,7 @@ export function view(context, values) {
       overview.SeesAll && overview.Complete !== false && !overview.Counts.outage && isEmpty(overview)
         ? firstService()
         : null,
-      isHealthy ? null : list(context, overview, shown),
+      problems.length ? list(context, overview, shown) : null,
       isHealthy || overview.Each.length ? serviceTiles(dc, overview) : null,
     ),
     h("div.column", clusterMap(context, overview), latest(dc, overview.Changes, CHANGES_SHOWN)),
@@ -75,12 +75,15 @@ export function view(context, values) {
 /** Return whether no service is registered, other than the servers' own. */
 const isEmpty = ({ Services: services, Store: store }) => services <= (store ? 1 : 0);
 
+/** A name that was withdrawn on purpose is listed, but does not make the cluster unhealthy. */
+const isWithdrawn = (one) => one.Severity === "withdrawn";
+
 const totalOf = ({ Counts: counts }) => Object.values(counts).reduce((sum, one) => sum + one);
 
 function summary(overview) {
   const { Summary: text, SeesAll: seesAll, Nodes: nodes, Services: services } = overview;
   const [first] = overview.Problems;
-  if (text || first) return text || `${first.Name} ${first.Text}`;
+  if (!overview.Problems.every(isWithdrawn)) return text || `${first.Name} ${first.Text}`;
   if (overview.Complete === false) return "The state of the cluster is unknown";
   if (seesAll) return "All is well";
   return nodes + services ? "No problems are visible to your token" : "Your token cannot read anything";
