@@ -162,3 +162,12 @@ async def test_requests_over_a_limit_are_counted_by_reason(
         if series.name == "http.refused"
     }
     assert refused == {"filter": 1, "parameters": 1, "meta": 1}
+
+
+async def test_values_dropped_at_the_series_limit_are_reported(monkeypatch) -> None:
+    agent = FakeAgent()
+    async with serving(agent) as client:
+        monkeypatch.setattr("svcmesh.telemetry.metrics.SERIES_MAX", 0)
+        agent.metrics.count("one.too.many")
+        found = by_name((await client.get("/v1/agent/metrics")).json["Gauges"])
+    assert found["consul.telemetry.dropped_values",]["Value"] >= 1
