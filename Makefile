@@ -32,13 +32,21 @@ APT_INSTALL := $(shell [ "$$(id -u)" = 0 ] || echo sudo) .ci/install
 # List failed and skipped tests, with the reasons.
 PYTEST := $(BIN)/pytest -rfEs
 
-.PHONY: cluster datacenters test test-extended test-newest-python quick slow interop simulations nightly mutate lint types types-examples types-macos docs
+.PHONY: help cluster datacenters test test-core test-extended test-newest-python quick slow interop simulations nightly mutate lint types types-examples types-macos docs
 
 cluster: $(PROGRAM) dig  ## Start three agents on 127.0.0.2-4 and print commands to try.
 	$(BIN)/python examples/start.py local-cluster
 
 datacenters: $(PROGRAM) dig  ## Start two datacenters of three servers each and print commands to try.
 	$(BIN)/python examples/start.py multi-dc
+
+help:  ## List the targets.
+	@awk -F ':.*  ## ' '/^[a-z0-9-]+:.*  ## / { printf "%-19s %s\n", $$1, $$2 }' Makefile
+
+CORE_TESTS := tests/gossip tests/dnsserver $(addprefix tests/svcmesh/,catalog cluster dns services)
+
+test-core: $(INSTALLED)  ## Run the quick tests of gossip, the catalog, services, DNS and the cluster.
+	$(BIN)/python -m tests.parallel -rfEs $(CORE_TESTS)
 
 test: $(INSTALLED)  ## Run the linters, the type checker and the quick tests, which need only Python.
 	@.ci/parts 'types&' lint quick
@@ -161,12 +169,12 @@ mutate: $(INSTALLED)  ## Break the changed source lines in small ways, and list 
 		$(COUNT:%=--count=%) $(MINUTES:%=--minutes=%) $(SEED:%=--seed=%) $(TIMEOUT:%=--timeout=%) \
 		$(EFFORT:%=--effort=%) $(DROPS:%=--drops) $(RESULTS:%=--results=%) $(RETRY:%=--retry)
 
-lint: $(INSTALLED)
+lint: $(INSTALLED)  ## Check the style, the formatting and the imports between packages.
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/lint-imports
 
-types: $(INSTALLED)
+types: $(INSTALLED)  ## Run the type checker.
 	$(BIN)/mypy
 
 types-examples: $(INSTALLED)  ## Check programs that use the Python client, as their authors would.
@@ -230,7 +238,7 @@ dig:
 
 # The third-party programs that the interop tests use. A source that fails does not stop the others.
 .PHONY: programs debian-programs conda-programs npm-programs
-programs: $(INSTALLED)
+programs: $(INSTALLED)  ## Install the third-party programs that the interop tests use.
 	@$(MAKE) --no-print-directory --keep-going debian-programs conda-programs npm-programs $(BIN)/consul $(BIN)/envoy
 
 # Each entry is a program and the packages to install if it is missing.
