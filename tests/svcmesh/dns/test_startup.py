@@ -46,7 +46,8 @@ class StartingAgent:
         readiness = DnsReadiness(self.catalog, None)
         self.lookups = StartupLookups(
             self.view, self.server, readiness, authorizer=lambda: self.authorizer,
-            token=lambda: "dns-token", only_passing=lambda: self.only_passing, rng=Random(1),
+            token=lambda: "dns-token", only_passing=lambda: self.only_passing,
+            offers_own=lambda: True, rng=Random(1),
         )  # fmt: skip
         directory = new_catalog_directory(
             self.view, is_ready=readiness.is_ready, when_ready=readiness.wait, rng=Random(1),

@@ -34,7 +34,7 @@ class StartingAgent(World):
         readiness = DnsReadiness(Readiness(Sync.SYNCING), None)
         lookups = StartupLookups(
             self.view, self, readiness, authorizer=lambda: EVERYTHING, token=None,
-            only_passing=lambda: False, rng=Random(1),
+            only_passing=lambda: False, offers_own=lambda: True, rng=Random(1),
         )  # fmt: skip
         directory = new_catalog_directory(
             self.view, is_ready=readiness.is_ready, when_ready=readiness.wait, rng=Random(1),
