@@ -4,7 +4,7 @@ Messages are rebroadcast as the original bytes, so members of any version see th
 `members.py` stores member statuses, and `machine.py` runs the graceful leave.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 
 from gossip.errors import DecodeError, TooLargeError
 from gossip.serf import drops
@@ -52,8 +52,11 @@ class MessageHandler:
         rumors: SerfBroadcasts,
         query_tracker: QueryTracker,
         responder: QueryResponder,
+        forward: Callable[[bytes, bool, float], None],
         emit: Callable[[Effect], None],
     ) -> None:
+        """`forward(payload, is_own, now)` is called with each rumor that is queued."""
+        self._forward = forward
         self.member_clock = LamportClock()
         self.event_clock = LamportClock()
         self.query_clock = LamportClock()
@@ -116,23 +119,23 @@ class MessageHandler:
             case JoinIntent():
                 should_broadcast = self._handle_join_intent(message, now=now)
                 self._rebroadcast_if_new(
-                    self._rumors.intents, payload, is_new=should_broadcast, source=source
+                    self._rumors.intents, payload, is_new=should_broadcast, source=source, now=now
                 )
             case LeaveIntent():
                 should_broadcast = self._handle_leave_intent(message, now=now)
                 self._rebroadcast_if_new(
-                    self._rumors.intents, payload, is_new=should_broadcast, source=source
+                    self._rumors.intents, payload, is_new=should_broadcast, source=source, now=now
                 )
             case UserEvent():
                 should_broadcast = self._handle_event(message, now=now)
                 self._rebroadcast_if_new(
-                    self._rumors.events, payload, is_new=should_broadcast, source=source
+                    self._rumors.events, payload, is_new=should_broadcast, source=source, now=now
                 )
             case Query():
                 is_new = self._handle_query(message, now=now)
                 should_broadcast = is_new and not message.flags & NO_REBROADCAST
                 self._rebroadcast_if_new(
-                    self._rumors.queries, payload, is_new=should_broadcast, source=source
+                    self._rumors.queries, payload, is_new=should_broadcast, source=source, now=now
                 )
             case QueryResponse():
                 self._query_tracker.handle_response(message)
@@ -225,7 +228,7 @@ class MessageHandler:
         intent = JoinIntent(self.member_clock.time, self._own_name)
         self._handle_join_intent(intent, now=now)
         # The name makes this intent replace an earlier one that is still queued.
-        self._broadcast(self._rumors.intents, encode_serf(intent), name=b"own join")
+        self._broadcast(self._rumors.intents, encode_serf(intent), name=b"own join", now=now)
 
     def user_event(self, name: str, payload: bytes, *, coalesce: bool, now: float) -> LamportTime:
         """Broadcast a user event, deliver it locally and return its Lamport time (10.10).
@@ -243,7 +246,7 @@ class MessageHandler:
             )
         self.event_clock.increment()
         self._handle_event(event, now=now)
-        self._broadcast(self._rumors.events, encoded, name=encoded)
+        self._broadcast(self._rumors.events, encoded, name=encoded, now=now)
         return event.ltime
 
     def encode_query(self, query: Query) -> bytes:
@@ -264,7 +267,7 @@ class MessageHandler:
         """Process a query locally, then broadcast it. It must have the current query time."""
         self.query_clock.increment()
         self._handle_query(query, now=now)
-        self._broadcast(self._rumors.queries, encoded, name=encoded)
+        self._broadcast(self._rumors.queries, encoded, name=encoded, now=now)
 
     def leave(self, *, spread: bool, now: float) -> RumorNo | None:
         """Mark the local member as leaving and, if `spread` is set, broadcast its leave intent.
@@ -277,14 +280,14 @@ class MessageHandler:
         self._handle_leave_intent(intent, now=now)
         if not spread:
             return None
-        return self._broadcast(self._rumors.intents, encode_serf(intent), is_urgent=True)
+        return self._broadcast(self._rumors.intents, encode_serf(intent), is_urgent=True, now=now)
 
     def force_leave(self, name: MemberName, *, prune: bool, now: float) -> None:
         """Broadcast a leave intent for another member (10.6), which refutes it if alive."""
         intent = LeaveIntent(self.member_clock.time, name, prune)
         self.member_clock.increment()
         self._handle_leave_intent(intent, now=now)
-        self._broadcast(self._rumors.intents, encode_serf(intent))
+        self._broadcast(self._rumors.intents, encode_serf(intent), now=now)
 
     def _handle_join_intent(self, intent: JoinIntent, *, now: float) -> bool:
         if not self._witness(self.member_clock, intent.ltime):
@@ -362,14 +365,12 @@ class MessageHandler:
         return seen.is_new
 
     def _rebroadcast_if_new(
-        self, queue: BroadcastQueue, payload: bytes, *, is_new: bool, source: Address
+        self, queue: BroadcastQueue, payload: bytes, *, is_new: bool, source: Address, now: float
     ) -> None:
         """Queue a new rumor for rebroadcast, and record that `source` already knows it."""
-        is_member = self._is_member_address(source)
         if is_new:
-            known_by = (source,) if is_member else ()
-            self._broadcast(queue, payload, name=payload, known_by=known_by)
-        elif is_member:
+            self._broadcast(queue, payload, name=payload, is_own=False, now=now)
+        if self._is_member_address(source):
             queue.mark_known(payload, source)
 
     def _broadcast(
@@ -378,13 +379,15 @@ class MessageHandler:
         payload: bytes,
         *,
         name: bytes | None = None,
-        known_by: Iterable[Address] = (),
+        is_own: bool = True,
         is_urgent: bool = False,
+        now: float,
     ) -> RumorNo | None:
         if not self._rumors.fits(payload):
             self._drop(drops.RUMOR_TOO_LARGE, f"{len(payload)} bytes")
             return None
-        return queue.queue(payload, name=name, known_by=known_by, is_urgent=is_urgent)
+        self._forward(payload, is_own, now)
+        return queue.queue(payload, name=name, is_urgent=is_urgent)
 
     def _drop(self, reason: str, detail: str = "") -> None:
         self._emit(MessageDropped(reason, detail))

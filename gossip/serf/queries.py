@@ -217,6 +217,7 @@ class QueryResponder:
         self._name, self._address = context.name, context.address
         self._members, self._is_member_address = members, context.table.has_address
         self._tracker, self._rng, self._emit = tracker, rng, emit
+        self._topology = context.topology
         self._unanswered: dict[QueryId, None] = {}
         self._non_member_responses = TokenBucket(
             rate_per_s=NON_MEMBER_RESPONSES_PER_S, burst=NON_MEMBER_RESPONSES_PER_S, now=now
@@ -310,6 +311,17 @@ class QueryResponder:
             return
         self._emit(SendPacket(query.asker, (encode_message(UserMessage(encoded)),)))
         self._send_via_relays(query, encoded)
+        self._send_via_hubs(query, encoded)
+
+    def _send_via_hubs(self, query: IncomingQuery, encoded: bytes) -> None:
+        """Also send the response through a hub, and through two if a firewall is known."""
+        topology, asker = self._topology, query.source_node
+        if topology.is_hub or topology.is_hub_name(asker):
+            return
+        hubs = topology.own_hubs()
+        relay = Relay(query.asker.packed, query.asker.port, asker, encoded)
+        for hub in hubs[:1] if topology.has_path(asker) else hubs:
+            self._emit(SendPacket(hub.address, (encode_message(UserMessage(encode_serf(relay))),)))
 
     def _send_via_relays(self, query: IncomingQuery, encoded: bytes) -> None:
         """Also send the response through other members, in case the direct one is lost (10.12)."""

@@ -14,6 +14,7 @@ from gossip.swim.context import SwimContext
 from gossip.swim.deadlines import Deadline
 from gossip.swim.effects import SendPacket
 from gossip.swim.events import Emit
+from gossip.swim.ratelimit import TokenBucket
 from gossip.swim.table import MemberEntry
 from gossip.swim.versions import PMAX_CRC, pmax
 from gossip.types import MemberName, MemberState
@@ -23,6 +24,9 @@ from gossip.wire.messages import Alive, Suspect
 BATCH_DATAGRAMS: Final = 64
 BATCH_INTERVAL_S: Final = 0.001
 """Datagrams are sent in batches, so that a large pool does not block the driver's event loop."""
+HUB_DATAGRAMS_PER_S: Final = 2000
+HUB_DATAGRAMS_BURST: Final = 40_000
+"""A hub can lose hundreds of dependents at once. Further announcements are left to gossip."""
 
 
 class Announcer:
@@ -32,6 +36,9 @@ class Announcer:
         self._context, self._emit = context, emit
         self._unsent: dict[MemberName, Iterator[SendPacket]] = {}
         self._timer = Deadline()
+        self._hub_budget = TokenBucket(
+            rate_per_s=HUB_DATAGRAMS_PER_S, burst=HUB_DATAGRAMS_BURST, now=0.0
+        )
 
     def announce(self, target: MemberEntry, *suspects: Suspect, now: float) -> None:
         """Send `suspects` to every alive member. `target` must already be in the suspect state."""
@@ -52,11 +59,20 @@ class Announcer:
             )
 
     def _queue(self, about: MemberName, *messages: Alive | Suspect, now: float) -> None:
+        topology = self._context.topology
+        # Dependents get the messages from their hubs (`hubs/forwarding.py`).
+        dependents = topology.dependents
+        count = self._context.table.present - len(dependents)
+        if topology.is_hub and dependents and not self._hub_budget.try_acquire(count, now=now):
+            topology.overloaded_at = now
+            return
         parts, skipped = tuple(map(encode_message, messages)), (about, self._context.name)
         self._unsent[about] = (
             _packet(entry, parts)
             for entry in list(self._context.table)
-            if entry.state is MemberState.ALIVE and entry.name not in skipped
+            if entry.state is MemberState.ALIVE
+            and entry.name not in skipped
+            and entry.name not in dependents
         )
         if not self._timer.is_armed:
             self._context.deadlines.arm(self._timer, now, self._send_batch)

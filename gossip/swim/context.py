@@ -14,6 +14,7 @@ from gossip.swim.awareness import Awareness
 from gossip.swim.broadcasts import Backlog, BroadcastQueue
 from gossip.swim.deadlines import Deadlines
 from gossip.swim.history import History
+from gossip.swim.hubs.topology import Topology
 from gossip.swim.table import MemberEntry, MemberTable
 from gossip.types import Address, MemberName, SeqNo
 from gossip.wire.messages import Alive, Ping, make
@@ -42,6 +43,7 @@ class SwimContext:
         """Ping sequence numbers. They start at 1 and wrap around to 0."""
         self.table: Final = MemberTable(local.node, rng=rng)
         self.tombstones: Final = Tombstones(size_max=swim.members_max)
+        self.topology: Final = Topology(local.node)
         self.history: Final = History()
         self.counters: Final = Counter[str]()
         """Totals for metrics, by name."""

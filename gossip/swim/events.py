@@ -49,6 +49,12 @@ class UserStateReceived(Struct, frozen=True):
     """The stream of the outgoing push/pull, or None if the peer initiated the exchange."""
 
 
+class DependenceChanged(Struct, frozen=True):
+    """The local member must declare in its metadata whether it depends on hubs (`hubs/`)."""
+
+    is_dependent: bool
+
+
 SwimEvent = NodeJoined | NodeUpdated | NodeGone | UserMessageReceived | UserStateReceived
 SwimEffect = (
     IoRequest
@@ -59,6 +65,7 @@ SwimEffect = (
     | StallNoticed
     | SuspicionConfirmed
     | SuspicionEnded
+    | DependenceChanged
     | SwimEvent
 )
 

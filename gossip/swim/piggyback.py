@@ -76,7 +76,10 @@ class PacketBuilder:
 
     def send_exactly(self, to: MemberEntry, *messages: PacketMessage) -> None:
         """Send `messages` to a member in one packet, without piggybacked rumors."""
-        parts = tuple(encode_message(message) for message in messages)
+        self.send_encoded(to, tuple(map(encode_message, messages)))
+
+    def send_encoded(self, to: MemberEntry, parts: tuple[bytes, ...]) -> None:
+        """Do the same as `send_exactly` for messages that are already encoded."""
         self._emit(SendPacket(to.address, parts, crc=pmax(to.vsn) >= PMAX_CRC))
 
     def send_state(self, to: Address, message: Alive | Suspect | Dead) -> None:

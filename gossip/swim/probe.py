@@ -75,6 +75,11 @@ class ProbeRound:
         """Whether a relay has responded, which shows that the local network works."""
         return self._nacks_received > 0
 
+    @property
+    def has_reached_host(self) -> bool:
+        """Whether the target's host has accepted a TCP connection."""
+        return self._tcp_acked or self.is_target_slow
+
     def expect_nacks(self, count: int) -> None:
         """Record how many relays will send a nack if the target does not respond."""
         self._nacks_expected = count

@@ -1,4 +1,4 @@
-"""Failure detection: schedules probe rounds and relays indirect pings (8.2).
+"""Failure detection: schedules probe rounds (8.2).
 
 One round runs at a time. A failed round produces a suspect message for `state_merge.py`.
 """
@@ -6,55 +6,34 @@ One round runs at a time. A failed round produces a suspect message for `state_m
 from functools import partial
 from typing import Final
 
-from msgspec import Struct
-
 from gossip.swim import drops
 from gossip.swim.context import SwimContext
 from gossip.swim.deadlines import Deadline
 from gossip.swim.delegate import Delegate
 from gossip.swim.effects import MessageDropped, OpenTcpPing
 from gossip.swim.events import Emit
+from gossip.swim.hubs.paths import PathTester
 from gossip.swim.piggyback import PacketBuilder
 from gossip.swim.probe import ProbeRound, ProbeStep
-from gossip.swim.relays import note_ack, ping_indirectly
+from gossip.swim.relays import choose_hubs, note_ack, ping_indirectly, ping_through
 from gossip.swim.state_merge import StateMerger
 from gossip.swim.table import MemberEntry
 from gossip.swim.tcp_ping import REFUSED, TIMEOUT, TcpPinger
 from gossip.swim.versions import PMAX_TCP_PING, pmax
-from gossip.types import Address, MemberState, SeqNo
-from gossip.wire.messages import Ack, IndirectPing, Nack, Suspect
-
-RELAYED_PINGS_MAX = 1024
-"""Maximum concurrent relayed pings. Further requests are dropped."""
+from gossip.types import Address, MemberName, MemberState
+from gossip.wire.messages import Ack, Nack, Suspect
 
 _SUSPECT: Final = MemberState.SUSPECT  # enum attribute lookup is too slow for every round
-
-NACK_SHARE: Final = 0.8
-"""Fraction of the probe timeout after which a relay sends a nack (Lifeguard, IV-A).
-
-An ack that arrives later is still forwarded.
-"""
 
 HANDSHAKE_SHARE: Final = 0.04
 SLOW_TARGET_SHARE: Final = 0.8
 """Fractions of the indirect phase: the wait for a TCP handshake, and for a slow target's ack."""
-
-
-class _RelayedPing(Struct, eq=False):
-    """A ping relayed for another member, pending until its ack or the probe timeout."""
-
-    requester: Address
-    seq_no: SeqNo
-    """The sequence number of the requester's ping."""
-    deadline: Deadline
+RELAYS_FIRST_SHARE: Final = 0.2
+"""The fraction for which random relays are tried alone, so that packet loss spares the hubs."""
 
 
 class Prober:
-    """Runs the probe rounds and relays pings.
-
-    Invariants: at most one round at a time; at most `RELAYED_PINGS_MAX` relayed pings, none older
-    than the probe timeout.
-    """
+    """Runs the probe rounds. Invariant: at most one runs at a time."""
 
     def __init__(
         self,
@@ -63,6 +42,7 @@ class Prober:
         *,
         merger: StateMerger,
         packets: PacketBuilder,
+        paths: PathTester,
         tcp_pinger: TcpPinger,
         emit: Emit,
     ) -> None:
@@ -71,7 +51,7 @@ class Prober:
         self._deadlines, self._awareness = context.deadlines, context.awareness
         self._ping_answered = delegate.ping_answered
         self._merger, self._packets, self._tcp_pinger = merger, packets, tcp_pinger
-        self._emit = emit
+        self._paths, self._emit = paths, emit
         self._seq_nos = context.seq_nos
         self._indirect_s = self._config.probe_interval_s - self._config.probe_timeout_s
         self._next_tick_at = 0.0
@@ -80,7 +60,8 @@ class Prober:
         """Fires for the next step of the running round, or for the next tick if none is running."""
         self._failed: ProbeRound | None = None
         """The last round that failed."""
-        self._relayed: dict[SeqNo, _RelayedPing] = {}
+        self.preferred: dict[MemberName, MemberEntry] = {}
+        """The members to probe before the next one in the random order (`hubs/watch.py`)."""
         self.unanswered_count = 0
         """The number of consecutive rounds in which neither the target nor a relay responded."""
 
@@ -101,22 +82,21 @@ class Prober:
             self._round.handle_stall(now=now)
             self._deadlines.arm(self._timer, self._round.deadline_at, self._handle_round_timer)
 
-    def handle_ack(self, ack: Ack, source: Address, *, now: float) -> None:
-        """Match an ack to the current probe, a relayed ping or a rejoin check, if any."""
+    def handle_ack(self, ack: Ack, source: Address, *, now: float) -> bool:
+        """End the running round if the ack belongs to it, and otherwise return False."""
         probe = self._round
         seq_no, payload = ack
-        if probe is not None and seq_no == probe.seq_no:
-            if not probe.is_direct():
-                note_ack(self._context, probe.target, source)
-            elif payload:
-                self._ping_answered(probe.target, payload, now - probe.begun_at)
-            self.unanswered_count = 0
-            self._end_round(-1, now=now)
-        elif (relayed := self._relayed.pop(seq_no, None)) is not None:
-            self._deadlines.cancel(relayed.deadline)
-            self._packets.send(relayed.requester, Ack(relayed.seq_no))
-        else:
-            self._merger.rejoin_check.handle_ack(seq_no, now=now)
+        if probe is None or seq_no != probe.seq_no:
+            return False
+        if not probe.is_direct():
+            note_ack(self._context, probe.target, source)
+            if (target := self._table.get(probe.target)) is not None:
+                self._paths.note_late_ack(target, source, now=now)
+        elif payload:
+            self._ping_answered(probe.target, payload, now - probe.begun_at)
+        self.unanswered_count = 0
+        self._end_round(-1, now=now)
+        return True
 
     def handle_nack(self, nack: Nack) -> None:
         """Count a nack: a relay was reachable but got no response from the target."""
@@ -136,6 +116,8 @@ class Prober:
         probe = self._round
         if probe is not None and (probe.tcp_stream_id, probe.seq_no) == (stream_id, ack.seq_no):
             probe.handle_tcp_ack()
+            if (target := self._table.get(probe.target)) is not None:
+                self._paths.check(target, now=now)
             self._release_relays(probe, now)
 
     def handle_tcp_failure(self, stream_id: int, reason: str, *, now: float) -> None:
@@ -148,37 +130,6 @@ class Prober:
             else:
                 self._release_relays(probe, now)
 
-    def handle_indirect_ping(
-        self, request: IndirectPing, *, target: Address, requester: Address, now: float
-    ) -> None:
-        """Ping `target` on behalf of `requester`, and send it the ack or, if requested, a nack.
-
-        The request is dropped if `RELAYED_PINGS_MAX` such pings are pending.
-        """
-        if len(self._relayed) >= RELAYED_PINGS_MAX:
-            self._emit(MessageDropped(drops.INDIRECT_PINGS_MAX, str(requester)))
-            return
-        seq_no = next(self._seq_nos)
-
-        def forget(_now: float) -> None:
-            del self._relayed[seq_no]
-
-        def send_nack(_now: float) -> None:
-            self._packets.send(requester, Nack(request.seq_no))
-            relayed.deadline = self._deadlines.call_at(forget_at, forget)
-
-        forget_at = now + self._config.probe_timeout_s
-        if request.nack:
-            # Differs from memberlist, whose relays wait for the full timeout. Their nacks arrive
-            # after the round has failed, so the requester wrongly worsens its own health score.
-            nack_at = now + NACK_SHARE * self._config.probe_timeout_s
-            deadline = self._deadlines.call_at(nack_at, send_nack)
-        else:
-            deadline = self._deadlines.call_at(forget_at, forget)
-        relayed = _RelayedPing(requester, request.seq_no, deadline)
-        self._relayed[seq_no] = relayed
-        self._packets.send(target, self._context.ping(seq_no, request.node))
-
     def _tick(self, now: float) -> None:
         # Skip ticks that were missed during a round or a stall. Always add at least one interval,
         # so that rounding cannot leave the same tick due forever.
@@ -186,7 +137,7 @@ class Prober:
         missed = (now - self._next_tick_at) // interval_s if now > self._next_tick_at else 0.0
         self._next_tick_at += (missed + 1) * interval_s
         self._tombstones.forget_before(now - self._config.remember_gone_s)
-        target = self._table.next_to_probe(
+        target = self._urgent_target(now) or self._table.next_to_probe(
             forget_before=now - self._config.gossip_to_the_dead_s, forget=self._tombstones.add
         )
         if target is None:
@@ -196,6 +147,17 @@ class Prober:
             self._deadlines.arm(self._timer, self._next_tick_at, self._tick)
         else:
             self._begin_round(target, now=now)
+
+    def _urgent_target(self, now: float) -> MemberEntry | None:
+        while self.preferred:
+            entry = self.preferred.pop(next(iter(self.preferred)))
+            if not (entry.is_gone or self._merger.is_confirmed(entry.name)):
+                return entry
+        topology = self._context.topology
+        if topology.is_dependent and self._context.last_contact.is_isolated(now):
+            # Its hubs would have pinged it, and no other member may be able to report on them.
+            return next(iter(topology.hubs.values()), None)
+        return None
 
     def _begin_round(self, target: MemberEntry, *, now: float) -> None:
         self._round = probe = ProbeRound(
@@ -218,6 +180,13 @@ class Prober:
     def _handle_round_timer(self, now: float) -> None:
         probe = self._round
         assert probe is not None
+        target = self._table.get(probe.target)
+        if target is not None and not self._paths.can_judge(target):
+            # A firewall explains the silence. Only other messages show that the network works.
+            is_isolated = self._context.last_contact.is_isolated(now)
+            self.unanswered_count = self.unanswered_count + 1 if is_isolated else 0
+            self._end_round(0 if is_isolated else -1, now=now)
+            return
         match probe.handle_timer(now=now):
             case ProbeStep.PROBE_INDIRECTLY:
                 self._begin_indirect_phase(probe, now=now)
@@ -288,6 +257,19 @@ class Prober:
         probe.expect_nacks(len(nackers))
         if self._config.tcp_pings and pmax(target.vsn) >= PMAX_TCP_PING:
             self._dial(probe, target, deadline_at=probe.deadline_at)
+        if self._context.topology.hubs:
+            ask_at = now + RELAYS_FIRST_SHARE * self._indirect_s
+            self._deadlines.call_at(ask_at, partial(self._ask_hubs, probe, target))
+
+    def _ask_hubs(self, probe: ProbeRound, target: MemberEntry, _now: float) -> None:
+        """Rule out a firewall, unless the host has responded or other members have done so."""
+        if probe is not self._round or probe.has_reached_host:
+            return
+        if self._paths.can_judge(target) and not self._merger.is_confirmed(target.name):
+            for hub in choose_hubs(self._context, target):
+                ping_through(
+                    self._context, self._packets, hub, target, probe.seq_no, wants_nack=False
+                )
 
     def _dial(self, probe: ProbeRound, target: MemberEntry, *, deadline_at: float) -> None:
         probe.tcp_stream_id = next(self._context.stream_ids)

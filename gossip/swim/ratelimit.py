@@ -13,11 +13,11 @@ class TokenBucket:
         self._rate_per_s, self._burst = rate_per_s, burst
         self._tokens, self._at = burst, now
 
-    def try_acquire(self, *, now: float) -> bool:
-        """Consume one token. Return False if none is available."""
+    def try_acquire(self, count: int = 1, *, now: float) -> bool:
+        """Consume `count` tokens. Return False, and consume none, if fewer are available."""
         self._tokens = min(self._burst, self._tokens + (now - self._at) * self._rate_per_s)
         self._at = now
-        if self._tokens < 1.0:
+        if self._tokens < count:
             return False
-        self._tokens -= 1.0
+        self._tokens -= count
         return True

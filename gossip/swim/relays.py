@@ -1,5 +1,7 @@
 """Indirect pings: chooses the members that ping a target on this member's behalf (8.2)."""
 
+from typing import Final
+
 from gossip.swim.context import SwimContext
 from gossip.swim.piggyback import PacketBuilder
 from gossip.swim.table import MemberEntry
@@ -7,15 +9,19 @@ from gossip.swim.versions import PMAX_NACK, pmax
 from gossip.types import Address, MemberName, MemberState, SeqNo
 from gossip.wire.messages import IndirectPing
 
+HUBS_ASKED_MAX: Final = 3
+
 
 def note_ack(context: SwimContext, target: MemberName, source: Address) -> None:
     """With `ring_pings`, remember the sender of an ack for a probe of `target`, if it is a relay.
 
     If a firewall separates groups of members, few members may reach both sides, and random relays
-    would often all fail.
+    would often all fail. A hub is not remembered, because hubs are asked only as a last resort.
     """
     senders = context.table.at(source)
-    if context.config.swim.ring_pings and senders and senders[0].name != target:
+    if not senders or senders[0].name == target:
+        return
+    if context.config.swim.ring_pings and not context.topology.is_hub_name(senders[0].name):
         context.useful_relay = senders[0].name
 
 
@@ -30,14 +36,37 @@ def ping_indirectly(
     config, local = context.config.swim, context.local
 
     def may_relay(entry: MemberEntry) -> bool:
-        return entry.state == MemberState.ALIVE and entry.name not in (local.node, target.name)
+        return (
+            entry.state == MemberState.ALIVE
+            and entry.name not in (local.node, target.name)
+            and context.topology.has_path(entry.name)
+        )
 
     relays = context.table.sample(min(count, config.indirect_count), may_relay)
     useful = None if context.useful_relay is None else context.table.get(context.useful_relay)
     if len(relays) > 1 and useful is not None and may_relay(useful) and useful not in relays:
         relays[0] = useful
     nackers = [relay for relay in relays if config.lifeguard and pmax(relay.vsn) >= PMAX_NACK]
-    to, sender = (target.addr, target.port, target.name), (local.addr, local.port, local.node)
     for relay in relays:
-        packets.send(relay.address, IndirectPing(seq_no, *to, relay in nackers, *sender))
+        ping_through(context, packets, relay, target, seq_no, wants_nack=relay in nackers)
     return nackers
+
+
+def choose_hubs(context: SwimContext, target: MemberEntry) -> list[MemberEntry]:
+    """Return the hubs to ask about `target`: several, because one may be down or cut off."""
+    hubs = [hub for hub in context.topology.hubs.values() if hub is not target]
+    return hubs if len(hubs) <= HUBS_ASKED_MAX else context.rng.sample(hubs, HUBS_ASKED_MAX)
+
+
+def ping_through(
+    context: SwimContext,
+    packets: PacketBuilder,
+    relay: MemberEntry,
+    target: MemberEntry,
+    seq_no: SeqNo,
+    *,
+    wants_nack: bool,
+) -> None:
+    local = context.local
+    to, sender = (target.addr, target.port, target.name), (local.addr, local.port, local.node)
+    packets.send(relay.address, IndirectPing(seq_no, *to, wants_nack, *sender))

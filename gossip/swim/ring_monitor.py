@@ -6,6 +6,7 @@ interval. With the default `probe_timeout_s`, a probe that gets no ack continues
      50 ms   open a TCP connection; also probe the next successor, whose own monitor may be dead
      70 ms   if the TCP handshake got no response, open a second connection, and start to retry:
              ping eight times, 50 ms apart, both directly and through relays
+    170 ms   also ping through the hubs, if the pool has any (`hubs/`)
     470 ms   if that handshake got none either, and a relay has sent a nack, ping a last time
 
 If the last ping fails too, the monitor suspects the host in its own name and the relay's, and
@@ -27,9 +28,10 @@ from gossip.swim.context import SwimContext
 from gossip.swim.deadlines import Deadline
 from gossip.swim.effects import OpenTcpPing
 from gossip.swim.events import Emit
+from gossip.swim.hubs.paths import PathTester
 from gossip.swim.piggyback import PacketBuilder
 from gossip.swim.prober import Prober
-from gossip.swim.relays import note_ack, ping_indirectly
+from gossip.swim.relays import choose_hubs, note_ack, ping_indirectly, ping_through
 from gossip.swim.slow_members import SlowMembers
 from gossip.swim.state_merge import StateMerger
 from gossip.swim.table import MemberEntry
@@ -40,6 +42,10 @@ from gossip.wire.messages import Suspect
 STEPS_PER_TIMEOUT: Final = 10
 """The monitor measures time in steps, which are this fraction of the probe timeout."""
 RETRIES: Final = 8
+HUB_RETRY: Final = 3
+"""The retry that also goes through the hubs. Packet loss alone rarely gets this far."""
+PROBES_MAX: Final = 64
+"""A hub examines no further dependent while this many probes are running."""
 DIAL_STEPS: Final = (0.4, 7)
 """The timeout of each TCP connection, in steps.
 
@@ -81,6 +87,7 @@ class RingMonitor:
         *,
         merger: StateMerger,
         packets: PacketBuilder,
+        paths: PathTester,
         prober: Prober,
         tcp_pinger: TcpPinger,
         emit: Emit,
@@ -88,7 +95,7 @@ class RingMonitor:
         self._context, self._config = context, context.config.swim
         self._table, self._deadlines = context.table, context.deadlines
         self._merger, self._packets, self._tcp_pinger = merger, packets, tcp_pinger
-        self._prober, self._emit = prober, emit
+        self._paths, self._prober, self._emit = paths, prober, emit
         self._announcer = Announcer(context, emit)
         self._step_s = self._config.probe_timeout_s / STEPS_PER_TIMEOUT
         self._timer = Deadline()
@@ -96,7 +103,7 @@ class RingMonitor:
         self._unprobed: Iterator[MemberEntry] = iter(())
         """The successors that have not been probed in this interval, nearest first."""
         self._reported: set[MemberName] = set()
-        """The successors that have not responded to a probe since they were reported."""
+        """The members that have not responded to a probe since they were reported."""
         self._rtt_s = 0.0
         """A decaying maximum of the successors' round-trip times."""
         self._slow = SlowMembers(self._config.probe_interval_s)
@@ -105,6 +112,17 @@ class RingMonitor:
         """Probe the successor in every interval, beginning at `first_tick_at`."""
         if self._config.ring_pings:
             self._deadlines.arm(self._timer, first_tick_at, self._tick)
+
+    def examine(self, dependent: MemberEntry, *, now: float) -> None:
+        """Probe a dependent that has not answered this hub's ping, as if it were a successor."""
+        if len(self._probes) >= PROBES_MAX:
+            self._context.topology.overloaded_at = now
+        elif self._is_active and not dependent.is_gone and self._should_probe(dependent, now):
+            self._begin_probe(dependent, now)
+
+    def note_response(self, name: MemberName) -> None:
+        """Allow a member to be reported again, because it has responded."""
+        self._reported.discard(name)
 
     def handle_stall(self) -> None:
         """Abandon all probes after a stall of the local process, since acks may be unread."""
@@ -118,6 +136,7 @@ class RingMonitor:
                 self._record_round_trip(probe, now=now)
             elif seq_no == probe.retry_seq_no:
                 note_ack(self._context, probe.target.name, source)
+                self._paths.note_late_ack(probe.target, source, now=now)
             else:
                 continue
             self._reported.discard(probe.target.name)
@@ -142,6 +161,8 @@ class RingMonitor:
             self._end(probe)
             if failure == TIMEOUT:
                 self._slow.record(probe.target.name, now=now)
+            else:
+                self._paths.check(probe.target, now=now)
             return
         probe.unanswered_dial_count += 1
         if probe.unanswered_dial_count < len(DIAL_STEPS):
@@ -159,22 +180,40 @@ class RingMonitor:
             self.start(tick_at)
             self._prober.postpone(tick_at)
 
+    @property
+    def _is_active(self) -> bool:
+        is_healthy = self._context.awareness.score <= HEALTH_SCORE_MAX
+        return self._config.ring_pings and self._context.uses_crash_evidence and is_healthy
+
+    def _successors(self) -> list[MemberEntry]:
+        """Return the next members on the ring, without the dependents, which hubs watch."""
+        successors, topology = self._table.successors(), self._context.topology
+        if not topology.dependents:
+            return successors
+        in_mesh = [entry for entry in successors if entry.name not in topology.dependents]
+        if topology.is_dependent or 2 * len(in_mesh) > len(successors):
+            return in_mesh
+        return self._table.successors_except(topology.dependents)
+
     def _tick(self, now: float) -> None:
         context, due_at, interval_s = self._context, self._timer.at, self._config.probe_interval_s
         self.start(due_at + ((now - due_at) // interval_s + 1) * interval_s)
-        if not context.uses_crash_evidence or context.awareness.score > HEALTH_SCORE_MAX:
+        if not self._is_active:
             return
-        if successors := self._table.successors():
+        successors = self._successors()
+        if self._reported:
+            self._reported &= {entry.name for entry in successors}.union(context.topology.served())
+        if successors:
             self._tcp_pinger.check_reachability(successors[0], now=now)
-            if self._reported:
-                self._reported.intersection_update(entry.name for entry in successors)
             self._unprobed = iter(successors)
             self._probe_next(now)
 
     def _probe_next(self, now: float) -> None:
         target = next((one for one in self._unprobed if self._should_probe(one, now)), None)
-        if target is None:
-            return
+        if target is not None:
+            self._begin_probe(target, now)
+
+    def _begin_probe(self, target: MemberEntry, now: float) -> None:
         seq_nos = self._context.seq_nos
         self._probes[target.name] = probe = _RingProbe(
             target, target.incarnation, next(seq_nos), next(seq_nos), now, Deadline()
@@ -187,6 +226,7 @@ class RingMonitor:
         # Unless TCP has reached the member before, a firewall may be what drops the handshake.
         return entry.tcp_reached and not (
             entry.name in self._probes
+            or not self._paths.can_judge(entry)
             or self._slow.is_spared(entry.name, now=now)
             or self._merger.is_confirmed(entry.name)
         )
@@ -198,11 +238,18 @@ class RingMonitor:
 
     def _retry(self, probe: _RingProbe, number: int, now: float) -> None:
         target, seq_no = probe.target, probe.retry_seq_no
+        if not self._paths.can_judge(target):
+            self._end(probe)
+            return
         self._packets.send(target.address, self._context.ping(seq_no, target.name))
         # The first retry uses several relays, because some may have failed along with the target.
         count = self._config.indirect_count if number == 1 else 1
         for relay in ping_indirectly(self._context, self._packets, target, seq_no, count=count):
             probe.relays[relay.address] = relay.name
+        if number == HUB_RETRY:
+            for hub in choose_hubs(self._context, target):
+                ping_through(self._context, self._packets, hub, target, seq_no, wants_nack=True)
+                probe.relays[hub.address] = hub.name
         if number < RETRIES:
             again = partial(self._retry, probe, number + 1)
             self._deadlines.arm(probe.timer, now + self._step_s, again)
@@ -236,6 +283,7 @@ class RingMonitor:
             target.is_gone
             or target.incarnation != probe.incarnation
             or target.name in self._reported
+            or not self._paths.can_judge(target)
         ):
             return
         self._reported.add(target.name)

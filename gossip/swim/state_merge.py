@@ -17,7 +17,7 @@
 local member is refuted with a higher incarnation. `suspicion_tracker.py` runs the suspicion timers.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter
 from typing import Final
 
@@ -31,6 +31,9 @@ from gossip.swim.delegate import Delegate
 from gossip.swim.effects import MessageDropped, NameConflict
 from gossip.swim.events import Emit, NodeGone, NodeJoined, NodeUpdated
 from gossip.swim.history import Reason, Step
+from gossip.swim.hubs.forwarding import RumorForwarder
+from gossip.swim.hubs.paths import PathTester
+from gossip.swim.hubs.pings import HubPinger
 from gossip.swim.piggyback import PacketBuilder
 from gossip.swim.rejoin_check import RejoinCheck
 from gossip.swim.suspicion_tracker import SuspicionTracker
@@ -67,6 +70,10 @@ class StateMerger:
         *,
         packets: PacketBuilder,
         tcp_pinger: TcpPinger,
+        hub_pinger: HubPinger,
+        paths: PathTester,
+        forwarder: RumorForwarder,
+        on_roles_changed: Callable[[float], None],
         emit: Emit,
         now: float,
     ) -> None:
@@ -80,6 +87,7 @@ class StateMerger:
         self._admit, self._is_same_host = delegate.admit, delegate.is_same_host
         self._is_other_host = delegate.is_other_host
         self._packets, self._tcp_pinger, self._emit = packets, tcp_pinger, emit
+        self._forwarder, self._on_roles_changed = forwarder, on_roles_changed
         self._moved: dict[MemberName, tuple[Alive, float]] = {}
         """Alive messages from a conflicting address, with arrival times, until the name is free."""
         self._corrections = Corrections(context, packets, now=now)
@@ -91,6 +99,8 @@ class StateMerger:
             context,
             packets=packets,
             tcp_pinger=tcp_pinger,
+            hub_pinger=hub_pinger,
+            paths=paths,
             handler=self,
             restart_grace_s=self._restart_grace_s,
             emit=emit,
@@ -291,7 +301,7 @@ class StateMerger:
         if suspect.node in self._suspicions:
             if self._suspicions.confirm(suspect, now=now):
                 self._record(Step.CONFIRMED, suspect, is_hearsay=is_hearsay, now=now)
-                self._broadcast(suspect, suspect.node, known_by=self._members_at(source))
+                self._broadcast(suspect, known_by=self._members_at(source), now=now)
             return
         if entry.is_gone:
             # Differs from memberlist: store the incarnation, so that an alive message older than
@@ -302,9 +312,10 @@ class StateMerger:
         if suspect.node == self._context.name:
             self._refute(suspect.incarnation, source, now=now)
             return
-        self._broadcast(suspect, suspect.node, known_by=self._members_at(source))
+        self._broadcast(suspect, known_by=self._members_at(source), now=now)
         self._table.set_incarnation(entry, suspect.incarnation)
         self._table.set_state(entry, MemberState.SUSPECT, now=now)
+        self._update_role(entry, now)
         self._suspicions.begin(entry, suspect, now=now)
 
     def is_confirmed(self, name: MemberName) -> bool:
@@ -352,9 +363,10 @@ class StateMerger:
             return None
         # A member that is declared dead must receive the message so that it can refute.
         known_by = self._members_at(source, entry.address if has_left else None)
-        rumor = self._broadcast(dead, dead.node, known_by=known_by)
+        rumor = self._broadcast(dead, known_by=known_by, now=now)
         self._table.set_incarnation(entry, dead.incarnation)
         self._table.set_state(entry, MemberState.LEFT if has_left else MemberState.DEAD, now=now)
+        self._update_role(entry, now)
         self._emit(NodeGone(entry.as_node()))
         self._apply_pending_move(dead.node, now=now)
         if (reclaim_s := self._config.dead_node_reclaim_s) > 0:
@@ -369,6 +381,7 @@ class StateMerger:
         if entry is not None and not entry.is_gone and name != self._context.name:
             self._suspicions.end(name)
             self._table.set_state(entry, MemberState.DEAD, now=now)
+            self._update_role(entry, now)
 
     def _apply_pending_move(self, name: MemberName, *, now: float) -> None:
         """Retry a recent alive message from a conflicting address, as the name may now be free."""
@@ -458,15 +471,20 @@ class StateMerger:
         self._table.update(entry, alive)
         if (entry.addr, entry.port) != (alive.addr, alive.port):
             self._table.move(entry, alive.addr, alive.port)
-        rumor = self._broadcast(alive, alive.node, known_by=self._members_at(source, entry.address))
+        rumor = self._broadcast(alive, known_by=self._members_at(source, entry.address), now=now)
         if entry.state != MemberState.ALIVE:
             self._table.set_state(entry, MemberState.ALIVE, now=now)
+        self._update_role(entry, now)
         if was_gone:
             self._emit(NodeJoined(entry.as_node()))
             self._tcp_pinger.schedule_reachability_check(entry, now=now)
         elif (entry.meta, entry.address) != before:
             self._emit(NodeUpdated(entry.as_node()))
         return rumor
+
+    def _update_role(self, entry: MemberEntry, now: float) -> None:
+        if self._context.topology.update(entry):
+            self._on_roles_changed(now)
 
     def _record(
         self, step: Step, message: Suspect | Dead, *, now: float, is_hearsay: bool = False
@@ -513,7 +531,7 @@ class StateMerger:
             incarnation=self._context.local.incarnation,
             now=now,
         )
-        self._broadcast(self._context.local, self._context.name, known_by=())
+        self._broadcast(self._context.local, known_by=(), now=now)
         self._corrections.send(source, self._context.local, now=now)
 
     def _members_at(self, *addresses: Address | None) -> list[Address]:
@@ -526,12 +544,13 @@ class StateMerger:
             self._rumors.mark_known(entry.name, member)
 
     def _broadcast(
-        self, message: Alive | Suspect | Dead, about: MemberName, *, known_by: Iterable[Address]
+        self, message: Alive | Suspect | Dead, *, known_by: Iterable[Address], now: float
     ) -> RumorNo | None:
-        body = encode_message(message)
+        body, about = encode_message(message), message.node
         if len(body) > self._packets.rumor_bytes_max:
             self._emit(MessageDropped(drops.RUMOR_TOO_LARGE, about))
             return None
+        self._forwarder.forward(body, to_hubs=self._forwarder.is_for_hubs(message), now=now)
         # Our own leave precedes all other broadcasts, because the process is about to exit.
         is_urgent = about == self._context.name and self.is_leaving
         return self._rumors.queue(body, name=about, known_by=known_by, is_urgent=is_urgent)

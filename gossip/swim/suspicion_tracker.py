@@ -8,6 +8,9 @@ the suspicion sooner, and is compatible with members that do not implement it:
     the final ping is refused               the suspect is declared dead
     the final ping has any other result     the evidence is void; the Lifeguard timeout continues
 
+A firewall refuses connections too, so a refusal is not reported if a hub reaches the member
+(`hubs/`). A member without a path to the suspect relies on the hubs to confirm or end a suspicion.
+
 `state_merge.py` validates and applies the resulting suspect and dead messages.
 """
 
@@ -17,11 +20,13 @@ from typing import Final, Protocol
 from msgspec import Struct
 
 from gossip.swim.context import SwimContext
-from gossip.swim.crash_evidence import CrashEvidence, choose_witnesses
+from gossip.swim.crash_evidence import WITNESSES_ASKED, CrashEvidence, choose_witnesses
 from gossip.swim.deadlines import Deadline
 from gossip.swim.effects import SuspicionConfirmed, SuspicionEnded
 from gossip.swim.events import Emit
 from gossip.swim.history import Step
+from gossip.swim.hubs.paths import PathTester
+from gossip.swim.hubs.pings import HubAnswer, HubPinger
 from gossip.swim.piggyback import PacketBuilder
 from gossip.swim.suspicion import Suspicion, confirmations_wanted, suspicion_s_min
 from gossip.swim.table import MemberEntry
@@ -33,6 +38,8 @@ REPORTING_MEMBERS_MIN: Final = 4
 """Pools with fewer alive or suspect members never emit `SuspicionConfirmed`."""
 RING_REPORTING_MEMBERS_MIN: Final = 3
 """The same limit with `ring_pings`, which needs only a monitor and a relay besides the suspect."""
+OVERTIME_INTERVALS: Final = 4
+"""Extra probe intervals for which a member without a path to the suspect waits for the hubs."""
 
 
 class _ActiveSuspicion(Struct, eq=False):
@@ -49,6 +56,7 @@ class _ActiveSuspicion(Struct, eq=False):
     """Whether a member other than `accuser` shares the suspicion."""
     is_reported: bool = False
     """Whether `SuspicionConfirmed` has been emitted."""
+    overtime_count: int = 0
 
 
 class SuspicionHandler(Protocol):
@@ -73,6 +81,8 @@ class SuspicionTracker:
         *,
         packets: PacketBuilder,
         tcp_pinger: TcpPinger,
+        hub_pinger: HubPinger,
+        paths: PathTester,
         handler: SuspicionHandler,
         restart_grace_s: Callable[[bytes], float],
         emit: Emit,
@@ -83,6 +93,7 @@ class SuspicionTracker:
         self._context, self._table, self._history = context, context.table, context.history
         self._last_contact, self._deadlines = context.last_contact, context.deadlines
         self._packets, self._tcp_pinger, self._handler = packets, tcp_pinger, handler
+        self._topology, self._hub_pinger, self._paths = context.topology, hub_pinger, paths
         self._active: dict[MemberName, _ActiveSuspicion] = {}
         self._recently_checked: set[MemberName] = set()
 
@@ -101,6 +112,10 @@ class SuspicionTracker:
         self._active[entry.name] = case
         self._arm_timeout(case, suspicion.deadline_at)
         self._record_refusal(case, suspect, now=now)
+        has_path = self._topology.has_path(entry.name)
+        # One more than the witnesses, because one of the suspect's predecessors may be a hub.
+        if not has_path and entry in self._table.successors()[: WITNESSES_ASKED + 1]:
+            self._confirm_through_hubs(entry, now=now)
 
     def confirm(self, suspect: Suspect, *, now: float) -> bool:
         """Apply a further suspect message. Return True if it adds a confirmation or evidence."""
@@ -198,14 +213,46 @@ class SuspicionTracker:
                 self._check_for_refusal(accused, now=now)
 
     def _check_for_refusal(self, entry: MemberEntry, *, now: float) -> None:
-        incarnation = entry.incarnation
+        suspect = Suspect(entry.incarnation, entry.name, self._own_name, True)
 
-        def report(is_refused: bool, now: float) -> None:
-            if is_refused:
-                suspect = Suspect(incarnation, entry.name, self._own_name, True)
+        def ask_hubs(is_refused: bool, now: float) -> None:
+            if not (is_refused and self._paths.can_judge(entry)):
+                return
+            if self.is_confirmed(entry.name):
+                self._handler.handle_suspect(suspect, now=now)
+            elif not self._hub_pinger.is_busy:
+                self._hub_pinger.ask(entry, now=now, then=report)
+
+        def report(answer: HubAnswer, now: float) -> None:
+            if answer is HubAnswer.REACHED:
+                self._paths.note_reached_by_hub(entry, now=now)
+            elif self._paths.can_judge(entry):
                 self._handler.handle_suspect(suspect, now=now)
 
-        self._tcp_pinger.dial(entry, now=now, then=report)
+        if self._paths.can_judge(entry):
+            self._tcp_pinger.dial(entry, now=now, then=ask_hubs)
+
+    def _confirm_through_hubs(self, entry: MemberEntry, *, now: float) -> None:
+        """Share a suspicion if no hub reaches the suspect. A single hub has no other witness."""
+        suspect = Suspect(entry.incarnation, entry.name, self._own_name)
+
+        def report(answer: HubAnswer, now: float) -> None:
+            if answer is HubAnswer.NOT_REACHED:
+                self._handler.handle_suspect(suspect, now=now)
+
+        self._hub_pinger.ask(entry, now=now, then=report)
+
+    def _await_hubs(self, case: _ActiveSuspicion, *, now: float) -> None:
+        """Extend a suspicion that has timed out, because only a hub can deliver the refutation.
+
+        The hubs' dead message usually arrives in the first interval. Otherwise the suspicion is
+        repeated to them, and they correct it if it was refuted. Time without a hub does not count.
+        """
+        hubs, entry = self._topology.own_hubs(), case.entry
+        for hub in hubs if case.overtime_count else ():
+            self._packets.send_exactly(hub, Suspect(entry.incarnation, entry.name, case.accuser))
+        case.overtime_count += bool(hubs)
+        self._arm_timeout(case, now + self._config.probe_interval_s)
 
     def _schedule_final_ping(self, case: _ActiveSuspicion, *, now: float) -> None:
         due_at = case.evidence.due_at
@@ -261,8 +308,11 @@ class SuspicionTracker:
         def expire(now: float) -> None:
             # Beyond Lifeguard: ignore confirmations while isolated, as no refutation could arrive.
             is_unfair = self._config.fair_hearing and self._last_contact.is_isolated(now)
+            has_path = self._topology.has_path(case.entry.name)
             if is_unfair and at < case.suspicion.latest_at:
                 self._arm_timeout(case, case.suspicion.latest_at)
+            elif not has_path and case.overtime_count < OVERTIME_INTERVALS:
+                self._await_hubs(case, now=now)
             else:
                 self._declare_dead(case.entry, refused=False, now=now)
 

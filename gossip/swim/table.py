@@ -4,7 +4,7 @@
 """
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import lru_cache
 from heapq import nsmallest
@@ -251,9 +251,14 @@ class MemberTable:
         Unlike the probe order, the hash ring is the same on every member.
         """
         if self._successors is None:
-            others = (e for e in self._ring if e.state not in GONE and e.name != self._own_name)
-            self._successors = nsmallest(SUCCESSORS_MAX, others, key=self._hash_order)
+            self._successors = self.successors_except(())
         return self._successors
+
+    def successors_except(self, skipped: Container[str]) -> list[MemberEntry]:
+        """Return the successors on a hash ring without the `skipped` names. This is not cached."""
+        others = (e for e in self._ring if e.state not in GONE and e.name != self._own_name)
+        kept = (entry for entry in others if entry.name not in skipped)
+        return nsmallest(SUCCESSORS_MAX, kept, key=self._hash_order)
 
     def sample(self, count: int, eligible: Callable[[MemberEntry], bool]) -> list[MemberEntry]:
         """Choose up to `count` different eligible members at random."""

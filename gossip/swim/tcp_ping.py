@@ -69,7 +69,9 @@ class TcpPinger:
 
         Refused connections are evidence only after a success, since a firewall may refuse them all.
         """
-        if self._config.crash_evidence and not entry.tcp_reached and not entry.is_gone:
+        if entry.tcp_reached or entry.is_gone:
+            return
+        if self._config.crash_evidence and self._context.topology.has_path(entry.name):
             self.dial(entry, now=now, then=_ignore)
 
     def dial(self, entry: MemberEntry, *, now: float, then: PingCallback) -> None:
@@ -101,6 +103,11 @@ class TcpPinger:
         if ack.seq_no == dial.seq_no and dial.entry.address == dial.address:
             dial.entry.tcp_reached = True
         dial.then(False, now)
+
+    def first_contact(self, stream_id: int) -> MemberEntry | None:
+        """Return the target of a pending TCP ping, if no TCP ping has reached that member yet."""
+        dial = self._open.get(stream_id)
+        return None if dial is None or dial.entry.tcp_reached else dial.entry
 
     def handle_failure(self, stream_id: int, reason: str, *, now: float) -> None:
         """Complete a pending TCP ping that failed. Ignore other streams."""

@@ -13,6 +13,7 @@ from typing import Any, Protocol
 from gossip.config import GossipConfig
 from gossip.serf import LocalMember, Serf
 from gossip.serf.events import Effect, Event, Member, MemberStatus
+from gossip.serf.roles import IsHub
 from gossip.swim.effects import IoRequest, OpenPushPull, OpenTcpPing, SendPacket
 from gossip.swim.tcp_ping import NO_RESPONSE, TIMEOUT
 from gossip.swim.versions import own_vsn
@@ -43,6 +44,7 @@ class World(Protocol):
 
     clock: VirtualClock
     network: SimulatedNetwork
+    is_hub: IsHub | None
     service_s: float
     handled: int
     sent_bytes: int
@@ -155,6 +157,7 @@ class SimulatedMember:
             rng=self._world.new_rng(),
             now=now,
             admit=self._admit,
+            is_hub=self._world.is_hub,
         )
         self._process = self._network.attach(
             self.address,

@@ -9,6 +9,7 @@ from random import Random
 from gossip.config import GossipConfig
 from gossip.serf import as_member
 from gossip.serf.events import Event
+from gossip.serf.roles import IsHub
 from gossip.types import Address, MemberName
 from svcmesh.simulate.clock import VirtualClock
 from svcmesh.simulate.member import PORT, Admit, SimulatedMember
@@ -34,6 +35,8 @@ class SimulatedPool:
         """The number of packets, stream messages and timers that members have handled."""
         self.service_s = 0.0
         """Processing time per received message for newly added members."""
+        self.is_hub: IsHub | None = None
+        """Selects the hubs by their tags, for the members that start from now on."""
         self.keeps_events = True
         """Whether members record their events. Large pools use `observers` instead."""
         self.observers: list[Observer] = []

@@ -14,7 +14,14 @@ from random import Random
 from typing import Final
 from uuid import UUID, uuid5
 
-from gossip.serf.events import Event, MemberFailed, MemberJoined, MemberLeft, MemberReaped
+from gossip.serf.events import (
+    Event,
+    MemberFailed,
+    MemberJoined,
+    MemberLeft,
+    MemberReaped,
+    MemberUpdated,
+)
 from gossip.types import Address
 from svcmesh.catalog.records import Kind, NodeId, ServiceRecord
 from svcmesh.catalog.replica.changes import CatalogEffect, RecordChanged, Route, SendCatalog
@@ -78,6 +85,7 @@ class SimulatedReplica:
             rng=Random(f"{self._catalog.pool.seed} catalog {name} {self._starts}"),
             own_store=partial(SharedStore, steps=self._catalog.steps),
         )
+        self._replica.use_topology(self.member.machine.topology)
         for service in self.services.values():
             self._act(self._replica.put_own(service, now=now))
         self._rearm()
@@ -105,7 +113,7 @@ class SimulatedReplica:
             return
         now = self._clock.now
         match event:
-            case MemberJoined(member):
+            case MemberJoined(member) | MemberUpdated(member):
                 name = member.name
                 effects = self._replica.member_alive(name, node_id(name), is_peer=True, now=now)
             case MemberFailed(member):

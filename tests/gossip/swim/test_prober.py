@@ -541,7 +541,7 @@ def test_own_suspicion_is_repeated_to_its_target_only_while_it_is_unconfirmed(
 @pytest.mark.parametrize("nack", [False, True])
 @pytest.mark.parametrize("ending", ["ack", "late ack", "timeout"])
 def test_relayed_ping_frees_its_slot_on_every_outcome(monkeypatch, nack, ending):
-    monkeypatch.setattr("gossip.swim.prober.RELAYED_PINGS_MAX", 1)
+    monkeypatch.setattr("gossip.swim.relayed_pings.RELAYED_PINGS_MAX", 1)
     bench, request = SwimBench(2, probes=False), structs.replace(request_about(2), nack=nack)
     for _ in range(2):
         [(_, relayed)] = addressed(Ping, bench.receive(request))

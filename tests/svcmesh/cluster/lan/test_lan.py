@@ -17,6 +17,7 @@ from gossip.serf.events import (
     MemberUpdated,
 )
 from gossip.swim.effects import StallNoticed, SuspicionConfirmed, SuspicionEnded
+from gossip.swim.hubs.topology import Topology
 from gossip.types import Address, Incarnation, MemberName
 from svcmesh.catalog.view.suspects import Suspects
 from svcmesh.cluster.lan import pool
@@ -37,6 +38,8 @@ def test_coordinates_are_gossiped_unless_they_are_turned_off(
 
 class FakeGossip:
     """The parts of `Gossip` that `LanPool` uses."""
+
+    topology = Topology("n1")
 
     def __init__(self, on_event: Callable[[Event], None]) -> None:
         self.tell = on_event

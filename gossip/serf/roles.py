@@ -1,0 +1,33 @@
+"""Reads a member's role from its tags. `swim/hubs/` explains hubs and dependents."""
+
+from collections.abc import Callable, Mapping
+from functools import lru_cache
+from typing import Final
+
+from gossip.errors import DecodeError
+from gossip.serf.restart_grace import AWAY_TAG
+from gossip.swim.hubs.topology import Role
+from gossip.wire.serf_values import decode_tags_untrusted
+
+DEPENDENT_TAG: Final = "via_hubs"
+"""Set by the library while the member reaches some other members only through hubs."""
+
+IsHub = Callable[[Mapping[str, str]], bool]
+"""Returns whether the member with these tags is a hub. It must depend on nothing else."""
+
+
+@lru_cache(maxsize=8192)
+def role_of(is_hub: IsHub, meta: bytes) -> Role:
+    try:
+        tags = decode_tags_untrusted(meta)
+    except DecodeError:
+        return Role.ORDINARY
+    if is_hub(tags):
+        return Role.RESTARTING_HUB if AWAY_TAG in tags else Role.HUB
+    return Role.DEPENDENT if DEPENDENT_TAG in tags else Role.ORDINARY
+
+
+def with_dependence(tags: Mapping[str, str], *, is_dependent: bool) -> dict[str, str]:
+    """Return `tags` with or without `DEPENDENT_TAG`."""
+    others = {name: value for name, value in tags.items() if name != DEPENDENT_TAG}
+    return others | {DEPENDENT_TAG: "1"} if is_dependent else others
