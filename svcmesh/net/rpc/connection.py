@@ -20,7 +20,7 @@ disconnects.
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Collection, Coroutine, Mapping
+from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
 from enum import Enum, auto
 from functools import partial
 from hmac import compare_digest
@@ -45,19 +45,18 @@ from svcmesh.net.rpc.frames import (
     has_long_list,
     is_call,
     is_response,
-    measure_incrementally,
     pack_control,
-    pack_in_pieces,
     unpack_incrementally,
     unpack_untrusted,
 )
+from svcmesh.net.rpc.large_responses import measured
 from svcmesh.net.rpc.outgoing import PendingCalls
 from svcmesh.net.rpc.packing import pack
 from svcmesh.net.rpc.parts import PART_BYTES, UNSENT_BYTES_MAX, PartAssembler, SendQueue
 from svcmesh.net.rpc.progress import LARGE_WRITE_BYTES, TransferProgress, send_state
 from svcmesh.net.rpc.security import HUNG_UP
 from svcmesh.net.rpc.serving import DEADLINE_S_MAX, NO_METHODS, Methods, ServedCalls
-from svcmesh.net.rpc.sockets import is_unacknowledged
+from svcmesh.net.rpc.sockets import SendState, is_unacknowledged
 from svcmesh.net.rpc.token_context import TOKEN
 
 LEAVING_S: Final = 15.0
@@ -169,8 +168,9 @@ class Connection(asyncio.Protocol):
         self._unwritten_bytes = self._written_bytes = 0
         self.progress: Final = TransferProgress()
         self._queue = SendQueue(
-            write=self._write_queued,
-            unsent_bytes=self._unsent_bytes,
+            write=self._write,
+            flush=self._flush_queued,
+            send_state=self._send_state,
             on_idle=self._close_when_idle,
             on_stalled=partial(self.drop, "stalled"),
             stall_s=limits.stall_s,
@@ -224,7 +224,7 @@ class Connection(asyncio.Protocol):
     @property
     def round_trip_s(self) -> float:
         """The round-trip time that TCP has measured, or 0 if the connection is closed."""
-        return 0.0 if self._transport is None else send_state(self._transport).round_trip_s
+        return self._send_state().round_trip_s
 
     @property
     def peer_certificate(self) -> Mapping[str, Any] | None:
@@ -509,25 +509,36 @@ class Connection(asyncio.Protocol):
             self._sent_token = token
 
     def _try_respond(self, frame: list[Body], flush: bool) -> bool:
-        """Write a response if it is small and there is room. Otherwise return False."""
+        """Write a response if it has no long list and there is room. Otherwise return False."""
         if self._is_closing:
             return True
         if has_long_list(frame) or not self._has_room(len(packed := pack(frame))):
             return False
-        self._write(packed)
-        if flush:
-            self._flush()
+        self._write_response(packed, flush=flush)
         return True
+
+    def _write_response(self, packed: bytes, *, flush: bool = False) -> None:
+        self._write(packed)
+        # Batching large responses would hold a copy for each of thousands of connections.
+        if flush or len(packed) > PART_BYTES:
+            self._flush()
 
     def _has_room(self, size: int) -> bool:
         """Return whether a response of `size` bytes may be written without waiting its turn."""
-        if size > min(PART_BYTES, self._bytes_out_max):
+        if size > PART_BYTES:
+            fits = size <= min(self._bytes_out_max, self._limits.frame_bytes_max)
+            return fits and self._queue.can_bypass(self._unwritten_bytes + size)
+        if size > self._bytes_out_max:
             return False
         return size <= URGENT_BYTES or self._buffered_bytes < UNSENT_BYTES_MAX
 
     async def _respond_later(self, frame: list[Body]) -> None:
         """Send a response of any size once it is the smallest that waits and there is room."""
-        size, limit = await run_sliced(measure_incrementally(frame)), self._bytes_out_max
+        async with measured(frame) as (size, pieces):
+            await self._send_response(frame, size, pieces)
+
+    async def _send_response(self, frame: list[Body], size: int, pieces: Iterable[bytes]) -> None:
+        limit = self._bytes_out_max
         if self._transport is None or self._is_closing:
             return
         if size > limit:
@@ -536,22 +547,24 @@ class Connection(asyncio.Protocol):
             self._write(pack([FrameType.ERROR, frame[1], ErrorCode.TOO_LARGE, text]))
             return
         if self._has_room(size):
-            self._write(pack(frame))
+            self._write_response(b"".join(pieces))
             return
         is_backlogged = self._queue.waiting_bytes > self._limits.paused_bytes
-        if is_backlogged and not self._is_dialer and self._unsent_bytes() >= UNSENT_BYTES_MAX:
+        if is_backlogged and not self._is_dialer and self._is_congested():
             # Only until the peer has read one more part, so its writes do not wait for the backlog.
             self._transport.pause_reading()
         in_parts = self._sends_parts and size > PART_BYTES and frame[0] == FrameType.RESPONSE
-        await self._queue.send(pack_in_pieces(frame), size, in_parts=in_parts)
+        await self._queue.send(pieces, size, in_parts=in_parts)
 
-    def _write_queued(self, packed: bytes) -> None:
+    def _flush_queued(self) -> None:
         self._resume_reading()
-        self._write(packed)
         self._flush()
 
-    def _unsent_bytes(self) -> int:
-        return 0 if self._transport is None else send_state(self._transport).unsent_bytes
+    def _send_state(self) -> SendState:
+        return SendState() if self._transport is None else send_state(self._transport)
+
+    def _is_congested(self) -> bool:
+        return self._send_state().unsent_bytes >= UNSENT_BYTES_MAX
 
     def _send_control(self, name: str, text: str = "") -> None:
         if not self._is_closing:

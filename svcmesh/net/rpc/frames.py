@@ -130,15 +130,6 @@ def _pack_if_small(value: Body) -> bytes | None:
     return packed if len(packed := pack(value)) <= PIECE_BYTES else None
 
 
-def measure_incrementally(value: Body) -> Generator[None, None, int]:
-    """Return the packed size of a value, computed in short steps."""
-    size_bytes = 0
-    for piece in pack_in_pieces(value):
-        size_bytes += len(piece)
-        yield
-    return size_bytes
-
-
 def pack_control(name: str, text: str = "") -> bytes:
     """Pack a control message, without the length prefix."""
     return pack([FrameType.CONTROL, name, text])

@@ -1,7 +1,8 @@
 """Queues large frames until the connection has room, and sends them in parts.
 
 A whole frame would delay every other frame until it has arrived. The sender keeps the socket's
-queue short instead, and always continues the frame that has the least left to send.
+queue short instead, and always continues the frame that has the least left to send. What TCP can
+send at once does not wait in that queue, so a fast link gets many parts in one system call.
 """
 
 import asyncio
@@ -16,11 +17,14 @@ from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.lib.loop.time_slicing import TimeSlicer
 from svcmesh.net.rpc.frames import FrameError, FrameType
 from svcmesh.net.rpc.packing import pack
+from svcmesh.net.rpc.sockets import SendState
 
 PART_BYTES: Final = 32 * 1024
 """The size of every part but the last. Frames up to this size are sent whole."""
 UNSENT_BYTES_MAX: Final = 64 * 1024
-"""No part is written while this much is waiting to be sent. It takes 0.13 s at 4 Mbit/s."""
+"""Parts wait while this much is unsent and TCP's window is full. It takes 0.13 s at 4 Mbit/s."""
+BURST_BYTES_MAX: Final = 1024 * 1024
+"""The most that is written at once, however large TCP's window is."""
 POLL_S_MIN: Final = 0.002
 POLL_S_MAX: Final = 0.032
 """The socket's queue is polled, because asyncio does not report when it drains."""
@@ -43,7 +47,8 @@ class SendQueue:
         self,
         *,
         write: Callable[[bytes], None],
-        unsent_bytes: Callable[[], int],
+        flush: Callable[[], None],
+        send_state: Callable[[], SendState],
         on_idle: Callable[[], None],
         on_stalled: Callable[[], None],
         stall_s: float,
@@ -51,13 +56,14 @@ class SendQueue:
         """Create an empty queue.
 
         Args:
-            write: Writes one packed frame to the socket.
-            unsent_bytes: Returns how many of the written bytes have not left this host.
+            write: Buffers one packed frame.
+            flush: Writes the buffered frames to the socket.
+            send_state: Returns the socket's state.
             on_idle: Called when the last part has been written.
             on_stalled: Called when frames are waiting and the peer has read nothing for `stall_s`.
             stall_s: See `on_stalled`.
         """
-        self._write, self._unsent_bytes = write, unsent_bytes
+        self._write, self._flush, self._send_state = write, flush, send_state
         self._on_idle, self._on_stalled, self._stall_s = on_idle, on_stalled, stall_s
         self._waiting: list[_Waiting] = []
         """Sorted, so that the first frame is the next to continue."""
@@ -95,13 +101,19 @@ class SendQueue:
             if self._waiting[position : position + 1] == [frame]:
                 self._pop(position)
 
+    def can_bypass(self, size_bytes: int) -> bool:
+        """Return whether no frame waits, and TCP can send `size_bytes` at once."""
+        if self._waiting or size_bytes > BURST_BYTES_MAX:
+            return False
+        return size_bytes <= self._send_state().sendable_bytes
+
     def close(self) -> None:
         """Discard the waiting frames. The queue is unusable afterwards."""
         if self._sending is not None:
             self._sending.cancel()
         self._waiting, self.waiting_bytes, self._sending = [], 0, None
         # Break the reference cycle with the connection (`lib/loop/gc_tuning.py`).
-        del self._write, self._unsent_bytes, self._on_idle, self._on_stalled
+        del self._write, self._flush, self._send_state, self._on_idle, self._on_stalled
 
     def _insert(self, frame: _Waiting) -> None:
         insort(self._waiting, frame)
@@ -115,12 +127,13 @@ class SendQueue:
         clock, slicer = asyncio.get_running_loop().time, TimeSlicer()
         read_at, unsent_before, poll_s = clock(), 0, POLL_S_MIN
         while self._waiting:
-            unsent = self._unsent_bytes()
+            state = self._send_state()
+            unsent = state.unsent_bytes
             if unsent < max(unsent_before, UNSENT_BYTES_MAX):
                 read_at = clock()
             unsent_before = unsent
-            if unsent < UNSENT_BYTES_MAX:
-                self._write_next()
+            if unsent < UNSENT_BYTES_MAX or state.sendable_bytes >= PART_BYTES:
+                self._write_burst(min(state.sendable_bytes, BURST_BYTES_MAX))
                 poll_s = POLL_S_MIN
                 if slicer.should_pause:
                     await slicer.pause()
@@ -133,7 +146,15 @@ class SendQueue:
         self._sending = None
         self._on_idle()
 
-    def _write_next(self) -> None:
+    def _write_burst(self, room_bytes: int) -> None:
+        """Write one part, and as many more as fit into `room_bytes` with it."""
+        room_bytes -= self._write_next()
+        while self._waiting and room_bytes >= PART_BYTES:
+            room_bytes -= self._write_next()
+        self._flush()
+
+    def _write_next(self) -> int:
+        """Buffer the next part, and return its size."""
         frame = self._pop(0)
         part, is_last = next(frame.parts)
         if is_last:
@@ -142,6 +163,7 @@ class SendQueue:
             # A list may have grown since it was measured.
             self._insert(frame._replace(left_bytes=max(1, frame.left_bytes - PART_BYTES)))
         self._write(part)
+        return len(part)
 
 
 def _join(pieces: Iterable[bytes]) -> Iterator[tuple[bytes, bool]]:

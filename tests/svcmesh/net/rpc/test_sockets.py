@@ -1,11 +1,12 @@
 """Keepalive, and detection of unacknowledged retransmissions from the kernel's TCP_INFO."""
 
 import socket
+import struct
 from typing import cast
 
 import pytest
 
-from svcmesh.net.rpc.sockets import is_unacknowledged, keep_alive
+from svcmesh.net.rpc.sockets import is_unacknowledged, keep_alive, send_state
 
 
 class Socket:
@@ -40,3 +41,13 @@ def test_idle_and_busy_connections_tolerate_30_seconds_of_silence():
         )
         assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
     assert idle_s + probes * interval_s == timeout_ms / 1000 == 30
+
+
+@pytest.mark.parametrize(("peer_window", "expected"), [(9000, 9000), (90_000, 14_000), (0, 0)])
+def test_window_is_limited_by_congestion_and_by_the_peer(peer_window, expected, monkeypatch):
+    monkeypatch.setattr("svcmesh.net.rpc.sockets.undelivered_bytes", lambda _: 0)
+    info = bytearray(232)
+    # The offsets of tcpi_snd_mss, tcpi_snd_cwnd and tcpi_snd_wnd.
+    for offset, value in {16: 1400, 80: 10, 228: peer_window}.items():
+        struct.pack_into("=I", info, offset, value)
+    assert send_state(Socket(*info)).window_bytes == expected
