@@ -28,6 +28,7 @@ LONG_BYTES: Final = 256 * 1024
 LONG_ITEMS: Final = 64
 """Responses that contain a longer list than this are never packed in one step."""
 ITEMS_PER_STEP: Final = 64
+SMALL_ITEMS_PER_STEP: Final = 256
 PIECE_BYTES: Final = 64 * 1024
 """The most that `pack_in_pieces` copies into one piece from a list or from bytes."""
 
@@ -111,19 +112,29 @@ def pack_in_pieces(value: Body) -> Iterator[bytes]:
     elif isinstance(value, list | tuple):
         items = tuple(value)
         yield msgpack.Packer(buf_size=8).pack_array_header(len(items))
-        for start in range(0, len(items), ITEMS_PER_STEP):
-            batch = items[start : start + ITEMS_PER_STEP]
-            if len(items) < _FIXARRAY_SIZES:
-                for item in batch:
-                    yield from pack_in_pieces(item)
-            elif packed := _pack_if_small(batch):
-                # Strip this batch's own array header.
-                yield packed[1 if len(batch) < _FIXARRAY_SIZES else 3 :]
-            else:
-                for item in batch:
-                    yield from (one,) if (one := _pack_if_small(item)) else pack_in_pieces(item)
+        if len(items) >= _FIXARRAY_SIZES:
+            yield from _pack_in_batches(items)
+        else:
+            for item in items:
+                yield from pack_in_pieces(item)
     else:
         yield pack(value)
+
+
+def _pack_in_batches(items: tuple[Body, ...]) -> Iterator[bytes]:
+    """Pack a list's items without its header. Batches grow while the items are small."""
+    start, count = 0, ITEMS_PER_STEP
+    while batch := items[start : start + count]:
+        start += count
+        if packed := _pack_if_small(batch):
+            # Strip this batch's own array header.
+            yield packed[1 if len(batch) < _FIXARRAY_SIZES else 3 :]
+            if len(packed) < PIECE_BYTES // 3:
+                count = min(2 * count, SMALL_ITEMS_PER_STEP)
+        else:
+            count = ITEMS_PER_STEP
+            for item in batch:
+                yield from (one,) if (one := _pack_if_small(item)) else pack_in_pieces(item)
 
 
 def _pack_if_small(value: Body) -> bytes | None:

@@ -210,6 +210,13 @@ def test_packing_in_pieces_copies_no_large_value(rows: int, row_bytes: int) -> N
     assert all(len(piece) <= PIECE_BYTES or piece is listing[0][1] for piece in pieces)
 
 
+def test_pieces_stay_small_if_large_values_follow_small_ones():
+    listing = rows_of(1000, 9) + rows_of(300, 2000) + rows_of(1001, 9)
+    pieces = list(pack_in_pieces(listing))
+    assert b"".join(pieces) == msgpack.packb(listing)
+    assert max(map(len, pieces)) <= PIECE_BYTES
+
+
 @pytest.mark.parametrize("rows", [1, 100])
 def test_many_small_responses_fill_only_a_small_buffer(rows: int) -> None:
     async def scenario(pool: RpcPool, host: Host) -> None:
