@@ -3,7 +3,6 @@
 import base64
 import binascii
 import json
-import logging
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
@@ -14,8 +13,6 @@ from svcmesh.cluster.lan.peers import PoolFiles
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.data_dir import DataDir, FileChanges
 from svcmesh.lib.disk.group_commit import GroupCommitter
-
-logger = logging.getLogger("agent")
 
 REQUIRED_SUFFIX: Final = "-required"
 """An empty file with a keyring's name and this suffix records that the pool has its own key."""
@@ -36,8 +33,8 @@ class PoolKeyring:
     ) -> None:
         """Load the keyring file, or initialize it from `configured` or else from `default`.
 
-        If the file exists and lacks `configured`, a warning says that `setting` is ignored. If
-        `is_persisted` is False, the keys are held in memory only.
+        `setting` is the name of `configured`. If `is_persisted` is False, the keys are held in
+        memory only.
 
         Raises:
             StorageError: The data directory cannot be read or written, or the keyring is damaged
@@ -60,14 +57,6 @@ class PoolKeyring:
                 _check_not_required(data_dir, pool.keyring, setting)
             keys = list(fallback) if configured is None else [configured]
             data_dir.commit(_plan(pool, keys) if keys and is_persisted else {})
-        elif configured is not None and configured not in keys:
-            logger.warning(
-                "%s: ignored because the keyring in data_dir/%s takes precedence and lacks this "
-                "key. After a key rotation, set it to the new key; if the setting is correct, "
-                "delete the file and restart",
-                setting,
-                pool.keyring,
-            )
         if is_persisted and keys and keys[0] not in fallback:
             _mark_required(data_dir, pool.keyring)
         self.keys = Keyring(keys) if keys else None

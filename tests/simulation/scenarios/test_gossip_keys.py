@@ -2,6 +2,8 @@
 
 from base64 import b64encode
 
+import pytest
+
 OLD, NEW, WAN = (b64encode(letter * 32).decode() for letter in (b"a", b"b", b"c"))
 
 
@@ -31,3 +33,32 @@ def test_shared_key_is_rotated_by_repeating_the_steps_in_each_datacenter(cluster
     assert keys(t1) == [[NEW], [OLD]]
     rotate(t1, OLD, NEW)
     assert keys(s1) == keys(t1) == [[NEW], [NEW]]
+
+
+def test_outdated_key_is_reported_for_each_pool_from_the_restart_until_it_is_updated(cluster):
+    [s1] = cluster.start("s1", encrypt=OLD)
+    rotate(s1, OLD, NEW)
+    assert "gossip key" not in str(s1.doctor())
+
+    s1.restart()
+    assert keys(s1) == [[NEW], [NEW]]
+    for text in str(s1.doctor()), str(cluster.log.lines):
+        assert "LAN gossip key: encrypt is ignored" in text
+        assert "WAN gossip key: encrypt is ignored" in text
+
+    s1.settings["encrypt"] = NEW
+    s1.reload()
+    cluster.wait_until(lambda: "gossip key" not in str(s1.doctor()))
+
+
+@pytest.mark.slow
+def test_separate_wan_key_survives_a_restart_and_is_reported_until_it_is_configured(cluster):
+    [s1] = cluster.start("s1", encrypt=OLD)
+    rotate(s1, OLD, WAN, "?wan")
+    s1.restart()
+    assert keys(s1) == [[WAN], [OLD]]
+    assert "set encrypt_wan to the new key" in str(s1.doctor())
+
+    s1.settings["encrypt_wan"] = WAN
+    s1.restart()
+    assert "gossip key" not in str(s1.doctor())

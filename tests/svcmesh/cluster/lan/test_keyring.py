@@ -31,13 +31,9 @@ def loaded(
     return [] if keyring.keys is None else list(keyring.keys.keys), data_dir.warnings
 
 
-def test_keyring_file_keeps_its_order_and_overrides_the_setting(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_keyring_file_keeps_its_order_and_overrides_the_setting(tmp_path: Path) -> None:
     loaded(tmp_path, default=Keyring(KEYS))
     assert loaded(tmp_path, b"x" * 16) == (KEYS, [])
-    (warning,) = caplog.messages
-    assert warning.startswith("encrypt: ignored because the keyring in data_dir/serf/local.keyring")
 
 
 def test_configured_key_takes_precedence_over_the_default(tmp_path: Path) -> None:
@@ -89,11 +85,10 @@ def disk():
 
 
 @pytest.mark.parametrize("configured", [None, OWN, SHARED])
-async def test_saved_keys_are_loaded_without_a_warning(disk, configured, caplog):
+async def test_saved_keys_are_loaded(disk, configured):
     await start(disk, OWN).save([SHARED, OWN])
     await disk.close()
     assert start(disk, configured).keys.keys == (SHARED, OWN)
-    assert caplog.messages == []
 
 
 async def test_failed_save_raises_os_error():
