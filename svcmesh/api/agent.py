@@ -22,6 +22,7 @@ from svcmesh.api.status import leader_address
 from svcmesh.cluster.lan.servers import server_address
 from svcmesh.cluster.lan.tags import is_server
 from svcmesh.config import AgentConfig
+from svcmesh.diagnostics.join_advice import join_advice
 from svcmesh.errors import ConfigError, JoinUnreachableError
 from svcmesh.lib.compatibility import ENVOY_VERSIONS, reported_version
 from svcmesh.lib.filters.schema import Number, Schema, Text, ValueMap
@@ -157,7 +158,8 @@ async def join(call: Call) -> Response:
         await asyncio.shield(joined)
     except JoinUnreachableError as error:
         failed = [f"Failed to join {target}: {reason}" for target, reason in error.failures]
-        raise ApiError(500, f"{error_list(failed)}\n\n") from error
+        advice = join_advice(str(error), is_wan=bool(call.param("wan")))
+        raise ApiError(500, f"{error_list(failed)}\n\n{advice or ''}") from error
     return empty_response()
 
 

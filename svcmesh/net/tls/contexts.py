@@ -204,6 +204,13 @@ class TlsMaterial:
             f"{' or '.join(wanted)}: other agents will not accept this agent as a server"
         )
 
+    def failures(self) -> dict[str, str]:
+        """Return the fault of a server certificate with the wrong name, for `svcmesh doctor`."""
+        if not (error := self._server_name_error):
+            return {}
+        command = f"svcmesh tls cert create -server -dc {self._settings.datacenter}"
+        return {"TLS": f"{error}. Replace it with one from `{command}`, and reload the agent"}
+
     def _warn(self) -> None:
         if message := self._server_name_error:
             logger.error("%s", message)

@@ -45,6 +45,10 @@ BOOTSTRAP_EXPECT_UNSET: Final = (
     "the Raft cluster is not bootstrapped because no server has bootstrap_expect: set it to the "
     "number of servers on all of them, and restart them"
 )
+NO_OTHER_SERVER: Final = (
+    "{name} has found no other server, and no server has bootstrap_expect. To add it to a cluster, "
+    "check its retry_join and its log. Only the servers of a new cluster need bootstrap_expect"
+)
 TOO_FEW_SERVERS: Final = (
     "the Raft cluster is not bootstrapped: it needs {expects} servers with bootstrap_expect = "
     "{expects}, and only {found} alive. Start the others, or check their logs for join errors"
@@ -143,13 +147,14 @@ def bootstrap_problem(servers: Iterable[KnownServer]) -> str | None:
             return None
         if server.presence is ServerLiveness.ALIVE:
             expecting.setdefault(server.expects, []).append(server.name)
-    has_servers = bool(expecting)
-    expecting.pop(0, None)
+    unset = expecting.pop(0, [])
     if any(len(names) >= expects for expects, names in expecting.items()):
         return None
     match sorted(expecting.items()):
+        case [] if len(unset) == 1:
+            return NO_OTHER_SERVER.format(name=unset[0])
         case []:
-            return BOOTSTRAP_EXPECT_UNSET if has_servers else None
+            return BOOTSTRAP_EXPECT_UNSET if unset else None
         case [(expects, names)]:
             found = f"{', '.join(sorted(names))} {'is' if len(names) == 1 else 'are'}"
             return TOO_FEW_SERVERS.format(expects=expects, found=found)

@@ -31,8 +31,8 @@ def test_an_agent_in_its_pool_has_no_problem() -> None:
 def test_isolated_agent_is_reported_with_join_error_and_advice() -> None:
     (text,) = messages(PoolFacts(is_isolated=True, joins=[OTHER_KEY]))
     advice = (
-        "Its gossip key differs from the cluster's. Correct encrypt, delete "
-        "serf/local.keyring in its data_dir (which takes precedence), and restart it."
+        "This agent's gossip key differs from the cluster's. Correct encrypt, delete "
+        "serf/*.keyring* in its data_dir (those files take precedence), and restart it."
     )
     assert text == (
         "n1: cannot reach any other agent, and serves only its local state (joining the cluster "

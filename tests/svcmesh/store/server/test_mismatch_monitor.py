@@ -79,7 +79,8 @@ def founder(name: str, expects: int, store: StoreTag = BLANK) -> KnownServer:
     [
         ([founder("a", 3), founder("b", 3)], "needs 3 servers .* only a, b are alive"),
         ([founder("a", 3), founder("b", 2), founder("c", 0)], "2 on b; 3 on a"),
-        ([founder("a", 0)], "no server has bootstrap_expect"),
+        ([founder("a", 0)], "a has found no other server"),
+        ([founder("a", 0), founder("b", 0)], "no server has bootstrap_expect: set it"),
     ],
 )
 def test_bootstrap_problem_explains_what_is_missing(
