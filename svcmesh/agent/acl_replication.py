@@ -4,6 +4,10 @@ The leader of a secondary datacenter runs a blocking query for the ID and digest
 fetches records that are missing or differ, and deletes those that the primary no longer has. Each
 round is independent of earlier ones, so it also repairs the effects of a snapshot restore on either
 side.
+
+A datacenter counts as replicated once its store has a global token. That needs no marker, so it
+also holds for the data of earlier releases, after a restore and on a new server. The first round
+writes tokens last, and always writes the anonymous token.
 """
 
 import asyncio
@@ -17,6 +21,7 @@ from msgspec.structs import replace
 from svcmesh.acl.agent_tokens import TokenKind, TokenReplacedError
 from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
 from svcmesh.acl.records import (
+    ANONYMOUS,
     KINDS,
     Policy,
     Record,
@@ -28,7 +33,7 @@ from svcmesh.acl.records import (
     is_global,
     kind_of,
 )
-from svcmesh.acl.resolver import AclResolver, AclUnavailableError, UnknownTokenError
+from svcmesh.acl.resolver import NOT_REPLICATED, AclResolver, AclUnavailableError, UnknownTokenError
 from svcmesh.api.components import AclReplicationStatus
 from svcmesh.cluster.wan.rpc import DatacenterRpc
 from svcmesh.errors import DecodeError, SvcmeshError
@@ -69,6 +74,7 @@ OPERATION: Final = "ACL replication to another datacenter"
 
 Key = tuple[str, str]
 """A record's kind and ID."""
+_ANONYMOUS: Final[Key] = ("token", ANONYMOUS)
 
 
 class Digests(Struct, frozen=True, array_like=True):
@@ -109,6 +115,8 @@ class ReplicationFailure(Struct, frozen=True, array_like=True):
     reason: str
     """Empty if replication works."""
     since_ns_utc: int
+    has_replica: bool = True
+    """False if the datacenter has never replicated ACLs."""
 
 
 class GetReplicationFailure(Rpc[ReplicationFailure], frozen=True):
@@ -195,6 +203,28 @@ class AclReplicator:
         """Number of consecutive failed attempts."""
         self._streak = FailureStreak()
         self._tried_at = -CHECK_S
+        self._is_first_round = False
+        """Whether this leader has begun the datacenter's first round, and not finished one."""
+
+    @property
+    def failure(self) -> ReplicationFailure:
+        """This server's failure to replicate, or on a follower to reach the primary's ACLs."""
+        status = self.status
+        return ReplicationFailure(status.failure, status.failing_since_ns_utc, self._has_replica)
+
+    @property
+    def _has_replica(self) -> bool:
+        assert self._store.tokens is not None
+        return self._store.tokens.has_global_tokens and not self._is_first_round
+
+    def explain_missing_replica(self) -> str:
+        """Return why the primary's tokens are unknown here, or "" once they are replicated."""
+        if self._has_replica:
+            return ""
+        text = f"{NOT_REPLICATED} from the primary datacenter {self._primary} yet"
+        if not self.status.failure:
+            return text
+        return f"{text}: {self.status.failure}. Run `svcmesh doctor` in the secondary for advice"
 
     @property
     def methods(self) -> RpcMethods:
@@ -217,7 +247,7 @@ class AclReplicator:
                         self.status.index, self.status.succeeded_ns_utc = index, time.time_ns()
                         self._record_success()
                     else:
-                        index = 0
+                        index, self._is_first_round = 0, False
                         await self._check_access()
             except TokenReplacedError:
                 # The replication token changed, so check again with the new one.
@@ -258,7 +288,7 @@ class AclReplicator:
 
     async def _handle_status(self, request: GetReplicationFailure, _: float) -> ReplicationFailure:
         if self._store.access.is_leader:
-            return ReplicationFailure(self.status.failure, self.status.failing_since_ns_utc)
+            return self.failure
         return await for_rpc(self._store.access.forward(request, is_write=False))
 
     async def _call_primary(self, request: Rpc[Result], *, waits_s: float = 0.0) -> Result:
@@ -296,6 +326,9 @@ class AclReplicator:
             if ids := [id_ for record_kind, id_ in deleted if record_kind == kind]:
                 await self._store.service.write(AclDelete(kind, ids))
         changed = [key for key, digest in remote.items() if local.get(key) != digest]
+        if not part.has_global_tokens:
+            self._is_first_round = True
+            changed = sorted({*changed, _ANONYMOUS}, key=lambda key: (key[0] == "token", key))
         rejection = ""
         for start in range(0, len(changed), RECORDS_MAX):
             fetch = FetchRecords(self._secret(), changed[start : start + RECORDS_MAX])
@@ -306,6 +339,7 @@ class AclReplicator:
                 except StoreError as error:
                     # Continue, because a later record may revoke a permission.
                     rejection = rejection or f"{kind_of(record)} {record.id}: {error}"
+        self._is_first_round = False
         if rejection:
             raise StoreError(rejection)
         return digests.index
@@ -336,17 +370,13 @@ class AclReplicator:
             await self._store.service.write(AclSet(renamed, holder.modify_index))
 
 
-async def fetch_replication_failure(store: ConsistentStore) -> tuple[str, float]:
+async def fetch_replication_failure(store: ConsistentStore) -> ReplicationFailure:
     """Ask the leader why ACL replication from the primary datacenter is failing.
-
-    Return the error, which is empty if replication works, and the Unix time since which it has been
-    failing.
 
     Raises:
         SvcmeshError: The leader did not respond.
     """
-    failure = await store.access.forward(GetReplicationFailure(None, hops=0), is_write=False)
-    return failure.reason, failure.since_ns_utc / 1e9
+    return await store.access.forward(GetReplicationFailure(None, hops=0), is_write=False)
 
 
 def _digests(part: AclComponent) -> Steps[dict[Key, bytes]]:

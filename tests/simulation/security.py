@@ -52,6 +52,11 @@ class Security:
         node.stop()
         node.settings = settings
 
+    def configure(self, node):
+        """Give a host the same settings as an operator would by hand, without any local token."""
+        node.token = self.management_token
+        node.settings = _merge(self._settings(node, self.management_token), node.settings)
+
     def _settings(self, node, agent_token):
         acl = {"enabled": True, "default_policy": "deny", "enable_token_persistence": True}
         acl["tokens"] = {"agent": agent_token}

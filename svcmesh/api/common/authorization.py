@@ -13,7 +13,13 @@ from msgspec import Struct
 from svcmesh.acl.agent_tokens import REPLACE_TOKEN
 from svcmesh.acl.authorizer import EVERYTHING, AccessLevel, Authorizer, RequiredAccess, Resource
 from svcmesh.acl.denials import strict
-from svcmesh.acl.resolver import AclResolver, AclUnavailableError, ResolvedToken, UnknownTokenError
+from svcmesh.acl.resolver import (
+    NOT_REPLICATED,
+    AclResolver,
+    AclUnavailableError,
+    ResolvedToken,
+    UnknownTokenError,
+)
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.api.components import Call
 from svcmesh.diagnostics.detectors.backups import SERVICE as SNAPSHOT_AGENT
@@ -167,7 +173,8 @@ class RequestAuth:
                 if self._permission.runs_without_servers:
                     self.is_resolved = False
                     return
-                text = f"{error}: {_no_server_hint(call)}" if is_agent_path else str(error)
+                needs_hint = is_agent_path and not str(error).startswith(NOT_REPLICATED)
+                text = f"{error}: {_no_server_hint(call)}" if needs_hint else str(error)
                 raise ApiError(500, text) from error
             token = cached
         self.is_resolved = True

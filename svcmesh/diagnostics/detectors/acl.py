@@ -10,7 +10,7 @@ from svcmesh.acl.agent_tokens import REPLACE_TOKEN, TokenKind
 from svcmesh.acl.authorizer import RequiredAccess, Resource
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.member_summary import MemberSummary
-from svcmesh.diagnostics.problems import Problem, ProblemSource, Severity, Subject
+from svcmesh.diagnostics.problems import Problem, ProblemSource, Ref, Severity, Subject
 from svcmesh.diagnostics.redaction import format_names, redact_nodes
 
 _ACCESS: Final = ProblemSource(Subject.ACCESS)
@@ -24,6 +24,8 @@ class AclReplicationFailure(Struct, frozen=True):
     since_utc: float
     is_replicated: bool = False
     """True if only this server failed, and a different server is replicating."""
+    has_replica: bool = True
+    """False if this datacenter has never replicated them."""
 
 
 class AclFacts(Struct, frozen=True, kw_only=True):
@@ -142,6 +144,16 @@ def _enforcement_problems(facts: AclFacts, result_filter: ResultFilter) -> Itera
 
 def _replication_problem(failure: AclReplicationFailure, name: str) -> Problem:
     primary = failure.datacenter
+    if not failure.has_replica:
+        return ProblemSource(Subject.ACCESS, name).degraded(
+            f"policies and tokens have never been replicated from {primary}: {failure.reason}",
+            "Until they are, those tokens do not work here. If the replication token is missing or "
+            f"denied, set acl.tokens.replication on the servers to a token with acl:write in "
+            f"{primary}, and restart them. If {primary} is unknown, check primary_datacenter, and "
+            f"run `svcmesh join -wan` on a server of {primary}.",
+            since_utc=failure.since_utc,
+            blames=(Ref(Subject.DATACENTER, primary),),
+        )
     advice = (
         "If the token was denied, give the servers a token with acl:write in that datacenter: "
         "`svcmesh acl set-agent-token replication SECRET`."

@@ -59,6 +59,21 @@ class StoredTokens:
         """The ACL state with the whole log applied, which `_logged` uses."""
         self._recalled_by: object = None
         """The state version and log position from which `_recalled` was built."""
+        self.explain_missing_replica: Callable[[], str] = str
+        """Returns an error text while a secondary datacenter has not replicated ACLs yet."""
+
+    @property
+    def has_global_tokens(self) -> bool:
+        return self._part.has_global_tokens
+
+    def _replication_error(self, token: ResolvedToken | None) -> str:
+        """Return an error if the result `token` may only be due to ACLs that are not replicated.
+
+        That applies to an unknown token, and to an anonymous token that would hide every service.
+        """
+        if token is None or (token.accessor == ANONYMOUS and self._part.denies_by_default):
+            return self.explain_missing_replica()
+        return ""
 
     @cached_property
     def _leader_wait(self) -> LeaderWaitPolicy:
@@ -77,7 +92,9 @@ class StoredTokens:
         """Resolve a token from the local state. Return None if the leader must be asked."""
         token = self._applied(secret)
         consensus = self._server.consensus
-        if token is None or consensus.has_caught_up:
+        if token is None or self._replication_error(token):
+            return None
+        if consensus.has_caught_up:
             return token
         # The state is that of the last snapshot, or empty. Outdated rules would hide data or admit
         # a deleted token, so use them only without a leader, and if the log on disk confirms them.
@@ -204,8 +221,8 @@ class StoredTokens:
         `waits_for_leader` is false.
 
         Raises:
-            AclUnavailableError: There is no leader, or `secret` is the configured management token,
-                which the leader has not created yet.
+            AclUnavailableError: There is no leader, the token may not have been replicated yet, or
+                it is the configured management token, which the leader has not created yet.
         """
         server, token_manager = self._server, self._server.tokens
         catch_up = partial(
@@ -228,19 +245,24 @@ class StoredTokens:
             raise AclUnavailableError from error
         if token_manager.will_create(secret):
             raise AclUnavailableError
-        return self._applied(secret)
+        return self._require_replicated(self._applied(secret))
+
+    def _require_replicated(self, token: ResolvedToken | None) -> ResolvedToken | None:
+        if error := self._replication_error(token):
+            raise AclUnavailableError(error)
+        return token
 
     async def find_accessor(self, accessor: str) -> ResolvedToken | None:
         """Resolve an accessor ID, catching up with the leader if needed. None if it is unknown.
 
         Raises:
-            AclUnavailableError: There is no leader.
+            AclUnavailableError: There is no leader, or the token may not have been replicated yet.
         """
         if (resolved := self.known_accessor(accessor)) is not None:
             return resolved
         await self._wait_until_current(ConsistencyMode.DEFAULT)
         token = self._part.get(Token, accessor)
-        return None if token is None else self._applied(token.secret)
+        return self._require_replicated(None if token is None else self._applied(token.secret))
 
     async def _wait_until_current(self, mode: ConsistencyMode) -> None:
         try:

@@ -46,6 +46,8 @@ class Datacenter(FakeStoreParts):
     def part(self) -> AclComponent:
         return self.state.part(AclComponent)
 
+    tokens = part
+
     async def put(self, *records: Record) -> None:
         for record in records:
             before = self.part.find(type(record).__name__.lower(), record.id)
@@ -172,7 +174,11 @@ def test_denied_replication_keeps_local_records_and_reports_the_error(
         assert replicator.status.succeeded_ns_utc == 0
         if leads:
             answer = await handler_of(replicator.methods, "acl.copied")([None, 1], 1.0)
-            assert answer == [replicator.status.failure, replicator.status.failing_since_ns_utc]
+            assert answer == [
+                replicator.status.failure,
+                replicator.status.failing_since_ns_utc,
+                False,
+            ]
         await tokens.put(TokenKind.REPLICATION, "copier")
         await until(lambda: not replicator.status.failure)
 
@@ -230,3 +236,43 @@ async def test_wait_for_a_change_is_bounded_and_ends_before_the_callers_deadline
     endpoint = AclReplicationEndpoint(Mock(wait=wait), make_resolver())
     await endpoint.digests(ListDigests("copier", 0, inf), timeout_s)
     assert 0 < wait.call_args.kwargs["wait_s"] <= min(WAIT_S, timeout_s)
+
+
+async def test_first_round_counts_only_once_it_is_complete(monkeypatch) -> None:
+    monkeypatch.setattr(acl_replication, "RECORDS_MAX", 1)
+    primary, secondary = Datacenter(), Datacenter()
+    await primary.put(Token("t1", "s1"), Token("t2", "s2"), Policy("z", "rules"))
+    remote = Remote(primary)
+    replicator = AclReplicator(secondary, remote, make_resolver("copier"), primary="dc1")
+    call = remote.call
+
+    async def fail_after_a_token(*args, **options):
+        remote.is_cut = secondary.part.has_global_tokens
+        return await call(*args, **options)
+
+    remote.call = fail_after_a_token
+    with pytest.raises(UnreachableError):
+        await replicator._replicate(0)
+    assert "rules" in secondary.names()
+    assert "not been replicated" in replicator.explain_missing_replica()
+
+    remote.call, remote.is_cut = call, False
+    await replicator._replicate(0)
+    assert replicator.explain_missing_replica() == ""
+
+
+async def test_primary_without_global_tokens_can_be_replicated() -> None:
+    primary, secondary = Datacenter(), Datacenter()
+    await primary.put(Policy("p", "rules"))
+    await secondary.put(Policy("q", "other"))
+    replicator = AclReplicator(secondary, Remote(primary), make_resolver("copier"), primary="dc1")
+    await replicator._replicate(0)
+    assert replicator.explain_missing_replica() == ""
+
+
+@pytest.mark.parametrize("is_local", [False, True])
+async def test_global_token_in_the_store_of_an_earlier_release_counts_as_replicated(is_local):
+    secondary = Datacenter()
+    await secondary.put(Token("t1", "s1", is_local=is_local))
+    replicator = AclReplicator(secondary, Mock(), make_resolver(), primary="dc1")
+    assert bool(replicator.explain_missing_replica()) is is_local

@@ -1,0 +1,73 @@
+"""A secondary datacenter that has never replicated ACLs does not present its store as the truth."""
+
+from uuid import uuid4
+
+import pytest
+
+from tests.simulation.clients import SERVFAIL
+
+pytestmark = pytest.mark.slow
+
+WEB, FOUND = [{"name": "web", "port": 80}], ("NOERROR", [80])
+RECOVERY = str(uuid4())
+
+
+def start_without_replication_token(cluster, **acl):
+    [s1] = cluster.start("s1", secure=True, services=WEB)
+    tokens = {"replication": "", "agent_master": RECOVERY}
+    t1, d1 = cluster.add("t1 d1", acl={"tokens": tokens, **acl})
+    for node in t1, d1:
+        cluster.security.configure(node)
+        node.settings |= {"verify_incoming": False, "auto_encrypt": {}}
+    t1.settings["services"] = WEB
+    t1.start()
+    d1.start()
+    cluster.advance(20)
+    return s1, t1, d1
+
+
+def test_errors_and_doctor_name_the_replication_and_nothing_is_permitted(cluster):
+    s1, t1, d1 = start_without_replication_token(cluster)
+
+    for node in s1, t1, d1:
+        assert node.dns("web.service.dc2") == SERVFAIL
+        assert node.dns("web.service.dc1") == FOUND
+        assert node.http("GET", "health/service/web?dc=dc1", token="").json
+        assert "never" in node.get("agent/doctor")["Summary"]
+        for token in node.token, "", str(uuid4()):
+            for method, path in ("GET", "health/service/web"), ("PUT", "kv/color"):
+                response = node.http(method, f"{path}?dc=dc2", token=token)
+                assert response.status == 500
+                assert "dc1 yet: acl.tokens.replication is missing" in response.text
+
+    assert (
+        t1.http("PUT", "agent/token/replication", {"Token": s1.token}, token=RECOVERY).status == 200
+    )
+    cluster.wait_until(lambda: all(node.dns("web.service.dc2") == FOUND for node in (s1, t1, d1)))
+    assert d1.http("GET", "agent/self", token=str(uuid4())).status == 403
+    cluster.wait_until(lambda: s1.doctor() == [])
+
+
+@pytest.mark.parametrize("acl", [{"default_policy": "allow"}, {"enforce": False}], ids=str)
+def test_lookups_that_need_no_policy_still_work(cluster, acl):
+    for node in start_without_replication_token(cluster, **acl):
+        assert node.dns("web.service.dc2") == FOUND
+        assert node.http("GET", "health/service/web?dc=dc2", token="").json
+
+
+def test_replica_works_without_the_primary_after_a_restart_or_restore_and_on_a_new_server(cluster):
+    s1, t1 = cluster.start("s1 t1", secure=True, services=WEB)
+    s1.power_off()
+
+    def works(node):
+        unknown = node.http("GET", "agent/self", token=str(uuid4()))
+        return (node.dns("web.service"), unknown.status) == (FOUND, 403)
+
+    t1.restart()
+    cluster.wait_until(lambda: works(t1), within_s=10)
+    t1.put("snapshot", t1.http("GET", "snapshot").body)
+    assert works(t1)
+    [t2] = cluster.add("t2")
+    cluster.security.enroll(t2)
+    t2.start()
+    cluster.wait_until(lambda: works(t2))
