@@ -1,16 +1,19 @@
 """Datacenter health: how many servers are alive, and whether they accept RPCs and have a leader.
 
-A server reads the WAN member table and pings the live servers. A client agent queries a server.
+A server reads the WAN member table and pings the live servers. A firewall may block only some
+paths, so it combines that view with those of the other local servers. A client agent asks a server.
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from math import inf
 from typing import Annotated, Final
 
 from msgspec import Meta, Struct
+from msgspec.structs import replace
 
 from gossip.types import MemberName
+from svcmesh.cluster.lan.servers import KnownServer
 from svcmesh.cluster.wan.keepalive import GRACE_ROUND_TRIPS, ROUND_TRIP_S_MAX, UNMEASURED_S
 from svcmesh.cluster.wan.topology import DATACENTERS_MAX, DcServer, Topology
 from svcmesh.errors import DecodeError, SvcmeshError
@@ -34,11 +37,11 @@ SILENT_S_MAX: Final = 2.0
 TRY_TIMEOUT_S: Final = 1.0
 """The timeout of a ping, in addition to connecting and round trips."""
 TRIED_MAX: Final = 2
-"""The maximum number of servers pinged per datacenter, unless they have no leader."""
+"""The number of servers pinged per datacenter, unless they fail or have no leader."""
 
 
 class DcHealth(Struct, frozen=True, array_like=True):
-    """The health of one datacenter, as seen by a local server."""
+    """The health of one datacenter, as seen by the local servers."""
 
     name: str
     servers: int
@@ -54,6 +57,8 @@ class DcHealth(Struct, frozen=True, array_like=True):
     is_leaderless: bool = False
     """Whether all servers that respond say that they have no leader. Never set for the local
     datacenter."""
+    without_path: tuple[str, ...] = ()
+    """The node names of the local servers that cannot reach it, if another one can."""
 
     @property
     def is_lost(self) -> bool:
@@ -61,12 +66,22 @@ class DcHealth(Struct, frozen=True, array_like=True):
         return not self.alive or bool(self.why)
 
 
-class GetDcHealth(Rpc[Annotated[list[DcHealth], Meta(max_length=DATACENTERS_MAX)]], frozen=True):
+_HealthList = Annotated[list[DcHealth], Meta(max_length=DATACENTERS_MAX)]
+
+
+class GetDcHealth(Rpc[_HealthList], frozen=True):
     """Asks a local server for the health of all datacenters, which no ACL rule protects."""
 
     METHOD = "wan.standing"
     CALLERS = AllowedCallers.ALL
     IS_BARE = True
+
+
+class GetOwnDcHealth(Rpc[_HealthList], frozen=True):
+    """Like `GetDcHealth`, but returns only what that server finds itself."""
+
+    METHOD = "wan.own-health"
+    CALLERS = AllowedCallers.ALL
 
 
 class HasLeader(Rpc[bool], frozen=True):
@@ -87,6 +102,17 @@ def _is_leaderless(results: Sequence[_PingResult]) -> bool:
     return {one.has_leader for one in results if not one.error} == {False}
 
 
+def _combine(own: DcHealth, views: Mapping[str, Sequence[DcHealth]]) -> DcHealth:
+    """Return the first view in which a datacenter is reachable. `views` is by local server name."""
+    found = {server: one for server, view in views.items() for one in view if one.name == own.name}
+    reached = next((one for one in found.values() if not one.is_lost), None)
+    if reached is None:
+        return own
+    return replace(
+        reached, without_path=tuple(name for name in sorted(found) if found[name].is_lost)
+    )
+
+
 class DcHealthTable:
     """Reports the health of all known datacenters."""
 
@@ -97,10 +123,12 @@ class DcHealthTable:
         *,
         datacenter: str,
         asked: Callable[[], Sequence[Address]] | None,
+        node_name: str,
+        servers: Callable[[], Sequence[KnownServer]],
         has_leader: Callable[[], bool],
         unlisted_servers: Callable[[str], Sequence[str]],
     ) -> None:
-        """`datacenter` is the local datacenter.
+        """`datacenter` is the local datacenter, and `servers` returns its live servers.
 
         `asked` returns the local servers' addresses on a client agent, and is None on a server.
         `has_leader` returns whether this server knows a Raft leader. `unlisted_servers` returns
@@ -108,6 +136,7 @@ class DcHealthTable:
         """
         self._wan, self._calls, self._datacenter = wan, calls, datacenter
         self._asked, self._has_leader = asked, has_leader
+        self._node_name, self._servers = node_name, servers
         self._unlisted_servers = unlisted_servers
 
     @property
@@ -117,6 +146,7 @@ class DcHealthTable:
             return {}
         return {
             **GetDcHealth.handled_by(self._handle),
+            **GetOwnDcHealth.handled_by(lambda _request, _timeout_s: self._own_view()),
             **HasLeader.handled_by(self._handle_has_leader),
         }
 
@@ -126,8 +156,7 @@ class DcHealthTable:
         The list is empty if no server can provide it.
         """
         if self._asked is None:
-            names = self._wan.datacenters()
-            return list(await asyncio.gather(*map(self._check, names)))
+            return await self._combined_view()
         try:
             return await ask_any(self._calls, self._asked(), self._ask)
         except SvcmeshError:
@@ -136,6 +165,24 @@ class DcHealthTable:
     async def _ask(self, server: Address) -> list[DcHealth]:
         call = self._calls.call(server, GetDcHealth(), timeout_s=ASK_TIMEOUT_S)
         return await self._calls.watchdog.wait_if_responsive(server, call, grace_s=SILENT_S_MAX)
+
+    async def _combined_view(self) -> list[DcHealth]:
+        servers = self._servers() if len(self._wan.datacenters()) > 1 else ()
+        peers = {one.name: one.address for one in servers if one.name != self._node_name}
+        own, *others = await asyncio.gather(self._own_view(), *map(self._view_of, peers.values()))
+        views = {self._node_name: own, **dict(zip(peers, others, strict=True))}
+        return [one if one.name == self._datacenter else _combine(one, views) for one in own]
+
+    async def _own_view(self) -> list[DcHealth]:
+        return list(await asyncio.gather(*map(self._check, self._wan.datacenters())))
+
+    async def _view_of(self, server: Address) -> list[DcHealth]:
+        """Return another local server's view. It is empty if that server hangs or is too old."""
+        call = self._calls.call(server, GetOwnDcHealth(), timeout_s=ASK_TIMEOUT_S / 2)
+        try:
+            return await self._calls.watchdog.wait_if_responsive(server, call)
+        except SvcmeshError:
+            return []
 
     async def _handle(self, _: GetDcHealth, __: float) -> list[DcHealth]:
         return await self.all()
@@ -156,8 +203,8 @@ class DcHealthTable:
         why, is_leaderless = "", False
         if alive and name != self._datacenter:
             results = await asyncio.gather(*map(self._ping, alive[:TRIED_MAX]))
-            if _is_leaderless(results):
-                # The nearest servers may be cut off from a majority that has a leader.
+            if not any(one.has_leader for one in results):
+                # The nearest servers may be blocked, or cut off from a majority that has a leader.
                 results += await asyncio.gather(*map(self._ping, alive[TRIED_MAX:]))
             why = results[0].error if all(one.error for one in results) else ""
             is_leaderless = _is_leaderless(results)

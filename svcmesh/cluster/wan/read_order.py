@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from svcmesh.cluster.wan.server_failures import ServerAddress
 
 ASKED_MAX: Final = 2
-"""The maximum number of servers that one read is sent to, apart from those that decline it."""
+"""The maximum number of servers that one read is sent to, apart from those that cannot run it."""
 
 
 class Attempt(NamedTuple):
@@ -56,4 +56,13 @@ class ReadOrder:
         """Record that the server declined. It will be asked again, before any that has failed."""
         self._asked_count -= 1
         self._declined.append(attempt.to)
+        self._skip_failed()
+
+    def note_no_path(self, attempt: Attempt) -> None:
+        """Record that a local server cannot forward the read, so the attempt does not count."""
+        self.note_unsent(attempt)
+        self._skip_failed()
+
+    def _skip_failed(self) -> None:
+        """Do not wait for a server that is known to be down, now that another has responded."""
         self._unasked = deque(to for to in self._unasked if to not in self._failed)

@@ -3,7 +3,8 @@
 A client agent sends it to a local server, and a server sends it to a remote one.
 """
 
-from collections.abc import Callable, Sequence
+import asyncio
+from collections.abc import Callable, Collection, Sequence
 from math import inf
 from typing import Final
 from zlib import crc32
@@ -16,6 +17,8 @@ from svcmesh.net.rpc import Address
 
 WARM_SERVERS: Final = 2
 """The number of servers per remote datacenter to connect to in advance."""
+NO_PATH_S: Final = 60.0
+"""How long a local server is tried last for a datacenter that it could not reach."""
 
 
 class Router:
@@ -36,6 +39,9 @@ class Router:
         self.is_client: Final = topology is None
         self._listed: BoundedDict[ServerAddress, DcServer] = BoundedDict(SERVERS_MAX)
         """The state of each remote server when `next_hops` last returned it."""
+        self._no_path_at: BoundedDict[tuple[Address, str], float] = BoundedDict(SERVERS_MAX)
+        """When each local server last reported that it cannot reach a datacenter."""
+        self._now = asyncio.get_running_loop().time
 
     def next_hops(self, datacenter: str) -> Sequence[ServerAddress]:
         """Return the servers to send a request for `datacenter` to, in order of preference.
@@ -47,7 +53,7 @@ class Router:
         if self._topology is None:
             if not (addresses := self._own_servers()):
                 raise NoServersError
-            return self._local_hops(addresses)
+            return self._with_path_first(self._local_hops(addresses), datacenter.lower())
         wanted = datacenter.lower()
         if wanted == self._datacenter:
             raise NoPathError
@@ -58,6 +64,18 @@ class Router:
         self._listed.update(found)
         return list(found)
 
+    def note_no_path(self, to: ServerAddress, datacenter: str) -> None:
+        """Record that the local server `to` could not reach `datacenter`."""
+        self._no_path_at[to.address, datacenter.lower()] = self._now()
+
+    def _with_path_first(self, hops: list[ServerAddress], datacenter: str) -> list[ServerAddress]:
+        if self._no_path_at:
+            since = self._now() - NO_PATH_S
+            hops.sort(
+                key=lambda to: max(since, self._no_path_at.get((to.address, datacenter), since))
+            )
+        return hops
+
     def lost_hops(self) -> Sequence[ServerAddress]:
         """Return the local servers that a client agent that is alone can still try for a read."""
         return self._local_hops(self._lost_servers())
@@ -66,12 +84,21 @@ class Router:
         """Return those results of `next_hops` that WAN gossip has declared failed."""
         return [to for to in hops if to in self._listed and not self._listed[to].is_alive]
 
-    def nearest(self) -> Sequence[ServerAddress]:
-        """Return the nearest servers of each remote datacenter, or none on a client agent."""
-        if self._topology is None:
-            return ()
-        others = [dc for dc in self._topology.datacenters() if dc.lower() != self._datacenter]
-        return [to for dc in others for to in self.next_hops(dc)[:WARM_SERVERS]]
+    def nearest(
+        self, down: Callable[[Sequence[ServerAddress]], Collection[ServerAddress]]
+    ) -> Sequence[ServerAddress]:
+        """Return the remote servers to connect to in advance, or none on a client agent.
+
+        These are the nearest of each datacenter, or all if the nearest are `down`. A server thus
+        knows before a request arrives whether it has a path.
+        """
+        found: list[ServerAddress] = []
+        for datacenter in () if self._topology is None else self._topology.datacenters():
+            if datacenter.lower() != self._datacenter:
+                hops = self.next_hops(datacenter)
+                nearest = hops[:WARM_SERVERS]
+                found += hops if len(down(nearest)) == WARM_SERVERS else nearest
+        return found
 
     def distance_s(self, to: ServerAddress) -> float:
         """Return gossip's estimate of the round-trip time to a server; infinite if it has none."""

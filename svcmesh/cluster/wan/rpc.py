@@ -4,9 +4,10 @@
 server never forwards a request, so it cannot reach a third datacenter.
 
 A read is sent to at most two servers, the second if the first fails or is slow. Failed connection
-attempts do not count toward this limit. Unresponsive servers are tried last for a while. If all
-servers have only just stopped responding, they are retried briefly (`server_failures.py`), because
-one may merely be busy. `read_order.py` describes the choice of a server for catalog reads.
+attempts do not count toward this limit, nor do local servers that have no path to the datacenter.
+Both kinds are tried last for a while. If all servers have only just stopped responding, they are
+retried briefly (`server_failures.py`), because one may merely be busy. `read_order.py` describes
+the choice of a server for catalog reads.
 
 A blocking query can outlast a rolling restart of all servers. It therefore starts over, with the
 same deadline, whenever it loses a server that had been responding while the query waited.
@@ -15,6 +16,7 @@ same deadline, whenever it loses a server that had been responding while the que
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import suppress
 from functools import partial
 from math import inf
 from typing import Final, Protocol
@@ -95,6 +97,7 @@ class DatacenterRpc:
         own_servers: Callable[[], Sequence[Address]],
         lost_servers: Callable[[], Sequence[Address]],
         topology: Topology | None,
+        detour: "DatacenterRpc | None",
     ) -> None:
         """Create the client without connecting.
 
@@ -106,7 +109,10 @@ class DatacenterRpc:
             lost_servers: Returns the failed local servers' RPC addresses while the agent is alone.
                 Only gossip may be blocked, so reads try them if no server is alive.
             topology: The WAN topology on a server; None on a client agent.
+            detour: On a server, a client of the other local servers, which may have a path that
+                this one lacks. Only this server's own reads take it, so that none can loop.
         """
+        self._detour = detour
         self.counters: Counter[str] = Counter()
         self._pool = pool
         self.datacenter: Final = datacenter.lower()
@@ -154,7 +160,7 @@ class DatacenterRpc:
         write_id = new_request_id() if is_write else b""
         wrapped = Request(datacenter, request.METHOD, request.body(), write_id, is_write, waits_s)
         self.counters["calls"] += 1
-        send = self.writer.write if is_write else self.read
+        send = self.writer.write if is_write else self._read_with_detour
         return request.response_untrusted(await send(wrapped, self._loop.time() + timeout_s))
 
     def withhold_tokens(self, is_local: Callable[[str], Awaitable[bool]]) -> None:
@@ -213,6 +219,15 @@ class DatacenterRpc:
 
     # -- reading --------------------------------------------------------------------------------
 
+    async def _read_with_detour(self, request: Request, ends_at: float) -> object:
+        try:
+            return await self.read(request, ends_at)
+        except UnreachableError:
+            if self._detour is not None and self._loop.time() < ends_at:
+                with suppress(NoPathError, UnreachableError):
+                    return await self._detour.read(request, ends_at)
+            raise
+
     async def read(self, request: Request, ends_at: float) -> object:
         """Send a read toward its datacenter, and return the response; see `call`.
 
@@ -260,6 +275,7 @@ class DatacenterRpc:
         pending: dict[asyncio.Task[object], Attempt] = {}
         sent_at: dict[ServerAddress, float] = {}
         failure: SvcmeshError = UnreachableError()
+        no_path: SvcmeshError | None = None
         is_next_due = True
         try:
             while True:
@@ -268,7 +284,7 @@ class DatacenterRpc:
                     sent_at[attempt.to] = self._loop.time()
                     pending[self._loop.create_task(self._send(attempt, request, ends_at))] = attempt
                 if not pending:
-                    raise failure
+                    raise no_path or failure
                 latest = next(reversed(pending))
                 if order.has_next:
                     await self._wait_unless_slow(pending, pending[latest].to, request)
@@ -286,6 +302,13 @@ class DatacenterRpc:
                     failure, was_sent = self._classify_failure(attempt.to, error)
                     if not was_sent:
                         order.note_unsent(attempt)
+                    elif _has_no_path(attempt.to, error):
+                        self._router.note_no_path(attempt.to, request.datacenter)
+                        # The datacenter is unknown only if none of these servers knows it.
+                        no_path = no_path if isinstance(no_path, UnreachableError) else failure
+                        # A server responds with the same error if the read has used all its time.
+                        if self._loop.time() + WAIT_S_MIN < ends_at:
+                            order.note_no_path(attempt)
                     elif (
                         request.waits_s
                         and isinstance(error, RpcClosedError)
@@ -365,3 +388,9 @@ class DatacenterRpc:
 
 def _is_declined(error: BaseException) -> bool:
     return isinstance(error, RpcError) and error.code == ErrorCode.MINORITY
+
+
+def _has_no_path(to: ServerAddress, error: BaseException) -> bool:
+    """Return whether `to` is a local server that does not know or cannot reach the datacenter."""
+    codes = ErrorCode.NO_PATH, ErrorCode.UNREACHABLE
+    return not to.datacenter and isinstance(error, RpcError) and error.code in codes

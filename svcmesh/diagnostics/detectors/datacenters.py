@@ -2,11 +2,15 @@
 
 from collections.abc import Iterator, Sequence
 
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.cluster.wan.health import DcHealth
 from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Subject
+from svcmesh.diagnostics.redaction import redact_nodes
 
 
-def datacenter_problems(datacenters: Sequence[DcHealth]) -> Iterator[Problem]:
+def datacenter_problems(
+    datacenters: Sequence[DcHealth], result_filter: ResultFilter
+) -> Iterator[Problem]:
     """Yield the problems of remote datacenters. The local one must come first."""
     for datacenter in datacenters[1:]:  # Other detectors cover the local datacenter.
         source = ProblemSource(Subject.DATACENTER, datacenter.name)
@@ -15,6 +19,14 @@ def datacenter_problems(datacenters: Sequence[DcHealth]) -> Iterator[Problem]:
                 "has no leader",
                 "Its keys, sessions and locks are unavailable. To find the cause, run "
                 "`svcmesh doctor` on one of its servers.",
+                is_predicate=True,
+            )
+        if datacenter.without_path:
+            yield source.degraded(
+                f"cannot be reached from {redact_nodes(datacenter.without_path, result_filter)}",
+                "Requests go through the other local servers, but writes that are sent to the HTTP "
+                "API of these servers fail. Check their logs, and allow them to reach ports 8300 "
+                "and 8302 of that datacenter's servers.",
                 is_predicate=True,
             )
         if not datacenter.servers or not datacenter.is_lost:

@@ -21,7 +21,7 @@ from svcmesh.catalog.confirmation.messages import ConfirmRecords, Exchange, Save
 from svcmesh.catalog.records import QueryRecord
 from svcmesh.cluster.remote_commands.command import PollCommand, RemoteCommand, SubmitCommand
 from svcmesh.cluster.wan import messages as wan
-from svcmesh.cluster.wan.health import GetDcHealth, HasLeader
+from svcmesh.cluster.wan.health import GetDcHealth, GetOwnDcHealth, HasLeader
 from svcmesh.cluster.wan.learning import ListWanPeers
 from svcmesh.cluster.wan.summaries.listing import ListGlobalServices
 from svcmesh.cluster.wan.topology import ListPlaces
@@ -68,6 +68,7 @@ ADDED_AFTER_1_0 = {
     "lookups.report",
     "names.local",
     "names.route",
+    "wan.own-health",
     "wan.peers",
 }
 """The methods that are not in the recording of 1.0.0."""
@@ -183,6 +184,7 @@ OPEN_TO_ALL = [
     Hello(),
     GetRaftStatus(),
     GetDcHealth(),
+    GetOwnDcHealth(),
     HasLeader(),
     ListPlaces(),
     wan.Ping(),

@@ -142,3 +142,10 @@ def test_distant_datacenter_is_reachable_and_a_hung_local_server_is_skipped(
             await pool.close()
 
     virtual.run(main())
+
+
+def test_datacenter_answers_if_only_its_farthest_server_does():
+    servers = [server("dc3", 1), server("dc3", 2), server("dc2", 3)]
+    wan = SimpleNamespace(datacenters=lambda: ["dc2"], servers=lambda _: servers)
+    (health,) = found(new_dc_health_table(wan, Calls(), datacenter="dc1", asked=None))
+    assert not health.is_lost

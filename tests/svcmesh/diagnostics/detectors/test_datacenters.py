@@ -1,13 +1,16 @@
+from types import SimpleNamespace
+
 from svcmesh.cluster.wan.health import DcHealth
 from svcmesh.diagnostics.detectors.datacenters import datacenter_problems
 
 LOCAL = DcHealth("dc1", servers=1, alive=0)
+FILTER = SimpleNamespace(node=lambda name: name != "secret")
 
 
 def test_unreachable_remote_datacenter_is_reported() -> None:
     dead = DcHealth("dc2", servers=3, alive=0, failed_utc=7.0)
     refusing = DcHealth("dc3", servers=3, alive=2, why="no connection: its certificate")
-    found = list(datacenter_problems([LOCAL, dead, refusing, DcHealth("dc4", 3, 1)]))
+    found = list(datacenter_problems([LOCAL, dead, refusing, DcHealth("dc4", 3, 1)], FILTER))
     assert [(one.name, one.text, one.since_utc) for one in found] == [
         ("dc2", "does not answer", 7.0),
         ("dc3", "does not answer", None),
@@ -19,4 +22,10 @@ def test_unreachable_remote_datacenter_is_reported() -> None:
 
 
 def test_datacenter_with_only_consul_servers_is_not_reported() -> None:
-    assert list(datacenter_problems([LOCAL, DcHealth("dc2", servers=0, alive=0)])) == []
+    assert list(datacenter_problems([LOCAL, DcHealth("dc2", servers=0, alive=0)], FILTER)) == []
+
+
+def test_servers_without_a_path_are_named_if_the_token_can_read_them():
+    partly = DcHealth("dc2", 3, 3, without_path=("s1", "secret"))
+    [problem] = datacenter_problems([LOCAL, partly], FILTER)
+    assert ("from s1" in problem.text, "secret" in problem.text) == (True, False)

@@ -1,0 +1,21 @@
+"""docs/datacenters.md: a firewall lets only one local server reach another datacenter."""
+
+import pytest
+
+from tests.simulation.cluster import RPC
+
+
+@pytest.mark.slow
+def test_reads_use_the_server_with_a_path_and_doctor_names_the_others(cluster):
+    *servers, c1, t1 = cluster.start("s1 s2 s3 c1 t1")
+    t1.put("kv/color", 1)
+
+    for allowed in servers:
+        first, second = (one for one in servers if one is not allowed)
+        cluster.heal()
+        cluster.isolate(t1, traffic=RPC, among=[first, second])
+        cluster.advance(12)
+        for agent in *servers, c1:
+            assert agent.begin("GET", "kv/color?raw&dc=dc2").wait(0.5).json == 1, agent
+        for agent in allowed, first, c1:
+            assert agent.doctor() == [f"dc2: cannot be reached from {first}, {second}"], agent
