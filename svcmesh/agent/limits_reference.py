@@ -32,6 +32,7 @@ from svcmesh.catalog.view.change_log import CHANGES_MAX, DETAILED
 from svcmesh.diagnostics.history.log_file import FILE_BYTES_MAX as HISTORY_BYTES_MAX
 from svcmesh.diagnostics.history.recorder import RETENTION_S, WRITE_S
 from svcmesh.diagnostics.lookups import collector, counts, demand, messages, table
+from svcmesh.dns import remote as remote_dns
 from svcmesh.dns.remote_codec import INSTANCES_MAX
 from svcmesh.integrations.kubernetes import annotations, api, port_renames, publisher
 from svcmesh.integrations.templates.runner import COMMAND_S
@@ -140,6 +141,8 @@ agents at once | agents can miss events | `gossip.dropped` |
 | 100 records of one type, or [BIND's `max-records-per-type`](dns-forwarding.md) \
 | SERVFAIL from BIND | |
 | Instances of a service in a remote datacenter, over DNS | {INSTANCES_MAX:,} | random subset | |
+| DNS queries that wait for one remote datacenter | {remote_dns.WAITING_MAX:,}, for \
+{remote_dns.FETCHING_MAX} names | a stale answer, or SERVFAIL | |
 | The same, in the result of a prepared query | {ROWS_MAX:,} | subset | |
 | Response to a request with `?dc=` | {format_size(ANSWER_BYTES_MAX)} | 500 | |
 | Response or snapshot from a Consul server during a migration \
