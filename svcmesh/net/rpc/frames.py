@@ -62,7 +62,7 @@ class ControlMessage:
 _FIXARRAY_SIZES: Final = 16
 _FIXARRAY, _LONG_ARRAYS = 0x90, (0xDC, 0xDD)
 """msgpack array markers: fixarray, to which the length is added, and array 16 and array 32."""
-_NESTING: Final = (list, tuple, Struct)
+_SCALARS: Final = frozenset({str, bytes, int, float, bool, type(None)})
 _BIN_32: Final = b"\xc6"
 _CALL_PREFIX: Final = bytes((_FIXARRAY + 5, FrameType.CALL))
 _RESPONSE_PREFIX: Final = bytes((_FIXARRAY + 3, FrameType.RESPONSE))
@@ -85,12 +85,17 @@ def has_long_list(value: Body) -> bool:
     Only lists of fewer than 16 items are searched for nested lists. Tuples and `array_like` Structs
     count as lists.
     """
-    value = _as_packed(value)
-    if not isinstance(value, list | tuple):
-        return False
-    if len(value) >= _FIXARRAY_SIZES:
-        return len(value) > LONG_ITEMS
-    return any(has_long_list(item) for item in value if isinstance(item, _NESTING))
+    # Every response is searched, and recursion is slower.
+    unsearched = [value]
+    while unsearched:
+        items = _as_packed(unsearched.pop())
+        if not isinstance(items, (list, tuple)):
+            continue
+        if len(items) > LONG_ITEMS:
+            return True
+        if len(items) < _FIXARRAY_SIZES:
+            unsearched += [item for item in items if type(item) not in _SCALARS]
+    return False
 
 
 def _as_packed(value: Body) -> Body:
