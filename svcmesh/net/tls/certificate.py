@@ -1,6 +1,6 @@
 """Summary information about a TLS certificate in use."""
 
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from msgspec import Struct
@@ -17,6 +17,7 @@ class Certificate(Struct, frozen=True):
     names: tuple[str, ...] = ()
     """The certificate's DNS names. Empty for a CA."""
     lifetime: timedelta = timedelta.max
+    starts_utc: datetime = datetime.min.replace(tzinfo=UTC)
 
     def is_due(self, *, now_utc: datetime) -> bool:
         """Return whether the certificate expires so soon that it should have been replaced."""

@@ -89,24 +89,28 @@ class TlsMaterial:
         """Reread the files and build contexts for `settings`, without putting them into effect.
 
         Raises:
-            ConfigError: A file is missing or invalid, or peers would reject the new RPC certificate
-                although they accept the current one.
+            ConfigError: A file is missing or invalid.
         """
-        prepared, current = _load(settings), self._contexts.trial
-        reason = "" if prepared.trial is None else prepared.trial.rejection()
-        has_certificate = self._contexts.incoming is not None
-        # An agent that is cut off already may need several steps to recover.
-        if reason and has_certificate and (current is None or not current.rejection()):
-            raise ConfigError(
-                f"cert_file: {settings.internal_rpc.cert_file}: agents with the same TLS settings "
-                f"would reject this agent, because {reason}. Correct cert_file or ca_file, or "
-                "restart the agent to use them anyway"
-            )
-        return prepared
+        return _load(settings)
+
+    def is_current(self, prepared: Contexts) -> bool:
+        """Return whether `prepared` comes from the settings and files that are in effect."""
+        return prepared.fingerprint == self._contexts.fingerprint
+
+    def new_rejection(self, prepared: Contexts) -> str:
+        """Return why `prepared` fails its trial handshake, or "" if it passes.
+
+        The result is also "" if the current certificate is missing or fails too, because an agent
+        that is cut off already may need several steps to recover.
+        """
+        current = self._contexts
+        if current.incoming is None or (current.trial is not None and current.trial.rejection()):
+            return ""
+        return "" if prepared.trial is None else prepared.trial.rejection()
 
     def apply(self, settings: TlsSettings, prepared: Contexts) -> bool:
         """Switch to the contexts from `prepare`. Return False if nothing has changed."""
-        if prepared.fingerprint == self._contexts.fingerprint:
+        if self.is_current(prepared):
             return False
         self._settings, self._contexts = settings, prepared
         self._warn()
@@ -127,21 +131,7 @@ class TlsMaterial:
 
     def outgoing_policy(self) -> OutgoingTlsPolicy:
         """Return the TLS policy for outgoing RPC connections to servers."""
-        settings = self._settings
-        return OutgoingTlsPolicy(
-            tls=self._contexts.outgoing,
-            datacenter=settings.datacenter,
-            domains=settings.domains if settings.verify_server_hostname else (),
-            non_mesh_cas=settings.non_mesh_cas,
-            expires_utc=next(
-                (
-                    certificate.expires_utc.timestamp()
-                    for certificate in self.certificates
-                    if certificate.path == settings.internal_rpc.cert_file
-                ),
-                inf,
-            ),
-        )
+        return outgoing_policy(self._settings, self._contexts)
 
     def rpc_context(
         self, protocol: int, *, verifies: bool, has_certificate: bool = True
@@ -228,6 +218,24 @@ class TlsMaterial:
                 logger.error("%s certificate expired on %s", subject, date)
             elif cert.is_due(now_utc=now):
                 logger.warning("%s certificate expires on %s, in %d days", subject, date, days)
+
+
+def outgoing_policy(settings: TlsSettings, contexts: Contexts) -> OutgoingTlsPolicy:
+    """Return the policy with which these contexts connect to servers."""
+    return OutgoingTlsPolicy(
+        tls=contexts.outgoing,
+        datacenter=settings.datacenter,
+        domains=settings.domains if settings.verify_server_hostname else (),
+        non_mesh_cas=settings.non_mesh_cas,
+        expires_utc=next(
+            (
+                certificate.expires_utc.timestamp()
+                for certificate in contexts.certificates
+                if certificate.path == settings.internal_rpc.cert_file
+            ),
+            inf,
+        ),
+    )
 
 
 class RpcStatus:
@@ -463,11 +471,14 @@ def _certificates(tls: TlsProfile, own: bytes, authorities: Sequence[bytes]) -> 
         names = ()
 
     def summarize(path: str, cert: x509.Certificate) -> Certificate:
-        end = cert.not_valid_after_utc
-        return Certificate(path, end, lifetime=end - cert.not_valid_before_utc)
+        start, end = cert.not_valid_before_utc, cert.not_valid_after_utc
+        return Certificate(path, end, lifetime=end - start, starts_utc=start)
 
     expiry = attrgetter("not_valid_after_utc")
-    found = [replace(summarize(tls.cert_file, min(chain, key=expiry)), names=names)]
+    first_to_expire = min(chain, key=expiry)
+    starts_utc = max(cert.not_valid_before_utc for cert in chain)
+    summary = replace(summarize(tls.cert_file, first_to_expire), names=names, starts_utc=starts_utc)
+    found = [summary]
     issuers = {cert.issuer for cert in chain}
     blocks = re.split(b"(?=-----BEGIN)", b"\n".join(authorities))
     signing = [cert for pem in blocks for cert in readable(pem) if cert.subject in issuers]
