@@ -57,10 +57,11 @@ def validate(
     for warning in config.warnings:
         echo(warning, err=True)
     now = datetime.now(UTC)
-    if expired := [
-        certificate.path for certificate in certificates if certificate.expires_utc <= now
-    ]:
-        text = f"The agent would start, but peers would reject it. Expired: {', '.join(expired)}"
+    if expired := [one for one in certificates if one.expires_utc <= now]:
+        # Peers ignore a certificate in the chain that they do not need, such as an old root.
+        verb = "may" if all(one.position > 1 for one in expired) else "would"
+        where = ", ".join(one.location for one in expired)
+        text = f"The agent would start, but peers {verb} reject it. Expired: {where}"
         raise CommandError(text, status=EXPIRED_STATUS)
     if not quiet:
         echo("Configuration is valid!")

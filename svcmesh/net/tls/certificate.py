@@ -18,6 +18,22 @@ class Certificate(Struct, frozen=True):
     """The certificate's DNS names. Empty for a CA."""
     lifetime: timedelta = timedelta.max
     starts_utc: datetime = datetime.min.replace(tzinfo=UTC)
+    position: int = 1
+    """Which certificate in `cert_file` expires first. The agent's own is number 1."""
+    subject: str = ""
+    """The subject of that certificate, if it is not the agent's own."""
+
+    @property
+    def label(self) -> str:
+        """How messages refer to the certificate that expires at `expires_utc`."""
+        if self.position > 1:
+            return f'chain certificate number {self.position} "{self.subject}"'
+        return "CA certificate" if self.is_authority else "certificate"
+
+    @property
+    def location(self) -> str:
+        """The path, followed by `label` if the certificate is not the first in that file."""
+        return f"{self.path} ({self.label})" if self.position > 1 else self.path
 
     def is_due(self, *, now_utc: datetime) -> bool:
         """Return whether the certificate expires so soon that it should have been replaced."""
@@ -25,7 +41,7 @@ class Certificate(Struct, frozen=True):
 
     def __str__(self) -> str:
         """Describe the certificate's path and expiry date, for logs and reports."""
-        return f"{self.path} expires on {self.expires_utc:%Y-%m-%d}"
+        return f"{self.location} expires on {self.expires_utc:%Y-%m-%d}"
 
 
 def notice_period(lifetime: timedelta, longest: timedelta) -> timedelta:

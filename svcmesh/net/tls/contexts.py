@@ -212,12 +212,14 @@ class TlsMaterial:
             logger.warning("cert_file: %s: nonstandard encoding, so expiry is not monitored", file)
         now = datetime.now(UTC)
         for cert in self.certificates:
-            subject = "ca_file: this agent's CA" if cert.is_authority else "cert_file: this agent's"
+            subject = (
+                f"{'ca_file' if cert.is_authority else 'cert_file'}: this agent's {cert.label}"
+            )
             date, days = cert.expires_utc.date(), (cert.expires_utc - now).days
             if cert.expires_utc <= now:
-                logger.error("%s certificate expired on %s", subject, date)
+                logger.error("%s expired on %s", subject, date)
             elif cert.is_due(now_utc=now):
-                logger.warning("%s certificate expires on %s, in %d days", subject, date, days)
+                logger.warning("%s expires on %s, in %d days", subject, date, days)
 
 
 def outgoing_policy(settings: TlsSettings, contexts: Contexts) -> OutgoingTlsPolicy:
@@ -478,6 +480,9 @@ def _certificates(tls: TlsProfile, own: bytes, authorities: Sequence[bytes]) -> 
     first_to_expire = min(chain, key=expiry)
     starts_utc = max(cert.not_valid_before_utc for cert in chain)
     summary = replace(summarize(tls.cert_file, first_to_expire), names=names, starts_utc=starts_utc)
+    if index := chain.index(first_to_expire):
+        subject = first_to_expire.subject.rfc4514_string()
+        summary = replace(summary, position=index + 1, subject=subject)
     found = [summary]
     issuers = {cert.issuer for cert in chain}
     blocks = re.split(b"(?=-----BEGIN)", b"\n".join(authorities))

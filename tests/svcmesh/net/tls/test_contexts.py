@@ -520,3 +520,15 @@ class TestNamesThatOnlyOpenSslAndGoAccept:
         reencode_name(folder / "server.pem", b"server", *encoding)
         assert material(folder, "server").incoming_policy().tls is not None
         assert caplog.text.count("server.pem: nonstandard encoding, so expiry is not") == 1
+
+
+def test_expired_extra_certificate_is_named_by_position_and_subject(folder, caplog):
+    make_certificate(folder, "old-root", days=(-2, -1))
+    with (folder / "server.pem").open("ab") as file:
+        file.write((folder / "old-root.pem").read_bytes())
+
+    chain = material(folder, "server").certificates[0]
+
+    label = 'chain certificate number 2 "CN=old-root"'
+    assert f"cert_file: this agent's {label} expired" in caplog.text
+    assert f"server.pem ({label})" in str(chain)
