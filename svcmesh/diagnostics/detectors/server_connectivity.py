@@ -11,7 +11,7 @@ from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Subject
 from svcmesh.diagnostics.redaction import redact_nodes
 from svcmesh.net.rpc.cluster_check import UNRELATED_CLUSTER
-from svcmesh.net.rpc.security import NOT_ISSUED, UNKNOWN_TOKEN
+from svcmesh.net.rpc.security import LIMIT_SETTING, NOT_ISSUED, UNKNOWN_TOKEN
 from svcmesh.store.server_connectivity import CLOSED, SILENT
 
 _INVALID_SERVER_CERTIFICATE: Final = "the servers' certificates fail verification"
@@ -19,6 +19,8 @@ _REASON_TEXT: Final = {
     "unknown-authority": "its certificate and the servers' are from different CAs",
     "refused-by-peer": "the servers reject its certificate, or require one",
     "hung-up": "the servers close the connection: its certificate may be rejected or missing",
+    "connection-limit": "the servers have reached a connection limit",
+    "not-tls": "the servers do not speak TLS, or have reached a connection limit",
     "own-expired": "its certificate has expired",
     "no-certificate": "the servers have no certificate, but it requires TLS",
     "expired": "by its clock, the servers' certificates have expired",
@@ -42,6 +44,8 @@ _ADVICE: Final = {
     UNKNOWN_TOKEN: f"{REPLACE_TOKEN}.",
     NOT_ISSUED: "Run `svcmesh doctor` on its host, or see its log, for the servers' reason.",
     UNRELATED_CLUSTER: "Run `svcmesh doctor` on each server, to find those that lost their data.",
+    "connection-limit": f"See the servers' logs. If agents share an IP, raise {LIMIT_SETTING}.",
+    "not-tls": f"The servers' logs say whether to set their cert_file or raise {LIMIT_SETTING}.",
     "expired": "Correct its clock, or renew the servers' certificates.",
     "not-yet-valid": "Check its clock, and synchronize it with a time service such as chrony.",
 }

@@ -29,6 +29,9 @@ NOT_ISSUED: Final = "not-issued"
 exist, or there is another cause.
 """
 HUNG_UP: Final = "the peer closed the connection before accepting it"
+AT_LIMIT: Final = "connections already"
+"""Part of the text with which servers of every release refuse a connection beyond a limit."""
+LIMIT_SETTING: Final = "limits.rpc_max_conns_per_client"
 
 
 class IncomingTlsPolicy(Struct, frozen=True, kw_only=True):
@@ -117,11 +120,16 @@ class OutgoingTlsPolicy(Struct, frozen=True, kw_only=True):
         A peer that rejects this agent's certificate usually disconnects without giving a reason.
         """
         if isinstance(error, RpcRefusedError):
-            rejection = ConnectionRejection("refused-by-peer", str(error))
+            reason = "connection-limit" if AT_LIMIT in str(error) else "refused-by-peer"
+            rejection = ConnectionRejection(reason, str(error))
         elif self.tls is None:
             rejection = ConnectionRejection("refused-by-peer", HUNG_UP)
         else:
             rejection = explain_handshake_error(error)
+        if rejection.reason == "not-tls":
+            # A server at a limit says so in plaintext, which a TLS client cannot read.
+            text = f"{rejection.text}, or has reached a connection limit such as {LIMIT_SETTING}"
+            return ConnectionRejection(rejection.reason, text)
         if self.tls is None or (rejection.reason != "hung-up" and rejection.text != HUNG_UP):
             return rejection
         if now_utc >= self.expires_utc:

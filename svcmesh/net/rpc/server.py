@@ -18,7 +18,9 @@ from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.net.rpc.connection import Connection, RpcLimits
 from svcmesh.net.rpc.frames import rejection_frame
 from svcmesh.net.rpc.security import (
+    AT_LIMIT,
     ENROLLMENT,
+    LIMIT_SETTING,
     TLS_RECORD,
     ConnectionRejection,
     IncomingTlsPolicy,
@@ -181,14 +183,12 @@ class RpcServer:
 
     def _check_limits(self, host: str) -> ConnectionRejection | None:
         if self._by_address.total() >= CONNECTIONS_MAX:
-            return ConnectionRejection(
-                "connections", f"there are {CONNECTIONS_MAX} connections already"
-            )
+            return ConnectionRejection("connections", f"there are {CONNECTIONS_MAX} {AT_LIMIT}")
         limit = self._policy.per_address_max
         if self._by_address[host] >= limit:
             return ConnectionRejection(
                 "connections-of-address",
-                f"it has {limit} connections already (limits.rpc_max_conns_per_client)",
+                f"it has {limit} {AT_LIMIT} ({LIMIT_SETTING})",
             )
         return None
 

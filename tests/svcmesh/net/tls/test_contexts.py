@@ -532,3 +532,15 @@ def test_expired_extra_certificate_is_named_by_position_and_subject(folder, capl
     label = 'chain certificate number 2 "CN=old-root"'
     assert f"cert_file: this agent's {label} expired" in caplog.text
     assert f"server.pem ({label})" in str(chain)
+
+
+@pytest.mark.parametrize(("hcl", "reason"), [(MUTUAL, "not-tls"), ("", "connection-limit")])
+async def test_refusal_at_the_connection_limit_names_the_setting(folder, hcl, reason):
+    tls = material(folder, "server", f"{hcl} limits {{ rpc_max_conns_per_client = 1 }}")
+    async with called(tls, tls) as (_, pool, to):
+        await call(pool, to)
+        second = RpcPool(policy=tls.outgoing_policy())
+        with pytest.raises(RpcRefusedError, match="rpc_max_conns_per_client") as refusal:
+            await call(second, to)
+        await second.close()
+    assert refusal.value.reason == reason
