@@ -45,9 +45,11 @@ class Outcome(Struct, frozen=True, array_like=True):
     id: int
     code: str = ""
     text: str = ""
+    is_confirmed: bool = True
+    """Whether the leader has confirmed the change. Release 1.5.0 does not report that."""
 
 
-class SubmitCommand(Rpc[None], frozen=True):
+class SubmitCommand(Rpc[bool | None], frozen=True):
     """Asks a server to deliver a command. The target agent authorizes it."""
 
     METHOD = "errand.send"
@@ -56,6 +58,8 @@ class SubmitCommand(Rpc[None], frozen=True):
     command: RemoteCommand
     passed: int
     """The number of servers that have already handled the command."""
+    wants_confirmation: bool = False
+    """Whether to respond with `Outcome.is_confirmed`. Release 1.5.0 sends and accepts only None."""
 
 
 class PollCommand(LenientNodeRpc[DispatchedCommand | None], frozen=True):

@@ -84,20 +84,21 @@ class Delivery:
         for waiting in self._waiting.values():
             resolve_future(waiting, None)
 
-    async def send(self, command: RemoteCommand) -> None:
+    async def send(self, command: RemoteCommand) -> bool:
         """Execute a command on its target node, using the current request's ACL token.
+
+        Return False if the target reports that the leader has not confirmed the change.
 
         Raises:
             RemoteCommandError: The command failed or its outcome is unknown.
         """
         if command.node == self._node_name:
-            await self._executor.execute(command)
-        elif self._is_server:
-            await self._search(command)
-        else:
-            await self._forward(self._servers(), command, passed=0)
+            return await self._executor.execute(command)
+        if self._is_server:
+            return await self._search(command)
+        return await self._forward(self._servers(), command, passed=0)
 
-    async def _search(self, command: RemoteCommand) -> None:
+    async def _search(self, command: RemoteCommand) -> bool:
         """Deliver a command if its target agent polls this server, or else via another server.
 
         While the target cannot be reached, retry for `SEARCH_S`.
@@ -108,10 +109,8 @@ class Delivery:
         while True:
             try:
                 if command.node in self._waiting:
-                    await self._dispatch(command)
-                else:
-                    await self._forward(there or others, command, passed=1)
-                return
+                    return await self._dispatch(command)
+                return await self._forward(there or others, command, passed=1)
             except RemoteCommandError as error:
                 is_late = asyncio.get_running_loop().time() >= ends_at
                 if error.code != ErrorCode.UNREACHED or is_late:
@@ -120,7 +119,7 @@ class Delivery:
 
     async def _forward(
         self, servers: Sequence[KnownServer], command: RemoteCommand, *, passed: int
-    ) -> None:
+    ) -> bool:
         """Deliver the command through the first of `servers` that can reach its target.
 
         The next server is tried only if the command was certainly not delivered, so that it never
@@ -128,9 +127,8 @@ class Delivery:
         """
         for server in self._calls.watchdog.responsive_first(one.address for one in servers):
             try:
-                request = SubmitCommand(command, passed)
-                await self._calls.call(server, request, timeout_s=ANSWER_S)
-                return
+                request = SubmitCommand(command, passed, wants_confirmation=True)
+                return await self._calls.call(server, request, timeout_s=ANSWER_S) is not False
             except RpcError as error:
                 if error.code not in (ErrorCode.UNREACHED, ErrorCode.UNKNOWN_METHOD):
                     raise RemoteCommandError(error.code, error.text) from error
@@ -149,21 +147,22 @@ class Delivery:
 
     # -- on a server ----------------------------------------------------------------------------
 
-    async def _handle_send(self, request: SubmitCommand, _: float) -> None:
+    async def _handle_send(self, request: SubmitCommand, _: float) -> bool | None:
         command = request.command
         try:
             if not request.passed or command.node == self._node_name:
-                await self.send(command)
+                is_confirmed = await self.send(command)
             elif command.node in self._waiting:
-                await self._dispatch(command)
+                is_confirmed = await self._dispatch(command)
             else:
                 raise RemoteCommandError(
                     ErrorCode.UNREACHED, f"{command.node} is not polling this server"
                 )
         except RemoteCommandError as error:
             raise error.for_rpc() from error
+        return is_confirmed if request.wants_confirmation else None
 
-    async def _dispatch(self, command: RemoteCommand) -> None:
+    async def _dispatch(self, command: RemoteCommand) -> bool:
         accessor = await self._accessor()
         waiting = self._waiting.pop(command.node, None)
         if waiting is None or waiting.done():
@@ -182,6 +181,7 @@ class Delivery:
             del self._outcomes[number]
         if done.code:
             raise RemoteCommandError(done.code, done.text)
+        return done.is_confirmed
 
     async def _accessor(self) -> str:
         """Return the accessor ID of the caller's token, so that its secret is not forwarded."""

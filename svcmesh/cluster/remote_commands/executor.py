@@ -25,10 +25,11 @@ class CommandExecutor:
     def __init__(self, local: LocalState, resolver: AclResolver | None, *, node_name: str) -> None:
         self._local, self._resolver, self._node_name = local, resolver, node_name
 
-    async def execute(self, command: RemoteCommand, accessor: str | None = None) -> None:
+    async def execute(self, command: RemoteCommand, accessor: str | None = None) -> bool:
         """Authorize a command for the token with this accessor ID, then execute it.
 
-        If `accessor` is None, the current request's token is used.
+        If `accessor` is None, the current request's token is used. Return whether the leader has
+        confirmed the change.
 
         Raises:
             RemoteCommandError: The command was denied or failed.
@@ -41,7 +42,7 @@ class CommandExecutor:
                 token = await resolved_token(lookup, hint=NOT_REPLICATED_HINT)
             self._authorize(command, token, resolver)
         await self._apply(command)
-        await self._local.confirm()
+        return await self._local.confirm()
 
     def _authorize(
         self, command: RemoteCommand, token: ResolvedToken, resolver: AclResolver

@@ -85,8 +85,8 @@ class CommandPoller:
                     ErrorCode.FAILED,
                     f"command for {command.node} not run: it was delivered to {self._node_name}",
                 )
-            await self._executor.execute(command, dispatched.accessor)
+            is_confirmed = await self._executor.execute(command, dispatched.accessor)
         except SvcmeshError as error:
             code = error.code if isinstance(error, RemoteCommandError) else ErrorCode.FAILED
             return Outcome(dispatched.id, code, str(error))
-        return Outcome(dispatched.id)
+        return Outcome(dispatched.id, is_confirmed=is_confirmed)

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 from msgspec import Struct
+from msgspec.structs import astuple
 
 from svcmesh.agent.rpc_authorization import authorized_methods
 from svcmesh.net.rpc import Notification, RpcError
@@ -35,7 +36,8 @@ def without_appended_fields(value: object, recorded_hex: str) -> str:
 
     def trimmed(value: object, recorded: object) -> object:
         if field_names(value) and isinstance(recorded, list):
-            return unpack_untrusted(pack(value))[: len(recorded)]
+            tag = value.__struct_config__.tag
+            value = [*(() if tag is None else (tag,)), *astuple(value)][: len(recorded)]
         if isinstance(value, list):
             return [trimmed(*pair) for pair in zip(value, recorded, strict=True)]
         return value
