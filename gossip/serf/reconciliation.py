@@ -32,7 +32,7 @@ from gossip.wire.limits import META_BYTES_MAX, NAME_BYTES_MAX
 from gossip.wire.messages import PushPullNode
 from gossip.wire.serf_values import encode_tags
 
-Age = Annotated[float, Meta(ge=0, le=1e9)]
+Age = Annotated[float, Meta(ge=0, le=1e12)]
 """The seconds since an event. Unlike a time of day, it does not depend on the hosts' clocks."""
 
 

@@ -89,6 +89,18 @@ async def force_leave(call: Call) -> Response:
     The name is looked up in the LAN pool as given, and in the WAN pool also as `name.datacenter`.
     Unlike Consul 1.8, this accepts the name of a server in another datacenter.
     """
+    if _force_leave_if_known(call):
+        return empty_response()
+    if "wan" not in call.params:
+        # The host may have failed before this agent joined.
+        await call.components.confirmation.sync_member(call.rest)
+        if _force_leave_if_known(call):
+            return empty_response()
+    raise ApiError(500, str(UnknownMemberError(call.rest)))
+
+
+def _force_leave_if_known(call: Call) -> bool:
+    """Force the member to leave each pool that has it, and return whether any does."""
     components, name, prunes = call.components, call.rest, "prune" in call.params
     wan = components.wan.pool
     attempts = [] if "wan" in call.params else [(components.lan.pool, name)]
@@ -104,9 +116,7 @@ async def force_leave(call: Call) -> Response:
             continue
         except StateError as error:
             raise ApiError(500, str(error)) from error
-    if not known:
-        raise ApiError(500, str(UnknownMemberError(name)))
-    return empty_response()
+    return known > 0
 
 
 async def _run_on_wan(call: Call, change: KeyChange, reports: dict[str, KeyReport]) -> None:

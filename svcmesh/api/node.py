@@ -10,21 +10,22 @@ from typing import Final
 from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.catalog_permissions import service_permissions
 from svcmesh.api.common.authorization import require, require_all
+from svcmesh.api.common.confirmation import marked
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.external import delegate_write, withdraw
 from svcmesh.api.common.parameters import enables_maintenance
 from svcmesh.api.common.permissions import CATALOG
 from svcmesh.api.common.readiness import wait_for_catalog_sync
 from svcmesh.api.components import Call
-from svcmesh.catalog.records import HealthStatus, ServiceRecord
-from svcmesh.catalog.view.rows import SERF_CHECK_ID, NodeRow
+from svcmesh.catalog.records import ServiceRecord
+from svcmesh.catalog.view.rows import NodeRow
 from svcmesh.cluster.remote_commands.command import Action, RemoteCommand, RemoteCommandError
 from svcmesh.lib.golang.formats import parse_duration
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import empty_response
 from svcmesh.net.rpc import ErrorCode
 from svcmesh.services.checks.maintenance import maintenance_id
-from svcmesh.services.definitions.external import Deregistration
+from svcmesh.services.definitions.external import Deregistration, failed_agent_error
 from svcmesh.services.external import plan_deregistration
 
 DURATION_S_MAX: Final = 366 * 86_400.0
@@ -64,8 +65,7 @@ async def deregister(call: Call) -> Response:
     keys = plan_deregistration(Deregistration(node.name, service_id=service_id), view)
     with view.one_step():
         withdraw(call.components.catalog, node.name, keys)
-    await asyncio.shield(call.components.catalog.saved())
-    return empty_response()
+    return marked(empty_response(), is_confirmed=await call.components.confirmation.save_external())
 
 
 async def _target(call: Call) -> tuple[NodeRow, str]:
@@ -100,24 +100,15 @@ def _owner(node: NodeRow, service_id: str) -> ServiceRecord | None:
     return node.services[service_id].record if service_id in node.services else None
 
 
-def _has_failed(node: NodeRow) -> bool:
-    check = node.checks.get(SERF_CHECK_ID)
-    return check is not None and check.record.status == HealthStatus.CRITICAL
-
-
 async def _send(call: Call, node: NodeRow, command: RemoteCommand) -> Response:
     try:
         # Finish sending even if the client disconnects.
-        await asyncio.shield(call.components.remote_commands.send(command))
+        is_confirmed = await asyncio.shield(call.components.remote_commands.send(command))
     except RemoteCommandError as error:
-        if error.code != ErrorCode.UNREACHED or not _has_failed(node):
+        if error.code != ErrorCode.UNREACHED or not node.has_failed:
             raise
-        text = (
-            f"the agent of {node.name} has failed, so its services are already excluded from DNS. "
-            f"Retry when it is back, or remove the node with `svcmesh force-leave {node.name}`"
-        )
-        raise ApiError(500, text) from error
-    return empty_response()
+        raise ApiError(500, str(failed_agent_error(node.name))) from error
+    return marked(empty_response(), is_confirmed=is_confirmed)
 
 
 def _expires_utc(call: Call) -> float:

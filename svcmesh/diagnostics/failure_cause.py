@@ -56,7 +56,7 @@ def explain_failure(
     Nodes that the caller cannot read are hidden in the text.
     """
     if not (steps := [change for _, change in history]):
-        return FailureCause("reason not recorded: too many members failed")
+        return FailureCause("reason not recorded on this agent")
     text = sentence(steps[-1], partial(redact_node, result_filter=result_filter))
     reasons = _last_reasons(steps)
     recent = [change.step for at_utc, change in history if now_utc - at_utc < QUIET_S]

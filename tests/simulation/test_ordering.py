@@ -5,6 +5,7 @@ import pytest
 from svcmesh.api.common.foreign_indexes import ForeignIndexes
 from svcmesh.catalog.confirmation.waiting import WriteConfirmation
 from svcmesh.catalog.view.create_order import CreateOrder
+from svcmesh.cluster.lan.member_sync.sync import MemberSync
 from svcmesh.services.create_indexes import CreateIndexes
 from tests.simulation.ordering.schedules import random_schedule, run_schedule
 
@@ -24,6 +25,12 @@ SAFEGUARDS = {
     "consistent-read": ("drop_udp c1 c2; traffic", WriteConfirmation, "sync_with_leader", _succeed),
     "read-under-lock": ("drop_udp c1 c2; traffic", WriteConfirmation, "sync_with_leader", _succeed),
     "session-survives": ("session c1 c2; " * 3, WriteConfirmation, "confirm", _succeed),
+    "current-members": (
+        "scale c1 read; scale c1 lock; scale c1 claim",
+        MemberSync,
+        "sync",
+        _succeed,
+    ),
     "one-oldest": ("race 0", CreateOrder, "place", lambda *_: {}),
     "stable-create-index": ("restart c1 kill; check", CreateIndexes, "load", lambda *_: None),
     "newcomer-is-youngest": ("replace c1", CreateOrder, "place", lambda *_: {}),

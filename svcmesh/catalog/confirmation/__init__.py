@@ -7,6 +7,7 @@
 | A `?consistent` read, or a lock | The leader | The agent has the leader's records |
 | The election of a leader | Every live server | The leader has the servers' records |
 
+Before an agent fetches records, it repairs any difference between the two member lists.
 A write is already in effect, so an exchange needs no quorum and never fails its request.
 `waiting.py` chooses the servers, `link.py` runs the exchanges with one, and `endpoint.py` responds.
 """

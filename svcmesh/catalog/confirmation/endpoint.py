@@ -8,6 +8,7 @@ from svcmesh.catalog.confirmation.messages import (
     Confirmation,
     ConfirmRecords,
     Exchange,
+    Membership,
     SaveRecords,
 )
 from svcmesh.catalog.records import NodeId
@@ -22,9 +23,11 @@ VerifyLeadership = Callable[[], Awaitable[bool]]
 
 
 class ConfirmationEndpoint:
-    def __init__(self, catalog: Catalog, verify_leadership: VerifyLeadership | None) -> None:
+    def __init__(
+        self, catalog: Catalog, members: Membership, verify_leadership: VerifyLeadership | None
+    ) -> None:
         self._catalog, self._verify_leadership = catalog, verify_leadership
-        self._versions = catalog.replica.versions
+        self._members, self._versions = members, catalog.replica.versions
         self.order = CreateOrder(catalog.view)
 
     @property
@@ -56,6 +59,7 @@ class ConfirmationEndpoint:
             newer=tuple(newer),
             writers=self._versions.writers(newer),
             raised=self.order.place(node_id, exchange.claims) if is_leader else {},
+            members=self._members.version,
         )
 
     async def _save(self, request: SaveRecords, _: float) -> int:

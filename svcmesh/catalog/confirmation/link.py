@@ -20,6 +20,8 @@ from svcmesh.catalog.confirmation.messages import (
     Confirmation,
     ConfirmRecords,
     Exchange,
+    Membership,
+    MembersVersion,
 )
 from svcmesh.catalog.records import ELEMENTS_MAX, NodeId
 from svcmesh.catalog.replica.broadcast import BroadcastMode
@@ -45,14 +47,21 @@ class Needs(Struct, kw_only=True):
     """Whether to wait even for a lagging server."""
     claims: list[str] = field(default_factory=list)
     """The IDs of new local instances, whose `CreateIndex` the leader must check."""
+    on_raised: list[Callable[[dict[str, int]], None]] = field(default_factory=list)
+    """Called with the leader's numbers for `claims`, which hold even if the exchange then fails."""
     nodes: list[NodeId] = field(default_factory=list)
     """Other nodes whose records to send."""
+
+    @property
+    def reads(self) -> bool:
+        return self.reads_all or bool(self.claims)
 
     def add(self, other: "Needs") -> None:
         self.leader |= other.leader
         self.reads_all |= other.reads_all
         self.insists |= other.insists
         self.claims += other.claims
+        self.on_raised += other.on_raised
         self.nodes += other.nodes
 
 
@@ -62,6 +71,7 @@ class ServerLink:
     def __init__(
         self,
         catalog: Catalog,
+        members: Membership,
         calls: RpcPool,
         tasks: BackgroundTasks,
         server: tuple[str, Address],
@@ -74,6 +84,13 @@ class ServerLink:
         """Whether the server was the leader when it was last asked."""
         self._confirmed: dict[tuple[bool, Origin], int] = {}
         """The sequence numbers of the records that the last successful exchange offered."""
+        self._members = members
+        self._server_members: MembersVersion | None = None
+        """The version of the server's member list in the last exchange, unless that has failed."""
+        self._synced_members: tuple[MembersVersion | None, MembersVersion] | None = None
+        """This agent's version and the server's at the last sync. If they differ, another sync
+        would not help, as when the two have different values of `reconnect_timeout`.
+        """
         self._next: tuple[Needs, Outcome] | None = None
         self._is_running = False
 
@@ -91,6 +108,18 @@ class ServerLink:
             self._tasks.spawn(self._run())
         return self._next[1]
 
+    async def sync_members(self, wanted: str = "") -> None:
+        """Sync the member lists if they differed in the last exchange, or raise `TimeoutError`.
+
+        `wanted` is passed to `Membership.sync`.
+        """
+        own, theirs = self._members.version, self._server_members
+        if own is None or theirs is None or own.hash == theirs.hash:
+            return
+        if wanted or (own, theirs) != self._synced_members:
+            await self._members.sync(self._name, wanted)
+            self._synced_members = self._members.version, theirs
+
     async def _run(self) -> None:
         TOKEN.set(None)
         try:
@@ -98,6 +127,8 @@ class ServerLink:
                 (needs, outcome), self._next = self._next, None
                 answer = await self._try_exchange(needs)
                 resolve_future(outcome, answer)
+                if answer is None:
+                    self._server_members = None
                 if needs.leader:
                     self.is_leader = answer is not None and answer.is_leader
                 if self.is_lagging:
@@ -125,7 +156,7 @@ class ServerLink:
 
     async def _exchange(self, needs: Needs) -> Confirmation:
         """Call the server until each side has the records that it needs from the other."""
-        catalog, raised = self._catalog, dict[str, int]()
+        catalog = self._catalog
         offered = catalog.replica.versions.offer(needs.nodes)
         self._overtake_broadcast(offered)
         attempts = count()
@@ -137,17 +168,20 @@ class ServerLink:
                 catalog.send_records(self._name, answer.missing, by_stream=by_stream)
                 continue
             self._confirmed = {_key(one): one.through for one in offered}
-            raised |= answer.raised
+            self._server_members = answer.members
+            for on_raised in needs.on_raised:
+                on_raised(answer.raised)
+            if needs.reads:
+                await self.sync_members()
             catalog.request_records(self._name, answer.newer, by_stream=by_stream)
             if await catalog.wait_for_records(answer.newer, answer.writers, BROADCAST_S):
-                return replace(answer, raised=raised)
+                return answer
             # The leader would raise a repeated claim again.
             needs = replace(needs, claims=[], reads_all=True)
 
     async def _call(self, offered: tuple[Summary, ...], needs: Needs) -> Confirmation:
         external, *nodes = offered
-        reads = needs.reads_all or needs.claims
-        buckets = self._catalog.replica.versions.buckets if reads else None
+        buckets = self._catalog.replica.versions.buckets if needs.reads else None
         claims = tuple(needs.claims[:ELEMENTS_MAX])
         exchange = Exchange(tuple(nodes), needs.leader, needs.reads_all, claims, buckets)
         request = ConfirmRecords(*external.origin, external.through, exchange)

@@ -5,7 +5,7 @@ key authenticates, so the RPCs need no ACL permission. A forged claim changes no
 makes the service's next instance skip a `CreateIndex`.
 """
 
-from typing import Annotated, Final
+from typing import Annotated, Final, Protocol
 
 from msgspec import Meta, Struct
 
@@ -18,6 +18,22 @@ CONFIRM_S: Final = 1.0
 """How long a request waits for a server that is not known to be unresponsive."""
 BROADCAST_S: Final = 0.05
 """How long either side waits for records before they are sent again."""
+
+
+class MembersVersion(Struct, frozen=True, array_like=True):
+    hash: Hash
+    """Equal on agents that list the same live and failed hosts."""
+    revision: int
+    """Rises with every change, whereas a join and a leave restore the hash."""
+
+
+class Membership(Protocol):
+    """The agent's member list. `cluster/lan/member_sync/` implements this."""
+
+    @property
+    def version(self) -> MembersVersion | None: ...
+
+    async def sync(self, peer_name: str, wanted: str = "") -> None: ...
 
 
 class Exchange(Struct, frozen=True, array_like=True):
@@ -42,6 +58,8 @@ class Confirmation(Struct, frozen=True, array_like=True):
     """The nodes in `newer` that the caller must wait for, if gossip has not reported them yet."""
     raised: dict[str, CreateIndex] = {}
     """The final `CreateIndex` of each claim whose provisional one was too low."""
+    members: MembersVersion | None = None
+    """The version of the server's member list. Release 1.5.0 sends none."""
 
 
 class ConfirmRecords(Rpc[Confirmation], frozen=True):

@@ -9,14 +9,17 @@ from typing import Final
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.confirmation.endpoint import ConfirmationEndpoint, VerifyLeadership
 from svcmesh.catalog.confirmation.link import Needs, Outcome, ServerLink
-from svcmesh.catalog.confirmation.messages import CONFIRM_S, Confirmation, SaveRecords
+from svcmesh.catalog.confirmation.messages import CONFIRM_S, Confirmation, Membership, SaveRecords
 from svcmesh.catalog.records import NodeId
 from svcmesh.catalog.replica.entries import Origin
+from svcmesh.catalog.replica.messages import Summary
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.net.rpc import Address, RpcPool, ask_any
 
 ELECTION_POLL_S: Final = 0.1
+LEADERSHIP_S: Final = 0.2
+"""How long a server verifies its own leadership for a write that has already waited for others."""
 
 
 class WriteConfirmation:
@@ -25,13 +28,15 @@ class WriteConfirmation:
     def __init__(
         self,
         catalog: Catalog,
+        members: Membership,
         calls: RpcPool,
         servers: Callable[[], Iterable[tuple[str, Address]]],
         verify_leadership: VerifyLeadership | None,
     ) -> None:
         """`servers` returns the name and RPC address of each live server except this agent."""
         self._catalog, self._calls, self._alive = catalog, calls, servers
-        self.endpoint = ConfirmationEndpoint(catalog, verify_leadership)
+        self._members = members
+        self.endpoint = ConfirmationEndpoint(catalog, members, verify_leadership)
         self._links: dict[tuple[str, Address], ServerLink] = {}
         self._tasks = BackgroundTasks()
         self._had_leader = False
@@ -42,8 +47,14 @@ class WriteConfirmation:
     async def wait(self) -> bool:
         """Send this agent's external records to the live servers. Return True if any has them."""
         links, written = self._live_links(), self._catalog.replica.versions.offer(())[:1]
-        await _all(_join([link for link in links if not link.has(written)], Needs()))
+        await _all(_join([link for link in links if not link.has(written)], Needs(leader=True)))
         return any(link.has(written) for link in links)
+
+    async def save_external(self) -> bool:
+        """Run `Catalog.saved`, and return whether the leader then has the external records."""
+        written = self._catalog.replica.versions.offer(())[:1]
+        await asyncio.shield(self._catalog.saved())
+        return self._leader_has(written) or await self._is_leader()
 
     async def save_on_server(self, origin: Origin, through: int) -> bool:
         """Return whether a server has saved the writes of `origin` up to sequence `through`."""
@@ -71,7 +82,7 @@ class WriteConfirmation:
         """Return whether the leader has the local node's records, and those of `node_id`."""
         needs = Needs(leader=True, insists=insists, nodes=[node_id] if node_id else [])
         offered = self._catalog.replica.versions.offer(needs.nodes)
-        if any(link.is_leader and link.has(offered) for link in self._live_links()):
+        if self._leader_has(offered):
             return True
         return await self._ask_leader(needs) is not None
 
@@ -80,8 +91,37 @@ class WriteConfirmation:
 
         Return the `CreateIndex` of each one that must be raised, or None without a confirmation.
         """
-        answer = await self._ask_leader(Needs(leader=True, claims=[*service_ids]))
-        return None if answer is None else answer.raised
+        raised: dict[str, int] = {}
+        needs = Needs(leader=True, claims=[*service_ids], on_raised=[raised.update])
+        answer = await self._ask_leader(needs)
+        return None if answer is None else raised | answer.raised
+
+    async def sync_member(self, name: str, *, has_exchanged: bool = False) -> bool:
+        """Agree with the live servers on the failed or removed host `name`.
+
+        `has_exchanged` saves a round trip after `save_external`. Return whether the leader agrees.
+        """
+
+        async def sync(link: ServerLink) -> bool:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(CONFIRM_S):
+                    if not has_exchanged:
+                        await asyncio.shield(link.join(Needs(leader=True)))
+                    await link.sync_members(name)
+                    return link.is_leader
+            return False
+
+        links = [link for link in self._live_links() if not link.is_lagging]
+        return any(await asyncio.gather(*map(sync, links))) or await self._is_leader()
+
+    def _leader_has(self, versions: Sequence[Summary]) -> bool:
+        return any(link.is_leader and link.has(versions) for link in self._live_links())
+
+    async def _is_leader(self) -> bool:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LEADERSHIP_S):
+                return await self.endpoint.is_leader()
+        return False
 
     async def _ask_leader(self, needs: Needs) -> Confirmation | None:
         answer = None
@@ -112,7 +152,12 @@ class WriteConfirmation:
         self._links = {
             server: self._links.get(server)
             or ServerLink(
-                self._catalog, self._calls, self._tasks, server, partial(self._is_alive, server)
+                self._catalog,
+                self._members,
+                self._calls,
+                self._tasks,
+                server,
+                partial(self._is_alive, server),
             )
             for server in self._alive()
         }

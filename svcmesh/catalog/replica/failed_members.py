@@ -1,8 +1,8 @@
 """The failed members' share of the anti-entropy hashes. No I/O.
 
-An agent never learns of a member that failed before it joined, while older agents keep that
-member's records for days. Hashes that cover failed members would therefore never be equal, so
-agents with complete catalogs compare only live members.
+Agents keep a failed member's records for days, but one that joins later copies only a limited
+number of such members (`cluster/lan/member_sync/`). Hashes that cover them might therefore never be
+equal, so agents with complete catalogs compare only live members.
 
 A failed member's last writes may still have reached only some agents. An agent therefore reports
 the versions of a few failed members with each agreement, and the peer fetches what it lacks.

@@ -124,9 +124,7 @@ class Bindings:
             changes += self.gone(name)
             claim = None
         if claim is None:
-            self._claims[name] = wanted
-            self._claims_of.setdefault(node_id, []).append(wanted)
-            return changes + self._assign_id(node_id)
+            return changes + self._add(wanted)
         claim.is_peer, claim.is_away = is_peer, is_away
         if not claim.is_alive:
             claim.is_alive = True
@@ -147,6 +145,10 @@ class Bindings:
             return []
         return [NodeHealthChanged(claim.node_id, is_alive=False), *self._assign_id(claim.node_id)]
 
+    def add_failed(self, name: str, node_id: NodeId) -> list[BindingChange]:
+        """Add a member that is already dead. It takes no name or ID from another member."""
+        return self.gone(name) + self._add(_Claim(name, node_id, is_peer=False, is_alive=False))
+
     def gone(self, name: str) -> list[BindingChange]:
         """Remove a member that left or was reaped, and return the binding changes.
 
@@ -163,6 +165,11 @@ class Bindings:
         if self._by_id.get(claim.node_id) is not claim:
             return []
         return self._release(claim) + self._assign_id(claim.node_id) + self._offer(name)
+
+    def _add(self, claim: _Claim) -> list[BindingChange]:
+        self._claims[claim.name] = claim
+        self._claims_of.setdefault(claim.node_id, []).append(claim)
+        return self._assign_id(claim.node_id)
 
     def _begin_change(self, name: str) -> _Claim | None:
         """Prepare to modify a member: copy shared tables, and return its claim, if any."""

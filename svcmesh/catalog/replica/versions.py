@@ -22,8 +22,11 @@ class Versions:
         """Return the versions of this run's external writes, the local node, then `others`."""
         state, origin = self._state, self._state.own_log.origin
         external = state.external.summary(origin) or Summary(True, origin, 0, 0, 0, 0)
-        nodes = map(state.own.summary, dict.fromkeys([origin.node_id, *others]))
-        return external, *filter(None, nodes)
+        return external, *self.of_nodes(dict.fromkeys([origin.node_id, *others]))
+
+    def of_nodes(self, node_ids: Iterable[NodeId]) -> tuple[Summary, ...]:
+        """Return the versions of those nodes that have records here."""
+        return tuple(filter(None, map(self._state.own.summary, node_ids)))
 
     def base(self, summary: Summary) -> int:
         """Return the sequence number of the last record that a writer published at its start."""

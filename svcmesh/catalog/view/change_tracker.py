@@ -81,6 +81,8 @@ class ChangeTracker:
         self._interrupted: Container[str] = ()
         self._names: dict[NodeId, str] = {}
         """Node names by ID, needed because `NodeUnbound` has only the ID."""
+        self._found_failed: set[str] = set()
+        """The nodes that were already failed when they were added, and whose records are old."""
         self._unrun: dict[Subject, str] = {}
         """Checks that are critical only because they have not run yet, with their previous status
         if known. They are not reported until they have a result.
@@ -103,11 +105,14 @@ class ChangeTracker:
         self._critical.expire(now_utc=now_utc)
         for change in changes:
             match change:
+                case RecordChanged(old=None) if _node_id(change.owner) in self._found_failed:
+                    self._track_critical(change, now_utc)
                 case RecordChanged():
                     self._note_record(change, is_synced=is_synced, at_utc=now_utc)
                 case NodeBound():
                     self._note_bound(change, is_synced=is_synced, at_utc=now_utc)
                 case NodeHealthChanged(node_id, is_alive):
+                    self._found_failed.discard(node_id)
                     self._note_member(
                         node_id,
                         is_alive,
@@ -120,6 +125,7 @@ class ChangeTracker:
 
     def _note_unbound(self, node_id: NodeId, *, is_synced: bool, at_utc: float) -> None:
         name = self._names.pop(node_id, "")
+        self._found_failed.discard(node_id)
         self._critical.discard_later(node_id, "", SERF_CHECK_ID, now_utc=at_utc)
         if not (name and is_synced):
             return
@@ -132,7 +138,9 @@ class ChangeTracker:
     def _note_bound(self, change: NodeBound, *, is_synced: bool, at_utc: float) -> None:
         was_known = self._names.get(change.node_id) == change.name
         self._names[change.node_id] = change.name
-        if is_synced and not was_known:
+        if is_synced and not change.is_alive:
+            self._found_failed.add(change.node_id)
+        elif is_synced and not was_known:
             self._log.add(Change(at_utc, ChangeKind.NODE_JOINED, change.name, change.node_id))
         if change.is_alive:
             self._critical.discard(change.node_id, "", SERF_CHECK_ID)

@@ -1,9 +1,11 @@
-"""Persists failed members and their suspicion history across agent restarts.
+"""Persists failed members, their suspicion history and removals across agent restarts.
 
 Otherwise, after all agents restart, none would report the failed members. If a member left or
 recovered in the meantime, this agent learns of it when it rejoins.
 """
 
+import asyncio
+import time
 from typing import Final
 
 import msgspec
@@ -11,13 +13,15 @@ from msgspec import Struct
 
 from gossip import Gossip
 from gossip.serf.events import Member
+from gossip.serf.removals import Removal
 from gossip.swim.history import StateChange
 from gossip.types import MemberName
 
 FAILED_MAX: Final = 1000
+"""The limit on the failed members that an agent persists, or copies from other agents."""
 ACCUSED_MAX: Final = 100
 STEPS_MAX: Final = 10
-"""Limits on persisted failed members, recently suspected members, and state changes for each."""
+"""Limits on the recently suspected members that are persisted, and on each one's state changes."""
 
 
 class FailedMembersSnapshot(Struct, frozen=True):
@@ -27,6 +31,9 @@ class FailedMembersSnapshot(Struct, frozen=True):
     """Oldest failure first."""
     accusations: dict[MemberName, list[tuple[float, StateChange]]] = {}
     """Each member's state changes, with the most recently suspected member last."""
+    removals: list[tuple[Removal, float]] = []
+    is_reconciled: bool = False
+    """The value of `Reconciler.is_in_use`."""
 
 
 _read: Final = msgspec.json.Decoder(FailedMembersSnapshot).decode
@@ -35,9 +42,12 @@ _read: Final = msgspec.json.Decoder(FailedMembersSnapshot).decode
 def snapshot_failed_members(gossip: Gossip) -> FailedMembersSnapshot:
     """Return the failed members and suspicion history that `gossip` currently has."""
     names = reversed(gossip.accused(ACCUSED_MAX))
+    offset_s = time.time() - asyncio.get_running_loop().time()
     return FailedMembersSnapshot(
         gossip.failed()[-FAILED_MAX:],
         {name: gossip.accusations(name)[-STEPS_MAX:] for name in names},
+        [(removal, at + offset_s) for removal, at in gossip.reconciler.removals],
+        gossip.reconciler.is_in_use,
     )
 
 
@@ -46,6 +56,10 @@ def restore_failed_members(gossip: Gossip, snapshot: FailedMembersSnapshot) -> N
     gossip.recall_failed(snapshot.failed)
     for name, steps in snapshot.accusations.items():
         gossip.recall(name, steps)
+    now, now_utc = asyncio.get_running_loop().time(), time.time()
+    for removal, at_utc in snapshot.removals:
+        gossip.reconciler.removals.add(removal, at=now - max(0, now_utc - at_utc))
+    gossip.reconciler.is_in_use = snapshot.is_reconciled
 
 
 def pack_failed_members(snapshot: FailedMembersSnapshot) -> bytes:
@@ -55,6 +69,8 @@ def pack_failed_members(snapshot: FailedMembersSnapshot) -> bytes:
         FailedMembersSnapshot(
             [one for one in snapshot.failed if _is_text(one)],
             {name: steps for name, steps in accused if _is_text({name: steps})},
+            [one for one in snapshot.removals if _is_text(one)],
+            snapshot.is_reconciled,
         )
     )
 

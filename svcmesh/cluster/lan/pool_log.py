@@ -52,7 +52,7 @@ class PoolLog:
                 self._check_release(member, now=now)
             case MemberUpdated(member):
                 self._check_release(member, now=now)
-            case MemberFailed(member):
+            case MemberFailed(member, is_copied=False):
                 self._log_member("failed", member, f", {verdict(pool.gossip, member.name)}")
             case MemberLeft(member):
                 self._log_member("left", member)

@@ -271,3 +271,11 @@ def parse_node_id(text: str) -> str:
         return str(UUID(text))
     except ValueError:
         raise RegistrationError("Bad node ID: uuid is improperly formatted") from None
+
+
+def failed_agent_error(name: str) -> RegistrationError:
+    """Return the error for a change to the records of a failed agent, which only it can write."""
+    return RegistrationError(
+        f"the agent of {name} has failed, so its services are already excluded from DNS. "
+        f"Retry when it is back, or remove the node with `svcmesh force-leave {name}`"
+    )

@@ -34,6 +34,7 @@ def random_schedule(seed):
                 *[f"traffic {rng.choice(EVENTS)}"] * 3,
                 *[f"race {rng.choice((0, 1, 10, 100))}"] * 2,
                 f"session {first} {second}",
+                *[f"scale {first} {rng.choice(('read', 'lock', 'claim'))}"] * 2,
                 f"register_again {first}",
                 f"restart {first} {rng.choice(('kill', 'stop'))}",
                 f"replace {rng.choice(clients)}",

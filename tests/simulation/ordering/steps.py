@@ -1,5 +1,6 @@
 """The steps of a schedule that checks the catalog's order."""
 
+import itertools
 from contextlib import contextmanager
 
 from tests.simulation.kernel.network import UDP, network
@@ -25,6 +26,7 @@ class Steps:
             node.register("db", 5432)
         self._numbers = {node.name: create_indexes(node, "db")[node.name] for node in cluster.nodes}
         self._services = ["db"]
+        self._host_numbers = itertools.count(10)
         groups = [cluster.servers(), cluster.nodes, *([node] for node in cluster.nodes)]
         self._watchers = [Watcher(agents, self.report) for agents in groups]
 
@@ -92,7 +94,7 @@ class Steps:
         """Create a session on a check that has just recovered, while its datagrams are lost."""
         name = f"candidate-{scheduler.next_number()}"
         node.put("agent/service/register", {"Name": name, "Check": {"TTL": "9000h"}})
-        with self._without_datagrams_from(node):
+        with self._without_datagrams((node, one) for one in self._cluster.nodes if one is not node):
             # Like a probe's result, an update that has not returned is not confirmed yet.
             update = node.begin("PUT", f"agent/check/pass/service:{name}")
             self._cluster.advance(0.001)
@@ -105,13 +107,54 @@ class Steps:
         node.put(f"session/destroy/{session}")
 
     @contextmanager
-    def _without_datagrams_from(self, node):
+    def _without_datagrams(self, links):
         before = {link: set(traffic) for link, traffic in network.dropped.items()}
-        for other in self._cluster.nodes:
-            if other is not node:
-                self.drop_udp(node, other)
+        for source, target in links:
+            self.drop_udp(source, target)
         yield
         network.dropped = before
+
+    def scale(self, reader, way):
+        """Let a new host join and then leave, each time while `reader` loses its datagrams.
+
+        `way` is how the reader catches up: by a `read`, a `lock`, or the `claim` of a new instance.
+        """
+        cluster, name = self._cluster, f"worker-{scheduler.next_number()}"
+        leader = cluster.wait_until(cluster.leader)
+        if reader is leader:
+            reader = cluster.nodes[-1]
+        (host,) = cluster.add(f"c{next(self._host_numbers)}", retry_join=[leader.ip])
+        links = [(other, reader) for other in cluster.nodes if other is not reader]
+        with self._without_datagrams(links):
+            host.start()
+            cluster.wait_until(lambda: is_confirmed(host.http("GET", "catalog/nodes?consistent")))
+            self._confirmed(host, "PUT", "agent/service/register", {"Name": name})
+            self._expect_hosts(reader, way, name, [host.name])
+        cluster.advance(2)
+        with self._without_datagrams(links):
+            cluster.drop(host, reader)
+            self._confirmed(host, "PUT", f"agent/service/deregister/{name}")
+            cluster.retire(host)
+            self._expect_hosts(reader, way, name, [])
+        self._recover()
+
+    def _expect_hosts(self, reader, way, service, hosts):
+        """Let `reader` catch up, and check which other hosts it then lists for `service`."""
+        if way == "read":
+            self._confirmed(reader, "GET", "catalog/nodes?consistent")
+        elif way == "lock":
+            session = reader.put("session/create", {"Checks": [], "NodeChecks": []})["ID"]
+            self._confirmed(reader, "PUT", f"kv/{session}?acquire={session}")
+        else:
+            instance = {"Name": service, "ID": f"{service}-{scheduler.next_number()}"}
+            self._confirmed(reader, "PUT", "agent/service/register", instance)
+        found = [node for node in create_indexes(reader, service) if node != reader.name]
+        if found != hosts:
+            self.report("current-members", f"{reader} has {service} on {found} after a {way}")
+
+    def _confirmed(self, node, method, path, body=None):
+        if not is_confirmed(response := node.http(method, path, body)):
+            self.report("leader-confirms", f"{method} {path} on {node}: {response}")
 
     # Rules 3 and 4
 

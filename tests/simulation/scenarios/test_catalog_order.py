@@ -143,7 +143,7 @@ def test_deposed_leader_serves_no_consistent_read(cluster):
     assert s2.get("status/leader") not in ("", f"{s1.ip}:{RPC}")
 
 
-def test_consistent_read_waits_until_gossip_reports_the_writer(cluster):
+def test_consistent_read_learns_of_a_writer_that_gossip_has_not_reported(cluster):
     s1, c1 = cluster.start("s1 c1")
     (c2,) = cluster.add("c2")
     cluster.isolate(c1, traffic=UDP)
@@ -152,7 +152,34 @@ def test_consistent_read_waits_until_gossip_reports_the_writer(cluster):
     assert register(cluster, c2, "web")[0]
     assert c1.members() == ["c1", "s1"]
     assert len(s1.get(READ)) == 1
-    assert not is_confirmed(c1.http("GET", READ))
+    response = c1.http("GET", READ)
+    assert (len(response.json), is_confirmed(response)) == (1, True)
+
+
+@slow
+def test_writes_on_the_minority_side_are_marked_although_a_server_has_them(cluster):
+    s1, _, s3, c1, c2 = cluster.start("s1 s2 s3 c1 c2")
+    external = {"Node": "e1", "Address": "192.0.2.1"}
+
+    def confirmations(node):
+        return {
+            timed(cluster, node, "PUT", path, body)[0]
+            for path, body in [
+                ("catalog/register", external | {"Service": {"Service": "db"}}),
+                ("node/deregister/e1?service=db", None),
+                ("txn", [{"Node": {"Verb": "set", "Node": external}}]),
+                ("catalog/deregister", {"Node": "e1"}),
+                ("catalog/deregister", {"Node": "unknown"}),
+                ("node/maintenance/c2?enable=true", None),
+                ("node/maintenance/c2?enable=false", None),
+            ]
+        }
+
+    cluster.advance(5)
+    assert [confirmations(node) for node in (s1, s3, c1)] == [{True}] * 3
+    cluster.isolate(s3, c1, c2)
+    cluster.advance(45)
+    assert [confirmations(node) for node in (s3, c1)] == [{False}] * 2
 
 
 def test_leader_raises_the_number_of_an_instance_whose_agent_missed_an_older_one(cluster):

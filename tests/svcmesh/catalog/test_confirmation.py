@@ -27,6 +27,8 @@ from tests import virtual
 from tests.svcmesh.net.rpc.simulated_pool import IdleWatchdog
 from tests.svcmesh.net.rpc.wire import handler_of, on_the_wire
 
+MEMBERS = SimpleNamespace(version=None)
+
 
 class Pair:
     """A writer and a server. Gossip drops the messages that precede the first RPC response."""
@@ -42,9 +44,11 @@ class Pair:
         self.writer, self.server = self._catalog("writer"), self._catalog("server")
         calls = cast("RpcPool", self)
         servers = [("server", ("host", 1))]
-        self.waiting = WriteConfirmation(self.writer, calls, lambda: servers, None)
+        self.waiting = WriteConfirmation(self.writer, MEMBERS, calls, lambda: servers, None)
         self.writer.servers = self.waiting
-        self._serving = WriteConfirmation(self.server, calls, list, self._is_leader).endpoint
+        self._serving = WriteConfirmation(
+            self.server, MEMBERS, calls, list, self._is_leader
+        ).endpoint
 
     async def _is_leader(self) -> bool:
         return True
@@ -199,7 +203,7 @@ def test_empty_write_is_confirmed_only_if_a_server_is_alive() -> None:
     async def scenario() -> None:
         pair = Pair()
         assert await pair.waiting.wait()
-        assert not await WriteConfirmation(pair.writer, pair, list, None).wait()
+        assert not await WriteConfirmation(pair.writer, MEMBERS, pair, list, None).wait()
         await pair.close()
 
     virtual.run(scenario())
@@ -218,7 +222,11 @@ def test_one_server_is_enough_and_none_receives_the_callers_token() -> None:
 
         servers = [("server", ("host", 1)), ("dead", ("dead", 1))]
         waiting = WriteConfirmation(
-            pair.writer, SimpleNamespace(call=call, watchdog=IdleWatchdog()), lambda: servers, None
+            pair.writer,
+            MEMBERS,
+            SimpleNamespace(call=call, watchdog=IdleWatchdog()),
+            lambda: servers,
+            None,
         )
         TOKEN.set("secret")
         pair.writer.put_external("", parse_policy("web", {}))

@@ -1,13 +1,13 @@
 """Gossip pool state that persists across restarts."""
 
 from pathlib import Path
-from typing import cast
+from types import SimpleNamespace
 
 import pytest
 
-from gossip import Gossip
 from gossip.serf.events import Member, MemberStatus
 from gossip.serf.lamport import LamportTimes
+from gossip.serf.removals import Cause, Removal, Removals
 from gossip.swim.history import Reason, StateChange, Step
 from gossip.types import Address, Incarnation, LamportTime, MemberName, Peer
 from svcmesh.cluster.lan.peers import LAN_FILES, UNKNOWN_PEERS, PoolState
@@ -41,6 +41,9 @@ class KnownPool:
         step = StateChange(1.0, Step.FAILED, MemberName("n1"), Reason.REFUSED, Incarnation(1))
         self.known = {MemberName(name): [(1.5, step)] for name in failed}
         self.accusation_count = len(failed)
+        self.reconciler = SimpleNamespace(removals=Removals(), is_in_use=False)
+        for key, name in enumerate(failed):
+            self.reconciler.removals.add(Removal(key, f"former-{name}", 1, Cause.PRUNED), at=0)
 
     def peers(self) -> list[Peer]:
         return PEERS
@@ -68,6 +71,13 @@ class KnownPool:
         self.recalled = failed
 
 
+def follow(state, pool):
+    async def in_event_loop():
+        state.follow(pool)
+
+    virtual.run(in_event_loop())
+
+
 def planned(state, *, has_left):
     return virtual.run(run_sliced(state.plan(has_left=has_left)))
 
@@ -76,7 +86,8 @@ def run_once(root: Path, *failed: str, has_left: bool) -> None:
     """Persist the state of a run with these failed members."""
     data_dir = DataDir(root)
     state = pool_state(data_dir)
-    state.follow(cast("Gossip", KnownPool(*failed)))
+    follow(state, pool := KnownPool(*failed))
+    pool.reconciler.is_in_use = True
     data_dir.commit(planned(state, has_left=has_left))
     data_dir.close()
 
@@ -99,9 +110,11 @@ def test_known_peers_are_restored_unless_the_agent_left(
 def test_failed_members_and_suspicion_history_survive_a_restart(tmp_path: Path) -> None:
     run_once(tmp_path, "n2", "\udcff", has_left=False)
     pool = KnownPool()
-    pool_state(DataDir(tmp_path)).follow(cast("Gossip", pool))
+    follow(pool_state(DataDir(tmp_path)), pool)
     assert pool.known == {"n2": KnownPool("n2").known[MemberName("n2")]}
     assert pool.recalled == KnownPool("n2").failed()
+    assert [removal.name for removal, _ in pool.reconciler.removals] == ["former-n2"]
+    assert pool.reconciler.is_in_use
 
 
 @pytest.mark.parametrize(
@@ -127,7 +140,7 @@ def test_every_peer_may_be_a_server_if_the_file_lists_no_servers(tmp_path: Path)
 def test_peer_whose_address_this_agent_now_has_is_dialed_at_the_former_one(tmp_path: Path) -> None:
     former, data_dir = Address("10.0.0.9", 8301), DataDir(tmp_path)
     state = pool_state(data_dir)
-    state.follow(cast("Gossip", KnownPool()))
+    follow(state, KnownPool())
     state.note_joined(former)
     data_dir.commit(planned(state, has_left=False))
     data_dir.close()
