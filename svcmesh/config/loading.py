@@ -22,6 +22,7 @@ from svcmesh.config.sources import (
     read_fragments,
 )
 from svcmesh.config.stamps import take_stamps, tls_paths
+from svcmesh.config.tls import apply_legacy_verify_keys
 from svcmesh.config.values import Kind, Value, value_from_flag
 from svcmesh.errors import ConfigError
 from svcmesh.services.definitions.checks import SCRIPTS_DISABLED, CheckDefinition
@@ -56,9 +57,9 @@ def load_config(
     stamps = dict(take_stamps(paths))
     files_read = list(read_files(paths, forced_format(flags)))
     fragments = list(read_fragments(flags))
-    values = merge(files_read, given, fragments, dev=dev)
     sources = [*files_read, *fragments]
     warnings = [warning for source in (given, *sources) for warning in source.warnings]
+    values = merge(files_read, given, fragments, warnings, dev=dev)
     if not values["consul.servers"]:
         warnings += [warning for source in sources for warning in source.unused_tokens]
     resolver = Resolver(values, dev=dev, host_addresses=addresses_of_host, host_name=host_name)
@@ -113,13 +114,14 @@ def merge(
     files: Iterable[ConfigSource],
     flags: ConfigSource,
     fragments: Iterable[ConfigSource],
+    warnings: list[str],
     *,
     dev: bool,
 ) -> dict[str, Value]:
     """Merge the sources over the defaults, and return the values by setting path.
 
     `fragments` override `flags`, which override `files`, and maps are merged key by key. Lists are
-    concatenated in the order `flags`, `files`, `fragments`.
+    concatenated in the order `flags`, `files`, `fragments`. Conflicts are appended to `warnings`.
     """
     values: dict[str, Value] = {s.path: s.default for s in SETTINGS if s.default is not None}
     lists = {path: value for path, value in flags.values.items() if isinstance(value, tuple)}
@@ -142,6 +144,7 @@ def merge(
                 case _:
                     meanings = (meant for given, meant in BY_PATH[path].synonyms if given == value)
                     values[path] = next(meanings, value)
+    warnings += apply_legacy_verify_keys(values, layers)
     return values
 
 

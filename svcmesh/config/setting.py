@@ -172,7 +172,14 @@ def settings_of(cls: type) -> Iterator[Setting]:
 def _override_of(original: Setting, place: str) -> Setting:
     doc = f"Overrides `{original.path}` for `{place}` only."
     return structs.replace(
-        original, path=f"{place}.{original.path}", default=None, doc=doc, aliases=()
+        original,
+        path=f"{place}.{original.path}",
+        default=None,
+        doc=doc,
+        aliases=(),
+        # An empty choice inherits the general setting, so it must not stand for a fixed value.
+        choices=original.choices and (*original.choices, ""),
+        synonyms=tuple((given, meant) for given, meant in original.synonyms if given != ""),
     )
 
 

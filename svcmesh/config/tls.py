@@ -1,13 +1,14 @@
 """Resolves the certificates, TLS versions and cipher suites for RPC, HTTPS and xDS."""
 
 import re
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
 from svcmesh.config.setting import settings_of
 from svcmesh.config.settings.agent import AgentConfig
 from svcmesh.config.settings.tls import TlsFiles
-from svcmesh.config.values import TypedValues
+from svcmesh.config.values import TypedValues, Value
 from svcmesh.errors import ConfigError
 
 OWN_CERTIFICATE: Final = "server.pem"
@@ -39,6 +40,43 @@ OPENSSL_NAMES: Final = {
 Covers every suite that Consul accepts and OpenSSL still supports. RC4 and 3DES suites are rejected.
 """
 
+_LEGACY_VERIFY_KEYS: Final = {
+    "tls.internal_rpc": "verify_incoming_rpc",
+    "tls.https": "verify_incoming_https",
+}
+"""The older key for each block's `verify_incoming`."""
+
+
+def apply_legacy_verify_keys(
+    values: dict[str, Value], layers: Sequence[Mapping[str, Value]]
+) -> list[str]:
+    """Let `verify_incoming_https = true` override an earlier `tls.https.verify_incoming = false`.
+
+    The same applies to RPC. `values` was merged from `layers`, and is updated. Return a warning for
+    each pair of keys that disagree. Unlike in Consul, a legacy `false` overrides nothing, because
+    existing configurations would stop requiring client certificates.
+    """
+    position = {path: number for number, layer in enumerate(layers) for path in layer}
+    warnings = []
+    for place, legacy in _LEGACY_VERIFY_KEYS.items():
+        modern = f"{place}.verify_incoming"
+        if legacy not in position or modern not in position or values[legacy] == values[modern]:
+            continue
+        if values[modern] or position[legacy] <= position[modern]:
+            warnings.append(f"{legacy} is ignored: {modern} takes precedence")
+            continue
+        try:
+            _tls_files(TypedValues(values | {modern: True}), place)
+        except ConfigError:
+            warnings.append(
+                f"{legacy} is ignored: {modern} = false applies until ca_file, cert_file and "
+                "key_file are set"
+            )
+        else:
+            values[modern] = True
+            warnings.append(f"{modern} is ignored: the later {legacy} = true takes precedence")
+    return warnings
+
 
 def resolve_tls(values: TypedValues) -> dict[str, object]:
     """Return the TLS settings for RPC, HTTPS and xDS by path, with the general ones as fallback.
@@ -51,9 +89,9 @@ def resolve_tls(values: TypedValues) -> dict[str, object]:
         raise ConfigError("auto_encrypt.tls can only be used on a client")
     if values.text("ca_key_file") and (not values.boolean("server") or not values.text("data_dir")):
         raise ConfigError("ca_key_file can only be used on a server that has a data_dir")
-    known = _tls_files(values, "tls.internal_rpc", "verify_incoming_rpc", verifies_servers=True)
-    known |= _tls_files(values, "tls.https", "verify_incoming_https", verifies_servers=False)
-    known |= _tls_files(values, "tls.grpc", "", verifies_servers=False)
+    known = _tls_files(values, "tls.internal_rpc")
+    known |= _tls_files(values, "tls.https")
+    known |= _tls_files(values, "tls.grpc")
     known["tls_non_mesh_cas"] = tuple(map(_fingerprint, values.texts("tls_non_mesh_cas")))
     return known | _tls_formats(values, "")
 
@@ -81,13 +119,9 @@ def _own_certificate(values: TypedValues) -> str:
     return str(Path(values.text("data_dir"), OWN_CERTIFICATE))
 
 
-def _tls_files(
-    values: TypedValues, place: str, incoming: str, *, verifies_servers: bool
-) -> dict[str, object]:
-    """Resolve the TLS settings under `place`, and check that the required files are configured.
-
-    `incoming` is the legacy name of this block's `verify_incoming`, or "" if there is none.
-    """
+def _tls_files(values: TypedValues, place: str) -> dict[str, object]:
+    """Resolve the TLS settings under `place`, and check that the required files are configured."""
+    incoming, verifies_servers = _LEGACY_VERIFY_KEYS.get(place), place == "tls.internal_rpc"
     paths = [setting.path for setting in settings_of(TlsFiles)]
     found: dict[str, object] = {
         path: values.all.get(f"{place}.{path}", values.all[path]) for path in paths

@@ -50,7 +50,7 @@ def validate_files(
         given = frozenset(path for source in sources for path in source.values)
         warnings = [warning for source in sources for warning in source.warnings]
         resolver = Resolver(
-            merge(sources, ConfigSource(), [], dev=False),
+            merge(sources, ConfigSource(), [], warnings, dev=False),
             dev=False,
             host_addresses=addresses_of_host,
             host_name=host_name,
