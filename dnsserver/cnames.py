@@ -5,6 +5,7 @@ Only names in the served zones are followed here. The others are left to the rec
 
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import accumulate
 from random import Random
 from typing import Final
 
@@ -53,6 +54,8 @@ class CnameFollower:
             target = self._follow(request, result, host, request.type)
             answer.answers = [*answer.answers, *target.answers]
             answer.rcode, answer.authority = target.rcode, target.authority
+            # A service's records were drawn for its size limits, so truncate them by its rules.
+            answer.is_service |= target.is_service
         if result.unresolved != (host,) or len(answer.answers) > 1:
             # Do not cache: a target in the served zones can change independently. For other
             # targets, the responder knows how long the recursors' records last.
@@ -63,7 +66,7 @@ class CnameFollower:
         self, request: LookupRequest, result: LookupResult, targets: Records[Target]
     ) -> None:
         """Select SRV records and add their targets' addresses, resolving hostname targets."""
-        selected = targets.draw(request.size_limit.targets_needed, self._rng)
+        selected = _draw_targets(request, targets, self._rng)
         additional: list[Record] = []
         for target in selected:
             if target.address is not None:
@@ -114,21 +117,35 @@ class CnameFollower:
             chosen = WeightedRow(found.alternatives).choose(self._rng)
             answers = draw_addresses(request, chosen, self._rng)
         elif found.targets is not None:
-            selected = found.targets.draw(request.size_limit.targets_needed, self._rng)
-            answers = [one.srv for one in selected]
+            answers = [one.srv for one in _draw_targets(request, found.targets, self._rng)]
         wanted = _ADDRESS_TYPES if type_ == records.ANY else (type_,)
         answers = [
             one.with_owner(host if one.owner == QNAME_POINTER else one.owner, result.cname_ttl_s)
-            # The SOA record of the apex is compressed against the inner query's name.
-            if one.type != records.SOA
-            else soa
             for one in answers
             if one.type in wanted or one.type == records.CNAME
         ]
-        return DnsAnswer(found.answer.rcode, answers, found.answer.authority)
+        # The data of an SOA record is compressed against the inner query's name.
+        answers = [
+            Record(one.owner, soa.data) if one.type == records.SOA else one for one in answers
+        ]
+        return DnsAnswer(
+            found.answer.rcode, answers, found.answer.authority, is_service=found.answer.is_service
+        )
 
 
 def draw_addresses(request: LookupRequest, addresses: Records[bytes], rng: Random) -> list[Record]:
     """Select as many of the encoded address records as a response to `request` can hold."""
     selected = addresses.draw(request.size_limit.addresses_needed, rng)
     return [Record(QNAME_POINTER, entry[len(QNAME_POINTER) :]) for entry in selected]
+
+
+def _draw_targets(request: LookupRequest, targets: Records[Target], rng: Random) -> list[Target]:
+    """Select all SRV records, or else more than fit even without their targets' addresses.
+
+    The encoder can set the TC flag only if it has to drop a record.
+    """
+    limit = request.size_limit
+    selected = targets.draw(limit.bare_targets_needed, rng)
+    # Drop the excess here, because each host name may cost a query to a recursor.
+    sizes = accumulate(len(QNAME_POINTER) + len(one.srv.data) for one in selected)
+    return selected[: 1 + sum(size <= limit.bytes_max for size in sizes)]

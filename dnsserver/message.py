@@ -44,6 +44,8 @@ QR, AA, TC, RD, RA, AD, CD = 0x8000, 0x0400, 0x0200, 0x0100, 0x0080, 0x0020, 0x0
 IPV4_RECORD_BYTES: Final = 16
 IPV6_RECORD_BYTES: Final = 28
 """Size of an address record whose owner is a pointer to the query name."""
+SRV_RECORD_BYTES_MIN: Final = 19
+"""Size of an SRV record with such an owner, and with the shortest possible target."""
 
 QUESTION_END_BYTES: Final = 4
 """Type and class."""
@@ -86,9 +88,14 @@ class SizeLimit(Struct, frozen=True):
 
     @property
     def targets_needed(self) -> int:
-        """The number of SRV records to select: one more than can possibly fit."""
+        """The number of SRV records with addresses to select: one more than can possibly fit."""
         # An SRV record and its target's address record take more than 40 bytes.
         return self._records_needed(40)
+
+    @property
+    def bare_targets_needed(self) -> int:
+        """Like `targets_needed`, for SRV records that may be sent without their addresses."""
+        return self._records_needed(SRV_RECORD_BYTES_MIN)
 
     def _records_needed(self, bytes_min: int) -> int:
         by_size = self.bytes_max // bytes_min + 1

@@ -34,7 +34,15 @@ def nxdomain(
 def negative(
     request: LookupRequest, zone: Zone, rcode: int, stamp: CacheValidity | None
 ) -> LookupResult:
-    """Return a response without answers: NODATA if `rcode` is NOERROR, otherwise NXDOMAIN."""
+    """Return a response without answers: NODATA if `rcode` is NOERROR, otherwise NXDOMAIN.
+
+    NODATA includes an SOA record for the query name, so an SOA or ANY query gets it as the answer.
+    """
+    if rcode == records.NOERROR and request.type in (records.SOA, records.ANY):
+        # PgBouncer polls the serial of its database's parent name. BIND would cache an empty
+        # response to ANY for all types. The result is not cacheable: the serial is the time.
+        soa = Record(records.QNAME_POINTER, zone.soa_data(request.serial, len(request.name)))
+        return LookupResult(DnsAnswer(answers=[soa]))
     owner_offset = 0 if rcode == records.NOERROR else 1 + request.name[0]
     return LookupResult(
         _EMPTY_ANSWERS[rcode], stamp, _soa(zone, request.serial, len(request.name), owner_offset)

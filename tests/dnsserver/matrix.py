@@ -147,6 +147,9 @@ def expected_response(name: str, type_: str) -> tuple[str, list[str]]:
         )
         rest = [line for line in rest if type_ != "ANY" or " TXT " not in line]
         return rcode, sorted([f"{name}. CNAME {expected.alias}.", *rest])
+    wants_soa = type_ == "SOA" or (type_ == "ANY" and not expected.records)
+    if wants_soa and expected.rcode == "NOERROR" and not name.endswith(".arpa"):
+        return "NOERROR", [f"{name}. SOA ns.consul. hostmaster.consul."]
     # ANY returns SRV records only for a name that has no others.
     any_types = [one for one in expected.records if one != "SRV"] or ["SRV"]
     types = any_types if type_ == "ANY" else [type_]

@@ -6,7 +6,7 @@ from dnsserver import DnsConfig, NodeAnswer, ServiceAnswer, ServicePool, SoaConf
 from dnsserver.names import CONNECT
 from dnsserver.service_records import target_encoding
 from dnsserver.zones import Zone
-from tests.dnsserver.fakes import Client, FakeDirectory, soa
+from tests.dnsserver.fakes import Client, FakeDirectory, decode, query, soa
 
 
 @pytest.fixture
@@ -139,11 +139,20 @@ def test_connect_name_of_non_mesh_service_is_nxdomain(client: Client) -> None:
         "service.dc1.dc", "_tcp.service", "_tcp.service.dc1", "_tcp", "_tcp.dc1",
     ],
 )  # fmt: skip
-def test_empty_non_terminals_are_nodata(client: Client, name: str) -> None:
-    for type_ in ("A", "ANY"):
+def test_empty_non_terminals_have_only_an_soa_record(client: Client, name: str) -> None:
+    own_soa = [soa("svcmesh", f"{name}.svcmesh")]
+    for type_ in ("A", "NS", "SOA", "ANY"):
         seen = client.ask(f"{name}.svcmesh", type_)
-        assert (seen.rcode, seen.flags, seen.answer) == ("NOERROR", "qr aa rd", [])
-        assert seen.authority == [soa("svcmesh", f"{name}.svcmesh")]
+        assert (seen.rcode, seen.flags) == ("NOERROR", "qr aa rd")
+        expected = (own_soa, []) if type_ in ("SOA", "ANY") else ([], own_soa)
+        assert (seen.answer, seen.authority) == expected
+
+
+@pytest.mark.parametrize("name", ["service.svcmesh", "web.service.svcmesh"])
+def test_soa_serial_of_an_existing_name_rises_with_the_time(client, name):
+    for now_utc in 1000, 1001:
+        [line] = decode(client.responder.respond_udp(query(name, "SOA"), now_utc)).answer
+        assert line.split()[6] == str(now_utc)
 
 
 def test_service_without_healthy_instances_is_nxdomain(

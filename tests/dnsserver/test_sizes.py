@@ -89,8 +89,9 @@ def test_zero_udp_answer_limit_returns_nodata(type_: str) -> None:
     client = Client(directory_of(4), DnsConfig(udp_answer_limit=0))
     seen = client.ask("many.service.svcmesh", type_)
     # RFC 2308 section 2.2, and Consul.
-    assert (seen.rcode, seen.answer) == ("NOERROR", [])
-    assert seen.authority == [soa("svcmesh", "many.service.svcmesh")]
+    own_soa = [soa("svcmesh", "many.service.svcmesh")]
+    assert seen.rcode == "NOERROR"
+    assert (seen.answer, seen.authority) == ((own_soa, []) if type_ == "ANY" else ([], own_soa))
     assert len(client.ask("many.service.svcmesh", type_, edns=1232).answer) == 4
     cutting = Client(directory_of(4), DnsConfig(udp_answer_limit=0, enable_truncate=True))
     seen = cutting.ask("many.service.svcmesh", type_)
@@ -248,3 +249,20 @@ def test_out_of_range_settings_are_rejected(settings: dict[str, object]) -> None
 def test_out_of_range_soa_settings_are_rejected() -> None:
     with pytest.raises(DnsConfigError, match="min_ttl_s"):
         SoaConfig(min_ttl_s=-1)
+
+
+@pytest.mark.parametrize("enable_truncate", [True, False])
+@pytest.mark.parametrize("name", ["web.service.svcmesh", "alias.node.svcmesh"])
+@pytest.mark.parametrize("address", ["h{}", "10.0.0.{}"])
+def test_srv_response_has_tc_exactly_if_it_omits_an_instance(enable_truncate, name, address):
+    directory = FakeDirectory()
+    node = directory.add_node("n", "10.1.0.1")
+    directory.add_node("alias", "web.service.svcmesh")
+    for number in range(40):
+        directory.add_instance(node, "web", 80 + number, address=address.format(number))
+    client = Client(directory, DnsConfig(enable_truncate=enable_truncate))
+    for size in (None, 600, 900, 1232, 4096):
+        seen = client.ask(name, "SRV", edns=size)
+        is_partial = sum(" SRV " in line for line in seen.answer) < 40
+        assert ("tc" in seen.flags) == (is_partial and enable_truncate), size
+    assert not is_partial
