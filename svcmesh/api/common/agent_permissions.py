@@ -9,7 +9,7 @@ from svcmesh.acl.catalog_permissions import service_permissions
 from svcmesh.api.common.authorization import given_secret, require, require_all
 from svcmesh.api.components import Call
 from svcmesh.services.definitions.checks import Alias, CheckDefinition
-from svcmesh.services.definitions.services import ServiceDefinition
+from svcmesh.services.definitions.services import ServiceDefinition, without_tokens
 
 D = TypeVar("D", ServiceDefinition, CheckDefinition)
 
@@ -59,9 +59,11 @@ def with_token(call: Call, definition: D) -> D:
     token then takes precedence over the one in `definition`.
     """
     upstream = call.components.upstream
-    keeps_token = upstream is not None and upstream.needs_registration_tokens
-    token = (given_secret(call) or definition.token) if keeps_token else ""
-    return replace(definition, token=token)
+    if upstream is not None and upstream.needs_registration_tokens:
+        return replace(definition, token=given_secret(call) or definition.token)
+    if isinstance(definition, ServiceDefinition):
+        return without_tokens(definition)
+    return replace(definition, token="")
 
 
 def _require_alias_target_read(call: Call, check: CheckDefinition) -> None:

@@ -74,6 +74,8 @@ class ServiceDefinition(Struct, frozen=True):
     """Secret ID of the ACL token for writes to a Consul catalog. The svcmesh catalog needs none."""
     is_sidecar: bool = False
     """Whether this is a generated sidecar, which is deregistered with its parent service."""
+    drops_sidecar_tokens: bool = False
+    """Whether to ignore the tokens in `sidecar`, which is parsed only once it has a port."""
 
     @property
     def id(self) -> str:
@@ -105,6 +107,12 @@ def with_id(service: ServiceDefinition, service_id: str) -> ServiceDefinition:
             for check in service.checks
         ),
     )
+
+
+def without_tokens(service: ServiceDefinition) -> ServiceDefinition:
+    """Return `service` without an ACL token of its own, of its checks or of its sidecar."""
+    checks = tuple(replace(check, token="") for check in service.checks)
+    return replace(service, token="", checks=checks, drops_sidecar_tokens=bool(service.sidecar))
 
 
 def with_default_locality(record: ServiceRecord, locality: Locality | None) -> ServiceRecord:
@@ -191,6 +199,8 @@ def sidecar_of(service: ServiceDefinition, *, port: int) -> ServiceDefinition | 
     if JsonFields(body, SIDECAR_DECODE_OPTIONS).first_nonempty("Ports"):
         raise FieldError("Connect.SidecarService: Ports: named ports of sidecars are not supported")
     found = parse_service_definition(body, where="", strict=True)
+    if service.drops_sidecar_tokens:
+        found = without_tokens(found)
     record = with_default_locality(found.record, service.record.locality)
     checks = tuple(map(with_listening_defaults, found.checks))
     token = found.token or service.token
