@@ -18,7 +18,7 @@ from svcmesh.lib.ranking import MATCHES_DEFAULT, MATCHES_MAX, TopMatches
 from svcmesh.lib.search_terms import SearchQuery, parse_search_query
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
-from svcmesh.store.forwarding.search import SearchRequest
+from svcmesh.store.forwarding.search import SearchRequest, StoreFound
 from svcmesh.store.results import NoLeaderError, StoreError
 
 SCOPES: Final = ("catalog", "store", "values")
@@ -57,11 +57,8 @@ async def find(call: Call) -> Response:
         if (target := strip_action(query)) is not None:
             found += await _actions(call, target)
     if "store" in scopes or "values" in scopes:
-        search_request = SearchRequest(
-            query.texts, max_matches, "values" in scopes, has_key_list_policy(call)
-        )
         try:
-            in_store = await call.components.store.search.find(search_request, authorizer_of(call))
+            in_store = await _in_store(call, query, max_matches, in_values="values" in scopes)
         except (NoLeaderError, StoreError) as error:
             missing = f"keys, sessions and ACLs: {_error_text(error)}"
         else:
@@ -99,6 +96,17 @@ async def _in_catalog(
     totals |= best.totals
     matches = ((rank, make()) for _, rank, make in best.ranked())
     return [(rank, match) for rank, match in matches if match is not None]
+
+
+async def _in_store(
+    call: Call, query: SearchQuery, max_matches: int, *, in_values: bool
+) -> StoreFound:
+    while True:
+        request = SearchRequest(query.texts, max_matches, in_values, has_key_list_policy(call))
+        found = await call.components.store.search.find(request, authorizer_of(call))
+        # Search again if this agent has learned of the list policy in the meantime.
+        if request.requires_list or not has_key_list_policy(call):
+            return found
 
 
 async def _actions(call: Call, target: SearchQuery) -> list[tuple[int, Match]]:

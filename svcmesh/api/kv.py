@@ -24,7 +24,7 @@ from svcmesh.api.common.store_reads import (
 )
 from svcmesh.api.components import Call
 from svcmesh.api.kv_folder import changed_json, folder
-from svcmesh.api.kv_permissions import KEY_DELETE, KEY_READ, KEY_WRITE
+from svcmesh.api.kv_permissions import KEY_DELETE, KEY_READ, KEY_WRITE, check_list_permission
 from svcmesh.lib.loop.time_slicing import collect, run_sliced
 from svcmesh.net.http.cache import query_key_of
 from svcmesh.net.http.encoding import BASE_HEADERS, COMPRESS_BYTES_MIN, JSON_HEADERS, json_bytes
@@ -82,7 +82,7 @@ def get(
     - `raw`: the value alone.
     - `locks`: the locked entries under a prefix, without values.
     - `folder`: the keys and subfolders directly under a prefix.
-    - `revision`: the state as of that index.
+    - `revision`: the entries as of that index.
     - `changes`: each change since `index`.
     - `history`: all retained revisions of a key.
     """
@@ -134,6 +134,17 @@ def _is_plain(call: Call) -> bool:
 
 
 async def _get(bodies: Bodies, call: Call) -> Response:
+    if "revision" in call.params:
+        for name in ("keys", *_SPECIAL_READS):
+            if name in call.params:
+                raise ApiError(400, f"Conflicting flags: revision cannot be combined with {name}")
+    response = await _read(bodies, call)
+    # A starting client agent may have learned the servers' list policy only during the read.
+    check_list_permission(call)
+    return response
+
+
+async def _read(bodies: Bodies, call: Call) -> Response:
     for name, handler in _SPECIAL_READS.items():
         if name in call.params:
             return await handler(call)

@@ -25,7 +25,12 @@ def _check_read(call: Call) -> None:
     # A history is that of one key whatever the other parameters are, and is not filtered.
     if not is_prefix or "history" in call.params:
         require(call, Resource.KEY, AccessLevel.READ, call.rest)
-    if is_prefix and has_key_list_policy(call):
+    check_list_permission(call)
+
+
+def check_list_permission(call: Call) -> None:
+    """Require `key:list` if the request reads a prefix and the list policy is on."""
+    if not _PREFIX_PARAMETERS.isdisjoint(call.params) and has_key_list_policy(call):
         require(call, Resource.KEY, AccessLevel.LIST, call.rest)
 
 

@@ -10,7 +10,10 @@ from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 
 
 def has_key_list_policy(call: Call) -> bool:
-    """Return whether this agent or a server has `acl.enable_key_list_policy`."""
+    """Return whether this agent or a server has `acl.enable_key_list_policy`.
+
+    A starting agent knows no server, so rely on False only after a server has answered the request.
+    """
     is_enabled = call.components.config.acl.enable_key_list_policy
     return is_enabled or any(server.has_key_list_policy for server in _servers(call))
 

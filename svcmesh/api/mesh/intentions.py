@@ -122,6 +122,8 @@ async def get_exact(call: Call) -> Response:
     source, destination = pair_of(call)
     _require_read(call, source, destination)
     table = await records.read(call)
+    # The token may have lost the permission while the query was blocking.
+    _require_read(call, source, destination)
     found = table.between(source, destination)
     if found is None:
         raise ApiError(404, "Intention not found", records.headers(call, table))

@@ -1,6 +1,6 @@
 """Queries the servers for changes to keys and intentions, and filters them by the caller's ACLs."""
 
-from collections.abc import Hashable, Iterable
+from collections.abc import Callable, Hashable, Iterable
 from typing import TYPE_CHECKING, Final
 
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, Resource
@@ -25,16 +25,21 @@ class StoreEdits:
     """
 
     def __init__(
-        self, store: "ConsistentStore", authorizer: Authorizer, *, needs_key_list: bool
+        self,
+        store: "ConsistentStore",
+        authorizer: Authorizer,
+        *,
+        needs_key_list: Callable[[], bool],
     ) -> None:
-        """Create the view. `needs_key_list` is the setting `acl.enable_key_list_policy`."""
+        """Create the view. `needs_key_list` returns the setting `acl.enable_key_list_policy`."""
         self._store, self._authorizer = store, authorizer
-        self._key_access = AccessLevel.LIST if needs_key_list else AccessLevel.READ
+        self._needs_key_list = needs_key_list
 
     @property
     def visibility(self) -> Hashable:
         """A cache key that is equal only for callers that can read the same changes."""
-        if self._key_access is AccessLevel.LIST:
+        # A server that is not known yet may turn out to have the list policy.
+        if self._needs_key_list() or not self._store.known_servers():
             return self._authorizer  # `readable` does not tell list from read access
         return self._authorizer.readable_together(_RESOURCES)
 
@@ -45,9 +50,10 @@ class StoreEdits:
         """
         period = int(since_utc * 1000), int(until_utc * 1000)
         result = await self._query(KvEdits(*period, "\n".join(terms)))
+        access = AccessLevel.LIST if self._needs_key_list() else AccessLevel.READ
         return await collect(
             (KeyEdit(*row) for row in result.value),
-            lambda edit: self._authorizer.allows(Resource.KEY, self._key_access, edit.key),
+            lambda edit: self._authorizer.allows(Resource.KEY, access, edit.key),
         )
 
     async def intentions(self, since_utc: float) -> tuple[list[IntentionEdit], int]:

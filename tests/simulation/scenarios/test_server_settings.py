@@ -35,3 +35,29 @@ def test_lower_session_ttl_min_of_the_servers_applies_on_a_client(cluster):
     s1.reload()
     cluster.advance(2)
     assert accepted() == ["10s"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_policy", [True, False])
+def test_starting_client_applies_the_list_policy_once_a_server_has_answered(cluster, has_policy):
+    s1, c1 = cluster.start("s1 c1", secure=True)
+    s1.settings["acl"]["enable_key_list_policy"] = has_policy
+    s1.restart()
+    cluster.advance(10)
+    s1.put("kv/app/unguessable", "x")
+    s1.put("acl/policy", {"Name": "read", "Rules": 'key_prefix "" { policy = "read" }'})
+    token = s1.put("acl/token", {"Policies": [{"Name": "read"}]})["SecretID"]
+    assert c1.http("GET", "kv/app/unguessable", token=token).status == 200
+    cluster.advance(5)
+    c1.stop()
+    s1.pause()
+    c1.start()
+    cluster.advance(3)
+
+    paths = ["kv/?keys", "kv/?recurse", "kv/app/?folder", "agent/history"]
+    requests = {path: c1.begin("GET", path, token=token) for path in paths}
+    cluster.advance(0.5)
+    s1.resume()
+    responses = {path: request.wait() for path, request in requests.items()}
+    listed = [path for path, response in responses.items() if "unguessable" in response.text]
+    assert listed == ([] if has_policy else paths), str(responses)

@@ -473,3 +473,10 @@ async def test_locked_keys_are_listed_with_their_sessions_and_without_values(
     await client.put(f"/v1/session/destroy/{session}")
     after = await client.get(f"/v1/kv/?locks&index={answer.index}")
     assert (after.json, after.index > answer.index) == ([], True)
+
+
+@pytest.mark.parametrize("name", ["keys", "folder", "locks", "changes", "history"])
+async def test_revision_is_rejected_by_reads_that_cannot_honor_it(client, name):
+    answer = await client.get(f"/v1/kv/app?{name}&revision=1")
+    assert answer.status == 400
+    assert answer.text.endswith(f"revision cannot be combined with {name}")
