@@ -29,14 +29,10 @@ def plan_registration(registration: Registration, view: CatalogView) -> list[Bod
     require_external_node(name, view)
     node, bodies = NodeDraft(view.external_node(name)), list[Body]()
     if _writes_node(registration, view):
-        record = registration.node_record
-        if record.id and view.has_agent(record.id):
-            reserved = f'Node ID "{record.id}" is reserved by an agent'
-            raise RegistrationError(f"failed inserting node: {reserved}")
-        # Coordinates are updated separately, so preserve the existing one.
-        existing, _ = node.find((Kind.NODE, ""))
-        coordinate = existing.coordinate if isinstance(existing, NodeRecord) else None
-        bodies.append(replace(record, datacenter=view.datacenter, coordinate=coordinate))
+        try:
+            bodies.append(completed_node(registration.node_record, node, view))
+        except RegistrationError as error:
+            raise RegistrationError(f"failed inserting node: {error}") from None
     if registration.service is not None:
         check_service_meta(registration.service, name)
         node.put((Kind.SERVICE, registration.service.id), registration.service)
@@ -46,6 +42,21 @@ def plan_registration(registration: Registration, view: CatalogView) -> list[Bod
         if (problem := replication_problem(body)) is not None:
             raise limit_exceeded("record", RegistrationError(f"a record {problem}"))
     return bodies
+
+
+def completed_node(record: NodeRecord, node: NodeDraft, view: CatalogView) -> NodeRecord:
+    """Validate a new record for `node`, and return it with its datacenter and coordinate.
+
+    If another external node has its ID, the caller must remove that node or reject the write.
+
+    Raises:
+        RegistrationError: An agent has the node ID.
+    """
+    if record.id and view.has_agent(record.id):
+        raise RegistrationError(f'Node ID "{record.id}" is reserved by an agent')
+    # Coordinates are updated separately, so preserve the existing one.
+    coordinate = None if node.record is None else node.record.coordinate
+    return replace(record, datacenter=view.datacenter, coordinate=coordinate)
 
 
 def repeats_agent_node(registration: Registration, view: CatalogView) -> bool:

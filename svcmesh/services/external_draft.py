@@ -28,6 +28,15 @@ class NodeDraft:
         self._drafted: dict[ItemKey, WrittenRecord | None] = {}
         """Uncommitted records. None marks a deletion."""
 
+    @property
+    def record(self) -> NodeRecord | None:
+        """The record of the node itself, or None if it does not exist."""
+        found, _ = self.find((Kind.NODE, ""))
+        return found if isinstance(found, NodeRecord) else None
+
+    def has_id(self, node_id: str) -> bool:
+        return self.record is not None and self.record.id == node_id
+
     def find(self, key: ItemKey) -> tuple[WrittenRecord | None, int]:
         """Return a record and its modify index, or `(None, 0)` if it does not exist.
 

@@ -23,7 +23,7 @@ from svcmesh.services.definitions.external import (
     read_empty_maps,
 )
 from svcmesh.services.definitions.optional_fields import read_locality
-from svcmesh.services.external import require_external_node
+from svcmesh.services.external import completed_node, require_external_node
 from svcmesh.services.external_draft import ItemKey, NodeDraft, WrittenRecord
 
 READ: Final = "get"
@@ -170,16 +170,20 @@ class CatalogDraft:
             self._nodes[key] = NodeDraft(self._view.node(name) or self._view.external_node(name))
         return self._nodes[key]
 
+    def _require_unused(self, node_id: str) -> None:
+        # Differs from Consul, which renames the other node.
+        names = [*self._view.external_nodes_with(node_id), *self._nodes]
+        if any(self._node(name).has_id(node_id) for name in names):
+            raise RegistrationError(f'Node ID "{node_id}" belongs to another node: delete it first')
+
     def _completed(self, record: WrittenRecord, name: str, node: NodeDraft) -> WrittenRecord:
         """Fill in what a record inherits from its node or service."""
-        node_record, _ = node.find((Kind.NODE, ""))
         if isinstance(record, NodeRecord):
-            if record.id and self._view.has_agent(record.id):
-                raise RegistrationError(f'Node ID "{record.id}" is reserved by an agent')
-            # Coordinates are updated separately, so preserve the existing one.
-            coordinate = node_record.coordinate if isinstance(node_record, NodeRecord) else None
-            return replace(record, datacenter=self._view.datacenter, coordinate=coordinate)
-        if node_record is None:
+            record = completed_node(record, node, self._view)
+            if record.id and not node.has_id(record.id):
+                self._require_unused(record.id)
+            return record
+        if node.record is None:
             raise RegistrationError("Missing node registration")
         if isinstance(record, ServiceRecord):
             check_service_meta(record, name)

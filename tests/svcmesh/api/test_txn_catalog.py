@@ -206,3 +206,14 @@ async def test_a_check_may_be_deleted_by_its_name_but_not_read(client: Client) -
     assert await failed_positions(client, check("get", Name="c")) == [0]
     await commit(client, check("delete", Name="c"))
     assert (await client.get("/v1/health/node/out")).json == []
+
+
+async def test_node_id_belongs_to_one_node_until_that_node_is_deleted(client):
+    node_id = "aaaaaaaa-2222-3333-4444-555555555555"
+    old, new = (node("set", name, ID=node_id, Address="10.0.0.1") for name in ("old", "new"))
+    assert await failed_positions(client, old, new) == [1]
+    await commit(client, old, old, node("set", "without-id"), node("set", "also-without"))
+    assert await failed_positions(client, new) == [0]
+    await commit(client, node("delete", "old"), new)
+    nodes = (await client.get("/v1/catalog/nodes")).json
+    assert [one["Node"] for one in nodes if one["ID"] == node_id] == ["new"]
