@@ -18,7 +18,12 @@ from svcmesh.catalog.records import CheckRecord, HealthStatus, Kind, Locality, S
 from svcmesh.catalog.view.maintenance import maintenance_of
 from svcmesh.catalog.view.sidecars import served_id
 from svcmesh.services.checks.alias import AliasFollower, CatalogNodes, OtherNodes
-from svcmesh.services.checks.maintenance import ends_utc_of, maintenance_id, retained_for
+from svcmesh.services.checks.maintenance import (
+    ends_utc_of,
+    maintenance_id,
+    retained_for,
+    with_service_name,
+)
 from svcmesh.services.checks.publishing import check_record, log_status, log_tolerated_failure
 from svcmesh.services.checks.runner import CheckEvent, CheckRunner
 from svcmesh.services.checks.table import (
@@ -31,7 +36,7 @@ from svcmesh.services.checks.table import (
 from svcmesh.services.crashes import KEEP_S, CrashReports
 from svcmesh.services.create_indexes import CreateIndexes
 from svcmesh.services.damage import damage_failures
-from svcmesh.services.definitions.checks import CheckDefinition, Maintenance
+from svcmesh.services.definitions.checks import CheckDefinition
 from svcmesh.services.definitions.services import ServiceDefinition, with_default_locality
 from svcmesh.services.probes.dialing import Dialer
 from svcmesh.services.probes.kind import ProbeResult
@@ -217,29 +222,32 @@ class ActiveServices:
             for check_id in self.removable_check_ids(service_id):
                 self.drop_check(check_id)
             if (check := self._timed_maintenance(service_id)) is not None:
-                self._retain(check, service.name)
+                self._update_maintenance(check, service.name, is_retained=True)
             self._publisher.publish_waiting()
         self._aliases.services_changed()
 
     def inherit_maintenance(self, service: ServiceDefinition) -> None:
         """Apply the maintenance retained for a new service's ID, or end it if the name differs."""
         check = self._timed_maintenance(service.id)
-        if check is None or not (name := retained_for(check)):
+        if check is None:
             return
-        if name == service.name:
+        name = retained_for(check)
+        if name and name != service.name:
+            logger.warning("service %s: maintenance ended, because it was for %s", service.id, name)
+            self.drop_check(check.id)
+            self._on_maintenance(check.id)
+            return
+        if name:
             logger.warning(
                 "service %s: still in maintenance from its previous registration: %s",
                 *(service.id, check.notes),
             )
-            self._retain(check, "")
-        else:
-            logger.warning("service %s: maintenance ended, because it was for %s", service.id, name)
-            self.drop_check(check.id)
-            self._on_maintenance(check.id)
+        self._update_maintenance(check, service.name, is_retained=False)
 
-    def _retain(self, check: CheckDefinition, name: str) -> None:
-        self.put_check(replace(check, source=Maintenance(ends_utc_of(check), retained_for=name)))
-        self._on_maintenance(check.id)
+    def _update_maintenance(self, check: CheckDefinition, name: str, *, is_retained: bool) -> None:
+        if (updated := with_service_name(check, name, is_retained=is_retained)) != check:
+            self.put_check(updated)
+            self._on_maintenance(check.id)
 
     def _timed_maintenance(self, service_id: str) -> CheckDefinition | None:
         check_id = maintenance_id(service_id)

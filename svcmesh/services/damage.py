@@ -16,7 +16,7 @@ from svcmesh.lib.disk.data_dir import JOURNAL, DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.loop.coalesced import Coalesced
 from svcmesh.lib.phrases import join_truncated
-from svcmesh.services.checks.maintenance import maintenance_check
+from svcmesh.services.checks.maintenance import maintenance_check, retained_for
 from svcmesh.services.checks.table import CheckTable
 from svcmesh.services.definitions.checks import CheckDefinition, Maintenance, Ttl
 
@@ -46,7 +46,7 @@ class _Copied(msgspec.Struct, frozen=True, array_like=True):
     retained_for: str = ""
 
     def check(self) -> CheckDefinition:
-        source = Maintenance(self.ends_utc, self.retained_for)
+        source = Maintenance(self.ends_utc, self.retained_for, is_retained=bool(self.retained_for))
         return replace(maintenance_check(self.service_id, self.reason), source=source)
 
 
@@ -99,7 +99,7 @@ class MaintenanceCopy:
         self._is_due = False
         checks = (self._table[check_id].definition for check_id in self._table)
         current = [
-            _Copied(check.service_id, check.notes, check.source.ends_utc, check.source.retained_for)
+            _Copied(check.service_id, check.notes, check.source.ends_utc, retained_for(check))
             for check in checks
             if isinstance(check.source, Maintenance)
         ]

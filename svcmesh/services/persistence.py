@@ -129,13 +129,13 @@ def check_plan(check_id: str, definition: CheckDefinition | None) -> FileChanges
     match definition:
         case None:
             content = None
-        case CheckDefinition(source=Maintenance(ends_utc, retained_for)):
+        case CheckDefinition(source=Maintenance(ends_utc, service_name, is_retained)):
             content = {"Maintenance": True, "ServiceID": definition.service_id}
             content["Notes"] = definition.notes
             if ends_utc:
                 content["EndsUtc"] = ends_utc
-            if retained_for:
-                content["RetainedFor"] = retained_for
+            if service_name:
+                content["RetainedFor" if is_retained else "ServiceName"] = service_name
         case _:
             content = check_to_json(definition)
     return {f"{CHECKS}/{_digest(check_id)}": _encoded(content)}
@@ -163,7 +163,9 @@ def _parse_check(raw: bytes, where: str) -> CheckDefinition:
     fields = JsonFields(content, DecodeOptions(where))
     if fields.boolean("Maintenance"):
         found = maintenance_check(fields.string("ServiceID"), fields.string("Notes"))
-        source = Maintenance(fields.number("EndsUtc"), fields.string("RetainedFor"))
+        retained_for = fields.string("RetainedFor")
+        name = retained_for or fields.string("ServiceName")
+        source = Maintenance(fields.number("EndsUtc"), name, is_retained=bool(retained_for))
         return replace(found, source=source)
     found = parse_check_definition(content, where=where, strict=False)
     # Only sidecars have a check with this name, however it was registered.

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.records import CheckRecord, Kind, ServiceRecord
 from svcmesh.catalog.replica.errors import CatalogFullError, RecordTooLargeError
+from svcmesh.services.definitions.checks import published_check_id
 
 logger = logging.getLogger("agent.checks")
 
@@ -50,7 +51,7 @@ class LocalPublisher:
 
     def delete(self, kind: Kind, record_id: str) -> None:
         """Delete a record. Call `publish_waiting` afterward, to use its room."""
-        self._catalog.delete_own(kind, record_id)
+        self._catalog.delete_own(kind, _published_id(kind, record_id))
         self._forget((kind, record_id))
         if kind is Kind.SERVICE:
             self._services.pop(record_id, None)
@@ -74,7 +75,7 @@ class LocalPublisher:
     def _write(self, record: LocalRecord) -> None:
         key = _key(record)
         try:
-            self._catalog.put_own(record)
+            self._catalog.put_own(replace(record, id=_published_id(*key)))
         except RecordTooLargeError as error:
             if (short := _shortened(record)) != record:
                 self._write(short)
@@ -104,6 +105,10 @@ class LocalPublisher:
 
 def _key(record: LocalRecord) -> tuple[Kind, str]:
     return Kind.CHECK if isinstance(record, CheckRecord) else Kind.SERVICE, record.id
+
+
+def _published_id(kind: Kind, record_id: str) -> str:
+    return published_check_id(record_id) if kind is Kind.CHECK else record_id
 
 
 def _shortened(record: LocalRecord) -> LocalRecord:

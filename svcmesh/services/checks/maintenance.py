@@ -7,6 +7,8 @@ can be restarted during a repair. It applies again to a registration with the sa
 from datetime import UTC, datetime
 from typing import Final
 
+from msgspec.structs import replace
+
 from svcmesh.catalog.records import NODE_MAINTENANCE, SERVICE_MAINTENANCE_PREFIX
 from svcmesh.services.definitions.checks import CheckDefinition, Maintenance
 
@@ -49,7 +51,20 @@ def ends_utc_of(check: CheckDefinition) -> float:
 
 def retained_for(check: CheckDefinition) -> str:
     """Return the name of the deregistered service whose maintenance `check` is, or ""."""
-    return check.source.retained_for if isinstance(check.source, Maintenance) else ""
+    source = check.source
+    return source.service_name if isinstance(source, Maintenance) and source.is_retained else ""
+
+
+def with_service_name(check: CheckDefinition, name: str, *, is_retained: bool) -> CheckDefinition:
+    """Return a maintenance check with an end time that belongs to the service `name`."""
+    return replace(check, source=Maintenance(ends_utc_of(check), name, is_retained))
+
+
+def as_retained(check: CheckDefinition) -> CheckDefinition | None:
+    """Return what remains of a check whose instance is gone, or None if it ends with it."""
+    if isinstance(check.source, Maintenance) and check.source.service_name:
+        return with_service_name(check, check.source.service_name, is_retained=True)
+    return None
 
 
 def _minute(at_utc: float) -> str:

@@ -1,5 +1,6 @@
 """Health check definitions: the source of the status, the schedule and the thresholds."""
 
+import re
 from typing import ClassVar, Final
 
 from msgspec import Struct
@@ -53,12 +54,23 @@ class Maintenance(Struct, frozen=True):
 
     ends_utc: float = 0.0
     """Unix time at which the check is removed automatically. 0 means never."""
-    retained_for: str = ""
-    """The name of the check's service if the instance is deregistered, and otherwise empty."""
+    service_name: str = ""
+    """With an end time, the name of the check's service, which may be gone after a restart."""
+    is_retained: bool = False
+    """Whether the check's instance is deregistered."""
 
 
 CheckSource = Probe | Ttl | Alias | Maintenance
 """The source of a check's status. The agent runs a `Probe` periodically."""
+
+
+def published_check_id(check_id: str) -> str:
+    """Return the ID that a local check has in the catalog.
+
+    Gossip owns `serfHealth` there, so a check with that ID gets a suffix. So do the IDs that this
+    rule produces, to keep all published IDs distinct.
+    """
+    return f"{check_id}:local" if re.fullmatch("serfHealth(?::local)*", check_id) else check_id
 
 
 class CheckDefinition(Struct, frozen=True):
@@ -94,7 +106,7 @@ class CheckDefinition(Struct, frozen=True):
     """Fields whose duration evidently lacked a unit, and was raised to the field's minimum."""
 
     def warnings(self) -> list[str]:
-        """Return warnings about a target that can never work and about durations without a unit."""
+        """Return warnings about durations without a unit, an unusable target and a reserved ID."""
         found = [
             f'Check "{self.id}": {key} is below its minimum, which is used instead. A number '
             'means nanoseconds: use a string such as "30s"'
@@ -102,6 +114,11 @@ class CheckDefinition(Struct, frozen=True):
         ]
         if self.probe is not None and (problem := self.probe.problem()):
             found.append(f'Check "{self.id}" can never pass: {problem}')
+        if (published := published_check_id(self.id)) != self.id:
+            found.append(
+                f'Check "{self.id}" is in the catalog as "{published}", because its ID is '
+                "reserved: choose a different ID"
+            )
         return found
 
     @property

@@ -140,3 +140,26 @@ def test_other_check_with_the_id_of_a_maintenance_check_is_left_alone(tmp_path):
         assert local.running.table[CHECK].definition == ttl(CHECK)
 
     play(tmp_path, story)
+
+
+@pytest.mark.parametrize("first_name", ["web", "renamed-later"])
+@pytest.mark.parametrize(("name", "inherited"), [("web", {CHECK}), ("db", set())])
+def test_maintenance_is_retained_if_its_file_is_removed_while_the_agent_is_down(
+    tmp_path, first_name, name, inherited
+):
+    async def first(local, published, data_dir):
+        await by_file(local, instance(first_name))
+        await local.set_maintenance("i1", "repair", ends_utc=time.time() + 3600)
+        if first_name != "web":
+            await by_file(local, instance("web"))
+
+    async def without_file(local, published, data_dir):
+        local.load(load_persisted(data_dir), [])
+        assert local.running.owner("i1").name == "web"
+
+    async def with_file(local, published, data_dir):
+        local.load(load_persisted(data_dir), [instance(name)])
+        assert {*published.statuses} == inherited
+
+    for story in first, without_file, with_file:
+        play(tmp_path, story)
