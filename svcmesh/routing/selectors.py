@@ -6,8 +6,9 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.catalog.records import HealthStatus, Locality, is_maintenance
+from svcmesh.catalog.records import HealthStatus, Locality
 from svcmesh.catalog.view.health import instance_status, is_served
+from svcmesh.catalog.view.maintenance import is_in_maintenance
 from svcmesh.catalog.view.rows import SERF_CHECK_ID, NodeRow, ServiceRow
 from svcmesh.catalog.view.topics import NODES, Topic, address_topic
 from svcmesh.catalog.view.view import CatalogView
@@ -139,9 +140,6 @@ def _is_loopback(address: str) -> bool:
 
 def _may_fail_open(row: ServiceRow) -> bool:
     """Return False if the instance is in maintenance, or its agent is known to have failed."""
-    failure = None if row.node.is_lost else SERF_CHECK_ID
-    return not any(
-        is_maintenance(check.record.id)
-        or (check.record.id == failure and check.record.status == HealthStatus.CRITICAL)
-        for check in (*row.node.node_checks, *row.checks)
-    )
+    serf_check = None if row.node.is_lost else row.node.checks.get(SERF_CHECK_ID)
+    has_failed = serf_check is not None and serf_check.record.status == HealthStatus.CRITICAL
+    return not has_failed and not is_in_maintenance(row)

@@ -12,7 +12,13 @@ from typing import Final
 from msgspec.structs import replace
 
 from dnsserver.names import CONNECT
-from svcmesh.catalog.records import CheckRecord, HealthStatus, NodeRecord, ServiceRecord
+from svcmesh.catalog.records import (
+    CheckRecord,
+    HealthStatus,
+    NodeRecord,
+    ServiceRecord,
+    is_maintenance,
+)
 from svcmesh.catalog.view.rows import (
     AddressIndex,
     CheckRow,
@@ -461,9 +467,17 @@ class ShownRows:
         node, service_id = row.node, row.record.service_id
         if service_id:
             self._touch_service_checks(node.services[service_id])
+            if is_maintenance(row.record.id):
+                self._touch_sidecars(node.services[service_id])
         else:
             for service in node.services.values():
                 self._touch_service_checks(service)
+
+    def _touch_sidecars(self, instance: ServiceRow) -> None:
+        """Touch the sidecars beside an instance, because its maintenance applies to them."""
+        for sidecar in self.service_rows(CONNECT + instance.record.name):
+            if sidecar.node is instance.node:
+                self._touch_service_checks(sidecar)
 
     def _touch_service_checks(self, row: ServiceRow) -> None:
         self._is_changed = True

@@ -59,3 +59,15 @@ def test_sidecar_that_recovers_just_after_the_maintenance_has_no_downtime(cluste
     assert downtime(s1) == []
     maintain(2)
     assert downtime(s1) == [("web-sidecar-proxy", 2, False)]
+
+
+def test_fail_open_omits_the_sidecar_of_an_instance_in_maintenance(cluster):
+    (s1,) = cluster.start("s1")
+    for service_id, port in ("web", 21001), ("other", 21002):
+        # Without an alias check, no check of the sidecar changes with the maintenance.
+        sidecar = {"Port": port, "Check": {"TTL": "1h"}}
+        s1.register("web", 80, ID=service_id, Connect={"SidecarService": sidecar})
+    s1.put("routing/web-sidecar-proxy", {"FailOpen": True})
+    for enable, ports in ("false", [21001, 21002]), ("true", [21002]), ("false", [21001, 21002]):
+        set_maintenance(cluster, s1, enable)
+        assert s1.dns("web-sidecar-proxy.service") == ("NOERROR", ports)
