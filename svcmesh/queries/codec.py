@@ -65,6 +65,8 @@ class ExecuteNamedQuery(Rpc[NamedQueryResult], frozen=True):
     client: str
     """The IP address of the client."""
     limit: int
+    is_connect: bool = False
+    """Whether to select mesh endpoints. Servers of 1.5.0 ignore it, as the result's query shows."""
 
 
 def pack_query(record: QueryRecord) -> PackedQuery:

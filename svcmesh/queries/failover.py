@@ -136,9 +136,18 @@ class QueryFailover:
         await self._cache.close()
 
     async def execute_named(
-        self, datacenter: str, name: str, *, client: str, requester: Requester = CURRENT_REQUEST
+        self,
+        datacenter: str,
+        name: str,
+        *,
+        client: str,
+        is_connect: bool = False,
+        requester: Requester = CURRENT_REQUEST,
     ) -> QueryResult:
         """Execute the query stored as `name` in `datacenter`, for the IP address `client`.
+
+        `is_connect` asks for mesh endpoints. A server may ignore that, so check the service of the
+        result's query.
 
         Raises:
             NoPathError: The datacenter is unknown.
@@ -148,12 +157,13 @@ class QueryFailover:
                 `requester` accepts no cached result.
         """
         token = requester.token or TOKEN.get()
-        key = (datacenter, name, client, token, requester.permissions)
+        request = ExecuteNamedQuery(name, client, limit=0, is_connect=is_connect)
+        key = (datacenter, request, token, requester.permissions)
 
         async def fetch() -> QueryResult:
             TOKEN.set(token)
             try:
-                return await self._call_named(datacenter, name, client)
+                return await self._call_named(datacenter, request)
             except NoPathError:
                 raise
             except SvcmeshError as error:
@@ -161,8 +171,7 @@ class QueryFailover:
 
         return await self._cache.get(key, fetch, fresh_s=0.0, stale_s_max=requester.stale_s_max)
 
-    async def _call_named(self, datacenter: str, name: str, client: str) -> QueryResult:
-        request = ExecuteNamedQuery(name, client, limit=0)
+    async def _call_named(self, datacenter: str, request: ExecuteNamedQuery) -> QueryResult:
         found = await self._remote.call(datacenter, request, timeout_s=TIMEOUT_S)
         query = unpack_query_untrusted(found.query)
         rows = await collect(unpack_rows_untrusted(found.rows))

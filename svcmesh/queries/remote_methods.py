@@ -58,7 +58,10 @@ class QueryMethods:
         self._check_ready()
         try:
             outcome = await self._queries.execute(
-                request.name, QuerySource(address=request.client), limit=_bounded(request.limit)
+                request.name,
+                QuerySource(address=request.client),
+                limit=_bounded(request.limit),
+                is_connect=request.is_connect,
             )
         except QueryNotFoundError as error:
             self._check_ready(is_empty=True)

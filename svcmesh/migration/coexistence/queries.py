@@ -55,10 +55,13 @@ def query_methods(reads: ConsulReads) -> Mapping[str, Method]:
 
     async def execute_named(datacenter: str, request: ExecuteNamedQuery) -> NamedQueryResult:
         name = request.name
-        found = await execute_in_consul(reads, name, datacenter, client=request.client)
+        found = await execute_in_consul(
+            reads, name, datacenter, client=request.client, is_connect=request.is_connect
+        )
         if found is None:
             raise RpcError(ErrorCode.QUERY_NOT_FOUND, f"no prepared query {name} in {datacenter}")
-        query = QueryRecord(id="", name=name, claim=0, service=found.service, dns_ttl=found.ttl)
+        service = CONNECT + found.service if request.is_connect else found.service
+        query = QueryRecord(id="", name=name, claim=0, service=service, dns_ttl=found.ttl)
         rows = await collect(pack_rows(found.rows[:ROWS_MAX]))
         return NamedQueryResult(pack_query(query), found.datacenter, 0, rows)
 

@@ -262,8 +262,9 @@ def test_query_with_a_datacenter_is_executed_remotely() -> None:
         there.put_own(ServiceRecord("db", "db", port=5432))
         there.put_own(MeshServiceRecord("p", "p", port=21000, stands_for="db"))
 
-        async def named(datacenter: str, name: str, *, client: str) -> Any:
-            assert datacenter == "dc2"
+        async def named(datacenter: str, name: str, *, client: str, is_connect: bool) -> Any:
+            """Respond like a server of 1.5.0, which ignores `is_connect`."""
+            assert (datacenter, is_connect) == ("dc2", True)
             return await there.queries.execute(name, QuerySource(address=client))
 
         async def execute(query: QueryRecord, *, limit: int) -> Any:
