@@ -12,15 +12,21 @@ preloaded the application. This module never imports gevent into a program that 
 import asyncio
 import sys
 import threading
+import warnings
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from importlib import import_module
-from typing import Any, ParamSpec, Protocol, TypeVar
+from typing import Any, Final, ParamSpec, Protocol, TypeVar
 
 T = TypeVar("T")
 P = ParamSpec("P")
+
+_UWSGI_WITHOUT_THREADS: Final = (
+    "uWSGI runs no threads between requests, so the svcmesh client's heartbeats, watches and lock "
+    "renewals will stop: set the uWSGI option enable-threads"
+)
 
 
 class Signal(Protocol):
@@ -44,6 +50,8 @@ def new_lock() -> threading.Lock:
 
 def start_thread(function: Callable[[], None], name: str) -> Callable[[], None]:
     """Run `function` in a daemon thread. Return a function that waits for the thread to end."""
+    if not getattr(sys.modules.get("uwsgi"), "has_threads", True):
+        warnings.warn(_UWSGI_WITHOUT_THREADS, RuntimeWarning, stacklevel=1)
     if not uses_gevent():
         thread = threading.Thread(target=function, name=name, daemon=True)
         thread.start()
