@@ -6,6 +6,7 @@ after the client sends it, so a lease measured from the send time always expires
 | event                         | valid until                     | next renewal        |
 |-------------------------------|---------------------------------|---------------------|
 | created or renewed, sent at t | `t + ttl_s * (1 - CLOCK_DRIFT)` | `t + ttl_s / 3`     |
+| renewal sent at t             | unchanged                       | `t + ttl_s / 6`     |
 | renewal failed                | unchanged                       | exponential backoff |
 """
 
@@ -69,13 +70,20 @@ class LeaseState:
         self._ttl_s, self._rng = ttl_s, rng
         self._failures = 0
         self.reliable_until = self.renew_at = sent_at
+        self.renewed_at = sent_at
+        """When the latest successful request was sent."""
         self.handle_renewed(sent_at=sent_at)
+
+    def handle_sent(self, *, now: float) -> None:
+        """Schedule another renewal in case the one that was just sent gets no response."""
+        self.renew_at = now + self._ttl_s / 6
 
     def handle_renewed(self, *, sent_at: float) -> None:
         """Extend the lease after a successful renewal whose request was sent at `sent_at`."""
         self._failures = 0
-        self.reliable_until = max(self.reliable_until, sent_at + self._ttl_s * (1 - CLOCK_DRIFT))
-        self.renew_at = sent_at + self._ttl_s / 3
+        self.renewed_at = max(self.renewed_at, sent_at)
+        self.reliable_until = self.renewed_at + self._ttl_s * (1 - CLOCK_DRIFT)
+        self.renew_at = self.renewed_at + self._ttl_s / 3
 
     def handle_failure(self, *, now: float) -> None:
         """Schedule a retry after a failed renewal, without extending the lease."""

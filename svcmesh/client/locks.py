@@ -10,7 +10,7 @@ import json
 import logging
 import math
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Collection, Coroutine
 from contextlib import suppress
 from random import Random
 from typing import Final, TypeVar
@@ -291,33 +291,43 @@ class Lock:
             raise InvalidResponseError(f"agent response has no session ID: {error!r}") from error
 
     async def _renew(self, state: LeaseState) -> None:
-        """Renew the session periodically until it is lost."""
+        """Renew the session periodically until it is lost.
+
+        Requests may overlap, so that neither an unanswered nor a slow one loses the lock.
+        """
+        requests: set[asyncio.Task[None]] = set()
+        try:
+            while not self._lost_reason and (now := self._clock()) < state.reliable_until:
+                if now >= state.renew_at:
+                    state.handle_sent(now=now)
+                    requests.add(self._start(self._renew_once(state, sent_at=now), "renew"))
+                # Wait at most a second, because asyncio's clock stops while the host sleeps.
+                wait_s = min(state.renew_at - now, state.reliable_until - now, 1.0)
+                if requests:
+                    _, requests = await asyncio.wait(requests, timeout=wait_s)
+                else:
+                    await asyncio.sleep(wait_s)
+            self._mark_lost("not renewed in time")
+        finally:
+            await _stop(requests)
+
+    async def _renew_once(self, state: LeaseState, *, sent_at: float) -> None:
         path = f"/v1/session/renew/{path_segment(self._session)}"
-        while True:
-            now = self._clock()
-            if now >= state.reliable_until:
-                self._mark_lost("not renewed in time")
-                return
-            if now < state.renew_at:
-                # Sleep at most a second, because asyncio's clock stops while the host sleeps.
-                due_s = min(state.renew_at, state.reliable_until) - now
-                await asyncio.sleep(min(due_s, 1.0))
-                continue
-            left_s = state.reliable_until - now
-            try:
-                await self._transport.put(path, timeout_s=min(self._timeout_s, left_s))
-            except ClientClosedError:
-                self._mark_lost("the client is closed")
-                return
-            except ClientError as error:
-                if isinstance(error, RequestRefusedError) and error.status == 404:
-                    self._mark_lost("the session was invalidated")
-                    return
+        try:
+            await self._transport.put(path, timeout_s=self._timeout_s)
+        except ClientClosedError:
+            self._mark_lost("the client is closed")
+        except ClientError as error:
+            if isinstance(error, RequestRefusedError) and error.status == 404:
+                self._mark_lost("the session was invalidated")
+            elif sent_at > state.renewed_at:
                 self.failure = error
                 state.handle_failure(now=self._clock())
-            else:
+        else:
+            # A lock that has been reported as not held must not become held again.
+            if self._clock() < state.reliable_until:
                 self.failure = None
-                state.handle_renewed(sent_at=now)
+                state.handle_renewed(sent_at=sent_at)
 
     async def _monitor(self, index: int) -> None:
         """Watch the lock's keys, and mark the lock as lost if the session no longer holds it."""
@@ -402,10 +412,7 @@ class Lock:
 
     async def _stop_tasks(self) -> None:
         tasks, self._tasks = self._tasks, []
-        for task in tasks:
-            task.cancel()
-        for task in tasks:
-            await wait_ended(task)
+        await _stop(tasks)
 
     def _start(self, coroutine: Coroutine[object, object, T], label: str) -> asyncio.Task[T]:
         return asyncio.create_task(coroutine, name=f"svcmesh: {label} {self.key}")
@@ -417,6 +424,13 @@ class Lock:
             most_s=self._watch.retry_s_max,
             rng=self._rng,
         )
+
+
+async def _stop(tasks: Collection[asyncio.Task[None]]) -> None:
+    for task in tasks:
+        task.cancel()
+    for task in tasks:
+        await wait_ended(task)
 
 
 async def _until(deadline_at: float, waiting: Coroutine[object, object, None]) -> None:

@@ -4,7 +4,9 @@ import asyncio
 import contextlib
 import json
 from collections.abc import AsyncIterator
+from itertools import cycle
 from random import Random
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -24,6 +26,7 @@ from svcmesh.client.transport import Transport
 from svcmesh.net.api_connection import resolve_api_connection
 from tests.patience import until
 from tests.svcmesh.client.fakes import EAGER, FakeAgent, agent_and_client
+from tests.virtual import run
 
 
 class Clock:
@@ -325,3 +328,36 @@ async def test_lock_is_not_held_while_it_waits() -> None:
         assert not second.is_held
         waiting.cancel()
         await asyncio.wait([waiting])
+
+
+async def test_leading_slash_is_kept_and_causes_one_warning(caplog):
+    async with agent_and_client() as (_, client):
+        for key, warnings in ("a", 0), ("/a", 1), ("/b", 1):
+            async with client.lock(key) as lock:
+                assert (lock.key, caplog.text.count("leading slash")) == (key, warnings)
+
+
+@pytest.mark.parametrize("delays_s", [[99, 0], [99, 99, 0], [8]])
+def test_unanswered_or_slow_renewals_do_not_lose_the_lock(delays_s):
+    next_delay_s = cycle(delays_s).__next__
+
+    async def put(path, *, timeout_s):
+        delay_s = next_delay_s() if "renew" in path else 0
+        await asyncio.sleep(min(delay_s, timeout_s))
+        if delay_s > timeout_s:
+            raise DeadlineExceededError("no response")
+
+    async def scenario():
+        transport = Mock(is_closed=False, put=put, send=AsyncMock(return_value={"ID": "s"}))
+        keys = AsyncMock(path="k", behavior="release", holds=lambda *_, **__: asyncio.Future())
+        keys.attempt.return_value = Attempt(token=1, index=1)
+        options = {"wait_s": 0, "timeout_s": 10, "clock": asyncio.get_running_loop().time}
+        async with Lock(
+            transport, keys, LockConfig(), WatchConfig(), rng=Random(1), **options
+        ) as lock:
+            for _ in range(60):
+                await asyncio.sleep(1)
+                assert (lock.is_held, lock.failure) == (True, None)
+        assert asyncio.all_tasks() == {asyncio.current_task()}
+
+    run(scenario())
