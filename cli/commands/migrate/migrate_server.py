@@ -8,6 +8,8 @@ import time
 from collections.abc import Iterator
 from typing import Final
 
+from gossip.serf.events import MemberStatus
+from svcmesh.cluster.lan.tags import is_server
 from svcmesh.errors import DecodeError
 from svcmesh.migration.host.events import (
     HOST_EVENT,
@@ -19,6 +21,7 @@ from svcmesh.migration.host.events import (
     pack,
     unpack_untrusted,
 )
+from svcmesh.store.cutover.cutover_state import INITIAL_STATE, CutoverState
 from svcmesh.store.state.cutover_component import PAUSED_PHASES, CutoverPhase
 
 from ...errors import ApiError, CommandError
@@ -27,11 +30,14 @@ from .host_context import HostContext
 from .migrate_host import switch_agents, verify_migration
 from .process_control import ConsulProgram, SystemdUnit
 from .rollback_host import roll_back_host
+from .status import parse_member
 
 WAIT_S: Final = 60
 """Timeout of the blocking query for user events."""
 RETRY_S: Final = 0.5
 POLL_S: Final = 0.1
+CONFIRM_S: Final = 1.0
+"""How long to wait for gossip to confirm an event. The servers repeat an event that is ignored."""
 OUTCOME_S: Final = 120.0
 """How long to wait for the outcome of a cutover attempt, which normally takes far less."""
 
@@ -65,9 +71,32 @@ def _handle_event(context: HostContext, event: StoreEvent) -> bool:
     node = context.config.node_name
     if event.say is StoreEventType.WHO:
         _send_event(context, HostEvent(HostEventType.WAITS, node))
-    return event.say is StoreEventType.MOVED or (
-        event.say is StoreEventType.END and event.leader != node
-    )
+        return False
+    if event.say is StoreEventType.END and event.leader == node:
+        return False
+    deadline_at = time.monotonic() + CONFIRM_S
+    while not _is_confirmed(context, event):
+        if time.monotonic() >= deadline_at:
+            echo(f"ignored a {STORE_EVENT} event that no svcmesh server confirms", err=True)
+            return False
+        time.sleep(POLL_S)
+    return True
+
+
+def _is_confirmed(context: HostContext, event: StoreEvent) -> bool:
+    """Return whether the gossip tags of the svcmesh servers show the cutover that `event` reports.
+
+    An event alone proves nothing: it may be old, and any token with `event:write` can send one.
+    """
+    try:
+        members = map(parse_member, context.agent.get("/v1/agent/members"))
+    except ApiError:
+        return False
+    servers = (one for one in members if is_server(one.tags) and one.status is MemberStatus.ALIVE)
+    state = max((CutoverState.of(server.tags) for server in servers), default=INITIAL_STATE)
+    if event.say is StoreEventType.END and state.phase is CutoverPhase.MIGRATING:
+        return state.version == event.attempt
+    return state.phase is CutoverPhase.SVCMESH
 
 
 def store_events(context: HostContext) -> Iterator[StoreEvent]:

@@ -57,7 +57,7 @@ def status(client: Client = CLIENT) -> None:
     You can query any agent, including a Consul agent.
     """
     with failing("Error retrieving members"):
-        found = [_member(item) for item in client.get("/v1/agent/members")]
+        found = [parse_member(item) for item in client.get("/v1/agent/members")]
     if not found or client.filtering is AclFiltering.REPORTED:
         # An agent always lists itself, and a hidden Consul agent would change the result.
         raise CommandError("ACLs hide members: use a token with node:read on all nodes")
@@ -84,7 +84,8 @@ def status(client: Client = CLIENT) -> None:
         echo("\nAll hosts are ready. Run `svcmesh migrate store -dry-run` to test the cutover.")
 
 
-def _member(entry: Json) -> Member:
+def parse_member(entry: Json) -> Member:
+    """Convert an entry of `/v1/agent/members`."""
     return Member(
         name=MemberName(entry["Name"]),
         address=Address(entry["Addr"], entry["Port"]),

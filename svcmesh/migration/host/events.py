@@ -15,7 +15,8 @@ token). The svcmesh servers use `cluster/lan/events.py`.
 The sender repeats `who` until all hosts have responded, and `end` and `moved` until the affected
 servers have stopped. After stopping its server, the command learns the outcome from the gossip tag
 (`CUTOVER_TAG`) of the svcmesh agent that replaced it. If the cutover was aborted, the command
-restarts the Consul server.
+restarts the Consul server. It acts on `end` and `moved` only if the same tag of the svcmesh servers
+confirms them.
 """
 
 from enum import StrEnum

@@ -19,6 +19,7 @@ from svcmesh.net.tls.contexts import TlsMaterial
 from svcmesh.services.definitions.services import parse_service_definition
 from svcmesh.services.persistence import REGISTRATIONS, service_plan
 from tests.cli.conftest import Result, Run, StubApi
+from tests.cli.migrate.test_status import member
 from tests.svcmesh.migration.host.recorded import write_consul_dir
 from tests.svcmesh.migration.host.test_protections import CONSUL_1_8
 
@@ -68,6 +69,7 @@ def answer(api: StubApi, **itself: object) -> None:
     api.answer("/v1/agent/self", agent_self)
     api.answer("/v1/agent/services", {"of-a-file": {"ID": "of-a-file", "Service": "x"}, **SERVICES})
     api.answer("/v1/agent/checks", {})
+    api.answer("/v1/agent/check-results", {})
 
 
 def store_event(number: int, **fields: object) -> dict[str, object]:
@@ -84,6 +86,7 @@ def test_consul_leader_host_migrates_after_the_cutover(
     api.answer("/v1/agent/services", SERVICES)
     api.answer("/v1/catalog/node/web-1", {"Services": {"worker-7": {}}})
     api.answer("/v1/event/fire/svcmesh-host", {"ID": "1"})
+    api.answer("/v1/agent/members", [member("h1", svcmesh_server="1", counts="2:svcmesh")])
     events = [
         store_event(1, say="moved"),  # from an earlier cutover
         store_event(2, say="who"),
@@ -100,6 +103,36 @@ def test_consul_leader_host_migrates_after_the_cutover(
     assert len(lists) == len(events), "it must keep waiting until the cutover"
     (answered,) = (one.body for one in api.requests if one.path.startswith("/v1/event/fire"))
     assert answered == {"say": "waits", "node": "web-1"}
+
+
+@pytest.mark.usefixtures("waiting")
+@pytest.mark.parametrize(
+    ("say", "witness"),
+    [
+        ("moved", member("h1", svcmesh_server="1", counts="0:")),
+        ("moved", member("h1", svcmesh_server="1", counts="1:moving")),
+        ("moved", member("client", counts="2:svcmesh")),
+        ("moved", member("left", status=3, svcmesh_server="1", counts="2:svcmesh")),
+        ("end", member("h1", svcmesh_server="1", counts="2:consul")),
+        ("end", member("h1", svcmesh_server="1", counts="3:moving")),
+    ],
+)
+def test_consul_server_is_stopped_only_by_an_event_that_the_servers_confirm(
+    run, api, config, tmp_path, monkeypatch, say, witness
+):
+    monkeypatch.setattr("cli.commands.migrate.migrate_server.CONFIRM_S", 0)
+    answer(api, Server=True)
+    api.answer("/v1/agent/services", SERVICES)
+    api.answer("/v1/catalog/node/web-1", {"Services": {"worker-7": {}}})
+    api.then("/v1/agent/members", [witness])
+    api.then("/v1/agent/members", [member("h1", svcmesh_server="1", counts="4:svcmesh")])
+    events = [store_event(1, say=say, attempt=1), store_event(2, say="moved")]
+    for count in range(3):
+        api.then("/v1/event/list", events[:count], index=count + 1)
+    stop = f"-stop=touch {tmp_path}/own/takeover/over"
+    result = run("migrate", "host", f"-config-file={config}", stop, "-start=true")
+    assert (result.status, result.err.count("no svcmesh server confirms")) == (0, 1)
+    assert sum(path.startswith("/v1/event/list") for path in api.paths()) == 3
 
 
 @pytest.mark.usefixtures("waiting")
