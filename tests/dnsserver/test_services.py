@@ -149,7 +149,10 @@ def test_empty_non_terminals_have_only_an_soa_record(client: Client, name: str) 
 
 
 @pytest.mark.parametrize("name", ["service.svcmesh", "web.service.svcmesh"])
-def test_soa_serial_of_an_existing_name_rises_with_the_time(client, name):
+def test_soa_serial_of_an_existing_name_rises_with_the_time(name):
+    directory = FakeDirectory()
+    directory.add_many("web", 1)
+    client = Client(directory)
     for now_utc in 1000, 1001:
         [line] = decode(client.responder.respond_udp(query(name, "SOA"), now_utc)).answer
         assert line.split()[6] == str(now_utc)

@@ -1,5 +1,6 @@
 """`/v1/agent/find`."""
 
+from unittest.mock import Mock
 from urllib.parse import quote
 
 import pytest
@@ -158,3 +159,17 @@ async def test_key_search_requires_list_permission_with_key_list_policy() -> Non
         for secret, count in (("read", 0), ("list", 1)):
             answer = (await call_as(client, secret, "GET", f"{FIND}web")).json
             assert len(answer["Found"]) == count
+
+
+async def test_key_search_applies_a_list_policy_that_becomes_known_during_the_search():
+    agent = agent_with_acls(Tokens({"read": "key:r:*"}))
+    find = agent.store.find
+
+    async def meet_server_and_find(*arguments):
+        agent.store.known_servers = lambda: [Mock(has_key_list_policy=True)]
+        return await find(*arguments)
+
+    agent.store.find = meet_server_and_find
+    async with serving(agent) as client:
+        await agent.store.write_key("web", b"")
+        assert (await call_as(client, "read", "GET", f"{FIND}web")).json["Found"] == []
