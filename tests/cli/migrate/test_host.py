@@ -388,6 +388,7 @@ def migrate_with_results(
     api.answer("/v1/agent/services", SERVICES)
     api.answer("/v1/agent/checks", {"shop": {"ServiceID": "", "Status": "passing", "Output": ""}})
     api.answer("/v1/catalog/node/web-1", {"Services": {"worker-7": {}}})
+    del api.answers["/v1/agent/check-results"]
     for result in results:
         api.then("/v1/agent/check-results", {"shop": result})
     stop = f"-stop=touch {tmp_path}/own/takeover/over"
