@@ -48,3 +48,16 @@ def test_saved_tokens_are_used_only_after_a_server_has_answered_or_failed_to(clu
         (REGISTER, kept["SecretID"]),
     )
     assert statuses == [403, 403, 403, 403, 200]
+
+
+@pytest.mark.slow
+def test_deleted_token_is_denied_by_an_agent_that_learns_of_the_cutover_late(cluster, monkeypatch):
+    s1, c1 = cluster.start("s1 c1", secure=True)
+    token = s1.put("acl/token", {"ServiceIdentities": [{"ServiceName": "web"}]})
+    cluster.advance(5)
+    c1.kill()
+    s1.delete(f"acl/token/{token['AccessorID']}")
+    with monkeypatch.context() as starting:
+        starting.setattr("svcmesh.agent.acl.AccessControl.is_consul_authoritative", True)
+        c1.start()
+    assert c1.http(*LOOK_UP, token=token["SecretID"]).status == 403

@@ -303,3 +303,9 @@ async def test_request_without_a_token_uses_the_anonymous_token(secret, resolved
     assert resolver.known(secret).accessor == f"of-{resolved}"
     await resolver.catch_up(secret)
     assert source.find.call_args.args == (resolved,)
+
+
+async def test_saved_tokens_delay_no_request_while_consul_resolves_tokens() -> None:
+    source = readers("client", slow=("client",))
+    resolver = resolver_for(source, settled=asyncio.Event(), asks_others=lambda: True)
+    assert granted(await asyncio.wait_for(resolver.find("client"), 5)) == [KEY]
