@@ -759,3 +759,16 @@ def test_agent_withholds_its_records_during_each_conflict_and_publishes_them_aft
         agent.replies["a"] = Same()
         agent.run(10)
         assert agent.replica.is_ready
+
+
+def test_standalone_replica_that_starts_over_before_its_first_timer_reports_that_it_is_syncing():
+    replica = Replica(
+        ReplicaConfig(),
+        name="own",
+        node_id="own",
+        epoch=1,
+        expects_peers=False,
+        now=0,
+        rng=Random(1),
+    )
+    assert ReadinessChanged(Sync.SYNCING, False) in replica.start_over(now=0)
