@@ -71,9 +71,18 @@ class HubPinger:
     def handle_nack(self, seq_no: SeqNo, source: Address, *, now: float) -> None:
         if (request := self._requests.get(seq_no)) is not None:
             request.answer = HubAnswer.NOT_REACHED
-            request.awaited.discard(source)
-            if not request.awaited:
-                self._finish(seq_no, now)
+            self._stop_awaiting(seq_no, source, now)
+
+    def handle_refused(self, address: Address, *, now: float) -> None:
+        """Stop waiting for the hub at `address`, if there is one, because its port is closed."""
+        for seq_no in list(self._requests):
+            self._stop_awaiting(seq_no, address, now)
+
+    def _stop_awaiting(self, seq_no: SeqNo, hub: Address, now: float) -> None:
+        awaited = self._requests[seq_no].awaited
+        awaited.discard(hub)
+        if not awaited:
+            self._finish(seq_no, now)
 
     def _finish(self, seq_no: SeqNo, now: float) -> None:
         request = self._requests.pop(seq_no)
