@@ -82,6 +82,8 @@ def _print(client: Client, report: dict[str, Json]) -> None:
     if unhealthy := [member for member in _tested(members) if member["Problems"]]:
         print_table(_HEADER, [*_rows(unhealthy)])
         print_lines([Line()])
+    for note in report.get("Notes", ()):
+        print_lines([Line(note), Line()])
     if not report["HasServers"]:
         print_lines([Line(NO_SERVERS), Line()])
     print_lines([Line(_summary(report["ProblemCount"], members, report["HiddenMembers"]))])

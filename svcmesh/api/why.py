@@ -27,6 +27,7 @@ from svcmesh.catalog.view.change_log import Change
 from svcmesh.catalog.view.queries import QueryRow
 from svcmesh.catalog.view.rows import ServiceRow
 from svcmesh.cluster.lan import suspicion_text
+from svcmesh.diagnostics.detectors.firewalls import dependence_notes, path_problems
 from svcmesh.diagnostics.doctor import MemberReport, MemberStatusReport
 from svcmesh.diagnostics.headline import headline
 from svcmesh.diagnostics.instances import ExplainedCheck, ExplainedInstance
@@ -100,6 +101,7 @@ async def doctor(call: Call) -> Response:
             merges_nodes=True,
         ),
     )
+    problems = [*problems, *path_problems(report.blocked_paths, acl_filter)]
     problems, details = await list_problems(call, problems)
     members = [member for member in report.members if acl_filter.node(member.diagnosis.name)]
     # Unhealthy services and nodes do not make the cluster itself unhealthy.
@@ -115,6 +117,7 @@ async def doctor(call: Call) -> Response:
         "Problems": [format_problem(problem) for problem in problems[:PROBLEMS_SHOWN]],
         "Details": details,
         "ProblemCount": len(problems),
+        "Notes": dependence_notes(report.dependents, acl_filter),
         "LoopLagMs": _ms(report.own.loop_lag_s),
         "ClockDriftMs": _ms(report.own.clock_drift_s),
         "HealthScore": report.own.health_score,

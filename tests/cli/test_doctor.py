@@ -138,6 +138,12 @@ def test_cluster_without_servers_gets_a_note_and_exits_with_0(run: Run, api: Stu
     assert (result.status, "knows of no server" in result.out) == (0, True)
 
 
+def test_note_is_printed_once_and_exits_with_0(run: Run, api: StubApi) -> None:
+    api.answer("/v1/agent/doctor", {**REPORT, "Notes": ["c1 depends on the servers."]})
+    result = run("doctor")
+    assert (result.status, result.out.count("c1 depends on the servers.")) == (0, 1)
+
+
 def test_members_with_the_same_problem_share_a_row_and_untested_ones_are_counted(
     run: Run, api: StubApi
 ) -> None:

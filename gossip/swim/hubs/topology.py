@@ -13,6 +13,7 @@ DEPENDENTS_MAX: Final = 500
 """The most dependents that the hubs of one pool serve: the first ones by name."""
 HUBS_PER_DEPENDENT: Final = 2
 """With two, a dependent misses nothing while the failure of one hub is still unnoticed."""
+OVERLOAD_REPORTED_S: Final = 60.0
 
 
 class Role(Enum):
@@ -49,6 +50,11 @@ class Topology:
     def hub_count(self) -> int:
         """The number of hubs that are alive or suspect, including the local member."""
         return len(self._all_hubs)
+
+    def is_overloaded(self, now: float) -> bool:
+        """Return whether the local member is a hub that has recently skipped work for others."""
+        is_recent = now < self.overloaded_at + OVERLOAD_REPORTED_S
+        return self.is_hub and (is_recent or len(self.dependents) > DEPENDENTS_MAX)
 
     def update(self, entry: MemberEntry) -> bool:
         """Record a member's state and metadata. Return True if `revision` has risen."""

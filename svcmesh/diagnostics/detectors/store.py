@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
+from svcmesh.cluster.lan.tags import SERVER_PORT_DEFAULT
 from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Ref, Severity, Subject
 from svcmesh.diagnostics.redaction import redact_node, redact_nodes
 from svcmesh.store.server.mismatch_monitor import bootstrap_problem
@@ -61,6 +62,8 @@ class StoreFacts(Struct, frozen=True):
     """The servers that cannot write their data directory."""
     expired: Sequence[str] = ()
     """The servers, and this agent, if they have an expired certificate."""
+    client: str = ""
+    """This agent's node name if it is a client agent."""
 
 
 def store_problems(
@@ -92,10 +95,14 @@ def store_problems(
         yield _STORE.degraded(
             "has missing servers", causes=(Cause(text),), is_predicate=True, blames=servers
         )
+    agent = redact_node(facts.client, result_filter) if facts.client else "this agent"
+    ports = {server.name: server.address[1] for server in facts.servers}
     for name, error in facts.unreachable_servers.items():
-        yield _STORE.degraded(
-            f"this agent cannot reach {redact_node(name, result_filter)}, which is alive",
-            "Its port 8300 (ports.server) must be open to this agent, and each must accept the "
+        server, port = redact_node(name, result_filter), ports.get(name, SERVER_PORT_DEFAULT)
+        yield _STORE.problem(
+            Severity.WARNING if facts.client else Severity.DEGRADED,
+            f"{agent} cannot reach the server {server} on port {port}",
+            "That port (ports.server) must be open to this agent, and each must accept the "
             "other's certificate. This agent depends on the other servers to use the store.",
             causes=(Cause(error),) if result_filter.node(name) else (),
             blames=(Ref(Subject.AGENT, name.lower()),),

@@ -75,6 +75,7 @@ async def test_the_doctor_reports_each_member_in_milliseconds(
         "Problems": [],
         "Details": [],
         "ProblemCount": 0,
+        "Notes": [],
         "LoopLagMs": 1.5,
         "ClockDriftMs": -2500.0,
         "HealthScore": 1,

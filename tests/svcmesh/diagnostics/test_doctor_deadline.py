@@ -7,6 +7,7 @@ from gossip.config import GossipConfig
 from gossip.driver.diagnosis import Diagnosis
 from gossip.errors import StateError
 from gossip.serf.events import Member, MemberStatus
+from gossip.swim.hubs.topology import Topology
 from gossip.types import Address
 from svcmesh.diagnostics.detectors.agent import AgentFacts
 from svcmesh.diagnostics.doctor import OPEN_TESTS_MAX, Doctor
@@ -19,6 +20,7 @@ class FakeGossip:
     """A pool whose members behave as their names say. Only those named `fine` answer."""
 
     local = SimpleNamespace(name="self", address=ADDRESS)
+    topology = Topology("self")
 
     def __init__(self, **counts):
         self._members = [

@@ -103,7 +103,7 @@ def test_unreachable_server_is_reported_while_there_is_a_leader() -> None:
     facts = StoreFacts(SERVERS, has_leader=True, unreachable_servers={"n1": "no answer"})
     (problem,) = store_problems(facts, ResultFilter(EVERYTHING), lambda _: [])
     assert problem.severity is Severity.DEGRADED
-    assert "cannot reach n1" in problem.text
+    assert "cannot reach the server n1 on port 8300" in problem.text
 
 
 @pytest.mark.parametrize(
