@@ -11,6 +11,9 @@ from dnsserver.query import QUERY_BYTES_MAX
 from dnsserver.recursion import WAITING_MAX
 from dnsserver.recursor_reply import RECORDS_MAX
 from gossip.config import SerfConfig
+from gossip.swim import relayed_pings
+from gossip.swim.hubs import fanout
+from gossip.swim.hubs.topology import DEPENDENTS_MAX
 from gossip.wire.limits import EVENTS_PER_SLOT_MAX, STREAMS_MAX
 from svcmesh.api.common.forwarding import ANSWER_BYTES_MAX
 from svcmesh.api.sessions import TTL_S_MAX
@@ -209,6 +212,19 @@ exceed them.
 
 From a quarter of a size or three quarters of a number of records, `svcmesh doctor` on any agent
 warns, and names the host and the service that use most.
+
+## Relaying by servers
+
+Servers relay for [clients behind firewalls](membership.md#firewalls-between-clients). Beyond a
+limit, `doctor` on the server reports it, and `consul_serf_relay_overloaded` is 1.
+
+| Item | Limit | If exceeded |
+| --- | --- | --- |
+| Clients that depend on the servers | {DEPENDENTS_MAX} | the last ones by name miss changes |
+| Pings for other agents, per server | {relayed_pings.RELAYED_PINGS_PER_S} a second, after a burst \
+of {relayed_pings.RELAYED_PINGS_BURST:,} | ignored |
+| Datagrams to those clients, per server | {fanout.PACKETS_PER_S:,} a second each for membership \
+and the catalog | delayed; after {fanout.RETAINED_S:.0f} s, left to anti-entropy |
 
 ## Files and standard input
 
