@@ -64,6 +64,7 @@ class SimulatedNetwork:
         self._silent: set[Endpoint] = set()
         self._blocked: set[tuple[Endpoint, Endpoint]] = set()
         self._blocked_datagrams: set[tuple[Endpoint, Endpoint]] = set()
+        self._rejected: set[tuple[Endpoint, Endpoint]] = set()
         self._deaf: set[Endpoint] = set()
         self._mute: set[Endpoint] = set()
         self._partitions: dict[Endpoint, int] = {}
@@ -123,8 +124,15 @@ class SimulatedNetwork:
         else:
             self._links[endpoint] = link
 
-    def block(self, source: Endpoint, target: Endpoint, *, streams_too: bool = True) -> None:
-        """Drop traffic from `source` to `target`; only datagrams if `streams_too` is False."""
+    def block(
+        self, source: Endpoint, target: Endpoint, *, streams_too: bool = True, rejects: bool = False
+    ) -> None:
+        """Drop traffic from `source` to `target`; only datagrams if `streams_too` is False.
+
+        With `rejects`, the firewall responds as if the port were closed.
+        """
+        if rejects:
+            self._rejected.add((source, target))
         self._blocked_datagrams.add((source, target))
         if streams_too:
             self._blocked.add((source, target))
@@ -155,6 +163,7 @@ class SimulatedNetwork:
         """Undo every `block`, `partition`, `set_deaf` and `set_mute`."""
         self._blocked.clear()
         self._blocked_datagrams.clear()
+        self._rejected.clear()
         self._deaf.clear()
         self._mute.clear()
         self._partitions = {}
@@ -208,6 +217,8 @@ class SimulatedNetwork:
             return
         copies = 2 if link.duplicate and self._random() < link.duplicate else 1
         if self._is_cut and not self._reaches_by_datagram(source, target):
+            if (source, target) in self._rejected:
+                self.clock.post(self._latency_on(link), self._report_refusal, source, target)
             return
         for _ in range(copies):
             if not link.loss or self._random() >= link.loss:
@@ -282,6 +293,8 @@ class SimulatedNetwork:
         arrives = self.reaches(source, target) and not (connect_s and connect_s >= timeout_s)
         if arrives:
             clock.post(connect_s + resend_s + self._latency_s(source, target), reach)
+        elif (source, target) in self._rejected:
+            clock.post(self._latency_s(source, target), finish, None, "refused")
         connects = arrives and self.reaches(target, source) and target not in self._silent
         clock.post_at(end, finish, None, TIMEOUT if connects else NO_RESPONSE)
 

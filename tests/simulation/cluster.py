@@ -2,6 +2,7 @@
 
 import random
 
+from tests.faults.firewalls import blocked_pairs
 from tests.simulation.kernel.network import EVERYTHING, network
 from tests.simulation.kernel.scheduler import scheduler
 from tests.simulation.log import ClusterLog, logger
@@ -163,6 +164,12 @@ class Cluster:
         for other in self.nodes if among is None else among:
             for node in nodes if other not in nodes else ():
                 self.cut(node, other, traffic)
+
+    def set_firewall(self, shape, *, rejects=False):
+        """Separate the clients of dc1, until the shape is `open`. `heal` does not remove this."""
+        logger.info("firewall: %s, rejects: %s", shape, rejects)
+        clients = [node.name for node in self.agents() if not node.is_server]
+        network.firewall = dict.fromkeys(blocked_pairs(shape, clients), rejects)
 
     def lose_datagrams(self, share):
         network.udp_loss = share

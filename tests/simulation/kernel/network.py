@@ -67,6 +67,8 @@ class Network:
         """By IP address."""
         self.dropped = {}
         """For a source and a destination name, a set of ports, `UDP` and `EVERYTHING`."""
+        self.firewall = {}
+        """For each blocked source and destination name, whether the firewall rejects or drops."""
         self.udp_loss = 0.0
         """The share of datagrams between hosts that are lost."""
         self.in_flight_count = 0
@@ -83,12 +85,18 @@ class Network:
         target = self.hosts.get(ip)
         if target is None or not (target.is_up and source.is_up) or source_ip != source.ip:
             return None
+        if (source.name, target.name) in self.firewall:
+            return None
         dropped = self.dropped.get((source.name, target.name))
         if dropped and not dropped.isdisjoint((EVERYTHING, port, protocol)):
             return None
         if protocol == UDP and self.udp_loss and source.rng.random() < self.udp_loss:
             return None
         return target
+
+    def is_rejected(self, source, ip):
+        """Return whether a firewall answers the packets to `ip` as if the port were closed."""
+        return ip in self.hosts and self.firewall.get((source.name, self.hosts[ip].name), False)
 
     def delay_s(self, source, target):
         if source is target:

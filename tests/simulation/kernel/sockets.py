@@ -12,7 +12,7 @@ import termios
 from collections import deque
 from socket import AF_INET, IPPROTO_IP, IPPROTO_TCP, SOCK_DGRAM, SOCK_STREAM, SOL_SOCKET
 
-from tests.simulation.kernel.network import UDP, network
+from tests.simulation.kernel.network import LAN_DELAY_S, UDP, network
 from tests.simulation.kernel.scheduler import scheduler
 
 FIRST_FD = 1_000_000
@@ -160,6 +160,8 @@ class UdpSocket(Socket):
         if target := network.route(self.host, source[0], *address, UDP):
             arrives_at = scheduler.now + network.delay_s(self.host, target)
             network.send(arrives_at, address, self._deliver, target, bytes(data), source, address)
+        elif network.is_rejected(self.host, address[0]):
+            scheduler.after(LAN_DELAY_S, self._report_refusal, address)
         return len(data)
 
     def _deliver(self, target, data, source, address):
@@ -169,9 +171,11 @@ class UdpSocket(Socket):
             if len(receiver.received) < QUEUED_DATAGRAMS_MAX:
                 receiver.received.append((data, source))
                 receiver._notify()
-        elif self.options.get((IPPROTO_IP, IP_RECVERR)) and network.route(
-            target, address[0], source[0], 0
-        ):
+        elif network.route(target, address[0], source[0], 0):
+            self._report_refusal(address)
+
+    def _report_refusal(self, address):
+        if self.options.get((IPPROTO_IP, IP_RECVERR)):
             self._refused.append(address)
             self._notify()
 
@@ -301,6 +305,8 @@ class TcpSocket(Socket):
         if gets_reply:
             self._rtt_s = 2 * network.delay_s(self.host, target)
             network.send(scheduler.now + self._rtt_s, self.remote, self._establish, target)
+        elif network.is_rejected(self.host, self.remote[0]):
+            scheduler.after(LAN_DELAY_S, self._fail, errno.ECONNREFUSED)
         elif retries > SYN_RETRIES:
             self._fail(errno.ETIMEDOUT)
         else:

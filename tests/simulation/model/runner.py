@@ -4,7 +4,7 @@ import re
 
 from tests.simulation.log import logger
 from tests.simulation.model import records
-from tests.simulation.model.returns import ReturnSteps
+from tests.simulation.model.firewalls import FirewallSteps
 from tests.simulation.model.state import State
 
 
@@ -12,7 +12,7 @@ def run_schedule(cluster, schedule):
     """Run a schedule up to the first step that violates an invariant. Return the violations."""
     lines = [line.split() for line in schedule.split(";") if line.strip()]
     state = State(cluster, [name for name in records.NAMES if any(name in one for one in lines)])
-    steps = ReturnSteps(state)
+    steps = FirewallSteps(state)
     for name, *words in lines:
         logger.info("step: %s %s", name, " ".join(words))
         getattr(steps, name)(*(_parse(cluster, word) for word in words))

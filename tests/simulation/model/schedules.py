@@ -3,6 +3,7 @@
 import itertools
 from random import Random
 
+from tests.faults.firewalls import SHAPES
 from tests.simulation.model.events import EVENTS, ROLES
 from tests.simulation.model.records import KINDS
 
@@ -15,6 +16,9 @@ CLUSTERS = (
     "s1 c1 t1 d1",
     "s1 s2 s3 c1 t1 d1",
 )
+FIREWALL_CLUSTERS = ("s1 c1 c2 c3 c4", "s1 s2 s3 c1 c2 c3 c4", "s1 s2 s3 c1 c2 c3 t1")
+FIREWALL_EVERY = 3
+"""The seeds that are multiples of this have changing firewalls between their clients."""
 WAITS_S = (0.01, 0.3, 1, 3, 8, 20, 45)
 ROUNDS = 3
 INIT_SHARE = 0.25
@@ -47,7 +51,8 @@ def random_schedule(seed):
     "Swarm Testing", 2012).
     """
     rng, numbers = Random(seed), itertools.count(1)
-    hosts = rng.choice(CLUSTERS).split()
+    has_firewalls = seed % FIREWALL_EVERY == 0
+    hosts = rng.choice(FIREWALL_CLUSTERS if has_firewalls else CLUSTERS).split()
     settings = "init" if rng.random() < INIT_SHARE else rng.choice(("stay", ""))
     events = rng.sample(list(EVENTS.values()), rng.randint(2, 5))
     kinds = rng.sample(list(KINDS), 4)
@@ -55,6 +60,15 @@ def random_schedule(seed):
     def change(host):
         record = f"{rng.choice(kinds)} {host} {rng.choice('ab')}"
         return f"write {record} {next(numbers)}" if rng.random() < 0.6 else f"delete {record}"
+
+    def firewall_steps(change_share):
+        if not has_firewalls:
+            return
+        if rng.random() < change_share:
+            yield f"firewall {rng.choice(('open', *SHAPES))} {rng.choice(('drop', 'reject'))}"
+            yield wait()
+        client = rng.choice([host for host in hosts if host[0] == "c"])
+        yield f"promise {client} {rng.choice(('', '', 'leave', 'kill', 'power_off'))}".strip()
 
     def wait():
         return f"wait {rng.choice(WAITS_S)}"
@@ -66,12 +80,14 @@ def random_schedule(seed):
     steps += [f"write {service} 800", f"delete {service}", f"write {service} 801"]
     steps += ["settle", "ask", "save s1", "take_image c1", "take_image s1"]
     for _ in range(ROUNDS):
+        steps += firewall_steps(0.9)
         endings, favored = [], hosts + [rng.choice(hosts)] * 2
         for event in rng.choices(events, k=rng.choice((1, 1, 2, 3, 5))):
             node = rng.choice(favored)
             other = rng.choice([host for host in hosts if host != node])
             steps += [*_expand(event.begin, node, other, hosts), wait()]
             steps += [change(rng.choice(favored)) for _ in range(rng.randint(0, 4))]
+            steps += firewall_steps(0.2)
             endings.append(_expand(event.end, node, other, hosts))
             if rng.random() < 0.5:
                 steps += [*endings.pop(rng.randrange(len(endings))), wait()]

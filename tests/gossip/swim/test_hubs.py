@@ -1,0 +1,193 @@
+"""Hubs and dependents, in a simulated pool that also replicates the catalog."""
+
+from itertools import permutations
+from math import inf
+
+import pytest
+
+from gossip.serf.events import MemberStatus
+from gossip.swim.hubs import fanout
+from gossip.types import MemberName, SeqNo
+from gossip.wire.messages import Dead, IndirectPing, Nack, Suspect
+from svcmesh.simulate.network import Link
+from tests.faults.firewalls import SHAPES, FirewalledPool
+
+
+def behind(shape, *, servers=3, clients=6, rejects=False):
+    pool = FirewalledPool(servers=servers, clients=clients)
+    pool.add_firewall(shape, rejects=rejects)
+    pool.run_for(5)
+    return pool
+
+
+@pytest.mark.parametrize("rejects", [False, True])
+@pytest.mark.parametrize("servers", [1, 3])
+@pytest.mark.parametrize("shape", SHAPES)
+def test_changes_and_failures_pass_a_firewall_within_two_seconds(shape, servers, rejects):
+    pool = behind(shape, servers=servers, rejects=rejects)
+    for host in pool.clients[0], pool.clients[-1], pool.servers[0]:
+        assert pool.registration_s(host) < 0.2
+    assert pool.detection_s(pool.clients[0], host_too=False) < 2
+    assert pool.detection_s(pool.clients[1]) < 2
+    assert not pool.wrongly_omitted
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("shape", ["hub", "dmz"])
+def test_changes_pass_between_dependents_and_the_broadcast_tree(shape):
+    pool = FirewalledPool(servers=3, clients=70)
+    pool.add_firewall(shape)
+    assert pool.registration_s(pool.clients[0]) < 5
+    pool.run_for(10)
+    assert pool.dependents() == pool.clients[: 3 if shape == "dmz" else 70]
+    for host in pool.clients[0], pool.clients[-1], pool.servers[0]:
+        assert pool.registration_s(host) < 0.5
+    assert pool.detection_s(pool.servers[0]) < 2
+    assert not pool.wrongly_omitted
+
+
+def test_event_leave_and_failure_are_not_lost_while_a_firewall_is_unnoticed():
+    pool = FirewalledPool(servers=1, clients=20)
+    sender, leaver, dead, *_ = pool.clients
+    pool.add_firewall("hub")
+    sender.user_event("deploy", b"")
+    leaver.leave()
+    dead.crash(host_too=True)
+    pool.run_for(2.5)
+    leaver.crash()
+    pool.run_for(2.5)
+    for member in pool.running():
+        assert pool.user_events[member] == ["deploy"]
+        assert member.statuses()[leaver.name] is MemberStatus.LEFT
+        assert dead.name in pool.omitted[member]
+
+
+def test_dependents_return_to_the_mesh_and_need_no_hub_once_the_firewall_is_gone():
+    pool = behind("hub", servers=1)
+    pool.clients[0].set_tags({"role": "client"})
+    assert pool.dependents() == pool.clients
+    pool.servers[0].crash(host_too=True)
+    pool.network.heal()
+    pool.run_for(10)
+    assert not pool.dependents()
+    assert pool.detection_s(pool.clients[0]) < 1.6
+    assert not pool.wrongly_omitted
+
+
+def test_one_blocked_pair_makes_one_of_the_two_a_dependent():
+    pool = FirewalledPool(servers=1, clients=8)
+    first, second, *_ = pool.clients
+    pool.cut(first, [second])
+    pool.run_for(25)
+    assert pool.dependents() in ([first], [second])
+    assert max(pool.registration_s(first), pool.registration_s(second)) < 0.2
+
+
+def test_firewall_that_blocks_only_udp_is_noticed():
+    pool = FirewalledPool(servers=1, clients=4)
+    for source, target in permutations(pool.clients, 2):
+        pool.network.block(source.address, target.address, streams_too=False)
+    pool.run_for(5)
+    assert pool.dependents() == pool.clients
+
+
+def test_packet_loss_pauses_and_crashes_do_not_look_like_a_firewall():
+    pool = FirewalledPool(servers=3, clients=8)
+    pool.network.link = Link(loss=0.1)
+    pool.clients[0].crash()
+    pool.clients[1].pause()
+    pool.clock.post(3, pool.clients[1].resume)
+    assert not pool.run_until(pool.dependents, limit_s=20)
+
+
+@pytest.mark.parametrize("rejects", [False, True])
+def test_outage_of_the_only_hub_fails_no_dependent(rejects):
+    pool = behind("hub", servers=1, rejects=rejects)
+    [hub], [suspect, viewer, *_] = pool.servers, pool.clients
+    hub.crash(host_too=True)
+    pool.run_for(10)
+    accusation = Suspect(suspect.machine.incarnation, suspect.name, hub.name)
+    viewer.take(accusation, source=hub.address)
+    pool.run_for(40)
+    assert all(pool.omitted[client] == {hub.name} for client in pool.clients)
+    hub.restart()
+    assert pool.delay_s(lambda member: not pool.omitted[member]) < 2
+    pool.run_for(8)
+    assert not pool.wrongly_failed
+
+
+def test_failure_of_one_hub_delays_nothing():
+    pool = behind("hub")
+    pool.servers[0].crash(host_too=True)
+    assert pool.registration_s(pool.clients[0]) < 0.2
+    assert pool.detection_s(pool.clients[0]) < 2
+
+
+def test_hung_dependent_is_omitted_later_than_a_silent_one():
+    pool = behind("hub", servers=1, clients=16)
+    hung = pool.clients[0]
+    hung.pause()
+    assert 1.5 < pool.delay_s(lambda one: one is hung or hung.name in pool.omitted[one]) < 5
+
+
+@pytest.mark.parametrize("reached_count", [0, 2])
+def test_hub_that_is_cut_off_fails_no_member_that_the_other_hubs_reach(reached_count):
+    pool = behind("hub")
+    hub, *others = pool.servers
+    pool.cut(hub, others + pool.clients[reached_count:])
+    pool.run_for(40)
+    pool.network.heal()
+    pool.add_firewall("hub")
+    pool.run_for(20)
+    assert not [pair for pair in pool.wrongly_failed if hub.name not in pair]
+
+
+@pytest.mark.parametrize("shape", ["open", "hub"])
+@pytest.mark.parametrize("is_running", [True, False])
+def test_unexpected_dead_message_of_a_hub_applies_only_unless_refuted(shape, is_running):
+    pool = behind(shape)
+    hub, [accused, viewer, *_] = pool.servers[0], pool.clients
+    dead = Dead(accused.machine.incarnation, accused.name, hub.name)
+    if not is_running:
+        accused.crash(host_too=True)
+    viewer.take(dead, source=hub.address)
+    pool.run_for(0.6)
+    assert (viewer.statuses()[accused.name] is MemberStatus.ALIVE) is is_running
+    assert not pool.wrongly_failed
+
+
+def test_hub_sends_no_nack_for_requests_beyond_its_budget(monkeypatch):
+    monkeypatch.setattr("gossip.swim.relayed_pings.RELAYED_PINGS_BURST", 10)
+    pool = FirewalledPool(servers=1, clients=2)
+    [hub], [asker, target] = pool.servers, pool.clients
+    hub.records_packets = True
+    to = target.address.packed, target.address.port, MemberName("unknown")
+    for number in range(50):
+        hub.take(IndirectPing(SeqNo(1000 + number), *to, True), source=asker.address)
+    pool.run_for(1)
+    assert sum(isinstance(packet.message, Nack) for _, packet in hub.packets) == 10
+    assert hub.machine.topology.overloaded_at > 0
+
+
+def test_dependents_beyond_the_limit_are_not_served_but_not_failed_either(monkeypatch):
+    monkeypatch.setattr("gossip.swim.hubs.topology.DEPENDENTS_MAX", 4)
+    pool = behind("hub", servers=1)
+    pool.run_for(30)
+    assert pool.servers[0].machine.topology.served() == [one.name for one in pool.clients[:4]]
+    assert not pool.wrongly_omitted
+
+
+def test_fanout_is_paced_and_reports_updates_that_it_could_not_send(monkeypatch):
+    topology = behind("hub", servers=1).servers[0].machine.topology
+    names = topology.served()
+    monkeypatch.setattr(fanout, "BATCH_PACKETS", 4)
+    queue = fanout.Fanout(topology, len, room_bytes=4)
+    for update in "aa", "bb", "cc":
+        queue.add(update, now=100)
+
+    assert queue.take_batch(now=100) == [(["aa", "bb"], names[:4])]
+    assert queue.deadline_at == 100 + 4 / fanout.PACKETS_PER_S
+    assert queue.take_batch(now=101) == [(["aa", "bb"], names[4:]), (["cc"], names[:2])]
+    assert topology.overloaded_at == -inf
+    assert queue.take_batch(now=111) == []
+    assert (topology.overloaded_at, queue.deadline_at) == (111, inf)

@@ -1,0 +1,104 @@
+"""docs/membership.md: "Firewalls between clients"."""
+
+from base64 import b64encode
+
+import pytest
+
+from tests.simulation.cluster import GOSSIP, RPC
+from tests.simulation.model.runner import run_schedule
+
+OLD, NEW = (b64encode(letter * 32).decode() for letter in (b"a", b"b"))
+
+
+def start_behind_firewall(cluster, names, **settings):
+    nodes = cluster.add(names, **settings)
+    cluster.set_firewall("hub")
+    cluster.launch(nodes)
+    cluster.advance(3)
+    return nodes
+
+
+def gauge(node, name):
+    return next(one["Value"] for one in node.get("agent/metrics")["Gauges"] if one["Name"] == name)
+
+
+def test_clients_that_start_behind_a_firewall_work_and_doctor_only_notes_it(cluster):
+    s1, c1, c2, c3 = start_behind_firewall(cluster, "s1 c1 c2 c3", encrypt=OLD)
+    for port, host in enumerate((c1, s1), 80):
+        host.register("large", port, Meta={f"key{n}": "x" * 500 for n in range(8)})
+    cluster.advance(0.2)
+    assert c2.dns("large.service") == c3.dns("large.service") == ("NOERROR", [80, 81])
+
+    for request, key in ((c1.post, NEW), (c1.put, NEW), (c1.delete, OLD)):
+        request("operator/keyring", {"Key": key})
+    assert c2.get("operator/keyring")[-1]["Keys"] == {NEW: 4}
+    c1.put("node/maintenance/c2?enable=false")
+
+    for node in s1, c1:
+        report = node.get("agent/doctor")
+        assert (report["Healthy"], report["Problems"]) == (True, [])
+        [note] = report["Notes"]
+        assert "depend on the servers: c1, c2" in note
+    assert gauge(s1, "consul.serf.dependents") == 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("port", [GOSSIP, RPC])
+def test_doctor_warns_of_a_client_that_cannot_reach_one_server(cluster, port):
+    _, s2, _, c1, _ = start_behind_firewall(cluster, "s1 s2 s3 c1 c2")
+    cluster.cut(c1, s2, port)
+    cluster.advance(10)
+    for node in (c1, s2) if port == GOSSIP else (c1,):
+        found = [(one["Severity"], one["Text"]) for one in node.get("agent/doctor")["Details"]]
+        assert found == [("warning", f"c1 cannot reach the server s2 on port {port}")]
+
+    cluster.isolate(c1)
+    cluster.advance(60)
+    assert any("is alone" in problem for problem in c1.doctor())
+
+
+@pytest.mark.slow
+def test_doctor_and_a_metric_report_the_limits_on_relaying(cluster, monkeypatch):
+    monkeypatch.setattr("svcmesh.diagnostics.detectors.firewalls.DEPENDENTS_MAX", 1)
+    monkeypatch.setattr("gossip.swim.ring_monitor.PROBES_MAX", 0)
+    s1, c1, *_ = start_behind_firewall(cluster, "s1 c1 c2 c3")
+    c1.pause()
+    cluster.advance(1.3)
+    c1.resume()
+    problems = " ".join(s1.doctor())
+    assert "3 clients depend on the servers, which relay for only 1" in problems
+    assert "s1: reached its limit for relaying" in problems
+    assert gauge(s1, "consul.serf.relay_overloaded") == 1
+    cluster.advance(65)
+    assert gauge(s1, "consul.serf.relay_overloaded") == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("fault", "down_s"), [("stop", 2), ("kill", 50)])
+def test_restarting_the_only_server_takes_no_client_out_of_dns(cluster, fault, down_s):
+    s1, *clients = start_behind_firewall(cluster, "s1 c1 c2 c3")
+    for port, client in enumerate(clients, 80):
+        client.register("web", port)
+    cluster.advance(5)
+    for step, duration_s in (getattr(s1, fault), down_s), (s1.start, 10):
+        step()
+        for _ in cluster.during(duration_s, every_s=0.5):
+            assert [one.dns("web.service").values for one in clients] == [[80, 81, 82]] * 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("firewall", ["hub reject", "zones drop", "dmz reject", "one-way drop"])
+def test_promise_holds_while_a_server_fails_and_the_firewall_goes(cluster, firewall):
+    schedule = (
+        f"cluster s1 s2 s3 c1 c2 c3 c4; write all c1 a 1; settle; firewall {firewall}; "
+        "promise c1; wait 6; promise c1 leave; power_off s1; promise c2 power_off; "
+        "firewall open; promise c3; check"
+    )
+    assert run_schedule(cluster, schedule) == {}
+
+
+@pytest.mark.slow
+def test_servers_that_do_not_relay_violate_the_promise(cluster, monkeypatch):
+    monkeypatch.setattr("svcmesh.cluster.lan.lan.is_hub", lambda _tags: False)
+    schedule = "cluster s1 c1 c2 c3 c4; firewall hub; wait 6; promise c1"
+    assert "firewall-promise" in run_schedule(cluster, schedule)
