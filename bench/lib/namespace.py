@@ -7,6 +7,8 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
 _MARK = "SVCMESH_BENCH_NAMESPACE"
+CLIENT_GROUP = 8301
+"""The group ID by which `separated` recognizes clients. Their connections may have any source."""
 
 
 def enter_namespace() -> None:
@@ -16,6 +18,22 @@ def enter_namespace() -> None:
         os.environ.update({_MARK: "1", "CHECKPOINT_DISABLE": "1"})
         os.execvp("unshare", ["unshare", "--net", sys.executable, *sys.orig_argv[1:]])
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+
+
+@contextmanager
+def separated(clients: Iterable[str], action: str) -> Iterator[None]:
+    """Make nftables `drop` or `reject` gossip from `CLIENT_GROUP` to the addresses `clients`."""
+    assert _MARK in os.environ
+    gossip = f"ip daddr {{ {', '.join(clients)} }} meta l4proto {{ tcp, udp }} th dport 8301"
+    rules = f"""table ip firewall {{
+        chain output {{ type filter hook output priority 0; skgid {CLIENT_GROUP} mark set 1; }}
+        chain input {{ type filter hook input priority 1; mark 1 {gossip} {action}; }}
+    }}"""
+    subprocess.run(["nft", rules], check=True)
+    try:
+        yield
+    finally:
+        subprocess.run(["nft", "delete table ip firewall"], check=True)
 
 
 @contextmanager

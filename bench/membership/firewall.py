@@ -1,78 +1,65 @@
-"""Measure in simulation how often a firewall between two groups of clients hides healthy hosts.
+"""Measure in simulation how discovery works behind a new firewall between the clients.
 
-The servers reach every host. The result is the share of the time in which the first server omits at
-least one client from DNS, because it is suspected by two agents or was declared failed.
+"Wrong" counts the pairs of an agent and a healthy host that it has ever omitted from DNS. Delays
+are the worst of three, until the last agent has the change. "First" is that of a registration made
+as the firewall appears. Packets are the datagrams and connections to and from one server.
 
-    python -m bench.membership.firewall --clients 6 24 --servers 1
+    python -m bench.membership.firewall
+    python -m bench.membership.firewall --clients 500 --shapes hub --reject
 """
 
 import argparse
-import statistics
-from dataclasses import replace
-from itertools import product
+import gc
+from unittest.mock import patch
 
-from gossip import (
-    Event,
-    GossipConfig,
-    MemberFailed,
-    MemberJoined,
-    SuspicionConfirmed,
-    SuspicionEnded,
-    lan,
-)
-from svcmesh.simulate.member import SimulatedMember
-from svcmesh.simulate.pool import SimulatedPool
+from tests.faults.firewalls import SHAPES, FirewalledPool
 
-STEP_S = 0.05
+SETTLE_S, IDLE_S = 10, 5
 
 
-def omitted_share(seed: int, servers: int, clients: int, duration_s: float) -> float:
-    pool = SimulatedPool(seed=seed, config=GossipConfig(swim=replace(lan(), ring_pings=True)))
-    pool.keeps_events = False
-    # The names decide which hosts watch each other.
-    members = [pool.add(f"host-{seed}-{n}", starts=False) for n in range(servers + clients)]
-    pool.start_known(members)
-    pool.run_for(5 + pool.rng.random())
-    suspected, failed = set[str](), set[str]()
+def server_packets_per_s(pool: FirewalledPool) -> float:
+    network, servers = pool.network, {server.address for server in pool.servers}
+    # This makes `send_all` call `send`, even without a firewall.
+    network.set_link(pool.servers[0].address, network.link)
+    with (
+        patch.object(network, "send", wraps=network.send) as send,
+        patch.object(network, "exchange", wraps=network.exchange) as exchange,
+    ):
+        pool.run_for(IDLE_S)
+    calls = [*send.call_args_list, *exchange.call_args_list]
+    return sum(len(servers.intersection(call.args[:2])) for call in calls) / len(servers) / IDLE_S
 
-    def observe(member: SimulatedMember, event: Event) -> None:
-        match event if member is members[0] else None:
-            case SuspicionConfirmed():
-                suspected.add(event.name)
-            case SuspicionEnded():
-                suspected.discard(event.name)
-            case MemberFailed():
-                failed.add(event.member.name)
-            case MemberJoined():
-                failed.discard(event.member.name)
 
-    pool.observers.append(observe)
-    for one, other in product(members[servers::2], members[servers + 1 :: 2]):
-        pool.network.block(one.address, other.address)
-        pool.network.block(other.address, one.address)
-    samples = []
-    for _ in range(round(duration_s / STEP_S)):
-        pool.run_for(STEP_S)
-        samples.append(bool(suspected or failed))
-    return statistics.mean(samples)
+def measure(shape: str, options: argparse.Namespace) -> str:
+    pool = FirewalledPool(servers=options.servers, clients=options.clients, seed=options.seed)
+    pool.add_firewall(shape, rejects=options.reject)
+    hosts = pool.clients[0], *pool.clients[-2:]
+    first_s = pool.registration_s(hosts[0])
+    pool.run_for(SETTLE_S)
+    packets, dependents = server_packets_per_s(pool), len(pool.dependents())
+    registration_s = max(map(pool.registration_s, hosts))
+    detection_s = max(map(pool.detection_s, hosts))
+    return (
+        f"{shape}: {dependents} dependents, {len(pool.wrongly_omitted)} wrong, "
+        f"first {first_s:.2f} s, registration {registration_s:.2f} s, "
+        f"power-off {detection_s:.2f} s, {packets:.0f} packets/s"
+    )
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawTextHelpFormatter
     )
-    parser.add_argument("--clients", type=int, nargs="+", default=[6, 24])
-    parser.add_argument("--servers", type=int, default=1)
-    parser.add_argument("--seeds", type=int, default=50)
-    parser.add_argument("--seconds", type=float, default=30)
+    shapes = ["open", *SHAPES]
+    parser.add_argument("--shapes", nargs="+", choices=shapes, default=shapes)
+    parser.add_argument("--reject", action="store_true", help="reject instead of dropping")
+    parser.add_argument("--clients", type=int, default=200)
+    parser.add_argument("--servers", type=int, default=3)
+    parser.add_argument("--seed", type=int, default=1)
     options = parser.parse_args()
-    for clients in options.clients:
-        shares = [
-            omitted_share(seed, options.servers, clients, options.seconds)
-            for seed in range(options.seeds)
-        ]
-        mean, worst = statistics.mean(shares), max(shares)
-        print(f"{clients} clients: mean {mean:.1%}, worst seed {worst:.1%}", flush=True)
+    gc.set_threshold(500_000)
+    for shape in options.shapes:
+        print(measure(shape, options), flush=True)
 
 
 if __name__ == "__main__":
