@@ -300,6 +300,11 @@ class ActiveServices:
         self.table.run_soon(check_id, is_after_crash=is_after_crash)
         self._runner.apply_effects(())
 
+    def restore_ttl(self, check_id: str, *, left_s_max: float) -> None:
+        """Mark a newly added TTL check as restored, and limit the time until it expires."""
+        self.table.restore_ttl(check_id, latest_at=self._loop.time() + left_s_max)
+        self._runner.apply_effects(())
+
     def report(self, check_id: str, status: HealthStatus, output: str) -> None:
         """Update a TTL check's status and output, and restart its TTL."""
         self._runner.apply_effects(

@@ -57,6 +57,10 @@ class LastState(Struct, frozen=True):
     While it matches, the state is valid even after `expires_utc`. Empty for TTL checks and after a
     clean shutdown.
     """
+    probed_in_boot: str = ""
+    """The boot ID of a probe's result, however the agent stopped. Empty if it is unknown."""
+    is_ttl_restored: bool = False
+    """Whether a restart has renewed the TTL since its last heartbeat, so `expires_utc` is final."""
 
     @property
     def is_from_crash(self) -> bool:

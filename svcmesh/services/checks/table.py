@@ -138,6 +138,8 @@ class CheckState(Struct, frozen=True):
     """Monotonic time of the last result or TTL update. None if there has been none."""
     last_result: HealthStatus | None = None
     """The outcome of the latest probe, before thresholds apply; None until a probe has finished."""
+    restored_until: float | None = None
+    """When a TTL that a restart of the agent renewed expires. None after a heartbeat or expiry."""
 
 
 class _Check(Struct, eq=False):
@@ -188,6 +190,8 @@ class _Check(Struct, eq=False):
     """Whether the check has had no result or TTL update yet."""
     is_unconfirmed: bool = False
     """Whether the status was restored after a crash, and no probe has finished since."""
+    is_ttl_restored: bool = False
+    """Whether a restart of the agent began the current TTL period, instead of a heartbeat."""
     heap_at: float = inf
     """The time of this check's earliest entry in the table's heap."""
 
@@ -250,6 +254,7 @@ class CheckTable:
             check.since,
             check.checked_at,
             check.last_result,
+            check.expire_at if check.is_ttl_restored and check.expire_at < inf else None,
         )
 
     def count(self, source: type) -> int:
@@ -322,6 +327,15 @@ class CheckTable:
         """
         self._checks[check_id].is_unconfirmed = is_after_crash
         self._untried.append(check_id)
+
+    def restore_ttl(self, check_id: str, *, latest_at: float) -> None:
+        """Mark a newly added TTL check as restored, and make it expire by `latest_at`."""
+        check = self._checks[check_id]
+        check.is_ttl_restored = True
+        check.expire_at = min(check.expire_at, latest_at)
+        # If the agent starts slowly, that must not count as a pause, which would restart the TTL.
+        check.was_extended = latest_at < inf
+        self._arm(check)
 
     def remove(self, check_id: str) -> list[CheckEffect]:
         """Remove a check and cancel its probe. Do nothing if it does not exist."""
@@ -408,7 +422,7 @@ class CheckTable:
         if not isinstance(check.definition.source, Ttl):
             raise KeyError(check_id)
         check.expire_at = now + check.definition.source.ttl_s
-        check.checked_at = now
+        check.checked_at, check.is_ttl_restored = now, False
         check.last_report = self._shortened(check.definition, output)
         self._set(check, status, check.last_report, now)
         self._arm(check)

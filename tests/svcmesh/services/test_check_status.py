@@ -1,6 +1,7 @@
 """How the status of a local check is logged, survives a restart, and expires its service."""
 
 import asyncio
+import time
 
 import pytest
 from msgspec.structs import replace
@@ -146,3 +147,18 @@ def test_expiry_spares_a_service_whose_registration_is_being_saved(tmp_path, mon
         assert published.ports == {"web": 81}
 
     play(tmp_path, story)
+
+
+@pytest.mark.parametrize(
+    ("saved_in", "current"),
+    [("", "1234"), ("1234", "")],
+    ids=["saved by 1.5.0", "boot ID is now unreadable"],
+)
+async def test_recent_status_is_restored_unless_a_reboot_is_certain(monkeypatch, saved_in, current):
+    monkeypatch.setattr(last_states, "boot_id", lambda: current)
+    state = LastState("c", PASSING, "ok", time.time() + 15, probed_in_boot=saved_in)
+    published = Published()
+    local = local_state(DataDir(None), published)
+    local.load(PersistedState(last_states=[state]), [], [check()])
+    assert published.statuses == {"c": PASSING}
+    await local.close()
