@@ -42,11 +42,13 @@ def load_config(
     *,
     addresses_of_host: Callable[[], list[InterfaceAddress]] = host_addresses,
     host_name: Callable[[], str] = platform.node,
+    overrides: Mapping[str, Value | None] | None = None,
 ) -> AgentConfig:
     """Load and validate the agent's configuration.
 
     `flags` maps flag names, without the dash, to strings or booleans, or to sequences of strings
-    for repeatable flags. `files` lists files and directories in load order.
+    for repeatable flags. `files` lists files and directories in load order. `overrides` replaces
+    merged values by setting path, where None unsets one.
 
     Raises:
         ConfigError: A source is invalid, or settings conflict. The message names the setting.
@@ -60,6 +62,8 @@ def load_config(
     sources = [*files_read, *fragments]
     warnings = [warning for source in (given, *sources) for warning in source.warnings]
     values = merge(files_read, given, fragments, warnings, dev=dev)
+    if overrides:
+        values = {path: one for path, one in {**values, **overrides}.items() if one is not None}
     if not values["consul.servers"]:
         warnings += [warning for source in sources for warning in source.unused_tokens]
     resolver = Resolver(values, dev=dev, host_addresses=addresses_of_host, host_name=host_name)

@@ -2,13 +2,16 @@
 
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
+from functools import partial
 
 from msgspec import Struct
 
+from svcmesh.config.address_templates import is_template
 from svcmesh.config.interfaces import InterfaceAddress, host_addresses
 from svcmesh.config.loading import load_config
 from svcmesh.config.setting import Setting, merged
 from svcmesh.config.settings.agent import SETTINGS, AgentConfig
+from svcmesh.errors import ConfigError
 
 
 class SettingChange(Struct, frozen=True):
@@ -82,12 +85,14 @@ def reload_config(
         ConfigError: The new configuration is invalid.
     """
     origin = running.origin
-    reloaded = load_config(
+    load = partial(
+        load_config,
         origin.flags,
         origin.files,
         addresses_of_host=addresses_of_host,
         host_name=lambda: running.node_name,
     )
+    reloaded = load()
     # Turning encryption on needs a restart in any case.
     gossip_keys = {
         path: getattr(reloaded, path)
@@ -99,22 +104,24 @@ def reload_config(
         if key in installed_keys(path):
             rotated = {**running.values, path: reloaded.values[path]}
             running = replace(running, values=rotated, **{path: key})
-    changes = [
-        SettingChange(setting, setting.show(before), setting.show(after))
-        for setting in SETTINGS
-        if (before := running.values.get(setting.path))
-        != (after := reloaded.values.get(setting.path))
-    ]
+    closing = _closing_listeners(running, reloaded)
+    kept_blocks = tuple(f"tls.{name}." for name in closing)
+    kept = {one.path for one in SETTINGS if not one.reloadable or one.path.startswith(kept_blocks)}
+    needs_restart = tuple(one for one in _changes(running, reloaded) if one.setting.path in kept)
+    if pending := [one.setting.path for one in needs_restart if not one.setting.reloadable]:
+        reloaded = replace(_load_without(pending, running, load), warnings=reloaded.warnings)
     values = {
         setting.path: value
         for setting in SETTINGS
-        if (value := (reloaded if setting.reloadable else running).values.get(setting.path))
+        if (value := (running if setting.path in kept else reloaded).values.get(setting.path))
         is not None
     }
+    config = merged(running, reloaded)
+    tls = replace(config.tls, **{name: getattr(running.tls, name) for name in closing})
     return Reload(
-        config=replace(merged(running, reloaded), values=values),
-        applied=tuple(change for change in changes if change.setting.reloadable),
-        needs_restart=tuple(change for change in changes if not change.setting.reloadable),
+        config=replace(config, tls=tls, values=values),
+        applied=tuple(one for one in _changes(running, reloaded) if one.setting.path not in kept),
+        needs_restart=needs_restart,
         services=_definition_changes(
             {service.id: service for service in running.services},
             {service.id: service for service in reloaded.services},
@@ -127,6 +134,47 @@ def reload_config(
         entries_changed=running.entries != reloaded.entries,
         gossip_keys=gossip_keys,
     )
+
+
+def _changes(running: AgentConfig, reloaded: AgentConfig) -> list[SettingChange]:
+    return [
+        SettingChange(setting, setting.show(before), setting.show(after))
+        for setting in SETTINGS
+        if (before := running.values.get(setting.path))
+        != (after := reloaded.values.get(setting.path))
+    ]
+
+
+def _closing_listeners(running: AgentConfig, reloaded: AgentConfig) -> list[str]:
+    """Return the names of the `tls` blocks whose listener a restart would close.
+
+    Such a listener stays open until then, so it must keep its certificate and its verification.
+    """
+    ports = {
+        "https": (running.ports.https, reloaded.ports.https),
+        "grpc": (running.ports.grpc_tls, reloaded.ports.grpc_tls),
+    }
+    return [name for name, (before, after) in ports.items() if before > 0 >= after]
+
+
+def _load_without(
+    pending: list[str], running: AgentConfig, load: Callable[..., AgentConfig]
+) -> AgentConfig:
+    """Load the configuration as if the settings in `pending`, which need a restart, were unchanged.
+
+    Reloadable values depend on them, such as the default of `leave_on_terminate` on `server`.
+
+    Raises:
+        ConfigError: A reloadable change is valid only together with a pending one.
+    """
+    # The old addresses are not looked up again, because the host may no longer have them.
+    overrides = {
+        path: value for path in pending if not is_template(value := running.values.get(path))
+    }
+    try:
+        return load(overrides=overrides | {"advertise_addr": running.advertise_addr})
+    except ConfigError as error:
+        raise ConfigError(f"{error}; restart the agent to change {', '.join(pending)}") from None
 
 
 def _definition_changes(

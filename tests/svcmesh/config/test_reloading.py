@@ -160,3 +160,60 @@ def test_tls_port_that_gets_its_first_certificate_needs_a_restart(
     assert reread(running).restart_lines() == []
     write(tmp_path, ports={name: 8501}, cert_file="a.pem", key_file="a.key")
     assert reread(running).restart_lines() == [f"ports.{name}: -1 -> 8501"]
+
+
+@pytest.mark.parametrize("is_enabled", [False, True])
+def test_script_watches_follow_the_running_script_setting(tmp_path: Path, is_enabled: bool) -> None:
+    watches = [{"type": "nodes", "args": ["true"]}]
+    write(tmp_path, watches=watches, enable_local_script_checks=is_enabled)
+    running = load(tmp_path)
+    write(tmp_path, watches=watches, enable_local_script_checks=not is_enabled)
+    found = reread(running)
+    assert (bool(found.config.watches), found.applied_lines()) == (is_enabled, [])
+    assert len(found.restart_lines()) == 1
+
+
+@pytest.mark.parametrize("is_server", [False, True])
+def test_leave_defaults_follow_the_running_role(tmp_path: Path, is_server: bool) -> None:
+    write(tmp_path, server=is_server)
+    running = load(tmp_path)
+    write(tmp_path, server=not is_server, log_level="debug")
+    config = reread(running).config
+    assert (config.leave_on_terminate, config.skip_leave_on_interrupt) == (not is_server, is_server)
+    assert config.log_level == "DEBUG"
+
+
+@pytest.mark.parametrize(("block", "port"), [("https", "https"), ("grpc", "grpc_tls")])
+@pytest.mark.parametrize("removed", ["certificate", "port"])
+def test_listener_that_a_restart_will_close_keeps_its_tls_settings(tmp_path, block, port, removed):
+    certificate = {"cert_file": "c.pem", "key_file": "k.pem"}
+    strict = certificate | {"ca_file": "ca.pem", "verify_incoming": True}
+    write(tmp_path, ports={port: 8501}, tls={block: strict})
+    running = load(tmp_path)
+    if removed == "port":
+        write(tmp_path, tls={block: certificate})
+    else:
+        write(tmp_path, ports={port: 8501})
+    first = reread(running)
+    for found in first, reread(first.config):
+        assert (found.config.tls, found.applied_lines()) == (running.tls, [])
+        assert f"tls.{block}.verify_incoming" in [one.setting.path for one in found.needs_restart]
+
+
+def test_setting_that_depends_on_a_restart_is_rejected(tmp_path: Path) -> None:
+    running = load(tmp_path)
+    write(tmp_path, server=True, ca_file="ca.pem", ca_key_file="key.pem")
+    with pytest.raises(
+        ConfigError, match=r"ca_key_file can only .* restart the agent to change server"
+    ):
+        reread(running)
+
+
+@pytest.mark.parametrize("before", ["0.0.0.0", "{{ GetInterfaceIP `eth0` }}"])
+def test_reload_can_correct_an_address_that_no_longer_resolves(tmp_path: Path, before: str) -> None:
+    write(tmp_path, bind_addr=before)
+    running = load(tmp_path)
+    write(tmp_path, bind_addr="10.1.0.5")
+    host = [on_interface("eth1", "10.1.0.5/24"), on_interface("eth2", "10.2.0.5/24")]
+    found = reload_config(running, addresses_of_host=lambda: host)
+    assert (len(found.needs_restart), found.config.advertise_addr) == (1, "10.0.0.5")
