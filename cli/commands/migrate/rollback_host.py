@@ -14,7 +14,12 @@ from svcmesh.lib.disk.durable import replace_file
 from svcmesh.migration.host.consul_dir import CREDENTIALS, NODE_ID, damaged_credentials, read_files
 from svcmesh.migration.host.handover import as_owner_of
 from svcmesh.migration.host.raft_dir import SERVER_METADATA
-from svcmesh.migration.host.rollback import ReplayRequest, changes_since, rollback_blockers
+from svcmesh.migration.host.rollback import (
+    ReplayRequest,
+    changes_since,
+    maintenance_warnings,
+    rollback_blockers,
+)
 from svcmesh.services.damage import protective_checks
 from svcmesh.services.persistence import REGISTRATIONS, PersistedState, load_persisted
 
@@ -87,6 +92,8 @@ def roll_back_host(context: HostContext, consul: ConsulProgram) -> None:
             f"the migration, which cannot be read: {read_error}"
         )
     if persisted is not None:
+        for warning in maintenance_warnings(persisted.checks):
+            echo(f"Warning: {warning}", err=True)
         _replay_changes(context, persisted)
     echo(f"{context.config.node_name} has been rolled back to Consul")
 

@@ -4,7 +4,9 @@ The Consul agent restarts with the state it had when it was stopped. The request
 registrations, changes, deregistrations and check results since then.
 """
 
+import shlex
 from collections.abc import Iterable, Iterator, Mapping
+from datetime import UTC, datetime
 from typing import Final
 
 from msgspec import Struct
@@ -128,6 +130,23 @@ def rollback_blockers(requests: Iterable[ReplayRequest], consul_version: str) ->
             subject = f'{request.path.partition("/")[0]} "{request.body["ID"]}"'
             for problem in too_new_for(consul_version, request.body):
                 yield f"{subject}: {problem}"
+
+
+def maintenance_warnings(checks: Iterable[CheckDefinition]) -> Iterator[str]:
+    """Yield a warning for each maintenance with an end time, which Consul does not support."""
+    for check in checks:
+        source = check.source
+        if not isinstance(source, Maintenance) or not source.ends_utc or retained_for(check):
+            continue
+        subject, command = "this node", "consul maint -disable"
+        if check.service_id:
+            subject = f"service {check.service_id}"
+            command += f" -service={shlex.quote(check.service_id)}"
+        end = datetime.fromtimestamp(source.ends_utc, UTC)
+        yield (
+            f"Consul will not end the maintenance of {subject} at {end:%Y-%m-%d %H:%M} UTC. "
+            f"To end it, run: {command}"
+        )
 
 
 def _as_last_seen(check: CheckDefinition, state: LastState | None) -> CheckDefinition:

@@ -10,14 +10,17 @@ from contextlib import closing, nullcontext
 from datetime import UTC, datetime
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.migration.host.handover import Handover, Waiting
 from svcmesh.net.tls.certificate import Certificate
 from svcmesh.net.tls.contexts import TlsMaterial
+from svcmesh.services.checks.maintenance import maintenance_check
+from svcmesh.services.definitions.checks import Maintenance
 from svcmesh.services.definitions.services import parse_service_definition
-from svcmesh.services.persistence import REGISTRATIONS, service_plan
+from svcmesh.services.persistence import REGISTRATIONS, check_plan, service_plan
 from tests.cli.conftest import Result, Run, StubApi
 from tests.cli.migrate.test_status import member
 from tests.svcmesh.migration.host.recorded import write_consul_dir
@@ -299,6 +302,28 @@ def test_rollback_gives_consul_the_rotated_keys_and_tokens(
     assert (result.status, result.err) == (0, "")
     assert (tmp_path / "at-start").read_bytes() == (before if is_damaged else rotated.encode())
     assert json.loads((tmp_path / "consul/acl-tokens.json").read_text()) == {"agent": "new"}
+
+
+def test_rollback_says_how_to_end_each_timed_maintenance(run, api, config, tmp_path) -> None:
+    data_dir = DataDir(tmp_path / "own", journaled=REGISTRATIONS)
+    for service_id, ends_utc in ("", 4e9), ("timed", 4e9), ("endless", 0.0):
+        check = maintenance_check(service_id, "upgrade")
+        check = msgspec.structs.replace(check, source=Maintenance(ends_utc))
+        data_dir.commit(check_plan(check.id, check))
+        api.answer(f"/v1/agent/service/maintenance/{service_id}", "")
+    data_dir.close()
+    Handover(tmp_path / "own").begin()
+    Handover(tmp_path / "own").mark_migrated()
+    answer(api)
+    api.answer("/v1/agent/maintenance", "")
+    api.answer("/v1/agent/service/deregister/worker-7", "")
+    result = run("migrate", "host", "-back", *flags(tmp_path, config))
+    commands = {
+        line.partition("2096-10-02 07:06 UTC. To end it, run: ")[2]
+        for line in result.err.splitlines()
+    }
+    assert commands == {"consul maint -disable", "consul maint -disable -service=timed"}
+    assert result.status == 0
 
 
 def test_rollback_reports_changes_that_consul_rejects(

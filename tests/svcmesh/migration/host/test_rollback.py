@@ -121,5 +121,7 @@ def test_unexpired_ttl_states_are_replayed(consul: ConsulState) -> None:
 
 
 def test_maintenance_of_a_deregistered_instance_is_not_replayed() -> None:
-    retained = replace(maintenance_check("gone", "why"), source=Maintenance(4e9, "web"))
+    retained = replace(
+        maintenance_check("gone", "why"), source=Maintenance(4e9, "web", is_retained=True)
+    )
     assert changes(ConsulState(""), PersistedState((), (retained,))) == []
