@@ -70,11 +70,13 @@ class DuplicateIds:
         is_server: bool,
         is_established: bool,
         leave: Callable[[], Awaitable[None]],
+        restart: Callable[[], None],
     ) -> None:
         """Load the confirmation that an earlier run saved, if any.
 
         `is_established` means that this agent was a member at its current address before. It is
         then the original, even if a copy has joined in its absence. `leave` leaves the pool.
+        `restart` restarts the agent, which is how a copy that has already joined gets out of it.
         """
         self._own, self._pool, self._disk, self._leave = own, pool, disk, leave
         self._is_server, self._is_established = is_server, is_established
@@ -91,8 +93,7 @@ class DuplicateIds:
         self._notifying: asyncio.Task[None] | None = None
         self._tag_timer: asyncio.TimerHandle | None = None
         self._tasks = BackgroundTasks()
-        self.restart: Callable[[], None] = lambda: None
-        """Restarts the agent, which is how a copy that has already joined gets out of the pool."""
+        self._restart = restart
 
     async def close(self) -> None:
         if self._tag_timer is not None:
@@ -213,7 +214,7 @@ class DuplicateIds:
             if original.name != self._own.name:
                 with suppress(StateError):  # The agent is already leaving.
                     await self._leave()
-            self.restart()
+            self._restart()
 
     async def _save(self) -> bool:
         content = None if self._original is None else msgspec.json.encode(self._original)

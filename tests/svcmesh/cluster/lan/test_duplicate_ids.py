@@ -37,7 +37,7 @@ class Host:
         )
         self.pool = MagicMock(present_count=lambda: 1, set_tag=self.tags.__setitem__)
         self.disk = disk or GroupCommitter(DataDir(None))
-        self.leave = AsyncMock()
+        self.leave, self.restart = AsyncMock(), MagicMock()
         self.ids = DuplicateIds(
             Identity(node_id, name, self.address),
             self.pool,
@@ -45,6 +45,7 @@ class Host:
             is_server=False,
             is_established=is_established,
             leave=self.leave,
+            restart=self.restart,
         )
 
     def connect(self, other: "Host") -> None:
@@ -122,7 +123,7 @@ async def test_copy_that_has_only_met_clients_withdraws(
         Host(name, "10.0.0.2", GroupCommitter(DataDir(tmp_path))),
     )
     restarted = asyncio.Event()
-    copy.ids.restart = restarted.set
+    copy.restart.side_effect = restarted.set
     copy.connect(original)
     original.tags["role"] = "consul"
     copy.pool.present_count = lambda: 2
@@ -150,7 +151,7 @@ async def test_copy_that_a_peer_lists_joins_in_order_to_leave(
     original = Identity("id", "s1", Address("10.0.0.1", 8301))
     data_dir.commit({duplicate_ids.FILE: msgspec.json.encode(original)})
     copy = Host("copy", "10.0.0.2", GroupCommitter(data_dir))
-    copy.ids.restart = restarted.set
+    copy.restart.side_effect = restarted.set
     copy.ids.inspect([copy.member])
     assert copy.ids.is_withdrawing
     copy.pool.present_count = lambda: 2

@@ -84,7 +84,7 @@ def member(name: str, status: MemberStatus = MemberStatus.ALIVE, **tags: str) ->
 async def pool_after(monkeypatch: pytest.MonkeyPatch, *events: Event) -> LanPool:
     monkeypatch.setattr(pool, "Gossip", FakeGossip)
     disk = GroupCommitter(DataDir(None))
-    lan = LanPool(load_config({"dev": True}, []), disk, "id", MagicMock())
+    lan = LanPool(load_config({"dev": True}, []), disk, "id", MagicMock(), restart=MagicMock())
     await lan.start(MagicMock(), MagicMock(), None)
     gossip: Any = lan.pool.gossip
     for event in events:
@@ -94,7 +94,13 @@ async def pool_after(monkeypatch: pytest.MonkeyPatch, *events: Event) -> LanPool
 
 async def test_confirmed_suspicions_reach_the_catalog_view(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pool, "Gossip", FakeGossip)
-    lan = LanPool(load_config({"dev": True}, []), GroupCommitter(DataDir(None)), "id", MagicMock())
+    lan = LanPool(
+        load_config({"dev": True}, []),
+        GroupCommitter(DataDir(None)),
+        "id",
+        MagicMock(),
+        restart=MagicMock(),
+    )
     catalog = MagicMock(view=MagicMock(suspects=Suspects()))
     await lan.start(catalog, MagicMock(), None)
     gossip: Any = lan.pool.gossip
