@@ -319,6 +319,12 @@ class ActiveServices:
             del self._checks_of[service_id]
         return service_id
 
+    def is_drained_sidecar(self, service_id: str) -> bool:
+        """Return whether a service is a sidecar in maintenance, its own or its instance's."""
+        service = self.services.get(service_id)
+        is_sidecar = service is not None and bool(served_id(service.record, None))
+        return is_sidecar and self._is_in_maintenance(service_id)
+
     def _is_in_maintenance(self, service_id: str) -> bool:
         service = self.services.get(service_id)
         served = filter(None, [served_id(service.record, None)] if service else ())

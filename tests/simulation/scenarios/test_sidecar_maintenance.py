@@ -3,7 +3,7 @@
 import pytest
 
 from tests.simulation.scenarios.test_downtime import downtime
-from tests.simulation.scenarios.test_outages import keep_asking, withdrawn
+from tests.simulation.scenarios.test_outages import keep_asking, reasons, withdrawn
 
 SIDECAR = {"SidecarService": {"Checks": [{"Name": "alias", "AliasService": "web"}]}}
 
@@ -71,3 +71,16 @@ def test_fail_open_omits_the_sidecar_of_an_instance_in_maintenance(cluster):
     for enable, ports in ("false", [21001, 21002]), ("true", [21002]), ("false", [21001, 21002]):
         set_maintenance(cluster, s1, enable)
         assert s1.dns("web-sidecar-proxy.service") == ("NOERROR", ports)
+
+
+def test_sidecar_that_a_reload_replaces_during_maintenance_has_not_failed(cluster):
+    (s1,) = cluster.start("s1")
+    (c1,) = cluster.start("c1", services=[{"name": "shop", "id": "web", "connect": SIDECAR}])
+    cluster.isolate(c1)
+    c1.put("agent/service/maintenance/web?enable=true")
+    c1.settings["services"] = [{"name": "shop", "id": "new", "connect": {"sidecar_service": {}}}]
+    c1.reload()
+    cluster.advance(0.2)
+    cluster.heal()
+    cluster.advance(5)
+    assert reasons(s1, "web-sidecar-proxy") == ["on request, not by a health check"]
