@@ -42,6 +42,9 @@ class DnsReadiness:
             self._unready_since = None
         return is_ready
 
+    def note_server_answer(self) -> None:
+        self._catalog.note_server_answer()
+
     async def wait(self) -> bool:
         """Wait up to `WAIT_S` until DNS queries can be answered. Return True if they can."""
         now = asyncio.get_running_loop().time()

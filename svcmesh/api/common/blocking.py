@@ -22,6 +22,7 @@ from svcmesh.api.common.readiness import (
     doubt_of,
     wait_for_catalog_sync,
 )
+from svcmesh.api.common.startup_reads import StartupReads, can_ask_server
 from svcmesh.api.components import Call
 from svcmesh.catalog.readiness import Doubt, Readiness
 from svcmesh.catalog.view.topics import COORDINATES, Topic
@@ -96,10 +97,12 @@ class ReadService:
         view.listen(lambda rows, _: self.fragments.invalidate(rows))
         self._large_builds = SingleFlight[Response]()
         self.foreign = ForeignIndexes(rng)
+        self._startup = StartupReads()
 
     def close(self) -> None:
         """Complete all pending blocking queries immediately."""
         self.waiting.close()
+        self._startup.close()
 
     def answer(self, call: Call, endpoint: Endpoint) -> HandlerResult | Awaitable[HandlerResult]:
         """Serve a catalog read, first blocking for a change if the request has a current index.
@@ -109,6 +112,8 @@ class ReadService:
         """
         options = read_options(call)
         read = endpoint(call)
+        if not self._readiness.has_served and can_ask_server(call):
+            return self._answer_at_startup(call, endpoint, options, read.topics)
         if not options.index or read.respond:
             return self.build(call, options, read)
         current, now = self._view.topic_index(read.topics), asyncio.get_running_loop().time()
@@ -122,6 +127,26 @@ class ReadService:
         query = _BlockingQuery(self, call, endpoint, options, read.topics, deadline_at)
         self.waiting.add(query)
         return query
+
+    async def _answer_at_startup(
+        self, call: Call, endpoint: Endpoint, options: ReadOptions, topics: Topics
+    ) -> HandlerResult:
+        """Serve a read through a server. A query with such a response's index awaits the sync."""
+        index, now = self._view.startup_index, asyncio.get_running_loop().time()
+        if options.index > index:
+            options = self.foreign.to_local(
+                options, index, source=topics, client=client_of(call), now=now
+            )
+        if options.index == index:
+            await self.waiting.next_call(self._readiness.when_ready, now + options.wait_s)
+            await reauthorize(call)
+        response = None if self._readiness.is_ready else await self._startup.read(call)
+        if response is None:
+            await reauthorize(call)
+            return await await_result(self.build(call, options, endpoint(call)))
+        alias = self.foreign.to_client(options, index, source=topics)
+        response.headers |= {"X-Consul-Index": str(index), **alias_headers(alias, index)}
+        return response
 
     def build(
         self, call: Call, options: ReadOptions, read: Read

@@ -1,9 +1,10 @@
 """Makes requests wait for an exchange with the leader or with all live servers."""
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
+from random import Random
 from typing import Final
 
 from svcmesh.catalog.catalog import Catalog
@@ -15,7 +16,7 @@ from svcmesh.catalog.replica.entries import Origin
 from svcmesh.catalog.replica.messages import Summary
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.tasks import BackgroundTasks
-from svcmesh.net.rpc import Address, RpcPool, ask_any
+from svcmesh.net.rpc import Address, Result, Rpc, RpcPool, ask_any
 
 ELECTION_POLL_S: Final = 0.1
 LEADERSHIP_S: Final = 0.2
@@ -40,6 +41,7 @@ class WriteConfirmation:
         self._links: dict[tuple[str, Address], ServerLink] = {}
         self._tasks = BackgroundTasks()
         self._had_leader = False
+        catalog.readiness.start_catch_up = lambda: self._tasks.spawn(self._catch_up())
 
     async def close(self) -> None:
         await self._tasks.cancel_all()
@@ -72,6 +74,35 @@ class WriteConfirmation:
     async def sync_with_servers(self) -> None:
         """Fetch the records that the live servers have, as a new leader must."""
         await _all(_join(self._live_links(), Needs(reads_all=True)))
+
+    async def _catch_up(self) -> None:
+        await self.sync_with_servers()
+        self._catalog.readiness.note_caught_up()
+
+    async def call_after_own_writes(
+        self, names: Container[str], request: Rpc[Result], *, timeout_s: float
+    ) -> Result:
+        """Send a read to any of the live servers in `names`, once that has this agent's records.
+
+        Raises:
+            SvcmeshError: No server has both confirmed the records and responded.
+        """
+        if not self._catalog.has_published or self._catalog.lost_identity:
+            raise SvcmeshError("this agent has not published its records")
+        own = self._catalog.replica.versions.offer(())
+        self._live_links()
+        links = {address: link for (name, address), link in self._links.items() if name in names}
+
+        async def ask(server: Address) -> Result:
+            if not links[server].has(own):
+                await _all(_join([links[server]], Needs()))
+            if not links[server].has(own):
+                raise SvcmeshError("the server has not confirmed this agent's records")
+            return await self._calls.call(server, request, timeout_s=timeout_s)
+
+        # Agents prefer different servers, but each keeps to one, so that its results only advance.
+        order = Random(self._catalog.view.local_node_id).sample(sorted(links), len(links))
+        return await ask_any(self._calls, order, ask)
 
     async def sync_with_leader(self, *, insists: bool = False) -> bool:
         """Fetch every confirmed write, and return whether that has succeeded."""

@@ -68,6 +68,8 @@ class CatalogView:
         self._waiting: dict[str, list[NodeRow]] = {}
         """Nodes that are hidden only because another node holds their name."""
         self._rows = rows = ShownRows(index_start)
+        self.startup_index = max(index_start - 1, 1)
+        """The index of results from a server: below this run's, and not below earlier runs'."""
         # Lookups and watches apply to the visible rows only.
         self.nodes, self.node, self.node_by_id = rows.nodes, rows.node, rows.node_by_id
         self.nodes_by_address = rows.nodes_by_address
