@@ -7,6 +7,8 @@ from collections.abc import Iterable, Sequence
 from enum import StrEnum
 from typing import Final
 
+from msgspec.structs import replace
+
 from dnsserver.pool import ServicePool
 from svcmesh.catalog.records import QueryRecord, RoutingRecord
 from svcmesh.catalog.view.change_entries import subject_at
@@ -86,8 +88,9 @@ def reason_to_report(
         return Departure(max(0.0, now_utc - AGREEMENT_S), has_failed=True)
     if instances and classify(instances, departure, log) is Absence.WITHDRAWN:
         # Agents disagree on when maintenance began, so any departure takes precedence.
-        at_utc = departure.at_utc if departure and not departure.has_failed else 0.0
-        return Departure(at_utc, has_failed=False, seen_utc=now_utc)
+        if departure and not departure.has_failed:
+            return replace(departure, seen_utc=now_utc)
+        return Departure(0.0, has_failed=False, seen_utc=now_utc)
     return departure
 
 
@@ -194,7 +197,14 @@ def is_outdated(reported: Departure | None, log: ChangeLog, service: str) -> boo
 
 
 def best_known(own: Departure | None, reported: Departure | None) -> Departure | None:
-    """Return the departure that this agent observed, unless `reported` is clearly later."""
+    """Return the departure that was observed more directly.
+
+    If neither was, return this agent's own, unless `reported` is clearly later.
+    """
+    if own and reported and own.outranks(reported):
+        return own
+    if own and reported and reported.outranks(own):
+        return reported
     if own is None or (reported is not None and reported.at_utc > own.at_utc + AGREEMENT_S):
         return reported
     return own

@@ -218,7 +218,7 @@ class ActiveServices:
             elif failed_check:
                 reason = f"check {failed_check} was critical"
                 self._crashes.publish(service.record, reason, is_crash=False)
-            self._publisher.delete(Kind.SERVICE, service_id)
+            self._publisher.delete(Kind.SERVICE, service_id, crash=failure)
             for check_id in self.removable_check_ids(service_id):
                 self.drop_check(check_id)
             if (check := self._timed_maintenance(service_id)) is not None:

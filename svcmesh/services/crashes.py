@@ -1,8 +1,9 @@
 """Tells the other agents that an instance is deregistered because it crashed, or just failed.
 
-A tombstone has no reason, and it replaces a critical result that has not reached a peer yet. So the
-agent publishes an extra critical check, and keeps it for a while after the instance is gone. No
-lookup returns a check without its instance, but every agent's change history records it.
+Release 1.5.0 ignores the reason in a tombstone, which can also replace a critical result that has
+not reached a peer yet. So the agent publishes an extra critical check, and keeps it for a while
+after the instance is gone. No lookup returns a check without its instance, but every agent's change
+history records it.
 """
 
 import asyncio

@@ -49,9 +49,9 @@ class LocalPublisher:
             if isinstance(record, CheckRecord):
                 self._make_room(record, error)
 
-    def delete(self, kind: Kind, record_id: str) -> None:
+    def delete(self, kind: Kind, record_id: str, *, crash: str = "") -> None:
         """Delete a record. Call `publish_waiting` afterward, to use its room."""
-        self._catalog.delete_own(kind, _published_id(kind, record_id))
+        self._catalog.delete_own(kind, _published_id(kind, record_id), crash=crash)
         self._forget((kind, record_id))
         if kind is Kind.SERVICE:
             self._services.pop(record_id, None)

@@ -45,6 +45,10 @@ class RecordChanged(Struct, frozen=True, gc=False):
     """The ID of the service, check or prepared query; empty for a node record."""
     old: Body | None
     new: Body | None
+    failure: str | None = None
+    """For a removed instance, the reason in its tombstone (`Entry.failure`)."""
+    is_purged: bool = False
+    """Whether the record was removed so long ago that its tombstone is gone."""
 
 
 class NodeBound(Struct, frozen=True):

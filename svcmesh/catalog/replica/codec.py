@@ -67,6 +67,7 @@ class _OwnRow(Struct, array_like=True, gc=False):
     id: _Key
     seq: Number
     raw: _Body | None
+    failure: Name | None = None
     node: ClassVar = ""
     clock: ClassVar = 0
 
@@ -80,6 +81,7 @@ class _ExternalRow(Struct, array_like=True, gc=False):
     raw: _Body | None
     node: _Key
     clock: Number
+    failure: ClassVar = None
 
 
 class _PackedPage(Struct, array_like=True):
@@ -245,6 +247,7 @@ def _decode_entries(packed: list[Any], is_external: bool) -> tuple[Entry, ...]:
                 row.raw,
                 None if row.raw is None else read(row.kind, row.id, row.raw),
                 row.clock,
+                failure=row.failure if row.raw is None else None,
             )
             for row in rows
         ]
@@ -300,13 +303,17 @@ def _pack_pages(pages: Iterable[Page]) -> list[list[Any]]:
 def pack_page(page: Page) -> list[object]:
     """Convert a page to nested lists that msgpack can encode."""
     packed = _pack_row(page)
-    packed[-1] = [
-        [e.key.kind, e.key.id, e.seq, e.raw, e.key.node, e.clock]
-        if page.is_external
-        else [e.key.kind, e.key.id, e.seq, e.raw]
-        for e in page.entries
-    ]
+    packed[-1] = list(map(_pack_external_entry if page.is_external else _pack_entry, page.entries))
     return packed
+
+
+def _pack_entry(entry: Entry) -> list[object]:
+    row: list[object] = [entry.key.kind, entry.key.id, entry.seq, entry.raw]
+    return row if entry.failure is None else [*row, entry.failure]
+
+
+def _pack_external_entry(entry: Entry) -> list[object]:
+    return [entry.key.kind, entry.key.id, entry.seq, entry.raw, entry.key.node, entry.clock]
 
 
 def encoded_bytes(page: Page) -> int:

@@ -55,6 +55,11 @@ class Entry(Struct, frozen=True, gc=False):
     """Hybrid logical clock, external records only."""
     received_at: float = 0.0
     """Monotonic time of receipt. Used only to expire tombstones."""
+    failure: str | None = None
+    """In an instance's tombstone, how it had failed, or "" if it was removed on request.
+
+    None if its agent has not stated that, or an agent of release 1.5.0 has relayed the tombstone.
+    """
 
     def received(self, now: float) -> "Entry":
         """Return the entry to store: a tombstone stamped with `now`, any other unchanged."""
@@ -64,7 +69,8 @@ class Entry(Struct, frozen=True, gc=False):
     def size_bytes(self) -> int:
         """The entry's approximate encoded size in a page."""
         node, _, id_ = self.key
-        return len(self.raw or b"") + len(id_) + len(node) + 32
+        content = self.failure.encode() if self.failure else self.raw or b""
+        return len(content) + len(id_) + len(node) + 32
 
 
 def entry_hashes(origin: Origin, entries: Iterable[Entry]) -> "array[int]":

@@ -118,8 +118,8 @@ class Table:
         seq = self.seqs[number]
         node, clock = (self._nodes[number], self.clocks[number]) if self._is_external else ("", 0)
         if isinstance(body, TombstoneBlock):
-            key, received_at = body.read(self._offsets[number], node=node)
-            return Entry(key, seq, None, None, clock, received_at)
+            key, received_at, failure = body.read(self._offsets[number], node=node)
+            return Entry(key, seq, None, None, clock, received_at, failure)
         return Entry(body_key(body, node=node), seq, encode_body(body), body, clock)
 
     def record(self, number: int) -> tuple[RecordKey, Body | None]:

@@ -1,10 +1,9 @@
 """Turns changes of the catalog view into entries of the change log (`change_log.py`). No I/O.
 
-Nothing is logged for a check whose status is unchanged. Replicated records do not say why they
-changed, so the reason for a removal is derived from the checks that were critical at that time.
+Nothing is logged for a check whose status is unchanged. `removals.py` explains removals.
 """
 
-from collections.abc import Callable, Container
+from collections.abc import Callable
 from itertools import islice
 from typing import Final
 
@@ -53,6 +52,8 @@ from svcmesh.catalog.view.edits import (
     query_edit,
     service_edits,
 )
+from svcmesh.catalog.view.interruptions import ON_TIME, Arrival
+from svcmesh.catalog.view.removals import Removals, is_probe
 from svcmesh.catalog.view.rows import SERF_CHECK_ID
 from svcmesh.catalog.view.sidecars import served_id
 from svcmesh.catalog.view.versions import version_of
@@ -78,7 +79,7 @@ class ChangeTracker:
         self._log, self._view, self._stamp_of = log, view, stamp_of
         self._deregistered: BoundedDict[Subject, ServiceRecord] = BoundedDict(DEREGISTERED_MAX)
         self._critical = CriticalChecks()
-        self._interrupted: Container[str] = ()
+        self.removals = Removals(log, view, self._critical)
         self._names: dict[NodeId, str] = {}
         """Node names by ID, needed because `NodeUnbound` has only the ID."""
         self._found_failed: set[str] = set()
@@ -93,15 +94,14 @@ class ChangeTracker:
         *changes: ViewChange,
         is_synced: bool,
         now_utc: float,
-        interrupted: Container[str] = (),
+        arrival: Arrival = ON_TIME,
     ) -> None:
         """Record changes to the catalog view in the change history.
 
         If `is_synced` is false, the changes come from the initial sync, so they describe existing
-        state rather than something that just happened. The `interrupted` nodes count as failed
-        for the instances that these changes remove (`interruptions.py`).
+        state rather than something that just happened.
         """
-        self._interrupted = interrupted
+        self.removals.arrival = arrival
         self._critical.expire(now_utc=now_utc)
         for change in changes:
             match change:
@@ -175,7 +175,7 @@ class ChangeTracker:
             new=new,
             is_new=is_new,
             was_present=was_present,
-            maintenance_utc=self._maintenance_utc(OwnNode(node_id), "", ""),
+            maintenance_utc=self.removals.maintenance_utc(OwnNode(node_id), "", ""),
         )
         self._log.add(change)
 
@@ -222,25 +222,6 @@ class ChangeTracker:
                 self._critical.discard(node, old.service_id, old.id)
         if isinstance(new, CheckRecord) and new.status == HealthStatus.CRITICAL:
             self._critical.add(node, new.service_id, new.id)
-
-    def _with_health(self, entry: Change, owner: Owner, *, is_redefined: bool = False) -> Change:
-        """Add to an instance's entry whether the instance is failing or in maintenance."""
-        if (node := node_key(owner)) not in self._critical and node not in self._interrupted:
-            return replace(entry, has_failed=False)
-        since_utc = self._maintenance_utc(owner, entry.service_id, entry.served_id)
-        if since_utc is not None:
-            return replace(entry, has_failed=False, maintenance_utc=since_utc)
-        failing = self._critical.of(node, entry.service_id)
-        if is_redefined:
-            # A new definition can bring new checks, which are critical until they have run.
-            failing = [one for one in failing if (node, "c", one) not in self._unrun]
-        report_id = CRASH_PREFIX + entry.service_id
-        if report_id in failing and (report := next(self._log.of(owner, report_id), None)):
-            prefix = "while" if report.check == FAILURE_REPORT else "after a crash:"
-            entry = replace(entry, text=f"{prefix} {report.text}")
-        elif entry.node_id in self._interrupted and not (failing or entry.text):
-            entry = replace(entry, text="while its agent was unreachable or had crashed")
-        return replace(entry, has_failed=bool(failing) or entry.node_id in self._interrupted)
 
     def _note_query(self, change: RecordChanged, at_utc: float) -> None:
         """Record a change to a prepared query. Renaming one is a deletion and a creation."""
@@ -304,6 +285,7 @@ class ChangeTracker:
             writer=self._writer(change),
             served_id=served_id(service, node_row),
             has_answered=is_healthy or self._has_answered(change.owner, service.id),
+            delay=self.removals.delay(subject[0]),
         )
         if old is None and node_row and (row := node_row.services.get(service.id)):
             # The checks of an external instance follow it, but are already in the view.
@@ -321,15 +303,18 @@ class ChangeTracker:
                 lost_tags=_lost_tags(old, None),
                 served_id=entry.served_id,
             )
-            self._log.add(self._with_health(left, change.owner, is_redefined=True))
+            self._log.add(self.removals.infer(left, change.owner, ignored=self._unrun))
             entry = replace(entry, lost_tags=())
-        elif new is None or entry.lost_tags:
-            entry = self._with_health(entry, change.owner, is_redefined=new is not None)
+        elif new is None:
+            entry = self.removals.explain(entry, change)
+        elif entry.lost_tags:
+            # A new definition can bring new checks, which are critical until they have run.
+            entry = self.removals.infer(entry, change.owner, ignored=self._unrun)
         self._log.add(entry)
 
     def _mark_starting(self, owner: Owner, service_id: str) -> None:
         """Mark the entries of the critical checks that were published ahead of a new instance."""
-        for check_id in filter(_is_probe, self._critical.own(node_key(owner), service_id)):
+        for check_id in filter(is_probe, self._critical.own(node_key(owner), service_id)):
             entry = self._log.last(subject := subject_at(owner, "c", check_id))
             if entry is not None and not entry.old:
                 self._log.correct_last(subject, replace(entry, is_starting=True))
@@ -349,18 +334,18 @@ class ChangeTracker:
                 at_utc, ChangeKind.DEREGISTERED, left.node, left.node_id, service.name, service.id
             )
             has_failed = SERF_CHECK_ID in self._critical.own(left.node_id, "")
-            has_failed |= left.node_id in self._interrupted
+            has_failed |= left.node_id in self.removals.arrival.interrupted
             text = "when its failed node was removed" if has_failed else "when its node left"
             entry = replace(entry, text=text, is_new=False, lost_tags=_lost_tags(service, None))
             has_answered = self._has_answered(owner, service.id)
             entry = replace(entry, served_id=served_id(service, None), has_answered=has_answered)
-            self._log.add(self._with_health(entry, owner))
+            self._log.add(self.removals.infer(entry, owner))
 
     def _explain_deregistration(self, owner: Owner, check: CheckRecord, at_utc: float) -> None:
         """Add a removed critical check as the reason why its instance was just deregistered.
 
-        A tombstone carries no reason. But an agent deregisters an instance as soon as the check's
-        limit is reached, so a deregistration at that time was automatic.
+        An agent deregisters an instance as soon as the check's limit is reached, so a
+        deregistration at that time was automatic.
         """
         entry = self._log.last(instance := subject_at(owner, "s", check.service_id))
         if entry is None or is_maintenance(check.id):
@@ -379,7 +364,7 @@ class ChangeTracker:
         """Correct an instance's deregistration if its crash report arrives after it."""
         entry = self._log.last(instance := subject_at(owner, "s", report.service_id))
         if entry and entry.what is ChangeKind.DEREGISTERED and entry.maintenance_utc is None:
-            self._log.correct_departure(instance, self._with_health(entry, owner))
+            self._log.correct_departure(instance, self.removals.infer(entry, owner))
 
     def _note_check(
         self, change: RecordChanged, check: CheckRecord, *, is_synced: bool, at_utc: float
@@ -419,7 +404,7 @@ class ChangeTracker:
         elif not before:
             was_present = not is_synced
             known = self._known_status(subject) if was_present else ""
-            if after == HealthStatus.CRITICAL and check.service_id and _is_probe(check.id):
+            if after == HealthStatus.CRITICAL and check.service_id and is_probe(check.id):
                 is_starting = (
                     was_starting or (not known and _has_not_run(check))
                     if was_present
@@ -439,7 +424,7 @@ class ChangeTracker:
         # An instance can be removed before its checks, as when its node leaves.
         last_served = last.served_id if last else ""
         served = served_id(row.record, row.node) if row else last_served
-        maintenance_utc = self._maintenance_utc(owner, check.service_id, served)
+        maintenance_utc = self.removals.maintenance_utc(owner, check.service_id, served)
         self._log.add(
             Change(
                 at_utc,
@@ -468,11 +453,6 @@ class ChangeTracker:
         entry = self._log.last(subject)
         return "" if entry is None else entry.new
 
-    def _maintenance_utc(self, owner: Owner, service_id: str, served: str) -> float | None:
-        """Return since when an instance or its node is in maintenance, or None if it is not."""
-        maintenance = self._critical.maintenance(node_key(owner), service_id, served)
-        return self._log.maintenance_since(owner, maintenance) if maintenance else None
-
     def _writer(self, change: RecordChanged) -> str:
         """Return the value for `Change.writer`: "" if it is unknown, or the node's own agent."""
         if not isinstance(change.owner, ExternalNode):
@@ -497,11 +477,6 @@ def _lost_tags(old: object, new: object) -> tuple[str, ...]:
     kept = set(new.tags if isinstance(new, ServiceRecord) else ())
     lost = (tag for tag in old.tags if tag not in kept and len(tag) <= TAG_LETTERS_MAX)
     return tuple(islice(lost, LOST_TAGS_MAX))
-
-
-def _is_probe(check_id: str) -> bool:
-    """Return whether a check tests its instance, instead of reporting maintenance or a crash."""
-    return not is_maintenance(check_id) and not check_id.startswith(CRASH_PREFIX)
 
 
 def _is_repetition(check: CheckRecord) -> bool:

@@ -1,7 +1,6 @@
 """Tracks whether the instances that left a name had failed or were withdrawn on request. No I/O.
 
-A tombstone carries no reason, so each agent classifies a removal by the checks that were critical
-at that time, and by `interruptions.py`. The change log stores the result in its entries.
+`removals.py` classifies each removal, and the change log stores the result in its entries.
 """
 
 from collections import OrderedDict
@@ -11,6 +10,7 @@ from typing import Annotated, Final
 
 from msgspec import Meta, Struct
 
+from svcmesh.catalog.view.change_entries import Delay
 from svcmesh.catalog.view.maintenance import maintenance_of
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 
@@ -31,6 +31,15 @@ class Departure(Struct, frozen=True, array_like=True, gc=False):
     """Whether one of them had failed. Otherwise all were withdrawn on request."""
     seen_utc: Annotated[float, Meta(ge=0, le=2**36)] = 0.0
     """When the agent observed this, or 0 if unknown. `at_utc` can be the start of maintenance."""
+    delay: Delay = Delay.NONE
+    """Agents of release 1.5.0 do not report this."""
+    registered_utc: Annotated[float, Meta(ge=0, le=2**36)] = 0.0
+    """With a delay: when the instance was registered, or 0. It cannot have left before that."""
+
+    def outranks(self, other: "Departure") -> bool:
+        """Return whether this is the more direct observation, and not of an earlier instance."""
+        is_recent = max(self.at_utc, self.seen_utc) >= other.registered_utc
+        return self.delay < other.delay and self.at_utc > 0 and is_recent
 
 
 def latest(departures: Iterable[Departure | None]) -> Departure | None:

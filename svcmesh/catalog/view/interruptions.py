@@ -1,7 +1,7 @@
-"""Finds the nodes whose removed instances cannot count as withdrawn on request. No I/O.
+"""Tracks the gaps in this agent's contact with other nodes, for `removals.py`. No I/O.
 
-A tombstone does not say why an instance was removed. It counts as a requested removal only if the
-node's agent was running and reachable. That is not known if:
+A removal counts as requested only if the node's agent was running and reachable. The node is
+*interrupted*, so that this is not known, if:
 
 - the node had failed, and the tombstone is among the changes that were missed meanwhile,
 - its agent has restarted without announcing that, or
@@ -9,8 +9,9 @@ node's agent was running and reachable. That is not known if:
 """
 
 from collections import OrderedDict
-from collections.abc import Iterable, Set
-from typing import Final
+from collections.abc import Container, Iterable, Sequence, Set
+from math import inf
+from typing import Final, NamedTuple
 
 from svcmesh.catalog.records import NodeId
 from svcmesh.catalog.replica.changes import (
@@ -21,9 +22,23 @@ from svcmesh.catalog.replica.changes import (
     NodeUnbound,
     RecordsFetched,
 )
+from svcmesh.catalog.view.change_entries import Delay
 
 CATCH_UP_S: Final = 60.0
 """After a node has returned, the changes that were missed arrive within this time."""
+PAUSE_S: Final = 10.0
+"""The catalog is active every few seconds, so a longer gap means that the process was paused."""
+
+
+class Arrival(NamedTuple):
+    """How a batch of changes reached this agent."""
+
+    delay: Delay = Delay.NONE
+    interrupted: Container[str] = ()
+    """The IDs of the interrupted nodes."""
+
+
+ON_TIME: Final = Arrival()
 
 
 class Interruptions:
@@ -32,11 +47,23 @@ class Interruptions:
         """The IDs of the nodes that have announced a restart. The caller adds them."""
         self._returned_at: OrderedDict[NodeId, float] = OrderedDict()
         """When each node that had failed returned, oldest first."""
+        self._active_utc, self._resumed_at = inf, -inf
 
-    @property
-    def has_returned(self) -> bool:
-        """Whether a failed node has returned recently, so that `find` may report it at any call."""
-        return bool(self._returned_at)
+    def arrival(
+        self, events: Sequence[CatalogEffect], *, is_relayed: bool, now: float, now_utc: float
+    ) -> Arrival:
+        """Describe the changes that come with `events`. Call this for every batch of effects."""
+        # The monotonic clock stops while a host is suspended.
+        if now_utc - self._active_utc > PAUSE_S:
+            self._resumed_at = now
+        self._active_utc = now_utc
+        delay = Delay.FETCHED if events and RecordsFetched() in events else Delay.NONE
+        if now - self._resumed_at < CATCH_UP_S:
+            delay = Delay.OUT_OF_CONTACT
+        if not (events or self._returned_at or delay):
+            return ON_TIME
+        # Relays also carry the records that a peer has fetched from a returning node.
+        return Arrival(delay, self.find(events, is_late=is_relayed, now=now))
 
     def find(self, effects: Iterable[CatalogEffect], *, is_late: bool, now: float) -> Set[NodeId]:
         """Return the nodes whose removals among `effects` may not have been requested.

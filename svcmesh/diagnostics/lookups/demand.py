@@ -12,6 +12,7 @@ from typing import Final
 
 from dnsserver.names import CONNECT
 from svcmesh.catalog.records import QueryRecord
+from svcmesh.catalog.view.change_entries import Delay
 from svcmesh.catalog.view.change_log import ChangeLog
 from svcmesh.catalog.view.departures import Departure, latest
 from svcmesh.catalog.view.view import CatalogView
@@ -61,7 +62,7 @@ def find_asked_names(
 ) -> Generator[None, None, list[AskedName]]:
     """Return the failing names that clients still ask for, except those that never existed."""
     found: dict[tuple[str, str], int] = {}
-    reported: dict[tuple[str, str], Departure | None] = {}
+    reported: dict[tuple[str, str], list[Row]] = {}
     denied = set[tuple[str, str]]()
     for row in rows:
         yield
@@ -71,15 +72,29 @@ def find_asked_names(
         if has_existed(engine.view, log, row, name):
             key = name, row.service
             found[key] = max(left_s, found.get(key, 0))
-            reported[key] = latest((row.departure, reported.get(key)))
+            reported.setdefault(key, []).append(row)
             if row.is_denied and row.count > row.failed:
                 denied.add(key)
     names: list[AskedName] = []
     for key, left_s in islice(found.items(), ASKED_NAMES_MAX):
         yield
-        departure = best_known(own_departure(engine, log, *key), reported[key])
+        departure = best_departure(own_departure(engine, log, *key), reported[key])
         names.append(AskedName(*key, left_s, departure, key in denied))
     return names
+
+
+def best_departure(own: Departure | None, rows: list[Row]) -> Departure | None:
+    """Return the departure that best explains a name, of this agent's and those in `rows`."""
+    known = [one for one in (own, *(row.departure for row in rows)) if one is not None]
+    late = latest(one for one in known if one.delay)
+    # A row from before a late observation may be about an earlier departure.
+    late_utc = 0 if late is None else late.at_utc
+    current = [row.departure for row in rows if row.last_utc >= late_utc]
+    reported = None
+    for delay in reversed(Delay):
+        found = latest(one for one in (*current, late) if one and one.delay is delay)
+        reported = best_known(found, reported)
+    return best_known(own, reported)
 
 
 def own_departure(engine: QueryEngine, log: ChangeLog, name: str, service: str) -> Departure | None:

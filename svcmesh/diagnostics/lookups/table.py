@@ -127,8 +127,11 @@ class Snapshot(Struct, array_like=True):
             row.first_utc, row.last_utc = convert(row.first_utc), convert(row.last_utc)
             if (old := row.departure) is not None:
                 # 0 means unknown on every clock.
-                at_utc, seen_utc = (one and convert(int(one)) for one in (old.at_utc, old.seen_utc))
-                row.departure = Departure(at_utc, old.has_failed, seen_utc)
+                times = old.at_utc, old.seen_utc, old.registered_utc
+                at_utc, seen_utc, registered_utc = (one and convert(int(one)) for one in times)
+                row.departure = Departure(
+                    at_utc, old.has_failed, seen_utc, old.delay, registered_utc
+                )
 
 
 class LookupTable:

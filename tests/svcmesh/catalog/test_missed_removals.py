@@ -9,8 +9,19 @@ from svcmesh.catalog.records import Kind, NodeRecord, ServiceRecord
 from tests.patience import until
 
 
-@pytest.mark.parametrize("has_failed", [False, True])
-async def test_removal_in_a_large_pool_is_a_failure_just_after_its_node_returns(has_failed):
+@pytest.mark.parametrize(
+    ("has_returned", "is_alone", "crash", "has_failed"),
+    [
+        (False, True, "", False),
+        (True, True, "", True),
+        (True, False, "", False),
+        (False, False, "\udc80" * 2000, True),
+    ],
+    ids=["no reason", "no reason after a return", "request after a return", "unencodable crash"],
+)
+async def test_removal_in_a_large_pool_is_judged_by_its_reason_or_else_its_time(
+    has_returned, is_alone, crash, has_failed
+):
     catalogs = {}
 
     def send(to, payload, _by_stream):
@@ -29,10 +40,11 @@ async def test_removal_in_a_large_pool_is_a_failure_just_after_its_node_returns(
     await until(lambda: reader.readiness.is_ready and reader.view.service("web"))
     for number in range(100):
         reader.member_alive(f"n{number}", f"n{number}", is_peer=True)
-    if has_failed:
+    if has_returned:
         reader.member_failed("writer")
         reader.member_alive("writer", "writer", is_peer=True)
-    writer.delete_own(Kind.SERVICE, "web")
+    writer.note_peers(are_lost=is_alone, is_leader=False)
+    writer.delete_own(Kind.SERVICE, "web", crash=crash)
     await until(lambda: not reader.view.service("web"))
     assert reader.change_log.departure("web", None).has_failed is has_failed
     for catalog in catalogs.values():

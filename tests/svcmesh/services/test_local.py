@@ -273,7 +273,7 @@ async def test_a_new_service_is_published_after_its_checks(tmp_path: Path) -> No
             assert isinstance(body, (ServiceRecord, CheckRecord))
             order.append(body.id)
 
-        def delete_own(self, kind: Kind, record_id: str) -> None:
+        def delete_own(self, kind: Kind, record_id: str, *, crash: str = "") -> None:
             super().delete_own(kind, record_id)
             order.append(f"no {record_id}")
 

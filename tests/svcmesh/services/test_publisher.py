@@ -18,7 +18,7 @@ class TwoRecords(Published):
             raise CatalogFullError(2)
         super().put_own(body)
 
-    def delete_own(self, kind, record_id):
+    def delete_own(self, kind, record_id, *, crash=""):
         (self.ports if kind is Kind.SERVICE else self.statuses).pop(record_id, None)
 
 

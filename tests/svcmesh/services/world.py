@@ -50,7 +50,7 @@ class Published:
                 self.statuses[body.id] = body.status
                 self.records[body.id] = body
 
-    def delete_own(self, kind: Kind, record_id: str) -> None:
+    def delete_own(self, kind: Kind, record_id: str, *, crash: str = "") -> None:
         del (self.ports if kind is Kind.SERVICE else self.statuses)[record_id]
 
 

@@ -49,7 +49,7 @@ class Shown(Published):
         assert isinstance(body, (CheckRecord, ServiceRecord))
         self.view.apply(RecordChanged(OwnNode(OWN), kind, body.id, None, body))
 
-    def delete_own(self, kind: Kind, record_id: str) -> None:
+    def delete_own(self, kind: Kind, record_id: str, *, crash: str = "") -> None:
         super().delete_own(kind, record_id)
         self.view.apply(RecordChanged(OwnNode(OWN), kind, record_id, None, None))
 
