@@ -425,6 +425,8 @@ class ChangeTracker:
         last_served = last.served_id if last else ""
         served = served_id(row.record, row.node) if row else last_served
         maintenance_utc = self.removals.maintenance_utc(owner, check.service_id, served)
+        if is_maintenance(check.id):
+            maintenance_utc = self._log.gap_began_utc if was_present else None
         self._log.add(
             Change(
                 at_utc,
@@ -442,7 +444,7 @@ class ChangeTracker:
                 is_new=is_new and bool(node) and not (has_started or _is_repetition(check)),
                 was_present=was_present,
                 writer=self._writer(change),
-                maintenance_utc=None if is_maintenance(check.id) else maintenance_utc,
+                maintenance_utc=maintenance_utc,
                 is_starting=is_starting,
                 served_id=served,
             )

@@ -81,6 +81,7 @@ class HistoryRecorder:
         self._log.settle(through=self._log.last_number, now_utc=time.time(), age_s_max=RETENTION_S)
         self._saved = self._log.last_number
         self._tallies, self._away_since_utc = saved.tallies, saved.until_utc
+        self._log.gap_began_utc = saved.until_utc
 
     def start(self) -> None:
         """Start the background task that takes inventories and writes changes."""

@@ -284,3 +284,25 @@ def test_deleting_a_policy_does_not_revive_a_crash_that_it_had_repaired(cluster)
     s1.delete("routing/web")
     keep_asking(cluster, s1, 15)
     assert_state(s1, False)
+
+
+@slow
+def test_agent_that_starts_during_maintenance_does_not_let_it_explain_a_later_crash(cluster):
+    s1, c1 = cluster.start("s1 c1")
+    act(cluster, s1, c1, "register a, register b, wait, maint a, crash b, wait, wait")
+    (c2,) = cluster.start("c2")
+    keep_asking(cluster, c1, 15)
+    assert_state(s1, True)
+    assert_state(c2, True)
+
+
+@slow
+@pytest.mark.parametrize("absence", ["restart", "partition"])
+def test_maintenance_that_an_agent_missed_is_later_than_a_crash_that_it_saw(cluster, absence):
+    s1, c1, c2 = cluster.start("s1 c1 c2")
+    act(cluster, s1, c1, "register a, register b, crash b, wait")
+    c2.stop() if absence == "restart" else cluster.isolate(c2)
+    act(cluster, s1, c1, "wait, maint a, wait")
+    c2.start() if absence == "restart" else cluster.heal()
+    keep_asking(cluster, c2, 45)
+    assert_state(c2, False)
