@@ -15,6 +15,7 @@ from svcmesh.services.definitions.external import (
     Registration,
     RegistrationError,
     check_service_meta,
+    failed_agent_error,
 )
 from svcmesh.services.external_draft import ItemKey, NodeDraft
 
@@ -129,6 +130,8 @@ def _with_service(check: CheckRecord, node: NodeDraft, name: str) -> CheckRecord
 def require_external_node(name: str, view: CatalogView) -> None:
     """Raise `RegistrationError` if the named node has an agent."""
     node = view.node(name)
+    if node is not None and node.has_failed:
+        raise failed_agent_error(node.name)
     if node is not None and node.is_own:
         raise RegistrationError(
             f"Node name {name} is reserved by node {node.node_id} with name {node.name} "
