@@ -117,15 +117,15 @@ class WriteConfirmation:
             return True
         return await self._ask_leader(needs) is not None
 
-    async def claim(self, service_ids: Sequence[str]) -> dict[str, int] | None:
+    async def claim(self, service_ids: Sequence[str]) -> tuple[bool, dict[str, int]]:
         """Confirm new local instances, and fetch the other instances of their services.
 
-        Return the `CreateIndex` of each one that must be raised, or None without a confirmation.
+        Return whether that has succeeded, and the `CreateIndex` of each one that must be raised.
         """
         raised: dict[str, int] = {}
         needs = Needs(leader=True, claims=[*service_ids], on_raised=[raised.update])
         answer = await self._ask_leader(needs)
-        return None if answer is None else raised | answer.raised
+        return answer is not None, raised | (answer.raised if answer else {})
 
     async def sync_member(self, name: str, *, has_exchanged: bool = False) -> bool:
         """Agree with the live servers on the failed or removed host `name`.

@@ -1,7 +1,11 @@
 """Confirmed writes, `?consistent` reads, locks and `CreateIndex`, with and without a leader."""
 
+from unittest.mock import patch
+
 import pytest
 
+from svcmesh.catalog.catalog import Catalog
+from svcmesh.catalog.replica.anti_entropy import AntiEntropy
 from tests.simulation.cluster import GOSSIP, RPC
 from tests.simulation.kernel.network import UDP, network
 from tests.simulation.ordering.steps import create_indexes
@@ -154,6 +158,20 @@ def test_consistent_read_learns_of_a_writer_that_gossip_has_not_reported(cluster
     assert len(s1.get(READ)) == 1
     response = c1.http("GET", READ)
     assert (len(response.json), is_confirmed(response)) == (1, True)
+
+
+@slow
+def test_raised_number_is_kept_although_the_exchange_times_out(cluster):
+    s1, c1, c2 = cluster.start("s1 c1 c2")
+    cluster.advance(5)
+    for node in (s1, c1):
+        cluster.drop(node, c2, UDP)
+    with patch.object(Catalog, "request_records"), patch.object(AntiEntropy, "handle_summaries"):
+        c1.register("web", 80)
+        assert create_indexes(c2, "web") == {}
+        assert not register(cluster, c2, "web")[0]
+    cluster.advance(0.1)
+    assert create_indexes(s1, "web") == {"c1": 2, "c2": 3}
 
 
 @slow

@@ -250,7 +250,7 @@ def test_node_write_in_a_large_pool_takes_one_round_trip_and_no_wait(monkeypatch
         pair.answers.clear()
         started_at = clock()
         pair.writer.put_own(ServiceRecord("web", "web", create_index=2))
-        assert await pair.waiting.claim(["web"]) == {}
+        assert await pair.waiting.claim(["web"]) == (True, {})
         assert await pair.waiting.confirm()
         assert (len(pair.answers), clock()) == (1, started_at)
         assert len(pair.server.view.service("web")) == 1
