@@ -9,6 +9,7 @@ from enum import StrEnum
 from typing import Annotated, Final, Literal, NamedTuple, NewType
 
 from msgspec import Meta, Struct, field
+from msgspec.structs import replace
 
 from gossip.wire.messages import Coordinate
 
@@ -117,6 +118,8 @@ class OptionalServiceFields(Struct, frozen=True, gc=False, array_like=True, kw_o
     locality: Locality | None = None
     create_index: CreateIndex = 0
     """The number that the instance's agent gave it (`services/create_indexes.py`), or 0."""
+    provisional_index: CreateIndex = 0
+    """That number, in place of `create_index`, until the agent has compared it with a cluster's."""
 
 
 class ServiceRecord(OptionalServiceFields, frozen=True, gc=False, array_like=True):
@@ -277,3 +280,8 @@ class RoutingRecord(Struct, frozen=True, kw_only=True, array_like=True):
 
 
 Body = NodeRecord | ServiceRecord | CheckRecord | QueryRecord | RoutingRecord
+
+
+def unnumbered(service: ServiceRecord) -> ServiceRecord:
+    """Return a service without the `CreateIndex` that its agent has added to the definition."""
+    return replace(service, create_index=0, provisional_index=0)

@@ -256,7 +256,7 @@ class ActiveServices:
 
     def publish(self, record: ServiceRecord) -> None:
         """Publish a service. If it exceeds a catalog limit, add it to `failed` instead."""
-        record = replace(record, create_index=self._create_indexes.number(record.id))
+        record = self._create_indexes.numbered(record)
         self._publisher.put(with_default_locality(record, self._locality))
 
     # -- checks -----------------------------------------------------------------------------

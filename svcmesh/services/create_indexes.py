@@ -5,6 +5,9 @@ another instance, so it is raised at most once by each of these:
 
 - the leader, while the registration waits for its confirmation (`LocalState.confirm`);
 - the agent's next sync, if the instance was numbered outside a cluster.
+
+A number from outside a cluster is published as provisional. Other agents then report the instance
+as the youngest, and ignore it when they number their own.
 """
 
 import asyncio
@@ -12,7 +15,7 @@ from collections.abc import Container, Iterable, Mapping
 
 from msgspec.structs import replace
 
-from svcmesh.catalog.records import CREATE_INDEX_MAX
+from svcmesh.catalog.records import CREATE_INDEX_MAX, ServiceRecord
 from svcmesh.catalog.view.rows import UNNUMBERED
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.lib.disk.data_dir import FileChanges
@@ -56,6 +59,13 @@ class CreateIndexes:
         if new := self.propose([service_id]):
             self._save(new)
         return self._creations[service_id].create_index
+
+    def numbered(self, record: ServiceRecord) -> ServiceRecord:
+        """Return an instance's record with its number, for publishing."""
+        number = self.number(record.id)
+        if record.id in self.unseen:
+            return replace(record, provisional_index=number)
+        return replace(record, create_index=number)
 
     def settle(
         self, service_ids: Iterable[str], raised: Mapping[str, int]

@@ -13,7 +13,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from svcmesh.catalog.catalog import Catalog
-from svcmesh.catalog.records import CheckRecord, Kind, ServiceRecord
+from svcmesh.catalog.records import CheckRecord, Kind, ServiceRecord, unnumbered
 from svcmesh.catalog.replica.errors import CatalogFullError, RecordTooLargeError
 from svcmesh.services.definitions.checks import published_check_id
 
@@ -114,7 +114,7 @@ def _published_id(kind: Kind, record_id: str) -> str:
 def _shortened(record: LocalRecord) -> LocalRecord:
     """Return a record without the parts that were added to its definition."""
     if isinstance(record, ServiceRecord):
-        return replace(record, create_index=0)
+        return unnumbered(record)
     # The copy of its service's tags can fill a check's record alone.
     notes, output = record.notes[:SHORT_CHARS], record.output[:SHORT_CHARS]
     return replace(record, service_tags=(), notes=notes, output=output)

@@ -20,6 +20,7 @@ from svcmesh.catalog.records import (
     RoutingRecord,
     ServiceRecord,
     is_maintenance,
+    unnumbered,
 )
 from svcmesh.catalog.replica.changes import (
     ExternalNode,
@@ -259,9 +260,10 @@ class ChangeTracker:
         # Every agent runs this for every change, and most nodes have no critical check.
         is_healthy = subject[0] not in self._critical
         if isinstance(old, ServiceRecord) and isinstance(new, ServiceRecord):
-            what, text, previous = ChangeKind.REDEFINED, _differing(old, new), old
-            if replace(new, create_index=old.create_index) == old:
+            before, after = unnumbered(old), unnumbered(new)
+            if before == after:
                 return
+            what, text, previous = ChangeKind.REDEFINED, _differing(before, after), old
         elif new is None:
             what, self._deregistered[subject] = ChangeKind.DEREGISTERED, service
         else:
@@ -502,5 +504,5 @@ def _differing(old: ServiceRecord, new: ServiceRecord) -> str:
     return ", ".join(
         _FIELD_LABELS.get(name) or name.replace("_", " ")
         for name, default in _SERVICE_DEFAULTS.items()
-        if getattr(old, name, default) != getattr(new, name, default) and name != "create_index"
+        if getattr(old, name, default) != getattr(new, name, default)
     )

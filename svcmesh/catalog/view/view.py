@@ -17,6 +17,8 @@ writes of one client request form one step (`one_step`), which must not contain 
 from bisect import bisect_right
 from typing import Final, assert_never
 
+from msgspec.structs import replace
+
 from svcmesh.catalog.records import (
     CheckRecord,
     Kind,
@@ -331,6 +333,9 @@ class CatalogView:
         self._offer(node)
 
     def _set_service(self, node: NodeRow, record: ServiceRecord) -> None:
+        if record.provisional_index and node.node_id == self.local_node_id:
+            # An agent that never joins a cluster still orders its own instances.
+            record = replace(record, create_index=record.provisional_index, provisional_index=0)
         self.last_created = max(self.last_created, record.create_index)
         row = node.services.get(record.id)
         if row is None:

@@ -8,7 +8,7 @@ from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.replica.anti_entropy import AntiEntropy
 from tests.simulation.cluster import GOSSIP, RPC
 from tests.simulation.kernel.network import UDP, network
-from tests.simulation.ordering.steps import create_indexes
+from tests.simulation.ordering.steps import Steps, create_indexes
 from tests.simulation.ordering.traffic import is_confirmed
 
 slow = pytest.mark.slow
@@ -256,6 +256,55 @@ def test_instance_from_before_the_first_join_becomes_the_youngest_even_after_a_r
     c1.put(f"agent/join/{s1.ip}")
     cluster.advance(2)
     assert create_indexes(c1, "web") == create_indexes(s1, "web") == {"s1": 2, "c1": 3}
+
+
+@pytest.mark.parametrize("has_server", [True, pytest.param(False, marks=slow)])
+def test_new_hosts_instance_is_in_dns_and_the_youngest_before_its_number_is_final(
+    cluster, has_server
+):
+    s1, c1 = cluster.start("s1 c1")
+    for name in ("db", "api", "web"):
+        c1.register(name, 80)
+    if not has_server:
+        s1.kill()
+    services = [{"name": name, "port": 81} for name in ("web", *(f"x{n}" for n in range(9)))]
+    (c2,) = cluster.add("c2", retry_join=[c1.ip], services=services)
+    with patch.object(Catalog, "_report_cluster_status"):
+        c2.start()
+        cluster.wait_until(lambda: 81 in c1.dns("web.service").values, within_s=1)
+        assert create_indexes(c1, "web") == {"c1": 4, "c2": 2**31 - 1}
+        c1.register("x8", 80)
+        assert create_indexes(c1, "x8")["c1"] == 5
+    c2.kill()
+    c2.start()
+    cluster.wait_until(lambda: create_indexes(c1, "web") == {"c1": 4, "c2": 5})
+    assert create_indexes(c1, "x8") == create_indexes(c2, "x8") == {"c1": 5, "c2": 11}
+    assert "redefined" not in c1.http("GET", "agent/changes").text.lower()
+
+
+@slow
+def test_hosts_that_register_at_once_before_their_first_sync_have_at_most_one_oldest(cluster):
+    with patch.object(Catalog, "_report_cluster_status"):
+        steps = Steps(cluster, "s1 c1 c2 c3", has_tree=False)
+        for spread_ms in (0, 0, 1, 1, 2, 3):
+            steps.race(spread_ms)
+    assert steps.violations == {}
+
+
+@slow
+def test_number_becomes_final_if_the_agent_syncs_while_it_is_being_saved(cluster):
+    s1, c1 = cluster.start("s1 c1")
+    c1.register("web", 80)
+    s1.leave()
+    (c2,) = cluster.add("c2", retry_join=[])
+    c2.start()
+    c2.sync_s = 2
+    registration = c2.begin("PUT", "agent/service/register", {"Name": "web"})
+    cluster.advance(0.1)
+    c1.put(f"agent/join/{c2.ip}")
+    assert registration.wait().status == 200
+    cluster.advance(1)
+    assert create_indexes(c1, "web") == {"c1": 2, "c2": 3}
 
 
 def test_consistent_transaction_reads_no_stale_key_without_a_leader(cluster):

@@ -68,11 +68,12 @@ EXAMPLES: dict[str, ServiceRecord] = {
     "socket_path": replace(PLAIN, socket_path="/run/web.sock"),
     "locality": replace(PLAIN, locality=Locality("eu", "eu-1")),
     "create_index": replace(PLAIN, create_index=7),
+    "provisional_index": replace(PLAIN, provisional_index=7),
 }
 """For each field, in wire order, a valid service in which it is set."""
 FIELDS_OF_1_0 = 18
-NOT_IN_DEFINITIONS = ("given_empty", "create_index")
-"""Only `/v1/catalog/register` sets the first, and an agent adds the second when it publishes."""
+NOT_IN_DEFINITIONS = ("given_empty", "create_index", "provisional_index")
+"""Only `/v1/catalog/register` sets the first, and an agent adds the others when it publishes."""
 
 
 def with_mesh(record: ServiceRecord) -> ServiceRecord:
