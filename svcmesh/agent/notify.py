@@ -65,7 +65,7 @@ async def is_host_shutting_down() -> bool | None:
         ):
             await read_tail(process.stdout, output, _STATE_BYTES_MAX)
             await process.wait()
-        if (state := output.strip()) not in _UNKNOWN_STATES:
+        if (state := bytes(output).strip()) not in _UNKNOWN_STATES:
             return state == b"stopping"
     logger.warning(
         "cannot tell whether the host is shutting down: `%s` gave no answer. It needs D-Bus",
