@@ -12,7 +12,7 @@ from svcmesh.integrations.xds.listeners import (
     http_filter,
     routes_from_ads,
 )
-from svcmesh.integrations.xds.messages import LISTENER
+from svcmesh.integrations.xds.messages import LISTENER, without_port
 
 SERVER: Final = "server/"
 """The prefix of the listener names that gRPC servers request. The server's address follows."""
@@ -25,7 +25,7 @@ _INSTANCE: Final = {"instance_name": PROVIDER}
 
 def is_mesh_resource(name: str) -> bool:
     """Return True if the listener or cluster `name` is for mesh (mTLS) traffic."""
-    return name.startswith(SERVER) or "connect" in name.lower().split(".")[1:]
+    return name.startswith(SERVER) or "connect" in without_port(name).lower().split(".")[1:]
 
 
 def client_tls(uri: str) -> bytes:

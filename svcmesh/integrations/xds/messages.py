@@ -86,6 +86,12 @@ def response(type_url: str, resources: Iterable[bytes], *, version: int) -> byte
     )
 
 
+def without_port(name: str) -> str:
+    """Remove the port from a gRPC target such as `web:50051`. Each instance has its own port."""
+    host, _, port = name.rpartition(":")
+    return host if host and port.isdecimal() else name
+
+
 def listener(name: str) -> bytes:
     """Encode a `Listener` that routes all calls to the cluster of the same name."""
     # The empty prefix must be explicit, or the client rejects the route.

@@ -36,6 +36,7 @@ from svcmesh.catalog.view.view import CatalogView
 from svcmesh.config import load_config
 from svcmesh.integrations.xds.calls import CallError
 from svcmesh.integrations.xds.endpoints import PAUSE_SHARE, ServiceEndpoints, Subscription
+from svcmesh.integrations.xds.grpc_mesh import is_mesh_resource
 from svcmesh.integrations.xds.messages import endpoint, locality
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.queries.execution import QuerySource
@@ -100,6 +101,8 @@ def test_names_are_parsed_as_in_dns_and_may_be_short() -> None:
         "web",
         "WEB",
         "blue.web",
+        "web:50051",
+        "blue.web.service.consul:80",
         "web.service",
         "web.service.dc1.consul",
         "web.service.svcmesh",
@@ -116,7 +119,9 @@ def test_subscription_over_the_limit_raises(
         told("web", None)
 
 
-@pytest.mark.parametrize("name", ["a.node", "grpc/server?address=0.0.0.0:80", "", "x" * 300])
+@pytest.mark.parametrize(
+    "name", ["a.node", "web:http", "grpc/server?address=0.0.0.0:80", "", "x" * 300]
+)
 def test_non_service_names_are_rejected(name: str) -> None:
     assert told(name, None)
 
@@ -344,3 +349,23 @@ async def test_instances_are_filtered_by_the_current_permissions_of_the_client_t
             assert await news.get() == assignment("web", locality("DC1"), [WEB])
     finally:
         await subject.close()
+
+
+def test_mesh_target_with_a_port_is_still_a_mesh_target():
+    assert (is_mesh_resource("db.connect:50051"), is_mesh_resource("db:50051")) == (True, False)
+
+
+def test_short_name_with_a_dot_prefers_a_service_of_that_name_to_a_tag():
+    async def scenario():
+        view = view_with_web()
+        subject = following(view)
+        short, full = (subject.follow(one, id) for one in ("blue.web", "blue.web.service"))
+        dotted = ServiceRecord("dotted", "Blue.web", port=99)
+        for record, expected in (None, WEB), (dotted, endpoint("10.0.0.1", 99, 1)), (None, WEB):
+            put(view, Kind.SERVICE, "dotted", record)
+            await asyncio.sleep(10)
+            assert short.packed == assignment(short.name, locality("DC1"), [expected])
+            assert full.packed == assignment(full.name, locality("DC1"), [WEB])
+        await subject.close()
+
+    run(scenario())
