@@ -39,7 +39,12 @@ from svcmesh.dns import remote as remote_dns
 from svcmesh.dns.remote_codec import INSTANCES_MAX
 from svcmesh.integrations.kubernetes import annotations, api, port_renames, publisher
 from svcmesh.integrations.templates.runner import COMMAND_S
-from svcmesh.integrations.xds.calls import MESSAGE_BYTES_MAX, UNSENT_BYTES_MAX
+from svcmesh.integrations.xds.calls import (
+    CALLS_MAX,
+    CONNECTION_BYTES_MAX,
+    MESSAGE_BYTES_MAX,
+    UNSENT_BYTES_MAX,
+)
 from svcmesh.integrations.xds.endpoints import FOLLOWED_MAX
 from svcmesh.integrations.xds.stream import NAMES_MAX
 from svcmesh.lib import files
@@ -161,7 +166,11 @@ agents at once | agents can miss events | `gossip.dropped` |
 | `dns.dropped` `tcp_limit` |
 | xDS request | {format_size(MESSAGE_BYTES_MAX)} | RESOURCE_EXHAUSTED \
 | `xds.refused` `message` |
-| Services watched by one xDS client | {NAMES_MAX:,} | RESOURCE_EXHAUSTED | `xds.refused` `names` |
+| Streams on one xDS connection; gRPC opens one for each target | {CALLS_MAX:,} \
+| RESOURCE_EXHAUSTED | `xds.refused` `calls` |
+| Requests, subscriptions and unread responses of one xDS connection \
+| {format_size(CONNECTION_BYTES_MAX)} | RESOURCE_EXHAUSTED | `xds.refused` `memory` |
+| Services watched on one xDS stream | {NAMES_MAX:,} | RESOURCE_EXHAUSTED | `xds.refused` `names` |
 | Services watched by all xDS clients | {FOLLOWED_MAX:,} | RESOURCE_EXHAUSTED \
 | `xds.refused` `followed` |
 | Unread responses when an xDS client sends another request | {format_size(UNSENT_BYTES_MAX)} \

@@ -133,6 +133,7 @@ class AccessLogStream:
         if not self._service:
             if len(self._held) < HELD_MAX:
                 self._held.append(message)
+                self._call.reserve("log messages", sum(map(len, self._held)))
             return
         self._note(message)
 

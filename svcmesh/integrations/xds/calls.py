@@ -1,7 +1,7 @@
 """A minimal gRPC server over HTTP/2, built on the `h2` library.
 
 Every call is a bidirectional message stream. Incoming messages and unsent responses are limited in
-size. Senders check `is_room` first, for backpressure.
+size, for each call and for each connection. Senders check `is_room` first, for backpressure.
 """
 
 import asyncio
@@ -25,14 +25,25 @@ from svcmesh.net.http2 import Http2State
 
 MESSAGE_BYTES_MAX: Final = 1024 * 1024
 """The size limit of an incoming message. Envoy lists all its extensions in each one."""
-CALLS_MAX: Final = 16
-"""Concurrent calls per connection. A client uses one, and a second while it reconnects."""
+CALLS_MAX: Final = 2048
+"""Concurrent calls per connection. gRPC opens one for each target."""
 UNSENT_BYTES_MAX: Final = 4 * 1024 * 1024
-"""A call is closed if its client sends a request while more than this is unsent."""
+"""A call is closed if its client sends a request while more than this is unsent.
+
+No call of a connection has room while they have more than this unsent together.
+"""
+CONNECTION_BYTES_MAX: Final = 16 * 1024 * 1024
+"""The limit on the requests, subscriptions and unsent responses of all calls of one connection."""
 UNREAD_BYTES_MAX: Final = 1024 * 1024
 """A connection is aborted if its write buffer, including ping replies, exceeds this."""
 READ_BYTES: Final = 4096
 """The size of one read. With asyncio's 256 KiB, tiny frames block the event loop for seconds."""
+FEW_STREAMS: Final = 64
+STEP_BYTES: Final = 512
+"""With more than `FEW_STREAMS`, only this much input is processed in one turn of the event loop.
+
+`h2` visits every open stream for some frames, such as the first of a call that is reset at once.
+"""
 
 PREFIX_BYTES: Final = 5
 """The gRPC message prefix: a compression flag and the message length."""
@@ -102,6 +113,9 @@ class ResponseStream(Protocol):
     def send(self, message: bytes) -> None:
         """Send a message."""
 
+    def reserve(self, purpose: str, size_bytes: int) -> None:
+        """Count memory toward the connection's limit. See `Call.reserve`."""
+
     def end(self, status: int, reason: str) -> None:
         """Close the call with a gRPC status, unless it is already closed."""
 
@@ -112,6 +126,7 @@ class Translated:
     def __init__(self, call: ResponseStream, send: Callable[[bytes], None]) -> None:
         self.send, self.end, self.token = send, call.end, call.token
         self._call, self.client = call, call.client
+        self.reserve = call.reserve
 
     @property
     def is_room(self) -> bool:
@@ -139,19 +154,36 @@ class Call:
         self._received = bytearray()
         self.unsent = bytearray()
         """Data that is waiting for HTTP/2 flow control."""
+        self.reserved: dict[str, int] = {}
+        """The bytes that count toward the connection's limit, by purpose."""
         self.answers_later = False
         """Whether the call stays open after the client half-closes it."""
         self.listener = answer(self)
 
     @property
     def is_room(self) -> bool:
-        """Whether the send buffer is empty."""
-        return not self.unsent
+        """Whether the send buffer is empty, and those of the connection's calls are not full."""
+        return not self.unsent and not self._connection.is_full
 
     def send(self, message: bytes) -> None:
         """Send a message."""
-        self.unsent += b"\0" + len(message).to_bytes(4, "big") + message
-        self._connection.send_some(self._stream, self)
+        self._connection.send(self._stream, b"\0" + len(message).to_bytes(4, "big") + message)
+
+    def reserve(self, purpose: str, size_bytes: int) -> None:
+        """Count memory toward the connection's limit, until the call closes.
+
+        Only the largest size for each `purpose` counts.
+
+        Raises:
+            CallError: The connection exceeds `CONNECTION_BYTES_MAX`.
+        """
+        connection, before = self._connection, self.reserved.get(purpose, 0)
+        if size_bytes > before:
+            self.reserved[purpose] = size_bytes
+            connection.reserved_bytes += size_bytes - before
+        if connection.reserved_bytes + connection.unsent_bytes > CONNECTION_BYTES_MAX:
+            reason = f"the calls of this connection use more than {CONNECTION_BYTES_MAX} bytes"
+            raise CallError(RESOURCE_EXHAUSTED, reason, bound="memory")
 
     def end(self, status: int, reason: str) -> None:
         """Close the call with a gRPC status, unless it is already closed."""
@@ -162,7 +194,7 @@ class Call:
 
         Raises:
             CallError: A message is too large, compressed, malformed or rejected by the listener, or
-                the client has too many unread responses.
+                the client has too many unread responses or uses too much memory.
         """
         received = self._received
         received += data
@@ -176,6 +208,8 @@ class Call:
                     f"message exceeds the limit of {MESSAGE_BYTES_MAX} bytes",
                     bound="message",
                 )
+            # This outlasts the buffer, because a listener keeps parts of a request.
+            self.reserve("request", end)
             if len(received) < end:
                 break
             if len(self.unsent) > UNSENT_BYTES_MAX:
@@ -218,11 +252,18 @@ class Connection(asyncio.Protocol):
         self._client: str | None = None
         """The client's address, once it counts toward the connection limits."""
         self._calls: dict[int, Call] = {}
+        self.unsent_bytes = self.reserved_bytes = 0
+        """The totals of all calls."""
+        self._blocked: dict[int, Call] = {}
+        """The calls that have had to buffer data, and whose listeners must be resumed."""
+        self._was_full = False
+        """Whether all listeners must be resumed, because no call has had room."""
         self._is_paused = False
         self._h2 = Http2State(h2.config.H2Configuration(client_side=False, header_encoding=None))
         self._h2.local_settings = h2.settings.Settings(
             client=False,
-            initial_values={h2.settings.SettingCodes.MAX_CONCURRENT_STREAMS: CALLS_MAX},
+            # A client waits silently at this limit, so let it reach `CALLS_MAX` and get an error.
+            initial_values={h2.settings.SettingCodes.MAX_CONCURRENT_STREAMS: CALLS_MAX + 1},
         )
 
     # -- for asyncio ------------------------------------------------------------------------
@@ -264,6 +305,10 @@ class Connection(asyncio.Protocol):
         self._resume()
 
     def data_received(self, data: bytes) -> None:
+        if len(data) > STEP_BYTES and len(self._h2.streams) > FEW_STREAMS:
+            self._transport.pause_reading()
+            asyncio.get_running_loop().call_soon(self._receive_rest, data[STEP_BYTES:])
+            data = data[:STEP_BYTES]
         try:
             events = self._h2.receive_data(data)
         except h2.exceptions.ProtocolError:
@@ -275,9 +320,15 @@ class Connection(asyncio.Protocol):
             # The same data may have both opened and closed a call.
             with suppress(h2.exceptions.ProtocolError):
                 self._handle(event)
+        self._resume()
         self._write()
         if self._transport.get_write_buffer_size() > UNREAD_BYTES_MAX:
             self._transport.abort()
+
+    def _receive_rest(self, data: bytes) -> None:
+        if self in self._connections and not self._transport.is_closing():
+            self._transport.resume_reading()
+            self.data_received(data)
 
     # -- calls ------------------------------------------------------------------------------
 
@@ -285,14 +336,27 @@ class Connection(asyncio.Protocol):
         """Close the connection. The client is expected to reconnect."""
         self._transport.close()
 
-    def send_some(self, stream: int, call: Call) -> None:
+    def send(self, stream: int, data: bytes) -> None:
+        """Send or buffer data for a call, unless the call is closed."""
+        if (call := self._calls.get(stream)) is not None:
+            call.unsent += data
+            self.unsent_bytes += len(data)
+            self._send_some(stream, call)
+            if call.unsent:
+                self._blocked[stream] = call
+                self._was_full |= self.is_full
+
+    @property
+    def is_full(self) -> bool:
+        """Whether so much data is unsent that no call has room."""
+        return self.unsent_bytes > UNSENT_BYTES_MAX
+
+    def _send_some(self, stream: int, call: Call) -> None:
         """Send as much of a call's buffered data as HTTP/2 flow control allows.
 
         Frames are built here because `h2` is five times slower, and one change may go to thousands
         of clients.
         """
-        if stream not in self._calls:
-            return
         self._write()
         connection, open_stream = self._h2, self._h2.streams.get(stream)
         if open_stream is None:
@@ -314,11 +378,19 @@ class Connection(asyncio.Protocol):
             self._transport.write(head + unsent[sent : sent + size])
             sent += size
         del unsent[:sent]
+        self.unsent_bytes -= sent
 
     def _resume(self) -> None:
-        for stream, call in [*self._calls.items()]:
-            self.send_some(stream, call)
+        """Send buffered data, and then resume the listeners that have room."""
+        for stream, call in self._blocked.items():
+            self._send_some(stream, call)
+        if self.is_full:
+            return
+        waiting = self._calls if self._was_full else self._blocked
+        self._was_full = False
+        for stream, call in [*waiting.items()]:
             if call.is_room:
+                self._blocked.pop(stream, None)
                 call.listener.resume()
 
     def _handle(self, event: h2.events.Event) -> None:
@@ -331,16 +403,12 @@ class Connection(asyncio.Protocol):
                     try:
                         call.feed(event.data or b"")
                     except CallError as error:
-                        if error.bound:
-                            self._count_refused(error.bound)
-                        self._end(stream, error.status, str(error))
+                        self._refuse(stream, error)
             case h2.events.StreamEnded(stream_id=int(stream)):
                 if (call := self._calls.get(stream)) is not None and not call.answers_later:
                     self._end(stream, 0)
             case h2.events.StreamReset(stream_id=int(stream)):
                 self._forget(stream)
-            case h2.events.WindowUpdated() | h2.events.RemoteSettingsChanged():
-                self._resume()
             case h2.events.ConnectionTerminated():
                 self._transport.close()
             case _:
@@ -352,9 +420,22 @@ class Connection(asyncio.Protocol):
             supported = ", ".join(self._methods)
             self._end(stream, UNIMPLEMENTED, f"unknown method; supported methods: {supported}")
             return
+        if len(self._calls) >= CALLS_MAX:
+            reason = f"a connection can have at most {CALLS_MAX} calls"
+            self._refuse(stream, CallError(RESOURCE_EXHAUSTED, reason, bound="calls"))
+            return
         self._h2.send_headers(stream, [(":status", "200"), ("content-type", "application/grpc")])
         token = headers.get(TOKEN_FIELD, b"").decode("utf-8", "replace")
         self._calls[stream] = Call(self, stream, answer, token=token, client=self._client or "")
+        try:
+            self._calls[stream].reserve("token", len(token))
+        except CallError as error:
+            self._refuse(stream, error)
+
+    def _refuse(self, stream: int, error: CallError) -> None:
+        if error.bound:
+            self._count_refused(error.bound)
+        self._end(stream, error.status, str(error))
 
     def end_call(self, stream: int, status: int, reason: str) -> None:
         """Close a call with a gRPC status, unless it is already closed."""
@@ -374,6 +455,9 @@ class Connection(asyncio.Protocol):
 
     def _forget(self, stream: int) -> None:
         if (call := self._calls.pop(stream, None)) is not None:
+            self._blocked.pop(stream, None)
+            self.unsent_bytes -= len(call.unsent)
+            self.reserved_bytes -= sum(call.reserved.values())
             call.listener.close()
             del call.listener  # Break the reference cycle.
 

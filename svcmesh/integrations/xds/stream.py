@@ -38,6 +38,8 @@ logger = logging.getLogger("agent.xds")
 
 NAMES_MAX: Final = 1024
 """The maximum number of resource names in one request."""
+SUBSCRIPTION_BYTES: Final = 256
+"""An estimate of the memory that a stream needs for one subscription, apart from the name."""
 
 _CANNOT_BIND: Final = "cannot bind"
 """Part of Envoy's error if a listener's address is in use or not available."""
@@ -82,6 +84,9 @@ class DiscoveryStream:
     def handle_request(self, request: Request) -> None:
         """Process a decoded discovery request. Raise CallError to close the call."""
         check_count(request.names)
+        if request.type_url in (ENDPOINTS, *TYPES):
+            size_bytes = sum(SUBSCRIPTION_BYTES + len(name) for name in request.names)
+            self._call.reserve(request.type_url, size_bytes)
         self._node = self._node or request.node
         request = replace(request, node=self._node)
         self._note_reply(request)

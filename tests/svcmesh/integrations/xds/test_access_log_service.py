@@ -4,6 +4,7 @@ import asyncio
 import time
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 from svcmesh.integrations.xds.access_log_service import AccessLogStream
 from svcmesh.integrations.xds.calls import INVALID_ARGUMENT
@@ -65,7 +66,7 @@ async def test_malformed_buffered_message_closes_the_call() -> None:
     async def check(*_: str) -> None:
         """Accept any token."""
 
-    call: Any = SimpleNamespace(token="", end=lambda status, _: ended.set_result(status))
+    call = Mock(token="", end=lambda status, _: ended.set_result(status))
     proxies: Any = SimpleNamespace(find=lambda _: SimpleNamespace(stands_for="db"), check=check)
     stream = AccessLogStream(call, proxies, ConnectionStatsTable())
     stream.receive(message(1, message(1, text(1, "db-1"))))

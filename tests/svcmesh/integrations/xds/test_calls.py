@@ -3,6 +3,7 @@
 import asyncio
 import socket
 from typing import Any
+from unittest.mock import Mock
 
 import h2.config
 import h2.connection
@@ -12,10 +13,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from svcmesh.integrations.xds import calls
 from svcmesh.integrations.xds.calls import MESSAGE_BYTES_MAX, Call, CallError, Connection
-from svcmesh.lib.golang.protobuf import MessageError
+from svcmesh.integrations.xds.messages import ENDPOINTS
+from svcmesh.integrations.xds.stream import NAMES_MAX, DiscoveryStream
+from svcmesh.lib.golang.protobuf import MessageError, text
 from tests.builders import new_connection_limiter
 from tests.garbage import track_new_objects
+from tests.patience import until
 
 METHOD = "/test/Echo"
 BAD = "that (of a\nb) was 100 % bäd"
@@ -44,10 +49,10 @@ class Echo:
 class Client(asyncio.Transport):
     """An `h2` client that also acts as the server's transport."""
 
-    def __init__(self, window: int = 65535) -> None:
+    def __init__(self, window: int = 65535, listener=Echo) -> None:
         self.refused: list[str] = []
         bounds = new_connection_limiter()
-        self.subject = Connection({METHOD: Echo}, bounds, set(), self.refused.append)
+        self.subject = Connection({METHOD: listener}, bounds, set(), self.refused.append)
         self.h2 = h2.connection.H2Connection(h2.config.H2Configuration(header_encoding="utf-8"))
         self.h2.local_settings = h2.settings.Settings(
             initial_values={h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: window}
@@ -62,9 +67,9 @@ class Client(asyncio.Transport):
     def flush(self) -> None:
         self.subject.data_received(self.h2.data_to_send())
 
-    def call(self, path: str = METHOD, *, stream: int = 1) -> None:
+    def call(self, path: str = METHOD, *, stream: int = 1, token: str = "") -> None:
         names = {":method": "POST", ":scheme": "http", ":path": path, ":authority": "a"}
-        self.h2.send_headers(stream, [*names.items()])
+        self.h2.send_headers(stream, [*names.items(), ("x-consul-token", token)])
         self.flush()
 
     def send(self, message: bytes, *, stream: int = 1) -> None:
@@ -261,3 +266,85 @@ def test_reset_calls_are_not_all_remembered() -> None:
     client.send(b"hello", stream=last)
     assert client.data == framed(b"hello")
     assert len(client.subject._h2._closed_streams) < len(streams)
+
+
+def streams(count):
+    return range(1, 2 * count, 2)
+
+
+def test_client_can_use_one_call_for_each_service_that_it_may_watch():
+    client = Client()
+    assert client.h2.remote_settings.max_concurrent_streams > NAMES_MAX
+    for stream in streams(100):
+        client.call(stream=stream)
+        client.send(b"hello", stream=stream)
+    assert client.data == framed(b"hello") * 100
+
+
+def test_call_over_the_limit_fails_instead_of_waiting(monkeypatch):
+    monkeypatch.setattr(calls, "CALLS_MAX", 3)
+    client = Client()
+    for stream in streams(4):
+        assert client.refused == []
+        client.call(stream=stream)
+    assert (client.headers["grpc-status"], client.refused) == ("8", ["calls"])
+
+
+def discovery(call):
+    return DiscoveryStream(call, Mock(follow=lambda *_: Mock(packed=b"")), None)
+
+
+@pytest.mark.parametrize(
+    ("listener", "token", "data"),
+    [
+        pytest.param(Echo, "", framed(bytes(4000))[:-1], id="incomplete requests"),
+        pytest.param(Echo, "", framed(bytes(100)) * 38, id="unread responses"),
+        pytest.param(Echo, "t" * 4000, b"", id="tokens"),
+        pytest.param(
+            discovery,
+            "",
+            framed(b"".join(text(3, f"s{n}") for n in range(15)) + text(4, ENDPOINTS)),
+            id="subscriptions",
+        ),
+    ],
+)
+def test_calls_share_a_memory_limit_until_they_close(monkeypatch, listener, token, data):
+    monkeypatch.setattr(calls, "CONNECTION_BYTES_MAX", 10_000)
+    client = Client(window=0, listener=listener)
+
+    def refusals_after_call(stream):
+        client.call(stream=stream, token=token)
+        client.h2.send_data(stream, data)
+        client.flush()
+        return len(client.refused)
+
+    assert [*map(refusals_after_call, streams(3))] == [0, 0, 1]
+    client.h2.reset_stream(1)
+    assert (refusals_after_call(7), client.refused) == (1, ["memory"])
+
+
+@pytest.mark.parametrize("is_reset", [False, True])
+def test_call_has_no_room_until_the_backlog_of_the_connection_is_gone(monkeypatch, is_reset):
+    monkeypatch.setattr(calls, "UNSENT_BYTES_MAX", 100)
+    client = Client(window=20)
+    client.call()
+    client.call(stream=3)
+    client.send(bytes(200), stream=3)
+    assert b"room again" not in client.data
+    if is_reset:
+        client.h2.reset_stream(3)
+    else:
+        client.h2.increment_flow_control_window(185, 3)
+    client.flush()
+    assert client.data.endswith(framed(b"room again"))
+
+
+async def test_input_is_processed_in_short_steps_while_many_calls_are_open():
+    client = Client()
+    client.pause_reading, client.resume_reading = Mock(), Mock()
+    for stream in streams(100):
+        client.call(stream=stream)
+    client.send(bytes(1500))
+    assert client.data == b""
+    await until(lambda: client.data == framed(bytes(1500)))
+    assert client.pause_reading.call_count == client.resume_reading.call_count == 2

@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -21,6 +22,7 @@ class Client:
     """A fake Envoy that applies delta responses."""
 
     is_room, token, client = True, "", "127.0.0.1"
+    reserve = Mock()
 
     def __init__(self) -> None:
         self.has: dict[str, dict[str, str]] = {}

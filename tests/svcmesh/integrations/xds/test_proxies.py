@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -38,6 +39,7 @@ class Envoy:
     """A fake Envoy that stores the resources it receives."""
 
     is_room, token, client = True, "of-web", "127.0.0.1"
+    reserve = Mock()
 
     def __init__(self) -> None:
         self.has: dict[str, dict[str, bytes]] = {}

@@ -3,6 +3,7 @@
 import asyncio
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -28,6 +29,7 @@ class Client:
     """An Envoy's side of a call."""
 
     is_room, token, client, answers_later = True, "of-web", "127.0.0.1", False
+    reserve = Mock()
 
     def __init__(self) -> None:
         self.told: list[bytes] = []
