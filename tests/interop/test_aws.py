@@ -159,6 +159,34 @@ def test_host_without_metadata_is_told_what_to_configure(metadata, options, advi
         found(f"{SERVERS} {options}")
 
 
+def test_role_is_assumed_in_the_chosen_region(ec2, tmp_path, monkeypatch):
+    (tmp_path / "config").write_text(
+        "[default]\nrole_arn = arn:aws:iam::123456789012:role/discovery\n"
+        "credential_source = Ec2InstanceMetadata\n"
+    )
+    monkeypatch.setenv("AWS_CONFIG_FILE", str(tmp_path / "config"))
+    ec2.responses = [error(403, "AccessDenied")]
+    with pytest.raises(JoinError, match="AssumeRole"):
+        found(f"{SERVERS} region=sa-east-1")
+    ((headers, _),) = ec2.requests
+    assert "/sa-east-1/sts/" in headers["Authorization"]
+
+
+def test_sandbox_is_mentioned_only_if_it_can_be_the_cause(ec2, metadata, monkeypatch):
+    def mentions_sandbox():
+        with pytest.raises(JoinError) as caught:
+            found(f"{SERVERS} region=sa-east-1")
+        return "/relax.conf" in str(caught.value)
+
+    monkeypatch.setenv("SVCMESH_SANDBOX", "/relax.conf")
+    ec2.responses = [error(403, "UnauthorizedOperation")]
+    assert not mentions_sandbox()
+    metadata.clear()
+    assert mentions_sandbox()
+    monkeypatch.setenv("AWS_PROFILE", "in-a-hidden-home")
+    assert mentions_sandbox()
+
+
 def test_servers_that_know_only_a_tag_form_a_cluster_and_join_another_region(moto, tmp_path):
     for number in (1, 2, 3):
         aws.launch(f"127.0.0.1{number}", "server")

@@ -113,7 +113,7 @@ async def find_addresses(places: Sequence[str]) -> tuple[list[str], str]:
                 case None:
                     found.append(place)
                 case Program(command):
-                    found += await _run(command, name=command[0])
+                    found += await _run(command, name=command[0], hints_at_sandbox=True)
                 case Ec2Instances() as instances:
                     found += await _query_ec2(instances)
                 case Pods() as pods:
@@ -129,10 +129,14 @@ async def _query_ec2(instances: Ec2Instances) -> list[str]:
     # -P ignores modules in the working directory. The bundle's Python also runs with -I and -B.
     flags = ["-P", *["-I"] * sys.flags.isolated, *["-B"] * sys.dont_write_bytecode]
     command = [sys.executable, *flags, "-m", f"{__package__}.ec2"]
-    return await _run(command, name="provider=aws", stdin=msgspec.json.encode(instances))
+    # The program itself knows which of its errors the sandbox can cause.
+    options = msgspec.json.encode(instances)
+    return await _run(command, name="provider=aws", hints_at_sandbox=False, stdin=options)
 
 
-async def _run(command: Sequence[str], *, name: str, stdin: bytes = b"") -> list[str]:
+async def _run(
+    command: Sequence[str], *, name: str, hints_at_sandbox: bool, stdin: bytes = b""
+) -> list[str]:
     """Return the words that a program prints. `name` stands for the program in errors."""
     out, err = bytearray(), bytearray()
     try:
@@ -155,7 +159,8 @@ async def _run(command: Sequence[str], *, name: str, stdin: bytes = b"") -> list
     addresses = out.decode(errors="replace").split()
     if child.returncode or not addresses:
         why = " ".join(err.decode(errors="replace").split()) or "it printed no address"
-        raise JoinError(with_sandbox_hint(f"{name}: exit status {child.returncode}: {why}"))
+        failure = f"{name}: exit status {child.returncode}: {why}"
+        raise JoinError(with_sandbox_hint(failure) if hints_at_sandbox else failure)
     return addresses
 
 
