@@ -243,10 +243,12 @@ zone "." {{ type hint; file "hints"; }};
     return require_program("named"), "-g", "-c", str(directory / "named.conf")
 
 
-def unbound_command(directory: Path, agent_port: int) -> tuple[str, ...]:
-    zones = "\n".join(
+def unbound_command(directory: Path, agent_port: int, recipe: str = "") -> tuple[str, ...]:
+    """Configure Unbound with `recipe`, and with stub zones for the names that it leaves out."""
+    zones = recipe + "\n".join(
         f'stub-zone:\n  name: "{zone}"\n  stub-addr: {ADDRESS}@{agent_port}'
         for zone in (".", *MATRIX_ZONES)
+        if f'name: "{zone}"' not in recipe
     )
     (directory / "unbound.conf").write_text(
         f"""
@@ -267,7 +269,13 @@ server:
     return require_program("unbound"), "-d", "-c", str(directory / "unbound.conf")
 
 
-@pytest.mark.parametrize("command", [bind_command, unbound_command])
+def unbound_of_the_manual(directory: Path, agent_port: int) -> tuple[str, ...]:
+    [recipe] = re.findall(r"# unbound\.conf[^`]*", (ROOT / "docs/dns-forwarding.md").read_text())
+    recipe = recipe.replace("127.0.0.1@8600", f"{ADDRESS}@{agent_port}")
+    return unbound_command(directory, agent_port, recipe)
+
+
+@pytest.mark.parametrize("command", [bind_command, unbound_command, unbound_of_the_manual])
 def test_resolver_accepts_every_kind_of_name_with_every_type(
     command: Callable[[Path, int], tuple[str, ...]], tmp_path: Path
 ) -> None:
@@ -281,7 +289,7 @@ def test_resolver_accepts_every_kind_of_name_with_every_type(
                     # A resolver may return only the records that it has cached, or only the CNAME.
                     assert seen.answer or seen.rcode == rcode != "NOERROR", name
                 elif expected.alias and type_ == "SRV" and command is unbound_command:
-                    pass  # Unbound follows the CNAME of its own A query, as the manual says.
+                    pass  # For a stub zone, Unbound follows the CNAME of its own A query.
                 elif expected.alias and rcode == "SERVFAIL":
                     assert seen.rcode == rcode, (name, type_)
                 else:
