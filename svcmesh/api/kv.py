@@ -8,9 +8,8 @@ from operator import attrgetter, itemgetter
 from typing import Any, Final, TypeVar
 from urllib.parse import urlencode
 
-from svcmesh.acl.authorizer import AccessLevel, Resource
-from svcmesh.acl.denials import strict
-from svcmesh.api.common.authorization import authorizer_of, result_filter_of
+from svcmesh.acl.authorizer import Resource
+from svcmesh.api.common.authorization import result_filter_of
 from svcmesh.api.common.confirmation import marked, sync_after_acquisition
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.kv_cache import KvResponseCache
@@ -23,7 +22,7 @@ from svcmesh.api.common.store_reads import (
     uint_param,
 )
 from svcmesh.api.components import Call
-from svcmesh.api.kv_folder import changed_json, folder
+from svcmesh.api.kv_folder import changed_json, folder, query_listing
 from svcmesh.api.kv_permissions import KEY_DELETE, KEY_READ, KEY_WRITE, check_list_permission
 from svcmesh.lib.loop.time_slicing import collect, run_sliced
 from svcmesh.net.http.cache import query_key_of
@@ -154,11 +153,11 @@ async def _read(bodies: Bodies, call: Call) -> Response:
 async def _names(bodies: Bodies, call: Call) -> Response:
     # Consul also accepts the misspelling that its first releases used.
     key, separator = call.rest, call.param("separator") or call.param("seperator") or ""
-    # A prefix reveals the keys under it. If some may be unreadable, filter first and fold here.
-    may_read_all = strict(authorizer_of(call)).allows_tree(Resource.KEY, AccessLevel.READ, key)
-    result, headers = await query_store(call, reads.KvKeys(key, separator if may_read_all else ""))
+    result, headers, is_folded = await query_listing(
+        call, folded=reads.KvKeys(key, separator), unfolded=reads.KvKeys(key, "")
+    )
     names = await _readable(call, result.value, str)
-    if separator and not may_read_all:
+    if separator and not is_folded:
         names = await run_sliced(_folded(names, key, separator))
     if not names and key:  # the root is never missing
         return _missing(headers)

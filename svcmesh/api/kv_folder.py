@@ -4,7 +4,9 @@ import base64
 from collections.abc import Iterable
 from itertools import starmap
 from operator import attrgetter
-from typing import Any, Final
+from typing import Any, Final, TypeVar
+
+from msgspec.structs import replace
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.denials import strict
@@ -16,21 +18,46 @@ from svcmesh.lib.loop.time_slicing import collect, run_sliced
 from svcmesh.net.http.lists import Rows
 from svcmesh.net.http.messages import Response
 from svcmesh.net.http.responses import json_response
+from svcmesh.store.results import ReadResult
 from svcmesh.store.state.folders import COUNTED_MAX, ListingRow, add_to_folder, folder_of
-from svcmesh.store.state.reads import KvFolder
+from svcmesh.store.state.reads import KvFolder, Query
 from svcmesh.store.state.steps import Steps
 
 KEYS_PER_STEP: Final = 100
+
+T = TypeVar("T")
+
+
+async def query_listing(
+    call: Call, *, folded: Query[T], unfolded: Query[T]
+) -> tuple[ReadResult[T], dict[str, str], bool]:
+    """List a prefix, and return the result, the response headers, and whether `folded` was used.
+
+    A folder reveals the keys in it, so the store may fold keys into folders only if the token can
+    read all of them. Otherwise the caller must filter the keys, and then fold them.
+    """
+    if _may_read_all(call):
+        result, headers = await query_store(call, folded)
+        if _may_read_all(call):
+            return result, headers, True
+        # The token lost a permission while the query was blocking. Do not block again.
+        call = replace(call, params={**call.params, "index": ["0"]})
+    result, headers = await query_store(call, unfolded)
+    return result, headers, False
+
+
+def _may_read_all(call: Call) -> bool:
+    return strict(authorizer_of(call)).allows_tree(Resource.KEY, AccessLevel.READ, call.rest)
 
 
 async def folder(call: Call) -> Response:
     """List the keys under a prefix with value previews, and subfolders with key counts."""
     prefix = call.rest
-    # A folder reveals the keys in it. If some may be unreadable, filter first and fold here.
-    may_read_all = strict(authorizer_of(call)).allows_tree(Resource.KEY, AccessLevel.READ, prefix)
-    result, headers = await query_store(call, KvFolder(prefix, may_read_all))
+    result, headers, is_folded = await query_listing(
+        call, folded=KvFolder(prefix, True), unfolded=KvFolder(prefix, False)
+    )
     found = await collect(starmap(ListingRow, result.value))
-    if not may_read_all:
+    if not is_folded:
         is_readable = result_filter_of(call).named(Resource.KEY, attrgetter("name"))
         readable = found if is_readable is None else await collect(found, is_readable)
         found = await run_sliced(_folded(readable, prefix))
