@@ -5,15 +5,25 @@ names are case-insensitive and a write can reuse an existing ID.
 """
 
 from collections.abc import Iterator
+from itertools import chain
 
 from msgspec.structs import replace
 
 from dnsserver.names import CONNECT
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
-from svcmesh.catalog.records import CheckRecord, Kind, MeshServiceRecord, NodeRecord, ServiceRecord
+from svcmesh.catalog.records import (
+    Body,
+    CheckRecord,
+    Kind,
+    MeshServiceRecord,
+    NodeRecord,
+    ServiceRecord,
+)
 from svcmesh.catalog.view.rows import NodeRow
 from svcmesh.catalog.view.view import CatalogView
+from svcmesh.config.settings.acl import AclConfig
 from svcmesh.services.definitions.external import Deregistration, Registration
+from svcmesh.services.definitions.proxy import decode_proxy
 from svcmesh.services.external_txn import Operation, node_name
 
 
@@ -30,6 +40,19 @@ def service_permissions(service: ServiceRecord) -> list[RequiredAccess]:
         # The catalog indexes the proxies of a service under such a name.
         names.append(service.name[len(CONNECT) :])
     return [RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, name) for name in names]
+
+
+def envoy_config_permissions(written: Body | None, acl: AclConfig) -> list[RequiredAccess]:
+    """Return the permission that `acl.restrict_envoy_config` adds for writing a record, if any.
+
+    Raw Envoy configuration can add listeners and read files, which goes beyond the service.
+    """
+    if not (acl.restrict_envoy_config and isinstance(written, MeshServiceRecord) and written.proxy):
+        return []
+    proxy = decode_proxy(written.proxy)
+    names = chain(proxy.config, *(upstream.config for upstream in proxy.upstreams))
+    is_raw = any(name.startswith("envoy_") and "_json" in name for name in map(str.lower, names))
+    return [RequiredAccess(Resource.MESH, AccessLevel.WRITE)] if is_raw else []
 
 
 def registration_permissions(

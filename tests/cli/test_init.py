@@ -425,3 +425,13 @@ def test_pod_repeats_the_command_with_its_new_address(init: Init) -> None:
     assert init("-join=a", "-bind=127.0.0.5").status == 1
     result = init("-join=a", "-bind=127.0.0.5", "-no-start")
     assert (result.status, "no longer has the address 127.0.0.3" in result.out) == (0, True)
+
+
+@pytest.mark.parametrize("is_restricted", [False, True])
+def test_joining_host_restricts_envoy_configuration_only_if_its_server_does(
+    init, monkeypatch, is_restricted
+):
+    grant = replace(GRANT, restricts_envoy_config=is_restricted)
+    monkeypatch.setattr(f"{__name__}.GRANT", grant)
+    assert init("-join=a").status == 0
+    assert ("restrict_envoy_config" in (init.etc / "svcmesh.hcl").read_text()) == is_restricted

@@ -180,6 +180,7 @@ def test_join_that_is_killed_at_any_step_can_be_repeated(cluster: Cluster) -> No
         (token,) = (one for one in first.http("acl/tokens") if f" n{step} " in one["Description"])
         secret = first.http(f"acl/token/{token['AccessorID']}")["SecretID"]
         assert secret in (host.etc / "svcmesh.hcl").read_text()
+        assert "restrict_envoy_config = true" in (host.etc / "svcmesh.hcl").read_text()
         files = sorted(path.name for path in host.etc.rglob("*") if path.is_file())
         assert files == ["ca-key.pem", "ca.pem", "init.state", "svcmesh.hcl"]
     # Two connections, three versions of the state, and three other files.

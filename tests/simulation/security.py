@@ -59,6 +59,7 @@ class Security:
 
     def _settings(self, node, agent_token):
         acl = {"enabled": True, "default_policy": "deny", "enable_token_persistence": True}
+        acl["restrict_envoy_config"] = True
         acl["tokens"] = {"agent": agent_token}
         settings = {
             "primary_datacenter": PRIMARY,

@@ -62,6 +62,7 @@ def render_settings(
         "default_policy": "deny",
         "enable_token_persistence": True,
         "enable_token_replication": True if server and is_secondary else None,
+        "restrict_envoy_config": grant.restricts_envoy_config or None,
         "tokens": {"agent": agent_token, "replication": server and server.replication_token},
     }
     header = "# Written by `svcmesh init`. You can edit this file. It contains secrets."

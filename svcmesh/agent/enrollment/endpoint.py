@@ -267,7 +267,12 @@ class Enrollment:
     # -- what each role receives ------------------------------------------------------------------
 
     def _grant(self, role: JoinRole, name: str, ca: "ClusterCa") -> Grant:
-        public = Grant(self._config().primary_datacenter, ca.trusted)
+        config = self._config()
+        public = Grant(
+            config.primary_datacenter,
+            ca.trusted,
+            restricts_envoy_config=config.acl.restrict_envoy_config,
+        )
         if role is JoinRole.DATACENTER:
             return replace(public, server=self._server_secrets(ca, datacenter=name))
         servers = (one for one in self._lan.members() if is_server(one.tags) and one.name != name)

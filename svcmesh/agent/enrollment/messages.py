@@ -55,6 +55,8 @@ class Grant(Struct, frozen=True, array_like=True):
     """None for a client."""
     is_ephemeral: bool = False
     """Whether the node's name and agent token are released once the host is gone."""
+    restricts_envoy_config: bool = False
+    """The server's `acl.restrict_envoy_config`, which the host adopts."""
 
     def __repr__(self) -> str:
         """Omit the secrets, because the result may be logged."""

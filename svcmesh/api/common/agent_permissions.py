@@ -5,7 +5,7 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
-from svcmesh.acl.catalog_permissions import service_permissions
+from svcmesh.acl.catalog_permissions import envoy_config_permissions, service_permissions
 from svcmesh.api.common.authorization import given_secret, require, require_all
 from svcmesh.api.components import Call
 from svcmesh.services.definitions.checks import Alias, CheckDefinition
@@ -29,6 +29,7 @@ def require_service_write(
         require_all(call, service_permissions(existing))
     if new is not None:
         require_all(call, service_permissions(new.record))
+        require_all(call, envoy_config_permissions(new.record, call.components.config.acl))
         for check in new.checks:
             # The check ID may currently belong to a different service or to the node.
             require_check_write(call, check.id)

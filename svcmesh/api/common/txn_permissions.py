@@ -9,7 +9,6 @@ from typing import Any
 from svcmesh.acl import catalog_permissions
 from svcmesh.acl.authorizer import (
     AccessLevel,
-    Authorizer,
     RequiredAccess,
     Resource,
 )
@@ -45,7 +44,7 @@ def authorize_operations(
                 allowed.append(number)
             elif not isinstance(operation, Operation):
                 record_hidden(call, RequiredAccess(Resource.KEY, AccessLevel.READ, operation.key))
-        elif (need := _missing(authorizer_of(call), operation, view)) is None:
+        elif (need := _missing(call, operation)) is None:
             allowed.append(number)
         else:
             record_denial(call, need)
@@ -59,12 +58,15 @@ def result_test(call: Call) -> Callable[[Any], bool] | None:
     return is_readable and (lambda result: isinstance(result, dict) or is_readable(result))
 
 
-def _missing(
-    authorizer: Authorizer, operation: KvOperation | Operation, view: CatalogView
-) -> RequiredAccess | None:
+def _missing(call: Call, operation: KvOperation | Operation) -> RequiredAccess | None:
     """Return the permission that a write or check operation lacks, or None if it is allowed."""
+    authorizer, components = authorizer_of(call), call.components
     if isinstance(operation, Operation):
-        return authorizer.first_missing(catalog_permissions.operation_permissions(operation, view))
+        needs = [
+            *catalog_permissions.operation_permissions(operation, components.view),
+            *catalog_permissions.envoy_config_permissions(operation.record, components.config.acl),
+        ]
+        return authorizer.first_missing(needs)
     need = operation.needs()
     return need and authorizer.missing(need)
 

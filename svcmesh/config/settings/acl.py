@@ -82,4 +82,7 @@ class AclConfig:
         aliases=("acl_enable_key_list_policy",),
         doc="Require `list` permission to read a KV prefix recursively. If a server has this "
             "setting, it applies on all agents.")
+    restrict_envoy_config: bool = setting("acl.restrict_envoy_config", BOOL, False,
+        doc="Require `mesh:write` to register a proxy with an `envoy_*_json` setting through this "
+            "agent's HTTP API. Not available in Consul.")
     tokens: AclTokens = group(AclTokens)

@@ -261,3 +261,11 @@ async def test_secret_of_a_deleted_token_is_refused(tmp_path: Path, role: str, n
         with pytest.raises(RpcError, match="cannot be used again"):
             await server.join(token, name, secret)
         assert await server.join(token, name)
+
+
+async def test_every_role_adopts_the_servers_restriction_of_envoy_configuration(tmp_path):
+    acl = {"enabled": True, "restrict_envoy_config": True, "tokens": {"master": MANAGEMENT}}
+    async with running_server(tmp_path, acl=acl | {"default_policy": "deny"}) as server:
+        for role in "client", "server", "datacenter":
+            grant = await server.join(await server.token(role), f"new-{role}", new_secret())
+            assert grant.restricts_envoy_config
