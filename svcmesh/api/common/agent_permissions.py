@@ -9,7 +9,7 @@ from svcmesh.acl.catalog_permissions import envoy_config_permissions, service_pe
 from svcmesh.api.common.authorization import given_secret, require, require_all
 from svcmesh.api.components import Call
 from svcmesh.services.definitions.checks import Alias, CheckDefinition
-from svcmesh.services.definitions.services import ServiceDefinition, without_tokens
+from svcmesh.services.definitions.services import ServiceDefinition
 
 D = TypeVar("D", ServiceDefinition, CheckDefinition)
 
@@ -62,9 +62,7 @@ def with_token(call: Call, definition: D) -> D:
     upstream = call.components.upstream
     if upstream is not None and upstream.needs_registration_tokens:
         return replace(definition, token=given_secret(call) or definition.token)
-    if isinstance(definition, ServiceDefinition):
-        return without_tokens(definition)
-    return replace(definition, token="")
+    return definition.without_tokens()
 
 
 def _require_alias_target_read(call: Call, check: CheckDefinition) -> None:

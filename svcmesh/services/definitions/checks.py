@@ -4,6 +4,7 @@ import re
 from typing import ClassVar, Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.lib.golang.formats import format_duration
@@ -104,6 +105,9 @@ class CheckDefinition(Struct, frozen=True):
     """Secret ID of the ACL token used to register the check in a Consul catalog."""
     unitless: tuple[str, ...] = ()
     """Fields whose duration evidently lacked a unit, and was raised to the field's minimum."""
+
+    def without_tokens(self) -> "CheckDefinition":
+        return replace(self, token="")
 
     def warnings(self) -> list[str]:
         """Return warnings about durations without a unit, an unusable target and a reserved ID."""

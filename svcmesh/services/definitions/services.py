@@ -87,6 +87,11 @@ class ServiceDefinition(Struct, frozen=True):
         """The service name, which all instances share."""
         return self.record.name
 
+    def without_tokens(self) -> "ServiceDefinition":
+        """Return a copy without an ACL token of its own, of its checks or of its sidecar."""
+        checks = tuple(check.without_tokens() for check in self.checks)
+        return replace(self, token="", checks=checks, drops_sidecar_tokens=bool(self.sidecar))
+
 
 def are_different_services(first: ServiceDefinition, second: ServiceDefinition) -> bool:
     """Return whether two definitions have different names and different nonzero ports.
@@ -107,12 +112,6 @@ def with_id(service: ServiceDefinition, service_id: str) -> ServiceDefinition:
             for check in service.checks
         ),
     )
-
-
-def without_tokens(service: ServiceDefinition) -> ServiceDefinition:
-    """Return `service` without an ACL token of its own, of its checks or of its sidecar."""
-    checks = tuple(replace(check, token="") for check in service.checks)
-    return replace(service, token="", checks=checks, drops_sidecar_tokens=bool(service.sidecar))
 
 
 def with_default_locality(record: ServiceRecord, locality: Locality | None) -> ServiceRecord:
@@ -200,7 +199,7 @@ def sidecar_of(service: ServiceDefinition, *, port: int) -> ServiceDefinition | 
         raise FieldError("Connect.SidecarService: Ports: named ports of sidecars are not supported")
     found = parse_service_definition(body, where="", strict=True)
     if service.drops_sidecar_tokens:
-        found = without_tokens(found)
+        found = found.without_tokens()
     record = with_default_locality(found.record, service.record.locality)
     checks = tuple(map(with_listening_defaults, found.checks))
     token = found.token or service.token
