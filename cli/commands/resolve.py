@@ -8,11 +8,10 @@ from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final, assert_never
 from urllib.parse import urlsplit
 
-from dnsserver import DnsConfig, NodeAnswer, ServiceAnswer
+from dnsserver import NodeAnswer, ServiceAnswer
 from dnsserver.labels import encode_name, split_labels
-from dnsserver.names import CONNECT, Name, NodeName, QueryName, ServiceName, as_service, parse_name
+from dnsserver.names import CONNECT, Name, NodeName, QueryName, ServiceName, as_service
 from dnsserver.records import AAAA, CNAME, NOERROR, RCODE_NAMES, A
-from dnsserver.zones import Zones
 from svcmesh.catalog.view.health import is_served
 from svcmesh.lib.domains import display_domain
 from svcmesh.lib.golang.formats import join_host_port
@@ -20,6 +19,7 @@ from svcmesh.lib.golang.urls import path_segment
 from svcmesh.routing.reasons import address_reason, check_reason, has_ip_address
 
 from ..client import CLIENT, Client, ForbiddenError, Json, NotFoundError, failing, get_agent_self
+from ..dns_names import parse_dns_name
 from ..errors import ApiError, CommandError
 from ..flags import command
 from ..output import echo_lines
@@ -79,7 +79,7 @@ def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORM
     name, type_ = _question(args, domain)
     host, port = _dns_address(settings["DNSAddrs"], client.host)
     reply = _query_dns(host, port, name, type_)
-    parsed_name = _parse_query_name(name, reply.q.qtype, settings)
+    parsed_name = parse_dns_name(name, reply.q.qtype, settings)
     instances: list[Instance] = []
     is_listed = True
     routing: Json = None
@@ -208,14 +208,6 @@ def _type_name(number: int) -> str:
     from dnslib import QTYPE
 
     return str(QTYPE.get(number))
-
-
-def _parse_query_name(name: str, type_: int, settings: Json) -> Name | None:
-    """Parse `name` as the agent does. Return None if it is outside the agent's domains."""
-    zones = Zones(DnsConfig(domain=settings["DNSDomain"], alt_domain=settings["DNSAltDomain"]))
-    labels = split_labels((encode_name(name) or b"\0").lower())
-    zone = zones.find(labels)
-    return None if zone is None else parse_name(labels[: -len(zone.labels)], type_)
 
 
 def _explanation(client: Client, name: ServiceName, address_type: int | None) -> tuple[Json, bool]:

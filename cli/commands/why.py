@@ -2,13 +2,16 @@
 
 import textwrap
 from collections.abc import Iterator
+from functools import partial
 from typing import Final
 
+from dnsserver.names import NodeName, ServiceName
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.golang.urls import path_segment
 from svcmesh.lib.phrases import join_truncated
 
 from ..client import CLIENT, Client, ForbiddenError, Json, NotFoundError, failing
+from ..dns_names import parse_local_name
 from ..errors import CommandError
 from ..flags import command, flag, reject_empty
 from ..output import echo_lines
@@ -47,7 +50,7 @@ def why(
     For a service, it shows each relevant check, when its status changed, which agent observed it,
     and whether DNS returns the instance for SERVICE.service.consul to this host. That takes routing
     policies, suspected nodes and the agent's ACL token for DNS into account. For a service that was
-    deregistered, it shows when and why.
+    deregistered, it shows when and why. NAME can also be a DNS name, such as web.service.consul.
     """
     if len(args) != 1:
         raise CommandError("Expected one argument: the name of a node, or of a service")
@@ -59,7 +62,7 @@ def why(
     if from_:
         return _explain_connection(client, from_, args[0], as_json=as_json)
     with failing("Error retrieving the explanation"):
-        found = _fetch_explanation(client, args[0], is_node=node, is_service=service)
+        found = _explain(client, args[0], is_node=node, is_service=service)
     if "Instances" not in found:
         lines = node_report(found)
     elif found["Instances"]:
@@ -99,6 +102,28 @@ def _explain_connection(client: Client, source: str, destination: str, *, as_jso
     for denial in found["Refused"]:
         echo_lines(f"  {describe_denial(denial)}")
     return status
+
+
+def _explain(client: Client, name: str, *, is_node: bool, is_service: bool) -> Json:
+    """Explain the service or node that has `name` as its own name, or else as its DNS name."""
+    fetch = partial(_fetch_explanation, client)
+    is_literal = "." not in name or _is_known(client, name)
+    match None if is_literal else parse_local_name(client, name):
+        case ServiceName(service) if not is_node:
+            return fetch(service, is_node=False, is_service=True)
+        case NodeName(node) if not is_service:
+            return fetch(node, is_node=True, is_service=False)
+        case _:
+            return fetch(name, is_node=is_node, is_service=is_service)
+
+
+def _is_known(client: Client, name: str) -> bool:
+    """Return whether a current or former service, instance or member has exactly this name."""
+    try:
+        found = _fetch_explanation(client, name, is_node=False, is_service=False)
+    except (CommandError, ForbiddenError):
+        return False
+    return "Instances" not in found or bool(found["Instances"] or found["Former"])
 
 
 def _fetch_explanation(client: Client, name: str, *, is_node: bool, is_service: bool) -> Json:
