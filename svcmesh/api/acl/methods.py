@@ -7,7 +7,7 @@ from uuid import uuid4
 from msgspec.structs import replace
 
 from svcmesh.acl.logins import LoginError, load_libraries, read_config
-from svcmesh.acl.records import AuthMethod, BindingRule
+from svcmesh.acl.records import AuthMethod, BindingRule, Token, encode_record
 from svcmesh.api.acl import records
 from svcmesh.api.acl.binding import BindingError, check_rule
 from svcmesh.api.acl.issuers import IssuerKeys
@@ -19,7 +19,9 @@ from svcmesh.net.http.bodies import read_fields
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
 from svcmesh.store.state.acl_component import AclComponent
+from svcmesh.store.state.commands import AclSet
 
+CONCURRENT_WRITES_MAX: Final = 100
 KINDS: Final = "Type should be one of: [jwt kubernetes]"
 NO_KUBERNETES: Final = (
     "Auth methods of type kubernetes are not supported: use type jwt with the cluster's JWTs"
@@ -93,8 +95,27 @@ async def put_method(issuers: IssuerKeys, call: Call) -> Response:
 async def delete_method(call: Call) -> Response:
     """Delete an auth method, its binding rules and the tokens created through it."""
     name = records.in_path(call, "auth method name")
-    method = (await call.components.store.access.read()).named(AuthMethod, name)
+    acls = await call.components.store.access.read()
+    method = acls.named(AuthMethod, name)
+    if method is not None and call.components.config.replicates_acls and not method.makes_global:
+        await _spare_replicated_tokens(call, acls, method)
     return await records.delete(call, "auth-method", name if method is None else method.name)
+
+
+async def _spare_replicated_tokens(call: Call, acls: AclComponent, method: AuthMethod) -> None:
+    """Keep the tokens of the primary datacenter's method of the same name from being deleted.
+
+    The delete command removes every token that names the method, and servers of all releases must
+    apply it alike. So those tokens lose the name here, until the next replication round.
+    """
+    commands = [
+        AclSet(encode_record(replace(token, auth_method="")), token.modify_index)
+        for token in acls.all(Token)
+        if token.auth_method == method.name and not token.is_local
+    ]
+    for start in range(0, len(commands), CONCURRENT_WRITES_MAX):
+        batch = commands[start : start + CONCURRENT_WRITES_MAX]
+        await asyncio.gather(*map(call.components.store.service.write, batch))
 
 
 async def list_rules(call: Call) -> Response:

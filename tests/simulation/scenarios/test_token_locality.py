@@ -74,3 +74,19 @@ def test_server_that_restarts_without_a_quorum_still_knows_local_tokens(cluster,
     assert s1.http("GET", "health/service/consul?dc=dc2", token=local).json
     assert s1.http("PUT", "kv/a?dc=dc2", token=remote).status == 200
     assert local not in arrived
+
+
+def test_deleting_an_auth_method_in_a_secondary_keeps_the_tokens_of_the_primarys_method(cluster):
+    s1, t1 = cluster.start("s1 t1", secure=True)
+    replicated, local = log_in(s1, "global"), log_in(t1, "local")
+    cluster.advance(2)
+    s1.kill()
+
+    t1.delete("acl/auth-method/people")
+    assert (statuses(replicated, t1), statuses(local, t1)) == ({200}, {403})
+
+    s1.start()
+    path = f"acl/token/{replicated['AccessorID']}"
+    cluster.wait_until(lambda: t1.get(path).get("AuthMethod"), within_s=90)
+    s1.delete("acl/auth-method/people")
+    cluster.wait_until(lambda: statuses(replicated, s1, t1) == {403}, within_s=5)
