@@ -369,3 +369,9 @@ def test_gossip_and_dns_settings_reach_the_libraries(write: Write) -> None:
     assert (swim.probe_interval_s, swim.suspicion_mult, swim.gossip_nodes) == (2.0, 6, 3)
     assert dns.service_ttl_s == {"*": 5, "web": 1}
     assert (dns.soa.min_ttl_s, dns.enable_truncate, dns.domain) == (7, True, "svcmesh.")
+
+
+@pytest.mark.parametrize(("name", "warns"), [("dc 1", True), ("DC-1", False), ("", False)])
+def test_impossible_primary_datacenter_causes_a_warning(name, warns):
+    config = load(hcl=[f'primary_datacenter = "{name}"'])
+    assert any(text.startswith("primary_datacenter:") for text in config.warnings) is warns
