@@ -48,6 +48,8 @@ class AclFacts(Struct, frozen=True, kw_only=True):
     """A permission that the DNS token lacks, which recently hid a queried name."""
     invalidated_join_tokens: Sequence[str] = ()
     """On a server, the IDs of the unexpired join tokens that were created for an earlier CA."""
+    is_only_server: bool = False
+    """True if this agent is a server that has no other server to join."""
 
 
 def access_problems(facts: AclFacts, result_filter: ResultFilter, name: str) -> Iterator[Problem]:
@@ -105,7 +107,7 @@ def access_problems(facts: AclFacts, result_filter: ResultFilter, name: str) -> 
         )
         command = f"svcmesh acl set-agent-token {kind} SECRET"
         advice = f"Set a token that does not expire: `{command}`."
-        if kind is TokenKind.AGENT and not expiry_utc:
+        if kind is TokenKind.AGENT and not expiry_utc and not facts.is_only_server:
             # That command needs a server, which an agent without a certificate cannot reach.
             advice = f"{REPLACE_TOKEN}. While it reaches a server, `{command}` works too."
         yield agent.problem(

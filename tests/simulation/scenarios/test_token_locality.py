@@ -90,3 +90,11 @@ def test_deleting_an_auth_method_in_a_secondary_keeps_the_tokens_of_the_primarys
     cluster.wait_until(lambda: t1.get(path).get("AuthMethod"), within_s=90)
     s1.delete("acl/auth-method/people")
     cluster.wait_until(lambda: statuses(replicated, s1, t1) == {403}, within_s=5)
+
+
+def test_only_server_without_its_agent_token_is_not_told_to_join_again(cluster):
+    s1, c1 = cluster.start("s1 c1", secure=True)
+    for node, should_join in (s1, False), (c1, True):
+        node.put("agent/token/agent", {"Token": "deleted"})
+        text = node.http("GET", "agent/doctor").text
+        assert ("set-agent-token agent" in text, "join again" in text) == (True, should_join)
