@@ -54,7 +54,7 @@ class SharedAddress:
         offset = self._offsets[config["bind_addr"]]
         moved: Config = json.loads(self._move_addresses(json.dumps(config)))
         moved["bind_addr"] = moved["client_addr"] = LOOPBACK
-        moved["ports"] = {name: port + offset for name, port in DEFAULT_PORTS.items()}
+        moved["ports"] = {name: port + offset for name, port in ports(config).items()}
         for service in moved["services"]:
             service["port"] += offset
         for key, port in ("retry_join", "serf_lan"), ("retry_join_wan", "serf_wan"):
@@ -86,8 +86,12 @@ def has_address(address: str) -> bool:
     return False
 
 
+def ports(config: Config) -> dict[str, int]:
+    return {**DEFAULT_PORTS, **config.get("ports", {})}
+
+
 def http_address(config: Config) -> tuple[str, int]:
-    return config["client_addr"], config.get("ports", DEFAULT_PORTS)["http"]
+    return config["client_addr"], ports(config)["http"]
 
 
 def datacenter(config: Config) -> str:
@@ -112,7 +116,7 @@ def is_up(config: Config, configs: Mapping[str, Config]) -> bool:
     with contextlib.suppress(urllib.error.URLError, OSError):
         known = set(get(config, "/v1/catalog/datacenters"))
         return known == {datacenter(other) for other in configs.values()} and all(
-            len(get(config, f"/v1/health/service/{name}?passing")) == count
+            len(get(config, f"/v1/health/service/{name}?passing&uncounted")) == count
             for name, count in instance_counts.items()
         )
     return False
@@ -236,8 +240,11 @@ def run(directory: Path, data: Path) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("example", help="directory name of the example, such as local-cluster")
+    names = ", ".join(sorted(path.parent.name for path in HERE.glob("*/try.txt")))
+    parser.add_argument("example", help=f"one of {names}")
     directory = HERE / parser.parse_args().example
+    if not (directory / "try.txt").is_file():
+        parser.error(f"cannot start {directory.name}: choose one of {names}")
     with tempfile.TemporaryDirectory(prefix="svcmesh-", ignore_cleanup_errors=True) as data:
         run(directory, Path(data))
 

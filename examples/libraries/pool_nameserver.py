@@ -13,10 +13,11 @@ async def main(name: str, dns_port: str, *peers: str) -> None:
 
     def publish(event: Event) -> None:
         if isinstance(event, MemberEvent):
+            label = event.member.name.replace(".", "-")  # A node name is one DNS label.
             if event.member.status is MemberStatus.ALIVE:
-                directory.add_node(event.member.name, event.member.address.host)
+                directory.add_node(label, event.member.address.host)
             else:
-                directory.remove_node(event.member.name)
+                directory.remove_node(label)
 
     bind = Address("127.0.0.1", 0)
     async with (
@@ -31,4 +32,4 @@ async def main(name: str, dns_port: str, *peers: str) -> None:
 
 
 with contextlib.suppress(KeyboardInterrupt):
-    asyncio.run(main(*sys.argv[1:]))
+    sys.exit(asyncio.run(main(*sys.argv[1:])) if len(sys.argv) > 2 else __doc__)
