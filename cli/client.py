@@ -252,6 +252,14 @@ class Client:
         """
         return self.exchange(method, path, query, body)[0]
 
+    def send_and_print_note(
+        self, method: str, path: str, query: Parameters, body: Mapping[str, object] | str = ""
+    ) -> None:
+        """Like `send`, for a request whose response can say what it has left undone."""
+        _, response = self.exchange(method, path, query, body)
+        if note := response.header("X-Svcmesh-Note"):
+            echo(f"Note: {note}", err=True)
+
     def exchange(
         self,
         method: str,

@@ -17,6 +17,10 @@ from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import empty_response, json_response
 
 RELAY_FACTOR_MAX: Final = 5
+WAN_UNCHANGED: Final = (
+    "only the LAN pool was changed, because the WAN pool has its own key or is disabled. To change "
+    "the WAN key, use -wan with a different key"
+)
 _LAN, _WAN = "LAN", "WAN"
 
 
@@ -32,7 +36,10 @@ def add_routes(endpoints: Endpoints) -> None:
 
 
 async def list_keys(call: Call) -> Response:
-    """List gossip encryption keys, with how many members have each and use it as primary."""
+    """List gossip encryption keys, with how many members have each and use it as primary.
+
+    With `?partial`, members that fail or do not respond are left out instead of causing an error.
+    """
     listing = KeyChange(KeyOperation.LIST, b"", _relay_factor(call), is_lans=False)
     reports = dict[str, KeyReport]()
     if not _local_only(call):
@@ -40,7 +47,8 @@ async def list_keys(call: Call) -> Response:
     if "wan" not in call.params:
         reports[_LAN] = await _run_on_lan(call, listing)
     datacenter = call.components.view.datacenter
-    _raise_if_incomplete(reports, datacenter)
+    if "partial" not in call.params:
+        _raise_if_incomplete(reports, datacenter)
     return await json_response(
         call, [_ring(report, pool, datacenter) for pool, report in reports.items()]
     )
@@ -78,9 +86,17 @@ def _change(operation: KeyOperation) -> Handler:
         _raise_if_incomplete(reports, datacenter)
         if includes_lan:
             _raise_if_incomplete({_LAN: await _run_on_lan(call, key_change)}, datacenter)
-        return empty_response()
+        return _success(note="" if _WAN in reports else WAN_UNCHANGED)
 
     return change
+
+
+def _success(*, note: str) -> Response:
+    """Return an empty response. The command line prints its `note`, if there is one."""
+    response = empty_response()
+    if note:
+        response.headers = {**response.headers, "X-Svcmesh-Note": note}
+    return response
 
 
 async def force_leave(call: Call) -> Response:

@@ -78,6 +78,23 @@ class TestKeyring:
         (request,) = api.requests
         assert (request.method, request.body) == (method, {"Key": "a="})
 
+    def test_list_prints_the_keys_although_a_member_is_silent(self, run, api) -> None:
+        api.answer("/v1/operator/keyring", "1/2 nodes reported success", status=500)
+        api.then("/v1/operator/keyring", [RING])
+        result = run("keyring", "-list")
+        assert (result.status, "b= [1/2]" in result.out, "1/2 nodes" in result.err) == (
+            1,
+            True,
+            True,
+        )
+        assert api.paths()[-1] == "/v1/operator/keyring?partial="
+
+    def test_note_of_the_agent_is_printed(self, run, api) -> None:
+        api.answer("/v1/operator/keyring", "")
+        api.headers = {"X-Svcmesh-Note": "only the LAN pool was changed"}
+        result = run("keyring", "-install=a=")
+        assert (result.status, result.err) == (0, "Note: only the LAN pool was changed\n")
+
     def test_failure_exits_with_1(self, run: Run, api: StubApi) -> None:
         api.answer("/v1/operator/keyring", "1 error", status=500)
         result = run("keyring", "-use=a=")

@@ -62,3 +62,18 @@ def test_separate_wan_key_survives_a_restart_and_is_reported_until_it_is_configu
     s1.settings["encrypt_wan"] = WAN
     s1.restart()
     assert "gossip key" not in str(s1.doctor())
+
+
+@pytest.mark.parametrize("wan_key", ["", WAN], ids=["shared", "separate"])
+def test_key_change_says_so_if_it_skips_the_wan_pool(cluster, wan_key):
+    [s1] = cluster.start("s1", encrypt=OLD, encrypt_wan=wan_key)
+    note = s1.http("POST", "operator/keyring", {"Key": NEW}).headers.get("x-svcmesh-note", "")
+    assert ("only the LAN pool" in note) is (NEW not in keys(s1)[0]) is bool(wan_key)
+
+
+def test_partial_list_has_the_keys_of_the_members_that_respond(cluster):
+    s1, c1 = cluster.start("s1 c1", encrypt=OLD)
+    c1.pause()
+    strict, partial = (s1.begin("GET", f"operator/keyring{query}") for query in ("", "?partial"))
+    assert "1/2 nodes reported" in strict.wait().text
+    assert partial.wait().json[-1]["Keys"] == {OLD: 1}
