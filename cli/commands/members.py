@@ -9,6 +9,7 @@ from ..arguments import IGNORED
 from ..client import CLIENT, Client, Json, failing
 from ..errors import CommandError
 from ..flags import command, flag
+from ..output import echo
 from ..tables import FORMAT, print_json, print_table
 
 NO_MEMBERS_STATUS: Final = 2
@@ -43,6 +44,8 @@ def members(
     with failing("Error retrieving members"):
         found: list[Member] = client.get("/v1/agent/members", query)
     client.warn_of_acls("node:read", is_empty=not found)
+    if wan and not (found or filter):
+        echo("Note: only servers are in the WAN pool, so run this on a server", err=True)
     for member in found:
         tags = member.setdefault("Tags", {})
         if wan or tags.get("role") == "consul":

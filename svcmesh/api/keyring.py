@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Final
 
-from gossip import KeyOperation, KeyReport, StateError, TooLargeError
+from gossip import KeyOperation, KeyReport, MemberStatus, StateError, TooLargeError
 from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.permissions import OPERATOR_WRITE, requires
@@ -21,6 +21,7 @@ WAN_UNCHANGED: Final = (
     "only the LAN pool was changed, because the WAN pool has its own key or is disabled. To change "
     "the WAN key, use -wan with a different key"
 )
+STILL_ALIVE: Final = "that server is listed as alive. If it is still running, this has no effect"
 _LAN, _WAN = "LAN", "WAN"
 
 
@@ -105,14 +106,19 @@ async def force_leave(call: Call) -> Response:
     The name is looked up in the LAN pool as given, and in the WAN pool also as `name.datacenter`.
     Unlike Consul 1.8, this accepts the name of a server in another datacenter.
     """
+    wan_members = call.components.wan.members() if "wan" in call.params else ()
+    is_alive = any(
+        one.name == call.rest and one.status is MemberStatus.ALIVE for one in wan_members
+    )
     if _force_leave_if_known(call):
-        return empty_response()
+        return _success(note=STILL_ALIVE if is_alive else "")
     if "wan" not in call.params:
         # The host may have failed before this agent joined.
         await call.components.confirmation.sync_member(call.rest)
         if _force_leave_if_known(call):
             return empty_response()
-    raise ApiError(500, str(UnknownMemberError(call.rest)))
+    hint = ": names in the WAN pool have the form NODE.DATACENTER" if wan_members else ""
+    raise ApiError(500, f"{UnknownMemberError(call.rest)}{hint}")
 
 
 def _force_leave_if_known(call: Call) -> bool:

@@ -103,3 +103,9 @@ def test_build_of_a_svcmesh_member_is_its_own_version(run: Run, api: StubApi) ->
     tags = {"role": "node", "build": "1.17.0:abc", "svcmesh": "0.2.0", "segment": ""}
     api.answer("/v1/agent/members", [member("n1", "127.0.0.1", status=1, **tags)])
     assert run("members").out.splitlines()[1].split()[4] == "0.2.0"
+
+
+def test_empty_wan_list_says_that_only_servers_have_one(run: Run, api: StubApi) -> None:
+    api.answer("/v1/agent/members", [])
+    result = run("members", "-wan")
+    assert (result.status, "run this on a server" in result.err) == (2, True)

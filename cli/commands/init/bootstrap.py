@@ -1,5 +1,6 @@
 """Creates a new datacenter's ACL records through the temporary agent. Each step is repeatable."""
 
+import re
 from collections.abc import Callable
 from typing import Final, TypeVar
 
@@ -17,6 +18,7 @@ DISCOVERY_POLICY: Final = {
     "Description": "Lets DNS and other requests without a token find services",
     "Rules": 'service_prefix "" { policy = "read" }\nnode_prefix "" { policy = "read" }\n',
 }
+_STATUS_ERROR: Final = re.compile(r"Unexpected response code: \d+ \((.+)\)", re.DOTALL)
 
 T = TypeVar("T")
 
@@ -34,7 +36,8 @@ def bootstrap(agent: TemporaryAgent, state: State, *, is_primary: bool) -> dict[
             try:
                 return action(client)
             except ApiError as error:
-                raise NotYetError(str(error)) from None
+                # The status code would make an ordinary wait look like a failure.
+                raise NotYetError(_STATUS_ERROR.sub(r"\1", str(error))) from None
 
         advice = "Try again."
         if not is_primary:

@@ -303,3 +303,10 @@ def test_replication_status_has_the_error_message_until_replication_recovers(clu
 
     t1.put("agent/token/replication", {"Token": secret})
     cluster.wait_until(lambda: message() == "")
+
+
+def test_force_leave_in_the_wan_pool_explains_a_short_name_and_a_live_server(cluster):
+    s1, _ = cluster.start("s1 t1")
+    assert "NODE.DATACENTER" in s1.http("PUT", "agent/force-leave/t1?wan=1").text
+    response = s1.http("PUT", "agent/force-leave/t1.dc2?wan=1")
+    assert (response.status, "no effect" in response.headers["x-svcmesh-note"]) == (200, True)
