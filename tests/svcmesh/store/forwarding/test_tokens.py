@@ -151,3 +151,13 @@ async def test_restarted_server_waits_for_the_leader_to_resolve_its_own_requests
     with pytest.raises(RpcError, match="No server is reachable"):
         await handler_of(tokens.methods, ResolveToken.METHOD)(["secret", "root"], 1.0)
     assert (await tokens.find("root")).accessor == "of-root"
+
+
+def test_local_token_resolves_before_the_first_replication_but_the_anonymous_one_does_not():
+    server = Restarted()
+    server.state.apply(2, command(AclSet(encode_record(Token("a", "local", is_local=True)), 0)))
+    server.consensus.has_caught_up = True
+    tokens = server.tokens()
+    assert tokens.known("anonymous")
+    tokens.explain_missing_replica = lambda: "not replicated"
+    assert (tokens.known("local").accessor, tokens.known("anonymous")) == ("a", None)

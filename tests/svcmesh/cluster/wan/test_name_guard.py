@@ -1,0 +1,73 @@
+"""Which WAN pools a new cluster refuses, and which servers are excluded from requests."""
+
+from unittest.mock import Mock
+
+import pytest
+from msgspec.structs import replace
+
+from gossip.serf.events import MemberStatus
+from gossip.types import Address
+from svcmesh.cluster.lan.tags import STORE_TAG, wan_tags
+from svcmesh.cluster.wan.name_guard import NameGuard
+from svcmesh.cluster.wan.topology import wan_servers
+from tests.svcmesh.cluster.lan.test_lan import member
+
+
+def server(number, cluster, datacenter="dc1", **fields):
+    tags = {"dc": datacenter, "id": str(number), "port": "8300", STORE_TAG: f"1:{cluster}"}
+    found = member(f"s{number}.{datacenter}", svcmesh="1.6.0", **wan_tags(tags))
+    return replace(found, address=Address(f"10.0.0.{number}", 8302), **fields)
+
+
+def listed(*members):
+    return wan_servers(members, lambda _: None, here=None)
+
+
+def guard_of(cluster="a", *, lan=(), wan=(), is_dev=False):
+    local, disk = server(1, cluster), Mock(**{"data_dir.load.return_value": None})
+    config = Mock(datacenter="dc1", dev=is_dev)
+    guard = NameGuard(config, disk, Mock(servers=lan), Mock(gossip=Mock(local=local)))
+    guard.update(listed(local, *wan))
+    return guard
+
+
+RIVAL = server(2, "b")
+
+
+def test_pool_in_which_another_cluster_has_the_name_is_refused_and_logged(caplog):
+    assert "10.0.0.2 already has the name dc1" in guard_of().refusal([RIVAL])
+    assert "set datacenter" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("options", "offered"),
+    [
+        pytest.param({"is_dev": True}, [RIVAL], id="development agent"),
+        pytest.param({"cluster": ""}, [RIVAL], id="no cluster ID here"),
+        pytest.param({}, [server(2, "")], id="no cluster ID there"),
+        pytest.param({"cluster": "c:b"}, [RIVAL], id="recovered"),
+        pytest.param({}, [server(2, "b", status=MemberStatus.FAILED)], id="failed"),
+        pytest.param({}, [server(1, "b")], id="earlier run"),
+        pytest.param({}, [RIVAL, server(3, "a")], id="own cluster is in the pool"),
+        pytest.param({"wan": [RIVAL]}, [RIVAL], id="already a member"),
+        pytest.param({"lan": [RIVAL]}, [RIVAL], id="same LAN pool"),
+        pytest.param({}, [server(2, "b", "dc2"), server(3, "c", "dc2")], id="another name"),
+    ],
+)
+def test_other_pools_are_admitted(options, offered):
+    assert guard_of(**options).refusal(offered) is None
+
+
+def test_rivals_and_ambiguous_clusters_are_excluded_except_by_a_development_agent():
+    others = [RIVAL, server(3, "c", "dc2"), server(4, "d", "dc2"), server(5, "e", "dc3")]
+    assert guard_of(wan=others).excluded == {"s2.dc1", "s3.dc2", "s4.dc2"}
+    assert guard_of(wan=others, is_dev=True).excluded == set()
+
+
+def test_cluster_that_has_left_does_not_keep_its_name():
+    old, new = server(3, "c", "dc2"), server(4, "d", "dc2")
+    guard = guard_of(wan=[old])
+    guard.update(listed(new))
+    assert guard.excluded == {"s4.dc2"}
+    guard.update(listed(new), left=old)
+    assert guard.excluded == set()
