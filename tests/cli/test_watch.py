@@ -371,7 +371,6 @@ def test_failed_query_does_not_repeat_events(run, api, tmp_path, monkeypatch) ->
     events = [{"ID": f"00000000-0000-{index:04x}-0000-000000000000"} for index in (3, 7)]
     api.then("/v1/event/list", events[:1], index=3)
     api.then("/v1/event/list", "overloaded", status=500)
-    api.then("/v1/event/list", events[:1], index=3)
     api.then("/v1/event/list", events, index=7)
     seen = tmp_path / "seen"
     run("watch", "-type=event", f"cat >>'{seen}'; test $CONSUL_INDEX != 7")

@@ -217,3 +217,11 @@ def test_reload_can_correct_an_address_that_no_longer_resolves(tmp_path: Path, b
     host = [on_interface("eth1", "10.1.0.5/24"), on_interface("eth2", "10.2.0.5/24")]
     found = reload_config(running, addresses_of_host=lambda: host)
     assert (len(found.needs_restart), found.config.advertise_addr) == (1, "10.0.0.5")
+
+
+@pytest.mark.parametrize("port", [8501, 8502])
+def test_listener_that_stays_open_gets_its_new_certificate(tmp_path: Path, port: int) -> None:
+    write(tmp_path, ports={"https": 8501}, cert_file="old.pem", key_file="k.pem")
+    running = load(tmp_path)
+    write(tmp_path, ports={"https": port}, cert_file="new.pem", key_file="k.pem")
+    assert reread(running).config.tls.https.cert_file == "new.pem"

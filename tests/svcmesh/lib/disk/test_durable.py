@@ -84,6 +84,17 @@ def test_io_error_in_the_directory_sync_is_raised(path, monkeypatch):
         replace_file(path, b"new")
 
 
+def test_buffered_write_to_a_reserved_temporary_file_is_durable(path):
+    def write():
+        with durable.replacing_file(path, temporary=reserved) as file:
+            file.write(b"new")
+
+    (reserved := path.with_name("reserved")).touch()
+    outcomes = after_power_losses(path.parent, write, lambda copy: (copy / "file").read_bytes())
+    assert outcomes == ({b"old", b"new"}, {b"new"})
+    assert not reserved.exists()
+
+
 def test_leftover_temporary_file_does_not_pass_on_its_mode(path):
     path.with_name("file.tmp").touch(0o644)
     replace_file(path, b"secret")

@@ -168,7 +168,9 @@ async def test_maintenance_of_a_deregistered_instance_is_not_sent(
 
     async with consul(answer) as one:
         servers, local = new_consul_servers([one.address], Random()), agent()
-        check = CheckDefinition("retained", "", Maintenance(4e9, "web"), service_id="web")
+        check = CheckDefinition(
+            "retained", "", Maintenance(4e9, "web", is_retained=True), service_id="web"
+        )
         local.running.table[check.id] = SimpleNamespace(definition=check, checked_at=None)
         local.running.check_record = str
         local = structs.replace(local, check=lambda name: {"CheckID": name, "ServiceID": "web"})
