@@ -61,7 +61,7 @@ def test_consul_server_without_a_waiting_migration_is_reported(run: Run, api: St
 
 
 def test_after_the_cutover_only_unmigrated_hosts_have_a_next_step(run: Run, api: StubApi) -> None:
-    tags = {"role": "consul", "svcmesh": "0.1.0", "counts": "2:svcmesh"}
+    tags = {"role": "consul", "svcmesh": "1.5.0", "store": "8:id", "counts": "2:svcmesh"}
     moved = [member(f"h{n}", id=f"{n}", **tags) for n in range(3)]
     api.answer("/v1/agent/members", [*moved, member("late", role="node")])
     result = run("migrate", "status")
@@ -72,7 +72,7 @@ def test_after_the_cutover_only_unmigrated_hosts_have_a_next_step(run: Run, api:
 
 
 def test_svcmesh_store_is_authoritative_without_coexistence_mode(run: Run, api: StubApi) -> None:
-    tags = {"role": "consul", "svcmesh": "0.1.0", "svcmesh_server": "1"}
+    tags = {"role": "consul", "svcmesh": "1.5.0", "store": "8:id", "svcmesh_server": "1"}
     api.answer("/v1/agent/members", [member(f"h{n}", id=f"{n}", **tags) for n in range(3)])
     result = run("migrate", "status")
     assert result.out.startswith("svcmesh's store is authoritative.\n")
