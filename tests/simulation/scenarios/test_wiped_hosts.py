@@ -325,6 +325,7 @@ def test_running_client_follows_its_only_server_into_a_new_cluster(cluster, keep
     if keeps_id:
         s1.settings["node_id"] = s1.get("agent/self")["Config"]["NodeID"]
     wipe(cluster, s1, down_s=down_s)
+    s1.clock_offset_s = -5  # Its first incarnation comes from the clock, and may be too low.
     s1.start()
     s1.register("db", 1)
 
