@@ -5,7 +5,15 @@ from itertools import permutations
 
 import pytest
 
-from svcmesh.net.rpc import ErrorCode, Rpc, RpcError, RpcRefusedError, RpcTimeoutError, call_any
+from svcmesh.net.rpc import (
+    ErrorCode,
+    Rpc,
+    RpcError,
+    RpcRefusedError,
+    RpcTimeoutError,
+    ask_any,
+    call_any,
+)
 from tests import virtual
 from tests.svcmesh.net.rpc.simulated_pool import SimulatedPool, outcome_of
 
@@ -76,3 +84,18 @@ def test_most_specific_error_wins_in_any_order():
 
 def test_request_without_servers_is_not_sent():
     assert isinstance(ask("")[0], RpcRefusedError)
+
+
+def test_call_to_a_hung_server_ends_once_another_has_responded():
+    async def scenario():
+        pool, calls = SimulatedPool(lambda host, *_: asyncio.sleep(0, host)), []
+        pool.hung.add("a")
+
+        async def call(server):
+            calls.append(asyncio.current_task())
+            return await pool.call(server, GetName(), timeout_s=5)
+
+        await ask_any(pool, [("a", 8300), ("b", 8300)], call)
+        assert [task.cancelled() for task in calls] == [True, False]
+
+    virtual.run(scenario())

@@ -50,6 +50,7 @@ def test_call_is_sent(cluster, datacenter):
         async with server_of(cluster) as world:
             await world.call("write", 1, datacenter=datacenter)
             world.pool.check_clusters()
+            assert world.pool.is_connected(world.address, datacenter)
             await world.call("write", 2, datacenter=datacenter)
             assert world.served == [1, 2]
 

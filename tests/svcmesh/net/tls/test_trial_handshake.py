@@ -128,6 +128,7 @@ def test_verification_is_not_enabled_with_a_certificate_that_fails_it(folder):
         ("verifies", "auto_encrypt", "server-only", "ca", ""),
         ("verifies", "expired", "renewed", "ca", ""),
         ("verifies", "expired", "stranger", "ca", ""),
+        ("verifies down", "good", "renewed", "ca", ""),
         ("down", "expired", "renewed", "ca", ""),
         ("verifies", "good", "server-only", "ca", "not for this purpose"),
         ("verifies", "good", "stranger", "both", "the servers reject"),
