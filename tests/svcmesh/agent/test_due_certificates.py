@@ -8,6 +8,7 @@ import pytest
 from svcmesh.agent.diagnostics import DiagnosticsCollector
 from svcmesh.diagnostics.detectors.certificates import certificate_problems
 from svcmesh.diagnostics.member_summary import AUTHORITY_TAG, CERTIFICATE_TAG
+from svcmesh.net.tls.certificate import Certificate
 from svcmesh.net.tls.contexts import RpcStatus
 from tests.svcmesh.net.tls.certificates import make_certificate
 from tests.svcmesh.net.tls.test_contexts import SERVER, material
@@ -54,3 +55,9 @@ def test_certificate_of_a_server_is_a_problem_once_announced_or_expired():
     assert problems(agent((), soon), {}) == 0
     assert problems(agent((), soon), {("s1", CERTIFICATE_TAG): soon}) == 1
     assert problems(agent((), past), {}) == 1
+
+
+def test_doctor_names_the_certificate_of_a_chain_that_has_expired():
+    chain = Certificate("own.pem", datetime.now(UTC), position=2, subject="CN=old")
+    [facts] = DiagnosticsCollector._certificates(agent([chain]), SimpleNamespace(expiries={}))
+    assert facts.description == 'its chain certificate number 2 "CN=old" (own.pem)'
