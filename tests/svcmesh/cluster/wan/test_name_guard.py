@@ -1,9 +1,9 @@
 """Which WAN pools a new cluster refuses, and which servers are excluded from requests."""
 
+from dataclasses import replace
 from unittest.mock import Mock
 
 import pytest
-from msgspec.structs import replace
 
 from gossip.serf.events import MemberStatus
 from gossip.types import Address
@@ -34,7 +34,7 @@ def guard_of(cluster="a", *, lan=(), wan=(), is_dev=False):
 RIVAL = server(2, "b")
 
 
-def test_pool_in_which_another_cluster_has_the_name_is_refused_and_logged(caplog):
+async def test_pool_in_which_another_cluster_has_the_name_is_refused_and_logged(caplog):
     assert "10.0.0.2 already has the name dc1" in guard_of().refusal([RIVAL])
     assert "set datacenter" in caplog.text
 
