@@ -100,7 +100,7 @@ class PathTester:
             self.check(target, now=now)
 
     def handle_roles_changed(self, *, now: float) -> None:
-        if self._review_timer.is_armed or not self._may_become_dependent:
+        if self._review_timer.is_armed or self._topology.is_hub or not self._topology.hubs:
             return
         if not self._has_reviewed:
             self._schedule_review(0, now)
