@@ -315,6 +315,8 @@ async def is_complete(host: str, options: argparse.Namespace) -> bool:
     """Return True if the agent has all instances. Services loaded last are checked first."""
     wanted = options.origins * options.instances // NAMES
     last = [(options.origins * options.instances - k) % NAMES for k in (1, 50, 100)]
+    # Unlike a lookup, which a server may answer, this request waits for the sync.
+    await get_async(host, "/v1/health/state/warning")
     for number in (*last, *range(NAMES)):
         rows = await get_async(host, f"/v1/catalog/service/svc{number}")
         if len(rows) < wanted:
