@@ -18,7 +18,7 @@ DISCOVERY_POLICY: Final = {
     "Description": "Lets DNS and other requests without a token find services",
     "Rules": 'service_prefix "" { policy = "read" }\nnode_prefix "" { policy = "read" }\n',
 }
-_STATUS_ERROR: Final = re.compile(r"Unexpected response code: \d+ \((.+)\)", re.DOTALL)
+_STATUS_ERROR: Final = re.compile(r"^Unexpected response code: \d+ \((.+)\)", re.DOTALL)
 
 T = TypeVar("T")
 
