@@ -28,7 +28,6 @@ LONG_BYTES: Final = 256 * 1024
 LONG_ITEMS: Final = 64
 """Responses that contain a longer list than this are never packed in one step."""
 ITEMS_PER_STEP: Final = 64
-SMALL_ITEMS_PER_STEP: Final = 256
 PIECE_BYTES: Final = 64 * 1024
 """The most that `pack_in_pieces` copies into one piece from a list or from bytes."""
 
@@ -127,19 +126,25 @@ def pack_in_pieces(value: Body) -> Iterator[bytes]:
 
 
 def _pack_in_batches(items: tuple[Body, ...]) -> Iterator[bytes]:
-    """Pack a list's items without its header. Batches grow while the items are small."""
-    start, count = 0, ITEMS_PER_STEP
-    while batch := items[start : start + count]:
-        start += count
-        if packed := _pack_if_small(batch):
-            # Strip this batch's own array header.
-            yield packed[1 if len(batch) < _FIXARRAY_SIZES else 3 :]
-            if len(packed) < PIECE_BYTES // 3:
-                count = min(2 * count, SMALL_ITEMS_PER_STEP)
-        else:
-            count = ITEMS_PER_STEP
+    """Pack a list's items without its header, and join small batches into one piece.
+
+    Batches stay short even after small items, because the next items may be huge.
+    """
+    small, size_bytes = list[bytes](), 0
+    for start in range(0, len(items), ITEMS_PER_STEP):
+        batch = items[start : start + ITEMS_PER_STEP]
+        packed = _pack_if_small(batch)
+        if packed is None or size_bytes + len(packed) > PIECE_BYTES:
+            yield b"".join(small)
+            small, size_bytes = [], 0
+        if packed is None:
             for item in batch:
                 yield from (one,) if (one := _pack_if_small(item)) else pack_in_pieces(item)
+        else:
+            # Strip this batch's own array header.
+            small.append(packed[1 if len(batch) < _FIXARRAY_SIZES else 3 :])
+            size_bytes += len(packed)
+    yield b"".join(small)
 
 
 def _pack_if_small(value: Body) -> bytes | None:

@@ -1,6 +1,7 @@
 """Blocking queries and large listings share a connection with writes, in virtual time."""
 
 import asyncio
+import tracemalloc
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
@@ -215,6 +216,19 @@ def test_pieces_stay_small_if_large_values_follow_small_ones():
     pieces = list(pack_in_pieces(listing))
     assert b"".join(pieces) == msgpack.packb(listing)
     assert max(map(len, pieces)) <= PIECE_BYTES
+
+
+def test_large_values_need_no_more_memory_if_they_follow_small_ones():
+    def peak_bytes(listing):
+        tracemalloc.start()
+        try:
+            sum(map(len, pack_in_pieces(listing)))
+            return tracemalloc.get_traced_memory()[1]
+        finally:
+            tracemalloc.stop()
+
+    large = rows_of(600, 20_000)
+    assert peak_bytes(rows_of(960, 9) + large) < 2 * peak_bytes(large)
 
 
 @pytest.mark.parametrize("rows", [1, 100])
