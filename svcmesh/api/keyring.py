@@ -112,12 +112,13 @@ async def force_leave(call: Call) -> Response:
     )
     if _force_leave_if_known(call):
         return _success(note=STILL_ALIVE if is_alive else "")
+    hint = ": names in the WAN pool have the form NODE.DATACENTER" if wan_members else ""
     if "wan" not in call.params:
         # The host may have failed before this agent joined.
-        await call.components.confirmation.sync_member(call.rest)
+        if not await call.components.confirmation.sync_member(call.rest):
+            hint = " on this agent, and no leader could be asked"
         if _force_leave_if_known(call):
             return empty_response()
-    hint = ": names in the WAN pool have the form NODE.DATACENTER" if wan_members else ""
     raise ApiError(500, f"{UnknownMemberError(call.rest)}{hint}")
 
 

@@ -174,7 +174,7 @@ class Delivery:
         waiting.set_result(DispatchedCommand(number, command, accessor))
         try:
             async with asyncio.timeout(DONE_S):
-                done = await outcome
+                done: Outcome = await outcome
         except TimeoutError as error:
             raise _unconfirmed(command) from error
         finally:

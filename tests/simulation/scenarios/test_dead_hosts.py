@@ -96,6 +96,7 @@ def test_dead_host_is_removed_without_a_server_and_stays_removed(cluster):
     s1.kill()
     for name in ("c1", "typo"):
         assert timed(cluster, c2, "PUT", "catalog/deregister", {"Node": name}) == (False, 0)
+    assert "no leader could be asked" in c2.http("PUT", "agent/force-leave/typo").text
     cluster.advance(30)
     s1.start()
     for _ in cluster.during(SYNC_S):
@@ -205,3 +206,17 @@ def test_failed_server_is_copied_only_within_its_own_cluster(cluster):
     c1.put(f"agent/join/{new.ip}")
     cluster.advance(2 * SYNC_S)
     assert (new.members(), new.members(FAILED)) == (["c1", "s9"], [])
+
+
+@slow
+def test_removing_an_unlisted_dead_host_needs_permission_for_its_exact_name(
+    cluster, no_periodic_sync
+):
+    s1, c1 = cluster.start("s1 c1", secure=True)
+    s1.put("acl/policy", {"Name": "other", "Rules": 'node "C1" { policy = "write" }'})
+    token = s1.put("acl/token", {"Policies": [{"Name": "other"}]})["SecretID"]
+    kill_with_instance(cluster, c1)
+    (c2,) = cluster.start("c2")
+    assert c2.members(FAILED) == []
+    assert c2.http("PUT", "catalog/deregister", {"Node": "C1"}, token=token).status == 403
+    assert c2.members(FAILED) == hosts(s1) == ["c1"]
