@@ -160,12 +160,41 @@ def test_one_difference_among_many_members_costs_one_bucket_and_one_report():
     ours, theirs = (one.machine.reconciler.digest for one in (source, target))
     assert ours.total == theirs.total
     after("join fail", source, number=301)
-    assert len(ours.listing(ours.differing(theirs.hashes))) < 15
+    assert 0 < len(ours.listing(ours.differing(theirs.hashes))) < 15
     assert len(reports(source, target)) == 1
     copy(source, target)
     assert ours.total == theirs.total
     after("join", source, number=301, incarnation=2)
     assert ours.total != theirs.total
+    after("leave", source, number=301, incarnation=2)
+    assert ours.hashes == Bench(members=300).machine.reconciler.digest.hashes
+
+
+@pytest.mark.parametrize(
+    ("own", "peer", "expected"),
+    [("join", "", [HostAlive]), ("join fail", "join fail", []), ("join leave", "", [])],
+)
+def test_only_what_the_peer_needs_is_reported(own, peer, expected):
+    assert [*map(type, reports(after(own), after(peer)))] == expected
+
+
+def test_copied_removal_keeps_its_time_and_cause_and_replaces_an_older_one():
+    target, source = after("join fail"), after("join leave")
+    source.now += 10
+    copy(source, target)
+    [(removal, at)] = kept = target.machine.reconciler.removals
+    assert (removal.cause, at) == (removals.Cause.LEFT, target.now - 10)
+    revision = kept.revision
+    copy(after("join leave", incarnation=5), target, replace(EVERYTHING, wants_all_removals=True))
+    assert ([one.incarnation for one, _ in kept], kept.revision > revision) == ([5], True)
+
+
+def test_repeated_report_does_not_change_the_time_of_a_failure():
+    target = after("")
+    found = reports(after("join fail"), target)
+    apply(found, target)
+    target.now += 10
+    assert apply(found, target) == []
 
 
 def test_removals_are_limited_in_number_and_age(monkeypatch):
