@@ -26,6 +26,8 @@ def test_saved_tokens_are_used_only_after_a_server_has_answered_or_failed_to(clu
     statuses, took_s = restart_and_send((REGISTER, kept["SecretID"]))
     assert (statuses, took_s < 1) == ([200], True)
 
+    # Remembered peers are redialed one at a time, and the server may come first.
+    c1.settings["retry_join"] = ["c2.test"]
     cluster.cut(s1, c1)
     cut_at = cluster.now
     assert restart_and_send((LOOK_UP, ""))[0] == [200]
