@@ -67,3 +67,8 @@ def test_claims_are_distinct_and_bounded():
     claims = NameClaims({"dc1": [("a",)]})
     claims.rank_last("dc1", zip("abcdefgh"))
     assert claims.by_name["dc1"] == [*zip("abcdefgh"[:CLAIMS_MAX])]
+
+
+def test_server_without_a_cluster_id_does_not_end_the_claim_of_a_failed_cluster():
+    claims = NameClaims({"dc1": [("a",)]})
+    assert [resolve(claims, words) for words in ("a ?", "A B")] == ["a ?", "A"]
