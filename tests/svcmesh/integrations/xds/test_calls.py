@@ -348,3 +348,33 @@ async def test_input_is_processed_in_short_steps_while_many_calls_are_open():
     assert client.data == b""
     await until(lambda: client.data == framed(bytes(1500)))
     assert client.pause_reading.call_count == client.resume_reading.call_count == 2
+
+
+async def test_postponed_input_is_dropped_when_the_connection_is_lost():
+    client = Client()
+    client.pause_reading, client.resume_reading = Mock(), Mock()
+    for stream in streams(100):
+        client.call(stream=stream)
+    client.send(bytes(1500))
+    client.subject.connection_lost(None)
+    await asyncio.sleep(0)
+    client.resume_reading.assert_not_called()
+
+
+def test_open_calls_count_with_their_backlog_and_their_largest_request(monkeypatch):
+    monkeypatch.setattr(calls, "UNSENT_BYTES_MAX", 100)
+    opened = []
+    client = Client(window=0, listener=lambda call: opened.append(call) or Mock())
+    client.call()
+    client.call(stream=3)
+    for size in 500, 1:
+        client.send(bytes(size))
+    busy, idle = opened
+    busy.send(bytes(200))
+    assert (idle.is_room, client.subject.reserved_bytes) == (False, 505)
+
+    busy.end(0, "")
+    busy.send(bytes(200))
+    client.h2.increment_flow_control_window(1000, 1)
+    client.flush()
+    assert (idle.is_room, client.subject.reserved_bytes, client.data) == (True, 0, b"")
