@@ -9,10 +9,14 @@ moved to another cluster. Only the host knows whether it has, so the two sides e
 3. If the host is alone and unused, it sets aside any cluster that it has bootstrapped, and joins.
    Otherwise it stays outside, and `svcmesh doctor` reports it on both sides. A host without a
    cluster ignores invitations while its join addresses lead to no other agent.
+
+A host with a fixed `node_id` is not kept out, but stays alone until a member's periodic push/pull
+reaches it. If it is the only server, a member that receives its announcement joins it at once.
 """
 
 import asyncio
 import logging
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -125,9 +129,12 @@ class Readmission:
         except (ValueError, RecursionError) as error:
             logger.debug("invalid readmission notice: %s", error)
             return
-        if notice.datacenter != self._config.datacenter or self._is_member(sender):
+        if notice.datacenter != self._config.datacenter:
             return
-        if not notice.is_invitation:
+        if self._is_member(sender):
+            if not notice.is_invitation and self._is_only_server(sender) and self._is_idle():
+                self._returning = self._tasks.spawn(self._rejoin(sender))
+        elif not notice.is_invitation:
             listed = self._lan.pool.gossip.member(MemberName(sender.name))
             if (
                 listed
@@ -136,8 +143,20 @@ class Readmission:
             ):
                 self._invite(sender, ())
         # The host's own join addresses come first, because they may lead to another cluster.
-        elif self._joining.has_searched() and (not self._returning or self._returning.done()):
+        elif self._joining.has_searched() and self._is_idle():
             self._returning = self._tasks.spawn(self._answer(notice))
+
+    def _is_idle(self) -> bool:
+        return self._returning is None or self._returning.done()
+
+    def _is_only_server(self, host: Identity) -> bool:
+        servers = [one.address for one in self._lan.servers if one.status is not MemberStatus.LEFT]
+        return servers == [host.address] and not self._lan.missing_servers()
+
+    async def _rejoin(self, server: Identity) -> None:
+        # A failure needs no retry, because the next probe causes another announcement.
+        with suppress(StateError):
+            await self._lan.pool.gossip.join([str(server.address)])
 
     def _is_member(self, host: Identity) -> bool:
         member = self._lan.pool.gossip.member(MemberName(host.name))

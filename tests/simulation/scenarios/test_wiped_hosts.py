@@ -319,7 +319,8 @@ def test_restarted_client_searches_only_while_an_address_is_silent(
     assert search_s - 1 < cluster.now - started_at < 2 * search_s + 1
 
 
-@pytest.mark.parametrize(("keeps_id", "down_s"), [(False, 0), (False, 20), (True, 20)])
+@pytest.mark.parametrize("keeps_id", [False, True])
+@pytest.mark.parametrize("down_s", [0, 20])
 def test_running_client_follows_its_only_server_into_a_new_cluster(cluster, keeps_id, down_s):
     s1, c1 = cluster.start("s1 c1", retry_interval="2s")
     if keeps_id:
