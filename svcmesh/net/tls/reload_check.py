@@ -1,8 +1,9 @@
 """Refuses a reload whose RPC certificate would cut the agent off from the servers.
 
 Only the servers know whether they verify a client agent, and with which CAs, so it connects to them
-with the new files. If they do not all give the same answer, the agent tests the certificate against
-its own settings (`trial_handshake.py`), as a server always does.
+with the new files. The reload succeeds if all servers accept them, and fails if all that respond
+reject them. Otherwise, the agent tests the certificate against its own settings
+(`trial_handshake.py`), as a server always does.
 """
 
 import asyncio
@@ -50,7 +51,8 @@ async def check_reload(
         verdicts = await _verdicts(outgoing_policy(settings, prepared), servers)
         if verdicts == {True} or (verdicts == {False} and not uses_cert_file):
             return
-        if verdicts == {False} and True in await _verdicts(tls.outgoing_policy(), servers):
+        is_rejected = uses_cert_file and verdicts - {None} == {False}
+        if is_rejected and True in await _verdicts(tls.outgoing_policy(), servers):
             problem = problem or "the servers reject this certificate"
     if problem:
         raise ConfigError(

@@ -132,6 +132,7 @@ def test_verification_is_not_enabled_with_a_certificate_that_fails_it(folder):
         ("down", "expired", "renewed", "ca", ""),
         ("verifies", "good", "server-only", "ca", "not for this purpose"),
         ("verifies", "good", "stranger", "both", "the servers reject"),
+        ("verifies down", "good", "stranger", "both", "the servers reject"),
         ("open verifies", "good", "stranger", "ca", "unknown CA"),
         ("open down", "good", "stranger", "ca", "unknown CA"),
         ("open", "good", "good", "other-ca", "unknown CA"),
