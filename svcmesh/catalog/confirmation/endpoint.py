@@ -44,6 +44,9 @@ class ConfirmationEndpoint:
         offered = (Summary(True, origin, request.wanted, 0, 0, 0), *exchange.nodes)
         writers = [summary.origin.node_id for summary in exchange.nodes]
         if not await self._catalog.wait_for_records(offered, writers, BROADCAST_S):
+            if not self._versions.has((), writers):
+                # This server has missed a writer's join, and accepts no records from a non-member.
+                self._members.sync_soon()
             return Confirmation(missing=self._catalog.wants(offered))
         # Checked after the records have arrived, so that any later leader finds them here.
         is_leader = exchange.needs_leader and await self.is_leader()

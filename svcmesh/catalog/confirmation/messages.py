@@ -35,6 +35,8 @@ class Membership(Protocol):
 
     async def sync(self, peer_name: str, wanted: str = "") -> None: ...
 
+    def sync_soon(self) -> None: ...
+
 
 class Exchange(Struct, frozen=True, array_like=True):
     nodes: tuple[Summary, ...]

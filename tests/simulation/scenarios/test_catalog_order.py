@@ -215,6 +215,22 @@ def test_leader_raises_the_number_of_an_instance_whose_agent_missed_an_older_one
 
 
 @slow
+def test_leader_confirms_the_instance_of_a_host_whose_join_it_has_missed(cluster):
+    with patch("svcmesh.cluster.lan.member_sync.sync.INTERVAL_S", 600):
+        s1, *clients = cluster.start("s1 c1 c2 c3")
+        (new,) = cluster.add("c4", retry_join=[clients[0].ip])
+        for client in *clients, new:
+            cluster.drop(client, s1, UDP)
+        new.start()
+        cluster.advance(4)
+        cluster.heal()
+
+        is_write_confirmed, _ = register(cluster, new, "web")
+        assert is_write_confirmed
+        assert [*create_indexes(s1, "web")] == ["c4"]
+
+
+@slow
 def test_numbers_survive_a_power_cycle_but_not_a_deregistration(cluster):
     nodes = s1, c1 = cluster.start("s1 c1", services=[{"name": "configured"}])
     c1.register("web", 80)

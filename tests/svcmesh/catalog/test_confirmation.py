@@ -27,7 +27,7 @@ from tests import virtual
 from tests.svcmesh.net.rpc.simulated_pool import IdleWatchdog
 from tests.svcmesh.net.rpc.wire import handler_of, on_the_wire
 
-MEMBERS = SimpleNamespace(version=None)
+MEMBERS = SimpleNamespace(version=None, sync_soon=lambda: None)
 
 
 class Pair:

@@ -35,6 +35,8 @@ from svcmesh.config import AgentConfig
 from svcmesh.lib.loop.events import is_set_within
 
 INTERVAL_S: Final = 10.0
+PAUSE_S: Final = 0.25
+"""The minimum time between an agent's background syncs, however often they are requested."""
 SYNCS_PER_S_MAX: Final = 50
 """The limit for all agents' periodic syncs together. It lengthens the interval in a large pool."""
 RECORDS_S: Final = 0.2
@@ -46,6 +48,7 @@ class MemberSync:
         self._config, self._lan, self._pool, self._catalog = config, lan, lan.pool, catalog
         self.channel = Channel(lan.pool, self._respond)
         self._rng = Random()
+        self._is_due = asyncio.Event()
         self._wants_all_removals = config.server
         """True until a server's first sync. It must know of the removals from before its start, or
         it would accept those hosts back from a client that has missed them too.
@@ -60,15 +63,19 @@ class MemberSync:
 
     async def run(self) -> None:
         """Sync whenever the catalog becomes ready, and then periodically."""
-        readiness_changed = asyncio.Event()
-        self._catalog.readiness.listen(readiness_changed.set)
+        self._catalog.readiness.listen(self._is_due.set)
         while True:
-            readiness_changed.clear()
+            self._is_due.clear()
             if self._catalog.is_ready and (peers := self._peers()):
                 with suppress(TimeoutError):
                     await self.sync(self._rng.choice(peers))
+                await asyncio.sleep(PAUSE_S)
             interval_s = max(INTERVAL_S, self._pool.present_count() / SYNCS_PER_S_MAX)
-            await is_set_within(readiness_changed, interval_s * self._rng.uniform(0.8, 1.2))
+            await is_set_within(self._is_due, interval_s * self._rng.uniform(0.8, 1.2))
+
+    def sync_soon(self) -> None:
+        """Start the next background sync early."""
+        self._is_due.set()
 
     def _peers(self) -> list[MemberName]:
         """Return the servers to sync with or, if there is none, the other agents."""
