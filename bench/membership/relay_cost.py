@@ -42,11 +42,15 @@ from svcmesh.catalog.replica.messages import Compare, Envelope, Same
 from svcmesh.cluster.lan.tags import is_hub
 
 KEY = b"k" * 32
-CONFIG = GossipConfig(swim=SwimConfig(ring_pings=True), serf=SerfConfig(delegate_version=4))
+CONFIG = GossipConfig(
+    swim=SwimConfig(ring_pings=True, retransmit_mult=1, gossip_interval_s=10),
+    serf=SerfConfig(delegate_version=4),
+)
+"""Less gossip keeps rumors from overloading this process. An idle pool has none to send."""
 CATALOG = ReplicaConfig()
 TAGS = {"role": "node", "dc": "dc1", "svcmesh": __version__, DEPENDENT_TAG: "1"}
 CLIENTS = ["127.1.0.0/16"]
-START_S, SETTLE_S = 35, 10
+START_S, SETTLE_S = 30, 10
 
 
 class Client:

@@ -225,7 +225,8 @@ warns, and names the host and the service that use most.
 ## Relaying by servers
 
 Servers relay for [clients behind firewalls](membership.md#firewalls-between-clients). Beyond a
-limit, `doctor` on the server reports it, and `consul_serf_relay_overloaded` is 1.
+limit, `doctor` on the server reports it, and `consul_serf_relay_overloaded` is 1. The time
+limits were [measured](../bench/README.md#failure-detection) with 200 such clients.
 
 | Item | Limit | If exceeded |
 | --- | --- | --- |
