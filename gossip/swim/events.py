@@ -52,7 +52,8 @@ class UserStateReceived(Struct, frozen=True):
 class DependenceChanged(Struct, frozen=True):
     """The local member must declare in its metadata whether it depends on hubs (`hubs/`)."""
 
-    is_dependent: bool
+    cause: str | None
+    """Why it is a dependent, or None if it is not one."""
 
 
 SwimEvent = NodeJoined | NodeUpdated | NodeGone | UserMessageReceived | UserStateReceived

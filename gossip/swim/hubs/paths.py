@@ -4,6 +4,10 @@ A member is a dependent while it cannot reach a *required* member that a hub rea
 the mesh are required, except for hubs. Dependents usually are not, so a few hosts behind a firewall
 do not turn all others into dependents. They are required once they are half of the other members.
 
+A stateful firewall lets the responses to a member's own pings in, so that member notices nothing.
+Each dependent therefore declares which member it cannot reach. A member with a few such *reporters*
+becomes a dependent too. It stays required for them alone, so they notice when the firewall goes.
+
 A *test* pings one member several times, and ends at the first response. Each of the last pings
 follows an ack through a hub, so that packet loss, a pause or a restart does not look like a
 firewall. Any sign of a blocked path starts a test.
@@ -23,6 +27,7 @@ from gossip.swim.deadlines import Deadline
 from gossip.swim.effects import OpenTcpPing
 from gossip.swim.events import DependenceChanged, Emit
 from gossip.swim.hubs.pings import HubAnswer, HubPinger
+from gossip.swim.hubs.topology import INBOUND, REPORTERS, cause_for
 from gossip.swim.piggyback import PacketBuilder
 from gossip.swim.table import MemberEntry
 from gossip.swim.tcp_ping import TIMEOUT
@@ -100,6 +105,9 @@ class PathTester:
             self.check(target, now=now)
 
     def handle_roles_changed(self, *, now: float) -> None:
+        if self._may_become_dependent and self._is_reported(self._context.name):
+            self._emit(DependenceChanged(INBOUND))
+            self._schedule_review(SETTLE_INTERVALS, now)
         if self._review_timer.is_armed or self._topology.is_hub or not self._topology.hubs:
             return
         if not self._has_reviewed:
@@ -126,8 +134,17 @@ class PathTester:
         topology, name = self._topology, entry.name
         if entry.is_gone or name == self._context.name or topology.is_hub_name(name):
             return False
-        if name not in topology.dependents:
-            return True
+        cause = topology.causes.get(name)
+        if cause == INBOUND or (cause is None and self._is_reported(name)):
+            return self._context.name in topology.reporters(name)
+        return cause is None or self._are_half_dependents
+
+    def _is_reported(self, name: str) -> bool:
+        return len(self._topology.reporters(name)) == REPORTERS
+
+    @property
+    def _are_half_dependents(self) -> bool:
+        topology = self._topology
         other_dependents = len(topology.dependents) - topology.is_dependent
         return 2 * other_dependents >= self._context.table.others_present - topology.hub_count
 
@@ -156,7 +173,11 @@ class PathTester:
                 return
         self._end_tests()
         if self._topology.is_dependent:
-            self._emit(DependenceChanged(is_dependent=False))
+            if self._is_reported(self._context.name):
+                self._emit(DependenceChanged(INBOUND))
+                self._schedule_review(REVIEW_INTERVALS, now)
+                return
+            self._emit(DependenceChanged(None))
             # The member at the other end of a blocked path may have returned at the same time.
             self._schedule_review(SETTLE_INTERVALS, now)
 
@@ -195,8 +216,10 @@ class PathTester:
         self._blocked = path
         self._end_tests()
         self._schedule_review(REVIEW_INTERVALS * self._context.rng.uniform(0.5, 1.5), now)
-        if not self._topology.is_dependent:
-            self._emit(DependenceChanged(is_dependent=True))
+        # Among many dependents, replacing one unreachable member with another is not worth a rumor.
+        cause = self._topology.causes.get(self._context.name)
+        if cause in (None, INBOUND) or not self._are_half_dependents:
+            self._emit(DependenceChanged(cause_for(path.target.name)))
 
     def _end_tests(self) -> None:
         self._test, self._is_in_doubt = None, False

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from enum import Enum, auto
+from heapq import nsmallest
 from math import inf
 from typing import Final
 from zlib import crc32
@@ -14,6 +15,10 @@ DEPENDENTS_MAX: Final = 500
 HUBS_PER_DEPENDENT: Final = 2
 """With two, a dependent misses nothing while the failure of one hub is still unnoticed."""
 OVERLOAD_REPORTED_S: Final = 60.0
+REPORTERS: Final = 3
+"""A member becomes a dependent once this many dependents declare that they cannot reach it."""
+INBOUND: Final = "inbound"
+"""The cause that such a member declares. Other dependents declare the result of `cause_for`."""
 
 
 class Role(Enum):
@@ -29,17 +34,22 @@ class Topology:
     def __init__(self, own_name: str) -> None:
         self.role_of: Callable[[bytes], Role] | None = None
         """Returns the role in a member's metadata. None in a pool without hubs."""
+        self.cause_of: Callable[[bytes], str] = lambda _meta: ""
+        """Returns the cause that a dependent declares in its metadata."""
         self.hubs: dict[str, MemberEntry] = {}
         """The available hubs other than the local member: alive, unsuspected and not restarting."""
         self.dependents: dict[str, MemberEntry] = {}
         """The dependents that are alive or suspect, which may include the local member."""
+        self.causes: dict[str, str] = {}
+        """Why each of the `dependents` is one."""
         self.is_hub = False
         self.revision = 0
-        """Rises whenever `hubs` or `dependents` changes."""
+        """Rises whenever `hubs`, `dependents` or `causes` changes."""
         self.overloaded_at = -inf
         """When this hub last skipped work for others because of a limit, in monotonic seconds."""
         self._own_name = own_name
         self._all_hubs: set[str] = set()
+        self._names_by_cause: dict[str, set[str]] = {}
         self._served: list[str] | None = None
 
     @property
@@ -73,10 +83,18 @@ class Topology:
         has_changed |= _include(
             self.dependents, entry, role is Role.DEPENDENT and not entry.is_gone
         )
+        cause = self.cause_of(entry.meta) if name in self.dependents else None
+        if cause != self.causes.get(name):
+            self._set_cause(name, cause)
+            has_changed = True
         if has_changed:
             self.revision += 1
             self._served = None
         return has_changed
+
+    def reporters(self, name: str) -> list[str]:
+        """Return the first `REPORTERS` dependents that declare that they cannot reach `name`."""
+        return nsmallest(REPORTERS, self._names_by_cause.get(cause_for(name), ()))
 
     def is_hub_name(self, name: str) -> bool:
         """Return whether the member `name` is a hub that is alive or suspect."""
@@ -107,12 +125,26 @@ class Topology:
         """Return the hubs that serve the local member, or that would if it were a dependent."""
         return [self.hubs[name] for name in _assign(self._own_name, sorted(self.hubs))]
 
+    def _set_cause(self, name: str, cause: str | None) -> None:
+        if (former := self.causes.pop(name, None)) is not None:
+            self._names_by_cause[former].remove(name)
+            if not self._names_by_cause[former]:
+                del self._names_by_cause[former]
+        if cause is not None:
+            self.causes[name] = cause
+            self._names_by_cause.setdefault(cause, set()).add(name)
+
     def _admitted(self) -> list[str]:
         return sorted(self.dependents)[:DEPENDENTS_MAX]
 
 
 def name_hash(name: str) -> int:
     return crc32(name.encode(errors="surrogateescape"))
+
+
+def cause_for(unreachable: str) -> str:
+    """Identify an unreachable member by a hash, since its name may not fit in the metadata."""
+    return f"{name_hash(unreachable):08x}"
 
 
 def _assign(dependent: str, hubs: Sequence[str]) -> list[str]:

@@ -7,6 +7,7 @@ import pytest
 
 from gossip.serf.events import MemberStatus
 from gossip.swim.hubs import fanout
+from gossip.swim.tcp_ping import NO_RESPONSE
 from gossip.types import MemberName, SeqNo
 from gossip.wire.messages import Dead, IndirectPing, Nack, Suspect
 from svcmesh.simulate.network import Link
@@ -81,6 +82,34 @@ def test_one_blocked_pair_makes_one_of_the_two_a_dependent():
     pool.run_for(25)
     assert pool.dependents() in ([first], [second])
     assert max(pool.registration_s(first), pool.registration_s(second)) < 0.2
+
+
+@pytest.mark.parametrize("knows_hubs", [True, False])
+def test_member_that_only_hubs_can_connect_to_makes_three_others_dependents(knows_hubs):
+    pool = FirewalledPool(servers=1, clients=12)
+    [hub], exchange = pool.servers, pool.network.exchange
+    if not knows_hubs:
+        pool.is_hub = None
+    guarded = pool.add("guarded", tags={"role": "client"})
+
+    def stateful_firewall(source, target, request, *, timeout_s, done):
+        if target == guarded.address and source != hub.address:
+            pool.clock.post(timeout_s, done, None, NO_RESPONSE)
+        else:
+            exchange(source, target, request, timeout_s=timeout_s, done=done)
+
+    pool.network.exchange = stateful_firewall
+    guarded.join(hub)
+    pool.run_for(20)
+    dependents = pool.dependents()
+    assert (guarded in dependents) is knows_hubs
+    assert len(set(dependents) - {guarded}) == 3
+    assert not pool.run_until(lambda: pool.dependents() != dependents, limit_s=15)
+
+    pool.network.exchange = exchange
+    pool.run_for(15)
+    assert not pool.dependents()
+    assert not pool.wrongly_omitted
 
 
 def test_firewall_that_blocks_only_udp_is_noticed():
