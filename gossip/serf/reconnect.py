@@ -5,14 +5,16 @@
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+from typing import Final
 
 from gossip.serf.events import Effect, Member, MemberStatus, PeerFound, PeerReplaced
-from gossip.serf.failed_peers import SWEEP_AFTER_S, FailedPeer
+from gossip.serf.failed_peers import DIAL_PAUSE_S_MIN, SWEEP_AFTER_S, FailedPeer
 from gossip.serf.members import Members, as_member
 from gossip.swim.boundary import ANOTHER_POOL
 from gossip.swim.context import SwimContext
 from gossip.swim.deadlines import Deadline
 from gossip.swim.effects import PushPullFinished
+from gossip.swim.hubs.topology import Role
 from gossip.swim.push_pull import Expects
 from gossip.types import Address, MemberName, MemberState, Peer
 from gossip.wire.messages import PushPullNode
@@ -22,6 +24,9 @@ Dial = Callable[[Address, Expects, float], int | None]
 
 Returns the stream ID, or None if the local member is leaving.
 """
+
+HUB_DIALS_PER_S: Final = 50
+"""The limit for all dependents together, while they have no hub."""
 
 
 class Reconnector:
@@ -38,6 +43,9 @@ class Reconnector:
         """The peer of each pending reconnect, by stream ID."""
         self._replacements: dict[MemberName, PeerReplaced] = {}
         """The replacement hosts that pending reconnects have found, by the dialed peer's name."""
+        self._topology = context.topology
+        self._failed_hubs: set[MemberName] = set()
+        self._next_hub = Deadline()
 
     def start(self, *, now: float) -> None:
         """Schedule the first attempt, immediately if peers were restored after a restart."""
@@ -49,6 +57,13 @@ class Reconnector:
         at = now + SWEEP_AFTER_S
         if self._next.is_armed and self._next.at > at:
             self._deadlines.arm(self._next, at, self._dial_next)
+
+    def handle_gone(self, node: PushPullNode, *, now: float) -> None:
+        """Remember a hub that has failed, in case a dependent loses all of them."""
+        role_of = self._topology.role_of
+        if role_of is not None and role_of(node.meta) in (Role.HUB, Role.RESTARTING_HUB):
+            self._failed_hubs.add(node.name)
+            self._deadlines.arm(self._next_hub, now + DIAL_PAUSE_S_MIN, self._dial_hub)
 
     def hurry(self, names: Iterable[MemberName], *, now: float) -> None:
         """Start to redial these failed peers now, one after another.
@@ -92,10 +107,27 @@ class Reconnector:
             now=now,
         )
         if peer is not None:
-            stream_id = self._dial(peer.address, partial(self._is_same_pool, peer), now)
-            if stream_id is not None:
-                self._pending[stream_id] = peer
+            self._dial_peer(peer, now)
         self._deadlines.arm(self._next, now + pause_s, self._dial_next)
+
+    def _dial_hub(self, now: float) -> None:
+        """Redial the failed hubs while the local member is a dependent without a hub.
+
+        `_dial_next` leaves most attempts to other members, which cannot help past a firewall.
+        """
+        topology = self._topology
+        hubs = list(filter(None, map(self._members.lost.get, sorted(self._failed_hubs))))
+        self._failed_hubs = {hub.name for hub in hubs}
+        if hubs and topology.is_dependent and not topology.hubs:
+            self._dial_peer(self._rng.choice(hubs), now)
+            pause_s = max(DIAL_PAUSE_S_MIN, len(topology.dependents) / HUB_DIALS_PER_S)
+            again_at = now + pause_s * self._rng.uniform(0.5, 1.5)
+            self._deadlines.arm(self._next_hub, again_at, self._dial_hub)
+
+    def _dial_peer(self, peer: FailedPeer, now: float) -> None:
+        stream_id = self._dial(peer.address, partial(self._is_same_pool, peer), now)
+        if stream_id is not None:
+            self._pending[stream_id] = peer
 
     def _is_same_pool(self, peer: FailedPeer, nodes: Sequence[PushPullNode]) -> bool:
         """Return True if a peer's member list has a live member that the local one knows.

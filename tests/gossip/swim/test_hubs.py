@@ -145,6 +145,17 @@ def test_outage_of_the_only_hub_fails_no_dependent(rejects):
     assert not pool.wrongly_failed
 
 
+def test_dependent_that_has_declared_all_hubs_failed_returns_soon_after_its_network():
+    pool = behind("hub", servers=1, clients=10)
+    [hub], [host, *_] = pool.servers, pool.clients
+    pool.cut(host, [hub])
+    pool.run_for(90)
+    assert host.statuses()[hub.name] is MemberStatus.FAILED
+    pool.network.heal()
+    pool.add_firewall("hub")
+    assert pool.delay_s(lambda member: not pool.omitted[member]) < 2.5
+
+
 def test_failure_of_one_hub_delays_nothing():
     pool = behind("hub")
     pool.servers[0].crash(host_too=True)
