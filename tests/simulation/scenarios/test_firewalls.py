@@ -87,6 +87,20 @@ def test_restarting_the_only_server_takes_no_client_out_of_dns(cluster, fault, d
 
 
 @pytest.mark.slow
+def test_client_without_join_addresses_finds_the_server_soon_after_a_reboot(cluster):
+    s1, *clients = start_behind_firewall(cluster, "s1 c1 c2 c3 c4 c5 c6")
+    cluster.advance(10)
+    for client in clients[:3]:
+        client.settings["retry_join"] = []
+        client.power_off()
+    cluster.advance(70)
+    for client in clients[:3]:
+        client.start()
+    cluster.advance(2)
+    assert len(s1.members()) == 7
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("firewall", ["hub reject", "zones drop", "dmz reject", "one-way drop"])
 def test_promise_holds_while_a_server_fails_and_the_firewall_goes(cluster, firewall):
     schedule = (
