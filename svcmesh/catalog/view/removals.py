@@ -40,8 +40,9 @@ class Removals:
         self.arrival = ON_TIME
         """Describes the changes that are being logged. The caller sets it."""
 
-    def own_failure(self, service_id: str, crash: str) -> str:
+    def own_failure(self, service_id: str, crash: str, *, now_utc: float) -> str:
         """Return how a local instance that is about to be removed has failed, or ""."""
+        self._critical.expire(now_utc=now_utc)
         node = self._view.local_node_id
         node_row = self._view.node(self._view.node_name(node))
         row = node_row.services.get(service_id) if node_row else None
