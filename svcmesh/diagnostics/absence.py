@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from dnsserver.pool import ServicePool
 from svcmesh.catalog.records import QueryRecord, RoutingRecord
-from svcmesh.catalog.view.change_entries import subject_at
+from svcmesh.catalog.view.change_entries import Delay, subject_at
 from svcmesh.catalog.view.change_log import ChangeKind, ChangeLog
 from svcmesh.catalog.view.departures import TOGETHER_S, Departure, latest
 from svcmesh.catalog.view.maintenance import is_in_maintenance, maintenance_checks
@@ -55,11 +55,26 @@ def classify(
         began_utc = log.maintenance_since(row.node.owner, checks)
         if not log.has_answered(row.node.owner, row.record.id, maintenance_utc=began_utc):
             began_utc = 0.0  # The instance has not repaired an earlier failure.
+        elif departure and _is_order_unknown(log, row.record.name, began_utc, departure):
+            began_utc = 0.0  # A witness reports a failure only if it followed the maintenance.
         withdrawn_utc = max(began_utc, withdrawn_utc or 0.0)
     if departure is None:
         return Absence.NOTHING if withdrawn_utc is None else Absence.WITHDRAWN
     is_failure_latest = withdrawn_utc is None or departure.at_utc > withdrawn_utc
     return Absence.OUTAGE if departure.has_failed and is_failure_latest else Absence.WITHDRAWN
+
+
+def _is_order_unknown(
+    log: ChangeLog, service: str, maintenance_utc: float, reported: Departure
+) -> bool:
+    """Return whether this agent missed both a maintenance and the failure that a witness reported.
+
+    It has then learned of them together, and cannot tell which came first.
+    """
+    own = log.departure(service, None)
+    if own is None or not own.has_failed or own.delay is not Delay.OUT_OF_CONTACT:
+        return False
+    return reported.outranks(own) and abs(maintenance_utc - own.seen_utc) <= TOGETHER_S
 
 
 def is_first_start(view: CatalogView, log: ChangeLog, service: str, *, now_utc: float) -> bool:

@@ -57,6 +57,19 @@ def test_paused_server_learns_the_reason_from_the_owner_or_a_witness(
     assert_state(s1, is_outage)
 
 
+@pytest.mark.parametrize(
+    ("steps", "is_outage"), [("maint a, wait, crash b", True), ("crash b, wait, maint a", False)]
+)
+def test_witness_decides_whether_a_crash_followed_maintenance(cluster, steps, is_outage):
+    s1, c1, c2 = cluster.start("s1 c1 c2")
+    act(cluster, s1, c1, "register a, register b")
+    s1.pause()
+    act(cluster, s1, c1, f"wait, {steps}, wait")
+    s1.resume()
+    keep_asking(cluster, c2, 45)
+    assert_state(s1, is_outage)
+
+
 @pytest.mark.parametrize("asker", ["s1", "c2"])
 def test_removal_whose_tombstone_was_purged_is_an_outage_without_a_witness(
     cluster, monkeypatch, asker
