@@ -43,10 +43,12 @@ class DependentWatch:
         if self._topology.is_hub and self._topology.dependents and not self._timer.is_armed:
             self._context.deadlines.arm(self._timer, now, self._tick)
 
-    def handle_ack(self, seq_no: SeqNo) -> None:
+    def handle_ack(self, seq_no: SeqNo, *, now: float) -> None:
         if (entry := self._unanswered.pop(seq_no, None)) is not None:
             self._monitor.note_response(entry.name)
             self._prober.preferred.pop(entry.name, None)
+            # This waits for a timely ack, because connections would add to a slow member's load.
+            self._tcp_pinger.check_reachability(entry, now=now)
 
     def handle_stall(self) -> None:
         """Forget the pending pings after a stall of the local process, since acks may be unread."""
@@ -61,14 +63,13 @@ class DependentWatch:
         self._group = (self._group + 1) % GROUPS
         for name in self._topology.served():
             if name_hash(name) % GROUPS == self._group:
-                self._ping(dependents[name], now)
+                self._ping(dependents[name])
         if dependents:
             next_at = now + context.config.swim.probe_interval_s / GROUPS
             context.deadlines.arm(self._timer, next_at, self._tick)
 
-    def _ping(self, entry: MemberEntry, now: float) -> None:
+    def _ping(self, entry: MemberEntry) -> None:
         seq_no = next(self._context.seq_nos)
         self._unanswered[seq_no] = entry
-        self._tcp_pinger.check_reachability(entry, now=now)
         # Piggybacking would use up the transmissions that the rumors need for the mesh.
         self._packets.send_exactly(entry, self._context.ping(seq_no, entry.name))
