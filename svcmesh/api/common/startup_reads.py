@@ -56,6 +56,8 @@ def can_ask_server(call: Call) -> bool:
         and not (agent.upstream and agent.upstream.is_authoritative)
         and call.route.path in PATHS
         and "routed" not in call.params
+        # A lock's new holder must see all confirmed writes, which a follower may lack.
+        and not agent.confirmation.has_synced_with_leader
     )
 
 

@@ -41,6 +41,8 @@ class WriteConfirmation:
         self._links: dict[tuple[str, Address], ServerLink] = {}
         self._tasks = BackgroundTasks()
         self._had_leader = False
+        self.has_synced_with_leader = False
+        """Whether `sync_with_leader` has ever succeeded."""
         catalog.readiness.start_catch_up = lambda: self._tasks.spawn(self._catch_up())
 
     async def close(self) -> None:
@@ -107,7 +109,9 @@ class WriteConfirmation:
     async def sync_with_leader(self, *, insists: bool = False) -> bool:
         """Fetch every confirmed write, and return whether that has succeeded."""
         needs = Needs(leader=True, reads_all=True, insists=insists)
-        return await self._ask_leader(needs) is not None
+        is_synced = await self._ask_leader(needs) is not None
+        self.has_synced_with_leader |= is_synced
+        return is_synced
 
     async def confirm(self, node_id: NodeId | None = None, *, insists: bool = False) -> bool:
         """Return whether the leader has the local node's records, and those of `node_id`."""

@@ -112,6 +112,28 @@ def test_hung_server_delays_a_lookup_only_briefly(cluster, monkeypatch, hung):
     assert ports(c1.begin("GET", WEB).wait(2)) == [80]
 
 
+@slow
+@pytest.mark.parametrize("leader", ["s1", "s2"])
+def test_lookup_after_a_lock_acquisition_sees_confirmed_writes(cluster, monkeypatch, leader):
+    *servers, c1, c2 = cluster.start("s1 s2 s3 c1 c2")
+    cluster.elect(cluster[leader])
+    session = c2.put("session/create", {})["ID"]
+    stall_syncs(monkeypatch)
+    restart(c1)
+    cluster.advance(2)
+    # Only the leader learns of the registration.
+    monkeypatch.setattr(AntiEntropy, "start_round", lambda *_, **__: None)
+    for follower in set(servers) - {cluster[leader]}:
+        cluster.cut(c2, follower)
+    c2.register("web", 80, Check=None)
+    assert c1.put(f"kv/lock?acquire={session}")
+    lookup = c1.begin("GET", WEB)
+    cluster.advance(0.2)
+    monkeypatch.undo()
+    cluster.heal()
+    assert ports(lookup.wait()) == [80]
+
+
 def test_lookups_are_shared_and_limited_and_fail_without_a_server(cluster, monkeypatch):
     s1, c1 = cluster.start("s1 c1")
     stall_syncs(monkeypatch)
