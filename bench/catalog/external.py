@@ -34,7 +34,7 @@ def register_node(server: Agent, number: int) -> None:
 def has_synced(agent: Agent) -> bool:
     with suppress(OSError):
         # Unlike a lookup, which a server may answer, this request waits for the sync.
-        agent.http("/v1/health/state/warning")
+        agent.http("/v1/health/state/warning?consistent")
         return bool(agent.http("/v1/catalog/node/external0"))
     return False
 

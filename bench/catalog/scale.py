@@ -316,7 +316,7 @@ async def is_complete(host: str, options: argparse.Namespace) -> bool:
     wanted = options.origins * options.instances // NAMES
     last = [(options.origins * options.instances - k) % NAMES for k in (1, 50, 100)]
     # Unlike a lookup, which a server may answer, this request waits for the sync.
-    await get_async(host, "/v1/health/state/warning")
+    await get_async(host, "/v1/health/state/warning?consistent")
     for number in (*last, *range(NAMES)):
         rows = await get_async(host, f"/v1/catalog/service/svc{number}")
         if len(rows) < wanted:

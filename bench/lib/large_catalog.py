@@ -41,7 +41,7 @@ def large_catalog(program: Program) -> Iterator[list[Agent]]:
 
 def has_synced(agent: Agent) -> bool:
     # Unlike a service lookup, which a server may answer, this request waits for the sync.
-    agent.http("/v1/health/state/warning")
+    agent.http("/v1/health/state/warning?consistent")
     return len(agent.http(f"/v1/health/service/{SERVICES[-1]}?passing")) == INSTANCES_PER_SERVICE
 
 

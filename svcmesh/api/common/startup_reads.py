@@ -32,15 +32,16 @@ PATHS: Final = frozenset(
         "/v1/catalog/connect/",
         "/v1/catalog/node/",
         "/v1/catalog/node-services/",
+        "/v1/catalog/nodes",
         "/v1/catalog/service/",
         "/v1/catalog/services",
         "/v1/health/checks/",
         "/v1/health/connect/",
         "/v1/health/node/",
         "/v1/health/service/",
+        "/v1/health/state/",
     }
 )
-"""The lists of all nodes and all checks are missing, because they cost a server too much."""
 
 IN_FLIGHT_MAX: Final = 32
 """The number of distinct lookups that are sent to servers at a time. Others wait for their turn."""

@@ -44,6 +44,8 @@ def test_lookups_include_own_changes_and_indexes_keep_rising(cluster, monkeypatc
     assert ports(c1.http("GET", WEB)) == [80]
     assert c1.get("catalog/service/unknown") == []
     assert "web" in c1.get("catalog/services")
+    for path in "catalog/nodes", "health/state/passing":
+        assert {one["Node"] for one in c1.get(path)} == {"s1", "c1"}
     alias = c1.http("GET", f"{WEB}&index={2**30}").index
     assert alias > 2**30
 
