@@ -27,7 +27,7 @@ _REASONS: Final[Mapping[str, str]] = {
         "bad-certificate connections connections-of-address expired no-certificate not-encrypted "
         "unknown-authority wrong-name"
     ),
-    "xds.refused": "connections followed message names unread",
+    "xds.refused": "calls connections followed memory message names unread",
 }
 """The values of the `reason` label, separated by spaces, by counter name."""
 
