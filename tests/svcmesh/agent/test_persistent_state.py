@@ -6,12 +6,14 @@ from collections.abc import Mapping
 from itertools import pairwise
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 from typing import cast
 
 import pytest
 
 from gossip import Gossip
 from gossip.serf.lamport import LamportTimes
+from gossip.serf.removals import Removals
 from gossip.types import Address, Incarnation, LamportTime, MemberName, Peer
 from svcmesh.agent.persistent_state import (
     INCARNATION_MAX,
@@ -101,6 +103,7 @@ class Member:
     def __init__(self) -> None:
         self.clocks, self.incarnation = times(1), Incarnation(7)
         self.known: list[Peer] = []
+        self.reconciler = SimpleNamespace(removals=Removals(), is_in_use=False)
 
     accusation_count = 0
 

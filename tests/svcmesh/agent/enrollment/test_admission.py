@@ -64,7 +64,9 @@ class Server:
         self.config = Fake(
             node_name="s1", datacenter="dc1", primary_datacenter="dc1", replicates_acls=False,
             encrypt_verify_incoming=True, encrypt_verify_outgoing=True,
-            acl=Fake(enabled=True, default_policy="deny", enforce=True),
+            acl=Fake(
+                enabled=True, default_policy="deny", enforce=True, restrict_envoy_config=False,
+            ),
             tls=Fake(
                 issues_certificates=True, verify_server_hostname=True,
                 internal_rpc=Fake(verify_incoming=True),
