@@ -22,6 +22,7 @@ from svcmesh.cluster.lan.tags import STORE_TAG, StoreTag, is_wan_member, wan_nam
 from svcmesh.cluster.wan.name_claims import (
     Lineage,
     NameClaims,
+    live_clusters,
     servers_of,
     without_rivals,
 )
@@ -60,7 +61,7 @@ class NameGuard:
         self._listed: dict[str, list[DcServer]] = {}
         """The servers in the WAN pool at the last update, by datacenter."""
         self.excluded: set[str] = set()
-        """The WAN names of the servers whose cluster does not have its datacenter's name."""
+        """The WAN names of the servers outside the cluster that has their datacenter's name."""
         self._changed = asyncio.Event()
         self._log_limit = RepeatSuppressor(REPEAT_LOG_S)
 
@@ -82,8 +83,10 @@ class NameGuard:
             return servers
         if name == self._datacenter:
             own = _lineage_of(self._wan.gossip.local)
-            return [*without_rivals(own, servers), *filter(self._is_in_lan, servers)]
-        return self._claims.resolve(name, servers, is_complete=self._has_reconnected)
+            related = _without_new_servers(without_rivals(own, servers)) if own else servers
+            return [*related, *filter(self._is_in_lan, servers)]
+        related = self._claims.resolve(name, servers, is_complete=self._has_reconnected)
+        return _without_new_servers(related)
 
     def _is_in_lan(self, server: DcServer) -> bool:
         return any(member.tags.get("id") == server.node_id for member in self._lan.servers)
@@ -179,6 +182,16 @@ class NameGuard:
                     logger.warning("refused to join a WAN pool: %s. %s", reason, RENAME)
                 return reason
         return None
+
+
+def _without_new_servers(servers: list[DcServer]) -> list[DcServer]:
+    """Remove the live servers that have no Raft state, if a cluster is running among `servers`.
+
+    They may be about to found another cluster, so their services must not count as this one's.
+    """
+    if not live_clusters(servers):
+        return servers
+    return [one for one in servers if one.store.group or not one.is_alive]
 
 
 def _lineage_of(member: Member) -> Lineage:

@@ -103,3 +103,18 @@ def test_only_server_that_lost_its_disk_gets_the_name_again(cluster):
     s1.start()
     cluster.wait_until(lambda: t1.http("PUT", "kv/color?dc=dc1", "green").status == 200)
     assert not reports_conflict(t1)
+
+
+def test_new_site_does_not_replace_the_global_service_list_before_its_first_election(cluster):
+    s1, t1 = federation(cluster)
+    settings = {"retry_join": [], "retry_join_wan": [t1.ip], "bootstrap_expect": 3}
+    # The server with the lowest node ID publishes its datacenter's services.
+    settings["node_id"] = "00000000-0000-0000-0000-000000000001"
+    [s7] = cluster.add("s7", services=[{"name": "new", "port": 1}], **settings)
+    s7.start()
+    cluster.wait_until(lambda: "s7.dc1" in t1.members(wan=True))
+
+    for _ in cluster.during(10):
+        for node in s1, t1:
+            assert node.dns("web.service.dc1") == FIRST
+            assert "new" not in str(node.get("catalog/services?global=1"))

@@ -71,3 +71,9 @@ def test_cluster_that_has_left_does_not_keep_its_name():
     assert guard.excluded == {"s4.dc2"}
     guard.update(listed(new), left=old)
     assert guard.excluded == set()
+
+
+def test_server_without_a_cluster_id_is_excluded_only_beside_a_cluster_and_outside_the_lan_pool():
+    local = server(2, "")
+    others = [server(3, ""), server(4, "c", "dc2"), server(5, "", "dc2"), server(6, "", "dc3")]
+    assert guard_of(lan=[local], wan=[local, *others]).excluded == {"s3.dc1", "s5.dc2"}
