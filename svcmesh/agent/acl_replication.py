@@ -5,9 +5,9 @@ fetches records that are missing or differ, and deletes those that the primary n
 round is independent of earlier ones, so it also repairs the effects of a snapshot restore on either
 side.
 
-A datacenter counts as replicated once its store has a global token. That needs no marker, so it
-also holds for the data of earlier releases, after a restore and on a new server. The first round
-writes tokens last, and always writes the anonymous token.
+A datacenter counts as replicated once its store has a global token other than its own bootstrap
+token. That needs no marker, so it also holds for the data of earlier releases, after a restore and
+on a new server. The first round writes tokens last, and always writes the anonymous token.
 """
 
 import asyncio

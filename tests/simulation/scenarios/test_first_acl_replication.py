@@ -71,3 +71,22 @@ def test_replica_works_without_the_primary_after_a_restart_or_restore_and_on_a_n
     cluster.security.enroll(t2)
     t2.start()
     cluster.wait_until(lambda: works(t2))
+
+
+def test_bootstrap_token_from_before_a_rename_does_not_count_as_replicated(cluster):
+    cluster.start("s1", secure=True)
+    [t1] = cluster.add("t1", services=WEB, acl={"tokens": {"replication": ""}})
+    cluster.security.configure(t1)
+    correct, own = t1.settings, str(uuid4())
+    acl = correct["acl"] | {"tokens": {"master": own}}
+    t1.settings = correct | {"datacenter": "dc1", "retry_join_wan": [], "acl": acl}
+    t1.start()
+    cluster.advance(5)
+    t1.stop()
+    t1.settings = correct
+    t1.start()
+    cluster.advance(20)
+
+    assert t1.dns("web.service") == SERVFAIL
+    assert "never been replicated" in t1.get("agent/doctor")["Summary"]
+    assert t1.http("GET", "agent/self", token=own).status == 200
