@@ -33,7 +33,13 @@ from svcmesh.acl.records import (
     is_global,
     kind_of,
 )
-from svcmesh.acl.resolver import NOT_REPLICATED, AclResolver, AclUnavailableError, UnknownTokenError
+from svcmesh.acl.resolver import (
+    NOT_FOUND,
+    NOT_REPLICATED,
+    AclResolver,
+    AclUnavailableError,
+    UnknownTokenError,
+)
 from svcmesh.api.components import AclReplicationStatus
 from svcmesh.cluster.wan.rpc import DatacenterRpc
 from svcmesh.errors import DecodeError, SvcmeshError
@@ -209,8 +215,11 @@ class AclReplicator:
     @property
     def failure(self) -> ReplicationFailure:
         """This server's failure to replicate, or on a follower to reach the primary's ACLs."""
-        status = self.status
-        return ReplicationFailure(status.failure, status.failing_since_ns_utc, self._has_replica)
+        reason = self.status.failure
+        if reason == NOT_FOUND:
+            # Users and Consul's clients would take that text to mean their own token.
+            reason = f"the replication token does not exist in {self._primary}"
+        return ReplicationFailure(reason, self.status.failing_since_ns_utc, self._has_replica)
 
     @property
     def _has_replica(self) -> bool:
@@ -224,7 +233,7 @@ class AclReplicator:
         text = f"{NOT_REPLICATED} from the primary datacenter {self._primary} yet"
         if not self.status.failure:
             return text
-        return f"{text}: {self.status.failure}. Run `svcmesh doctor` in the secondary for advice"
+        return f"{text}: {self.failure.reason}. Run `svcmesh doctor` in the secondary for advice"
 
     @property
     def methods(self) -> RpcMethods:

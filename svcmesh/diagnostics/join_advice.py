@@ -66,10 +66,11 @@ _WAN: Final = _LAN | {
         "datacenter, set encrypt_wan to the other side's WAN key, delete serf/remote.keyring* in "
         "the data_dir (those files take precedence), and restart it.",
     ),
-    "already has the name": JoinAdvice(
+    "both have the datacenter name": JoinAdvice(
         "two clusters have the same datacenter name",
-        "Set datacenter to a new name on the new cluster's agents, and restart them. If it "
-        "replaces the other cluster, join again once the old servers have failed or left.",
+        "Set datacenter to a new name on the new cluster's agents, reissue any TLS server "
+        "certificates for that name, and restart the agents. If it replaces the other cluster, "
+        "join again once the old servers have failed or left.",
     ),
     "i/o timeout|connection refused": JoinAdvice(
         "the other server's WAN port does not respond",

@@ -41,8 +41,9 @@ RECONNECT_S: Final = 15.0
 RETRY_S: Final = 5.0
 REPEAT_LOG_S: Final = 300.0
 RENAME: Final = (
-    "Give the new cluster its own name: set datacenter on its agents, and restart them. If it "
-    "replaces the other one, stop the old servers instead"
+    "Give the new cluster its own name: set datacenter on its agents, reissue any TLS server "
+    "certificates for that name, and restart the agents. If it replaces the other one, stop the "
+    "old servers instead"
 )
 
 
@@ -175,8 +176,8 @@ class NameGuard:
             is_rival = server.is_alive and are_unrelated(own, server.store.lineage)
             if is_rival and server.address not in known and not self._is_in_lan(server):
                 reason = (
-                    f"the cluster at {server.address[0]} already has the name {name}, which the "
-                    f"cluster at {gossip.local.address.host} uses too"
+                    f"the clusters at {server.address[0]} and {gossip.local.address.host} both "
+                    f"have the datacenter name {name}"
                 )
                 if self._log_limit.is_due(now=asyncio.get_running_loop().time()):
                     logger.warning("refused to join a WAN pool: %s. %s", reason, RENAME)

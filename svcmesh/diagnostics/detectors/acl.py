@@ -151,8 +151,8 @@ def _replication_problem(failure: AclReplicationFailure, name: str) -> Problem:
             f"policies and tokens have never been replicated from {primary}: {failure.reason}",
             "Until they are, those tokens do not work here. If the replication token is missing or "
             f"denied, set acl.tokens.replication on the servers to a token with acl:write in "
-            f"{primary}, and restart them. If {primary} is unknown, check primary_datacenter, and "
-            f"run `svcmesh join -wan` on a server of {primary}.",
+            f"{primary}, and send them SIGHUP. If {primary} is unknown, check primary_datacenter, "
+            f"and run `svcmesh join -wan` on a server of {primary}.",
             since_utc=failure.since_utc,
             blames=(Ref(Subject.DATACENTER, primary),),
         )

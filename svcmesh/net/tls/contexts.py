@@ -199,7 +199,7 @@ class TlsMaterial:
         if not (error := self._server_name_error):
             return {}
         command = f"svcmesh tls cert create -server -dc {self._settings.datacenter}"
-        return {"TLS": f"{error}. Replace it with one from `{command}`, and reload the agent"}
+        return {"TLS": f"{error}. Replace it with one from `{command}`, and send the agent SIGHUP"}
 
     def _warn(self) -> None:
         if message := self._server_name_error:

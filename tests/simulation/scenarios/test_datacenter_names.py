@@ -38,7 +38,7 @@ def test_join_of_a_new_cluster_with_a_used_name_is_refused_from_both_sides(clust
 
     for node, target in (s7, s1), (s7, t1), (s1, s7), (t1, s7):
         response = node.http("PUT", f"agent/join/{target.ip}?wan=1")
-        assert f"the cluster at {s1.ip} already has the name dc1" in response.text
+        assert f"{s1.ip} and {s7.ip} both have the datacenter name dc1" in response.text
     cluster.advance(10)
     assert t1.members(wan=True) == ["s1.dc1", "t1.dc2"]
 

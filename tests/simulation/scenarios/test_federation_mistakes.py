@@ -84,6 +84,10 @@ class Sites:
     def open_ports(self):
         self.cluster.heal()
 
+    def reload(self):
+        self.set(**self._correct)
+        self.t1.reload()
+
     def restart(self, **settings):
         """Restart with the correct settings, and without the files that the message names."""
         self.t1.stop()
@@ -146,7 +150,7 @@ MISTAKES = {
         "wrong datacenter", "join -wan", notice=lambda sites: sites.join("")
     ),
     "same name": Mistake(
-        "already has the name dc1",
+        "both have the datacenter name dc1",
         "Set datacenter",
         make=lambda sites: sites.set(datacenter="dc1"),
         repair=Sites.restart,
@@ -189,11 +193,11 @@ MISTAKES = {
         secure=True,
     ),
     "wrong replication token": Mistake(
-        "ACL not found",
+        "the replication token does not exist in dc1",
         "set acl.tokens.replication",
         make=lambda sites: sites.set_token(str(uuid4())),
         notice=Sites.join_and_doctor,
-        repair=Sites.restart,
+        repair=Sites.reload,
         secure=True,
     ),
     "no join, with ACLs": Mistake(

@@ -175,7 +175,7 @@ def test_denied_replication_keeps_local_records_and_reports_the_error(
         if leads:
             answer = await handler_of(replicator.methods, "acl.copied")([None, 1], 1.0)
             assert answer == [
-                replicator.status.failure,
+                replicator.failure.reason,
                 replicator.status.failing_since_ns_utc,
                 False,
             ]

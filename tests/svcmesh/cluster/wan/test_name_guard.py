@@ -35,7 +35,7 @@ RIVAL = server(2, "b")
 
 
 async def test_pool_in_which_another_cluster_has_the_name_is_refused_and_logged(caplog):
-    assert "10.0.0.2 already has the name dc1" in guard_of().refusal([RIVAL])
+    assert "10.0.0.2 and 10.0.0.1 both have the datacenter name dc1" in guard_of().refusal([RIVAL])
     assert "set datacenter" in caplog.text
 
 
