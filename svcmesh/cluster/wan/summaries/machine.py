@@ -350,6 +350,10 @@ class Summaries:
         if known is None:
             self.metrics["dropped.summary-of-nobody"] += 1
             return []
+        if sender not in self._datacenter_of:
+            # The sender may belong to another cluster. If not, anti-entropy repeats the changes.
+            self.metrics["dropped.summary-of-unknown-sender"] += 1
+            return []
         if message.datacenter == self._me.datacenter and self._is_elected:
             self._note_rival(message.generation, message.through, now=now)
             if self._publishes:
