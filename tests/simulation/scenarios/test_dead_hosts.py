@@ -1,10 +1,10 @@
 """Agents converge on the failed and removed hosts, and any agent can remove a dead one."""
 
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from svcmesh.cluster.lan.member_sync import sync
+from svcmesh.cluster.lan.member_sync import differences, sync
 from tests.simulation.kernel.network import UDP, network
 from tests.simulation.node import FAILED
 from tests.simulation.ordering.traffic import is_confirmed
@@ -220,3 +220,28 @@ def test_removing_an_unlisted_dead_host_needs_permission_for_its_exact_name(
     assert c2.members(FAILED) == []
     assert c2.http("PUT", "catalog/deregister", {"Node": "C1"}, token=token).status == 403
     assert c2.members(FAILED) == hosts(s1) == ["c1"]
+
+
+@slow
+def test_agent_at_its_limit_of_failed_hosts_rarely_exchanges_listings(cluster, monkeypatch):
+    monkeypatch.setattr(sync, "FAILED_MAX", 0)
+    monkeypatch.setattr(differences, "SYNCS_MAX", 15)
+    s1, c1, c2 = cluster.start("s1 c1 c2")
+    kill_with_instance(cluster, c1)
+    (new,) = cluster.start("c3")
+    kill_with_instance(cluster, c2)
+    cluster.advance(SYNC_S)
+    fetched = Mock(wraps=sync.MemberSync._fetch)
+    monkeypatch.setattr(sync.MemberSync, "_fetch", lambda *args: fetched(*args))
+    cluster.advance(3 * SYNC_S)
+    assert (new.members(FAILED), fetched.call_count) == (["c2"], 0)
+
+    cluster.wait_until(lambda: fetched.call_count == 1, within_s=15 * SYNC_S)
+
+    cluster.advance(1)
+    cluster.isolate(new)
+    s1.put("agent/force-leave/c2?prune")
+    cluster.advance(3)
+    assert new.members(FAILED) == ["c2"]
+    cluster.heal()
+    cluster.wait_until(lambda: new.members(FAILED) == [], within_s=SYNC_S)

@@ -18,6 +18,7 @@ from svcmesh.catalog.replica.messages import Summary
 from svcmesh.cluster.lan.failed_members import FAILED_MAX
 from svcmesh.cluster.lan.lan import LanPool
 from svcmesh.cluster.lan.member_sync.channel import Channel
+from svcmesh.cluster.lan.member_sync.differences import LastingDifferences
 from svcmesh.cluster.lan.member_sync.messages import (
     BATCH_MAX,
     Accepted,
@@ -48,6 +49,7 @@ class MemberSync:
         self._config, self._lan, self._pool, self._catalog = config, lan, lan.pool, catalog
         self.channel = Channel(lan.pool, self._respond)
         self._rng = Random()
+        self._differences = LastingDifferences()
         self._is_due = asyncio.Event()
         self._wants_all_removals = config.server
         """True until a server's first sync. It must know of the removals from before its start, or
@@ -68,7 +70,7 @@ class MemberSync:
             self._is_due.clear()
             if self._catalog.is_ready and (peers := self._peers()):
                 with suppress(TimeoutError):
-                    await self.sync(self._rng.choice(peers))
+                    await self.sync(self._rng.choice(peers), is_background=True)
                 await asyncio.sleep(PAUSE_S)
             interval_s = max(INTERVAL_S, self._pool.present_count() / SYNCS_PER_S_MAX)
             await is_set_within(self._is_due, interval_s * self._rng.uniform(0.8, 1.2))
@@ -87,10 +89,11 @@ class MemberSync:
 
         return usable(self._lan.servers) or usable(self._pool.members())
 
-    async def sync(self, peer_name: str, wanted: str = "") -> None:
+    async def sync(self, peer_name: str, wanted: str = "", *, is_background: bool = False) -> None:
         """Repair this agent's member list and a peer's from each other.
 
-        `wanted` names a failed host to copy even if this agent has `FAILED_MAX` of them.
+        `wanted` names a failed host to copy even if this agent has `FAILED_MAX` of them. At that
+        limit, a background sync skips the differences that earlier ones could not repair.
 
         Raises:
             TimeoutError: The peer has not responded, or is not a member any more.
@@ -100,11 +103,18 @@ class MemberSync:
             raise TimeoutError
         digest = gossip.reconciler.digest
         hashes = await self.channel.call(peer, Compare(digest.total), Hashes)
-        buckets = [] if hashes.buckets is None else digest.differing(hashes.buckets)
+        own_hashes = digest.hashes
+        peer_hashes = hashes.buckets or own_hashes
+        buckets = digest.differing(peer_hashes)
+        skips_lasting = is_background and self._interest().failed_count_max == 0
+        if skips_lasting:
+            buckets = self._differences.exclude(buckets, own_hashes, peer_hashes)
         if buckets or self._wants_all_removals:
             fetched = await self._fetch(peer, buckets, wanted)
             await self._offer(peer, digest.listing(buckets), fetched)
             await self._catalog.wait_for_records(fetched.versions, (), RECORDS_S)
+        if skips_lasting:
+            self._differences.note_sync(own_hashes, digest.hashes, peer_hashes)
         gossip.reconciler.is_in_use = True
 
     async def _fetch(self, peer: Member, buckets: list[int], wanted: str) -> Fetched:
