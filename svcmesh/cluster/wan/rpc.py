@@ -98,6 +98,7 @@ class DatacenterRpc:
         lost_servers: Callable[[], Sequence[Address]],
         topology: Topology | None,
         detour: "DatacenterRpc | None",
+        is_wan_disabled: bool = False,
     ) -> None:
         """Create the client without connecting.
 
@@ -111,8 +112,9 @@ class DatacenterRpc:
             topology: The WAN topology on a server; None on a client agent.
             detour: On a server, a client of the other local servers, which may have a path that
                 this one lacks. Only this server's own reads take it, so that none can loop.
+            is_wan_disabled: Whether WAN gossip is off, so that all such reads take the detour.
         """
-        self._detour = detour
+        self._detour, self._is_wan_disabled = detour, is_wan_disabled
         self.counters: Counter[str] = Counter()
         self._pool = pool
         self.datacenter: Final = datacenter.lower()
@@ -220,6 +222,9 @@ class DatacenterRpc:
     # -- reading --------------------------------------------------------------------------------
 
     async def _read_with_detour(self, request: Request, ends_at: float) -> object:
+        if self._detour is not None and self._is_wan_disabled:
+            with suppress(NoServersError):
+                return await self._detour.read(request, ends_at)
         try:
             return await self.read(request, ends_at)
         except UnreachableError:
