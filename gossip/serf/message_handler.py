@@ -19,6 +19,7 @@ from gossip.serf.queries import NO_REBROADCAST, QueryResponder, QueryTracker
 from gossip.swim.broadcasts import BroadcastQueue, RumorNo
 from gossip.swim.context import SwimContext
 from gossip.swim.effects import MessageDropped, SendPacket
+from gossip.swim.ratelimit import TokenBucket
 from gossip.types import Address, LamportTime, MemberName
 from gossip.wire.codec import encode_message
 from gossip.wire.messages import (
@@ -35,6 +36,9 @@ from gossip.wire.serf import decode_serf_untrusted, encode_serf
 
 DIRECT_PAYLOAD_MIN = 0x80
 """User messages whose first byte is at least this belong to the application, not to Serf."""
+RELAYS_PER_S = 2000
+RELAYS_BURST = 10_000
+"""Limits on the query responses that a hub forwards. The burst covers a query in a large pool."""
 _MAY_HAVE_LEFT = (MemberStatus.LEAVING, MemberStatus.FAILED)
 
 
@@ -54,6 +58,7 @@ class MessageHandler:
         responder: QueryResponder,
         forward: Callable[[bytes, bool, float], None],
         emit: Callable[[Effect], None],
+        now: float,
     ) -> None:
         """`forward(payload, is_own, now)` is called with each rumor that is queued."""
         self._forward = forward
@@ -68,6 +73,8 @@ class MessageHandler:
         self._config = config = context.config.serf
         self._own_name, self._deadlines = context.name, context.deadlines
         self._is_member_address = context.table.has_address
+        self._topology = context.topology
+        self._relay_budget = TokenBucket(rate_per_s=RELAYS_PER_S, burst=RELAYS_BURST, now=now)
         self._members, self._rumors, self._emit = members, rumors, emit
         self._query_tracker, self._responder = query_tracker, responder
         self._internal = InternalQueries(
@@ -140,7 +147,7 @@ class MessageHandler:
             case QueryResponse():
                 self._query_tracker.handle_response(message)
             case Relay():
-                self._handle_relay(message)
+                self._handle_relay(message, now=now)
             case _:
                 self._drop(drops.UNEXPECTED_TYPE, type(message).__name__)
 
@@ -338,7 +345,7 @@ class MessageHandler:
                 self._internal.handle(internal, now=now)
         return is_new
 
-    def _handle_relay(self, relay: Relay) -> None:
+    def _handle_relay(self, relay: Relay, *, now: float) -> None:
         """Forward a relayed query response, but only to a member's address (14.3)."""
         try:
             to = Address.from_packed(relay.dest_addr, relay.dest_port)
@@ -349,6 +356,9 @@ class MessageHandler:
             self._drop(drops.RELAY_TO_NON_MEMBER, str(to))
         elif not self._rumors.fits(relay.inner) or relay.inner[0] >= DIRECT_PAYLOAD_MIN:
             self._drop(drops.RELAY_UNFIT, f"{len(relay.inner)} bytes")
+        elif self._topology.is_hub and not self._relay_budget.try_acquire(now=now):
+            self._topology.overloaded_at = now
+            self._drop(drops.TOO_MANY_RELAYS, str(to))
         else:
             self._emit(SendPacket(to, (encode_message(UserMessage(relay.inner)),)))
 

@@ -53,6 +53,8 @@ UNANSWERED_MAX: Final = 1024
 TIMEOUT_S_MAX: Final = 3600.0
 NON_MEMBER_RESPONSES_PER_S: Final = 64.0
 """Rate limit for responses to addresses that do not belong to a member."""
+HUB_COPY_MEMBERS_MAX: Final = 500
+"""In a larger pool, responses go through hubs only if a firewall is known."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -314,13 +316,19 @@ class QueryResponder:
         self._send_via_hubs(query, encoded)
 
     def _send_via_hubs(self, query: IncomingQuery, encoded: bytes) -> None:
-        """Also send the response through a hub, and through two if a firewall is known."""
+        """Also send the response through two hubs if a firewall is known.
+
+        Otherwise one hub gets a copy, because a new firewall may be unnoticed. A large pool omits
+        that copy, since all members respond at once.
+        """
         topology, asker = self._topology, query.source_node
         if topology.is_hub or topology.is_hub_name(asker):
             return
         hubs = topology.own_hubs()
+        if topology.has_path(asker):
+            hubs = hubs[:1] if self._members.present_count <= HUB_COPY_MEMBERS_MAX else []
         relay = Relay(query.asker.packed, query.asker.port, asker, encoded)
-        for hub in hubs[:1] if topology.has_path(asker) else hubs:
+        for hub in hubs:
             self._emit(SendPacket(hub.address, (encode_message(UserMessage(encode_serf(relay))),)))
 
     def _send_via_relays(self, query: IncomingQuery, encoded: bytes) -> None:

@@ -11,6 +11,7 @@ from dnsserver.query import QUERY_BYTES_MAX
 from dnsserver.recursion import WAITING_MAX
 from dnsserver.recursor_reply import RECORDS_MAX
 from gossip.config import SerfConfig
+from gossip.serf import message_handler
 from gossip.swim import relayed_pings
 from gossip.swim.hubs import fanout
 from gossip.swim.hubs.topology import DEPENDENTS_MAX
@@ -233,6 +234,8 @@ limits were [measured](../bench/README.md#failure-detection) with 200 such clien
 | Clients that depend on the servers | {DEPENDENTS_MAX} | the last ones by name miss changes |
 | Pings for other agents, per server | {relayed_pings.RELAYED_PINGS_PER_S} a second, after a burst \
 of {relayed_pings.RELAYED_PINGS_BURST:,} | ignored |
+| Responses to clients' keyring operations, per server | {message_handler.RELAYS_PER_S:,} a \
+second, after a burst of {message_handler.RELAYS_BURST:,} | dropped |
 | Datagrams to those clients, per server | {fanout.PACKETS_PER_S:,} a second each for membership \
 and the catalog | delayed; after {fanout.RETAINED_S:.0f} s, left to anti-entropy |
 

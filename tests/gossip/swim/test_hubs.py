@@ -5,7 +5,8 @@ from math import inf
 
 import pytest
 
-from gossip.serf.events import MemberStatus
+from gossip.serf.events import MemberStatus, QueryAcked
+from gossip.serf.queries import QueryOptions
 from gossip.swim.hubs import fanout
 from gossip.swim.tcp_ping import NO_RESPONSE
 from gossip.types import MemberName, SeqNo
@@ -231,3 +232,43 @@ def test_fanout_is_paced_and_reports_updates_that_it_could_not_send(monkeypatch)
     assert topology.overloaded_at == -inf
     assert queue.take_batch(now=111) == []
     assert (topology.overloaded_at, queue.deadline_at) == (111, inf)
+
+
+def count_query_acks(pool):
+    asker, events = pool.clients[0], []
+    pool.observers.append(lambda _viewer, event: events.append(event))
+    _, effects = asker.machine.query("q", b"", QueryOptions(wants_acks=True), now=pool.clock.now)
+    asker._act(effects)
+    pool.run_for(2)
+    return sum(isinstance(event, QueryAcked) for event in events)
+
+
+@pytest.mark.parametrize(("shape", "ack_count"), [("open", 7), ("hub", 5)])
+def test_large_pool_relays_responses_only_behind_a_firewall_and_within_a_budget(
+    monkeypatch, shape, ack_count
+):
+    monkeypatch.setattr("gossip.serf.queries.HUB_COPY_MEMBERS_MAX", 6)
+    monkeypatch.setattr("gossip.serf.message_handler.RELAYS_PER_S", 0)
+    monkeypatch.setattr("gossip.serf.message_handler.RELAYS_BURST", 3)
+    pool = behind(shape, servers=1)
+    assert count_query_acks(pool) == ack_count
+    assert pool.servers[0].machine.topology.is_overloaded(pool.clock.now) is (shape == "hub")
+
+
+def test_small_pool_relays_responses_past_an_unnoticed_firewall():
+    pool = FirewalledPool(servers=1, clients=6)
+    pool.cut(pool.clients[0], pool.clients[1:2])
+    assert count_query_acks(pool) == 7
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("shape", SHAPES)
+def test_restarting_the_only_hub_behind_reject_rules_omits_none_of_many_members(shape):
+    pool = behind(shape, servers=1, clients=32, rejects=True)
+    [hub] = pool.servers
+    for down_s, host_too in (3, False), (30, True):
+        hub.crash(host_too=host_too)
+        pool.run_for(down_s)
+        hub.restart()
+        pool.run_for(10)
+    assert {name for _, name in pool.wrongly_omitted} <= {hub.name}
