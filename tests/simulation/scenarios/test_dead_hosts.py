@@ -32,6 +32,14 @@ def kill_with_instance(cluster, node):
     cluster.advance(3)
 
 
+def start_without_reads(cluster, name):
+    """`cluster.start` reads during the first sync, which then also repairs the member list."""
+    (node,) = cluster.add(name)
+    node.start()
+    cluster.advance(2)
+    return node
+
+
 def test_new_agent_lists_a_dead_host_without_serving_it_or_reporting_a_new_failure(cluster):
     _, c1 = cluster.start("s1 c1")
     kill_with_instance(cluster, c1)
@@ -53,7 +61,7 @@ def test_new_agent_lists_a_dead_host_without_serving_it_or_reporting_a_new_failu
 def test_consistent_read_lists_a_host_that_died_before_the_join(cluster, no_periodic_sync):
     _, c1 = cluster.start("s1 c1")
     kill_with_instance(cluster, c1)
-    (c2,) = cluster.start("c2")
+    c2 = start_without_reads(cluster, "c2")
     assert (hosts(c2), hosts(c2, "?consistent")) == ([], ["c1"])
 
 
@@ -81,7 +89,7 @@ def test_new_agent_removes_a_dead_host_beyond_its_limit(cluster, monkeypatch, pa
 def test_deregistering_a_dead_hosts_instance_names_force_leave(cluster, no_periodic_sync):
     s1, c1 = cluster.start("s1 c1")
     kill_with_instance(cluster, c1)
-    (c2,) = cluster.start("c2")
+    c2 = start_without_reads(cluster, "c2")
     for node in (s1, c2):
         response = node.http("PUT", "catalog/deregister", {"Node": "c1", "ServiceID": "web"})
         assert (response.status, "force-leave c1" in response.text) == (500, True)
