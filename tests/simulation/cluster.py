@@ -131,7 +131,10 @@ class Cluster:
             listed = node.http("GET", f"catalog/nodes?dc={datacenter}").json or ()
             if not expected <= {entry["Node"] for entry in listed}:
                 return False
-        return not node.is_server or node.node_name in node.voters()
+        if node.is_server:
+            return node.node_name in node.voters()
+        # A server answers the lookups above until the client has synced.
+        return node.http("GET", "status/ready").status == 200
 
     def leader(self, datacenter="dc1"):
         """Return a running server that considers itself the leader, or None."""
