@@ -132,6 +132,7 @@ def test_old_and_new_agents_share_instances_and_a_new_one_is_the_youngest(
     with running(server, *clients):
         for client in clients:
             wait_until(lambda at=client: len(at.http("/v1/catalog/nodes")) == 3, what=client.output)
+            wait_until(lambda at=client: at.http("/v1/status/ready"), what=client.output)
             client.register(Name="web", Port=80)
             external = {"Node": f"via-{client.name}", "Address": "192.0.2.1"}
             client.http("/v1/catalog/register", method="PUT", body=external)
@@ -140,7 +141,7 @@ def test_old_and_new_agents_share_instances_and_a_new_one_is_the_youngest(
             client.http("/v1/catalog/deregister", method="PUT", body=external)
         for client in clients:
             wait_until(lambda at=client: len(instances(at)) == 2, what=client.output)
-        assert instances(clients[1]) == {"old": 1, "new": 2}
+            assert instances(client) == {"old": 2, "new": 3}
         for agent in (server, *clients):
             assert "Traceback" not in agent.output()
 
