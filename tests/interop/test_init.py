@@ -268,12 +268,19 @@ def test_ephemeral_host_leaves_at_shutdown_and_rejoins_through_known_members(
     host.wait_for_write()
 
 
+def start_old_release(host, tree):
+    """Start a host from `init` with an older release, without the setting that it would reject."""
+    settings = host.etc / "svcmesh.hcl"
+    settings.write_text(re.sub("restrict_envoy_config.*", "", settings.read_text()))
+    host.start(tree=tree)
+
+
 def test_join_tokens_wait_for_servers_of_1_0_0_but_its_clients_work(cluster: Cluster) -> None:
     old = earlier_release(RELEASE_1_0_0, cluster.folder)
     first = cluster.first_server()
     client, server = Host(cluster, "c1", "127.0.0.2"), Host(cluster, "s2", "127.0.0.3")
     client.init(cluster.tokens["client"], "-join=127.0.0.1")
-    client.start(tree=old)
+    start_old_release(client, old)
     client.wait_for_write()
 
     server.init(cluster.tokens["server"], "-join=127.0.0.1", "-server")
@@ -284,7 +291,7 @@ def test_join_tokens_wait_for_servers_of_1_0_0_but_its_clients_work(cluster: Clu
     manual = f'cert_file = "{pem}"\nkey_file = "{pem}"'
     settings.write_text(re.sub("ca_key_file.*", manual, settings.read_text()))
     subprocess.run(["rm", "-r", server.data / "raft"], check=True)
-    server.start(tree=old)
+    start_old_release(server, old)
 
     def refusal() -> str:
         create = [*SVCMESH, "join-token", "create", "-role=client", f"-token={cluster.management}"]
