@@ -312,7 +312,7 @@ def _put_done(
             # The write was not applied, so retry. A leader may have been elected by now.
             pending.resolve_in_task(partial(_put, call))
         case ["error", str() as problem]:
-            pending.resolve(ApiError(StoreError(problem).http_status, problem))
+            pending.resolve(StoreError.from_message(problem))
         case Exception() as error:
             pending.resolve(error)
         case other:
