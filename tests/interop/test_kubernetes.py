@@ -147,7 +147,11 @@ def test_standby_takes_over_after_a_stop_a_leave_and_a_silent_failure(kubernetes
         second = start_watcher(2, kubernetes, tmp_path)
 
         def wait_for_standby() -> None:
-            wait_until(lambda: publishers(server, "kubernetes-sync") == ["k1", "k2"], what="both")
+            # An agent hands over only to a standby that its own catalog lists.
+            for agent in (server, first, second):
+                wait_until(
+                    lambda at=agent: publishers(at, "kubernetes-sync") == ["k1", "k2"], what="both"
+                )
 
         with running(second):
             for stopping, successor in ((first, "k2"), (second, "k1")):
