@@ -165,6 +165,10 @@ class Svcmesh(Child):
     def register(self, **definition: object) -> None:
         self.http("/v1/agent/service/register", method="PUT", body=definition)
 
+    def wait_until_synced(self) -> None:
+        """Wait for the first catalog sync. A lookup is no proof, because a server may answer it."""
+        wait_until(lambda: self.http("/v1/status/ready"), what=self.output)
+
     def wait_until_persisted(self, member: str, *, pool: str = "peers") -> None:
         """Wait until the agent has saved `member` to disk as a peer to rejoin after a restart."""
         file = self.folder / self.name / "serf" / f"{pool}.json"

@@ -214,6 +214,7 @@ def test_client_agent_resolves_tokens_without_servers(
         lambda: later["AccessorID"] in replica_file.read_text("latin-1"), what="deletion on disk"
     )
 
+    client.wait_until_synced()
     server.kill()
 
     def check(agent: Svcmesh) -> None:

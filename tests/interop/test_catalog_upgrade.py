@@ -52,6 +52,7 @@ def test_older_agent_reads_configured_fields_and_blocks_registering_them(tmp_pat
         upgraded = Svcmesh("old", old.address, tmp_path, *join)
         with killed_on_exit(upgraded):
             upgraded.wait_until_up()
+            upgraded.wait_until_synced()
             wait_until(register, what="named ports are accepted")
             wait_until(lambda: upgraded.http("/v1/health/service/api"), what="the new service")
             (found,) = upgraded.http("/v1/health/service/api")

@@ -94,6 +94,8 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
             ),
             what="three members everywhere",
         )
+        for agent in rest:
+            agent.wait_until_synced()
         yield started
     finally:
         with killed_on_exit(*started.agents):

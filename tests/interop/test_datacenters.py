@@ -50,6 +50,7 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
     try:
         for agent in found.agents:
             agent.wait_until_up()
+        found.client.wait_until_synced()
         wait_until(lambda: has_converged(found), what="two datacenters")
         yield found
     finally:

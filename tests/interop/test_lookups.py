@@ -61,6 +61,7 @@ def test_doctor_and_web_ui_name_the_clients_of_an_outage_and_of_a_retired_servic
         s1.register(Name="db", Port=5432, Check=check)
         for name in ("legacy", "idle", "grpc"):
             s1.register(Name=name, Port=80)
+        app.wait_until_synced()
         wait_until(lambda: "grpc" in app.http("/v1/catalog/services"), what="services replicate")
         assert [resolve(app, name) for name in ["db.service"] * 5 + ["legacy.service"]] == [1] * 6
         resolve(s1, f"{HOSTILE}.db.service")
@@ -100,6 +101,7 @@ def test_reports_reach_a_server_of_the_other_release(tmp_path: Path, is_server_o
     s1 = Svcmesh("s1", f"{ADDRESS}1", tmp_path, *SERVER, tree=old if is_server_old else None)
     app = Svcmesh("app-1", f"{ADDRESS}2", tmp_path, *JOIN, tree=None if is_server_old else old)
     with running(s1, app):
-        wait_until(lambda: app.http("/v1/catalog/service/consul"), what="app-1 has synced")
+        app.wait_until_synced()
+        wait_until(lambda: app.http("/v1/catalog/service/consul"), what="the server is listed")
         assert resolve(app, "consul.service") == 1
         wait_until(lambda: ("consul", "app-1", "dns", 1) in rows(s1), what="the report")

@@ -132,7 +132,7 @@ def test_old_and_new_agents_share_instances_and_a_new_one_is_the_youngest(
     with running(server, *clients):
         for client in clients:
             wait_until(lambda at=client: len(at.http("/v1/catalog/nodes")) == 3, what=client.output)
-            wait_until(lambda at=client: at.http("/v1/status/ready"), what=client.output)
+            client.wait_until_synced()
             client.register(Name="web", Port=80)
             external = {"Node": f"via-{client.name}", "Address": "192.0.2.1"}
             client.http("/v1/catalog/register", method="PUT", body=external)
@@ -217,6 +217,7 @@ def test_upgraded_client_keeps_two_old_clusters_apart(tmp_path: Path) -> None:
         def has_address():
             return agent.http("/v1/catalog/node/db")["Node"]["Address"] == server.address
 
+        agent.wait_until_synced()
         wait_until(lambda: agent.http("/v1/catalog/node/db") and has_address(), what=agent.output)
 
     with running(staging, production):

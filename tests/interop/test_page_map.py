@@ -58,6 +58,7 @@ class Cluster:
         return agent.http(f"/v1/{path}", method="PUT", body=body, token=ROOT)
 
     def fill(self):
+        self.app1.wait_until_synced()
         wait_until(lambda: len(self.get("catalog/nodes")) == 4, what=self.app1.output)
         for agent, name in ((self.app1, "web"), (self.app2, "db")):
             check = {"TTL": "1h", "Status": "passing"}
