@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import closing
 from dataclasses import asdict, dataclass, field
 from itertools import count
+from math import inf
 
 from dnslib import EDNS0, RCODE, DNSRecord
 
@@ -42,16 +43,21 @@ class Application:
         question = DNSRecord.question(f"{service}.service.consul")
         question.add_ar(EDNS0(udp_len=1232))
         self._question = question.pack()
+        self._pending = 0
 
-    async def run_during(self, work: Callable[[], object]) -> None:
-        """Send requests while `work` runs in a thread, and then wait for their outcomes."""
+    async def run_during(self, work: Callable[[], object], *, pending_max: float = inf) -> None:
+        """Send requests while `work` runs in a thread, and then wait for their outcomes.
+
+        Sending pauses while `pending_max` requests are waiting for a response.
+        """
         working = asyncio.create_task(asyncio.to_thread(work))
         began_at = time.monotonic()
         async with asyncio.TaskGroup() as requests:
             for number in count(1):
-                requests.create_task(self._record("dns", self._query))
-                if number % (QUERIES_PER_S // READS_PER_S) == 0:
-                    requests.create_task(self._record("http", self._read))
+                if self._pending < pending_max:
+                    requests.create_task(self._record("dns", self._query))
+                    if number % (QUERIES_PER_S // READS_PER_S) == 0:
+                        requests.create_task(self._record("http", self._read))
                 await asyncio.sleep(began_at + number / QUERIES_PER_S - time.monotonic())
                 if working.done():
                     break
@@ -60,6 +66,7 @@ class Application:
     async def _record(self, protocol: str, ask: Callable[[], Awaitable[set[str]]]) -> None:
         report, sent_at = self.report, time.monotonic()
         report.sent[protocol] += 1
+        self._pending += 1
         try:
             async with asyncio.timeout(TIMEOUT_S):
                 found = await ask()
@@ -68,6 +75,8 @@ class Application:
         except (OSError, ValueError) as error:
             report.failures.append((protocol, sent_at, repr(error)))
             return
+        finally:
+            self._pending -= 1
         now = time.monotonic()
         report.longest_wait_s[protocol] = max(report.longest_wait_s[protocol], now - sent_at)
         if protocol == "dns":

@@ -54,6 +54,7 @@ def test_blocking_queries_return_their_current_result_when_the_agent_stops(
     paths = "health/service/web?passing", "kv/color?", "kv/?recurse", "session/list?", "event/list?"
     client = start_client(tmp_path, f"-hcl=leave_on_terminate={leaves}")
     with running(client), ExitStack() as stack:
+        client.wait_until_synced()
         blocked = []
         for path in paths:
             wait_until(lambda path=path: client.http(f"/v1/{path}") is not None, what=client.output)
@@ -82,6 +83,7 @@ def test_restart_in_place_fails_no_lookup_and_no_watcher(
         template = Child([*command, "-template=ports.j2:ports"], tmp_path / "log", cwd=tmp_path)
         with killed_on_exit(template), caplog.at_level(logging.INFO, "svcmesh.client"):
             wait_until(lambda: rendered.read_text() == "80", what=template.output)
+            client.wait_until_synced()
             load, stale = Application(CLIENT, "web", lambda found: found == {SERVER}), []
 
             def restart() -> None:
@@ -94,7 +96,8 @@ def test_restart_in_place_fails_no_lookup_and_no_watcher(
                 since = time.monotonic()
                 wait_until(lambda: load.answered_at[-1] > since, what=client.output)
 
-            asyncio.run(load.run_during(restart))
+            # On a busy machine, more queries would pile up than the agent allows to wait.
+            asyncio.run(load.run_during(restart, pending_max=200))
             server.register(Name="web", Port=81)
             wait_until(lambda: rendered.read_text() == "81", what=template.output)
             wait_until(lambda: picker.pick().port == 81, what="the picker has the new port")
