@@ -140,7 +140,7 @@ def draw_addresses(request: LookupRequest, addresses: Records[bytes], rng: Rando
 
 
 def _draw_targets(request: LookupRequest, targets: Records[Target], rng: Random) -> list[Target]:
-    """Select all SRV records, or else more than fit even without their targets' addresses.
+    """Select enough SRV records to overflow the response on their own, or all if they fit.
 
     The encoder can set the TC flag only if it has to drop a record.
     """

@@ -16,14 +16,14 @@ Listing = dict[HostKey, bool]
 
 
 class MemberDigest:
-    """Follows `members` from its first use on, at a cost in proportion to the changes."""
+    """Hashes `members` in buckets. After the first use, only changed members are rehashed."""
 
     def __init__(self, members: Members) -> None:
         self._members = members
         self._keys: dict[MemberName, HostKey] = {}
         self._names: dict[HostKey, MemberName] = {}
         self._listings: dict[int, Listing] = {}
-        """By bucket number."""
+        """The hosts in each bucket, by bucket number."""
         self._hashes = [0] * BUCKETS
 
     @property

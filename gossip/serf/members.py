@@ -86,7 +86,7 @@ class Members:
         self.lost = FailedPeers(size_max=config.lost_peers_max)
         self.removals = Removals()
         self.keeps_restored = False
-        """Whether `confirm_restored` has no effect."""
+        """If True, `confirm_restored` reaps nothing. See `Reconciler.is_in_use`."""
         self.revision = 0
         """Incremented whenever the data sent in a push/pull changes: the member names, their status
         times or the left members.
@@ -157,7 +157,7 @@ class Members:
         self._report(MemberFailed(member, is_copied=True))
 
     def take_changed(self) -> Iterable[MemberName]:
-        """Return the names of the members that changed since the last call, or at first all."""
+        """Return the names of members changed since the last call. The first call returns all."""
         changed, self._changed = self._changed, {}
         return self._records if changed is None else changed
 
@@ -349,7 +349,7 @@ class Members:
         self._intents.forget_before(now - self._config.recent_intent_timeout_s)
 
     def _note_alive(self, member: Member, former: MemberRecord | None, *, now: float) -> None:
-        """Cancel a live host's removal, and record that of another host that had its name."""
+        """Forget a live host's removal. If it took another host's name, mark that host pruned."""
         if former is not None and self.identity_of(former.member) != self.identity_of(member):
             self._note_removal(former.member, Cause.PRUNED, now=now)
         self.removals.discard(self.key_of(member))

@@ -130,7 +130,7 @@ class Reconciler:
                 yield HostFailed(node, age_s)
 
     def apply(self, report: Report, *, now: float) -> PushPullNode | None:
-        """Apply a peer's report. Return the entry that SWIM must merge to complete that, if any."""
+        """Apply a peer's report. Return an entry for the caller to merge into SWIM, or None."""
         if isinstance(report, HostRemoved):
             return self._apply_removal(report.removal, removed_at=now - report.age_s, now=now)
         node = report.node

@@ -26,7 +26,7 @@ Returns the stream ID, or None if the local member is leaving.
 """
 
 HUB_DIALS_PER_S: Final = 50
-"""The limit for all dependents together, while they have no hub."""
+"""The total rate at which members behind firewalls redial hubs after losing all (`swim/hubs/`)."""
 
 
 class Reconnector:

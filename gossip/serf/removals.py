@@ -32,7 +32,7 @@ class Cause(IntEnum):
     PRUNED = 2
     """The member was pruned, or another host has taken its name."""
     EXPIRED = 3
-    """`reconnect_timeout_s` has passed. Peers are not told, because theirs may be longer."""
+    """`reconnect_timeout_s` has passed. Not reported to peers, whose timeout may be longer."""
 
 
 class Removal(Struct, frozen=True, array_like=True):

@@ -53,7 +53,7 @@ class DependenceChanged(Struct, frozen=True):
     """The local member must declare in its metadata whether it depends on hubs (`hubs/`)."""
 
     cause: str | None
-    """Why it is a dependent, or None if it is not one."""
+    """The cause to declare (`Topology.causes`), or None if the member no longer needs the hubs."""
 
 
 SwimEvent = NodeJoined | NodeUpdated | NodeGone | UserMessageReceived | UserStateReceived

@@ -29,7 +29,7 @@ HANDSHAKE_SHARE: Final = 0.04
 SLOW_TARGET_SHARE: Final = 0.8
 """Fractions of the indirect phase: the wait for a TCP handshake, and for a slow target's ack."""
 RELAYS_FIRST_SHARE: Final = 0.2
-"""The fraction for which random relays are tried alone, so that packet loss spares the hubs."""
+"""The fraction of the indirect phase before hubs are asked, so packet loss rarely loads them."""
 
 
 class Prober:
@@ -155,7 +155,8 @@ class Prober:
                 return entry
         topology = self._context.topology
         if topology.is_dependent and self._context.last_contact.is_isolated(now):
-            # Its hubs would have pinged it, and no other member may be able to report on them.
+            # Hubs ping their dependents, so silence suggests that the hubs have failed. Probe one,
+            # because a firewall may block other members' reports of that failure.
             return next(iter(topology.hubs.values()), None)
         return None
 
@@ -262,7 +263,10 @@ class Prober:
             self._deadlines.call_at(ask_at, partial(self._ask_hubs, probe, target))
 
     def _ask_hubs(self, probe: ProbeRound, target: MemberEntry, _now: float) -> None:
-        """Rule out a firewall, unless the host has responded or other members have done so."""
+        """Ping `target` through the hubs, in case a firewall blocks the direct path.
+
+        Skip this if its host has responded, or if other members have confirmed the suspicion.
+        """
         if probe is not self._round or probe.has_reached_host:
             return
         if self._paths.can_judge(target) and not self._merger.is_confirmed(target.name):

@@ -79,7 +79,7 @@ class PingRelay:
             self._packets.send(ping.requester, Ack(ping.seq_no))
 
     def handle_refused(self, target: Address, *, now: float) -> None:
-        """On a hub, nack the pings to a closed port at once. The report of a crash awaits that."""
+        """On a hub, nack pings to a closed port at once, so that a crash is reported sooner."""
         if self._context.topology.is_hub:
             for seq_no, ping in self._pending.items():
                 if ping.owes_nack and ping.target == target:

@@ -233,7 +233,10 @@ class SuspicionTracker:
             self._tcp_pinger.dial(entry, now=now, then=ask_hubs)
 
     def _confirm_through_hubs(self, entry: MemberEntry, *, now: float) -> None:
-        """Share a suspicion if no hub reaches the suspect. A single hub has no other witness."""
+        """Confirm a suspicion if the hubs report that they cannot reach the suspect.
+
+        In a pool with one hub, no second member may be able to probe the suspect directly.
+        """
         suspect = Suspect(entry.incarnation, entry.name, self._own_name)
 
         def report(answer: HubAnswer, now: float) -> None:

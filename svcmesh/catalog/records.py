@@ -119,7 +119,7 @@ class OptionalServiceFields(Struct, frozen=True, gc=False, array_like=True, kw_o
     create_index: CreateIndex = 0
     """The number that the instance's agent gave it (`services/create_indexes.py`), or 0."""
     provisional_index: CreateIndex = 0
-    """That number, in place of `create_index`, until the agent has compared it with a cluster's."""
+    """Holds the number instead of `create_index` until the agent has synced with a cluster."""
 
 
 class ServiceRecord(OptionalServiceFields, frozen=True, gc=False, array_like=True):

@@ -56,7 +56,7 @@ def classify(
         if not log.has_answered(row.node.owner, row.record.id, maintenance_utc=began_utc):
             began_utc = 0.0  # The instance has not repaired an earlier failure.
         elif departure and _is_order_unknown(log, row.record.name, began_utc, departure):
-            began_utc = 0.0  # A witness reports a failure only if it followed the maintenance.
+            began_utc = 0.0  # Agents report a failure only if it followed the maintenance.
         withdrawn_utc = max(began_utc, withdrawn_utc or 0.0)
     if departure is None:
         return Absence.NOTHING if withdrawn_utc is None else Absence.WITHDRAWN
@@ -67,7 +67,7 @@ def classify(
 def _is_order_unknown(
     log: ChangeLog, service: str, maintenance_utc: float, reported: Departure
 ) -> bool:
-    """Return whether this agent missed both a maintenance and the failure that a witness reported.
+    """Return whether this agent missed both a maintenance and the failure that a peer reported.
 
     It has then learned of them together, and cannot tell which came first.
     """

@@ -1,7 +1,8 @@
 """Carries rumors to and from dependents, which gossip may not reach.
 
-A member sends its own rumors directly to the hubs. It does so even in the mesh, because it may not
-have noticed a new firewall yet. A hub sends every rumor that is new to it to its dependents.
+Every member sends its own rumors directly to the hubs, because it may be behind a firewall that it
+has not noticed yet. A hub forwards each new rumor to its dependents and to the other hubs.
+`__init__.py` explains the roles.
 """
 
 from math import inf
@@ -45,7 +46,7 @@ class RumorForwarder:
         if not (topology.dependents and isinstance(message, Suspect)):
             return False
         # A hub that accuses a member may be cut off from it, and from the other hubs. The member
-        # can refute only if its suspicion gets there.
+        # can then refute only if a dependent passes the suspicion on to those hubs.
         is_from_hub = topology.is_dependent and topology.is_hub_name(message.from_node)
         return message.from_node == own_name or (is_from_hub and topology.hub_count > 1)
 

@@ -1,19 +1,21 @@
 """Finds blocked paths, and decides whether the local member is a dependent.
 
-A member is a dependent while it cannot reach a *required* member that a hub reaches. The members of
-the mesh are required, except for hubs. Dependents usually are not, so a few hosts behind a firewall
-do not turn all others into dependents. They are required once they are half of the other members.
+A member is a dependent while it cannot reach a *required* member that a hub reaches (`__init__.py`
+explains the roles). Members that are neither hubs nor dependents are required. Dependents are
+required only once they are half of the other non-hub members, so that a few hosts behind a firewall
+do not turn all members into dependents.
 
-A stateful firewall lets the responses to a member's own pings in, so that member notices nothing.
-Each dependent therefore declares which member it cannot reach. A member with a few such *reporters*
-becomes a dependent too. It stays required for them alone, so they notice when the firewall goes.
+A member behind a stateful firewall gets responses to its own pings, and so notices nothing. Each
+dependent therefore declares which member it cannot reach, and is a *reporter* of that member. A
+member with `REPORTERS` reporters becomes a dependent too. It stays required only for its reporters,
+so that they notice when the firewall is removed.
 
 A *test* pings one member several times, and ends at the first response. Each of the last pings
 follows an ack through a hub, so that packet loss, a pause or a restart does not look like a
 firewall. Any sign of a blocked path starts a test.
 
 A *review* tests a random sample of the required members. One runs after a join, when many members
-have become dependents, and periodically on a dependent, which returns to the mesh if all respond.
+have become dependents, and periodically on a dependent, which gives up that role if all respond.
 """
 
 from collections import deque
@@ -42,9 +44,9 @@ SAMPLE_SIZE: Final = 16
 REVIEW_INTERVALS: Final = 5
 """The average number of probe intervals between a dependent's reviews."""
 MANY_SHARE: Final = 0.1
-"""From this share of dependents, a change of roles makes the mesh review its paths."""
+"""Once this share of members are dependents, any change of roles schedules a review."""
 SETTLE_INTERVALS: Final = 1.2
-"""Such a review waits this many probe intervals, in which the most isolated members notice."""
+"""That review waits this many probe intervals, so that the most isolated members act first."""
 
 
 class _Path(NamedTuple):
@@ -78,7 +80,7 @@ class PathTester:
         self._has_reviewed = False
 
     def can_judge(self, target: MemberEntry) -> bool:
-        """Return whether silence or a refusal on the path to `target` is evidence against it."""
+        """Return whether a timeout or a refused connection is evidence that `target` has failed."""
         if self._is_in_doubt:
             return self._topology.is_hub_name(target.name)
         return self._topology.has_path(target.name)
@@ -90,7 +92,10 @@ class PathTester:
             self._test_next(now)
 
     def note_reached_by_hub(self, target: MemberEntry, *, now: float) -> None:
-        """Test the path to a member that only a hub has reached. Accuse only hubs until then."""
+        """Test the path to a member that only a hub has reached.
+
+        Until the tests end, the local member accuses no member other than a hub.
+        """
         if self._may_become_dependent and not self._is_in_doubt and self._is_required(target):
             self._is_in_doubt = True
             self._untested.appendleft(_Path(target, is_tcp=False))
@@ -178,7 +183,7 @@ class PathTester:
                 self._schedule_review(REVIEW_INTERVALS, now)
                 return
             self._emit(DependenceChanged(None))
-            # The member at the other end of a blocked path may have returned at the same time.
+            # The other end of a blocked path may have stopped being a dependent at the same time.
             self._schedule_review(SETTLE_INTERVALS, now)
 
     def _ping(self, test: _Test, now: float) -> None:

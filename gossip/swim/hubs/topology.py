@@ -41,12 +41,12 @@ class Topology:
         self.dependents: dict[str, MemberEntry] = {}
         """The dependents that are alive or suspect, which may include the local member."""
         self.causes: dict[str, str] = {}
-        """Why each of the `dependents` is one."""
+        """The cause that each dependent declares, by name: `INBOUND` or a `cause_for` hash."""
         self.is_hub = False
         self.revision = 0
         """Rises whenever `hubs`, `dependents` or `causes` changes."""
         self.overloaded_at = -inf
-        """When this hub last skipped work for others because of a limit, in monotonic seconds."""
+        """When a limit last made this member skip relaying or probing, in monotonic seconds."""
         self._own_name = own_name
         self._all_hubs: set[str] = set()
         self._names_by_cause: dict[str, set[str]] = {}
@@ -62,7 +62,7 @@ class Topology:
         return len(self._all_hubs)
 
     def is_overloaded(self, now: float) -> bool:
-        """Return whether the local member is a hub that has recently skipped work for others."""
+        """Return whether the local member is a hub that has recently exceeded a relaying limit."""
         is_recent = now < self.overloaded_at + OVERLOAD_REPORTED_S
         return self.is_hub and (is_recent or len(self.dependents) > DEPENDENTS_MAX)
 

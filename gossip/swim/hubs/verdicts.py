@@ -1,7 +1,7 @@
-"""Delays a dead message about a member that is not even suspected here, so that it can refute.
+"""Delays a dead message about an unsuspected member, so that the member can refute it.
 
-A member that is cut off declares the others dead, and may still be gossiping that when it returns.
-The accused have never heard of its suspicions, and hubs would spread the mistake at once.
+A member that is cut off declares its peers dead, and may still gossip those messages when it
+reconnects. The peers never received the suspicions, and hubs would spread the mistake at once.
 """
 
 from collections.abc import Callable

@@ -21,7 +21,7 @@ GROUPS: Final = 7
 
 
 class DependentWatch:
-    """Pings one group of dependents at a time. Its acks are due when the next group's turn is."""
+    """Pings one group of dependents at a time, and expects the acks before the next group."""
 
     def __init__(
         self,
@@ -71,5 +71,5 @@ class DependentWatch:
     def _ping(self, entry: MemberEntry) -> None:
         seq_no = next(self._context.seq_nos)
         self._unanswered[seq_no] = entry
-        # Piggybacking would use up the transmissions that the rumors need for the mesh.
+        # A rumor has few transmissions. Save them for the members that are not dependents.
         self._packets.send_exactly(entry, self._context.ping(seq_no, entry.name))

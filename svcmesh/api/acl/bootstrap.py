@@ -89,7 +89,7 @@ def _delete_reset_file(path: Path) -> None:
     try:
         path.unlink(missing_ok=True)
     except OSError as error:
-        # The token exists and must be returned. The file's index allows no further bootstrap.
+        # The token exists and must be returned. The stale file allows no further bootstrap.
         logger.warning("cannot delete %s: %s. Delete it by hand", path, error.strerror)
 
 

@@ -35,7 +35,7 @@ such client after their agent's restart, but only for a moment.
 """
 ENTRIES_MAX: Final = 32_768
 LOCAL_INDEX_HEADER: Final = "X-Svcmesh-Local-Index"
-"""The index that a response's alias stands for. A cache gives this one to other clients."""
+"""Holds the local index if `X-Consul-Index` is one client's alias. Caches store the local index."""
 
 
 def alias_headers(alias: int, index: int) -> dict[str, str]:

@@ -88,7 +88,7 @@ class ServerLink:
         self._server_members: MembersVersion | None = None
         """The version of the server's member list in the last exchange, unless that has failed."""
         self._synced_members: tuple[MembersVersion | None, MembersVersion] | None = None
-        """This agent's version and the server's at the last sync. If they differ, another sync
+        """This agent's version and the server's at the last sync. Until one changes, another sync
         would not help, as when the two have different values of `reconnect_timeout`.
         """
         self._next: tuple[Needs, Outcome] | None = None

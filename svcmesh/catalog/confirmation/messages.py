@@ -24,7 +24,7 @@ class MembersVersion(Struct, frozen=True, array_like=True):
     hash: Hash
     """Equal on agents that list the same live and failed hosts."""
     revision: int
-    """Rises with every change, whereas a join and a leave restore the hash."""
+    """Rises with every change. The hash can repeat, as when a host joins and then leaves."""
 
 
 class Membership(Protocol):

@@ -20,7 +20,7 @@ from svcmesh.net.rpc import Address, Result, Rpc, RpcPool, ask_any
 
 ELECTION_POLL_S: Final = 0.1
 LEADERSHIP_S: Final = 0.2
-"""How long a server verifies its own leadership for a write that has already waited for others."""
+"""The timeout for verifying this server's leadership after a write has waited for other servers."""
 
 
 class WriteConfirmation:
@@ -84,7 +84,7 @@ class WriteConfirmation:
     async def call_after_own_writes(
         self, names: Container[str], request: Rpc[Result], *, timeout_s: float
     ) -> Result:
-        """Send a read to any of the live servers in `names`, once that has this agent's records.
+        """Send a read to any of the live servers in `names`, once it has this agent's records.
 
         Raises:
             SvcmeshError: No server has both confirmed the records and responded.

@@ -1,9 +1,12 @@
 """A server's part in replication for the client agents that firewalls separate. No I/O.
 
-Such a client is a *dependent*, and the other agents form the *mesh* (`gossip/swim/hubs/`). A
-dependent is not in the broadcast tree. It sends its writes to the servers, and runs anti-entropy
-with them. A server sends all records that are new to it to its dependents, and broadcasts those
-that came from a dependent to the mesh. Records that fit in no datagram are announced, and fetched.
+Such a client is a *dependent*, and the servers are its *hubs* (`gossip/swim/hubs/`). Here the
+*mesh* is the agents that reach each other directly, and not the service mesh.
+
+A dependent is not in the broadcast tree. It sends its writes to the servers, and runs anti-entropy
+with them. A server forwards all new records to its dependents, and broadcasts those that came from
+a dependent to the mesh. A record that is too large for a datagram is only announced, and the
+receivers fetch it.
 """
 
 from collections import deque
@@ -62,7 +65,7 @@ class HubRelay:
                 self._fanout.add(summary, now=now)
 
     def note_received(self, sender: str | None, pages: Iterable[Page], *, now: float) -> None:
-        """Pass on pages with new records. `sender` is None if the mesh gets them anyway."""
+        """Forward pages with new records. `sender` is None if they are already being broadcast."""
         if not self._topology.is_hub:
             return
         self._expire(now)
@@ -75,7 +78,7 @@ class HubRelay:
                     self._from_mesh.append((now, sender, update))
 
     def note_new_dependent(self, name: str, *, now: float) -> None:
-        """Broadcast what an agent has sent before it noticed that it does not reach the mesh."""
+        """Broadcast the updates that the agent `name` sent shortly before it became a dependent."""
         self._expire(now)
         for _, sender, update in list(self._from_mesh):
             if sender == name:

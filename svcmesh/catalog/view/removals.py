@@ -1,4 +1,4 @@
-"""Decides whether an instance had failed when it left a name. No I/O.
+"""Decides whether an instance had failed when it was removed from a service or tag. No I/O.
 
 The instance's own agent states that in the tombstone. The first matching row applies:
 

@@ -71,7 +71,10 @@ class CatalogView:
         """Nodes that are hidden only because another node holds their name."""
         self._rows = rows = ShownRows(index_start)
         self.startup_index = max(index_start - 1, 1)
-        """The index of results from a server: below this run's, and not below earlier runs'."""
+        """The index of the results that a server provides while this agent starts.
+
+        It lies between the indexes of the agent's previous run and those of this run.
+        """
         # Lookups and watches apply to the visible rows only.
         self.nodes, self.node, self.node_by_id = rows.nodes, rows.node, rows.node_by_id
         self.nodes_by_address = rows.nodes_by_address

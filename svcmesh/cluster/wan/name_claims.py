@@ -1,7 +1,8 @@
 """Decides which cluster has a datacenter's name when unrelated clusters use it. No I/O.
 
-A cluster is identified by its lineage (`lib/lineage.py`). Each name has a list of *claims*, which
-are clusters in order of precedence. The name belongs to the first one that has a live server.
+A cluster is identified by its lineage (`lib/lineage.py`). Each name has a list of *claims* in order
+of precedence, and a cluster in that list is a *claimant*. The name belongs to the first claimant
+that has a live server.
 
 | A cluster without a claim | Result |
 | --- | --- |

@@ -188,7 +188,7 @@ class NameGuard:
 def _without_new_servers(servers: list[DcServer]) -> list[DcServer]:
     """Remove the live servers that have no Raft state, if a cluster is running among `servers`.
 
-    They may be about to found another cluster, so their services must not count as this one's.
+    They may be about to found another cluster, whose services are not the running cluster's.
     """
     if not live_clusters(servers):
         return servers

@@ -25,7 +25,7 @@ class AclReplicationFailure(Struct, frozen=True):
     is_replicated: bool = False
     """True if only this server failed, and a different server is replicating."""
     has_replica: bool = True
-    """False if this datacenter has never replicated them."""
+    """False if this datacenter has never replicated ACLs."""
 
 
 class AclFacts(Struct, frozen=True, kw_only=True):

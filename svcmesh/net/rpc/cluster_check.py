@@ -4,7 +4,7 @@ Gossip can still list an address as a live server after that host has lost its d
 new cluster, in which writes would be acknowledged and then lost. A server therefore names its
 cluster on each connection: before `ready`, which costs no round trip, and whenever it changes.
 
-A connection to an unrelated server stays open, because it reports when that server has returned.
+A connection to an unrelated server stays open, so that the server can report a new cluster ID.
 """
 
 from collections.abc import Callable

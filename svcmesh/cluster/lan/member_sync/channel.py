@@ -1,7 +1,7 @@
 """Sends the requests of a member list sync, and matches them with their responses.
 
 They are direct gossip messages instead of RPCs, so that changing a member list needs the gossip
-key. Only listed members are heard, which keeps out a host that has moved to another pool.
+key. Messages from non-members are ignored, which keeps out a host that has moved to another pool.
 """
 
 import asyncio
@@ -37,7 +37,7 @@ class Channel:
         self._pool, self._respond = pool, respond
         self._ids = count()
         self._pending: dict[tuple[MemberName, int, type], asyncio.Future[Response]] = {}
-        """By peer, request ID and type of response."""
+        """The awaited responses, by peer name, request ID and response type."""
 
     async def call(self, peer: Member, request: Request, response_type: type[R]) -> R:
         """Return a peer's response to a request, or raise `TimeoutError`."""
