@@ -100,6 +100,7 @@ def run_pytest(copy: Path, plan: Plan) -> int:
     plan_file = plan.scratch / "plan"
     plan_file.write_bytes(pickle.dumps(plan))
     options = ["-qq", "--no-header", "-p", "tests.mutation.plugin", "-p", "no:cacheprovider"]
+    options.append("--tb=native")  # pytest's own tracebacks take longer than most tests.
     command = [sys.executable, "-m", "pytest", *options, f"--basetemp={plan.scratch}/t"]
     environment = os.environ | {PLAN_VARIABLE: str(plan_file), "PYTHONPATH": str(copy)}
     with subprocess.Popen([*command, *test_files], cwd=copy, env=environment) as process:
