@@ -15,7 +15,7 @@ same deadline, whenever it loses a server that had been responding while the que
 
 import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from math import inf
@@ -31,6 +31,7 @@ from svcmesh.cluster.wan.topology import DATACENTERS_MAX, Topology
 from svcmesh.cluster.wan.writes import Writer, new_request_id
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.bounded_dict import BoundedDict
+from svcmesh.lib.loop.events import is_set_within
 from svcmesh.lib.loop.tasks import SharedTasks, cancel_and_wait
 from svcmesh.net.rpc import (
     Address,
@@ -282,19 +283,23 @@ class DatacenterRpc:
         failure: SvcmeshError = UnreachableError()
         no_path: SvcmeshError | None = None
         is_next_due = True
+        # Set when an attempt ends. `asyncio.wait` would take one more event loop iteration.
+        ended = asyncio.Event()
         try:
             while True:
                 if is_next_due and order.has_next:
                     attempt = order.next()
                     sent_at[attempt.to] = self._loop.time()
-                    pending[self._loop.create_task(self._send(attempt, request, ends_at))] = attempt
+                    sending = self._send(attempt, request, ends_at, ended)
+                    pending[self._loop.create_task(sending)] = attempt
                 if not pending:
                     raise no_path or failure
                 latest = next(reversed(pending))
                 if order.has_next:
-                    await self._wait_unless_slow(pending, pending[latest].to, request)
+                    await self._wait_unless_slow(pending[latest].to, request, ended)
                 else:
-                    await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+                    await ended.wait()
+                ended.clear()
                 done = [task for task in pending if task.done()]
                 is_next_due = latest.done() or not done
                 for task in done:
@@ -325,9 +330,9 @@ class DatacenterRpc:
                 task.cancel()  # The RPC connection then cancels the call on the server.
 
     async def _wait_unless_slow(
-        self, reads: "Collection[asyncio.Task[object]]", to: ServerAddress, request: Request
+        self, to: ServerAddress, request: Request, ended: asyncio.Event
     ) -> None:
-        """Wait until one of `reads` is done, or the latest, which went to `to`, is overdue.
+        """Wait until `ended` is set, or the latest attempt, which went to `to`, is overdue.
 
         The wait is extended while a large transfer advances, because asking a second server would
         only take bandwidth from that transfer.
@@ -340,8 +345,7 @@ class DatacenterRpc:
         wait_s = slow_s + request.waits_s
         answer_due_at = self._loop.time() + request.waits_s
         while wait_s >= WAIT_S_MIN:
-            done, _ = await asyncio.wait(reads, timeout=wait_s, return_when=asyncio.FIRST_COMPLETED)
-            if done:
+            if await is_set_within(ended, wait_s):
                 return
             link = await self._link_through(to, request.datacenter)
             quiet_s = min(self._loop.time() - answer_due_at, link.idle_s)
@@ -382,13 +386,18 @@ class DatacenterRpc:
             case _:
                 raise error
 
-    async def _send(self, attempt: Attempt, request: Request, ends_at: float) -> object:
-        sent = request.for_next_hop(
-            is_client=self._router.is_client, prefers_majority=attempt.prefers_majority
-        )
+    async def _send(
+        self, attempt: Attempt, request: Request, ends_at: float, ended: asyncio.Event
+    ) -> object:
         # Silent servers may have used up the time, but a server that declined is responsive.
         left_s = max(SLOW_S if attempt.is_fallback else 0.001, ends_at - self._loop.time())
-        return await self._keepalive.use(attempt.to, sent, timeout_s=left_s)
+        try:
+            sent = request.for_next_hop(
+                is_client=self._router.is_client, prefers_majority=attempt.prefers_majority
+            )
+            return await self._keepalive.use(attempt.to, sent, timeout_s=left_s)
+        finally:
+            ended.set()
 
 
 def _is_declined(error: BaseException) -> bool:
