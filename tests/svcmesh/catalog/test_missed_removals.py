@@ -6,22 +6,11 @@ from gossip.types import Address
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.records import Kind, NodeRecord, ServiceRecord
+from tests import virtual
 from tests.patience import until
 
 
-@pytest.mark.parametrize(
-    ("has_returned", "is_alone", "crash", "has_failed"),
-    [
-        (False, True, "", False),
-        (True, True, "", True),
-        (True, False, "", False),
-        (False, False, "\udc80" * 2000, True),
-    ],
-    ids=["no reason", "no reason after a return", "request after a return", "unencodable crash"],
-)
-async def test_removal_in_a_large_pool_is_judged_by_its_reason_or_else_its_time(
-    has_returned, is_alone, crash, has_failed
-):
+async def departure_on_a_peer(has_returned, is_alone, crash):
     catalogs = {}
 
     def send(to, payload, _by_stream):
@@ -46,6 +35,24 @@ async def test_removal_in_a_large_pool_is_judged_by_its_reason_or_else_its_time(
     writer.note_peers(are_lost=is_alone, is_leader=False)
     writer.delete_own(Kind.SERVICE, "web", crash=crash)
     await until(lambda: not reader.view.service("web"))
-    assert reader.change_log.departure("web", None).has_failed is has_failed
     for catalog in catalogs.values():
         await catalog.close()
+    return reader.change_log.departure("web", None)
+
+
+@pytest.mark.parametrize(
+    ("has_returned", "is_alone", "crash", "has_failed"),
+    [
+        (False, True, "", False),
+        (True, True, "", True),
+        (True, False, "", False),
+        (False, False, "\udc80" * 2000, True),
+    ],
+    ids=["no reason", "no reason after a return", "request after a return", "unencodable crash"],
+)
+def test_removal_in_a_large_pool_is_judged_by_its_reason_or_else_its_time(
+    has_returned, is_alone, crash, has_failed
+):
+    # In real time, anti-entropy could fetch the removal before its broadcast arrives.
+    departure = virtual.run(departure_on_a_peer(has_returned, is_alone, crash))
+    assert departure.has_failed is has_failed
