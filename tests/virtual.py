@@ -9,6 +9,7 @@ import selectors
 from asyncio.futures import wrap_future
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future, wait
+from functools import wraps
 from typing import Any, TypeVar
 from unittest.mock import patch
 
@@ -67,3 +68,13 @@ def run(main: Coroutine[Any, Any, T]) -> T:
         asyncio.Runner(loop_factory=VirtualLoop) as runner,
     ):
         return runner.run(main)
+
+
+def in_virtual_time(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
+    """Make pytest run an asynchronous test with `run`."""
+
+    @wraps(test)
+    def run_test(**arguments: object) -> None:
+        run(test(**arguments))
+
+    return run_test
