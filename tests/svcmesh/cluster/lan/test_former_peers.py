@@ -1,0 +1,137 @@
+"""Which members of its former cluster a restarted agent waits for."""
+
+import asyncio
+from unittest.mock import call
+
+import pytest
+
+from svcmesh.cluster.lan.former_peers import MOVED_S, RANDOM_PEER_S
+from svcmesh.cluster.lan.peers import LAN_FILES
+from tests.svcmesh.cluster.scripted_gossip import (
+    FAILED,
+    LEFT,
+    LanAgent,
+    client,
+    peers_file,
+    server,
+)
+from tests.svcmesh.dns.test_startup import virtual_time
+
+
+async def restarted(*, has_left=False, servers="s"):
+    """Start an agent that knew the server `s` and the client `c`."""
+    saved = peers_file("s", "c", servers=servers, has_left=has_left)
+    return await LanAgent({LAN_FILES.peers: saved}).start()
+
+
+async def report_sync(agent, **progress):
+    agent.catalog.replica.configure_mock(**progress)
+    (listener,) = agent.catalog.readiness.listen.call_args.args
+    listener()
+    await asyncio.sleep(0)
+
+
+@virtual_time
+@pytest.mark.parametrize(
+    ("member", "servers", "missing"),
+    [
+        (server("s"), "s", ""),
+        (server("s", FAILED), "s", "s"),
+        (server("s", LEFT), "", ""),
+        (server("s", svcmesh=None), "", ""),
+        (client("s"), "", ""),
+        (server("t"), "st", "s"),
+        (server("t", FAILED), "s", "s"),
+        (server("me"), "s", "s"),
+    ],
+)
+async def test_server_is_remembered_until_it_leaves_or_changes_its_role(member, servers, missing):
+    agent = await restarted()
+    agent.gossip.see(member)
+    assert (agent.state.servers, agent.lan.missing_servers()) == (set(servers), set(missing))
+    assert agent.catalog.forget_server.called is (not servers)
+
+
+@virtual_time
+@pytest.mark.parametrize("has_left", [False, True])
+async def test_catalog_waits_until_every_former_peer_is_force_left(has_left):
+    agent = await restarted(has_left=has_left)
+    agent.pool.force_leave("s", prune=False)
+    assert agent.pool.missing_peers() == ["c"]
+    agent.catalog.expect_no_peers.assert_not_called()
+    agent.pool.force_leave("c", prune=False)
+    agent.catalog.expect_no_peers.assert_called_once()
+
+
+@virtual_time
+async def test_force_leave_does_not_forget_a_server_that_stays_alive():
+    agent = await restarted()
+    agent.gossip.see(server("s"))
+    agent.pool.force_leave("s", prune=False)
+    assert agent.state.servers == {"s"}
+
+
+@virtual_time
+@pytest.mark.parametrize(
+    ("peers", "is_partial", "ends"), [("c", True, True), ("", True, False), ("c", False, False)]
+)
+async def test_new_agent_stops_waiting_for_a_catalog_only_after_meeting_a_peer(
+    peers, is_partial, ends
+):
+    agent = await LanAgent().start()
+    agent.gossip.see(*map(client, peers))
+    await report_sync(agent, is_partial=is_partial)
+    assert agent.catalog.expect_no_peers.called is ends
+
+
+@virtual_time
+@pytest.mark.parametrize(
+    ("progress", "missing"),
+    [
+        ({"is_partial": False}, ""),
+        ({"is_partial": False, "is_ready": False}, "cs"),
+        ({"is_partial": True, "awaited_servers": ["t"]}, "cst"),
+    ],
+)
+async def test_peers_from_before_a_leave_are_missing_until_the_catalog_is_complete(
+    progress, missing
+):
+    agent = await restarted(has_left=True)
+    agent.state.note_change.reset_mock()
+    await report_sync(agent, **progress)
+    assert agent.pool.missing_peers() == list(missing)
+    agent.state.note_change.assert_called()
+
+
+@virtual_time
+@pytest.mark.parametrize(
+    ("servers", "reached", "dials"), [("s", "", [call(["s"])]), ("s", "c", []), ("", "", [])]
+)
+async def test_former_servers_are_dialed_if_no_peer_has_answered(servers, reached, dials):
+    agent = await restarted(servers=servers)
+    agent.gossip.see(*map(client, reached))
+    await asyncio.sleep(2 * RANDOM_PEER_S)
+    assert agent.gossip.reconnect.mock_calls == dials
+
+
+@virtual_time
+async def test_agent_that_has_moved_forgets_the_former_peers_that_do_not_follow():
+    agent = await restarted()
+    agent.gossip.see(server("new", store="1:b"), client("c"))
+    await asyncio.sleep(MOVED_S - 1)
+    agent.gossip.reap_recalled.assert_called_once()
+    assert agent.pool.missing_peers() == ["s"]
+    agent.state.note_change.reset_mock()
+    await asyncio.sleep(2)
+    assert (agent.pool.missing_peers(), agent.gossip.dialed.keys()) == ([], {"new", "c"})
+    agent.state.note_change.assert_called()
+
+
+@virtual_time
+async def test_pending_work_does_not_fail_after_the_agent_has_left(caplog):
+    agent = await restarted()
+    agent.gossip.see(server("new", store="1:b"))
+    await agent.pool.leave()
+    await report_sync(agent, is_partial=False)
+    await asyncio.sleep(2 * MOVED_S)
+    assert "ERROR" not in caplog.text

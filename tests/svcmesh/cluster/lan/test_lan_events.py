@@ -1,0 +1,271 @@
+"""What the LAN pool passes on from gossip, and which members it admits."""
+
+import asyncio
+from unittest.mock import Mock, call
+
+import msgspec
+import pytest
+
+from gossip import JoinResult
+from gossip.serf.events import (
+    MemberFailed,
+    MemberJoined,
+    MemberLeft,
+    MemberReaped,
+    MemberUpdated,
+    PeerReplaced,
+    QueryReceived,
+    UserEventReceived,
+    UserPayloadReceived,
+)
+from gossip.swim.effects import NameConflict
+from gossip.types import Address
+from gossip.wire.messages import Alive
+from gossip.wire.serf_values import encode_tags
+from svcmesh.cluster.lan.duplicate_ids import FILE, PREFIX, Identity
+from svcmesh.cluster.lan.failed_members import FailedMembersSnapshot, pack_failed_members
+from svcmesh.cluster.lan.joining import STILL_SEARCHING
+from svcmesh.cluster.lan.lan import READMISSION_PREFIX
+from svcmesh.cluster.lan.member_sync.messages import MEMBER_SYNC_PREFIX
+from svcmesh.cluster.lan.peers import LAN_FILES
+from tests.svcmesh.cluster.scripted_gossip import (
+    FAILED,
+    LEFT,
+    LanAgent,
+    client,
+    peers_file,
+    server,
+)
+from tests.svcmesh.dns.test_startup import virtual_time
+
+ELSEWHERE = Address("10.0.0.7", 8301)
+FAILED_AND_GONE = [call.member_failed("a"), call.member_gone("a")]
+
+
+def alive(*, is_peer=True, is_away=False, boot_epoch=0):
+    return [call.member_alive("a", "id-a", is_peer=is_peer, is_away=is_away, boot_epoch=boot_epoch)]
+
+
+def member_calls(catalog):
+    return [one for one in catalog.method_calls if "member" in one[0]]
+
+
+def conflict(name, meta=b""):
+    return NameConflict(
+        name, Address("127.0.0.1", 8301), Alive(1, name, ELSEWHERE.packed, 8301, meta, b"")
+    )
+
+
+@virtual_time
+@pytest.mark.parametrize(
+    ("event", "expected"),
+    [
+        (MemberJoined(client("a")), alive()),
+        (MemberJoined(client("a", svcmesh=None)), alive(is_peer=False)),
+        (MemberUpdated(client("a", away="10", boot="5")), alive(is_away=True, boot_epoch=5)),
+        (MemberJoined(client("a", id=None)), []),
+        (MemberJoined(client("a", dc="dc2")), []),
+        (MemberFailed(client("a")), [call.member_failed("a")]),
+        (MemberFailed(client("a"), is_copied=True), [call.add_failed_member("a", "id-a")]),
+        (MemberFailed(client("a", id=None), is_copied=True), []),
+        (MemberFailed(client("a", dc="dc2"), is_copied=True), []),
+        (MemberLeft(client("a")), [call.member_gone("a")]),
+        (MemberLeft(client("a"), is_graceful=False), FAILED_AND_GONE),
+        (MemberReaped(client("a")), FAILED_AND_GONE),
+    ],
+)
+async def test_member_event_reaches_the_catalog_and_the_listeners(event, expected):
+    agent, heard = await LanAgent().start(), []
+    agent.lan.on_member_event = heard.append
+    agent.lan.listen(lambda: heard.append("change"))
+    agent.gossip.emit(event)
+    assert (member_calls(agent.catalog), heard) == (expected, [event, "change"])
+
+
+@virtual_time
+async def test_agents_that_had_failed_before_a_restart_are_failed_in_the_catalog():
+    failed = client("a", FAILED), client("serf", FAILED, id=None), client("far", FAILED, dc="dc2")
+    saved = pack_failed_members(FailedMembersSnapshot([(one, 0.0) for one in failed]))
+    agent = await LanAgent({LAN_FILES.fallen: saved}).start()
+    assert member_calls(agent.catalog) == [
+        call.member_alive("a", "id-a", is_peer=False),
+        call.member_failed("a"),
+    ]
+    agent.state.note_change.assert_called()
+
+
+@virtual_time
+@pytest.mark.parametrize(
+    ("event", "receiver"),
+    [
+        (UserPayloadReceived(b"records", ELSEWHERE), "catalog"),
+        (UserPayloadReceived(PREFIX, ELSEWHERE), "duplicate_ids"),
+        (UserPayloadReceived(MEMBER_SYNC_PREFIX, ELSEWHERE), "member_sync"),
+        (UserPayloadReceived(READMISSION_PREFIX, ELSEWHERE), "readmission"),
+        (PeerReplaced(client("a"), ()), "readmission"),
+        (UserEventReceived("deploy", b"", 1), "events"),
+        (QueryReceived(None), "query"),
+    ],
+)
+async def test_each_kind_of_message_has_exactly_one_receiver(event, receiver):
+    agent, spy = await LanAgent().start(), Mock()
+    agent.catalog.receive, agent.events.receive = spy.catalog, spy.events
+    agent.lan.duplicate_ids.receive, agent.lan.on_query = spy.duplicate_ids, spy.query
+    agent.lan.on_member_sync, agent.lan.on_readmission = spy.member_sync, spy.readmission
+    agent.gossip.emit(event)
+    assert [name for name, *_ in spy.method_calls] == [receiver]
+
+
+@virtual_time
+async def test_server_listeners_and_the_catalog_hear_only_of_changes_to_servers():
+    agent, listener = await LanAgent().start(), Mock()
+    agent.lan.listen_for_servers(listener)
+    agent.gossip.see(client("c"), server("s", store="1:a"))
+    await asyncio.sleep(0)
+    listener.assert_called_once()
+    agent.catalog.note_cluster.assert_called_once_with(("a",), has_servers=True)
+
+
+@virtual_time
+@pytest.mark.parametrize(
+    ("later", "has_departed"),
+    [
+        ([server("s", FAILED)], False),
+        ([server("s", LEFT)], True),
+        ([server("s", LEFT), server("s")], False),
+        ([server("s", id="replacement")], True),
+        ([client("s")], True),
+    ],
+)
+async def test_server_has_departed_once_it_has_left_or_was_replaced(later, has_departed):
+    agent = await LanAgent().start()
+    agent.gossip.see(server("s"), *later)
+    assert ("id-s" in agent.lan.departed_servers) is has_departed
+
+
+@virtual_time
+async def test_conflict_over_the_agents_name_is_described_until_it_has_the_name_again():
+    agent = await LanAgent().start()
+    agent.gossip.see(client("other", host="127.0.0.1"))
+    for name in "other", "reaped":
+        agent.gossip.emit(conflict(name))
+    assert agent.lan.describe_name_conflict("unknown") == "unknown"
+    agent.gossip.emit(conflict("me"))
+    assert agent.lan.describe_name_conflict("unknown") == "10.0.0.7:8301"
+    agent.catalog.on_identity_restored()
+    assert [claim.name for claim in agent.lan.name_claims()] == ["other"]
+
+
+@virtual_time
+@pytest.mark.parametrize(
+    ("claimant", "is_reported"),
+    [
+        (server("me"), True),
+        (client("me"), False),
+        (server("me", id="other"), False),
+        (server("other", id="id-me"), False),
+    ],
+)
+async def test_name_conflict_reveals_a_second_server_with_this_node_id(claimant, is_reported):
+    agent, reported = await LanAgent().start(), []
+    agent.lan.listen_for_duplicate_ids(reported.append)
+    agent.gossip.emit(conflict(claimant.name, encode_tags(claimant.tags)))
+    assert reported == [("10.0.0.7", 8300)] * is_reported
+
+
+@virtual_time
+@pytest.mark.parametrize(
+    ("twin", "is_duplicate"),
+    [(server("b", id="id-me"), True), (server("me.dc1", id="id-me", raft_vsn="3"), False)],
+)
+async def test_only_a_lan_member_with_this_node_id_is_reported_and_notified(twin, is_duplicate):
+    agent, reported = await LanAgent().start(), []
+    agent.lan.listen_for_duplicate_ids(reported.append)
+    assert agent.gossip.admit([twin])
+    await asyncio.sleep(0)
+    assert (bool(reported), agent.gossip.send_payload.called) == (is_duplicate, is_duplicate)
+
+
+@virtual_time
+async def test_confirmed_copy_refuses_all_members_and_reports_the_running_original():
+    saved = msgspec.json.encode(Identity("id-me", "me", ELSEWHERE))
+    agent, reported = await LanAgent({FILE: saved}).start(), []
+    agent.lan.listen_for_duplicate_ids(reported.append)
+    for member in (
+        client("c"),
+        agent.gossip.local,
+        server("me", FAILED),
+        server("me", host="10.0.0.7"),
+    ):
+        assert "is a copy" in agent.gossip.admit([member])
+    assert reported == [("10.0.0.7", 8300)]
+
+
+@virtual_time
+async def test_copy_that_peers_still_list_joins_once_in_order_to_leave():
+    saved = msgspec.json.encode(Identity("id-me", "original", ELSEWHERE))
+    agent = await LanAgent({FILE: saved}).start()
+    agent.gossip.join.return_value = JoinResult(0, (("a", "refused"),))
+    agent.lan.joiner.keep_trying(["a"], interval_s=30, attempts_max=0, on_exhausted=pytest.fail)
+    assert agent.gossip.admit([agent.gossip.local, client("c")]) is None
+    agent.gossip.see(client("c"))
+    await asyncio.sleep(60)
+    agent.gossip.leave.assert_awaited_once()
+    assert agent.gossip.admit([client("c")])
+    assert asyncio.all_tasks() == {asyncio.current_task()}
+
+
+@virtual_time
+async def test_server_of_an_unrelated_cluster_is_refused_unless_its_whole_pool_is_related():
+    agent = LanAgent()
+    assert agent.lan.warnings() == {}
+    await agent.start()
+    own, foreign = server("s1", store="1:a"), server("s2", store="1:b", host="10.0.0.2")
+    agent.gossip.see(own)
+    assert agent.gossip.admit([foreign, own]) is None
+    assert "unrelated" in agent.gossip.admit([foreign])
+    assert agent.lan.warnings().keys() == {"gossip"}
+
+
+@virtual_time
+@pytest.mark.parametrize(("former", "reason"), [([], None), (["s1"], STILL_SEARCHING)])
+async def test_agent_with_former_peers_moves_at_once_only_by_an_explicit_join(former, reason):
+    agent = await LanAgent({LAN_FILES.peers: peers_file(*former)}).start()
+    foreign = [server("s2", store="1:b")]
+    assert agent.gossip.admit_pool(foreign, False) == reason
+    await agent.lan.joiner.join(["s2"])
+    assert agent.gossip.admit_pool(foreign, False) is None
+
+
+@virtual_time
+@pytest.mark.parametrize("former", [[], ["s1"]])
+async def test_agent_that_joins_only_itself_expects_no_peers_unless_it_had_some(former):
+    agent = await LanAgent({LAN_FILES.peers: peers_file(*former)}).start()
+    await agent.lan.joiner.join(["itself"], is_start=True)
+    assert agent.catalog.expect_no_peers.called is (not former)
+
+
+@virtual_time
+@pytest.mark.parametrize(
+    ("is_disabled", "moves"), [(False, {"me": "here", "reaped": None}), (True, {})]
+)
+async def test_no_coordinate_is_reported_for_a_reaped_member_or_if_disabled(is_disabled, moves):
+    agent = await LanAgent(disable_coordinates=is_disabled).start()
+    agent.gossip.coordinate_news.return_value = 1, ["reaped"]
+    agent.gossip.cached_coordinate.return_value = "here"
+    assert dict(agent.lan.moves()) == moves
+
+
+@virtual_time
+async def test_closing_stops_gossip_and_all_background_work():
+    await LanAgent().lan.close()  # A failed startup closes a pool that has not started.
+    agent = await LanAgent().start()
+    agent.lan.joiner.keep_trying(["a"], interval_s=30, attempts_max=0, on_exhausted=pytest.fail)
+    agent.gossip.admit([client("twin", id="id-me")])
+    agent.gossip.admit_pool([server("s", store="1:a")], False)
+    await agent.lan.close()
+    assert asyncio.all_tasks() == {asyncio.current_task()}
+    agent.gossip.close.assert_awaited_once()
+    agent.catalog.reset_mock()
+    await asyncio.sleep(60)
+    assert agent.catalog.method_calls == []

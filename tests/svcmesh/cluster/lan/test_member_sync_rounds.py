@@ -1,0 +1,221 @@
+"""When an agent syncs its member list, with which peer, and what it sends."""
+
+import asyncio
+from random import Random
+from types import SimpleNamespace
+from unittest.mock import ANY, AsyncMock
+
+import pytest
+
+from gossip.serf.events import (
+    UserPayloadReceived,
+)
+from gossip.serf.reconciliation import HostAlive, HostFailed, HostRemoved, Interest
+from gossip.serf.removals import Cause, Removal
+from gossip.types import MemberState
+from gossip.wire.messages import PushPullNode
+from gossip.wire.serf_values import encode_tags
+from svcmesh.cluster.lan.failed_members import FAILED_MAX
+from svcmesh.cluster.lan.member_sync.differences import SYNCS_MAX, LastingDifferences
+from svcmesh.cluster.lan.member_sync.messages import (
+    BATCH_MAX,
+    Accepted,
+    Compare,
+    Envelope,
+    Fetch,
+    Fetched,
+    Hashes,
+    Offer,
+    decode_untrusted,
+    encode,
+)
+from svcmesh.cluster.lan.member_sync.sync import INTERVAL_S, PAUSE_S, SYNCS_PER_S_MAX, MemberSync
+from tests.svcmesh.cluster.scripted_gossip import (
+    FAILED,
+    LanAgent,
+    client,
+    server,
+)
+from tests.svcmesh.dns.test_startup import virtual_time
+
+PEER = server("s", store="1:a")
+REMOVED = HostRemoved(Removal(1, "removed", 1, Cause.PRUNED), 0)
+
+
+@pytest.fixture(autouse=True)
+def seeded(monkeypatch):
+    monkeypatch.setattr("svcmesh.cluster.lan.member_sync.sync.Random", lambda: Random(1))
+
+
+def node(member):
+    return PushPullNode(
+        member.name, bytes(4), 8301, encode_tags(member.tags), 1, MemberState.DEAD, bytes(6)
+    )
+
+
+class Agent(LanAgent):
+    """An agent whose member list has one bucket, and whose peer's responses are scripted."""
+
+    async def start(self, members=(PEER,), *, differs=True, failed_count=0):
+        await super().start()
+        self.gossip.see(*members)
+        self.gossip.stats = lambda: {"members": failed_count + 2, "failed": failed_count, "left": 0}
+        self.own_reports, self.peer_reports, self.sent, self.differs = [], [], [], differs
+        self.reconciler = self.gossip.reconciler
+        self.reconciler.reports = lambda *_, now: self.own_reports
+        self.reconciler.digest = SimpleNamespace(
+            total=1, hashes=(1,), listing=lambda _: {}, differing=lambda peer: [0] * (peer != (1,))
+        )
+        self.catalog.wait_for_records, self.catalog.replica.versions.of_nodes = AsyncMock(), tuple
+        self.sync = MemberSync(self.config, self.lan, self.catalog)
+        self.sync.channel.call = self._respond
+        return self
+
+    async def _respond(self, peer, request, kind):
+        self.sent.append((peer.name, request))
+        if kind is Hashes:
+            return Hashes((2,) if self.differs else None)
+        return (
+            Fetched(self.peer_reports, ("version",), {}, Interest(1, 60))
+            if kind is Fetched
+            else Accepted()
+        )
+
+    def requests(self, kind):
+        return [request for _, request in self.sent if isinstance(request, kind)]
+
+    def receive(self, request):
+        replies, payload = [], encode(Envelope("s", "id-s", 1, request))
+        self.sync.channel.receive(UserPayloadReceived(payload, PEER.address, replies.append))
+        return decode_untrusted(*replies).message
+
+    async def run_for(self, seconds):
+        self.task = asyncio.create_task(self.sync.run())
+        await asyncio.sleep(seconds)
+        assert not self.task.done()
+
+
+@virtual_time
+@pytest.mark.parametrize(
+    ("members", "asked"),
+    [
+        ([server("s"), client("c")], "s"),
+        ([server("me"), server("s", FAILED), server("t", svcmesh="1.5.0"), client("c")], "c"),
+        ([], ""),
+    ],
+)
+async def test_peer_is_a_live_server_that_supports_syncs_or_else_a_client(members, asked):
+    agent = await Agent().start(members)
+    await agent.run_for(20 * INTERVAL_S)
+    assert {name for name, _ in agent.sent} == set(asked)
+
+
+@virtual_time
+async def test_syncs_start_when_the_catalog_is_ready_and_requested_ones_are_paced():
+    agent = await Agent().start()
+    agent.catalog.is_ready = False
+    await agent.run_for(1)
+    assert agent.sent == []
+    agent.catalog.is_ready = True
+    agent.catalog.readiness.listen.call_args.args[0]()
+    for count in 1, 2, 2:
+        await asyncio.sleep(0.6 * PAUSE_S)
+        assert len(agent.requests(Compare)) == count
+        agent.sync.sync_soon()
+
+
+@virtual_time
+@pytest.mark.parametrize(("size", "interval_s"), [(2, INTERVAL_S), (100 * SYNCS_PER_S_MAX, 100)])
+async def test_interval_grows_with_the_pool(size, interval_s):
+    agent = await Agent().start()
+    agent.pool.present_count = lambda: size
+    await agent.run_for(1.5 * interval_s)
+    assert len(agent.requests(Compare)) == 2
+
+
+@virtual_time
+async def test_sync_with_a_non_member_is_not_a_success():
+    agent = await Agent().start()
+    with pytest.raises(TimeoutError):
+        await agent.sync.sync("reaped")
+
+
+@virtual_time
+@pytest.mark.parametrize("is_server", [False, True])
+async def test_equal_lists_need_no_fetch_except_for_a_servers_first(is_server):
+    agent = await Agent(server=is_server).start(differs=False)
+    for _ in range(2):
+        await agent.sync.sync("s")
+    assert [one.interest.wants_all_removals for one in agent.requests(Fetch)] == [True] * is_server
+    assert agent.reconciler.is_in_use
+
+
+@virtual_time
+async def test_fetched_reports_are_applied_in_batches_and_their_records_are_awaited():
+    agent, steps = await Agent().start(), []
+
+    def apply(batch, source):
+        steps.append(len(batch))
+        asyncio.get_running_loop().call_soon(steps.append, "other work")
+
+    agent.gossip.apply_reports, agent.peer_reports = apply, [REMOVED] * (BATCH_MAX + 1)
+    await agent.sync.sync("s")
+    assert steps == [BATCH_MAX, "other work", 1, "other work"]
+    agent.catalog.fetch_records.assert_called_once_with("s", ("version",))
+    agent.catalog.wait_for_records.assert_awaited_once_with(("version",), (), ANY)
+
+
+@virtual_time
+async def test_offer_omits_live_hosts_invalid_names_and_servers_of_a_lost_cluster():
+    lost = server("lost", FAILED, store="1:b")
+    agent = await Agent().start([PEER, lost])
+    offered = [
+        REMOVED,
+        *(HostFailed(node(one), 0) for one in (client("c"), server("t", store="1:a"))),
+    ]
+    omitted = [HostFailed(node(one), 0) for one in (lost, client("\udcff", id="x"))]
+    agent.own_reports = [*offered, *omitted, HostAlive(node(client("alive")))]
+    await agent.sync.sync("s")
+    assert agent.requests(Offer) == [Offer(offered, ("id-c", "id-t"))]
+
+
+@virtual_time
+async def test_responding_agent_compares_its_list_and_applies_an_offer():
+    agent = await Agent().start()
+    agent.reconciler.digest.hashes = hashes = tuple(range(64))
+    assert [agent.receive(Compare(total)).buckets for total in (1, 2)] == [None, hashes]
+    assert agent.reconciler.is_in_use
+    assert agent.receive(Offer([REMOVED], ())) == Accepted()
+    agent.gossip.apply_reports.assert_called_once_with([REMOVED], source=PEER.address)
+    agent.catalog.fetch_records.assert_called_once_with("s", ())
+
+
+@virtual_time
+@pytest.mark.parametrize(
+    ("failed_count", "is_background", "room"),
+    [(FAILED_MAX - 1, True, [1, 1]), (FAILED_MAX + 1, True, [0]), (FAILED_MAX, False, [0, 0])],
+)
+async def test_only_background_syncs_at_the_limit_skip_a_lasting_difference(
+    failed_count, is_background, room
+):
+    agent = await Agent(server=False).start(failed_count=failed_count)
+    await agent.sync.sync("s", is_background=True)
+    await agent.sync.sync("s", is_background=is_background)
+    assert [one.interest.failed_count_max for one in agent.requests(Fetch)] == room
+
+
+def test_difference_that_a_sync_did_not_change_is_skipped_for_a_limited_number_of_syncs():
+    differences, compared = LastingDifferences(), []
+    for _ in range(SYNCS_MAX):
+        differences.note_sync(before=[1, 2], after=[1, 8], peer=[4, 8])
+        compared.append(differences.exclude([0, 1], own=[1, 2], peer=[4, 8]))
+    assert compared == [[1]] * (SYNCS_MAX - 1) + [[0, 1]]
+
+
+@virtual_time
+async def test_member_list_has_a_version_only_while_gossip_runs():
+    agent = await Agent().start()
+    agent.reconciler.revision = 1
+    assert agent.sync.version is not None
+    await agent.pool.leave()
+    assert agent.sync.version is None
