@@ -121,7 +121,7 @@ def decode_untrusted(payload: bytes) -> tuple[str, SummaryMessage]:
             if not message.generation or not message.after <= message.through <= message.latest:
                 raise DecodeError("summary-form", "invalid generation or sequence range")
             return sender, message
-        case [0 | 1 | 2 as kind, sender, *fields]:
+        case [int(0 | 1 | 2) as kind, sender, *fields]:
             sender, message = _read(sender, fields, _KINDS[kind])
             return sender, message
         case _:

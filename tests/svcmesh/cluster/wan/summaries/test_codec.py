@@ -54,6 +54,7 @@ def form(*parts: object) -> bytes:
         form(0, "s", -1),
         form(0, "s", True),
         form(4, "s", 1),
+        form(0.0, "s", 1),
         form(1, "s", [["dc1", 1]]),
         form(1, "s", [["dc1", 1, 1]] * 2000),
         form(3, "s", "dc1", 7, 5, 4, 9, False, []),
