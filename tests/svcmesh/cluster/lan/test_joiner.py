@@ -176,3 +176,12 @@ async def test_rejoining_backs_off_and_is_slower_in_a_large_pool(size, times):
     pool.missing = ""
     await asyncio.sleep(30)
     assert pool.joiner.failure is None
+
+
+@virtual_time
+async def test_failed_auto_join_during_a_search_neither_ends_it_nor_logs_a_traceback(caplog):
+    pool = Pool(JOINED)
+    await pool.configure(["provider=unknown"])
+    pool.joiner.check_addresses(pytest.fail)
+    await asyncio.sleep(1)
+    assert "Traceback" not in caplog.text
