@@ -67,7 +67,8 @@ class Delivery:
         self._numbers = count(1)
         self._waiting: dict[str, asyncio.Future[DispatchedCommand | None]] = {}
         """The pending long polls of client agents, by node name."""
-        self._outcomes: dict[int, asyncio.Future[Outcome]] = {}
+        self._outcomes: dict[tuple[str, int], asyncio.Future[Outcome]] = {}
+        """The awaited outcomes, by target node and command ID. Only the target can report one."""
 
     @property
     def methods(self) -> RpcMethods:
@@ -170,7 +171,7 @@ class Delivery:
                 ErrorCode.UNREACHED, f"{command.node} stopped polling this server"
             )
         number = next(self._numbers)
-        outcome = self._outcomes[number] = asyncio.get_running_loop().create_future()
+        outcome = self._outcomes[command.node, number] = asyncio.get_running_loop().create_future()
         waiting.set_result(DispatchedCommand(number, command, accessor))
         try:
             async with asyncio.timeout(DONE_S):
@@ -178,7 +179,7 @@ class Delivery:
         except TimeoutError as error:
             raise _unconfirmed(command) from error
         finally:
-            del self._outcomes[number]
+            del self._outcomes[command.node, number]
         if done.code:
             raise RemoteCommandError(done.code, done.text)
         return done.is_confirmed
@@ -191,8 +192,8 @@ class Delivery:
 
     async def _handle_fetch(self, request: PollCommand, _: float) -> DispatchedCommand | None:
         node, last = request.node, request.last
-        if last is not None and (pending := self._outcomes.get(last.id)) and not pending.done():
-            pending.set_result(last)
+        if last is not None and (pending := self._outcomes.get((node, last.id))):
+            resolve_future(pending, last)
         if len(self._waiting) >= WAITING_MAX:
             raise RpcError(
                 ErrorCode.REFUSED, "too many agents are polling this server for commands"

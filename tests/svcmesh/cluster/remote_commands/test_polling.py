@@ -185,3 +185,12 @@ async def test_failed_poll_is_followed_by_a_pause_and_a_new_choice_of_server(err
 @virtual_time
 async def test_poller_waits_for_a_server():
     assert await polls_after(servers=([], ["s1"])) == [(RETRY_S, "s1", None)]
+
+
+@virtual_time
+async def test_only_the_target_can_report_the_outcome_of_a_command():
+    server = Server()
+    poll, submitted = await server.poll(), await server.submit()
+    await server.poll("another", Outcome(poll.result().id))
+    await server.poll("c", Outcome(poll.result().id, ErrorCode.DENIED))
+    assert await code_of(submitted) == ErrorCode.DENIED
