@@ -1,5 +1,7 @@
 """A removal that a node may have made while it was cut off is not a withdrawal."""
 
+from random import Random
+
 import pytest
 
 from gossip.types import Address
@@ -51,8 +53,9 @@ async def departure_on_a_peer(has_returned, is_alone, crash):
     ids=["no reason", "no reason after a return", "request after a return", "unencodable crash"],
 )
 def test_removal_in_a_large_pool_is_judged_by_its_reason_or_else_its_time(
-    has_returned, is_alone, crash, has_failed
+    has_returned, is_alone, crash, has_failed, seed, monkeypatch
 ):
+    monkeypatch.setattr("svcmesh.catalog.catalog.Random", lambda: Random(seed))
     # In real time, anti-entropy could fetch the removal before its broadcast arrives.
     departure = virtual.run(departure_on_a_peer(has_returned, is_alone, crash))
     assert departure.has_failed is has_failed
