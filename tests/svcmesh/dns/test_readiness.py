@@ -65,3 +65,6 @@ async def test_number_of_waiting_queries_is_limited(monkeypatch: pytest.MonkeyPa
     assert not await dns.wait()
     catalog.change(Sync.COMPLETE)
     assert await first
+    catalog.change(Sync.SYNCING)
+    asyncio.get_running_loop().call_soon(catalog.change, Sync.COMPLETE)
+    assert await dns.wait(), "the first query has freed its place"

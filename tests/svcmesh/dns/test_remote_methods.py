@@ -280,3 +280,20 @@ async def test_instance_of_a_node_that_is_not_in_the_catalog_is_not_returned() -
     for body in (NodeRecord("gone", "10.0.0.2", "dc1"), ServiceRecord("web", "web")):
         server.view.apply(RecordChanged(OwnNode("id"), *body_key(body)[1:], None, body))
     assert nodes_of(await server.ask(service("web"))) == ["n1.rack"]
+
+
+async def test_tags_match_policies_and_parent_names_in_any_case() -> None:
+    server = Server()
+    server.add("n2", ServiceRecord("db", "db", tags=("v1.Blue",)))
+    set_policy(server.view, "blue.api", "web=1")
+    assert (await server.ask(service("db", "BLUE"))).has_names_below
+    assert await server.ask(LookupLocalService("db", "BLUE")) is None
+    assert nodes_of(await server.ask(route("api", "BLUE"))) == ["n1.rack"]
+
+
+@pytest.mark.parametrize(("readable", "is_parent"), [("n2", True), ("n3", False)])
+async def test_only_the_tags_of_readable_instances_make_a_parent_name(readable, is_parent) -> None:
+    server = Server(f"service:r:* node:r:{readable}")
+    server.add("n2", ServiceRecord("db", "db", tags=("v1.Blue", "other")))
+    server.add("n3", ServiceRecord("db", "db", tags=("other",)))
+    assert (await server.ask(service("db", "blue"))).has_names_below is is_parent

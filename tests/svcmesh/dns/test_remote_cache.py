@@ -1,0 +1,190 @@
+"""The limits and lifetimes in the cache of names from other datacenters, in virtual time."""
+
+import asyncio
+from random import Random
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from dnsserver import PendingLookup
+from svcmesh.cluster.wan.errors import UnreachableError
+from svcmesh.dns import remote
+from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
+from svcmesh.routing.remote import RemoteName
+from tests.builders import new_remote_names
+from tests.svcmesh.dns.test_remote_outages import UNREACHABLE, World
+from tests.svcmesh.dns.test_startup import virtual_time
+
+WEB = RemoteName("dc2", "web", None)
+
+
+async def live_result(world: World) -> object:
+    found = world.names.live_service(WEB)
+    return await found.fetch() if isinstance(found, PendingLookup) else found
+
+
+@virtual_time
+async def test_change_of_only_passing_applies_to_cached_names():
+    world = World()
+    world.there.service("web-2")
+    world.there.check("warning")
+    for only_passing, count in (False, 2), (True, 1), (False, 2):
+        world.names.reconfigure(only_passing=only_passing, max_stale_s=600)
+        assert await world.count() == count
+
+
+@virtual_time
+async def test_spellings_of_a_name_share_a_result_that_bypasses_the_response_cache():
+    world = World()
+    pool = await world.names.service("DC2", "Web", "Blue").fetch()
+    assert world.names.service("dc2", "web", "blue") is pool
+    assert (len(pool), pool.is_cacheable) == (1, False)
+
+
+@virtual_time
+async def test_empty_result_has_the_servers_reason():
+    assert (await World().names.service("dc2", "db", None).fetch()).absence == "nothing"
+
+
+@virtual_time
+async def test_agent_without_a_dns_token_sends_the_anonymous_token():
+    def call(*_, **__):
+        sent.append(TOKEN.get())
+        raise UnreachableError
+
+    sent, there = [], Mock(call=AsyncMock(side_effect=call))
+    names = new_remote_names(there, only_passing=False, max_stale_s=0, rng=Random(1), token=str)
+    await names.node("dc2", "n1").fetch()
+    assert sent == [ANONYMOUS]
+
+
+@virtual_time
+@pytest.mark.parametrize("limit", [None, "WATCHED_MAX", "FETCHING_MAX"])
+async def test_routing_learns_of_an_outage_while_plain_lookups_get_the_last_result(
+    limit, monkeypatch
+):
+    world = World()
+    if limit:
+        monkeypatch.setattr(remote, "WATCHED_MAX", 0)
+    assert world.names.last_known(WEB) is None
+    for _ in range(2):
+        assert len(await live_result(world)) == 1
+        await asyncio.sleep(remote.FRESH_S)
+    await world.fail()
+    if limit:
+        monkeypatch.setattr(remote, limit, 0)
+    for _ in range(2):
+        assert (await live_result(world), await world.count()) == (UNREACHABLE, 1)
+    assert len(world.names.last_known(WEB)) == 1
+
+
+@virtual_time
+async def test_watched_name_is_not_served_past_max_stale_between_two_retries():
+    world = World(max_stale_s=remote.RETRY_S / 4)
+    await world.count()
+    await world.fail()
+    await asyncio.sleep(remote.RETRY_S / 2)
+    assert await world.count() is UNREACHABLE
+
+
+@virtual_time
+@pytest.mark.parametrize(("max_stale_s", "count"), [(600, 1), (3.1, 2)])
+async def test_lookup_waits_for_a_slow_fetch_only_if_the_last_result_is_too_old(
+    max_stale_s, count, monkeypatch
+):
+    monkeypatch.setattr(remote, "WATCHED_MAX", 0)
+    world = World(max_stale_s)
+    await world.count()
+    await asyncio.sleep(3)
+    world.add("web")
+    world.there.delay_s, world.there.round_trip_s = 2, lambda _: 0
+    assert await world.count() == count
+
+
+@virtual_time
+async def test_unchanged_name_is_live_again_at_the_first_retry_after_an_outage():
+    world = World()
+    await world.count()
+    await world.fail()
+    world.there.failure = None
+    await asyncio.sleep(remote.RETRY_S)
+    assert len(await live_result(world)) == 1
+
+
+@virtual_time
+async def test_name_whose_watch_has_ended_is_fetched_again_and_finally_dropped():
+    world = World()
+    await world.count()
+    await asyncio.sleep(4 * remote.WATCH_WAIT_S)
+    world.add("web")
+    assert await world.count() == 2
+    await asyncio.sleep(4 * remote.WATCH_WAIT_S + 600)
+    assert world.names.counters()["kept"] == 0
+
+
+@virtual_time
+async def test_watches_are_limited_and_end_with_their_cache_entries(monkeypatch):
+    monkeypatch.setattr(remote, "WATCHED_MAX", 2)
+    world = World()
+
+    async def watches_after_looking_up(names: str) -> int:
+        for name in names:
+            world.add(name)
+            await world.count(name)
+        await asyncio.sleep(1)
+        return len(world.there.waiting)
+
+    assert await watches_after_looking_up("abc") == 2
+    world.names.clear()
+    assert await watches_after_looking_up("") == 0
+    assert await watches_after_looking_up("def") == 2
+    await world.names.close()
+    assert await watches_after_looking_up("") == 0
+
+
+@virtual_time
+@pytest.mark.parametrize("watched_max", [0, 64])
+async def test_instance_limit_counts_each_name_once_and_spares_the_last(watched_max, monkeypatch):
+    monkeypatch.setattr(remote, "WATCHED_MAX", watched_max)
+    monkeypatch.setattr(remote, "INSTANCES_MAX", 3)
+    world = World()
+    world.add("db", 2)
+    for _ in range(3):
+        assert (await world.count("db"), await world.count()) == (2, 1)
+        await asyncio.sleep(remote.WATCH_WAIT_S + 1)
+        assert world.names.counters()["kept"] == 2
+    world.add("large", 4)
+    await world.count("large")
+    assert world.names.counters()["kept"] == 1
+
+
+@virtual_time
+async def test_queries_share_a_fetch_up_to_the_limit_and_free_their_places(monkeypatch):
+    monkeypatch.setattr(remote, "FETCHING_MAX", 1)
+    monkeypatch.setattr(remote, "WAITING_MAX", 2)
+    world = World()
+    world.there.delay_s = 1
+    for name in "ab":
+        abandoned, waiting = (asyncio.create_task(world.count(name)) for _ in range(2))
+        await asyncio.sleep(0.1)
+        abandoned.cancel()
+        await asyncio.sleep(0.1)
+        results = await asyncio.gather(waiting, world.count(name), world.count(name))
+        assert results == [0, 0, UNREACHABLE]
+
+
+@virtual_time
+async def test_each_outage_is_logged_once_for_a_limited_number_of_datacenters(monkeypatch):
+    monkeypatch.setattr(remote, "UNREACHABLE_MAX", 2)
+    monkeypatch.setattr(remote, "logger", logger := Mock())
+    world = World()
+    await world.names.node("unknown", "n1").fetch()
+    await world.count()
+    for _ in range(2):
+        world.there.failure = None
+        await world.fail()
+        await world.count("db")
+    world.there.call = AsyncMock(side_effect=UnreachableError)
+    for datacenter in ("dc3", "dc4"):
+        await world.names.node(datacenter, "n1").fetch()
+    assert [call.args[1] for call in logger.warning.call_args_list] == ["dc2", "dc2", "dc3"]
