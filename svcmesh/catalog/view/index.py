@@ -386,7 +386,7 @@ class ShownRows:
 
     def touch_coordinates(self) -> None:
         """Record that a node's coordinate changed at the current index."""
-        self._indexes[Part.COORDINATES] = self._indexes[Part.QUERIES] = self.index
+        self._indexes[Part.COORDINATES] = self.index
         self._is_changed = True
         if self._is_watched:
             self._touch(COORDINATES)
