@@ -6,6 +6,11 @@ from unittest.mock import patch
 
 import pytest
 
+from svcmesh.catalog.records import Kind
+from svcmesh.catalog.replica.entries import RecordKey
+from svcmesh.catalog.replica.errors import CatalogFullError
+from svcmesh.catalog.replica.external.policies import IMPORTED_CLOCK
+from svcmesh.routing.definition import parse_policy
 from tests.svcmesh.catalog.datacenter import SYNC_S, TOMBSTONE_S, Datacenter, simulate
 
 FILE_OF_1_1_0 = b"\x92" + b"".join(
@@ -104,3 +109,30 @@ def test_file_is_deleted_only_after_the_journal_has_its_policies(tmp_path, old_f
 
     simulate(tmp_path, scenario)
     assert not old_file.exists()
+
+
+def test_server_ignores_the_file(tmp_path: Path, old_file: Path) -> None:
+    async def scenario(dc: Datacenter) -> None:
+        dc.start("s")
+        assert dc.policies("s") == {}
+
+    old_file.parent.rename(tmp_path / "s")
+    simulate(tmp_path, scenario)
+
+
+def test_server_retries_deletions_after_a_restart_unless_a_policy_was_rewritten(tmp_path) -> None:
+    async def scenario(dc: Datacenter) -> None:
+        server = dc.start("s", has_peers=False)
+        for name in ("api", "db", "web"):
+            key = RecordKey("", Kind.ROUTING, name)
+            server.write_external_at(key, parse_policy(name, {}), IMPORTED_CLOCK)
+        await dc.stop()
+        server = dc.start("s", has_peers=False)
+        with patch.object(server, "write_external_at", side_effect=CatalogFullError(3)):
+            await dc.set("s", "web", 2)
+            await asyncio.sleep(1)
+        dc.assert_everywhere(api=1, db=1, web=2)
+        await asyncio.sleep(1)
+        dc.assert_everywhere(web=2)
+
+    simulate(tmp_path, scenario)

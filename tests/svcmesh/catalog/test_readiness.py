@@ -94,3 +94,25 @@ def test_has_synced_stays_true_during_a_later_sync() -> None:
     readiness = Readiness(Sync.COMPLETE)
     readiness.change(Sync.SYNCING)
     assert readiness.has_synced
+
+
+def test_agent_that_has_relayed_a_servers_answer_catches_up_once_before_it_is_ready() -> None:
+    readiness, events = Readiness(Sync.SYNCING), []
+    readiness.start_catch_up = lambda: events.append("catch up")
+    readiness.when_ready(lambda: events.append("ready"))
+    readiness.note_server_answer()
+    readiness.change(Sync.SYNCING)
+    readiness.change(Sync.COMPLETE)
+    assert (events, readiness.doubt) == (["catch up"], Doubt.SYNCING)
+    readiness.note_caught_up()
+    assert readiness.is_ready
+    readiness.note_server_answer()
+    readiness.change(Sync.COMPLETE)
+    assert (events, readiness.doubt) == (["catch up", "ready"], None)
+
+
+def test_silence_counts_from_the_last_contact_and_only_while_isolated() -> None:
+    readiness = Readiness(Sync.COMPLETE)
+    assert readiness.silent_s(10.0) == 0.0
+    readiness.note_peers(are_lost=True, is_leader=False, heard_at=4.0)
+    assert readiness.silent_s(10.0) == 6.0
