@@ -127,3 +127,16 @@ def run(
     """Run on a loop that is subject to real stalls, unlike the default loop of other tests."""
     with asyncio.Runner(loop_factory=kind) as runner:
         runner.run(scenario)
+
+
+def test_wait_without_a_timeout_is_never_late_and_a_removed_listener_hears_nothing():
+    receiver, sender = socket.socketpair()
+    delays = []
+    with receiver, sender, WatchedSelector(clock=iter((0, 0, 9, 20, 30)).__next__) as selector:
+        sender.send(b"ready")
+        selector.register(receiver, selectors.EVENT_READ)
+        selector.listen(delays.append)
+        selector.select(None)
+        selector.forget(delays.append)
+        selector.select(1)
+    assert delays == []
