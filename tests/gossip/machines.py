@@ -9,6 +9,7 @@ from gossip.config import GossipConfig, SerfConfig, SwimConfig
 from gossip.serf import LocalMember, Serf
 from gossip.serf.events import Effect, Member
 from gossip.serf.lamport import LamportTimes
+from gossip.serf.roles import IsHub
 from gossip.swim.effects import MessageDropped, OpenTcpPing, SendPacket
 from gossip.types import Address, Incarnation, LamportTime, MemberName, Peer, SeqNo
 from gossip.wire.codec import decode_message_untrusted
@@ -118,6 +119,8 @@ class Bench:
         known_peers: Sequence[Peer] = (),
         clocks: LamportTimes | None = None,
         admit: Callable[[Sequence[Member]], str | None] | None = None,
+        admit_pool: Callable[[Sequence[Member], bool], str | None] | None = None,
+        is_hub: IsHub | None = None,
         keyring_overhead_bytes: int = 0,
     ) -> None:
         self.now = 1000.0
@@ -137,6 +140,8 @@ class Bench:
             rng=Random(seed),
             now=self.now,
             admit=admit,
+            admit_pool=admit_pool,
+            is_hub=is_hub,
             keyring_overhead_bytes=keyring_overhead_bytes,
         )
         self.record(self.machine.start(now=self.now))

@@ -1,6 +1,7 @@
 """Network coordinates: formulas, convergence and validation (11.1)."""
 
-from math import sqrt
+import sys
+from math import dist, sqrt
 from random import Random
 
 import pytest
@@ -8,7 +9,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gossip.serf.coordinates import Coordinates
-from gossip.serf.vivaldi import COMPONENT_S_MAX, ORIGIN, Vivaldi, distance_s, is_believable
+from gossip.serf.vivaldi import (
+    COMPONENT_S_MAX,
+    ORIGIN,
+    Vivaldi,
+    distance_s,
+    is_believable,
+    raw_distance_s,
+)
 from gossip.swim.effects import MessageDropped
 from gossip.types import MemberName
 from gossip.wire.messages import Coordinate
@@ -177,3 +185,60 @@ def test_local_coordinate_stays_valid_for_any_peer_input(
     for coordinate, rtt_s in acks:
         fixture.ack(coordinate, rtt_s)
         assert is_believable(fixture.coordinates.own)
+
+
+def pushed(own, other, force):
+    """Apply a force to `own`, away from `other`, as the protocol document describes it."""
+    share = force / dist(own.vec, other.vec)
+    vec = tuple(x + (x - y) * share for x, y in zip(own.vec, other.vec, strict=True))
+    return own._replace(vec=vec, height=max(1e-5, own.height + (own.height + other.height) * share))
+
+
+@pytest.mark.parametrize(
+    ("own", "peer", "rtt_s"),
+    [
+        (at(5, height=1, adjustment=0.5), at(3, height=1), 9),
+        (at(5, height=1, adjustment=-9), at(3, height=1), 9),
+        (at(5, height=0.1), at(3, height=2), 0),
+        (at(0.1)._replace(error=0), at(40)._replace(error=0), 1),
+        (at(50, height=20), at(49), 10),
+    ],
+    ids=["ordinary", "negative estimate", "zero round trip", "no errors", "far away"],
+)
+def test_update_matches_the_plain_formulas(own, peer, rtt_s):
+    vivaldi = Vivaldi(rng=Random(1))
+    vivaldi.coordinate = own
+    vivaldi.update(peer, rtt_s)
+
+    rest_s, confidence = max(rtt_s, 1e-6), own.error / max(own.error + peer.error, 1e-6)
+    weight, miss_s = 0.25 * confidence, rest_s - distance_s(own, peer)
+    error = min(1.5, weight * abs(miss_s) / rest_s + own.error * (1 - weight))
+    own = pushed(own, peer, weight * miss_s)
+    own = own._replace(error=error, adjustment=(rtt_s - raw_distance_s(own, peer)) / 40)
+    own = pushed(own, ORIGIN, -((distance_s(own, ORIGIN) / 150) ** 2))
+    assert vivaldi.coordinate.vec == pytest.approx(own.vec)
+    assert vivaldi.coordinate[1:] == pytest.approx(own[1:])
+
+
+@pytest.mark.parametrize("value", [-60.1, -60, -0.1, 0, 60, 60.1, float("nan")])
+def test_each_part_of_a_coordinate_has_its_own_range(value):
+    for part in {"vec": (50, *[value] * 2, *[0] * 5)}, {"adjustment": value}:
+        assert is_believable(ORIGIN._replace(**part)) == (abs(value) <= 60)
+    for part in {"error": value}, {"height": value}:
+        assert is_believable(ORIGIN._replace(**part)) == (0 <= value <= 60)
+
+
+@pytest.mark.parametrize(("rtt_s", "dropped"), [(0, []), (10, []), (11, ["serf-absurd-rtt"])])
+def test_coordinate_is_cached_whatever_the_round_trip_time(rtt_s, dropped):
+    fixture = Fixture()
+    fixture.ack(at(0.02), rtt_s)
+    assert fixture.coordinates.cached(PEER) == at(0.02)
+    assert [drop.reason for drop in fixture.dropped] == dropped
+
+
+def test_padding_of_a_coordinate_is_not_kept_in_memory():
+    coordinates, payload = Fixture().coordinates, encode_coordinate(at(0.02)) + bytes(1000)
+    references = sys.getrefcount(payload)
+    coordinates.handle_ack(PEER, payload, 0.01)
+    kept = sys.getrefcount(payload) - references
+    assert (coordinates.cached(PEER), kept) == (at(0.02), 0)

@@ -1,0 +1,134 @@
+"""When failed peers are redialed, and which responding hosts are accepted as those peers."""
+
+from random import Random
+
+import pytest
+
+from gossip.config import SerfConfig, SwimConfig
+from gossip.serf.events import PeerFound, PeerReplaced
+from gossip.serf.failed_peers import COHORT_S, SWEEP_AFTER_S, FailedPeers
+from gossip.swim.effects import OpenPushPull
+from gossip.types import MemberState, Peer
+from gossip.wire.messages import PushPull
+from gossip.wire.serf_values import encode_tags
+from tests.gossip.machines import (
+    Bench,
+    address,
+    alive,
+    dead,
+    name,
+    node,
+    of_type,
+)
+
+QUIET = SwimConfig(push_pull_interval_s=0)
+
+
+def host(number, identity="old", **fields):
+    return node(number, 2)._replace(meta=encode_tags({"id": identity}), **fields)
+
+
+def redialing(*, is_reaped=False, **options):
+    """Return a member that lists m2 and has begun to redial m1, and the effects of that."""
+    serf = SerfConfig(reap_interval_s=1, reconnect_timeout_s=0.5)
+    bench = Bench(identity_tag="id", swim=QUIET, serf=serf, **options)
+    for number in (1, 2):
+        bench.receive(alive(number, tags={"id": "old"}))
+    bench.receive(dead("m1", 1, "m2"))
+    bench.run_for(1 if is_reaped else 0)
+    bench.machine.reconnect(["m1"], now=bench.now)
+    return bench, bench.run_for(0)
+
+
+def answer(bench, effects, nodes):
+    while dials := of_type(OpenPushPull, effects):
+        reply = PushPull(False, tuple(nodes))
+        effects = bench.machine.handle_push_pull_reply(dials[0].stream_id, reply, now=bench.now)
+    return [*map(type, of_type(PeerFound | PeerReplaced, effects))]
+
+
+@pytest.mark.parametrize("is_reaped", [False, True])
+@pytest.mark.parametrize(
+    ("nodes", "events", "is_merged"),
+    [
+        ([host(1)], [PeerFound], True),
+        ([host(1, "new"), host(2)], [PeerFound], True),
+        ([host(1, name="renamed"), host(2)], [], True),
+        ([host(1, "new")], [PeerReplaced], False),
+        ([host(1, "new"), host(2, "new")], [PeerReplaced], False),
+        ([host(1, port=9)], [], False),
+        ([host(1, state=MemberState.DEAD)], [], False),
+    ],
+)
+def test_pool_is_merged_only_if_a_known_host_is_alive_in_it(nodes, events, is_merged, is_reaped):
+    bench, effects = redialing(is_reaped=is_reaped)
+    assert answer(bench, effects, [*nodes, host(3)]) == events
+    assert (bench.machine.member("m3") is not None) == is_merged
+    assert bool(bench.machine.failed_peers()) == (events == [PeerReplaced])
+
+
+def test_known_host_is_not_merged_if_the_application_rejects_its_pool():
+    bench, effects = redialing(admit_pool=lambda _, is_reconnect: "no" if is_reconnect else None)
+    assert answer(bench, effects, [host(1), host(3)]) == []
+    assert bench.machine.member("m3") is None
+
+
+@pytest.mark.parametrize("is_leaving", [False, True])
+def test_peer_that_refuses_is_redialed_until_the_local_member_leaves(is_leaving):
+    bench, effects = redialing()
+    [dial] = of_type(OpenPushPull, effects)
+    bench.record(bench.machine.handle_stream_failed(dial.stream_id, "refused", now=bench.now))
+    if is_leaving:
+        bench.machine.leave(now=bench.now)
+    assert bool(of_type(OpenPushPull, bench.run_for(2))) != is_leaving
+    assert of_type(PeerFound, bench.effects) == []
+
+
+@pytest.mark.parametrize(
+    ("joiner", "interval_s", "is_dialed"), [(1, 3600, True), (3, 3600, False), (1, 7, True)]
+)
+def test_only_a_returning_peer_brings_the_next_attempt_forward(joiner, interval_s, is_dialed):
+    bench = Bench(members=2, swim=QUIET, serf=SerfConfig(reconnect_interval_s=interval_s))
+    for message in dead("m1", 1, "m9"), dead("m2", 1, "m9"), alive(joiner, 2):
+        bench.receive(message)
+    dials = of_type(OpenPushPull, bench.run_for(min(interval_s, SWEEP_AFTER_S)))
+    assert any(dial.to != address(joiner) for dial in dials) == is_dialed
+
+
+def test_adding_known_peers_skips_listed_members_and_keeps_known_addresses():
+    known, new = Peer("m2", address(2)), Peer("m3", address(3))
+    bench = Bench(members=1, known_peers=[known])
+    bench.machine.add_known_peers([Peer("m1", address(8)), Peer("m2", address(9)), new], now=0)
+    assert bench.machine.failed_peers() == [known, new]
+
+
+def test_failed_peer_replaces_those_with_its_name_or_its_address():
+    peers = FailedPeers(size_max=9)
+    for peer, number in ("a", 1), ("b", 2), ("a", 2), ("c", 1):
+        peers.add(peer, address(number), now=0)
+    assert [*peers] == [("a", address(2)), ("c", address(1))]
+
+
+def test_cohort_is_tried_once_gossip_has_had_its_time_since_the_first_return():
+    peers, rng = FailedPeers(size_max=9), Random(1)
+    for number, lost_at in enumerate([0, 0, 0, 0, COHORT_S, COHORT_S + 1]):
+        peers.add(name(number), address(number), now=lost_at)
+
+    def planned(now):
+        peer, _ = peers.plan(present=10**9, interval_s=30, rng=rng, now=now)
+        return peer and peer.name
+
+    for number in (0, 1):
+        peers.mark_returned(name(number), address(number), now=100 + number)
+    assert (planned(99 + SWEEP_AFTER_S), planned(100 + SWEEP_AFTER_S)) == (None, "m4")
+    peers.forget("m3")
+    assert (planned(200), planned(201)) == ("m2", None)
+
+
+@pytest.mark.parametrize(("count", "mean_s"), [(0, 30), (1, 1.5), (9, 1)])
+def test_pause_between_attempts_is_random_around_a_bounded_mean(count, mean_s):
+    peers, rng = FailedPeers(size_max=9), Random(1)
+    for number in range(count):
+        peers.add(name(number), address(number), now=0)
+    pauses = [peers.plan(present=1, interval_s=30, rng=rng, now=1)[1] for _ in range(20)]
+    assert 0.5 * mean_s <= min(pauses) < mean_s < max(pauses) <= 1.5 * mean_s
