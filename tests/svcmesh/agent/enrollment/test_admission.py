@@ -1,8 +1,6 @@
 """Each condition for admitting a host, on a server whose store and gossip pools are fakes."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from functools import wraps
 from types import SimpleNamespace
 from typing import Any
 
@@ -25,7 +23,7 @@ from svcmesh.store.state import encode_command
 from svcmesh.store.state.acl_component import AclComponent
 from svcmesh.store.state.commands import AclSet, AnyCommand, JoinTokenCreate, JoinTokenDelete
 from svcmesh.store.state.machine import StoreState
-from tests import virtual
+from tests.virtual import in_virtual_time
 
 CLIENT, EPHEMERAL, SERVER, DATACENTER = TOKENS = [
     JoinTokenRecord(f"0000000{n}", JoinRole(role), hash_secret("s"), "pin", is_ephemeral=n == 1)
@@ -110,13 +108,6 @@ class Server:
 
     def agent_token(self) -> Token:
         return self.state.part(AclComponent).get(Token, agent_accessor("web", "dc1"))
-
-
-def in_virtual_time(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
-    def run(**arguments: object) -> None:
-        virtual.run(test(**arguments))
-
-    return wraps(test)(run)
 
 
 def token_of_web(secret: str) -> AclSet:
