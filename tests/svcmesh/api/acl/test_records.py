@@ -1,0 +1,93 @@
+"""Writes of policies, roles and binding rules."""
+
+import pytest
+
+from svcmesh.acl.records import GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY
+from svcmesh.api.acl.records import TRIES_MAX
+from tests.svcmesh.api.acl.leader import FROM_PRIMARY
+from tests.svcmesh.api.test_acl import METHOD, SOME_ID
+
+BODIES = {
+    "policy": {"Name": "a", "Rules": 'acl = "read"', "Datacenters": ["dc1"]},
+    "role": {"Name": "a", "ServiceIdentities": [{"ServiceName": "web"}]},
+    "binding-rule": {"AuthMethod": "people", "BindType": "role", "BindName": "a"},
+}
+
+
+@pytest.mark.parametrize(("kind", "body"), BODIES.items(), ids=BODIES)
+async def test_id_in_the_path_selects_the_record_in_any_case(leader, kind, body):
+    await leader.put("auth-method", **METHOD)
+    created = await leader.put(kind, **body)
+    id_ = created["ID"].upper()
+    path = f"{kind}/{id_}"
+    assert "do not match" in await leader.error(path, **body, ID=SOME_ID)
+    assert "cannot find" in await leader.error(f"{kind}/{SOME_ID}", **body)
+    assert "unknown field" in await leader.error(path, **body, Typo=1)
+    for id_in_body in "", id_:
+        updated = await leader.put(path, **body, ID=id_in_body)
+        assert updated == await leader.get(path)
+        assert updated == created | body | {"ModifyIndex": leader.agent.store.state.index}
+    assert "UUID must be" in (await leader.call("DELETE", f"{kind}/x")).text
+    assert (await leader.call("DELETE", path)).json is True
+    assert (await leader.call("GET", path)).status == 404
+
+
+@pytest.mark.parametrize(("kind", "length"), [("policy", 128), ("role", 256), ("auth-method", 128)])
+async def test_name_has_a_maximum_length(leader, kind, length):
+    body = METHOD if kind == "auth-method" else {}
+    assert await leader.put(kind, **body | {"Name": length * "a"})
+    assert "invalid Name" in await leader.error(kind, **body | {"Name": (length + 1) * "a"})
+
+
+@pytest.mark.parametrize(("conflicts", "status"), [(TRIES_MAX - 1, 200), (TRIES_MAX, 500)])
+async def test_conflicting_write_is_retried_a_limited_number_of_times(leader, conflicts, status):
+    write, results = leader.agent.store.write, conflicts * [0]
+
+    async def conflict_first(command):
+        return results.pop() if results else await write(command)
+
+    leader.agent.store.write = conflict_first
+    assert (await leader.call("PUT", "role", {"Name": "a"})).status == status
+    assert len(await leader.get("roles")) == (status == 200)
+
+
+@pytest.mark.parametrize("id_", [GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY])
+async def test_built_in_policy_cannot_be_restricted_or_deleted(leader, id_):
+    path = f"policy/{id_}"
+    policy = await leader.get(path)
+    assert await leader.put(path, **policy)
+    assert "the Rules" in await leader.error(path, **policy | {"Rules": ""})
+    assert "the Datacenters" in await leader.error(path, **policy, Datacenters=["dc2"])
+    assert "not permitted" in (await leader.call("DELETE", path)).text
+    renamed = await leader.call("PUT", path, policy | {"Name": "other"})
+    assert (renamed.status == 200) is (id_ == GLOBAL_MANAGEMENT)
+
+
+async def test_prefix_of_built_in_policies_is_reserved_in_any_case(leader):
+    assert "is reserved" in await leader.error("policy", Name="BuiltIn/a")
+
+
+async def test_policies_are_listed_without_their_rules(leader):
+    await leader.put("policy", **BODIES["policy"])
+    listed = await leader.get("policies")
+    assert {one["Name"]: one["Datacenters"] for one in listed} == {
+        "global-management": None,
+        "a": ["dc1"],
+    }
+    assert not any("Rules" in one for one in listed)
+
+
+async def test_roles_are_filtered_by_policy(leader):
+    id_ = (await leader.put("policy", Name="p"))["ID"]
+    linked = await leader.put("role", Name="a", Policies=[{"ID": id_}])
+    await leader.put("role", Name="b")
+    assert await leader.get(f"roles?policy={id_.upper()}") == [linked]
+    assert await leader.get("role/name/a") == linked
+
+
+async def test_secondary_datacenter_sends_policies_and_roles_to_the_primary(leader):
+    leader.become_secondary()
+    for kind in "policy", "role":
+        assert (await leader.call("PUT", kind, BODIES[kind])).text == FROM_PRIMARY
+        assert (await leader.call("DELETE", f"{kind}/{SOME_ID}")).text == FROM_PRIMARY
+    assert (await leader.call("PUT", "bootstrap")).text == FROM_PRIMARY
