@@ -140,11 +140,16 @@ def _fetch(url: str, ca_cert: str) -> dict[str, Any]:
     from urllib.error import HTTPError, URLError
     from urllib.request import Request, urlopen
 
-    if urlsplit(url).scheme not in ("http", "https"):
+    try:
+        parts = urlsplit(url)
+    except ValueError:
+        # The error could quote credentials.
+        raise LoginError(f"fetching keys: {redact_url(url)}: the URL is malformed") from None
+    if parts.scheme not in ("http", "https"):
         raise LoginError(
             f'fetching keys: expected an http:// or https:// address, got "{redact_url(url)}"'
         )
-    if "@" in urlsplit(url).netloc:
+    if "@" in parts.netloc:
         # urllib would treat the credentials as part of the host name, and quote them in its error.
         raise LoginError(
             f"fetching keys: {redact_url(url)}: a user name or password in the URL is not supported"
@@ -158,7 +163,7 @@ def _fetch(url: str, ca_cert: str) -> dict[str, Any]:
         request = Request(url, headers={"User-Agent": USER_AGENT})  # noqa: S310 -- the scheme is checked above
         with urlopen(request, timeout=TIMEOUT_S, context=context) as response:  # noqa: S310 -- likewise
             document = json.loads(response.read(ANSWER_BYTES_MAX))
-    except (OSError, ValueError, HTTPException) as error:
+    except (OSError, ValueError, RecursionError, HTTPException) as error:
         if isinstance(error, HTTPError):
             error.close()  # it holds the connection
         reason = error.reason if type(error) is URLError else error
