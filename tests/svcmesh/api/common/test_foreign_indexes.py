@@ -126,3 +126,15 @@ def test_watcher_that_has_long_been_behind_a_load_balancer_is_paced_for_a_minute
     *_, alias = (agent.ask(5000 * now, now=now)[1] for now in range(1, 31, 3))
     assert agent.ask(alias, now=80) == (PACED_WAIT_S, alias + 1)
     assert agent.ask(alias + 1, now=90) == (WAIT_S, alias + 1)
+
+
+def test_paced_watcher_gets_a_change_without_waiting():
+    agent = Agent(100)
+    agent.ask(5000)
+    agent.index += 1
+    assert agent.ask(9000)[0] == 0
+
+
+@pytest.mark.parametrize("index", [2**31 - 2, 2**40])
+def test_index_without_room_for_an_alias_is_replaced_by_the_agents_own(index):
+    assert Agent(100).ask(index) == (0, 100)
