@@ -343,3 +343,11 @@ async def test_server_without_the_ca_key_responds_with_no_certificate() -> None:
     server.certificate.ca = None
     greeting = await server.enrollment.methods[Hello.METHOD].handler(Hello(), 1.0)
     assert (greeting.ca_certificate, server.enrollment.pin) == (b"", "")
+
+
+@in_virtual_time
+async def test_only_unexpired_tokens_of_another_ca_are_reported_as_invalidated() -> None:
+    server = Server()
+    for id_, expires_ns in ("0000000a", 0), ("0000000b", 1):
+        server.apply(JoinTokenCreate(replace(CLIENT, id=id_, pin="old", expires_ns_utc=expires_ns)))
+    assert server.enrollment.invalidated_ids() == ["0000000a"]

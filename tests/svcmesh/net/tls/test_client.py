@@ -10,6 +10,7 @@ import pytest
 
 from svcmesh.net.api_connection import TlsFiles
 from svcmesh.net.rpc.security import covers_any
+from svcmesh.net.tls.client import ClientContext
 from svcmesh.net.tls.host_names import is_valid_for
 from tests.svcmesh.net.tls.authorities import HOST_NAMES, Issuer
 
@@ -32,6 +33,18 @@ def accepts(client: ssl.SSLContext, server: ssl.SSLContext, host: str) -> bool:
     return True
 
 
+def connect(
+    client: ssl.SSLContext, server: ssl.SSLContext, host: str | None = None
+) -> ssl.SSLObject:
+    """Perform a handshake in memory, as asyncio does, and return the client's side."""
+    to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
+    ours = client.wrap_bio(to_client, to_server, server_hostname=host)
+    for side in 3 * (ours, server.wrap_bio(to_server, to_client, server_side=True)):
+        with suppress(ssl.SSLWantReadError):
+            side.do_handshake()
+    return ours
+
+
 @pytest.mark.parametrize(
     ("kind", "name", "host", "expected"),
     [
@@ -42,7 +55,10 @@ def accepts(client: ssl.SSLContext, server: ssl.SSLContext, host: str) -> bool:
         ("DNS", "*.test", "a.b.test", False),
         ("DNS", "*.test", "test", False),
         ("DNS", "*.test", ".test", False),
+        ("DNS", "app.test.", "app.test.", True),
+        ("DNS", "\N{KELVIN SIGN}.test", "k.test", False),
         ("DNS", "*", "app", False),
+        ("DNS", "*.", "app", False),
         ("DNS", "a*.b.test", "app.b.test", False),
         ("DNS", "a.*.test", "a.b.test", False),
         ("DNS", "app.test\0.other.test", "app.test", False),
@@ -94,3 +110,22 @@ def test_issuing_ca_is_trusted_beside_a_damaged_certificate(
     assert not accepts(context, root.server("app.test"), "app.test")
     assert context.minimum_version == ssl.create_default_context().minimum_version
     assert context.get_ciphers() == ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).get_ciphers()
+
+
+def test_one_matching_name_among_several_is_enough() -> None:
+    names = [("DNS", "a.test"), ("DNS", "b.test"), ("IP Address", "10.0.0.1")]
+    assert all(is_valid_for({"subjectAltName": names}, host) for _, host in names)
+
+
+def test_host_name_must_match_unless_another_is_allowed_or_nothing_is_verified(tmp_path) -> None:
+    ca, context = Issuer(tmp_path, "ca"), ClientContext()
+    context.trust_file(str(ca.file))
+    server = ca.server("app.test")
+    assert connect(context, server, "app.test.").server_hostname == "app.test"
+    for host in "other.test", None:
+        with pytest.raises(ssl.SSLCertVerificationError, match="Hostname mismatch"):
+            connect(context, server, host)
+    context.other_names = ("app.test",)
+    assert connect(context, server, "other.test")
+    context.skip_verification()
+    assert connect(context, Issuer(tmp_path, "unknown").server("a.test"), "other.test")
