@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dnsserver import NodeAnswer, ServiceAnswer, ServicePool
-from dnsserver.pool import DIRECT_MAX, Row, address_encoding
+from dnsserver.pool import DIRECT_MAX, ROWS_MAX, Row, address_encoding
 from dnsserver.records import AAAA, A
 
 
@@ -116,3 +116,24 @@ async def test_large_row_is_built_incrementally_during_changes() -> None:
 
 def numbered(number: int) -> ServiceAnswer:
     return instance(1, address=f"10.1.{number >> 8}.{number & 255}")
+
+
+def test_shared_record_stays_until_its_last_instance_is_gone() -> None:
+    row = Row("aaa", is_ordered=True)
+    assert [len(row.without("a" * count)) for count in (2, 3)] == [1, 0]
+    for remaining in (1, 1, 0, 0):
+        row.discard("a")
+        assert len(row) == remaining
+
+
+def test_first_draw_from_a_new_row_is_random() -> None:
+    rng = Random(1)
+    assert {Row("abc", is_ordered=False).draw(1, rng)[0] for _ in range(20)} == set("abc")
+
+
+def test_rows_are_reused_up_to_their_limit() -> None:
+    pool = ServicePool.of([instance(1)], Random(1))
+    first, *_ = (pool.address_row(A, ttl_s) for ttl_s in range(ROWS_MAX))
+    assert pool.address_row(A, 0) is first
+    pool.address_row(A, ROWS_MAX)
+    assert pool.address_row(A, 0) is not first
