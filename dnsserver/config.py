@@ -183,7 +183,7 @@ class ServerLimits:
 
 
 def _check_ttl(name: str, value: object) -> None:
-    if not isinstance(value, int | float):
-        raise DnsConfigError(f"{name}: expected a number of seconds, got {value!r}")
+    if not isinstance(value, int):
+        raise DnsConfigError(f"{name}: expected an integer number of seconds, got {value!r}")
     if not 0 <= value <= TTL_S_MAX:
         raise DnsConfigError(f"{name}: {value} is not between 0 and {TTL_S_MAX} seconds")

@@ -8,7 +8,7 @@ from dnsserver import DnsConfig, DnsConfigError, RecursorConfig, ServerLimits, S
 from dnsserver.config import TTL_S_MAX, ServiceTtls
 
 LONGEST_NAME = ".".join(["a" * 63] * 3 + ["a" * 61])
-TTLS = [0, TTL_S_MAX], [-1, TTL_S_MAX + 1, "5"]
+TTLS = [0, TTL_S_MAX], [-1, TTL_S_MAX + 1, "5", 5.0]
 
 
 def recursor(port: int) -> RecursorConfig:
