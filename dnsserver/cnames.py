@@ -105,7 +105,7 @@ class CnameFollower:
             result.followed += ((name, records.SERVFAIL),)
             return DnsAnswer(records.SERVFAIL)
         result.followed += ((name, found.answer.rcode), *found.followed)
-        result.answer.is_for_subnet |= found.client_group is not None
+        result.answer.is_for_subnet |= found.answer.is_for_subnet
         soa = Record(zone.name, zone.soa_data(request.serial))
         if found.soa:
             return DnsAnswer(found.answer.rcode, authority=[soa])

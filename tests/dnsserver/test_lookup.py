@@ -235,3 +235,16 @@ async def test_result_lists_the_followed_names_with_their_outcomes(name, target,
 async def test_empty_response_of_a_query_does_not_scope_other_empty_responses():
     await look_up(directory_with(), "q.query", "TXT")
     assert not (await look_up(directory_with(), "web.service", "TXT")).answer.is_for_subnet
+
+
+@pytest.mark.parametrize("name", ["first.node", "second.node"])
+@pytest.mark.parametrize(
+    ("target", "is_scoped"), [("zonal.service", True), ("q.query", True), ("web.service", False)]
+)
+async def test_cname_chain_has_the_subnet_scope_of_its_last_name(name, target, is_scoped):
+    directory = directory_with(routed_services={"zonal"})
+    targets = [RouteTarget(directory.service("web", None), "dc1", 1)]
+    directory.route = lambda *_: Route(targets, client_group=str.encode)
+    directory.add_node("first", "second.node.consul")
+    directory.add_node("second", f"{target}.consul")
+    assert (await look_up(directory, name)).answer.is_for_subnet is is_scoped
