@@ -4,6 +4,7 @@ import asyncio
 import socket
 import threading
 from collections.abc import Callable, Coroutine, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +13,7 @@ import pytest
 from svcmesh.services.probes import lookups
 from svcmesh.services.probes.lookups import Lookups
 from tests.patience import until
+from tests.virtual import in_virtual_time
 
 
 class Resolver:
@@ -123,3 +125,43 @@ def test_deleted_name_fails_without_using_stale_addresses(
             await found.find("db.example")
 
     run(scenario)
+
+
+@in_virtual_time
+async def test_stale_addresses_expire(resolver):
+    found = Lookups()
+    before = await found.find("db.example")
+    resolver.failure = socket.gaierror(socket.EAI_AGAIN, "Temporary failure")
+    await asyncio.sleep(lookups.STALE_S_MAX - 1)
+    assert await found.find("db.example") == before
+    await asyncio.sleep(1)
+    with pytest.raises(socket.gaierror):
+        await found.find("db.example")
+
+
+@in_virtual_time
+async def test_cache_holds_a_limited_number_of_names(resolver, monkeypatch):
+    monkeypatch.setattr(lookups, "NAMES_MAX", 2)
+    found = Lookups()
+    for name in "abaca":
+        await found.find(name)
+    assert resolver.queried == [*"abca"]
+
+
+@in_virtual_time
+async def test_hanging_lookup_is_shared_and_awaited_until_it_is_closed(monkeypatch):
+    async def in_thread(call):
+        calls.append(call)
+        is_hosts_file = not isinstance(call, partial)
+        return {} if is_hosts_file else await asyncio.Future()
+
+    monkeypatch.setattr(lookups, "NAMES_MAX", 1)
+    monkeypatch.setattr(lookups, "in_thread", in_thread)
+    found, calls, waiting = Lookups(), [], []
+    for name in "aba":
+        waiting.append(asyncio.create_task(found.find(name)))
+        await asyncio.sleep(60)
+    assert [call.args for call in calls if isinstance(call, partial)] == [("a",), ("b",)]
+    found.close()
+    await asyncio.wait(waiting)
+    assert all(task.cancelled() for task in waiting)
