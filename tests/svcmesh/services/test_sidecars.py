@@ -11,6 +11,7 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.golang.json_fields import FieldError
 from svcmesh.services.definitions.services import ServiceDefinition, parse_service_definition
 from svcmesh.services.sidecars import Sidecars
+from tests.svcmesh.services.host import defined
 
 
 def web(name: str = "web", **sidecar: object) -> ServiceDefinition:
@@ -84,3 +85,43 @@ async def test_running_envoys_keep_their_ports_after_an_upgrade(tmp_path: Path) 
     await disk.commit({})
     disk.data_dir.close()
     assert sidecar.record.port == 7
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"Port": 7},
+        {"Ports": [{"Name": "http", "Port": 80, "Default": True}, {"Name": "admin", "Port": 7}]},
+        {
+            "Kind": "connect-proxy",
+            "Port": 80,
+            "Proxy": {"DestinationServiceName": "db", "Expose": {"Paths": [{"ListenerPort": 7}]}},
+        },
+        {"Port": 7, "Connect": {"Native": True}},
+    ],
+)
+async def test_former_port_is_not_reused_once_a_registered_service_has_it(fields):
+    registered = {}
+    disk = GroupCommitter(DataDir(None))
+    sidecars = Sidecars(range(7, 9), registered, disk, is_busy=lambda _: False)
+    assert ports(sidecars, web()) == [7]
+    registered["other"] = defined("other", **fields)
+    assert ports(sidecars, web()) == [8]
+
+
+@pytest.mark.parametrize(("current", "assigned"), [(8, 8), (99, 7)])
+async def test_running_sidecar_keeps_its_port_if_that_is_in_the_range(current, assigned):
+    registered = {"web-sidecar-proxy": defined("web-sidecar-proxy", Port=current)}
+    disk = GroupCommitter(DataDir(None))
+    sidecars = Sidecars(range(7, 9), registered, disk, is_busy=lambda _: False)
+    sidecars.promised.add(current)
+    assert ports(sidecars, web()) == [assigned]
+
+
+async def test_busy_ports_are_skipped_at_the_first_start_and_at_later_ones():
+    disk = GroupCommitter(DataDir(None))
+    for name, is_new in (("a", True), ("b", False)):
+        disk.data_dir.is_new = is_new
+        _, sidecar = allocator(range(7, 9), disk, busy={7}).restore([web(name)])
+        await disk.commit({})
+        assert sidecar.record.port == 8

@@ -1,10 +1,13 @@
-"""A pause of the agent's process does not count against its checks."""
+"""The driver of the checks: pauses of the process, errors in probes, and cancellation."""
 
 import asyncio
+import gc
 from random import Random
+from weakref import WeakSet
 
 import pytest
 
+from svcmesh.services.checks import runner
 from svcmesh.services.checks.runner import CheckEvent, CheckRunner
 from svcmesh.services.checks.table import CheckConfig, ServiceExpired
 from svcmesh.services.probes.dialing import Dialer
@@ -100,3 +103,59 @@ def test_check_whose_module_was_deleted_keeps_its_status(monkeypatch, status):
 
     monkeypatch.setattr(TcpProbe, "probe", probe)
     virtual.run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("paused_s", "duration_s", "status", "runs"),
+    [(2, 60, CRITICAL, 2), (0.5, 60, CRITICAL, 1), (2, 1, CRITICAL, 1), (2, 1, PASSING, 1)],
+)
+@virtual.in_virtual_time
+async def test_only_a_timeout_after_a_long_pause_repeats_a_probe(
+    monkeypatch, paused_s, duration_s, status, runs
+):
+    agent, started = Agent(), []
+
+    async def probe(*_):
+        started.append(agent.loop.time())
+        agent.pause(paused_s)
+        await asyncio.sleep(duration_s)
+        return ProbeResult(status, "")
+
+    monkeypatch.setattr(TcpProbe, "probe", probe)
+    agent.runner.apply_effects(agent.table.put(check(interval_s=3600.0, timeout_s=5.0), now=0))
+    await asyncio.sleep(20)
+    assert (len(started), agent.table["c"].last_result) == (runs, status)
+
+
+@virtual.in_virtual_time
+async def test_bug_in_a_probe_makes_the_check_critical_and_does_not_stop_it(monkeypatch):
+    monkeypatch.setattr(TcpProbe, "probe", lambda *_: 1 / 0)
+    agent = Agent()
+    agent.runner.apply_effects(agent.table.put(check(status=PASSING), now=0))
+    await asyncio.sleep(20)
+    assert (agent.table["c"].status, agent.table.probes_started) == (CRITICAL, 2)
+
+
+@virtual.in_virtual_time
+async def test_probe_of_a_removed_check_is_canceled_and_finished_ones_are_released(monkeypatch):
+    agent, tasks = Agent(), WeakSet()
+
+    async def probe(*_):
+        tasks.add(asyncio.current_task())
+        return await asyncio.sleep(0.5, ProbeResult(PASSING, ""))
+
+    monkeypatch.setattr(TcpProbe, "probe", probe)
+    for check_id in ("removed", "kept"):
+        agent.runner.apply_effects(agent.table.put(check(check_id, interval_s=3600.0), now=0))
+    await asyncio.sleep(0.1)
+    agent.runner.apply_effects(agent.table.remove("removed"))
+    assert sum(task.cancelling() for task in tasks) == 1
+    await asyncio.sleep(1)
+    gc.collect()
+    assert not tasks
+
+
+@pytest.mark.parametrize(("files_max", "probes_max"), [(64, 16), (1024, 128), (2**20, 4096)])
+def test_probes_use_an_eighth_of_the_open_file_limit(monkeypatch, files_max, probes_max):
+    monkeypatch.setattr(runner, "descriptor_limit", lambda: files_max)
+    assert runner.concurrent_probes_max() == probes_max

@@ -1,0 +1,136 @@
+"""How definitions from configuration files combine with registrations from the API."""
+
+import pytest
+
+from svcmesh.errors import (
+    ConfigError,
+)
+from svcmesh.services import local as local_module
+from svcmesh.services.persistence import load_creations
+from svcmesh.services.probes.script import ScriptProbe
+from tests.svcmesh.services.checks.tables import CRITICAL, PASSING, check
+from tests.svcmesh.services.host import defined, settle
+from tests.svcmesh.services.world import persisted_check_ids, service, ttl
+from tests.virtual import in_virtual_time
+
+WEB = service("web", 80, ttl("c", "web"))
+
+
+def owners(host):
+    return {record.id: record.service_id for record in host.checks.values()}
+
+
+@pytest.mark.parametrize(
+    ("invalid", "error"),
+    [
+        (ttl("x", "web"), '"web" does not exist'),
+        (check("x", ScriptProbe(("true",))), "Scripts are disabled"),
+    ],
+)
+@in_virtual_time
+async def test_rejected_reload_changes_nothing(host, invalid, error):
+    with pytest.raises(ConfigError, match=error):
+        await host.start([WEB]).reconfigure([service("db", 1)], [invalid])
+    assert ([*host.services], owners(host)) == (["web"], {"c": "web"})
+
+
+@in_virtual_time
+async def test_file_cannot_take_the_check_id_of_a_registered_service(host):
+    local = host.start()
+    await local.register_service(WEB)
+    await local.reconfigure([service("db", 1, ttl("c", "db"))], [ttl("c")])
+    assert owners(host) == {"c": "web", "c:db": "db", "c:node": ""}
+
+
+@pytest.mark.parametrize(("owner", "status"), [("web", PASSING), ("db", CRITICAL)])
+@in_virtual_time
+async def test_check_keeps_its_status_unless_it_moves_to_another_service(host, owner, status):
+    local = host.start([WEB])
+    await local.report("c", PASSING, "")
+    await local.reconfigure([service("web", 80), service("db", 1)], [ttl("c", owner)])
+    assert (owners(host), host.statuses) == ({"c": owner}, {"c": status})
+    await local.deregister_service("web")
+    assert ("c" in host.checks) is (owner == "db")
+
+
+@in_virtual_time
+async def test_file_can_add_a_check_to_a_registered_service(host):
+    await host.start().register_service(service("web", 80))
+    await host.stop()
+    host.start([], [ttl("c", "web")])
+    assert ([*host.services], owners(host)) == (["web"], {"c": "web"})
+
+
+@in_virtual_time
+async def test_file_takes_over_registrations_and_leaves_nothing_when_it_is_removed(host):
+    local = host.start()
+    await local.register_service(WEB)
+    await local.register_check(ttl("disk"))
+    await local.reconfigure([WEB], [ttl("disk")])
+    for check_id in ("c", "disk"):
+        await local.report(check_id, PASSING, "")
+    assert host.saved.services == host.saved.checks == []
+    await local.reconfigure([])
+    await settle()
+    assert host.services == host.checks == {}
+    assert host.saved.last_states == load_creations(host.disk) == []
+
+
+@in_virtual_time
+async def test_registration_outlasts_the_file_that_first_defined_it(host):
+    local = host.start([WEB])
+    await local.register_service(WEB)
+    await local.reconfigure([])
+    assert ([*host.services], owners(host)) == (["web"], {"c": "web"})
+
+
+@in_virtual_time
+async def test_deregistered_instance_no_longer_counts_as_configured(host):
+    local = host.start([WEB])
+    await local.deregister_service("web")
+    assert local.running.configured_services == local.running.configured_checks == set()
+
+
+@in_virtual_time
+async def test_reload_pauses_after_each_change_and_swaps_an_instance_in_one(host, monkeypatch):
+    async def observe(steps):
+        seen.extend({*host.services, *host.checks} for _ in steps)
+
+    seen = []
+    monkeypatch.setattr(local_module, "run_sliced", observe)
+    local = host.start([defined("db"), defined(ID="web-1")], [ttl("old")])
+    await local.reconfigure([defined(ID="web-2")], [ttl("new")])
+    assert seen == [{"web-1", "old"}, {"web-2", "old"}, {"web-2", "old", "new"}, {"web-2", "new"}]
+
+
+@pytest.mark.parametrize(
+    "repair",
+    [lambda local: local.register_service(WEB), lambda local: local.reconfigure([])],
+    ids=["registration", "reload"],
+)
+@in_virtual_time
+async def test_check_without_its_service_is_a_failure_until_it_is_repaired(host, repair):
+    local = host.start([], WEB.checks)
+    assert local.running.failures == {"check c": "has no service web"}
+    await repair(local)
+    assert local.running.failures == {}
+
+
+@pytest.mark.parametrize(
+    ("services", "losses", "published", "saved"),
+    [
+        ([service("web", 80)], [], {"c"}, {"c"}),
+        ([], [], set(), set()),
+        ([], ["a file was unreadable"], set(), {"c"}),
+    ],
+)
+@in_virtual_time
+async def test_registered_check_is_deleted_only_if_its_service_is_certainly_gone(
+    host, services, losses, published, saved
+):
+    await host.start([service("web", 80)]).register_check(ttl("c", "web"))
+    await host.stop()
+    host.disk.losses = losses
+    host.start(services)
+    await settle()
+    assert (host.checks.keys(), persisted_check_ids(host.disk)) == (published, saved)
