@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -129,3 +130,61 @@ def test_overlong_list_of_addresses_is_rejected_instead_of_cut(monkeypatch) -> N
     assert found("exec=echo 10.0.0.1") == ["10.0.0.1"]
     with pytest.raises(JoinError, match="echo: the list of addresses is longer than 9 bytes"):
         found("exec=echo 110.0.0.1")
+
+
+@pytest.fixture
+def api(monkeypatch):
+    """Replace the connection to the Kubernetes API server, and return its response."""
+    response = Mock(status=200, reason="")
+    connect = Mock(**{"return_value.getresponse.return_value": response})
+    monkeypatch.setattr("http.client.HTTPSConnection", connect)
+    monkeypatch.setattr("svcmesh.net.api_connection.TlsFiles", Mock())
+    monkeypatch.setattr(auto_join, "read_limited", lambda *_: b"secret")
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "localhost")
+    monkeypatch.delenv("KUBERNETES_SERVICE_PORT", raising=False)
+    yield response
+    connect.return_value.close.assert_called_once()
+
+
+@pytest.mark.parametrize(
+    ("status", "items", "text"),
+    [
+        (403, [pod("10.1.0.1")], "returned 403"),
+        (200, None, "Expected `array`"),
+        (200, [], "no running pod"),
+        (200, [{}], "missing required field"),
+        *(
+            (200, [pod("10.1.0.1", port=port)], "has no port")
+            for port in ("x", "\u0663", "65536", "000001")
+        ),
+    ],
+)
+def test_kubernetes_response_without_a_usable_pod_is_an_error(api, status, items, text):
+    api.status, api.read.return_value = status, json.dumps({"items": items})
+    with pytest.raises(JoinError, match=text):
+        found("provider=k8s")
+
+
+def test_host_network_uses_host_ports_and_optional_pod_fields_may_be_missing(api):
+    named, bare = pod("", port="serf"), pod("", port="65535")
+    named["spec"]["containers"] = [{}, {"ports": [{"name": "serf", "hostPort": 7301}]}]
+    named["status"]["conditions"].append({"type": "DisruptionTarget", "status": "False"})
+    del bare["spec"]["containers"], bare["status"]["conditions"]
+    api.read.return_value = json.dumps({"items": [named, bare]})
+    assert found("provider=k8s host_network=true") == ["10.9.9.9:7301", "10.9.9.9:65535"]
+
+
+def test_addresses_from_a_program_that_then_fails_are_not_used(tmp_path):
+    (tmp_path / "addresses").write_text("10.0.0.2")
+    with pytest.raises(JoinError, match="exit status 1"):
+        found(f"exec=cat {tmp_path}/addresses /nowhere")
+
+
+def test_program_that_hangs_times_out(monkeypatch):
+    monkeypatch.setattr(auto_join, "TIMEOUT_S", 0)
+    with pytest.raises(JoinError, match="timed out"):
+        found("exec=sleep 600")
+
+
+def test_empty_list_is_not_an_error():
+    assert found() == []

@@ -1,13 +1,16 @@
 """User events as Consul sends them (gossip protocol, 12)."""
 
 import sys
+from unittest.mock import Mock
 
+import msgpack
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from gossip import LamportTime, UserEventReceived
+from gossip import LamportTime, TooLargeError, UserEventReceived
+from gossip.errors import StateError
 from svcmesh.catalog.records import ServiceRecord
 from svcmesh.cluster.lan.events import (
     EVENTS_RETAINED,
@@ -55,6 +58,7 @@ def test_event_index_matches_consul() -> None:
         ({"node_filter": "web"}, True),
         ({"node_filter": "^eb"}, False),
         ({"service_filter": "^redis$"}, True),
+        ({"service_filter": "web"}, True),
         ({"service_filter": "postgres"}, False),
         ({"service_filter": "redis", "tag_filter": "^prim"}, True),
         ({"service_filter": "redis", "tag_filter": "canary"}, False),
@@ -63,7 +67,7 @@ def test_event_index_matches_consul() -> None:
     ],
 )
 def test_receiver_applies_filters(filters: dict[str, str], is_taken: bool) -> None:
-    events = events_of(ServiceRecord("r1", "redis", ("primary",)), ServiceRecord("w1", "web"))
+    events = events_of(ServiceRecord("r1", "redis", ("primary", "v2")), ServiceRecord("w1", "web"))
     event = replace(UserEvent(ID, "deploy"), **filters)
     events.receive(received(event))
     assert bool(events.recent()) is is_taken
@@ -87,7 +91,7 @@ def test_recent_events_are_buffered_in_order_and_filtered_by_name() -> None:
 
 def test_plain_serf_events_are_ignored() -> None:
     events = events_of()
-    events.receive(UserEventReceived("deploy", b"v1", LamportTime(1)))
+    events.receive(UserEventReceived("deploy", RECORDED, LamportTime(1)))
     assert events.recent() == []
 
 
@@ -165,3 +169,18 @@ texts = st.text(max_size=10)
 )
 def test_events_round_trip(event: UserEvent) -> None:
     assert decode_user_event_untrusted(encode_user_event(event), ltime=5) == event
+
+
+@pytest.mark.parametrize("field", [{"ID": "not a UUID"}, {"p": 5}, {"n": 5}])
+def test_field_of_the_wrong_type_is_rejected(field):
+    with pytest.raises(DecodeError):
+        decode_user_event_untrusted(msgpack.packb({"ID": ID, "v": 1} | field), ltime=1)
+
+
+@pytest.mark.parametrize(
+    ("name", "error"),
+    [("", None), ("deploy", TooLargeError("large")), ("deploy", StateError("leaving"))],
+)
+def test_event_that_cannot_be_sent_is_an_error(name, error):
+    with pytest.raises(UserEventError):
+        UserEvents(node="n", services=tuple, send=Mock(side_effect=error)).fire(name, b"")

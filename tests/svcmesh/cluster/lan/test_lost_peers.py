@@ -4,16 +4,27 @@ import asyncio
 from dataclasses import replace
 from functools import partial
 from types import SimpleNamespace
+from unittest.mock import Mock, call
 
 import pytest
 from msgspec import structs
 
 from gossip import lan
-from gossip.serf.events import MemberEvent, MemberFailed, MemberReaped, MemberStatus
+from gossip.serf.events import (
+    MemberEvent,
+    MemberFailed,
+    MemberReaped,
+    MemberStatus,
+)
 from svcmesh.catalog.readiness import Doubt, Readiness
 from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.cluster.lan.lost_peers import REJOIN_S, LostPeers
 from tests.gossip.machines import Bench, alive, dead, name, of_type
+from tests.svcmesh.cluster.scripted_gossip import (
+    FAILED,
+    LEFT,
+    client,
+)
 from tests.svcmesh.dns.test_startup import virtual_time
 
 STEP_S = 0.25
@@ -200,3 +211,48 @@ async def test_failure_counts_even_if_its_history_was_evicted(
     await agent.run_for(5)
     assert agent.readiness.doubt is Doubt.ALONE
     assert sum("lost contact" in message for message in caplog.messages) == 1
+
+
+@virtual_time
+async def test_failure_that_was_copied_from_a_peer_does_not_count():
+    agent = Agent(0)
+    agent.monitor.note(MemberFailed(client("m1", FAILED), is_copied=True))
+    assert agent.readiness.doubt is None
+
+
+@virtual_time
+async def test_pruned_peer_stops_counting_at_once():
+    agent = Agent(0)
+    agent.monitor.note(MemberFailed(client("m1", FAILED)))
+    agent.monitor.note(MemberReaped(client("m1", LEFT)))
+    assert (agent.readiness.doubt, agent.lost) == (None, set())
+
+
+@virtual_time
+async def test_lost_peers_are_dialed_and_awaited_again_after_each_outage():
+    agent = Agent(0)
+    agent.missing_peers, agent.reconnect = lambda: ["m1"], Mock()
+    for outage in 1, 2:
+        agent.present_count = lambda: 1
+        agent.monitor.note(MemberFailed(client("m1", FAILED)))
+        await asyncio.sleep(2 * REJOIN_S)
+        agent.present_count = lambda: 2
+        await asyncio.sleep(REJOIN_S - 1)
+        assert (agent.lost, agent.reconnect.mock_calls) == ({"m1"}, [call(["m1"])] * outage)
+        await asyncio.sleep(2)
+        assert agent.lost == set()
+
+
+@virtual_time
+@pytest.mark.parametrize(
+    ("is_partial", "is_closed", "is_checked"),
+    [(True, False, True), (True, True, False), (False, False, False)],
+)
+async def test_leadership_is_polled_while_the_catalog_is_partial(is_partial, is_closed, is_checked):
+    catalog, is_leader = Mock(replica=Mock(is_isolated=False, is_partial=is_partial)), Mock()
+    monitor = LostPeers(Agent(0), catalog, is_leader)
+    monitor.start()
+    if is_closed:
+        monitor.close()
+    await asyncio.sleep(1)
+    assert (is_leader.call_count > 1) is is_checked

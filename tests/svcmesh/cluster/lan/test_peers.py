@@ -1,19 +1,32 @@
 """Gossip pool state that persists across restarts."""
 
+import json
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
-from gossip.serf.events import Member, MemberStatus
+from gossip.serf.events import (
+    Member,
+    MemberStatus,
+)
 from gossip.serf.lamport import LamportTimes
 from gossip.serf.removals import Cause, Removal, Removals
 from gossip.swim.history import Reason, StateChange, Step
 from gossip.types import Address, Incarnation, LamportTime, MemberName, Peer
-from svcmesh.cluster.lan.peers import LAN_FILES, UNKNOWN_PEERS, PoolState
+from svcmesh.cluster.lan.peers import (
+    LAN_FILES,
+    UNKNOWN_PEERS,
+    PoolState,
+    unpack_clocks,
+    unpack_peers,
+)
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.loop.time_slicing import run_sliced
 from tests import virtual
+from tests.svcmesh.cluster.scripted_gossip import (
+    peers_file,
+)
 
 PEERS = [
     Peer(MemberName("n1"), Address("127.0.0.1", 8301)),
@@ -147,3 +160,38 @@ def test_peer_whose_address_this_agent_now_has_is_dialed_at_the_former_one(tmp_p
     state = pool_state(DataDir(tmp_path))
     assert state.peers_to_dial(former) == PEERS
     assert state.peers_to_dial(PEERS[0].address) == [Peer(PEERS[0].name, former), *PEERS[1:]]
+
+
+@pytest.mark.parametrize(
+    "field",
+    [
+        {"peers": {}},
+        {"servers": "n"},
+        {"undialed": ["n", 1]},
+        {"ids": []},
+        {"ids": {"a": "1", "b": 2}},
+    ],
+)
+def test_peers_file_with_a_field_of_the_wrong_type_is_rejected(field):
+    with pytest.raises(ValueError, match="expected"):
+        unpack_peers(json.dumps({"peers": []} | field))
+
+
+def test_clocks_file_needs_three_unsigned_integers():
+    zeros = {"member": 0, "event": 0, "query": 0}
+    assert unpack_clocks(json.dumps(zeros)) == (0, 0, 0)
+    for content in [], zeros | {"event": -1}, zeros | {"event": 1.5}:
+        with pytest.raises(ValueError, match="expected"):
+            unpack_clocks(json.dumps(content))
+
+
+def test_new_agent_does_not_replay_events():
+    assert not pool_state(DataDir(None)).replays
+
+
+def test_peer_keeps_its_address_if_the_agents_former_one_is_unknown():
+    data_dir = DataDir(None)
+    data_dir.commit({LAN_FILES.peers: peers_file("n"), LAN_FILES.address: b"[]"})
+    state = pool_state(data_dir)
+    assert state.peers_to_dial(state.known_peers[0].address) == state.known_peers
+    assert LAN_FILES.address in data_dir.warnings[0]

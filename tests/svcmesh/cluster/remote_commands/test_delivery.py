@@ -245,3 +245,14 @@ def test_two_agents_with_one_name_do_not_poll_nonstop() -> None:
             poller.cancel()
 
     play(story)
+
+
+def test_command_for_the_whole_node_requires_write_access_to_the_node() -> None:
+    async def story(cluster: Cluster) -> None:
+        command = RemoteCommand("s1", Action.END_MAINTENANCE)
+        with pytest.raises(RemoteCommandError, match="may not"):
+            await cluster.agents["s1"].send(command)
+        TOKEN.set("s1")
+        assert await cluster.agents["s1"].send(command)
+
+    play(story)
