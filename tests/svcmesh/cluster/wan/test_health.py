@@ -8,9 +8,17 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 from msgspec import msgpack
+from msgspec.structs import replace
 
 from svcmesh.cluster.lan.pool import GossipPool
-from svcmesh.cluster.wan.health import DcHealth, DcHealthTable, GetDcHealth
+from svcmesh.cluster.wan.health import (
+    TRIED_MAX,
+    DcHealth,
+    DcHealthTable,
+    GetDcHealth,
+    GetOwnDcHealth,
+)
+from svcmesh.cluster.wan.keepalive import GRACE_ROUND_TRIPS, ROUND_TRIP_S_MAX, UNMEASURED_S
 from svcmesh.cluster.wan.topology import DcServer
 from svcmesh.cluster.wan.wan import WanPool
 from svcmesh.net.rpc import Methods
@@ -149,3 +157,52 @@ def test_datacenter_answers_if_only_its_farthest_server_does():
     wan = SimpleNamespace(datacenters=lambda: ["dc2"], servers=lambda _: servers)
     (health,) = found(new_dc_health_table(wan, Calls(), datacenter="dc1", asked=None))
     assert not health.is_lost
+
+
+def health_of(servers, calls, **arguments):
+    wan = SimpleNamespace(datacenters=lambda: ["dc2"], servers=lambda _: servers)
+    (health,) = found(new_dc_health_table(wan, calls, datacenter="dc1", asked=None, **arguments))
+    return health
+
+
+def test_datacenter_is_reachable_if_any_local_server_reaches_it():
+    async def call(to, request, **_):
+        if isinstance(request, GetOwnDcHealth):
+            return {"s2": [DcHealth("dc1", 1, 0), DcHealth("dc2", 1, 1), DcHealth("dc3", 1, 0)]}[to]
+        raise RpcRefusedError("blocked")
+
+    calls, local = Calls(), [SimpleNamespace(name=name, address=name) for name in ("s1", "s2")]
+    calls.call = call
+    table = new_dc_health_table(Wan(), calls, datacenter="dc1", asked=None, servers=lambda: local)
+    assert [(one.is_lost, one.without_path) for one in found(table)[:3]] == [
+        (False, ()),
+        (False, ("s1",)),
+        (True, ()),
+    ]
+
+
+def test_only_a_server_offers_its_view():
+    assert GetDcHealth.METHOD in of_server().methods
+    assert not new_dc_health_table(Wan(), Calls(), datacenter="dc1", asked=list).methods
+
+
+def test_datacenter_whose_servers_have_failed_or_were_reaped_is_lost():
+    assert health_of([server("dc2", 1, is_alive=False)], Calls()) == DcHealth("dc2", 1, 0)
+    assert "s1.dc2" in health_of([], Calls(), unlisted_servers=lambda _: ["s1.dc2"]).why
+
+
+def test_farther_servers_are_listed_but_not_pinged_if_a_near_one_has_a_leader():
+    calls, far = Calls(), replace(server("dc2", 3), distance_s=1, is_too_old=True)
+    calls.call = AsyncMock(side_effect=[False, True, True])
+    health = health_of([server("dc2", 1), server("dc2", 2), far], calls)
+    assert (calls.call.call_count, health.rtt_ms, health.too_old) == (TRIED_MAX, 2, ("s3",))
+
+
+@pytest.mark.parametrize(
+    ("gossip_s", "tcp_s", "round_trip_s"),
+    [(inf, 0, UNMEASURED_S), (60, 0, ROUND_TRIP_S_MAX), (1, 2, 2)],
+)
+def test_ping_allows_for_the_longer_round_trip_estimate(gossip_s, tcp_s, round_trip_s):
+    calls = AsyncMock(round_trip_s=lambda *_: tcp_s)
+    health_of([replace(server("dc2", 1), distance_s=gossip_s)], calls)
+    assert calls.call.call_args.kwargs["grace_s"] == GRACE_ROUND_TRIPS * round_trip_s

@@ -5,7 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from gossip.serf.events import MemberStatus
+from gossip.serf.events import (
+    MemberStatus,
+)
 from svcmesh.catalog.readiness import Doubt
 from svcmesh.cluster.lan.lan import LanPool
 from svcmesh.cluster.wan.errors import doubt_error
@@ -147,6 +149,7 @@ def test_majority_is_of_the_servers_that_have_not_left(others: str, expected: bo
         ("declines declines silent silent silent", "0? 1? 2? 3? 0 1"),
         ("declines silent failed", "0? 1? 0"),
         ("silent failed", "0 1"),
+        ("no-path no-path silent failed", "0? 1? 2?"),
     ],
 )
 def test_order_of_attempts(servers: str, expected: str) -> None:
@@ -159,6 +162,8 @@ def test_order_of_attempts(servers: str, expected: str) -> None:
         attempts.append(f"{attempt.to}{'?' * attempt.prefers_majority}")
         if kinds[attempt.to] == "refuses":
             order.note_unsent(attempt)
+        elif kinds[attempt.to] == "no-path":
+            order.note_no_path(attempt)
         elif kinds[attempt.to] == "declines" and attempt.prefers_majority:
             order.note_declined(attempt)
     assert " ".join(attempts) == expected

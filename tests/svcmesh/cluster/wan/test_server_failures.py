@@ -3,7 +3,13 @@
 import pytest
 
 from svcmesh.cluster.wan.errors import UnreachableError
-from svcmesh.cluster.wan.server_failures import DOWN_S, HOLD_S, ServerAddress, ServerFailures
+from svcmesh.cluster.wan.server_failures import (
+    DOWN_S,
+    FAIL_FAST_S,
+    HOLD_S,
+    ServerAddress,
+    ServerFailures,
+)
 
 A, B = (ServerAddress((host, 8300), "dc2") for host in ("10.0.0.1", "10.0.0.2"))
 
@@ -34,3 +40,10 @@ def test_requests_fail_fast_while_all_servers_stay_unresponsive() -> None:
     assert not losses.may_return([A, B], now=HOLD_S)
     with pytest.raises(UnreachableError):
         losses.in_order([A, B], now=HOLD_S)
+
+
+def test_requests_are_sent_again_once_one_failure_is_no_longer_recent() -> None:
+    losses = ServerFailures()
+    losses.note(A, now=0.0)
+    losses.note(B, now=1.0)
+    assert losses.in_order([A, B], now=FAIL_FAST_S) == [A, B]

@@ -22,7 +22,11 @@ from svcmesh.cluster.wan.messages import (
     Write,
 )
 from svcmesh.cluster.wan.serving import RESPONSE_S_MAX, RemoteServing
-from svcmesh.net.rpc import ErrorCode, OutcomeUnknownError, RpcError
+from svcmesh.net.rpc import (
+    ErrorCode,
+    OutcomeUnknownError,
+    RpcError,
+)
 from tests import virtual
 from tests.svcmesh.net.rpc.simulated_pool import outcome_of
 from tests.svcmesh.net.rpc.wire import RawMethods
@@ -32,12 +36,12 @@ class Server:
     """A server of dc1. Instead of forwarding a read, it returns the wait and the deadline."""
 
     datacenter = "dc1"
-    sees_majority = True
+    sees_majority, is_retired = True, False
 
     def __init__(self, **methods) -> None:
         self.counters: Counter[str] = Counter()
         self.serving = RemoteServing(
-            self, RawMethods(methods), lambda: self.sees_majority, is_retired=lambda: False
+            self, RawMethods(methods), lambda: self.sees_majority, lambda: self.is_retired
         )
 
     async def read(self, request: Request, ends_at: float) -> object:
@@ -176,3 +180,10 @@ def test_cancel_message_of_the_previous_release_is_accepted_and_ends_no_other_re
         assert await reading == "result"
 
     virtual.run(scenario())
+
+
+async def test_datacenter_whose_servers_are_all_leaving_is_reported_as_unknown():
+    server = Server(method=AsyncMock())
+    server.is_retired = True
+    request = Execute("dc1", "method", 7, b"id", False, 0.0)
+    assert (await outcome_of(server.handle(request))).code == ErrorCode.NO_PATH

@@ -1,18 +1,23 @@
 import contextlib
 from math import inf
+from unittest.mock import AsyncMock
 
 import msgpack
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gossip.serf.events import Member, MemberStatus
+from gossip.serf.events import (
+    Member,
+    MemberStatus,
+)
 from gossip.types import Address, Incarnation, MemberName
 from gossip.wire.messages import Coordinate
 from svcmesh.cluster.wan.topology import (
     DcPlace,
     DcServer,
     ListPlaces,
+    all_places,
     datacenters_by_distance,
     nearest_first,
     places,
@@ -149,6 +154,7 @@ def test_places_round_trip() -> None:
         [["dc1", [["n1", [["x"] * 8, 1.0, 0.0, 0.0]]]]],
         [["dc1", [["n1", [[1e300] * 8, 1.0, 0.0, 0.0]]]]],
         [["dc1", [["n1", [[float("nan")] * 8, 1.0, 0.0, 0.0]]]]],
+        [["dc1", [["n1", [[0.0] * 8, 1.0, 0.0, 0.0]], ["n2", [[1e300] * 8, 1.0, 0.0, 0.0]]]]],
         [["dc1", []]] * 5000,
     ],
 )
@@ -181,3 +187,30 @@ def test_measured_round_trip_replaces_the_estimate_unless_it_ends_at_a_proxy() -
         "young",
     ]
     assert found[0] == known[0]
+
+
+@pytest.mark.parametrize(
+    ("without_tag", "names"), [("", ["new"]), ("svcmesh", ["new", "old"]), ("id", ["new", "old"])]
+)
+def test_incarnations_identify_a_former_name_only_for_one_svcmesh_server(without_tag, names):
+    members = member("new.dc2", node_id="1", incarnation=2), member("old.dc2", node_id="1")
+    for one in members:
+        one.tags.pop(without_tag, None)
+    assert [one.name for one in servers(*members)] == names
+
+
+def test_failed_and_unmeasured_servers_do_not_change_a_datacenters_rank() -> None:
+    members = (
+        member("a.near"),
+        member("b.near", MemberStatus.FAILED),
+        member("a.far"),
+        member("a.new"),
+    )
+    known = servers(*members, distances={"a.near": 0.01, "a.far": 0.08})
+    found = with_measured_distances(known, "own", lambda *_: 0.0)
+    assert datacenters_by_distance(found, "own") == ["own", "near", "far", "new"]
+
+
+async def test_datacenters_that_run_consul_are_listed_last_and_once() -> None:
+    found = await all_places(AsyncMock(return_value=[DcPlace("dc2", ())]), ["dc1", "dc2"])
+    assert [place.name for place in found] == ["dc2", "dc1"]

@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock, MagicMock
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
@@ -87,3 +87,11 @@ async def test_unreachable_servers_are_neither_an_empty_list_nor_a_completed_key
     with pytest.raises(WanKeysError, match="no server is reachable"):
         await wan.change_keys(KeyChange(KeyOperation.USE, b"key", 0, False))
     assert call.call_count == 2 * ASKED_MAX
+
+
+async def test_global_services_are_filtered_by_the_callers_token() -> None:
+    server = Mock(services=AsyncMock(return_value=[("db", ()), ("web", ())]))
+    authorizer = Mock(allows=lambda _resource, _access, name: name == "web")
+    caller = Mock(authorizer=AsyncMock(return_value=authorizer))
+    handle = offered(server)[ListGlobalServices.METHOD].handler
+    assert await handle(ListGlobalServices(), 1.0, caller) == [("web", ())]

@@ -149,3 +149,12 @@ def test_forwarded_query_fails_unless_a_known_server_responds(host, asked):
     with pytest.raises(UnreachableError):
         servers.run(lambda writer: writer.forward_query(query, 1.0))
     assert len(servers.calls) == asked
+
+
+@pytest.mark.parametrize(("is_listening", "asked"), [(False, 1), (None, 2)])
+def test_search_for_the_outcome_ends_once_the_remote_server_cannot_know_it(is_listening, asked):
+    refused = RpcRefusedError("refused", is_listening=is_listening)
+    servers = Servers(write=[CLOSED], outcome=[refused, RpcError(ErrorCode.FORGOTTEN, "")])
+    with pytest.raises(OutcomeUnknownError):
+        servers.write(ends_at=60)
+    assert servers.timeouts_s == [60, *(60 - n * RETRY_S for n in range(asked))]

@@ -48,6 +48,7 @@ def form(*parts: object) -> bytes:
         b"",
         b"\x80\x93",
         bytes((SUMMARY_BYTE,)),
+        b"\x80" + form(0, "s", 1)[1:],
         form(),
         form(0, "s"),
         form(0, "", 1),

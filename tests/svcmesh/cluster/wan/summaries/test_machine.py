@@ -3,6 +3,8 @@
 from collections.abc import Mapping
 from random import Random
 
+import pytest
+
 from svcmesh.cluster.wan.summaries.codec import (
     Changes,
     Hello,
@@ -367,3 +369,43 @@ def test_empty_generation_is_sent() -> None:
     server.receive(changes_message(0, 0, generation=6))
     (answer,) = server.receive(Want((Position("dc2", 5, 9),)), NEIGHBOUR)
     assert answer == (NEIGHBOUR.name, changes_message(0, 0, generation=6))
+
+
+def test_changes_from_a_server_that_is_not_a_peer_are_dropped() -> None:
+    server = Server()
+    server.receive(changes_message(0, 1, "web"), Peer("rival.dc2", "dc2", "z"))
+    assert server.known() == {}
+
+
+def test_only_the_changes_after_a_position_are_sent() -> None:
+    server = Server()
+    server.receive(changes_message(0, 2, "a", "b"))
+    assert server.receive(Want((Position("dc2", 5, 1),))) == [
+        (FAR.name, changes_message(1, 2, "b"))
+    ]
+    assert server.receive(Want((Position("dc2", 5, 2),))) == []
+
+
+@pytest.mark.parametrize("announced", [(2, 3), (3, 2)])
+def test_generation_is_incomplete_until_it_reaches_the_highest_announced_change(announced) -> None:
+    server = Server()
+    for after, latest in enumerate(announced):
+        replies = server.receive(changes_message(after, after + 1, f"s{after}", latest=latest))
+        assert len(replies) == (after + 1 < latest)
+    ((_, page),) = server.receive(Positions(()), NEIGHBOUR)
+    assert (server.known(), page.latest) == ({}, 3)
+    server.receive(changes_message(0, 1, "new", generation=6))
+    assert server.known() == {"new": 1}
+
+
+def test_hash_follows_publications_and_ignores_datacenters_without_a_summary() -> None:
+    other = Server(None, ME, Peer("x.dc3", "dc3", "a"), me=NEIGHBOUR)
+    ((_, empty),) = read(other.machine.handle_timer(now=1, wall_ms=WALL_MS))
+    server = Server(Counts(web=1))
+    server.receive(changes_message(0, 1, "db"))
+    assert server.receive(empty)
+    server.meet(NEIGHBOUR)
+    server.meet(NEIGHBOUR, FAR)
+    assert not server.receive(empty)
+    server.run(1)
+    assert server.receive(empty)

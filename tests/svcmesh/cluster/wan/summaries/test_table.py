@@ -47,3 +47,13 @@ def test_new_generation_increases_and_differs_by_publisher() -> None:
     assert new_generation(first, "node-2", wall_ms=2000) > first
     assert new_generation(0, "node-2", wall_ms=1000) != first
     assert new_generation(0, "x", wall_ms=2**42) < 2**64
+
+
+def test_only_changes_between_the_tables_position_and_the_end_of_the_page_are_applied() -> None:
+    table = table_of(["a"])
+    table.append([(name, Entry(1, 1, 1, at)) for name, at in (("b", 1), ("c", 2), ("d", 4))], 3)
+    assert (list(table.entries), table.through) == (["a", "c"], 3)
+
+
+def test_generation_after_a_restart_is_ordered_by_the_clock() -> None:
+    assert new_generation(0, "a", wall_ms=2000) > new_generation(0, "a", wall_ms=1000)
