@@ -49,7 +49,8 @@ def test_only_live_local_servers_with_a_wan_port_are_joined() -> None:
 def test_join_is_retried_after_the_interval() -> None:
     flood = flooding()
     assert flood.targets([member("n1")], [], now=0) == [N1]
-    assert flood.targets([member("n1")], [], now=RETRY_S - 1) == []
+    for now in 1, RETRY_S - 1:
+        assert flood.targets([member("n1")], [], now=now) == []
     assert flood.targets([member("n1")], [], now=RETRY_S) == [N1]
 
 

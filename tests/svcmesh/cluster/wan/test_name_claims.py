@@ -72,3 +72,9 @@ def test_claims_are_distinct_and_bounded():
 def test_server_without_a_cluster_id_does_not_end_the_claim_of_a_failed_cluster():
     claims = NameClaims({"dc1": [("a",)]})
     assert [resolve(claims, words) for words in ("a ?", "A B")] == ["a ?", "A"]
+
+
+def test_recovery_replaces_the_claim_in_its_place():
+    claims = NameClaims({"dc1": [("a",), ("x",)]})
+    resolve(claims, "BA")
+    assert claims.by_name["dc1"] == [("b", "a"), ("x",)]

@@ -92,3 +92,11 @@ def test_only_services_whose_counts_differ_from_the_last_call_are_reported() -> 
     for name in "second", "third", "last":
         catalog.web(NODES[0], name)
     assert catalog.counts.take_changed() == ["first", "last"]
+
+
+def test_instances_from_before_the_start_and_of_a_returning_node_are_counted() -> None:
+    catalog = Catalog()
+    catalog.web(NODES[1])
+    catalog.view.apply(NodeUnbound(NODES[1]))
+    catalog.view.apply(NodeBound(NODES[1], NODES[1], is_alive=True))
+    assert catalog.counts.all() == ServiceCounts(catalog.view).all() == {"web": (1, 1)}
