@@ -14,6 +14,7 @@ from svcmesh.services.definitions.services import (
     sidecar_of,
 )
 from svcmesh.services.probes.tcp import SidecarProbe
+from tests.svcmesh.services.host import defined
 
 PROXY = {"Name": "p", "Kind": "connect-proxy", "Port": 1, "Proxy": {"DestinationServiceName": "a"}}
 
@@ -166,3 +167,35 @@ def test_gateway_mode_is_rejected_only_for_another_datacenter(is_inherited: bool
     check("DC1")
     with pytest.raises(ConfigError, match="MeshGateway: mesh gateways are not supported"):
         check("dc2")
+
+
+REMOTE = {"DestinationName": "db", "LocalBindPort": 2, "Datacenter": "dc2"}
+
+
+@pytest.mark.parametrize(
+    "unsupported", [{"Expose": {"Checks": True}}, {"MeshGateway": {"Mode": "local"}}]
+)
+def test_unsupported_proxy_setting_stops_an_import_but_not_a_restart(unsupported):
+    proxy = PROXY["Proxy"] | {"Upstreams": [REMOTE]}
+    for body in (PROXY | {"Proxy": proxy}, {"Name": "web", "Connect": {"Native": True}}):
+        assert parse_service_definition(body, where="", strict=False, lossless=True)
+    body = PROXY | {"Proxy": proxy | unsupported}
+    assert parse_service_definition(body, where="", strict=False)
+    with pytest.raises(ConfigError, match="not supported"):
+        parse_service_definition(body, where="", strict=False, lossless=True)
+
+
+def test_sidecar_ignores_addresses_that_it_cannot_listen_on():
+    proxy = {"LocalServiceAddress": "::1", "Config": {"bind_address": "web.example"}}
+    web = defined(Address="web.example", Connect={"SidecarService": {"Proxy": proxy}})
+    sidecar = sidecar_of(web, port=7)
+    assert (sidecar.record.address, sidecar.checks[0].source.address) == ("", "127.0.0.1:7")
+
+
+@pytest.mark.parametrize(
+    "check", [{"TCP": "db:1"}, {"Name": "Connect Sidecar Listening", "HTTP": "http://db/"}]
+)
+def test_custom_sidecar_check_never_falls_back_to_loopback(check):
+    web = defined(Connect={"SidecarService": {"Check": check | {"Interval": "5s"}}})
+    (parsed,) = sidecar_of(web, port=7).checks
+    assert not isinstance(parsed.source, SidecarProbe)

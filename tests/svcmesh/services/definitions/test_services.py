@@ -9,13 +9,18 @@ from hypothesis import strategies as st
 
 from svcmesh.catalog.records import ServiceRecord, TaggedAddress
 from svcmesh.lib.golang.json_fields import FieldError
+from svcmesh.services.definitions.optional_fields import default_port
 from svcmesh.services.definitions.services import (
     ServiceDefinition,
+    are_different_services,
+    check_metadata,
     definition_to_json,
     definition_warnings,
     parse_service_definition,
+    sidecar_of,
 )
 from tests.strategies import values
+from tests.svcmesh.services.host import defined
 
 Json = dict[str, Any]
 
@@ -306,3 +311,34 @@ def test_too_many_tags_are_rejected() -> None:
     body = {"Name": "web", "Tags": ["t"] * 8193}
     with pytest.raises(FieldError, match="at most 8192 tags"):
         parse_service_definition(body, where="", strict=True)
+
+
+@pytest.mark.parametrize(
+    ("name", "port", "is_different"),
+    [("db", 81, True), ("db", 80, False), ("db", 0, False), ("web", 81, False)],
+)
+def test_services_collide_only_if_both_name_and_port_differ(name, port, is_different):
+    assert are_different_services(defined("web", Port=80), defined(name, Port=port)) is is_different
+
+
+def test_reserved_metadata_cannot_be_registered_but_can_be_restored_and_searched():
+    meta = {"consul-version": "1"}
+    with pytest.raises(FieldError, match="reserved"):
+        defined(Meta=meta)
+    restored = parse_service_definition({"Name": "web", "Meta": meta}, where="", strict=False)
+    assert (restored.record.meta, check_metadata(meta, is_filter=True)) == (meta, None)
+
+
+def test_serialized_definition_keeps_tokens_checks_and_the_default_port():
+    ports = [{"Name": "admin", "Port": 81}, {"Name": "http", "Port": 80, "Default": True}]
+    definition = defined(Token="a", Ports=ports, Check={"AliasNode": "far", "Token": "b"})
+    body = definition_to_json(definition)
+    assert defined(**body) == definition
+    assert (body["Port"], default_port(body), default_port({"Port": 5})) == (0, 80, 5)
+
+
+@pytest.mark.parametrize(("own", "used"), [("", "parent"), ("own", "own")])
+def test_sidecar_has_a_token_unless_the_tokens_of_its_service_were_removed(own, used):
+    definition = defined(Token="parent", Connect={"SidecarService": {"Token": own}})
+    assert sidecar_of(definition, port=1).token == used
+    assert sidecar_of(definition.without_tokens(), port=1).token == ""
