@@ -41,6 +41,15 @@ class Removal(Struct, frozen=True, array_like=True):
     incarnation: Annotated[Incarnation, Meta(ge=0, le=U32_MAX)]
     cause: Cause
 
+    def supersedes(self, known: "Removal") -> bool:
+        """Return whether this removal has a higher incarnation, or prunes after a forced leave.
+
+        A graceful leave stays recorded as such, so that a peer that missed it reports no failure.
+        """
+        if self.incarnation != known.incarnation:
+            return self.incarnation > known.incarnation
+        return known.cause is Cause.FORCED and self.cause is Cause.PRUNED
+
 
 class Removals:
     """Each host's latest removal, with its time. When full, the first one recorded is evicted."""
@@ -57,9 +66,9 @@ class Removals:
         return self._entries.get(key)
 
     def add(self, removal: Removal, *, at: float) -> None:
-        """Record a removal, unless one with the same or a higher incarnation is known."""
+        """Record a removal, unless it adds nothing to the host's known one."""
         known, _ = self._entries.get(removal.key, (None, None))
-        if known is not None and known.incarnation >= removal.incarnation:
+        if known is not None and not removal.supersedes(known):
             return
         self.discard(removal.key)
         self._entries[removal.key] = removal, at

@@ -64,6 +64,7 @@ def failed(bench):
         ("join fail", "join leave", LEFT),
         ("join fail", "join fail force", LEFT),
         ("join fail", "join fail prune", None),
+        ("join fail", "join fail force prune", None),
         ("join leave", "join", LEFT),
         ("join leave", "join fail", LEFT),
         ("join fail prune", "join fail", None),
