@@ -14,7 +14,6 @@ from gossip.swim.boundary import ANOTHER_POOL
 from gossip.swim.context import SwimContext
 from gossip.swim.deadlines import Deadline
 from gossip.swim.effects import PushPullFinished
-from gossip.swim.hubs.topology import Role
 from gossip.swim.push_pull import Expects
 from gossip.types import Address, MemberName, MemberState, Peer
 from gossip.wire.messages import PushPullNode
@@ -60,8 +59,7 @@ class Reconnector:
 
     def handle_gone(self, node: PushPullNode, *, now: float) -> None:
         """Remember a hub that has failed, in case a dependent loses all of them."""
-        role_of = self._topology.role_of
-        if role_of is not None and role_of(node.meta) in (Role.HUB, Role.RESTARTING_HUB):
+        if self._topology.declares_hub(node.meta):
             self._failed_hubs.add(node.name)
             self._deadlines.arm(self._next_hub, now + DIAL_PAUSE_S_MIN, self._dial_hub)
 

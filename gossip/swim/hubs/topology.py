@@ -28,6 +28,9 @@ class Role(Enum):
     DEPENDENT = auto()
 
 
+_HUB_ROLES: Final = (Role.HUB, Role.RESTARTING_HUB)
+
+
 class Topology:
     """One member's view of the hubs and dependents. Applications only read it."""
 
@@ -71,7 +74,7 @@ class Topology:
         if self.role_of is None:
             return False
         name, role = entry.name, self.role_of(entry.meta)
-        is_hub = role in (Role.HUB, Role.RESTARTING_HUB)
+        is_hub = role in _HUB_ROLES
         if name == self._own_name:
             self.is_hub = is_hub
         if is_hub and not entry.is_gone:
@@ -99,6 +102,10 @@ class Topology:
     def is_hub_name(self, name: str) -> bool:
         """Return whether the member `name` is a hub that is alive or suspect."""
         return name in self._all_hubs
+
+    def declares_hub(self, meta: bytes) -> bool:
+        """Return whether a member's metadata is that of a hub, which may be restarting."""
+        return self.role_of is not None and self.role_of(meta) in _HUB_ROLES
 
     def has_path(self, name: str) -> bool:
         """Return whether the local member can expect to reach the member `name` directly."""

@@ -8,7 +8,6 @@ from collections.abc import Callable
 from functools import partial
 
 from gossip.swim.context import SwimContext
-from gossip.swim.hubs.topology import Role
 from gossip.swim.piggyback import PacketBuilder
 from gossip.types import MemberName, MemberState
 from gossip.wire.messages import Dead, Suspect
@@ -46,9 +45,8 @@ class DelayedVerdicts:
 
     def _is_hub(self, name: MemberName) -> bool:
         """Return whether a member is a hub, including one that has been declared dead."""
-        role_of = self._topology.role_of
         entry = self._context.table.get(name) or self._context.tombstones.get(name)
-        return role_of is not None and entry is not None and role_of(entry.meta) is Role.HUB
+        return entry is not None and self._topology.declares_hub(entry.meta)
 
     def _release(self, name: MemberName, now: float) -> None:
         # After a refutation, the message has an old incarnation and is ignored.
