@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from itertools import permutations
+from itertools import cycle, permutations
 from math import inf
 from typing import TypeVar
 
@@ -56,13 +56,11 @@ class FirewalledPool(SimulatedPool):
         """Each member that has ever omitted a running one, together with that one."""
         self.wrongly_failed: set[tuple[str, str]] = set()
         self.user_events: dict[SimulatedMember, list[str]] = defaultdict(list)
-        views = Views()
+        self._views = views = Views()
         self.catalog = SimulatedCatalog(self, spread=PropagationTracker(self.clock, views=views))
         # The names decide which members watch each other.
         self.servers = [self._add(f"s{n}-{seed}", "server") for n in range(servers)]
         self.clients = [self._add(f"c{n}-{seed}", "client") for n in range(clients)]
-        for member in self.members:
-            views.add(member)
         self.start_known(self.members)
         self.catalog.know_each_other()
         self.observers.append(self._observe)
@@ -72,10 +70,12 @@ class FirewalledPool(SimulatedPool):
         for source, target in blocked_pairs(shape, self.clients):
             self.network.block(source.address, target.address, rejects=rejects)
 
-    def cut(self, first: SimulatedMember, others: Sequence[SimulatedMember]) -> None:
+    def cut(
+        self, first: SimulatedMember, others: Sequence[SimulatedMember], *, rejects: bool = False
+    ) -> None:
         for other in others:
-            self.network.block(first.address, other.address)
-            self.network.block(other.address, first.address)
+            self.network.block(first.address, other.address, rejects=rejects)
+            self.network.block(other.address, first.address, rejects=rejects)
 
     def dependents(self) -> list[SimulatedMember]:
         return [member for member in self.running() if member.machine.topology.is_dependent]
@@ -94,12 +94,33 @@ class FirewalledPool(SimulatedPool):
         records = replicas[host.name].replica.records(owner)
         return self.delay_s(lambda one: replicas[one.name].replica.records(owner) == records)
 
+    def join_s(self, count: int, *, blocked: Sequence[SimulatedMember]) -> float:
+        """Start `count` clients with a service each, which cannot reach the `blocked` members."""
+        replicas = self.catalog.replicas
+        hosts = [self._add(f"new{len(self.members)}", "client") for _ in range(count)]
+        for host, server in zip(hosts, cycle(self.servers)):
+            self.cut(host, blocked)
+            host.start()
+            replicas[host.name].register(1)
+            host.join(server)
+
+        def has_all(viewer: SimulatedMember) -> bool:
+            replica = replicas[viewer.name].replica
+            return replica.is_ready and all(
+                viewer.machine.member(host.name) and replica.records(node_id(host.name))
+                for host in hosts
+            )
+
+        return self.delay_s(has_all)
+
     def detection_s(self, host: SimulatedMember, *, host_too: bool = True) -> float:
         host.crash(host_too=host_too)
         return self.delay_s(lambda one: host.name in self.omitted[one])
 
     def _add(self, name: str, role: str) -> SimulatedMember:
-        return self.add(name, tags={"role": role, "other": "x" * TAG_BYTES}, starts=False)
+        member = self.add(name, tags={"role": role, "other": "x" * TAG_BYTES}, starts=False)
+        self._views.add(member)
+        return member
 
     def _observe(self, viewer: SimulatedMember, event: Event) -> None:
         match event:

@@ -60,6 +60,11 @@ class Topology:
         return self._own_name in self.dependents
 
     @property
+    def is_first_hub(self) -> bool:
+        """Whether the local member is a hub, and its name sorts before all available hubs."""
+        return self.is_hub and all(self._own_name < name for name in self.hubs)
+
+    @property
     def hub_count(self) -> int:
         """The number of hubs that are alive or suspect, including the local member."""
         return len(self._all_hubs)

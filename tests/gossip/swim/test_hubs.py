@@ -7,10 +7,12 @@ import pytest
 
 from gossip.serf.events import MemberStatus, QueryAcked
 from gossip.serf.queries import QueryOptions
+from gossip.serf.restart_grace import AWAY_TAG
 from gossip.swim.hubs import fanout
 from gossip.swim.tcp_ping import NO_RESPONSE
 from gossip.types import MemberName, SeqNo
 from gossip.wire.messages import Dead, IndirectPing, Nack, Suspect
+from svcmesh.catalog.replica.messages import Summaries
 from svcmesh.simulate.network import Link
 from tests.faults.firewalls import SHAPES, FirewalledPool
 
@@ -83,6 +85,43 @@ def test_one_blocked_pair_makes_one_of_the_two_a_dependent():
     pool.run_for(25)
     assert pool.dependents() in ([first], [second])
     assert max(pool.registration_s(first), pool.registration_s(second)) < 0.2
+
+
+@pytest.mark.parametrize("servers", [1, 3])
+def test_changes_pass_a_rule_between_a_few_clients_that_no_probe_has_found(monkeypatch, servers):
+    monkeypatch.setattr("gossip.swim.hubs.paths.PathTester._may_become_dependent", False)
+    pool = FirewalledPool(servers=servers, clients=8)
+    host, *blocked = pool.clients[:4]
+    pool.cut(host, blocked)
+    for _ in range(3):
+        pool.run_for(5)
+        assert pool.registration_s(host) < 1.2
+    assert not pool.dependents()
+    assert pool.join_s(1, blocked=blocked) < 2
+
+
+def test_one_hub_announces_changes_once_a_second_and_nothing_while_idle(monkeypatch):
+    pool = FirewalledPool(servers=3, clients=3)
+    writer, viewer, _ = (pool.catalog.replicas[client.name] for client in pool.clients)
+    announcers, handle = [], viewer.replica.handle_envelope
+
+    def record(envelope, **times):
+        if isinstance(envelope.message, Summaries) and not envelope.message.buckets:
+            announcers.append(envelope.sender)
+        return handle(envelope, **times)
+
+    monkeypatch.setattr(viewer.replica, "handle_envelope", record)
+    for _ in range(15):
+        writer.register(1)
+        pool.run_for(0.1)
+    pool.run_for(5)
+    assert announcers == [pool.servers[0].name] * 2
+
+
+def test_six_hosts_that_join_a_dmz_together_reach_every_member_within_two_seconds():
+    pool = behind("dmz", clients=14)
+    assert pool.join_s(6, blocked=pool.clients[3:]) < 2
+    assert not pool.wrongly_omitted
 
 
 @pytest.mark.parametrize("knows_hubs", [True, False])
@@ -171,12 +210,15 @@ def test_hung_dependent_is_omitted_later_than_a_silent_one():
     assert 1.5 < pool.delay_s(lambda one: one is hung or hung.name in pool.omitted[one]) < 5
 
 
+@pytest.mark.parametrize("rejects", [False, pytest.param(True, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("reached_count", [0, 2])
-def test_hub_that_is_cut_off_fails_no_member_that_the_other_hubs_reach(reached_count):
+def test_hub_that_is_cut_off_fails_no_member_that_the_other_hubs_reach(reached_count, rejects):
     pool = behind("hub")
     hub, *others = pool.servers
-    pool.cut(hub, others + pool.clients[reached_count:])
-    pool.run_for(40)
+    pool.cut(hub, others + pool.clients[reached_count:], rejects=rejects)
+    pool.run_for(15 if rejects else 40)
+    if not reached_count:
+        assert not [pair for pair in pool.wrongly_omitted if hub.name not in pair]
     pool.network.heal()
     pool.add_firewall("hub")
     pool.run_for(20)
@@ -194,6 +236,16 @@ def test_unexpected_dead_message_of_a_hub_applies_only_unless_refuted(shape, is_
     viewer.take(dead, source=hub.address)
     pool.run_for(0.6)
     assert (viewer.statuses()[accused.name] is MemberStatus.ALIVE) is is_running
+    assert not pool.wrongly_failed
+
+
+def test_unexpected_dead_message_of_a_restarting_hub_can_be_refuted():
+    pool = FirewalledPool(servers=1, clients=3)
+    [hub], [accused, viewer, _] = pool.servers, pool.clients
+    hub.set_tags({"role": "server", AWAY_TAG: "30"})
+    pool.run_for(1)
+    viewer.take(Dead(accused.machine.incarnation, accused.name, hub.name), source=hub.address)
+    pool.run_for(1)
     assert not pool.wrongly_failed
 
 
