@@ -43,9 +43,6 @@ class FirewallSteps(ReturnSteps):
         has_limits = any("limits" in one.settings for one in agents)
         if state.cut_off or has_limits or node not in agents or not has_server:
             return
-        # With ACLs, requests need a leader: docs/acl.md
-        if self._cluster.security and state.faulty:
-            return
         ports = {agent: next(self._ports) for agent in agents}
         event = f"{SERVICE}-{ports[node]}"
         node.put(f"event/fire/{event}")
