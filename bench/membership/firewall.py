@@ -39,10 +39,11 @@ def measure(shape: str, options: argparse.Namespace) -> str:
     packets, dependents = server_packets_per_s(pool), len(pool.dependents())
     registration_s = max(map(pool.registration_s, hosts))
     detection_s = max(map(pool.detection_s, hosts))
+    overloaded = sum(one.machine.topology.is_overloaded(pool.clock.now) for one in pool.servers)
     return (
         f"{shape}: {dependents} dependents, {len(pool.wrongly_omitted)} wrong, "
         f"first {first_s:.2f} s, registration {registration_s:.2f} s, "
-        f"power-off {detection_s:.2f} s, {packets:.0f} packets/s"
+        f"power-off {detection_s:.2f} s, {packets:.0f} packets/s, {overloaded} servers at a limit"
     )
 
 
