@@ -27,6 +27,7 @@ from tests.gossip.machines import (
     dead,
     drop_reasons,
     of_type,
+    sent,
     user,
 )
 from tests.gossip.serf.test_members import broadcasts
@@ -171,6 +172,15 @@ class TestResponses:
         for ltime in (1, 2):
             effects = bench.receive(user(query(what, ltime=ltime, flags=ACK)))
             assert (len(answers_sent(effects)), drop_reasons(effects)) == (1, dropped)
+
+    def test_relay_factor_limits_the_copies_of_a_response(self):
+        effects = Bench(members=5).receive(user(query(flags=ACK, relay_factor=2)))
+        assert [type(message) for _, message in serf_sent(effects)] == [QueryResponse, Relay, Relay]
+
+    @pytest.mark.parametrize(("inner", "count"), [(b"\x7f", 1), (b"\x80", 0)])
+    def test_payload_for_the_application_is_not_relayed(self, inner, count):
+        relay = Relay(address(1).packed, 7946, "m1", inner)
+        assert len(sent(Bench(members=1).receive(user(relay)))) == count
 
     def test_latest_queries_can_be_answered_up_to_their_deadline(self, monkeypatch):
         monkeypatch.setattr(queries, "UNANSWERED_MAX", 2)

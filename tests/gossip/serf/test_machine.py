@@ -112,6 +112,13 @@ def test_push_pull_is_prepared_in_steps_if_either_list_is_large(monkeypatch, own
     assert len([*Bench(members=own - 1).machine.prepare_push_pull(state)]) == steps
 
 
+def test_member_keeps_its_last_incarnation_after_swim_has_forgotten_it():
+    bench = Bench(members=2, swim=SwimConfig(gossip_to_the_dead_s=1, remember_gone_s=1))
+    bench.receive(dead("m1", 7, "m2"))
+    bench.run_for(10)
+    assert bench.machine.member("m1").incarnation == 7
+
+
 class TestLeaving:
     @pytest.mark.parametrize(
         ("method", "arguments", "options"),

@@ -18,10 +18,10 @@ CONFIG = SerfConfig(reconnect_timeout_s=100, tombstone_timeout_s=50, recent_inte
 class Bench:
     """A list of at most three members. Each step takes a second, and is a new Lamport time."""
 
-    def __init__(self, steps=""):
+    def __init__(self, steps="", config=CONFIG):
         self.now, self.effects, self.history = 0, [], History()
         self.members = Members(
-            CONFIG, members_max=3, identity_tag="id", history=self.history, emit=self.effects.append
+            config, members_max=3, identity_tag="id", history=self.history, emit=self.effects.append
         )
         self.run(steps)
 
@@ -162,3 +162,13 @@ def test_revision_of_the_removals_rises_with_each_change_and_only_then():
     assert ([*removals], removals.revision) == ([(removal, 5)], 1)
     removals.forget_before(6)
     assert ([*removals], removals.revision) == ([], 2)
+
+
+@pytest.mark.parametrize(("failed_s", "left_s"), [(100, 50), (50, 100)])
+def test_removal_is_remembered_for_the_longer_of_the_two_timeouts(failed_s, left_s):
+    bench = Bench(
+        "join leave", SerfConfig(reconnect_timeout_s=failed_s, tombstone_timeout_s=left_s)
+    )
+    for age_s, causes in (100, [Cause.LEFT]), (101, []):
+        bench.members.reap(now=bench.now + age_s)
+        assert bench.causes() == causes

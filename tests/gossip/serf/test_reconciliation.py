@@ -7,7 +7,7 @@ from gossip.config import SerfConfig
 from gossip.serf import removals
 from gossip.serf.events import MemberEvent, MemberFailed, MemberStatus
 from gossip.serf.member_digest import BUCKETS
-from gossip.serf.reconciliation import HostAlive, HostFailed, Interest
+from gossip.serf.reconciliation import HostAlive, HostFailed, HostRemoved, Interest
 from tests.gossip.machines import ME, Bench, address, alive, dead, name, node, of_type
 
 EVERYTHING = Interest(1000, 1e6)
@@ -220,3 +220,44 @@ def test_removals_are_limited_in_number_and_age(monkeypatch):
 def test_invalid_report_is_ignored(fields):
     invalid = node(1)._replace(**fields)
     assert apply([HostAlive(invalid), HostFailed(invalid, 1)], Bench()) == []
+
+
+@pytest.mark.parametrize(
+    ("field", "valid", "invalid"),
+    [
+        ("name", "n" * 255, "n" * 256),
+        ("port", 1, 0),
+        ("meta", bytes(512), bytes(513)),
+        ("incarnation", 0, -1),
+        ("incarnation", 2**32 - 1, 2**32),
+    ],
+    ids=["name", "port", "meta", "first incarnation", "last incarnation"],
+)
+def test_report_is_accepted_up_to_the_limit_of_each_field(field, valid, invalid):
+    for value, count in (valid, 1), (invalid, 0):
+        assert len(apply([HostFailed(node(1)._replace(**{field: value}), 1)], Bench())) == count
+
+
+def test_failed_member_whose_tags_cannot_be_encoded_again_is_not_reported():
+    source = Bench()
+    source.receive(alive(1, meta=b"r" * 512))
+    assert reports(after("fail", source), Bench()) == []
+
+
+def test_reported_removal_of_the_local_member_is_ignored():
+    target, removal = (
+        Bench(),
+        removals.Removal(removals.host_key(ME, ""), ME, 1, removals.Cause.LEFT),
+    )
+    assert (apply([HostRemoved(removal, 0)], target), target.machine.incarnation) == ([], 1)
+
+
+def test_each_report_sees_the_result_of_the_earlier_ones():
+    effects = apply([HostAlive(node(1)), HostFailed(node(1), 1)], Bench())
+    assert of_type(MemberFailed, effects) == []
+
+
+def test_failed_member_with_capitals_is_found_by_its_lowercase_name():
+    source = Bench()
+    apply([HostFailed(node(1)._replace(name="Web"), 1)], source)
+    assert len(reports(source, Bench(), Interest(0, 0, "web"))) == 1

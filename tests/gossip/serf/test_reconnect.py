@@ -132,3 +132,10 @@ def test_pause_between_attempts_is_random_around_a_bounded_mean(count, mean_s):
         peers.add(name(number), address(number), now=0)
     pauses = [peers.plan(present=1, interval_s=30, rng=rng, now=1)[1] for _ in range(20)]
     assert 0.5 * mean_s <= min(pauses) < mean_s < max(pauses) <= 1.5 * mean_s
+
+
+def test_requested_peers_are_redialed_first_and_once_each():
+    bench = Bench(swim=QUIET, known_peers=[Peer(name(n), address(n)) for n in range(50)])
+    bench.machine.reconnect(["m7", "m8", "m7"], now=bench.now)
+    dials = of_type(OpenPushPull, bench.run_for(1))
+    assert sorted(dial.to for dial in dials) == [address(7), address(8)]

@@ -344,3 +344,17 @@ def test_reply_has_a_tombstone_only_for_a_reaped_member_that_the_peer_lists_as_l
     objections = [node(1, 1, MemberState.DEAD)] * (listed_as <= MemberState.SUSPECT)
     about_m1 = [one for one in reply.nodes if one.name != ME]
     assert about_m1 == ([node(1, 2)] if has_returned else objections)
+
+
+@pytest.mark.parametrize(
+    ("fields", "incarnation"),
+    [({}, 6), ({"name": "m1"}, 1), ({"port": 9}, 1), ({"meta": encode_tags({"id": "new"})}, 1)],
+    ids=["former host", "other name", "other address", "same host"],
+)
+def test_only_a_former_host_with_the_local_name_is_refuted_before_the_push(fields, incarnation):
+    bench = SwimBench(tags={"id": "new"})
+    former = bench.swim.nodes()[0]._replace(incarnation=5, meta=encode_tags({"id": "old"}))
+    stream_id = bench.swim.push_pull(address(1), own_join=True, now=bench.now, expects=bool)
+    reply = PushPull(True, (former._replace(**fields),))
+    [push] = bench.call(bench.swim.handle_push_pull_reply, stream_id, reply)
+    assert [(one.name, one.incarnation) for one in push.state.nodes] == [("me", incarnation)]

@@ -1,0 +1,52 @@
+"""Unexpected dead messages wait for a refutation."""
+
+import pytest
+
+from gossip.swim.events import NodeGone
+from gossip.wire.messages import (
+    Suspect,
+)
+from tests.gossip.machines import (
+    ME,
+    alive,
+    dead,
+    of_type,
+)
+from tests.gossip.swim.bench import addressed
+from tests.gossip.swim.hubs.bench import HubBench, recipients
+
+
+@pytest.mark.parametrize(
+    ("roles", "state", "accuser", "warned"),
+    [
+        ("o Hoo", "alive", "m1", [2]),
+        ("o Hod", "alive", "m3", [2]),
+        ("o Hdo", "alive", "m3", [1]),
+        ("o Hoo", "alive", "m3", []),
+        ("o Hoo", "alive", "unknown", []),
+        ("o Hod", "alive", "m2", []),
+        ("o Hod", "suspect", "m1", []),
+    ],
+)
+def test_unexpected_death_is_delayed_if_a_firewall_may_explain_it(roles, state, accuser, warned):
+    bench = HubBench(roles)
+    bench.put(2, state)
+    assert recipients(Suspect, bench.receive(dead("m2", 1, accuser))) == warned
+    assert bench.delays(NodeGone, 1) == ([0.5] if warned else [])
+    assert bench.entry(2).is_gone
+
+
+@pytest.mark.parametrize(("incarnation", "state"), [(1, "alive"), (2, "dead")])
+def test_delayed_death_is_refuted_unless_a_newer_one_has_replaced_it(incarnation, state):
+    bench = HubBench("o Ho")
+    bench.put(1, "reaped")
+    for message in dead("m2", 1, "m1"), alive(2, 2), dead("m2", incarnation, "m1"):
+        bench.receive(message)
+    assert of_type(NodeGone, bench.effects)[-1].node.name == "m1"
+    bench.run_for(1)
+    assert bench.state(2) == state
+
+
+@pytest.mark.parametrize(("about", "incarnation"), [("m2", 0), ("unknown", 1), (ME, 1)])
+def test_death_that_is_stale_unknown_or_local_is_not_delayed(about, incarnation):
+    assert addressed(Suspect, HubBench("o Ho").receive(dead(about, incarnation, "m1"))) == []
