@@ -1,10 +1,12 @@
 """Which ACL token a request acts with, and what its response says about hidden results."""
 
 import asyncio
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from svcmesh.acl.authorizer import Resource
+from svcmesh.acl.deferred_authorizer import UndecidedError
 from svcmesh.api.common.acl_middleware import known_authorizer, response_cache_key
 from svcmesh.api.common.authorization import FILTERED_HEADER, authorizer_of, result_filter_of
 from svcmesh.api.common.endpoints import DcForwarding
@@ -114,3 +116,9 @@ def test_fast_paths_are_skipped_unless_the_permissions_are_known_locally():
         assert response_cache_key(resolver, target, False, secret) is None
     assert known_authorizer(resolver, "slow") is None
     assert known_authorizer(secured(asks_others=lambda: True).acl_resolver, "all") is None
+
+
+async def test_request_is_repeated_once_consul_has_decided_on_a_permission():
+    handler = Mock(side_effect=[UndecidedError(AsyncMock()), Response(b"decided", {})])
+    api = serve(secured(asks_others=lambda: True), handler, KNOWN)
+    assert (await api.get("/test")).text == "decided"

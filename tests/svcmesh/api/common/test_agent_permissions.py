@@ -1,10 +1,14 @@
 """Each permission that a change to a local service or check needs."""
 
+from types import SimpleNamespace
+
 import pytest
 
+from svcmesh.api.common.agent_permissions import with_token
 from svcmesh.catalog.records import NodeRecord, ServiceRecord
+from svcmesh.services.definitions.services import ServiceDefinition
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
-from tests.svcmesh.api.direct import DirectApi
+from tests.svcmesh.api.direct import DirectApi, call_for
 from tests.virtual import in_virtual_time
 
 SERVICE, CHECK = "service/register", "check/register"
@@ -60,3 +64,14 @@ async def test_change_needs_all_of_its_permissions_and_no_other(path, body, need
         answer = await api.call("PUT", f"/v1/agent/{path}", body, token=token)
         assert (answer.status == 403) is (token != "complete"), token
     await agent.close()
+
+
+def test_token_is_stored_with_a_definition_only_if_consul_needs_it(agent):
+    def stored():
+        definition = ServiceDefinition(ServiceRecord("web", "web"), token="body")
+        return [with_token(call_for(agent, one), definition).token for one in ("/", "/?token=url")]
+
+    assert stored() == ["", ""]
+    for is_needed, tokens in (False, ["", ""]), (True, ["body", "url"]):
+        agent.upstream = SimpleNamespace(needs_registration_tokens=is_needed)
+        assert stored() == tokens
