@@ -73,7 +73,7 @@ def test_arbitrary_records_are_parsed_or_rejected(rest: bytes, count: int) -> No
         found = addresses_untrusted(packet, QUESTION)
     except ReplyError:
         return
-    assert all(len(name) <= NAME_BYTES_MAX for record in found for name in record.names)
+    assert all(len(name) <= NAME_BYTES_MAX for one in found for name in (one.owner, one.target))
 
 
 @given(st.data())
