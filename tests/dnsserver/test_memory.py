@@ -64,7 +64,7 @@ def test_unknown_name_fails_while_the_directory_is_not_ready(directory, resolve)
     ("argument", "value"),
     [
         *[("name", "a.b"), ("node", "c"), ("port", "80"), ("port", 65536), ("port", -1)],
-        *[("tags", "v1"), ("tags", [""])],
+        *[("tags", "v1"), ("tags", [""]), ("tags", [1])],
     ],
 )
 def test_invalid_instance_is_rejected_and_not_added(directory, resolve, argument, value):
@@ -77,3 +77,15 @@ def test_invalid_instance_is_rejected_and_not_added(directory, resolve, argument
 def test_node_needs_an_ip_address(directory, address):
     with pytest.raises(DnsConfigError, match=r"^address: "):
         directory.add_node("c", address)
+
+
+def test_lowest_and_highest_port_are_accepted(directory):
+    for port in (0, 65535):
+        directory.add_service("db", node="a", port=port)
+    assert [one.port for one in directory.service("db", None).instances()] == [0, 65535]
+
+
+def test_direct_lookups_are_case_insensitive_and_cacheable(directory):
+    assert directory.node("A").address == "10.0.0.1"
+    pool = directory.service("WEB", "V1")
+    assert (len(pool), pool.stamp.is_current) == (1, True)

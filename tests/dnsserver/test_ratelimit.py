@@ -67,3 +67,19 @@ async def test_rate_limited_client_is_served_over_tcp() -> None:
     writer.close()
     await writer.wait_closed()
     await server.close()
+
+
+def test_limited_queries_do_not_delay_the_refill() -> None:
+    limiter = RateLimiter(1, slip=0)
+    found = [limiter.decide("192.0.2.1", now=now).name for now in (0.0, 0.5, 1.0)]
+    assert found == ["SEND", "DROP", "SEND"]
+
+
+def test_active_network_stays_limited_while_others_fill_the_table(monkeypatch) -> None:
+    monkeypatch.setattr(dnsserver.ratelimit, "NETWORKS_MAX", 4)
+    limiter = RateLimiter(1, slip=0)
+    limiter.decide("192.0.2.1", now=0.0)
+    for number in range(10):
+        limiter.decide(f"10.0.{number}.1", now=0.0)
+        assert limiter.decide("192.0.2.1", now=0.0) is Verdict.DROP
+        assert len(limiter) <= 4

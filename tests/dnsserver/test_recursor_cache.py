@@ -349,3 +349,10 @@ def test_memory_for_reused_responses_is_bounded(
     look_up.reset_mock()
     responder.respond_tcp(WWW, 100.0)
     assert look_up.called != is_reused
+
+
+def test_response_without_a_lifetime_does_not_displace_a_cached_one() -> None:
+    cache = Cache()
+    cache.put(WWW, reply(ADDRESS))
+    cache.put(WWW, reply(f"{NAME}. 0 A 192.0.2.1"))
+    assert cache.get(WWW) is not None

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from dnsserver.labels import NAME_BYTES_MAX
 from dnsserver.query import decode_query_untrusted
-from dnsserver.records import CNAME, address_record, record
+from dnsserver.records import AAAA, CNAME, SOA, TXT, A, address_record, record
 from dnsserver.recursor_reply import (
     RECORDS_MAX,
     MalformedReplyError,
@@ -20,7 +20,8 @@ from dnsserver.recursor_reply import (
     addresses_untrusted,
     read_reply_untrusted,
 )
-from tests.dnsserver.fakes import decode, opt_record, query
+from tests.dnsserver.fakes import decode, opt_record, query, wire_name
+from tests.dnsserver.test_config import LONGEST_NAME
 
 ASKED = query("www.example.com")
 QUESTION = ASKED[12:]
@@ -228,3 +229,40 @@ def test_arbitrary_reply_is_relayed_or_rejected(counts: tuple[int, ...], rest: b
     with suppress(MalformedReplyError):
         if (found := read(packet)) is not None:
             assert len(next(found.rotations(Random(1)))) == len(found.records) <= len(rest)
+
+
+def parsed(answers, authority=()):
+    """Return what `addresses_untrusted` reads from a response with these records."""
+    counts = struct.pack(">HHH", len(answers), len(authority), 0)
+    body = b"".join(one.owner + one.data for one in (*answers, *authority))
+    return addresses_untrusted(ASKED[:6] + counts + QUESTION + body, QUESTION)
+
+
+def test_only_well_formed_answers_and_the_first_soa_are_parsed() -> None:
+    address, soa = address_record(b"\0", bytes(4), 5), record(b"\0", SOA, 5, bytes(22))
+    sizes = (A, 16), (AAAA, 4), (TXT, 4), (TXT, 16)
+    ignored = [record(b"\0", type_, 5, bytes(size)) for type_, size in sizes]
+    assert parsed([*ignored, soa, address], [address, soa, soa]) == [address, soa]
+    padded_cname = record(b"\0", CNAME, 5, bytes(3))
+    assert parsed([padded_cname, address])[1:] == [address]
+
+
+def test_ttl_with_the_highest_bit_set_is_zero() -> None:
+    found = parsed([address_record(b"\0", bytes(4), ttl_s) for ttl_s in (2**31 - 1, 2**31)])
+    assert [one.ttl_s for one in found] == [2**31 - 1, 0]
+
+
+@pytest.mark.parametrize("longest", [LONGEST_NAME, f"a.{'a' * 63}"], ids=["name", "label"])
+def test_owner_name_is_accepted_up_to_its_length_limit(longest: str) -> None:
+    assert parsed([address_record(wire_name(longest), bytes(4), 5)])
+    with pytest.raises(ReplyError):
+        parsed([address_record(wire_name(f"{longest}a"), bytes(4), 5)])
+
+
+def test_lowercase_reply_matches_a_query_in_mixed_case() -> None:
+    assert read(reply(ANSWERS), query("WWW.example.com")) is not None
+
+
+def test_addresses_do_not_rotate_across_a_record_of_the_wrong_size() -> None:
+    body = b"".join(b"\xc0\x0c" + record(b"", A, 5, bytes(size)).data for size in (4, 5, 4))
+    assert read(ASKED[:2] + b"\x81\x80\0\1\0\3\0\0\0\0" + QUESTION + body).address_sets == []

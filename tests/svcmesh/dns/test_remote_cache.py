@@ -13,7 +13,7 @@ from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 from svcmesh.routing.remote import RemoteName
 from tests.builders import new_remote_names
 from tests.svcmesh.dns.test_remote_outages import UNREACHABLE, World
-from tests.svcmesh.dns.test_startup import virtual_time
+from tests.virtual import in_virtual_time
 
 WEB = RemoteName("dc2", "web", None)
 
@@ -23,7 +23,7 @@ async def live_result(world: World) -> object:
     return await found.fetch() if isinstance(found, PendingLookup) else found
 
 
-@virtual_time
+@in_virtual_time
 async def test_change_of_only_passing_applies_to_cached_names():
     world = World()
     world.there.service("web-2")
@@ -33,7 +33,7 @@ async def test_change_of_only_passing_applies_to_cached_names():
         assert await world.count() == count
 
 
-@virtual_time
+@in_virtual_time
 async def test_spellings_of_a_name_share_a_result_that_bypasses_the_response_cache():
     world = World()
     pool = await world.names.service("DC2", "Web", "Blue").fetch()
@@ -41,12 +41,12 @@ async def test_spellings_of_a_name_share_a_result_that_bypasses_the_response_cac
     assert (len(pool), pool.is_cacheable) == (1, False)
 
 
-@virtual_time
+@in_virtual_time
 async def test_empty_result_has_the_servers_reason():
     assert (await World().names.service("dc2", "db", None).fetch()).absence == "nothing"
 
 
-@virtual_time
+@in_virtual_time
 async def test_agent_without_a_dns_token_sends_the_anonymous_token():
     def call(*_, **__):
         sent.append(TOKEN.get())
@@ -58,7 +58,7 @@ async def test_agent_without_a_dns_token_sends_the_anonymous_token():
     assert sent == [ANONYMOUS]
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize("limit", [None, "WATCHED_MAX", "FETCHING_MAX"])
 async def test_routing_learns_of_an_outage_while_plain_lookups_get_the_last_result(
     limit, monkeypatch
@@ -78,7 +78,7 @@ async def test_routing_learns_of_an_outage_while_plain_lookups_get_the_last_resu
     assert len(world.names.last_known(WEB)) == 1
 
 
-@virtual_time
+@in_virtual_time
 async def test_watched_name_is_not_served_past_max_stale_between_two_retries():
     world = World(max_stale_s=remote.RETRY_S / 4)
     await world.count()
@@ -87,7 +87,7 @@ async def test_watched_name_is_not_served_past_max_stale_between_two_retries():
     assert await world.count() is UNREACHABLE
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(("max_stale_s", "count"), [(600, 1), (3.1, 2)])
 async def test_lookup_waits_for_a_slow_fetch_only_if_the_last_result_is_too_old(
     max_stale_s, count, monkeypatch
@@ -101,7 +101,7 @@ async def test_lookup_waits_for_a_slow_fetch_only_if_the_last_result_is_too_old(
     assert await world.count() == count
 
 
-@virtual_time
+@in_virtual_time
 async def test_unchanged_name_is_live_again_at_the_first_retry_after_an_outage():
     world = World()
     await world.count()
@@ -111,7 +111,7 @@ async def test_unchanged_name_is_live_again_at_the_first_retry_after_an_outage()
     assert len(await live_result(world)) == 1
 
 
-@virtual_time
+@in_virtual_time
 async def test_name_whose_watch_has_ended_is_fetched_again_and_finally_dropped():
     world = World()
     await world.count()
@@ -122,7 +122,7 @@ async def test_name_whose_watch_has_ended_is_fetched_again_and_finally_dropped()
     assert world.names.counters()["kept"] == 0
 
 
-@virtual_time
+@in_virtual_time
 async def test_watches_are_limited_and_end_with_their_cache_entries(monkeypatch):
     monkeypatch.setattr(remote, "WATCHED_MAX", 2)
     world = World()
@@ -142,7 +142,7 @@ async def test_watches_are_limited_and_end_with_their_cache_entries(monkeypatch)
     assert await watches_after_looking_up("") == 0
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize("watched_max", [0, 64])
 async def test_instance_limit_counts_each_name_once_and_spares_the_last(watched_max, monkeypatch):
     monkeypatch.setattr(remote, "WATCHED_MAX", watched_max)
@@ -158,7 +158,7 @@ async def test_instance_limit_counts_each_name_once_and_spares_the_last(watched_
     assert world.names.counters()["kept"] == 1
 
 
-@virtual_time
+@in_virtual_time
 async def test_queries_share_a_fetch_up_to_the_limit_and_free_their_places(monkeypatch):
     monkeypatch.setattr(remote, "FETCHING_MAX", 1)
     monkeypatch.setattr(remote, "WAITING_MAX", 2)
@@ -173,7 +173,7 @@ async def test_queries_share_a_fetch_up_to_the_limit_and_free_their_places(monke
         assert results == [0, 0, UNREACHABLE]
 
 
-@virtual_time
+@in_virtual_time
 async def test_each_outage_is_logged_once_for_a_limited_number_of_datacenters(monkeypatch):
     monkeypatch.setattr(remote, "UNREACHABLE_MAX", 2)
     monkeypatch.setattr(remote, "logger", logger := Mock())

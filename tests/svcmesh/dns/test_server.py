@@ -18,8 +18,8 @@ from svcmesh.net.rpc.token_context import TOKEN
 from tests.dnsserver.fakes import Client, wire_name
 from tests.svcmesh.api.fakes import DEFAULT_CONFIG, config
 from tests.svcmesh.dns.test_remote import RemoteDatacenter, web
-from tests.svcmesh.dns.test_startup import virtual_time
 from tests.svcmesh.routing.fakes import set_policy
+from tests.virtual import in_virtual_time
 
 
 class Agent:
@@ -48,7 +48,7 @@ def change_permissions(resolver: Mock, authorizer: Authorizer | None) -> None:
     resolver.dns.listen.call_args.args[0]()
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize("denying", [None, UNKNOWN.authorizer, Authorizer(())])
 async def test_names_are_visible_only_while_the_dns_token_can_read_them(denying):
     agent = Agent(resolver=(resolver := resolver_with(denying)))
@@ -60,7 +60,7 @@ async def test_names_are_visible_only_while_the_dns_token_can_read_them(denying)
     assert agent.listener.reconfigure.call_count == 2, "discards the cached responses"
 
 
-@virtual_time
+@in_virtual_time
 async def test_hidden_policy_is_reported_as_a_denial():
     agent = Agent(resolver=(resolver := resolver_with(Authorizer(()))))
     set_policy(agent.local.view, "api", "web=1")
@@ -68,14 +68,14 @@ async def test_hidden_policy_is_reported_as_a_denial():
     assert resolver.hide_from_dns.call_args.args[0].name == "api"
 
 
-@virtual_time
+@in_virtual_time
 async def test_waiting_query_continues_as_soon_as_the_token_resolves():
     agent, loop = Agent(resolver=(resolver := resolver_with(None))), asyncio.get_running_loop()
     loop.call_later(0.5, change_permissions, resolver, EVERYTHING)
     assert (await agent.directory.ready(), loop.time()) == (True, 0.5)
 
 
-@virtual_time
+@in_virtual_time
 async def test_syncing_agent_asks_a_server_only_with_a_known_token():
     agent = Agent(Sync.SYNCING, resolver=(resolver := resolver_with(UNKNOWN.authorizer)))
     tokens, send = [], agent.server.call
@@ -86,7 +86,7 @@ async def test_syncing_agent_asks_a_server_only_with_a_known_token():
     assert tokens == ["secret"]
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("state", "count"), [("syncing", 2), ("catching up", 2), ("leaving", 1), ("replaced", 1)]
 )
@@ -102,7 +102,7 @@ async def test_unready_agent_offers_its_own_instances_only_while_it_starts(state
     assert len(await agent.directory.before_sync.service("web", None)) == count
 
 
-@virtual_time
+@in_virtual_time
 async def test_reloaded_only_passing_applies_to_local_remote_and_startup_lookups():
     agent = Agent(Sync.SYNCING)
     for source in agent.local, agent.server:
@@ -120,7 +120,7 @@ async def test_reloaded_only_passing_applies_to_local_remote_and_startup_lookups
     assert await counts() == [1, 1, 1]
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(("setting", "omitted"), [("true", {"n1"}), ("false", set())])
 async def test_omit_suspected_nodes_applies_from_the_start(setting, omitted):
     agent = Agent(settings=config(hcl=f"dns_config {{ omit_suspected_nodes = {setting} }}"))
@@ -128,7 +128,7 @@ async def test_omit_suspected_nodes_applies_from_the_start(setting, omitted):
     assert set(agent.directory.suspects) == omitted
 
 
-@virtual_time
+@in_virtual_time
 async def test_cached_nxdomain_is_discarded_when_the_catalog_is_in_doubt():
     agent = Agent()
     agent.local.check("critical")
@@ -138,7 +138,7 @@ async def test_cached_nxdomain_is_discarded_when_the_catalog_is_in_doubt():
     assert client.ask("web.service.consul").rcode == "SERVFAIL"
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize("token", ["", "secret"])
 async def test_external_source_replaces_the_lookups_and_can_discard_their_results(token):
     external = Mock(wrap_calls=lambda _: RemoteDatacenter())
@@ -150,7 +150,7 @@ async def test_external_source_replaces_the_lookups_and_can_discard_their_result
     assert isinstance(agent.dns.others.service("dc2", "web", None), PendingLookup)
 
 
-@virtual_time
+@in_virtual_time
 async def test_warm_up_ends_with_the_sync_or_at_its_time_limit():
     assert Agent().dns.has_warmed_up()
     dns = Agent(Sync.SYNCING).dns
@@ -160,7 +160,7 @@ async def test_warm_up_ends_with_the_sync_or_at_its_time_limit():
     assert dns.has_warmed_up()
 
 
-@virtual_time
+@in_virtual_time
 async def test_closing_drains_the_listener_first_and_ends_all_lookups():
     agent = Agent(Sync.SYNCING)
     agent.dns.remote_targets.close = AsyncMock()
@@ -174,7 +174,7 @@ async def test_closing_drains_the_listener_first_and_ends_all_lookups():
     assert len(asyncio.all_tasks()) == 1
 
 
-@virtual_time
+@in_virtual_time
 async def test_dead_and_looping_recursors_are_reported_separately():
     agent = Agent()
     reasons = "refused", "refused", LOOP_REASON
@@ -183,7 +183,7 @@ async def test_dead_and_looping_recursors_are_reported_separately():
     assert (len(facts.dead_recursors), len(facts.looping_recursors)) == (2, 1)
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize("address", ["db.example", "db.example."])
 async def test_unresolved_host_is_reported_until_it_is_deregistered_or_unused(address):
     agent = Agent()
