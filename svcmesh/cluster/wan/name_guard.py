@@ -4,6 +4,8 @@ A cluster that has never been federated refuses a WAN pool in which its name is 
 itself refuses no cluster, because it cannot tell a new one from a replaced one that has come back,
 and a conflict must not keep other datacenters apart. A server can also join before it has a cluster
 ID. So every server saves which cluster has each name (`name_claims.py`), and uses only that one.
+
+A refusing server has not sent its member list, so it sends the pool's servers a notice to log.
 """
 
 import asyncio
@@ -15,10 +17,11 @@ from typing import Final
 
 import msgspec
 
-from gossip.serf.events import Member
+from gossip.serf.events import Member, MemberStatus
+from gossip.types import Address
 from svcmesh.cluster.lan.lan import LanPool
 from svcmesh.cluster.lan.pool import GossipPool
-from svcmesh.cluster.lan.tags import STORE_TAG, StoreTag, is_wan_member, wan_name
+from svcmesh.cluster.lan.tags import STORE_TAG, StoreTag, is_consul_server, is_wan_member, wan_name
 from svcmesh.cluster.wan.name_claims import (
     Lineage,
     NameClaims,
@@ -40,6 +43,10 @@ RECONNECT_S: Final = 15.0
 """How long a restarted server waits for a name's cluster before it accepts another."""
 RETRY_S: Final = 5.0
 REPEAT_LOG_S: Final = 300.0
+REFUSAL_NOTICE: Final = b"\x83"
+"""The first byte of the notice, which the datacenter name follows. Release 1.5.0 ignores it."""
+NOTICES_MAX: Final = 64
+"""The number of servers that are notified of one refusal."""
 RENAME: Final = (
     "Give the new cluster its own name: set datacenter on its agents, reissue any TLS server "
     "certificates for that name, and restart the agents. If it replaces the other one, stop the "
@@ -65,6 +72,7 @@ class NameGuard:
         """The WAN names of the servers outside the cluster that has their datacenter's name."""
         self._changed = asyncio.Event()
         self._log_limit = RepeatSuppressor(REPEAT_LOG_S)
+        self._notice_limit = RepeatSuppressor(REPEAT_LOG_S)
 
     def update(self, servers: Sequence[DcServer], left: Member | None = None) -> None:
         """Handle a change of the WAN pool's servers. `left` is a member that has just left."""
@@ -160,7 +168,10 @@ class NameGuard:
         )
 
     def refusal(self, members: Sequence[Member]) -> str | None:
-        """Return why a cluster that was never federated must not join these members, or None."""
+        """Return why a cluster that was never federated must not join these members, or None.
+
+        A refusal is logged, and the members are notified of it.
+        """
         if self._is_dev or not self._wan.is_started:
             return None
         gossip, name = self._wan.gossip, self._datacenter
@@ -175,14 +186,32 @@ class NameGuard:
         for server in namesakes:
             is_rival = server.is_alive and are_unrelated(own, server.store.lineage)
             if is_rival and server.address not in known and not self._is_in_lan(server):
-                reason = (
-                    f"the clusters at {server.address[0]} and {gossip.local.address.host} both "
-                    f"have the datacenter name {name}"
-                )
+                reason = _same_name(name, server.address[0], gossip.local.address.host)
                 if self._log_limit.is_due(now=asyncio.get_running_loop().time()):
                     logger.warning("refused to join a WAN pool: %s. %s", reason, RENAME)
+                self._notify(members)
                 return reason
         return None
+
+    def _notify(self, members: Sequence[Member]) -> None:
+        """Send a refusal notice to live svcmesh servers, starting with those that have the name."""
+        live = [one for one in members if one.status is MemberStatus.ALIVE]
+        servers = [one for one in live if not is_consul_server(one.tags)]
+        servers.sort(key=lambda one: one.tags.get("dc") != self._datacenter)
+        for server in servers[:NOTICES_MAX]:
+            self._wan.send_payload(server.address, REFUSAL_NOTICE + self._datacenter.encode())
+
+    def log_notice_untrusted(self, notice: bytes, source: Address) -> None:
+        """Log that the server at `source` has refused this pool, unless its name is not in use."""
+        name = notice.removeprefix(REFUSAL_NOTICE).decode(errors="replace")
+        holders = self._holders(name)
+        if holders and self._notice_limit.is_due(name, now=asyncio.get_running_loop().time()):
+            reason = _same_name(name, holders[0].address[0], source.host)
+            logger.warning("another cluster could not join the WAN pool: %s. %s", reason, RENAME)
+
+
+def _same_name(name: str, host: str, other_host: str) -> str:
+    return f"the clusters at {host} and {other_host} both have the datacenter name {name}"
 
 
 def _without_new_servers(servers: list[DcServer]) -> list[DcServer]:

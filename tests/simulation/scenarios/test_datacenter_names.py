@@ -43,6 +43,19 @@ def test_join_of_a_new_cluster_with_a_used_name_is_refused_from_both_sides(clust
     assert t1.members(wan=True) == ["s1.dc1", "t1.dc2"]
 
 
+def test_servers_on_both_sides_log_why_a_join_was_refused(cluster):
+    s1, t1 = federation(cluster)
+    [s7] = cluster.start_unrelated("s7")
+
+    s7.http("PUT", f"agent/join/{t1.ip}?wan=1")
+    cluster.advance(1)
+
+    reason = f"{s1.ip} and {s7.ip} both have the datacenter name dc1. Give the new cluster"
+    lines = [line for line in cluster.log.lines if reason in line]
+    for node in s1, t1, s7:
+        assert sum(node.name in line.split() for line in lines) == 1
+
+
 def test_larger_cluster_does_not_get_the_name_after_a_restart_or_a_partition(cluster):
     s1, t1 = federation(cluster)
     s7, _ = new_site(cluster, "s7 s8", t1)

@@ -8,7 +8,7 @@ import pytest
 from gossip.serf.events import MemberStatus
 from gossip.types import Address
 from svcmesh.cluster.lan.tags import STORE_TAG, wan_tags
-from svcmesh.cluster.wan.name_guard import NameGuard
+from svcmesh.cluster.wan.name_guard import REFUSAL_NOTICE, NameGuard
 from svcmesh.cluster.wan.topology import wan_servers
 from tests.svcmesh.cluster.lan.test_lan import member
 
@@ -37,6 +37,14 @@ RIVAL = server(2, "b")
 async def test_pool_in_which_another_cluster_has_the_name_is_refused_and_logged(caplog):
     assert "10.0.0.2 and 10.0.0.1 both have the datacenter name dc1" in guard_of().refusal([RIVAL])
     assert "set datacenter" in caplog.text
+
+
+async def test_refusal_notice_is_logged_once_and_only_for_a_name_in_use(caplog):
+    guard = guard_of()
+    for name in b"", b"\xff", b"dc9", b"dc1", b"dc1":
+        guard.log_notice_untrusted(REFUSAL_NOTICE + name, RIVAL.address)
+    [line] = caplog.messages
+    assert "10.0.0.1 and 10.0.0.2 both have the datacenter name dc1" in line
 
 
 @pytest.mark.parametrize(
