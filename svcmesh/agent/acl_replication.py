@@ -5,9 +5,9 @@ fetches records that are missing or differ, and deletes those that the primary n
 round is independent of earlier ones, so it also repairs the effects of a snapshot restore on either
 side.
 
-A datacenter counts as replicated once its store has a global token other than its own bootstrap
-token. That needs no marker, so it also holds for the data of earlier releases, after a restore and
-on a new server. The first round writes tokens last, and always writes the anonymous token.
+Whether a datacenter counts as replicated follows from its tokens (`AclComponent.is_replica`). That
+needs no marker, so it also holds for the data of earlier releases, after a restore and on a new
+server. The first round writes tokens last, and always writes the anonymous token.
 """
 
 import asyncio
@@ -224,7 +224,8 @@ class AclReplicator:
     @property
     def _has_replica(self) -> bool:
         assert self._store.tokens is not None
-        return self._store.tokens.has_global_tokens and not self._is_first_round
+        secret = self._resolver.tokens.get(TokenKind.REPLICATION)
+        return self._store.tokens.is_replica(secret) and not self._is_first_round
 
     def explain_missing_replica(self) -> str:
         """Return why the primary's tokens are unknown here, or "" once they are replicated."""
@@ -330,13 +331,16 @@ class AclReplicator:
             # Leadership was lost during the query. Discard the digests, because the new leader may
             # have replicated newer records.
             return known_index
+        self._is_first_round = not self._has_replica
         deleted = [key for key in local if key not in remote]
         for kind in KINDS:
             if ids := [id_ for record_kind, id_ in deleted if record_kind == kind]:
                 await self._store.service.write(AclDelete(kind, ids))
         changed = [key for key, digest in remote.items() if local.get(key) != digest]
-        if not part.has_global_tokens:
-            self._is_first_round = True
+        if (shared := part.bootstrap_token) is not None:
+            # The primary has this token too. Once rewritten, it counts as replicated.
+            changed.append(("token", shared.id))
+        if self._is_first_round or not part.has_global_tokens:
             changed = sorted({*changed, _ANONYMOUS}, key=lambda key: (key[0] == "token", key))
         rejection = ""
         for start in range(0, len(changed), RECORDS_MAX):

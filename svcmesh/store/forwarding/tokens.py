@@ -62,18 +62,20 @@ class StoredTokens:
         self.explain_missing_replica: Callable[[], str] = str
         """Returns an error text while a secondary datacenter has not replicated ACLs yet."""
 
-    @property
-    def has_global_tokens(self) -> bool:
-        return self._part.has_global_tokens
+    def is_replica(self, replication_secret: str) -> bool:
+        return self._part.is_replica(replication_secret)
 
     def _replication_error(self, token: ResolvedToken | None) -> str:
         """Return an error if the result `token` may only be due to ACLs that are not replicated.
 
         That applies to an unknown token, and to an anonymous token that would hide every service.
         """
-        if token is None or (token.accessor == ANONYMOUS and self._part.denies_by_default):
+        if token is None or (token.accessor == ANONYMOUS and self._allows_nothing(token)):
             return self.explain_missing_replica()
         return ""
+
+    def _allows_nothing(self, token: ResolvedToken) -> bool:
+        return self._part.denies_by_default and not any(token.authorizer.rules())
 
     @cached_property
     def _leader_wait(self) -> LeaderWaitPolicy:

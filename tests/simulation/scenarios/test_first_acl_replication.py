@@ -4,6 +4,7 @@ from uuid import uuid4
 
 import pytest
 
+from svcmesh.acl.records import ANONYMOUS
 from tests.simulation.clients import SERVFAIL
 
 pytestmark = pytest.mark.slow
@@ -73,8 +74,9 @@ def test_replica_works_without_the_primary_after_a_restart_or_restore_and_on_a_n
     cluster.wait_until(lambda: works(t2))
 
 
-def test_bootstrap_token_from_before_a_rename_does_not_count_as_replicated(cluster):
-    cluster.start("s1", secure=True)
+@pytest.mark.parametrize("holder", [None, "new token", "anonymous token"])
+def test_tokens_from_before_a_rename_work_but_do_not_count_as_replicated(cluster, holder):
+    [s1] = cluster.start("s1", secure=True)
     [t1] = cluster.add("t1", services=WEB, acl={"tokens": {"replication": ""}})
     cluster.security.configure(t1)
     correct, own = t1.settings, str(uuid4())
@@ -82,11 +84,20 @@ def test_bootstrap_token_from_before_a_rename_does_not_count_as_replicated(clust
     t1.settings = correct | {"datacenter": "dc1", "retry_join_wan": [], "acl": acl}
     t1.start()
     cluster.advance(5)
+    if holder:
+        path = "acl/token" if holder == "new token" else f"acl/token/{ANONYMOUS}"
+        body = {"ServiceIdentities": [{"ServiceName": "web"}]}
+        assert t1.http("PUT", path, body, token=own).status == 200
     t1.stop()
     t1.settings = correct
     t1.start()
     cluster.advance(20)
 
-    assert t1.dns("web.service") == SERVFAIL
+    assert t1.dns("web.service") == (FOUND if holder == "anonymous token" else SERVFAIL)
+    assert "not been replicated" in t1.http("GET", "agent/self", token=s1.token).text
     assert "never been replicated" in t1.get("agent/doctor")["Summary"]
     assert t1.http("GET", "agent/self", token=own).status == 200
+
+    t1.http("PUT", "agent/token/replication", {"Token": s1.token}, token=own)
+    cluster.wait_until(lambda: t1.http("GET", "agent/self", token=own).status == 403)
+    assert t1.dns("web.service") == FOUND

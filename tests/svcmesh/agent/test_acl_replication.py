@@ -10,7 +10,7 @@ import pytest
 
 from svcmesh.acl.agent_tokens import AgentTokenStore, TokenKind
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer
-from svcmesh.acl.records import Policy, Record, Role, Token, encode_record
+from svcmesh.acl.records import GLOBAL_MANAGEMENT, Policy, Record, Role, Token, encode_record
 from svcmesh.acl.resolver import AclResolver, ResolvedToken
 from svcmesh.agent import acl_replication
 from svcmesh.agent.acl_replication import (
@@ -26,8 +26,9 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc import ErrorCode, RpcError
 from svcmesh.store.results import NoLeaderError, StoreError
 from svcmesh.store.state import ACCESS
-from svcmesh.store.state.acl_component import AclComponent
-from svcmesh.store.state.commands import AclDelete, AclSet
+from svcmesh.store.state.acl_component import AclComponent, pack_acls
+from svcmesh.store.state.cluster_version import ACCESS_KEY
+from svcmesh.store.state.commands import AclBootstrap, AclDelete, AclSet
 from tests.builders import new_acl_resolver
 from tests.patience import until
 from tests.svcmesh.acl.test_resolver import resolver_for
@@ -276,3 +277,40 @@ async def test_global_token_in_the_store_of_an_earlier_release_counts_as_replica
     await secondary.put(Token("t1", "s1", is_local=is_local))
     replicator = AclReplicator(secondary, Mock(), make_resolver(), primary="dc1")
     assert bool(replicator.explain_missing_replica()) is is_local
+
+
+ROOT = Token("root", "root-secret", policies=(GLOBAL_MANAGEMENT,))
+
+
+def is_replicated(secondary, replication_secret):
+    """Return whether a new server with the secondary's snapshot counts it as replicated."""
+    store, resolver = Mock(tokens=secondary.part.copy()), make_resolver(replication_secret)
+    return not AclReplicator(store, Mock(), resolver, primary="dc1").explain_missing_replica()
+
+
+@pytest.mark.parametrize("primary_token", [Token("t1", "s1"), ROOT], ids=["unrelated", "shared"])
+async def test_bootstrapped_datacenter_counts_as_replicated_only_after_a_round(primary_token):
+    primary, secondary = Datacenter(), Datacenter()
+    await primary.put(primary_token)
+    await secondary.put(Token("own", "s2"))
+    await secondary.write(AclBootstrap(encode_record(ROOT), 0))
+    assert not is_replicated(secondary, "copier")
+
+    replicator = AclReplicator(secondary, Remote(primary), make_resolver("copier"), primary="dc1")
+    await replicator._replicate(0)
+    assert is_replicated(secondary, "")
+
+
+async def test_snapshot_of_the_primary_counts_as_replicated():
+    primary = Datacenter()
+    await primary.put(Token("replication", "copier"))
+    await primary.write(AclBootstrap(encode_record(ROOT), 0))
+    assert is_replicated(primary, "copier")
+
+
+@pytest.mark.parametrize("policies", [[GLOBAL_MANAGEMENT, "web"], ["web"]], ids=["batch", "single"])
+async def test_tokens_that_consul_replicated_last_are_not_taken_for_a_bootstrap(policies):
+    tokens = [Token(one, one, policies=(one,), create_index=9, modify_index=9) for one in policies]
+    secondary = Datacenter()
+    secondary.part.restore({ACCESS_KEY: pack_acls(tokens, index=9, bootstrap_index=9)})
+    assert is_replicated(secondary, "")
