@@ -22,6 +22,7 @@ from ..client import CLIENT, Client, ForbiddenError, Json, NotFoundError, failin
 from ..dns_names import parse_dns_name
 from ..errors import ApiError, CommandError
 from ..flags import command
+from ..other_datacenters import remote_instance_notes
 from ..output import echo_lines
 from ..tables import FORMAT, show, table
 from .routing import describe_policy
@@ -339,13 +340,15 @@ def _existence_notes(
     has_acls, is_missing = bool(settings.get("ACLsEnabled")), status == "NXDOMAIN"
     unless_hidden = ", or your ACL token cannot read it" if has_acls else ""
     match as_service(parsed_name):
-        case ServiceName(service) if not instances and status != "SERVFAIL":
+        case ServiceName(service, datacenter=datacenter) if not instances and status != "SERVFAIL":
             mesh = " in the service mesh" if service.startswith(CONNECT) else ""
             name = service.removeprefix(CONNECT)
             if has_acls and status == "NOERROR":
                 yield f"Your ACL token cannot read the instances of service {name}."
             else:
                 yield f"No instance of service {name} is registered{mesh}{unless_hidden}."
+                if not (mesh or datacenter):
+                    yield from remote_instance_notes(client, name)
         case ServiceName() if has_acls:
             if any(one.is_hidden or (is_missing and one.is_answered) for one in instances):
                 yield ACL_ADVICE

@@ -2,7 +2,6 @@
 
 import textwrap
 from collections.abc import Iterator
-from functools import partial
 from typing import Final
 
 from dnsserver.names import NodeName, ServiceName
@@ -14,7 +13,8 @@ from ..client import CLIENT, Client, ForbiddenError, Json, NotFoundError, failin
 from ..dns_names import parse_local_name
 from ..errors import CommandError
 from ..flags import command, flag, reject_empty
-from ..output import echo_lines
+from ..other_datacenters import remote_instance_notes
+from ..output import echo, echo_lines
 from ..tables import FORMAT, print_json, show
 from ..terminal import Line, print_lines
 from ..times import age, age_s, parse_timestamp, since
@@ -62,13 +62,20 @@ def why(
     if from_:
         return _explain_connection(client, from_, args[0], as_json=as_json)
     with failing("Error retrieving the explanation"):
-        found = _explain(client, args[0], is_node=node, is_service=service)
+        name, is_node, is_service = _subject(client, args[0], is_node=node, is_service=service)
+        try:
+            found = _fetch_explanation(client, name, is_node=is_node, is_service=is_service)
+        except (NotFoundError, CommandError):
+            if not is_node:
+                for note in remote_instance_notes(client, name):
+                    echo(note, err=True)
+            raise
     if "Instances" not in found:
         lines = node_report(found)
     elif found["Instances"]:
         lines = list(service_report(found))
     else:
-        lines = list(_former_report(args[0], found))
+        lines = [*_former_report(args[0], found), *remote_instance_notes(client, name)]
     show(found, lambda _: echo_lines(*lines), as_json=as_json)
     if not as_json and (problems := found.get("Problems")):
         print_lines([Line(), *problem_lines(problems, authors_of(client, problems))])
@@ -104,17 +111,21 @@ def _explain_connection(client: Client, source: str, destination: str, *, as_jso
     return status
 
 
-def _explain(client: Client, name: str, *, is_node: bool, is_service: bool) -> Json:
-    """Explain the service or node that has `name` as its own name, or else as its DNS name."""
-    fetch = partial(_fetch_explanation, client)
+def _subject(
+    client: Client, name: str, *, is_node: bool, is_service: bool
+) -> tuple[str, bool, bool]:
+    """Return the name to explain, whether it must be a node, and whether it must be a service.
+
+    A DNS name is translated, unless a service or node has exactly that name.
+    """
     is_literal = "." not in name or _is_known(client, name)
     match None if is_literal else parse_local_name(client, name):
         case ServiceName(service) if not is_node:
-            return fetch(service, is_node=False, is_service=True)
+            return service, False, True
         case NodeName(node) if not is_service:
-            return fetch(node, is_node=True, is_service=False)
+            return node, True, False
         case _:
-            return fetch(name, is_node=is_node, is_service=is_service)
+            return name, is_node, is_service
 
 
 def _is_known(client: Client, name: str) -> bool:
@@ -284,5 +295,5 @@ def _history(check: dict[str, Json]) -> Iterator[str]:
     """Yield a check's earlier status changes, which reveal flapping."""
     for entry in check["History"][1:]:
         at = parse_timestamp(entry["At"])
-        came = f"from {entry['From']} to" if entry["From"] else "first seen"
+        came = f"from {entry['From']} to" if entry["From"] else "appeared as"
         yield f"{_BODY}before: {at:%Y-%m-%d %H:%M:%S} {came} {entry['To'] or 'removed'}"

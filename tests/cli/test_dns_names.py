@@ -27,7 +27,8 @@ def _agent(api):
 )
 def test_dns_name_in_the_agents_domain_is_translated(run, api, command, path):
     run(*command.split())
-    assert api.paths()[-1] == f"/v1/{path}"
+    lookups = [one for one in api.paths() if not one.startswith("/v1/catalog/")]
+    assert lookups[-1] == f"/v1/{path}"
 
 
 def test_node_whose_own_name_looks_like_a_dns_name_wins(run, api):

@@ -202,3 +202,20 @@ def test_from_names_the_nodes_that_may_enforce_older_intentions(run: Run, api: S
 def test_line_break_in_a_name_does_not_start_a_line(run: Run, api: StubApi) -> None:
     api.answer("/v1/agent/why/n7", {**FOUND, "Node": "n7\nforged"})
     assert run("why", "n7").out.startswith("n7?forged has failed")
+
+
+def list_in_datacenters(api, service, *names):
+    places = [{"Datacenter": name} for name in names]
+    api.answer("/v1/catalog/datacenters", ["dc1", "dc2", "dc3"])
+    api.answer("/v1/catalog/services", [{"Service": service, "Datacenters": places}])
+
+
+def test_other_datacenters_are_named_for_a_service_without_local_instances(run, api):
+    list_in_datacenters(api, "Web", "dc1", "dc3")
+    note = "Service web has instances in dc3."
+    for args in ["web"], ["-service", "web"], ["web.service.consul"]:
+        result = run("why", *args)
+        assert (result.status, note in result.err) == (1, True)
+    assert "dc3" not in run("why", "-node", "web").err + run("why", "db").err
+    api.answer("/v1/agent/why/service/web", {"Instances": [], "Former": [], "Complete": True})
+    assert note in run("why", "web").out

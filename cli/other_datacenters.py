@@ -1,0 +1,38 @@
+"""Points to other datacenters when a service has no instance in the local one."""
+
+from typing import Final
+
+from svcmesh.lib.phrases import join_truncated
+
+from .client import Client
+from .errors import ApiError
+
+DATACENTERS_SHOWN: Final = 5
+TIMEOUT_S: Final = 2.0
+"""Short, because the note must not delay a diagnosis while the servers are down."""
+
+
+def remote_instance_notes(client: Client, service: str) -> list[str]:
+    """Return a note that names the other datacenters with `service`, if any are known."""
+    try:
+        others = client.read("/v1/catalog/datacenters", timeout_s=TIMEOUT_S).value[1:]
+        if not others:
+            return []
+        listed = client.read("/v1/catalog/services", [("global", "1")], timeout_s=TIMEOUT_S).value
+    except ApiError:
+        return []
+    if not isinstance(listed, list):  # Consul ignores `?global`.
+        return []
+    names = [
+        place["Datacenter"]
+        for one in listed
+        if one["Service"].lower() == service.lower()
+        for place in one["Datacenters"]
+        if place["Datacenter"] in others
+    ]
+    if not names:
+        return []
+    return [
+        f"Service {service} has instances in {join_truncated(names, DATACENTERS_SHOWN)}. To look "
+        "them up, put the datacenter after `.service` in the DNS name."
+    ]
