@@ -22,6 +22,7 @@ TIMEOUT_S: Final = 120.0
 """An agent needs about ten seconds if thousands of members have failed."""
 SAME_ROWS_MAX: Final = 5
 """More members with the same problem share one row of the table."""
+REPEATED_CHARACTERS_MAX: Final = 100
 LOOP_LAG_MS_USUAL: Final = 250
 CLOCK_DRIFT_MS_USUAL: Final = 500
 _HEADER: Final = ("Node", "Address", "UDP", "TCP", "Datagram", "Encryption", "Problem")
@@ -68,8 +69,8 @@ def _port_users() -> list[str]:
 
 def _print(client: Client, report: dict[str, Json]) -> None:
     members = report["Members"]
-    if summary := report.get("Summary"):
-        first: dict[str, Json] = next(iter(report["Details"]), {})
+    first: dict[str, Json] = next(iter(report["Details"]), {})
+    if (summary := report.get("Summary")) and not _only_repeats(summary, first.get("Text", "")):
         if first.get("Subject") == "zone" and first["Since"]:
             # Only the client knows its time zone.
             summary += f", {since(first['Since'])}"
@@ -87,6 +88,12 @@ def _print(client: Client, report: dict[str, Json]) -> None:
     if not report["HasServers"]:
         print_lines([Line(NO_SERVERS), Line()])
     print_lines([Line(_summary(report["ProblemCount"], members, report["HiddenMembers"]))])
+
+
+def _only_repeats(summary: str, first_problem: str) -> bool:
+    """Return whether the summary adds nothing to a long problem that would directly follow it."""
+    is_long = len(first_problem) > REPEATED_CHARACTERS_MAX
+    return is_long and summary.lower().endswith(first_problem.lower())
 
 
 def _is_unusual(report: dict[str, Json]) -> bool:

@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 from typing import Final
 
 from svcmesh.diagnostics.problems import format_clients, subject_label
-from svcmesh.lib.phrases import format_count
+from svcmesh.lib.phrases import format_count, join_truncated
 
 from ..client import Json
 from ..terminal import Line
@@ -14,6 +14,7 @@ from .preceding import SHOWN, describe_preceding, lead_time, preceding_changes
 
 SEVERITY_COLUMNS: Final = 12
 CLIENT_LINES_MAX: Final = 5
+SERVICES_SHOWN: Final = 8
 MARGIN: Final = " " * 22
 """The width of the severity and time columns."""
 _COLORS: Final = {"outage": "red", "degraded": "yellow", "flapping": "yellow"}
@@ -63,6 +64,9 @@ def _entry_lines(entry: Entry) -> Iterator[Line]:
     details = [*_causes(entry)]
     if len(entry) > 1:
         details.append(", ".join(sorted(problem["Name"] for problem in entry)))
+    services = sorted({name for problem in entry for name in problem.get("Services", ())})
+    if services and first["Subject"] == "node":
+        details.append(f"affects {join_truncated(services, SERVICES_SHOWN)}")
     details += [
         (f"{problem['Name']}: " if len(entry) > 1 else "")
         + format_clients(problem["Clients"], problem["ClientCount"])

@@ -160,3 +160,24 @@ def test_members_with_the_same_problem_share_a_row_and_untested_ones_are_counted
         "",
         "7 of 7 other agents had connectivity problems, 2 agents not tested (1 failed)",
     ]
+
+
+FAILED_NODE = {
+    "Subject": "node", "Name": "n2", "Severity": "degraded", "Text": "has failed", "Since": None,
+    "Causes": [], "CauseCount": 0, "Advice": "", "Services": ["web", "db"],
+}  # fmt: skip
+
+
+def test_services_of_a_failed_node_are_named(run, api):
+    api.answer("/v1/agent/doctor", REPORT | {"Details": [FAILED_NODE]})
+    assert run("doctor").out.splitlines()[1].strip() == "affects db, web"
+
+
+def test_summary_is_omitted_if_it_only_repeats_a_long_problem(run, api):
+    def first_word(text, suffix=""):
+        report = {"Summary": f"n2 {text}{suffix}", "Details": [FAILED_NODE | {"Text": text}]}
+        api.answer("/v1/agent/doctor", REPORT | report)
+        return run("doctor").out.split()[0]
+
+    assert first_word("x" * 200) == "DEGRADED"
+    assert first_word("x" * 20) == first_word("x" * 200, ", taking down db") == "n2"
