@@ -15,8 +15,9 @@ def show(event: Event) -> None:
 async def main(name: str, port: str, *peers: str) -> None:
     bind = Address("127.0.0.1", int(port))
     async with await Gossip.create(GossipConfig(), name=name, bind=bind, on_event=show) as pool:
-        if peers and not (result := await pool.join(peers)).contacted:
-            sys.exit(f"cannot join: {result.errors}")
+        result = await pool.join(peers)
+        if peers and len(pool.members()) == 1:
+            sys.exit(f"cannot join: {result.errors or 'no other member has that address and port'}")
         await asyncio.Event().wait()
 
 
