@@ -13,7 +13,14 @@ from collections.abc import Sequence
 from multiprocessing import get_context
 from pathlib import Path
 
-from bench.lib.replicas import REPLACEMENTS_PER_HOUR, RETENTIONS, Host, Pool
+from bench.lib.replicas import REPLACEMENTS_PER_HOUR, Host, Pool
+from svcmesh.catalog.replica.config import ReplicaConfig
+
+RETENTIONS = {
+    "10 min": ReplicaConfig(),
+    "24 h": ReplicaConfig(foreign_tombstone_s=ReplicaConfig().tombstone_s),
+}
+"""The default retention of other agents' tombstones, and that of release 1.5.0."""
 
 
 def resident_mb() -> float:

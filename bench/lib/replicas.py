@@ -23,12 +23,6 @@ BYTES_PER_S = 5_000_000
 """How fast an agent processes the messages that it receives."""
 TICK_S = 0.02
 
-RETENTIONS = {
-    "10 min": ReplicaConfig(),
-    "24 h": ReplicaConfig(foreign_tombstone_s=ReplicaConfig().tombstone_s),
-}
-"""The default retention of other agents' tombstones, and that of release 1.5.0."""
-
 
 class Host:
     """Writes a node's records. Each instance has one check, and a unique ID as long as Nomad's."""
