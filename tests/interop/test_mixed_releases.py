@@ -1,6 +1,7 @@
 """Agents of this code and of the previous release work together in both directions."""
 
 import base64
+import json
 import subprocess
 import sys
 import urllib.error
@@ -11,7 +12,7 @@ from pathlib import Path
 import pytest
 from dnslib import DNSRecord
 
-from tests.interop.processes import Svcmesh, fetch, killed_on_exit, running, wait_until
+from tests.interop.processes import PATIENCE_S, Svcmesh, fetch, killed_on_exit, running, wait_until
 from tests.interop.releases import PREVIOUS_RELEASE, RELEASE_1_0_0, earlier_release
 
 pytestmark = pytest.mark.interop
@@ -68,6 +69,44 @@ def make_forwarded_requests(agent: Svcmesh, other: Svcmesh) -> None:
     wait_until(has_sent_command, what=f"a command from {agent.name} to {other.name}")
 
 
+def check_lookups_during_the_first_sync(client: Svcmesh, server: Svcmesh) -> None:
+    """Restart `client` with a sync that cannot finish, so that only `server` can answer."""
+
+    def put(agent: Svcmesh, path: str, **body: object):
+        return agent.http(f"/v1/{path}", method="PUT", body=body, token=ROOT)
+
+    def get(path: str, token: str = ROOT):
+        return client.http(f"/v1/{path}", token=token)
+
+    def web_nodes_and_index(index: int = 0) -> tuple[set[str], int]:
+        url = f"http://{client.address}:8500/v1/health/service/web?index={index}&token={ROOT}"
+        with urllib.request.urlopen(url, timeout=PATIENCE_S) as response:
+            nodes = {one["Node"]["Node"] for one in json.load(response)}
+            return nodes, int(response.headers["X-Consul-Index"])
+
+    only_web = put(server, "acl/token", Policies=[{"Name": client.name}])["SecretID"]
+    for agent, name in (server, "web"), (server, "db"), (client, "web"):
+        put(agent, "agent/service/register", Name=name, Port=80)
+    _, former_index = web_nodes_and_index()
+    client.kill()
+    (stall := client.folder / client.name / "stall").touch()
+    client.begin()
+
+    wait_until(lambda: web_nodes_and_index()[0] == {server.name, client.name}, what=client.output)
+    assert sorted(get("catalog/services")) == ["consul", "db", "web"]
+    assert sorted(get("catalog/services", only_web)) == ["web"]
+    assert get("catalog/service/db", only_web) == get("health/service/web", token="") == []
+    put(client, "agent/service/deregister/web")
+    nodes, early_index = web_nodes_and_index()
+    assert (nodes, early_index >= former_index) == ({server.name}, True)
+    with pytest.raises(urllib.error.HTTPError, match="503"):
+        get("status/ready")
+
+    stall.unlink()
+    nodes, local_index = web_nodes_and_index(early_index)
+    assert (nodes, local_index > early_index) == ({server.name}, True)
+
+
 def wait_for_two_servers(agents: list[Svcmesh]) -> None:
     for agent in agents:
         wait_until(
@@ -84,8 +123,8 @@ def test_old_and_new_agents_forward_to_each_other(tmp_path: Path, is_leader_old:
 
     def start(name: str, number: int, is_old: bool, *flags: str) -> Svcmesh:
         common = ("-hcl", SETTINGS, "-retry-join", LEADER, "-retry-interval", "1s")
-        tree = old if is_old else None
-        return Svcmesh(name, f"127.0.48.{number}", tmp_path, *common, *flags, tree=tree)
+        code = {"tree": old} if is_old else {"program": "tests.interop.stalled_sync"}
+        return Svcmesh(name, f"127.0.48.{number}", tmp_path, *common, *flags, **code)
 
     # The second server stays a non-voter, so that the leader cannot change.
     never_promoted = ("-hcl", 'autopilot { server_stabilization_time = "24h" }')
@@ -108,6 +147,10 @@ def test_old_and_new_agents_forward_to_each_other(tmp_path: Path, is_leader_old:
         for agent, other in zip(agents, [*agents[1:], agents[0]], strict=True):
             make_forwarded_requests(agent, other)
         assert agents[0].http("/v1/status/leader") == f"{LEADER}:8300"
+        if is_leader_old:
+            leader, _, new_client, new_server = agents
+            new_server.kill()
+            check_lookups_during_the_first_sync(new_client, leader)
         for agent in agents:
             assert "Traceback" not in agent.output()
 
