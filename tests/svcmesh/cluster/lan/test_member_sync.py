@@ -1,10 +1,13 @@
 """The transport of member list syncs. `test_dead_hosts.py` tests them with whole agents."""
 
+import asyncio
 from types import SimpleNamespace
 
 import pytest
 
-from gossip.serf.events import UserPayloadReceived
+from gossip.serf.events import (
+    UserPayloadReceived,
+)
 from svcmesh.cluster.lan.member_sync.channel import Channel
 from svcmesh.cluster.lan.member_sync.messages import (
     MEMBER_SYNC_PREFIX,
@@ -49,7 +52,8 @@ def call_with_response_by_tcp(sender, response):
     def send(_, payload, by_stream):
         if by_stream:
             reply = Envelope(sender, sender, decode_untrusted(payload).request_id, response)
-            channel.receive(UserPayloadReceived(encode(reply), sender))
+            event = UserPayloadReceived(encode(reply), sender)
+            asyncio.get_running_loop().call_later(1, channel.receive, event)
 
     channel = channel_with(send)
     return virtual.run(channel.call(MEMBERS["b"], Compare(0), Hashes))

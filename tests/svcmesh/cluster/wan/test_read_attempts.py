@@ -222,3 +222,26 @@ async def test_server_withholds_tokens_only_once_it_can_tell_which_are_local():
     agent.withhold_tokens(AsyncMock(return_value=True))
     await read(agent)
     assert [one.token for one in pool.calls] == ["secret", ANONYMOUS]
+
+
+@virtual_time
+async def test_server_reports_a_link_as_busy_if_a_transfer_to_any_remote_server_advances():
+    agent = server_with(pool := ScriptedPool())
+    pool.transferred_at = lambda to, _: {"x": -9, "y": -2, "z": -5}[to[0]]
+    assert (agent.round_trip_s("dc2"), agent.link("dc2")) == (DISTANCE_S, Link(DISTANCE_S, 2))
+
+
+@virtual_time
+@pytest.mark.parametrize(("near_idle_s", "far_idle_s"), [(0, 60), (60, 0)])
+async def test_client_does_not_hedge_while_a_transfer_advances_on_either_hop(
+    near_idle_s, far_idle_s
+):
+    pool = ScriptedPool(a=[(20, "first"), "second"], link=[Link(0, far_idle_s)])
+    pool.transferred_at = lambda *_: now() - near_idle_s
+    assert await read(client_with(pool)) == "first"
+
+
+@virtual_time
+async def test_failed_hedge_moves_on_to_the_next_server_at_once():
+    assert await read(server_with(ScriptedPool(x=[HUNG], y=[REFUSED]))) == "z"
+    assert now() == SLOW_S + SLOW_ROUND_TRIPS * DISTANCE_S

@@ -365,3 +365,18 @@ async def test_summaries_and_background_work_end_when_the_pool_stops(stop):
     gossip.send_payload.reset_mock()
     await asyncio.sleep(2)
     assert (gossip.send_payload.called, asyncio.all_tasks()) == (False, {asyncio.current_task()})
+
+
+@virtual_time
+async def test_tests_for_blocked_udp_do_not_overlap_and_end_once_udp_works():
+    agent = await Server().start_wan()
+
+    async def diagnose(_):
+        return await asyncio.sleep(2, SimpleNamespace(udp_rtt_s=0.1, tcp_rtt_s=None))
+
+    agent.wan_gossip.diagnose.side_effect = diagnose
+    watches = asyncio.gather(*map(agent.wan.blocked_udp.watch, ["x.dc2"] * 2))
+    await asyncio.sleep(1)
+    assert agent.wan.blocked_udp.warnings() == {}
+    await asyncio.wait_for(watches, RETEST_S)
+    agent.wan_gossip.diagnose.assert_awaited_once()
