@@ -150,9 +150,9 @@ agents at once | agents can miss events | `gossip.dropped` |
 | 100 records of one type, or [BIND's `max-records-per-type`](dns-forwarding.md) \
 | SERVFAIL from BIND | |
 | Instances of a service in a remote datacenter, over DNS | {INSTANCES_MAX:,} | random subset | |
+| The same, in the result of a prepared query | {ROWS_MAX:,} | subset | |
 | DNS queries that wait for one remote datacenter | {remote_dns.WAITING_MAX:,}, for \
 {remote_dns.FETCHING_MAX} names | a stale answer, or SERVFAIL | |
-| The same, in the result of a prepared query | {ROWS_MAX:,} | subset | |
 | Response to a request with `?dc=` | {format_size(ANSWER_BYTES_MAX)} | 500 | |
 | Response or snapshot from a Consul server during a migration \
 | {format_size(http.CONSUL_RESPONSE_BYTES_MAX)} \
@@ -226,8 +226,8 @@ warns, and names the host and the service that use most.
 ## Relaying by servers
 
 Servers relay for [clients behind firewalls](membership.md#firewalls-between-clients). Beyond a
-limit, `doctor` on the server reports it, and `consul_serf_relay_overloaded` is 1. The time
-limits were [measured](../bench/README.md#failure-detection) with 200 such clients.
+limit, `doctor` on the server reports it, and `consul_serf_relay_overloaded` is 1. The
+[benchmarks](../bench/README.md#failure-detection) give the cost of relaying.
 
 | Item | Limit | If exceeded |
 | --- | --- | --- |
