@@ -3,7 +3,6 @@
 import sys
 from pathlib import Path
 
-
 from cli.main import main
 from svcmesh.catalog.replica.syncing import SyncState
 
