@@ -225,8 +225,10 @@ async def test_replica_with_a_partial_catalog_learns_of_leadership_and_of_former
 async def test_write_stays_unshared_until_another_server_confirms_it(is_confirmed, is_server):
     catalog = started(storage=(storage := new_storage()), is_server=is_server)
     catalog.servers = Mock(wait=AsyncMock(return_value=is_confirmed))
+    catalog.replica.external.track_changes()
     catalog.put_external("db", WEB)
     assert await catalog.saved() is (is_confirmed or is_server)
+    storage.file.note_change.assert_called()
     storage.note_write.assert_called_once()
     assert storage.note_confirmed.mock_calls == ([call(is_latest=True)] if is_confirmed else [])
 

@@ -8,6 +8,7 @@ from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.records import Body, CheckRecord, NodeRecord, ServiceRecord
 from tests.patience import until
+from tests.virtual import in_virtual_time
 
 LOCAL_ID = "aaaaaaaa-0000-4000-8000-000000000000"
 BODIES: tuple[Body, ...] = (
@@ -47,3 +48,18 @@ def test_external_node_with_the_local_id_is_deleted(name: str) -> None:
     assert remaining_external_nodes((name, NodeRecord(name, "10.0.0.9", "dc1", id=LOCAL_ID))) == {
         "other"
     }
+
+
+@pytest.mark.parametrize(
+    ("name", "body"),
+    [("host-9", BODIES[1]), ("alias", NodeRecord("alias", "10.0.0.9", "dc1", id=LOCAL_ID))],
+)
+@in_virtual_time
+async def test_record_that_is_written_long_after_the_sync_is_deleted(name: str, body: Body) -> None:
+    node = LocalNode("HOST-9", LOCAL_ID, "dc1", epoch=1, index_start=1, expects_peers=False)
+    catalog = Catalog(node, send=lambda *_: None, raise_epoch=lambda _: None)
+    catalog.start()
+    await asyncio.sleep(10)
+    catalog.put_all_external([("other", BODIES[1]), (name, body)])
+    await asyncio.sleep(0)
+    assert [key.node for key, _ in catalog.external_records()] == ["other"]

@@ -10,6 +10,7 @@ from svcmesh.catalog.records import Kind
 from svcmesh.catalog.replica.entries import RecordKey
 from svcmesh.catalog.replica.errors import CatalogFullError
 from svcmesh.catalog.replica.external.policies import IMPORTED_CLOCK
+from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.routing.definition import parse_policy
 from tests.svcmesh.catalog.datacenter import SYNC_S, TOMBSTONE_S, Datacenter, simulate
 
@@ -134,5 +135,25 @@ def test_server_retries_deletions_after_a_restart_unless_a_policy_was_rewritten(
         dc.assert_everywhere(api=1, db=1, web=2)
         await asyncio.sleep(1)
         dc.assert_everywhere(web=2)
+
+    simulate(tmp_path, scenario)
+
+
+def test_running_server_deletes_an_imported_policy_with_one_later_write(tmp_path: Path) -> None:
+    async def scenario(dc: Datacenter) -> None:
+        server, key = dc.start("s", has_peers=False), RecordKey("", Kind.ROUTING, "web")
+        server.write_external_at(key, parse_policy("web", {}), IMPORTED_CLOCK)
+        await asyncio.sleep(2)
+        assert (dc.policies("s"), server.replica.written_external[1]) == ({}, 2)
+        assert server.replica.external.stamp(key).clock > IMPORTED_CLOCK
+
+    simulate(tmp_path, scenario)
+
+
+def test_policies_stay_after_a_partial_sync_with_a_server(tmp_path: Path, old_file: Path) -> None:
+    async def scenario(dc: Datacenter) -> None:
+        dc.start("s")
+        dc.start("c").readiness.change(Sync.PARTIAL)
+        assert dc.policies("c") == {"api": 7, "web": 7}
 
     simulate(tmp_path, scenario)

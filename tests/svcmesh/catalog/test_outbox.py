@@ -91,3 +91,13 @@ async def test_nothing_is_sent_after_close() -> None:
     box.close()
     await asyncio.sleep(0)
     assert len(receiver.payloads) == 1
+
+
+async def test_outbox_sends_again_after_it_has_drained_in_slices() -> None:
+    box = Outbox(Receiver(is_slow=True).send)
+    post_numbers(box, 2)
+    box.send_some()
+    await turns_until_empty(box)
+    post_numbers(box, 1)
+    box.send_some()
+    assert len(box) == 0

@@ -11,7 +11,8 @@ def test_policy_id_is_its_tag_and_service_in_lowercase(name, tag):
 
 
 @pytest.mark.parametrize(
-    ("name", "service"), [("db", "web"), ("Web", "Web"), ("V1.web", "web"), ("v1.web", "v1.web")]
+    ("name", "service"),
+    [("db", "web"), ("Web", "Web"), ("V1.web", "web"), ("v1.web", "v1.web"), (".web", ".web")],
 )
 def test_policy_whose_id_does_not_match_its_service_is_rejected(name, service):
     with pytest.raises(ValueError, match="lowercase tag and service"):

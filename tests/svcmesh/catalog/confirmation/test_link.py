@@ -80,9 +80,19 @@ async def test_request_behind_a_hung_exchange_is_released_when_that_times_out():
     assert (await waiting.confirm(), await first, now()) == (False, False, CONFIRM_S)
 
 
+@in_virtual_time
+async def test_released_claim_is_not_sent_later():
+    waiting = Agent(server := Server([RpcTimeoutError(), LEADER], delay_s=0.25)).waiting
+    first = asyncio.create_task(waiting.confirm())
+    await asyncio.sleep(0.1)
+    assert (await waiting.claim(["web"]), await first) == ((False, {}), False)
+    await asyncio.sleep(1)
+    assert [one.claims for one in server.exchanges] == [(), ()]
+
+
 @pytest.mark.parametrize("ending", ["response", "error", "failure", "close"])
 @in_virtual_time
-async def test_timed_out_exchange_repeats_in_the_background_until(ending):
+async def test_timed_out_exchange_repeats_in_the_background_while_the_server_lags(ending):
     agent = Agent(server := Server([RpcTimeoutError()], delay_s=0.25))
     assert not await agent.waiting.sync_with_leader()
     await asyncio.sleep(0.6)

@@ -105,3 +105,10 @@ def test_long_part_does_not_hide_the_next(output: str) -> None:
     assert summary.endswith("…; pay: reset")
     assert "Exception" not in summary
     assert len(summary) <= SUMMARY_CHARS_MAX
+
+
+def test_nesting_beyond_the_depth_limit_is_ignored():
+    body = {"status": "DOWN", "error": "too deep"}
+    for _ in range(20):
+        body = {"status": "DOWN", "components": {"db": body}}
+    assert summarize_output(json.dumps(body)) == "db: DOWN"

@@ -248,3 +248,14 @@ async def test_missing_agent_certificate_fails_the_check(trusted, tmp_path):
     dialer = Dialer(agent_tls=lambda: agent_tls(cert_file=str(tmp_path / "missing")))
     with pytest.raises(ProbeError, match="cannot load the agent's TLS files"):
         await dialer.tls_context(TcpProbe("app.test:1"))
+
+
+async def test_http2_is_offered_only_on_request(trusted):
+    dialer = Dialer()
+    for protocols in ([], ["h2"]):
+        context = await dialer.tls_context(TcpProbe("app.test:1"), *protocols)
+        hello = ssl.MemoryBIO()
+        with pytest.raises(ssl.SSLWantReadError):
+            context.wrap_bio(ssl.MemoryBIO(), hello, server_hostname="app.test").do_handshake()
+        alpn_extension = b"\0\x10\0\5\0\3\2h2"  # RFC 7301, section 3.1
+        assert (alpn_extension in hello.read()) is bool(protocols)
