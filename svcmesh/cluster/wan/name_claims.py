@@ -32,9 +32,15 @@ class NameClaims:
     The `servers` argument of each method lists the servers of that name that have not left.
     """
 
-    def __init__(self, saved: Mapping[str, list[Lineage]]) -> None:
+    def __init__(self, saved: Mapping[str, list[Lineage]], reaped: Iterable[Lineage] = ()) -> None:
         self.by_name: BoundedDict[str, list[Lineage]] = BoundedDict(DATACENTERS_MAX)
         self.by_name.update(saved)
+        self._reaped = set(reaped)
+
+    @property
+    def reaped(self) -> list[Lineage]:
+        """The claimants of which the pool lists no server any more, not even a failed one."""
+        return [one for claims in self.by_name.values() for one in claims if one in self._reaped]
 
     def resolve(
         self, name: str, servers: Sequence[DcServer], *, is_complete: bool
@@ -42,17 +48,22 @@ class NameClaims:
         """Update the claims to `name`, and return the servers that may get its requests.
 
         Unless `is_complete`, a claimant that is missing from `servers` is taken to be alive,
-        because a restarted server may reach another cluster first.
+        because a restarted server may reach another cluster first. That does not apply to the
+        `reaped` ones, or a replaced cluster would make its name fail after every restart.
         """
         claims = self.by_name.get(name, [])
         for position, claim in enumerate(claims):
             members = servers_of(claim, servers)
+            if members:
+                self._reaped.discard(claim)
+            elif is_complete:
+                self._reaped = {*self.reaped, claim}
+            elif claim not in self._reaped:
+                return []
             if current := live_clusters(members):
                 # Each recovery from a loss of quorum gives the cluster another ID.
                 self.by_name[name] = [*claims[:position], current[0], *claims[position + 1 :]]
                 return without_rivals(claim, servers)
-            if not (members or is_complete):
-                return []
         match live_clusters(servers):
             case []:
                 listed = (claim for claim in claims if servers_of(claim, servers))

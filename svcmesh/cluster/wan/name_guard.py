@@ -54,6 +54,11 @@ RENAME: Final = (
 )
 
 
+class _SavedClaims(msgspec.Struct, frozen=True):
+    by_name: dict[str, list[Lineage]] = {}
+    reaped: list[Lineage] = []
+
+
 class NameGuard:
     """Selects the servers that speak for each datacenter, and reports names that are used twice."""
 
@@ -62,9 +67,9 @@ class NameGuard:
     ) -> None:
         self._datacenter, self._is_dev = config.datacenter, config.dev
         self._disk, self._lan, self._wan = disk, lan, wan
-        decode = partial(msgspec.json.decode, type=dict[str, list[Lineage]])
-        self._saved: dict[str, list[Lineage]] = disk.data_dir.load(FILE, decode) or {}
-        self._claims = NameClaims(self._saved)
+        decode = partial(msgspec.json.decode, type=_SavedClaims)
+        self._saved: _SavedClaims = disk.data_dir.load(FILE, decode) or _SavedClaims()
+        self._claims = NameClaims(self._saved.by_name, self._saved.reaped)
         self._has_reconnected = False
         self._listed: dict[str, list[DcServer]] = {}
         """The servers in the WAN pool at the last update, by datacenter."""
@@ -101,7 +106,8 @@ class NameGuard:
         return any(member.tags.get("id") == server.node_id for member in self._lan.servers)
 
     def _save(self) -> None:
-        claims = {name: claims for name, claims in self._claims.by_name.items() if claims}
+        by_name = {name: claims for name, claims in self._claims.by_name.items() if claims}
+        claims = _SavedClaims(by_name, self._claims.reaped)
         if claims != self._saved:
             self._saved = claims
             self._disk.save({FILE: msgspec.json.encode(claims)})
