@@ -28,7 +28,7 @@ class SoaConfig:
     def __post_init__(self) -> None:
         """Raise `DnsConfigError` for a value out of range."""
         for name in ("refresh_s", "retry_s", "expire_s", "min_ttl_s"):
-            _check_ttl(f"soa.{name}", getattr(self, name))
+            object.__setattr__(self, name, _whole_seconds(f"soa.{name}", getattr(self, name)))
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -97,11 +97,14 @@ class DnsConfig:
             raise DnsConfigError(f"domain: {self.domain!r} is not a domain name")
         if encode_name(self.alt_domain) is None:
             raise DnsConfigError(f"alt_domain: {self.alt_domain!r} is not a domain name")
-        _check_ttl("node_ttl_s", self.node_ttl_s)
+        object.__setattr__(self, "node_ttl_s", _whole_seconds("node_ttl_s", self.node_ttl_s))
         if not isinstance(self.service_ttl_s, Mapping):
             raise DnsConfigError('service_ttl_s: expected TTLs by service, such as {"*": 5}')
-        for service, ttl_s in self.service_ttl_s.items():
-            _check_ttl(f"service_ttl_s[{service!r}]", ttl_s)
+        service_ttl_s = {
+            service: _whole_seconds(f"service_ttl_s[{service!r}]", ttl_s)
+            for service, ttl_s in self.service_ttl_s.items()
+        }
+        object.__setattr__(self, "service_ttl_s", service_ttl_s)
         for name in ("udp_answer_limit", "a_record_limit"):
             if getattr(self, name) < 0:
                 raise DnsConfigError(f"{name}: must not be negative, got {getattr(self, name)}")
@@ -182,8 +185,10 @@ class ServerLimits:
                 raise DnsConfigError(f"{name}: must be positive, got {getattr(self, name)}")
 
 
-def _check_ttl(name: str, value: object) -> None:
-    if not isinstance(value, int):
-        raise DnsConfigError(f"{name}: expected an integer number of seconds, got {value!r}")
+def _whole_seconds(name: str, value: object) -> int:
+    """Check a TTL's range, and round it down, because DNS has no fractions of a second."""
+    if not isinstance(value, int | float):
+        raise DnsConfigError(f"{name}: expected a number of seconds, got {value!r}")
     if not 0 <= value <= TTL_S_MAX:
         raise DnsConfigError(f"{name}: {value} is not between 0 and {TTL_S_MAX} seconds")
+    return int(value)

@@ -8,7 +8,7 @@ from dnsserver import DnsConfig, DnsConfigError, RecursorConfig, ServerLimits, S
 from dnsserver.config import TTL_S_MAX, ServiceTtls
 
 LONGEST_NAME = ".".join(["a" * 63] * 3 + ["a" * 61])
-TTLS = [0, TTL_S_MAX], [-1, TTL_S_MAX + 1, "5", 5.0]
+TTLS = [0, TTL_S_MAX], [-1, TTL_S_MAX + 1, "5", float("nan")]
 
 
 def recursor(port: int) -> RecursorConfig:
@@ -41,3 +41,8 @@ def test_setting_is_accepted_only_within_its_range(create, name, valid, invalid)
 def test_service_ttl_without_an_asterisk_is_not_a_prefix():
     ttls = ServiceTtls({"web": 5})
     assert [ttls.ttl_s(name) for name in ("web", "web2", "we")] == [5, 0, 0]
+
+
+def test_ttls_are_rounded_down_to_whole_seconds():
+    config = DnsConfig(node_ttl_s=5.5, service_ttl_s={"*": 2.9}, soa=SoaConfig(min_ttl_s=1.5))
+    assert (config.node_ttl_s, config.service_ttl_s, config.soa.min_ttl_s) == (5, {"*": 2}, 1)
