@@ -58,3 +58,7 @@ def test_instance_weights_add_up_to_their_targets_share_and_never_round_to_zero(
     uneven, single = split_weights([(1, {1: 1, 2: 1}), (1, {1: 1})])
     assert sum(uneven.values()) == single[1] == SRV_WEIGHT_MAX
     assert split_weights([(1, {1: 100, 0: 1}), (10_000, {1: 1})])[0] == {1: 1, 0: 0}
+
+
+def test_heaviest_instance_gets_the_largest_weight_that_an_srv_record_holds():
+    assert split_weights([(1, {1: 1, 3: 1})]) == [{1: 21_845, 3: 65_535}]

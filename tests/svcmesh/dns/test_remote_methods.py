@@ -297,3 +297,12 @@ async def test_only_the_tags_of_readable_instances_make_a_parent_name(readable, 
     server.add("n2", ServiceRecord("db", "db", tags=("v1.Blue", "other")))
     server.add("n3", ServiceRecord("db", "db", tags=("other",)))
     assert (await server.ask(service("db", "blue"))).has_names_below is is_parent
+
+
+async def test_service_names_match_policies_and_parent_names_in_any_case() -> None:
+    server = Server()
+    set_policy(server.view, "api", "web=1")
+    assert nodes_of(await server.ask(route("API"))) == ["n1.rack"]
+    assert await server.ask(LookupLocalService("API", None)) is None
+    assert (await server.ask(service("WEB", "2"))).has_names_below
+    assert await server.ask(route("WEB")) == await server.ask(route("web"))

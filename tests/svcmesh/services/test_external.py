@@ -159,3 +159,11 @@ async def test_valid_operation_returns_its_record(view, operations, name):
 async def test_deletion_includes_exactly_the_dependent_records(view, deletion, deleted):
     step = last_step(view, check("set", "new", ServiceID="db"), check("set", "disk"), deletion)
     assert [record_id for _, record_id in step.keys] == deleted
+
+
+@pytest.mark.parametrize(
+    ("field", "kind"), [("check_id", Kind.CHECK), ("service_id", Kind.SERVICE)]
+)
+async def test_deregistering_a_check_or_a_service_keeps_its_node(view, field, kind):
+    request = Deregistration(FAR["Node"], **{field: "x"})
+    assert plan_deregistration(request, view) == ((kind, "x"),)

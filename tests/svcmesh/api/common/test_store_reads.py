@@ -1,4 +1,4 @@
-"""A blocking query on the state store is authorized again when it returns."""
+"""Reads of the state store: their headers, and authorization after a blocking query."""
 
 from typing import Any
 
@@ -37,3 +37,10 @@ async def test_access_lost_during_a_blocking_query_withholds_the_result(
     # A list of keys is filtered instead of denied.
     is_filtered = "recurse" in path and change == "rules are removed"
     assert answer.status == (404 if is_filtered else 403)
+
+
+@pytest.mark.parametrize("mode", ["", "consistent", "stale"])
+async def test_only_a_stale_read_names_its_server(mode: str) -> None:
+    async with serving(agent_with_acls(Tokens({"t": "key:r:*"}))) as client:
+        answer = await call_as(client, "t", "GET", f"/v1/kv/a?{mode}")
+    assert ("x-svcmesh-server" in map(str.lower, answer.headers)) is (mode == "stale")

@@ -13,6 +13,7 @@ from svcmesh.catalog.replica.digest import BUCKETS
 from svcmesh.catalog.replica.entries import Origin
 from svcmesh.catalog.replica.messages import Summary
 from svcmesh.catalog.replica.sync_stages import Sync
+from svcmesh.errors import StorageError
 from tests.svcmesh.catalog.confirmation.fakes import new_catalog, new_members
 from tests.svcmesh.catalog.view.test_lookups import changed, node
 from tests.svcmesh.net.rpc.wire import handler_of
@@ -87,3 +88,13 @@ async def test_claim_fetches_only_the_hosts_of_its_service_and_a_read_fetches_ev
 @in_virtual_time
 async def test_server_has_saved_nothing_of_an_unknown_writer():
     assert await Server().call(SaveRecords("unknown", 1)) == 0
+
+
+@in_virtual_time
+async def test_server_reports_as_saved_only_what_it_had_before_a_successful_flush():
+    server, request = Server(), SaveRecords("server", 1)
+    server.catalog.put_external("db", node("db"))
+    server.catalog.flush = AsyncMock(side_effect=StorageError("disk is full"))
+    assert await server.call(request) == 0
+    server.catalog.flush.side_effect = lambda: server.catalog.put_external("late", node("late"))
+    assert await server.call(request) == 1

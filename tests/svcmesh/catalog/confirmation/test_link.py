@@ -2,7 +2,7 @@
 
 import asyncio
 from itertools import permutations
-from unittest.mock import call
+from unittest.mock import AsyncMock, call
 
 import pytest
 from msgspec.structs import replace
@@ -14,6 +14,7 @@ from svcmesh.catalog.replica.entries import Origin
 from svcmesh.catalog.replica.messages import Summary, Want
 from svcmesh.errors import SvcmeshError
 from svcmesh.net.rpc import RpcTimeoutError
+from svcmesh.net.rpc.token_context import TOKEN
 from tests.svcmesh.catalog.confirmation.fakes import HUNG_S, LEADER, Agent, Server, now
 from tests.virtual import in_virtual_time
 
@@ -142,3 +143,45 @@ async def test_member_lists_are_not_synced_after_a_failed_exchange():
     assert await agent.waiting.confirm()
     assert not await agent.waiting.sync_member("gone")
     agent.members.sync.assert_not_awaited()
+
+
+@in_virtual_time
+async def test_requests_that_arrive_together_share_one_exchange():
+    waiting = Agent(server := Server([LEADER])).waiting
+    assert all(await asyncio.gather(waiting.sync_with_leader(), waiting.confirm()))
+    assert [one.reads_all for one in server.exchanges] == [True]
+
+
+@in_virtual_time
+async def test_exchange_does_not_use_the_token_of_the_request_that_started_it():
+    agent, tokens = Agent(Server([LEADER])), []
+    agent.call = AsyncMock(side_effect=lambda *_, **__: tokens.append(TOKEN.get()) or LEADER)
+    TOKEN.set("of-a-client")
+    assert await agent.waiting.confirm()
+    assert tokens == [None]
+
+
+@in_virtual_time
+async def test_newer_records_are_requested_by_datagram_and_by_stream_in_turn():
+    agent = Agent(Server([replace(LEADER, newer=UNFETCHED)] * 2 + [LEADER]))
+    assert await agent.waiting.sync_with_leader()
+    expected = [call("s1", UNFETCHED, by_stream=by_stream) for by_stream in (False, True)]
+    assert agent.catalog.request_records.mock_calls[:2] == expected
+
+
+@pytest.mark.parametrize("insists", [True, False])
+@pytest.mark.parametrize("pause_s", [0.1, 0.3], ids=["before the timeout", "after the timeout"])
+@in_virtual_time
+async def test_only_an_insisting_request_waits_for_a_lagging_server(pause_s, insists):
+    waiting = Agent(Server([RpcTimeoutError(), LEADER], delay_s=0.25)).waiting
+    first = asyncio.create_task(waiting.confirm())
+    await asyncio.sleep(pause_s)
+    assert (await waiting.sync_with_leader(insists=insists), await first) == (insists, False)
+
+
+@pytest.mark.parametrize(("saved", "is_saved"), [((), False), ((4, 4), False), ((4, 5), True)])
+@in_virtual_time
+async def test_writes_count_as_saved_only_if_one_server_has_saved_them_all(saved, is_saved):
+    agent = Agent(*(Server([]) for _ in saved))
+    agent.call = AsyncMock(side_effect=saved)
+    assert await agent.waiting.save_on_server(Origin("agent", 1), 5) is is_saved

@@ -31,6 +31,7 @@ from svcmesh.catalog.view.change_log import (
 )
 from svcmesh.catalog.view.departures import Departure
 from tests.builders import new_change_log
+from tests.memory import retained_bytes
 
 N1 = OwnNode(NodeId("id-1"))
 WEB = ServiceRecord("web-1", "web", port=80)
@@ -315,3 +316,15 @@ def test_removed_check_of_an_earlier_registration_does_not_make_a_removal_a_fail
     log = log_of(added, of_check(None, CRITICAL))
     log.note(of_check(CRITICAL, None), removed, added, removed, is_synced=True, now_utc=300.0)
     assert log.last(("id-1", "s", "web-1")).has_failed is False
+
+
+def test_expired_entries_of_ever_new_services_retain_no_memory() -> None:
+    log = log_of()
+
+    def register_and_expire(number: int) -> None:
+        name = f"web-{number}"
+        change = RecordChanged(N1, Kind.SERVICE, name, None, ServiceRecord(name, name))
+        log.note(change, is_synced=True, now_utc=200.0)
+        log.settle(through=log.last_number, now_utc=300.0, age_s_max=1)
+
+    assert retained_bytes(register_and_expire, warm_up=10, count=500) < 50

@@ -2,6 +2,7 @@
 
 import pytest
 
+from svcmesh.errors import SvcmeshError
 from svcmesh.services.definitions.watches import HttpHandler, parse_watch_definition
 
 
@@ -32,3 +33,11 @@ def test_http_handler_always_has_a_method_and_a_timeout(config, method, timeout_
     config = {"path": "http://h/", **config}
     watch = parse(type="nodes", handler_type="http", http_handler_config=config)
     assert watch.handler == HttpHandler("http://h/", method, timeout_s=timeout_s)
+
+
+@pytest.mark.parametrize(
+    "fields", [{"type": "unknown"}, {"type": "key"}, {"type": "nodes", "service": "web"}]
+)
+def test_invalid_request_is_rejected_with_the_position_of_the_watch(fields):
+    with pytest.raises(SvcmeshError, match=r"watches\[0\]"):
+        parse(args=["x"], **fields)
