@@ -215,11 +215,14 @@ class AclReplicator:
     @property
     def failure(self) -> ReplicationFailure:
         """This server's failure to replicate, or on a follower to reach the primary's ACLs."""
-        reason = self.status.failure
-        if reason == NOT_FOUND:
-            # Users and Consul's clients would take that text to mean their own token.
-            reason = f"the replication token does not exist in {self._primary}"
+        reason = self._explain(self.status.failure)
         return ReplicationFailure(reason, self.status.failing_since_ns_utc, self._has_replica)
+
+    def _explain(self, error: str) -> str:
+        if error == NOT_FOUND:
+            # Users and Consul's clients would take that text to mean their own token.
+            return f"the replication token does not exist in {self._primary}"
+        return error
 
     @property
     def _has_replica(self) -> bool:
@@ -265,7 +268,8 @@ class AclReplicator:
             except SvcmeshError as error:
                 if self._store.access.is_leader:
                     level = self._streak.record_for_log(now=time.monotonic())
-                    logger.log(level, "ACL replication from %s failed: %s", self._primary, error)
+                    reason = self._explain(str(error))
+                    logger.log(level, "ACL replication from %s failed: %s", self._primary, reason)
                 self._record_failure(str(error))
                 index, pause_s = 0, RETRY_S
             await asyncio.sleep(pause_s)
@@ -311,8 +315,8 @@ class AclReplicator:
         secret = self._resolver.tokens.get(TokenKind.REPLICATION)
         if not secret:
             raise SvcmeshError(
-                "acl.tokens.replication is missing: set it to a token with acl:write in the "
-                "primary datacenter"
+                "acl.tokens.replication is missing: set it to a token with acl:write and "
+                "operator:write in the primary datacenter"
             )
         return secret
 

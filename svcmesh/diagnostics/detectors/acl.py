@@ -150,15 +150,15 @@ def _replication_problem(failure: AclReplicationFailure, name: str) -> Problem:
         return ProblemSource(Subject.ACCESS, name).degraded(
             f"policies and tokens have never been replicated from {primary}: {failure.reason}",
             "Until they are, those tokens do not work here. If the replication token is missing or "
-            f"denied, set acl.tokens.replication on the servers to a token with acl:write in "
-            f"{primary}, and send them SIGHUP. If {primary} is unknown, check primary_datacenter, "
-            f"and run `svcmesh join -wan` on a server of {primary}.",
+            "denied, set acl.tokens.replication on the servers to a token with acl:write and "
+            f"operator:write in {primary}, and send them SIGHUP. If {primary} is unknown, check "
+            f"primary_datacenter, and run `svcmesh join -wan` on a server of {primary}.",
             since_utc=failure.since_utc,
             blames=(Ref(Subject.DATACENTER, primary),),
         )
     advice = (
-        "If the token was denied, give the servers a token with acl:write in that datacenter: "
-        "`svcmesh acl set-agent-token replication SECRET`."
+        "If the token was denied, give the servers a token with acl:write and operator:write in "
+        "that datacenter: `svcmesh acl set-agent-token replication SECRET`."
     )
     if failure.is_replicated:
         text = (

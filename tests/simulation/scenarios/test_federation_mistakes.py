@@ -66,6 +66,14 @@ class Sites:
         acl = self._correct["acl"]
         self.set(acl=acl | {"tokens": acl["tokens"] | {"replication": secret}})
 
+    def create_advised_token(self):
+        """Reload with a token that has only the permissions that the message names."""
+        resources = sorted(set(re.findall(r"(\w+):write", self.message)))
+        rules = "\n".join(f'{resource} = "write"' for resource in resources)
+        self.s1.put("acl/policy", {"Name": "advised", "Rules": rules})
+        self.set_token(self.s1.put("acl/token", {"Policies": [{"Name": "advised"}]})["SecretID"])
+        self.t1.reload()
+
     def set_certificate(self, datacenter):
         key, ca = (Path(self._correct[name]).read_bytes() for name in ("ca_key_file", "ca_file"))
         file = self.cluster.directory / "t1.pem"
@@ -83,10 +91,6 @@ class Sites:
 
     def open_ports(self):
         self.cluster.heal()
-
-    def reload(self):
-        self.set(**self._correct)
-        self.t1.reload()
 
     def restart(self, **settings):
         """Restart with the correct settings, and without the files that the message names."""
@@ -197,7 +201,7 @@ MISTAKES = {
         "set acl.tokens.replication",
         make=lambda sites: sites.set_token(str(uuid4())),
         notice=Sites.join_and_doctor,
-        repair=Sites.reload,
+        repair=Sites.create_advised_token,
         secure=True,
     ),
     "no join, with ACLs": Mistake(
@@ -227,6 +231,8 @@ def test_message_names_the_cause_and_its_advice_repairs_the_federation(cluster, 
     cluster.wait_until(lambda: s1.dns("web.service.dc2") == t1.dns("web.service.dc1") == found)
     cluster.advance(15)
     assert s1.doctor() == t1.doctor() == []
+    if mistake.secure:
+        cluster.wait_until(lambda: t1.http("GET", "connect/ca/roots").status == 200)
 
 
 @pytest.mark.parametrize("name", ["s2", "c1"])

@@ -161,8 +161,9 @@ async def test_former_leader_does_not_delete_records_by_an_outdated_list() -> No
 )
 @pytest.mark.parametrize("leads", [True, False])
 def test_denied_replication_keeps_local_records_and_reports_the_error(
-    secret: str, why: str, leads: bool, monkeypatch: pytest.MonkeyPatch
+    secret: str, why: str, leads: bool, monkeypatch: pytest.MonkeyPatch, caplog
 ) -> None:
+    caplog.set_level("INFO", acl_replication.logger.name)
     monkeypatch.setattr(acl_replication, "RETRY_S", 0.01)
 
     async def check(
@@ -174,6 +175,7 @@ def test_denied_replication_keeps_local_records_and_reports_the_error(
         assert secondary.part.get(Policy, "p9") is not None
         assert replicator.status.succeeded_ns_utc == 0
         if leads:
+            assert replicator.failure.reason in caplog.text
             answer = await handler_of(replicator.methods, "acl.copied")([None, 1], 1.0)
             assert answer == [
                 replicator.failure.reason,
