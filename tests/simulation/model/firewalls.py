@@ -32,6 +32,14 @@ class FirewallSteps(ReturnSteps):
         self._had_firewall |= first.name[0] == second.name[0] == "c"
         super().cut(first, second)
 
+    def start(self, node):
+        if node.is_server and self._lacks_relays():
+            self._state.relaying_resumed_at = self._cluster.now
+        super().start(node)
+
+    def _lacks_relays(self):
+        return self._had_firewall and all(server.is_stopped for server in self._cluster.servers())
+
     def promise(self, node, departure=""):
         """Time a user event and registrations, and then the `departure` and return of `node`.
 
@@ -87,7 +95,7 @@ class FirewallSteps(ReturnSteps):
         self._state.report("firewall-promise", f"{change} has not reached {agents} in {limit_s} s")
 
     def check(self, scope="all"):
-        if self._had_firewall and all(server.is_stopped for server in self._cluster.servers()):
+        if self._lacks_relays():
             scope = "all"
         super().check(scope)
         if not self._state.faulty:
