@@ -89,6 +89,11 @@ class ConsistencyTracker:
         """Discard the comparison results for `peer`."""
         self.peers.pop(peer, None)
 
+    def keep_only(self, peers: Iterable[str]) -> None:
+        """Discard the comparison results for all other peers."""
+        for name in self.peers.keys() - peers:
+            self.forget(name)
+
     def expire(self, *, now: float) -> None:
         """Discard the disagreements that no comparison has confirmed for `DISAGREEMENT_VALID_S`."""
         for name, peer in list(self.peers.items()):

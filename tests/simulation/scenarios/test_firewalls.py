@@ -116,3 +116,17 @@ def test_servers_that_do_not_relay_violate_the_promise(cluster, monkeypatch):
     monkeypatch.setattr("svcmesh.cluster.lan.lan.is_hub", lambda _tags: False)
     schedule = "cluster s1 c1 c2 c3 c4; firewall hub; wait 6; promise c1"
     assert "firewall-promise" in run_schedule(cluster, schedule)
+
+
+def test_client_forgets_comparisons_that_a_firewall_keeps_it_from_repeating(cluster):
+    _, c1, _ = cluster.start("s1 c1 c2")
+
+    def compared():
+        peers = c1.get("agent/consistency")["Peers"]
+        return [peer["Node"] for peer in peers if peer["Agrees"] is not None]
+
+    cluster.advance(30)
+    assert compared() == ["c2", "s1"]
+    cluster.set_firewall("hub")
+    cluster.advance(30)
+    assert compared() == ["s1"]
