@@ -306,3 +306,18 @@ def test_maintenance_that_an_agent_missed_is_later_than_a_crash_that_it_saw(clus
     c2.start() if absence == "restart" else cluster.heal()
     keep_asking(cluster, c2, 45)
     assert_state(c2, False)
+
+
+@slow
+@pytest.mark.parametrize("absence", ["restart", "partition"])
+def test_maintenance_that_an_agent_missed_does_not_explain_a_later_crash(cluster, absence):
+    s1, c1, c2, dead_host = cluster.start("s1 c1 c2 c3")
+    dead_host.power_off()
+    cluster.advance(30)
+    act(cluster, s1, c1, "register a, register b, wait")
+    c2.stop() if absence == "restart" else cluster.isolate(c2)
+    act(cluster, s1, c1, "wait, maint a, crash b, wait, wait")
+    c2.start() if absence == "restart" else cluster.heal()
+    keep_asking(cluster, c1, 30)
+    assert_state(s1, True)
+    assert_state(c2, True)
