@@ -57,7 +57,11 @@ class WriteConfirmation:
     async def save_external(self) -> bool:
         """Run `Catalog.saved`, and return whether the leader then has the external records."""
         written = self._catalog.replica.versions.offer(())[:1]
+        # `wait` skips the servers that have the records, and one may have become the leader.
+        skipped = [link for link in self._live_links() if link.has(written)]
+        outcomes = [] if self._leader_has(written) else _join(skipped, Needs(leader=True))
         await asyncio.shield(self._catalog.saved())
+        await _all(outcomes)
         return self._leader_has(written) or await self._is_leader()
 
     async def save_on_server(self, origin: Origin, through: int) -> bool:

@@ -68,6 +68,13 @@ async def test_only_new_records_need_an_exchange():
 
 
 @in_virtual_time
+async def test_request_that_changes_no_external_record_finds_the_leader_once():
+    agent = Agent(server := Server([FOLLOWER, LEADER]))
+    assert [await agent.waiting.save_external() for _ in range(3)] == [False, True, True]
+    assert len(server.exchanges) == 2
+
+
+@in_virtual_time
 async def test_records_of_a_named_node_are_offered_too():
     agent = Agent(Server([LEADER]))
     versions = agent.catalog.replica.versions
