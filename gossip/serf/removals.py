@@ -80,6 +80,12 @@ class Removals:
         if self._entries.pop(key, None) is not None:
             self.revision += 1
 
+    def forget_expired(self, name: str) -> None:
+        """Allow an expired failure to be copied again. The case of `name` is ignored."""
+        for removal, _ in list(self):
+            if removal.cause is Cause.EXPIRED and removal.name.lower() == name.lower():
+                self.discard(removal.key)
+
     def forget_before(self, cutoff_at: float) -> None:
         for key in [removal.key for removal, at in self if at < cutoff_at]:
             self.discard(key)

@@ -86,6 +86,23 @@ def test_new_agent_removes_a_dead_host_beyond_its_limit(cluster, monkeypatch, pa
 
 
 @slow
+@pytest.mark.parametrize(
+    ("path", "body"), [("catalog/deregister", {"Node": "C1"}), ("agent/force-leave/c1", None)]
+)
+def test_agent_removes_a_dead_host_after_its_own_reconnect_timeout(cluster, path, body):
+    s1, c1 = cluster.start("s1 c1")
+    kill_with_instance(cluster, c1)
+    (c2,) = cluster.start("c2", reconnect_timeout="8h")
+    cluster.wait_until(lambda: c2.members(FAILED))
+    cluster.skip(hours=9)
+    cluster.advance(30)
+    assert (s1.members(FAILED), c2.members(FAILED)) == (["c1"], [])
+    c2.put(path, body)
+    cluster.advance(1)
+    assert hosts(s1) == s1.members(FAILED) == []
+
+
+@slow
 def test_deregistering_a_dead_hosts_instance_names_force_leave(cluster, no_periodic_sync):
     s1, c1 = cluster.start("s1 c1")
     kill_with_instance(cluster, c1)

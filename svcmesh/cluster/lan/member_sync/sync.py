@@ -122,6 +122,9 @@ class MemberSync:
         interest = self._interest(wanted, wants_all_removals=self._wants_all_removals)
         request = Fetch(buckets, gossip.reconciler.digest.listing(buckets), interest)
         fetched = await self.channel.call(peer, request, Fetched)
+        if wanted:
+            # The peer may have a longer `reconnect_timeout`, and still list the host.
+            gossip.reconciler.removals.forget_expired(wanted)
         try:
             for batch in _batches(fetched.reports):
                 gossip.apply_reports(batch, source=peer.address)
