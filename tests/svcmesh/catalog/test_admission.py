@@ -1,5 +1,6 @@
 """What counts toward the catalog's quotas, and where they end."""
 
+from contextlib import suppress
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -61,3 +62,20 @@ def test_stored_external_record_can_be_rewritten_in_any_case_although_the_quota_
 def test_limit_on_writers_applies_only_to_a_new_writer(own_writes, writer_count, is_short):
     replica = Mock(written_external=(None, own_writes), external=Mock(writer_count=writer_count))
     assert Admission(replica, "n1").is_short_of_writers is is_short
+
+
+def test_reserved_room_is_unavailable_until_the_request_ends_even_with_an_error():
+    quota = Quota(LIMITS, lambda: Usage(0, 0))
+    with suppress(OSError), quota.reserve(Usage(4, 40)):
+        quota.check(Usage(6, 60))
+        for excess in Usage(7, 0), Usage(0, 61):
+            with pytest.raises(ConfigError, match="is reached"):
+                quota.check(excess)
+        raise OSError
+    quota.check(Usage(10, 100))
+
+
+def test_each_budget_applies_to_its_own_quota():
+    admission = Admission(Mock(), "n1")
+    admission.set_budgets(host_bytes=1, external_bytes=2)
+    assert (admission.host.limits.bytes_max, admission.external.limits.bytes_max) == (1, 2)

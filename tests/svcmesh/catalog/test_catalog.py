@@ -375,3 +375,10 @@ async def test_instance_that_is_lost_in_an_unannounced_restart_has_failed(is_ann
     removal = RecordChanged(OwnNode("id-2"), Kind.SERVICE, "web", WEB, None)
     receive(catalog, NodeRestarted("id-2"), removal)
     assert catalog.change_log.departure("web", None).has_failed is not is_announced
+
+
+@in_virtual_time
+async def test_completed_sync_is_not_recorded_as_an_isolation():
+    catalog = started(expects_peers=True)
+    receive(catalog, ReadinessChanged(Sync.COMPLETE, is_isolated=False))
+    assert not catalog.change_log.gap_began_utc

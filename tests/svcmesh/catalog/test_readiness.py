@@ -6,6 +6,8 @@ import pytest
 
 from svcmesh.catalog.readiness import Contact, Doubt, Readiness, State
 from svcmesh.catalog.replica.sync_stages import Sync
+from tests import virtual
+from tests.memory import retained_bytes
 
 
 async def test_wait_returns_true_when_the_catalog_becomes_ready() -> None:
@@ -116,3 +118,8 @@ def test_silence_counts_from_the_last_contact_and_only_while_isolated() -> None:
     assert readiness.silent_s(10.0) == 0.0
     readiness.note_peers(are_lost=True, is_leader=False, heard_at=4.0)
     assert readiness.silent_s(10.0) == 6.0
+
+
+def test_waits_that_time_out_retain_no_memory() -> None:
+    readiness = Readiness(Sync.SYNCING)
+    assert retained_bytes(lambda _: virtual.run(readiness.wait(1)), warm_up=5, count=50) < 500

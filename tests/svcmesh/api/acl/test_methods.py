@@ -1,7 +1,11 @@
 """Auth methods and binding rules, and the tokens that logins get from them."""
 
+from unittest.mock import patch
+
 import pytest
 
+from svcmesh.acl.logins import LoginError
+from svcmesh.api.acl.issuers import IssuerKeys
 from tests.svcmesh.api.test_acl import METHOD, signed
 
 
@@ -137,3 +141,18 @@ async def test_deleting_an_auth_method_deletes_its_tokens_unless_they_are_replic
     assert (await leader.call("GET", local)).status == 404
     assert (await leader.call("GET", global_)).status == (200 if keeps_global_token else 404)
     assert (await leader.get(unrelated))["AuthMethod"] == "robots"
+
+
+async def test_auth_method_whose_keys_cannot_be_fetched_is_rejected(leader):
+    with patch.object(IssuerKeys, "of", side_effect=LoginError("issuer is down")):
+        assert "issuer is down" in await leader.error("auth-method", **METHOD)
+
+
+async def test_binding_rule_for_an_unknown_template_or_an_invalid_variable_is_rejected(leader):
+    await leader.put("auth-method", **METHOD)
+    rule = {"AuthMethod": "people", "BindType": "templated-policy"}
+    for template, name in ("builtin/unknown", "web"), ("builtin/service", 'a"b'):
+        error = await leader.error(
+            "binding-rule", **rule, BindName=template, BindVars={"Name": name}
+        )
+        assert "invalid BindName or BindVars" in error

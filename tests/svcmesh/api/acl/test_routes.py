@@ -1,6 +1,7 @@
 """The ACL endpoints that only report: authorization checks, replication and previews."""
 
 from svcmesh.api.components import AclReplicationStatus
+from tests.svcmesh.api.fakes import config
 from tests.svcmesh.api.test_acl import ROOT
 
 AUTHORIZE = "/v1/internal/acl/authorize"
@@ -46,3 +47,12 @@ async def test_replication_status_is_that_of_the_leader(leader):
     leader.become_secondary()
     leader.agent.acl_replication = AclReplicationStatus(index=7)
     assert await status() == [True, "dc0", "tokens", 7]
+
+
+async def test_authorize_denies_listing_to_a_reader_if_the_list_policy_is_enabled(leader):
+    leader.agent.config = config(hcl=["acl { enabled = true enable_key_list_policy = true }"])
+    await leader.put("policy", Name="p", Rules='key_prefix "" { policy = "read" }')
+    secret = (await leader.put("token", Policies=[{"Name": "p"}]))["SecretID"]
+    queries = [{"Resource": "key", "Access": access} for access in ("read", "list")]
+    answer = await leader.api.call("POST", AUTHORIZE, queries, token=secret)
+    assert [one["Allow"] for one in answer.json] == [True, False]

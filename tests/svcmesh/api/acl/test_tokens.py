@@ -1,5 +1,7 @@
 """ACL tokens: expiry, immutable fields, filters, and the datacenter that owns a token."""
 
+from datetime import UTC, datetime
+
 import pytest
 
 from svcmesh.acl.records import ANONYMOUS, RESERVED
@@ -141,3 +143,22 @@ async def test_only_one_of_two_concurrent_bootstraps_returns_a_token(leader):
     store.write = write_after_another_bootstrap
     answer = await leader.call("PUT", "bootstrap")
     assert (answer.status, "a concurrent request" in answer.text) == (403, True)
+
+
+async def test_token_with_a_misspelled_or_unsupported_field_is_not_created(leader):
+    assert "unknown field" in await leader.error("token", TTL="1h")
+    for field in "Name", "Namespace", "Partition":
+        assert "not supported" in await leader.error("token", **{field: "a"})
+
+
+async def test_unfiltered_list_includes_the_tokens_of_logins(leader):
+    await leader.put("auth-method", **METHOD)
+    await leader.bind("service", "web")
+    accessor = (await leader.login()).json["AccessorID"]
+    assert accessor in [one["AccessorID"] for one in await leader.get("tokens")]
+
+
+async def test_expiration_time_has_the_same_bounds_as_a_ttl(leader):
+    for ttl_s, error in (-1, "before CreateTime"), (59, "less than"), (4 * 10**9, "more than"):
+        time = datetime.fromtimestamp(leader.now_utc + ttl_s, UTC).isoformat()
+        assert error in await leader.error("token", ExpirationTime=time)

@@ -48,3 +48,9 @@ def test_key_uses_its_own_certificate_with_the_latest_expiry():
     assert ClusterCa(PAIR.key, [OTHER.certificate, earlier, PAIR.certificate]).pin == CA.pin
     with pytest.raises(CertificateError, match="does not belong"):
         ClusterCa(PAIR.key, [OTHER.certificate])
+
+
+def test_certificate_from_a_different_ca_or_for_different_names_is_replaced():
+    foreign = ClusterCa(OTHER.key, [OTHER.certificate]).issue(NAMES, now_utc=NOW)
+    for pem in foreign, CA.issue([*NAMES, "server.dc2.consul"], now_utc=NOW):
+        assert CA.reason_to_replace(pem, NAMES, now_utc=NOW)
