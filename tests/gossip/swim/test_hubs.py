@@ -98,6 +98,10 @@ def test_changes_pass_a_rule_between_a_few_clients_that_no_probe_has_found(monke
         assert pool.registration_s(host) < 1.2
     assert not pool.dependents()
     assert pool.join_s(1, blocked=blocked) < 2
+    host.user_event("deploy", b"")
+    assert pool.delay_s(lambda one: pool.user_events[one]) < 2
+    host.leave()
+    assert pool.delay_s(lambda one: one.statuses()[host.name] is MemberStatus.LEFT) < 2
 
 
 def test_one_hub_announces_changes_once_a_second_and_nothing_while_idle(monkeypatch):
