@@ -1,7 +1,8 @@
 """Measure in simulation the gossip load that faults put on three servers, without a firewall.
 
-One pool is idle, then loses packets, and then loses a third of its clients. Packets are the
+One pool is idle, then loses packets, and then loses the clients of one zone. Packets are the
 datagrams and connections to and from the busiest server. `--no-hubs` treats servers like clients.
+Time and memory grow with the square of the pool: 1,000 members need over 1 GB.
 
     python -m bench.membership.server_load --members 1000
 """
@@ -67,6 +68,7 @@ def main() -> None:
     parser.add_argument("--members", type=int, default=1000)
     parser.add_argument("--loss", type=float, nargs="*", default=[0.05, 0.2])
     parser.add_argument("--seconds", type=int, default=5, help="the length of each phase")
+    parser.add_argument("--zones", type=int, default=3, help="the number of equal zones")
     parser.add_argument("--no-hubs", action="store_true")
     parser.add_argument("--seed", type=int, default=1)
     options = parser.parse_args()
@@ -80,7 +82,7 @@ def main() -> None:
         experiment.report(f"{loss:.0%} loss", options.seconds)
     pool.network.link = Link()
     pool.run_for(SETTLE_S)
-    for client in experiment.clients[::3]:
+    for client in experiment.clients[:: options.zones]:
         client.crash(host_too=True)
     experiment.report("lost zone", options.seconds)
 

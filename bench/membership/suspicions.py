@@ -38,7 +38,12 @@ def start_pool(options: argparse.Namespace, seed: int) -> SimulatedPool:
     config = GossipConfig(swim=replace(lan(), ring_pings=not options.no_ring_pings))
     pool = SimulatedPool(seed=seed, config=config, link=Link(loss=options.loss))
     pool.keeps_events, pool.network.has_lossy_streams = False, True
-    pool.start_known([pool.add(f"host-{seed}-{n}", starts=False) for n in range(options.members)])
+    if options.servers:
+        pool.is_hub = lambda tags: "server" in tags
+    for n in range(options.members):
+        is_server = n >= options.members - options.servers
+        pool.add(f"host-{seed}-{n}", tags={"server": "1"} if is_server else {}, starts=False)
+    pool.start_known(pool.members)
     pool.run_for(WARM_UP_S + pool.rng.random())
     return pool
 
@@ -155,7 +160,7 @@ def main() -> None:
         ("split", measure_split, {"members": 1000, "service-ms": 0.2, "seconds": 5, "seed": 1}),
     ):
         command = commands.add_parser(name)
-        for flag, default in {"loss": 0.0, **defaults}.items():
+        for flag, default in {"loss": 0.0, "servers": 0, **defaults}.items():
             command.add_argument(
                 f"--{flag}", type=type(default), default=default, help="%(default)s"
             )
