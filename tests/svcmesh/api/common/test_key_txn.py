@@ -50,3 +50,14 @@ async def test_key_that_keeps_appearing_and_vanishing_ends_the_retries(agent):
     with pytest.raises(ApiError, match="change too fast"):
         await run(agent, "get-or-empty a")
     assert len(agent.store.modes) == TRIES_MAX
+
+
+async def test_failed_check_is_reported_without_a_retry(agent):
+    outcome = await run(agent, "get missing")
+    assert ([position for position, _ in outcome.problems], len(agent.store.modes)) == ([0], 1)
+
+
+async def test_existing_key_keeps_its_entry_next_to_a_missing_one(agent):
+    await agent.store.write_key("a", b"value")
+    outcome = await run(agent, "get-or-empty missing", "get-or-empty a")
+    assert outcome.results[1] == (await run(agent, "get a")).results[0]

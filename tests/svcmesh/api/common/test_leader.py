@@ -86,3 +86,9 @@ async def test_external_write_is_delegated_only_by_a_client_that_must_not_become
         assert (await delegate_write(call_for(agent)) is not None) is is_delegated
     agent.store.forward.side_effect = NoLeaderError()
     assert await delegate_write(call_for(agent)) is None
+
+
+async def test_follower_without_a_leader_does_not_handle_the_request_itself(agent):
+    agent.store.is_leader, agent.store.forward.side_effect = False, NoLeaderError()
+    with pytest.raises(NoLeaderError):
+        await at_leader(handle_locally)(call_for(agent))

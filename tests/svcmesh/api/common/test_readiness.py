@@ -11,6 +11,7 @@ from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.client.transport import Transport
 from svcmesh.net.api_connection import resolve_api_connection
 from tests.svcmesh.api.client import Client, serving
+from tests.svcmesh.api.direct import DirectApi
 from tests.svcmesh.api.fakes import NODE_ID, FakeAgent
 
 OWN = OwnNode(NodeId(NODE_ID))
@@ -94,3 +95,22 @@ async def test_python_client_accepts_responses_of_an_isolated_agent() -> None:
         await transport.close()
     assert answer.is_complete
     assert len(answer.value) == 1
+
+
+@pytest.mark.parametrize(
+    ("sync", "are_lost", "path", "status"),
+    [
+        (Sync.PARTIAL, False, "health/service/web", 200),
+        (Sync.PARTIAL, False, "health/service/unknown", 500),
+        (Sync.PARTIAL, False, "health/state/warning", 500),
+        (Sync.COMPLETE, True, "health/service/unknown", 500),
+        (Sync.COMPLETE, True, "health/state/warning", 200),
+    ],
+)
+async def test_doubtful_empty_result_is_an_error_unless_it_diagnoses_an_isolated_agent(
+    sync: Sync, are_lost: bool, path: str, status: int
+) -> None:
+    agent = with_web(is_ready=True)
+    agent.readiness.change(sync)
+    agent.readiness.note_peers(are_lost=are_lost, is_leader=False, heard_at=0)
+    assert (await DirectApi(agent).get(f"/v1/{path}")).status == status

@@ -9,6 +9,7 @@ from svcmesh.api.common import remote_cache
 from svcmesh.api.common.foreign_indexes import alias_headers
 from svcmesh.api.common.remote_cache import BLOCK_S
 from svcmesh.cluster.wan.errors import UnreachableError
+from svcmesh.net.http.messages import ApiError
 from tests.svcmesh.api.direct import DirectApi, now
 from tests.virtual import in_virtual_time
 
@@ -117,3 +118,11 @@ async def test_unknown_token_loses_its_entries_under_every_spelling_of_the_datac
 async def test_response_of_the_maximum_size_is_cached(api, monkeypatch):
     monkeypatch.setattr(remote_cache, "ANSWER_BYTES_MAX", len(api.body))
     assert [(await api.get(CACHED)).headers["X-Cache"] for _ in range(2)] == ["MISS", "HIT"]
+
+
+@in_virtual_time
+async def test_denial_is_not_replaced_by_the_cached_response(api):
+    await api.get(CACHED)
+    await asyncio.sleep(remote_cache.FRESH_S + 1)
+    api.agent.remote.failure = ApiError(403, "Permission denied")
+    assert (await api.get(CACHED)).status == 403
