@@ -332,3 +332,11 @@ def test_consistent_transaction_reads_no_stale_key_without_a_leader(cluster):
     assert timed(cluster, s1, "PUT", "txn?consistent", [{"Node": node}])[0] is False
     response = s1.http("PUT", "txn?consistent", [{"Node": node}, {"KV": key}])
     assert (response.status, b"No cluster leader" in response.body) == (500, True)
+
+
+@pytest.mark.slow
+def test_transaction_that_only_reads_the_catalog_does_not_wait_for_a_hung_server(cluster):
+    s1, c1 = cluster.start("s1 c1")
+    s1.pause()
+    get_node = {"Node": {"Verb": "get", "Node": {"Node": "s1"}}}
+    assert timed(cluster, c1, "PUT", "txn?stale", [get_node]) == (True, 0)
