@@ -226,8 +226,9 @@ warns, and names the host and the service that use most.
 ## Relaying by servers
 
 Servers relay for [clients behind firewalls](membership.md#firewalls-between-clients). Beyond a
-limit, `doctor` on the server reports it, and `consul_serf_relay_overloaded` is 1. The
-[benchmarks](../bench/README.md#failure-detection) give the cost of relaying.
+limit, `doctor` on the server reports it, and `consul_serf_relay_overloaded` is 1. In
+[simulation](../bench/README.md#failure-detection), the time limits still hold for 500 such clients,
+at about 800 packets a second on each of three servers.
 
 | Item | Limit | If exceeded |
 | --- | --- | --- |
