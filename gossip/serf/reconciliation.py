@@ -5,11 +5,12 @@ that by comparing digests (`member_digest.py`) and exchanging reports, which it 
 
     the host here   peer: alive   peer: failed       peer: left    peer: forced to leave or pruned
     unknown         alive         failed             remembered    remembered
-    alive           -             -                  left (1)      suspect (1)
+    alive           -             suspect (3)        left (1)      suspect (1)
     failed          alive (1)     -                  removed (2)   removed (2)
     removed         alive (1)     failed unless (2)  -             -
 
 (1) If SWIM accepts the incarnation, as in a push/pull. (2) If the removal covers the failure.
+(3) As (1), but only from a hub, and if a firewall keeps the local member from probing the host.
 A host that the peer does not know stays as it is.
 """
 
@@ -69,6 +70,7 @@ class Reconciler:
 
     def __init__(self, context: SwimContext, members: Members) -> None:
         self._name, self._table, self._members = context.name, context.table, members
+        self._topology = context.topology
         self.digest = MemberDigest(members)
         self.removals = members.removals
 
@@ -101,7 +103,9 @@ class Reconciler:
         if interest.wants_all_removals:
             unlisted = [removal.key for removal, _ in self.removals]
         alive = (key for key, has_failed in own.items() if not has_failed and peer.get(key, True))
-        failed = (key for key, has_failed in own.items() if has_failed and key not in peer)
+        failed = [key for key, has_failed in own.items() if has_failed and key not in peer]
+        if self._topology.is_hub and self._topology.dependents:
+            failed += (key for key, has_failed in peer.items() if not has_failed and own.get(key))
         return [
             *self._removed(unlisted, now=now),
             *self._alive(alive),
@@ -136,10 +140,15 @@ class Reconciler:
         node = report.node
         if node.name == self._name or not _is_wellformed(node):
             return None
-        if isinstance(report, HostAlive):
+        if isinstance(report, HostAlive) or self._is_alive_behind_firewall(node):
             return node
         self._apply_failure(node, failed_at=now - report.age_s)
         return None
+
+    def _is_alive_behind_firewall(self, node: PushPullNode) -> bool:
+        record = self.digest.find(self._members.key_of(as_member(node)))
+        is_alive = record is not None and record.member.status is MemberStatus.ALIVE
+        return is_alive and not self._topology.has_path(node.name)
 
     def _apply_failure(self, node: PushPullNode, *, failed_at: float) -> None:
         member = replace(as_member(node), status=MemberStatus.FAILED)

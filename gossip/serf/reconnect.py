@@ -5,7 +5,6 @@
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Final
 
 from gossip.serf.events import Effect, Member, MemberStatus, PeerFound, PeerReplaced
 from gossip.serf.failed_peers import DIAL_PAUSE_S_MIN, SWEEP_AFTER_S, FailedPeer
@@ -14,6 +13,7 @@ from gossip.swim.boundary import ANOTHER_POOL
 from gossip.swim.context import SwimContext
 from gossip.swim.deadlines import Deadline
 from gossip.swim.effects import PushPullFinished
+from gossip.swim.hubs.topology import HUB_DIALS_PER_S
 from gossip.swim.push_pull import Expects
 from gossip.types import Address, MemberName, MemberState, Peer
 from gossip.wire.messages import PushPullNode
@@ -23,9 +23,6 @@ Dial = Callable[[Address, Expects, float], int | None]
 
 Returns the stream ID, or None if the local member is leaving.
 """
-
-HUB_DIALS_PER_S: Final = 50
-"""The total rate at which members behind firewalls redial hubs after losing all (`swim/hubs/`)."""
 
 
 class Reconnector:

@@ -187,6 +187,17 @@ class StateMerger:
                 # A dead entry also only starts a suspicion, so that the member can still refute.
                 suspect = Suspect(node.incarnation, node.name, self._context.name)
                 self.handle_suspect(suspect, now=now, is_hearsay=True)
+                if self._is_failure_from_hub(node, source):
+                    self._suspicions.verify_failure(node.name, now=now)
+
+    def _is_failure_from_hub(self, node: PushPullNode, source: Address | None) -> bool:
+        """Return True if `source` is a hub, and lists a member's current incarnation as dead."""
+        entry = self._table.get(node.name)
+        if entry is None or source is None or node.state != MemberState.DEAD:
+            return False
+        declares_hub = self._context.topology.declares_hub
+        is_from_hub = any(declares_hub(sender.meta) for sender in self._table.at(source))
+        return is_from_hub and node.incarnation >= entry.incarnation
 
     def handle_alive(
         self,

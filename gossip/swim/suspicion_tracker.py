@@ -15,6 +15,7 @@ A firewall refuses connections too, so a refusal is not reported if a hub reache
 """
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final, Protocol
 
 from msgspec import Struct
@@ -28,6 +29,7 @@ from gossip.swim.history import Step
 from gossip.swim.hubs.paths import PathTester
 from gossip.swim.hubs.pings import HubAnswer, HubPinger
 from gossip.swim.piggyback import PacketBuilder
+from gossip.swim.relays import HUBS_ASKED_MAX
 from gossip.swim.suspicion import Suspicion, confirmations_wanted, suspicion_s_min
 from gossip.swim.table import MemberEntry
 from gossip.swim.tcp_ping import TcpPinger
@@ -57,6 +59,8 @@ class _ActiveSuspicion(Struct, eq=False):
     is_reported: bool = False
     """Whether `SuspicionConfirmed` has been emitted."""
     overtime_count: int = 0
+    hub_check: Deadline | None = None
+    """Armed while a failure that a hub has reported awaits verification."""
 
 
 class SuspicionHandler(Protocol):
@@ -156,7 +160,7 @@ class SuspicionTracker:
     def end(self, name: MemberName) -> None:
         """Cancel a member's suspicion, if any, because it refuted, died or left."""
         if (case := self._active.pop(name, None)) is not None:
-            for deadline in (case.timeout, case.final_ping):
+            for deadline in (case.timeout, case.final_ping, case.hub_check):
                 if deadline is not None:
                     self._deadlines.cancel(deadline)
             if case.is_reported:
@@ -183,6 +187,31 @@ class SuspicionTracker:
         recheck_at = now + self._config.probe_timeout_s
         self._deadlines.call_at(recheck_at, lambda _now: self._recently_checked.discard(entry.name))
         self._check_for_refusal(entry, now=now)
+
+    def verify_failure(self, name: MemberName, *, now: float) -> None:
+        """Check a suspect that a hub lists as dead, if the local member has no path to it.
+
+        Members that already know of the failure confirm no suspicion, so it would last for the
+        maximum timeout. The check waits for one probe interval, in which the suspect can refute.
+        """
+        case = self._active.get(name)
+        if case is not None and case.hub_check is None and not self._topology.has_path(name):
+            check_at = now + self._config.probe_interval_s
+            case.hub_check = self._deadlines.call_at(check_at, partial(self._check_with_hubs, case))
+
+    def _check_with_hubs(self, case: _ActiveSuspicion, now: float) -> None:
+        """Declare a suspect dead if most hubs fail to reach it. A single hub may be cut off."""
+        entry, nacks_min = case.entry, min(self._topology.hub_majority, HUBS_ASKED_MAX)
+
+        def conclude(answer: HubAnswer, now: float) -> None:
+            if answer is HubAnswer.NOT_REACHED and self._active.get(entry.name) is case:
+                self._declare_dead(entry, refused=False, now=now)
+
+        case.hub_check = None
+        if self._hub_pinger.is_busy or len(self._topology.hubs) < nacks_min:
+            self.verify_failure(entry.name, now=now)
+        else:
+            self._hub_pinger.ask(entry, now=now, then=conclude, nacks_min=nacks_min)
 
     def _record_refusal(self, case: _ActiveSuspicion, suspect: Suspect, *, now: float) -> bool:
         if not suspect.refused or not self._context.uses_crash_evidence:

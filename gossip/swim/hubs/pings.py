@@ -5,7 +5,7 @@ from enum import Enum, auto
 from functools import partial
 from typing import Final
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from gossip.swim.context import SwimContext
 from gossip.swim.deadlines import Deadline
@@ -22,9 +22,9 @@ class HubAnswer(Enum):
     REACHED = auto()
     """At least one hub has reached the member."""
     NOT_REACHED = auto()
-    """At least one hub has tried, and none has reached it."""
+    """Enough hubs have tried, and none has reached it."""
     NONE = auto()
-    """No hub is available or has answered. That says nothing about the member."""
+    """Too few hubs are available or have answered. That says nothing about the member."""
 
 
 AnswerHandler = Callable[[HubAnswer, float], None]
@@ -34,6 +34,8 @@ class _Request(Struct):
     then: AnswerHandler
     awaited: set[Address]
     timeout: Deadline
+    nacks_min: int
+    nacked_by: set[Address] = field(default_factory=set)
     answer: HubAnswer = HubAnswer.NONE
 
 
@@ -49,7 +51,9 @@ class HubPinger:
         """Whether requests that can be repeated later should be left out, to spare the hubs."""
         return len(self._requests) >= PENDING_MAX
 
-    def ask(self, target: MemberEntry, *, now: float, then: AnswerHandler) -> None:
+    def ask(
+        self, target: MemberEntry, *, now: float, then: AnswerHandler, nacks_min: int = 1
+    ) -> None:
         """Call `then(answer, now)` within the probe timeout, or at once if there is no hub."""
         context = self._context
         hubs = choose_hubs(context, target)
@@ -59,7 +63,7 @@ class HubPinger:
         seq_no = next(context.seq_nos)
         timeout_at = now + context.config.swim.probe_timeout_s
         timeout = context.deadlines.call_at(timeout_at, partial(self._finish, seq_no))
-        self._requests[seq_no] = _Request(then, {hub.address for hub in hubs}, timeout)
+        self._requests[seq_no] = _Request(then, {hub.address for hub in hubs}, timeout, nacks_min)
         for hub in hubs:
             ping_through(context, self._packets, hub, target, seq_no, wants_nack=True)
 
@@ -70,7 +74,9 @@ class HubPinger:
 
     def handle_nack(self, seq_no: SeqNo, source: Address, *, now: float) -> None:
         if (request := self._requests.get(seq_no)) is not None:
-            request.answer = HubAnswer.NOT_REACHED
+            request.nacked_by.add(source)
+            if len(request.nacked_by) >= request.nacks_min:
+                request.answer = HubAnswer.NOT_REACHED
             self._stop_awaiting(seq_no, source, now)
 
     def handle_refused(self, address: Address, *, now: float) -> None:

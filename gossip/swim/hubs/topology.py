@@ -10,6 +10,8 @@ from zlib import crc32
 from gossip.swim.table import MemberEntry
 from gossip.types import MemberState
 
+HUB_DIALS_PER_S: Final = 50
+"""The total rate at which members behind firewalls dial a hub that was lost or replaced."""
 DEPENDENTS_MAX: Final = 500
 """The most dependents that the hubs of one pool serve: the first ones by name."""
 HUBS_PER_DEPENDENT: Final = 2
@@ -46,6 +48,11 @@ class Topology:
         self.causes: dict[str, str] = {}
         """The cause that each dependent declares, by name: `INBOUND` or a `cause_for` hash."""
         self.is_hub = False
+        self.hub_majority = 1
+        """A majority of the most hubs that were ever present together.
+
+        It never falls, because hubs that seem to have failed may only be cut off from this member.
+        """
         self.revision = 0
         """Rises whenever `hubs`, `dependents` or `causes` changes."""
         self.overloaded_at = -inf
@@ -84,6 +91,7 @@ class Topology:
             self.is_hub = is_hub
         if is_hub and not entry.is_gone:
             self._all_hubs.add(name)
+            self.hub_majority = max(self.hub_majority, self.hub_count // 2 + 1)
         else:
             self._all_hubs.discard(name)
         is_available = role is Role.HUB and entry.state is MemberState.ALIVE

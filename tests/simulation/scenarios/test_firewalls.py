@@ -8,6 +8,7 @@ from tests.simulation.cluster import GOSSIP, RPC
 from tests.simulation.model.runner import run_schedule
 
 OLD, NEW = (b64encode(letter * 32).decode() for letter in (b"a", b"b"))
+WEB = [{"name": "web", "port": 80}]
 
 
 def start_behind_firewall(cluster, names, **settings):
@@ -16,6 +17,16 @@ def start_behind_firewall(cluster, names, **settings):
     cluster.launch(nodes)
     cluster.advance(3)
     return nodes
+
+
+def all_serve_each_other(nodes):
+    """Return whether every node lists exactly `nodes` as the healthy hosts of the service web."""
+
+    def hosts(node):
+        entries = node.http("GET", "health/service/web?passing&stale").json or ()
+        return {entry["Node"]["Node"] for entry in entries}
+
+    return all(hosts(node) == {one.name for one in nodes} for node in nodes)
 
 
 def gauge(node, name):
@@ -84,6 +95,37 @@ def test_restarting_the_only_server_takes_no_client_out_of_dns(cluster, fault, d
         step()
         for _ in cluster.during(duration_s, every_s=0.5):
             assert [one.dns("web.service").values for one in clients] == [[80, 81, 82]] * 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("down_s", [0, 3, 70])
+def test_clients_soon_accept_the_only_server_with_an_empty_data_dir(cluster, down_s):
+    s1, *clients = nodes = start_behind_firewall(cluster, "s1 c1 c2 c3 c4", services=WEB)
+    cluster.advance(12)
+    s1.kill()
+    s1.wipe()
+    cluster.advance(down_s)
+    s1.start()
+
+    def server_id(node):
+        return next(one["Tags"]["id"] for one in node.get("agent/members") if one["Name"] == "s1")
+
+    cluster.wait_until(lambda: {*map(server_id, clients)} == {server_id(s1)}, within_s=8)
+    cluster.wait_until(lambda: all_serve_each_other(nodes), within_s=3)
+    for _ in cluster.during(15, every_s=1):
+        assert all_serve_each_other(nodes)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("servers", "outage_s"), [("s1", 20), ("s1", 70), ("s1 s2 s3", 70)])
+def test_client_soon_drops_a_host_that_died_during_its_network_outage(cluster, servers, outage_s):
+    *nodes, dead = start_behind_firewall(cluster, f"{servers} c1 c2 c3 c4", services=WEB)
+    cluster.advance(12)
+    cluster.isolate(nodes[-1])
+    dead.power_off()
+    cluster.advance(outage_s)
+    cluster.heal()
+    cluster.wait_until(lambda: all_serve_each_other(nodes), within_s=15)
 
 
 @pytest.mark.slow

@@ -8,6 +8,7 @@ from gossip.swim.events import NodeGone
 from gossip.swim.hubs.pings import PENDING_MAX
 from gossip.swim.hubs.topology import cause_for
 from gossip.swim.tcp_ping import NO_RESPONSE, REFUSED, TIMEOUT
+from gossip.types import MemberState
 from gossip.wire.messages import (
     Ack,
     IndirectPing,
@@ -21,6 +22,7 @@ from tests.gossip.machines import (
     alive,
     messages,
     name,
+    node,
     of_type,
     ping,
     suspect,
@@ -171,6 +173,53 @@ class TestSuspectDependents:
         bench.set_role(1, "H")
         assert bench.delays(Suspect, 4, address(1)) == [2, 3, 4]
         assert bench.delays(NodeGone, 9) == [1]
+
+
+class TestFailureListedByAHub:
+    def requests(self, bench, *, sender=1, incarnation=1, state=MemberState.DEAD):
+        """Deliver an entry for m2, and return the requests that the hubs get an interval later."""
+        bench.fetch_state(address(sender), node(2, incarnation, state))
+        return addressed(IndirectPing, bench.run_for(1.01))
+
+    @pytest.mark.parametrize(
+        ("replies", "state"),
+        [([Nack, Nack], "dead"), ([Nack], "suspect"), ([Nack, Nack, Ack], "suspect")],
+    )
+    def test_failure_needs_nacks_from_most_hubs_and_no_ack(self, replies, state):
+        bench = without_m2("d HdHH", None)
+        for (hub, request), reply in zip(self.requests(bench), replies, strict=False):
+            bench.receive(reply(request.seq_no), hub)
+        bench.run_for(1)
+        assert bench.state(2) == state
+
+    def test_check_waits_while_most_hubs_seem_to_have_failed(self):
+        bench = without_m2("d HdHH", Nack)
+        bench.receive_state(node(3, 1, MemberState.DEAD), node(4, 1, MemberState.DEAD))
+        assert self.requests(bench) == []
+        bench.receive(alive(3, 2, tags=TAGS["H"]))
+        bench.run_for(1)
+        assert bench.state(2) == "dead"
+
+    def test_refutation_during_the_check_keeps_the_member_alive(self):
+        bench = without_m2("d Hd", None)
+        [(hub, request)] = self.requests(bench)
+        bench.receive(alive(2, 2, tags=TAGS["d"]))
+        bench.receive(Nack(request.seq_no), hub)
+        assert bench.state(2) == "alive"
+
+    @pytest.mark.parametrize(
+        ("roles", "entry"),
+        [
+            ("o Ho", {}),
+            ("d Hdo", {"sender": 3}),
+            ("d Hd", {"incarnation": 0}),
+            ("d Hd", {"state": MemberState.SUSPECT}),
+        ],
+    )
+    def test_other_entries_start_no_check(self, roles, entry):
+        bench = without_m2(roles, Nack)
+        bench.put(2, "suspect")
+        assert self.requests(bench, **entry) == []
 
 
 class TestWatchedDependents:
