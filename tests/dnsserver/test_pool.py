@@ -137,3 +137,9 @@ def test_rows_are_reused_up_to_their_limit() -> None:
     assert pool.address_row(A, 0) is first
     pool.address_row(A, ROWS_MAX)
     assert pool.address_row(A, 0) is not first
+
+
+async def test_incrementally_built_row_omits_instances_of_the_other_address_family() -> None:
+    pool = ServicePool.of([numbered(1)], Random(1))
+    await pool.make_row(address_encoding(AAAA, 5))
+    assert len(pool.address_row(AAAA, 5)) == 0

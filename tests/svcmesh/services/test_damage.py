@@ -160,3 +160,12 @@ async def test_check_with_the_longest_duration_survives_a_restart(tmp_path, fiel
         await local.register_service(parse_service_definition(body, where="", strict=False))
     async with agent(tmp_path) as local:
         assert [*local.running.table] == ["service:web"]
+
+
+async def test_missing_copy_of_maintenance_mode_is_written_after_a_start(tmp_path):
+    async with agent(tmp_path) as local:
+        await local.set_maintenance("db", "new disk")
+    (copy := tmp_path / damage.MAINTENANCE_FILE).unlink()
+    async with agent(tmp_path):
+        pass
+    assert copy.exists()

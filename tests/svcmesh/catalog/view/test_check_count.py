@@ -6,8 +6,10 @@ from svcmesh.catalog.records import (
     ServiceRecord,
 )
 from svcmesh.catalog.replica.changes import (
+    NodeBound,
     OwnNode,
 )
+from tests.svcmesh.catalog.view.nodes import view_with
 from tests.svcmesh.catalog.view.test_lookups import A, changed, view_of, web_on_a
 
 
@@ -22,3 +24,9 @@ def test_count_follows_the_visible_checks() -> None:
     ):
         view.apply(changed(OwnNode(A), record))
         assert view.count_checks() == before + more
+
+
+def test_changing_the_case_of_a_node_name_keeps_the_count() -> None:
+    view = view_with(a=[])
+    view.apply(NodeBound("a", "A", is_alive=True))
+    assert view.count_checks() == 1

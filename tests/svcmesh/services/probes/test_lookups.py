@@ -165,3 +165,14 @@ async def test_hanging_lookup_is_shared_and_awaited_until_it_is_closed(monkeypat
     found.close()
     await asyncio.wait(waiting)
     assert all(task.cancelled() for task in waiting)
+
+
+def test_line_of_the_hosts_file_without_an_address_is_ignored(
+    resolver: Resolver, tmp_path: Path
+) -> None:
+    (tmp_path / "hosts").write_text("nonsense db\n192.0.2.2 db\n")
+
+    async def scenario(found: Lookups) -> None:
+        assert await found.find("db") == ["192.0.2.2"]
+
+    run(scenario)
