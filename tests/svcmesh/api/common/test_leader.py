@@ -9,12 +9,13 @@ import pytest
 
 from svcmesh.api.common.external import delegate_write
 from svcmesh.api.common.forwarded_messages import PackedResponse
-from svcmesh.api.common.leader import at_leader, at_mesh_primary, forward_to_primary
+from svcmesh.api.common.leader import at_leader, at_mesh_primary, at_primary, forward_to_primary
 from svcmesh.cluster.wan.errors import UnreachableError
 from svcmesh.errors import DecodeError
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.rpc import OutcomeUnknownError
 from svcmesh.store.results import NoLeaderError
+from tests.svcmesh.api.acl.leader import SECONDARY
 from tests.svcmesh.api.direct import call_for
 from tests.svcmesh.api.fakes import FakeAgent
 
@@ -92,3 +93,10 @@ async def test_follower_without_a_leader_does_not_handle_the_request_itself(agen
     agent.store.is_leader, agent.store.forward.side_effect = False, NoLeaderError()
     with pytest.raises(NoLeaderError):
         await at_leader(handle_locally)(call_for(agent))
+
+
+async def test_only_a_datacenter_that_replicates_acls_forwards_them_to_the_primary(agent):
+    handler = at_primary(handle_locally)
+    assert (await handler(call_for(agent))).body == b"local"
+    agent.config = SECONDARY
+    assert (await handler(call_for(agent))).body == b"primary"

@@ -3,9 +3,11 @@
 from datetime import UTC, datetime, timedelta
 
 import pytest
+from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
+from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from svcmesh.net.tls.certificates import CertificateError
+from svcmesh.net.tls.certificates import CertificateError, Purpose, Subject, issue_certificate
 from svcmesh.net.tls.cluster_ca import ClusterCa, create_cluster_ca
 from svcmesh.net.tls.signing import CA_KEY_USAGES, common_name, sign
 
@@ -54,3 +56,13 @@ def test_certificate_from_a_different_ca_or_for_different_names_is_replaced():
     foreign = ClusterCa(OTHER.key, [OTHER.certificate]).issue(NAMES, now_utc=NOW)
     for pem in foreign, CA.issue([*NAMES, "server.dc2.consul"], now_utc=NOW):
         assert CA.reason_to_replace(pem, NAMES, now_utc=NOW)
+
+
+@pytest.mark.parametrize("purpose", [Purpose.SERVER, Purpose.CLIENT])
+def test_agent_certificate_is_restricted_to_tls_authentication(purpose):
+    pair = issue_certificate(
+        PAIR, Subject(purpose=purpose, datacenter="dc1", domain="consul"), days=1
+    )
+    extensions = x509.load_pem_x509_certificate(pair.certificate).extensions
+    usages = extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
+    assert {*usages} == {ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH}

@@ -129,3 +129,9 @@ def test_empty_ca_directory_and_a_key_in_place_of_the_certificate_are_rejected(p
         material(profile(ca_file="", ca_path=str(tmp_path)))
     with pytest.raises(ConfigError, match="no PEM certificate found"):
         material(https=profile(cert_file=profile().key_file))
+
+
+def test_certificate_in_the_ca_file_is_trusted_without_its_issuer(profile):
+    tls = material(profile(ca_file=profile().cert_file, verify_incoming=True))
+    client = tls.rpc_context(ssl.PROTOCOL_TLS_CLIENT, verifies=True)
+    assert connect(client, tls.incoming_policy().tls).getpeercert()
