@@ -13,6 +13,7 @@ from svcmesh.net.api_connection import resolve_api_connection
 from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.direct import DirectApi
 from tests.svcmesh.api.fakes import NODE_ID, FakeAgent
+from tests.virtual import in_virtual_time
 
 OWN = OwnNode(NodeId(NODE_ID))
 CATALOG_PATHS = (
@@ -114,3 +115,14 @@ async def test_doubtful_empty_result_is_an_error_unless_it_diagnoses_an_isolated
     agent.readiness.change(sync)
     agent.readiness.note_peers(are_lost=are_lost, is_leader=False, heard_at=0)
     assert (await DirectApi(agent).get(f"/v1/{path}")).status == status
+
+
+@in_virtual_time
+async def test_waiting_query_gets_no_empty_result_once_the_agent_is_alone() -> None:
+    agent, path = with_web(is_ready=True), "/v1/health/service/unknown"
+    api = DirectApi(agent)
+    index = (await api.get(path)).headers["X-Consul-Index"]
+    waiting = api.get(f"{path}?index={index}&wait=5s")
+    await asyncio.sleep(1)
+    agent.readiness.note_peers(are_lost=True, is_leader=False, heard_at=0)
+    assert (await waiting).status == 500
