@@ -10,6 +10,7 @@ from svcmesh.catalog.replica.changes import OwnNode
 from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.client.transport import Transport
 from svcmesh.net.api_connection import resolve_api_connection
+from svcmesh.net.http.messages import Request
 from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.direct import DirectApi
 from tests.svcmesh.api.fakes import NODE_ID, FakeAgent
@@ -126,3 +127,24 @@ async def test_waiting_query_gets_no_empty_result_once_the_agent_is_alone() -> N
     await asyncio.sleep(1)
     agent.readiness.note_peers(are_lost=True, is_leader=False, heard_at=0)
     assert (await waiting).status == 500
+
+
+@pytest.mark.parametrize("is_alone", [False, True])
+@in_virtual_time
+async def test_woken_query_gets_a_cached_response_unless_the_agent_is_alone(monkeypatch, is_alone):
+    shared = []
+    monkeypatch.setattr(Request, "try_respond", lambda _, response: shared.append(response))
+    agent, path = with_web(is_ready=True), "/v1/health/service/web"
+    api = DirectApi(agent)
+    index = (await api.get(path)).headers["X-Consul-Index"]
+    waiting = api.get(f"{path}?index={index}")
+    await asyncio.sleep(1)
+
+    # Both of these run after the change, but before the waiting query is served.
+    filling_cache = api.get(path)
+    asyncio.get_running_loop().call_soon(
+        lambda: agent.readiness.note_peers(are_lost=is_alone, is_leader=False, heard_at=0)
+    )
+    agent.change(OWN, ServiceRecord(id="web2", name="web"))
+    await asyncio.gather(filling_cache, waiting)
+    assert bool(shared) is not is_alone
