@@ -66,6 +66,8 @@ class Steps:
             # A write may have reached no other server: docs/consistency.md#guarantees-with-a-leader
             if self._has_tree or network.udp_loss or network.dropped or not follower:
                 traffic.forget_confirmations()
+            # The leader confirms its own writes before it has broadcast them.
+            traffic.forget_confirmations_of(leader)
             if event == "pause_leader":
                 traffic.finish()
             leader.kill() if event == "kill_leader" else leader.pause()

@@ -24,6 +24,7 @@ class Instance:
     begun: int = UNKNOWN
     """The stage of the latest write that was sent."""
     is_busy: bool = False
+    may_be_missed: bool = False
 
     def next_write(self):
         self.begun += 1
@@ -64,6 +65,11 @@ class Traffic:
         """Stop expecting the writes that were sent so far."""
         self._confirmed = {}
         self._instances = []
+
+    def forget_confirmations_of(self, node):
+        """Stop expecting the writes to the instances that `node` has so far."""
+        for instance in self._instances:
+            instance.may_be_missed |= instance.node is node
 
     def run(self, count):
         """Send `count` requests, without waiting for the last responses."""
@@ -144,7 +150,8 @@ class Traffic:
             if not is_confirmed(response) or source is not self._confirmed:
                 return
             for instance, stage in stages.items():
-                if (found := instance.stage_in(response.json)) < stage:
+                found = instance.stage_in(response.json)
+                if found < stage and not instance.may_be_missed:
                     text = f"{node} has stage {found} of {instance}, but {stage} was confirmed"
                     self._report(invariant, text)
 
