@@ -122,9 +122,11 @@ def test_host_name_must_match_unless_another_is_allowed_or_nothing_is_verified(t
     context.trust_file(str(ca.file))
     server = ca.server("app.test")
     assert connect(context, server, "app.test.").server_hostname == "app.test"
-    for host in "other.test", None:
-        with pytest.raises(ssl.SSLCertVerificationError, match="Hostname mismatch"):
-            connect(context, server, host)
+    with pytest.raises(ssl.SSLCertVerificationError, match="Hostname mismatch"):
+        connect(context, server, "other.test")
+    # Newer versions of Python reject a missing name before the handshake.
+    with pytest.raises(ValueError, match=r"Hostname mismatch|requires server_hostname"):
+        connect(context, server, None)
     context.other_names = ("app.test",)
     assert connect(context, server, "other.test")
     context.skip_verification()
