@@ -1,6 +1,6 @@
-"""Thousands of stand-in hosts for a real agent, which one machine could not run as processes.
+"""Thousands of stand-in hosts for real agents, which one machine could not run as processes.
 
-They answer the agent's pings and catalog comparisons, and tell it their own state and records.
+They answer the agents' pings and catalog comparisons, and announce their own state and records.
 They share one socket on all loopback addresses, so use them in a network namespace.
 """
 
@@ -8,7 +8,7 @@ import asyncio
 import socket
 import struct
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address
@@ -17,6 +17,7 @@ from uuid import UUID
 
 from gossip import Incarnation, MemberName
 from gossip.config import PoolConfig
+from gossip.types import SeqNo
 from gossip.wire import PacketCodec, encode_message, encode_tags
 from gossip.wire.messages import (
     Ack,
@@ -67,10 +68,10 @@ class StandIn:
 
 
 class StandIns:
-    """Speaks for `hosts` to the agent at `agent_address`, inside an `async with` block."""
+    """Speaks for `hosts` to the agents at the addresses `agents`, inside an `async with` block."""
 
-    def __init__(self, agent_address: str, datacenter: str, hosts: Iterable[StandIn]) -> None:
-        self._agent, self._datacenter = (agent_address, 8301), datacenter
+    def __init__(self, agents: Sequence[str], datacenter: str, hosts: Iterable[StandIn]) -> None:
+        self._agents, self._datacenter = agents, datacenter
         self._by_address = {host.address.packed: host for host in hosts}
         self._by_name = {host.name: host for host in self._by_address.values()}
         self._codec = PacketCodec(PoolConfig(), None, new_nonce=bytes)
@@ -102,7 +103,8 @@ class StandIns:
             wan_join_port=-1, wan_join_addr="", revision=revision(),
         )  # fmt: skip
         incarnation, meta = Incarnation(host.incarnation), encode_tags(tags)
-        self._send(host, Alive(incarnation, host.name, host.address.packed, PORT, meta, VERSIONS))
+        alive = Alive(incarnation, host.name, host.address.packed, PORT, meta, VERSIONS)
+        self._send_to_all(host, alive)
         if not host.sequence:
             self.publish(host, *host.records)
 
@@ -115,39 +117,45 @@ class StandIns:
         )
         origin = Origin(host.node_id, self._epoch)
         page = messages.Page(False, origin, 0, 0, after, host.sequence, False, entries)
-        self._send_catalog(host, messages.Pages((page,), is_answer=False))
+        self._send_to_all(host, _catalog_message(host, messages.Pages((page,), is_answer=False)))
 
     def suspect(self, host: StandIn, by: StandIn) -> None:
         host.is_silent = True
-        self._send(by, Suspect(Incarnation(host.incarnation), host.name, by.name))
+        self._send_to_all(by, Suspect(Incarnation(host.incarnation), host.name, by.name))
 
     def fail(self, host: StandIn, by: StandIn) -> None:
         """Declare a host failed. If it does so itself, it has left."""
         host.is_silent = True
-        self._send(by, Dead(Incarnation(host.incarnation), host.name, by.name))
+        self._send_to_all(by, Dead(Incarnation(host.incarnation), host.name, by.name))
 
-    def _send(self, host: StandIn, message: PacketMessage) -> None:
+    def request_ping(self, host: StandIn, by: StandIn) -> None:
+        """Ask every agent to ping `host`, as the member `by` does after its own pings fail."""
+        target = host.address.packed, PORT, host.name
+        sender = by.address.packed, PORT, by.name
+        self._send_to_all(by, IndirectPing(SeqNo(host.number), *target, True, *sender))
+
+    def _send_to_all(self, host: StandIn, message: PacketMessage) -> None:
+        for agent in self._agents:
+            self._send(host, message, agent)
+
+    def _send(self, host: StandIn, message: PacketMessage, agent: str) -> None:
         source = struct.pack("=i4s4s", 0, host.address.packed, bytes(4))
         control = [(socket.IPPROTO_IP, IP_PKTINFO, source)]
-        self._socket.sendmsg([encode_message(message)], control, 0, self._agent)
-
-    def _send_catalog(self, host: StandIn, message: messages.CatalogMessage) -> None:
-        envelope = messages.Envelope(host.name, host.node_id, _wall_ms(), message)
-        self._send(host, UserMessage(codec.encode_envelope(envelope)))
+        self._socket.sendmsg([encode_message(message)], control, 0, (agent, 8301))
 
     def _receive(self) -> None:
         datagram, [(_, _, control)], _, (sender, _) = self._socket.recvmsg(65536, 64)
         host = self._by_address[control[8:12]]
-        if host.is_silent or sender != self._agent[0]:
+        if host.is_silent or sender not in self._agents:
             return
         for message in self._codec.decode_untrusted(datagram).messages:
             match message:
                 case Ping():
-                    self._send(host, Ack(message.seq_no))
+                    self._send(host, Ack(message.seq_no), sender)
                 case IndirectPing():
                     target = self._by_address.get(message.target)
                     if target is not None and not target.is_silent:
-                        self._send(host, Ack(message.seq_no))
+                        self._send(host, Ack(message.seq_no), sender)
                 case Suspect() | Dead():
                     # A busy machine delays acks. Refute the accusation, as a real host would.
                     accused = self._by_name.get(message.node)
@@ -158,13 +166,18 @@ class StandIns:
                     ):
                         self.start(accused)
                 case UserMessage():
-                    self._answer_catalog(host, message.payload)
+                    self._answer_catalog(host, message.payload, sender)
 
-    def _answer_catalog(self, host: StandIn, payload: bytes) -> None:
+    def _answer_catalog(self, host: StandIn, payload: bytes, agent: str) -> None:
         with suppress(DecodeError):  # Serf's messages are user messages too.
             fields = codec.unpack_envelope_untrusted(payload, bytes_max=len(payload))
             if isinstance(codec.read_envelope_untrusted(*fields).message, messages.Compare):
-                self._send_catalog(host, messages.Same())
+                self._send(host, _catalog_message(host, messages.Same()), agent)
+
+
+def _catalog_message(host: StandIn, message: messages.CatalogMessage) -> UserMessage:
+    envelope = messages.Envelope(host.name, host.node_id, _wall_ms(), message)
+    return UserMessage(codec.encode_envelope(envelope))
 
 
 def _wall_ms() -> int:

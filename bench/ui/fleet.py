@@ -84,7 +84,7 @@ def running_fleet(folder: Path, size: int) -> Iterator[Fleet]:
         stack.enter_context(killed_on_exit(agent))
         wait_until(lambda: agent.http("/v1/status/leader"), what=agent.output)
         wait_until(lambda: agent.http("/v1/agent/overview")["Ready"], what="readiness")
-        stand_ins = StandIns(agent.address, "dc1", hosts)
+        stand_ins = StandIns([agent.address], "dc1", hosts)
         stack.enter_context(_in_background(stand_ins))
         fleet = Fleet(agent, hosts, stand_ins)
         fleet.change(hosts, stand_ins.start)
