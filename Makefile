@@ -1,6 +1,6 @@
 # Setup, demo clusters and checks. `make cluster`, `make datacenters` and `make test` require only Debian 12
-# or later; the first two also run on macOS. They install a system package only if Python, its venv module or
-# dig is missing, with sudo unless you are root. `make test-extended` installs many more; see
+# or later; the first two also run on macOS. They install a system package only if Python, its venv module,
+# dig or Git is missing, with sudo unless you are root. `make test-extended` installs many more; see
 # docs/testing.md.
 
 # Prefer the system Python: its profile-guided build is about 10% faster than most other builds.
@@ -45,10 +45,10 @@ help:  ## List the targets.
 
 CORE_TESTS := tests/gossip tests/dnsserver $(addprefix tests/svcmesh/,catalog cluster dns services)
 
-test-core: $(INSTALLED)  ## Run the quick tests of gossip, the catalog, services, DNS and the cluster.
+test-core: $(INSTALLED) git  ## Run the quick tests of gossip, the catalog, services, DNS and the cluster.
 	$(BIN)/python -m tests.parallel -rfEs $(CORE_TESTS)
 
-test: $(INSTALLED)  ## Run the linters, the type checker and the quick tests, which need only Python.
+test: $(INSTALLED)  ## Run the linters, the type checker and the quick tests, which need only Python and Git.
 	@.ci/parts 'types&' lint quick
 
 test-extended: $(INSTALLED)  ## Install third-party programs, then run the slow tests and the interop tests.
@@ -64,7 +64,7 @@ $(NEWEST)/conda/bin/python:
 	@$(CONDA_CREATE) --root-prefix $(NEWEST)/conda-cache --prefix $(NEWEST)/conda python=$(NEWEST_PYTHON)
 	@rm -rf $(NEWEST)/conda-cache
 
-quick: $(INSTALLED)  ## Run the quick tests.
+quick: $(INSTALLED) git  ## Run the quick tests.
 	$(BIN)/python -m tests.parallel -rfEs --ignore tests/interop
 
 # The test files that use a marker. Collecting all the others would cost each worker half a minute.
@@ -235,6 +235,11 @@ $(INSTALLED): pyproject.toml $(PINS)
 dig:
 	@command -v dig >/dev/null || \
 		{ echo "dig is missing. Installing the Debian package bind9-dnsutils."; $(APT_INSTALL) bind9-dnsutils; }
+
+# Some quick tests read earlier releases from the history.
+.PHONY: git
+git:
+	@command -v git >/dev/null || { echo "Git is missing. Installing the Debian package git."; $(APT_INSTALL) git; }
 
 # The third-party programs that the interop tests use. A source that fails does not stop the others.
 .PHONY: programs debian-programs conda-programs npm-programs
