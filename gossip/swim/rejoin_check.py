@@ -23,6 +23,12 @@ from gossip.wire.messages import Ack, Alive
 
 PENDING_CHECKS_MAX: Final = 1024
 """Maximum concurrent rejoin checks. Further members are accepted without a check."""
+TCP_PINGS_MAX: Final = 64
+"""Maximum concurrent TCP pings. Further checks wait for their turn, or for a late UDP ack.
+
+When a whole zone returns, acks are late because the local member is busy. Opening a connection for
+each check would then stall it.
+"""
 
 
 class _PendingCheck(Struct, eq=False):
@@ -51,6 +57,8 @@ class RejoinCheck:
         self._pending: dict[MemberName, _PendingCheck] = {}
         self._names: dict[SeqNo, MemberName] = {}
         """The member to which each pending ping was sent."""
+        self._dialing: set[MemberName] = set()
+        """The members whose pending check has started its TCP ping."""
 
     def start(self, alive: Alive, *, now: float) -> bool:
         """Start or update a member's check. Return False if too many checks are pending."""
@@ -77,6 +85,7 @@ class RejoinCheck:
         name = self._names.pop(seq_no, None)
         if name is not None:
             check = self._pending.pop(name)
+            self._dialing.discard(name)
             self._context.deadlines.cancel(check.deadline)
             self._accept(check.alive, now)
 
@@ -91,8 +100,14 @@ class RejoinCheck:
         if not config.tcp_pings or pmax(check.alive.vsn) < PMAX_TCP_PING:
             self._give_up(name, now)
             return
-        check.stream_id = next(self._context.stream_ids)
         deadline_at = now + config.probe_timeout_s
+        if len(self._dialing) >= TCP_PINGS_MAX:
+            check.deadline = self._context.deadlines.call_at(
+                deadline_at, lambda now: self._ping_by_tcp(name, now)
+            )
+            return
+        self._dialing.add(name)
+        check.stream_id = next(self._context.stream_ids)
         check.deadline = self._context.deadlines.call_at(
             deadline_at, lambda now: self._give_up(name, now)
         )
@@ -101,6 +116,7 @@ class RejoinCheck:
 
     def _give_up(self, name: MemberName, _now: float) -> None:
         del self._names[self._pending.pop(name).seq_no]
+        self._dialing.discard(name)
         self._emit(MessageDropped(drops.REJOIN_PING_FAILED, name))
 
 

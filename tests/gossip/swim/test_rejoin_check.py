@@ -7,6 +7,7 @@ from gossip.serf.events import MemberJoined, MemberStatus
 from gossip.swim import drops
 from gossip.swim.effects import OpenTcpPing, SendPacket
 from gossip.swim.events import NodeJoined
+from gossip.swim.rejoin_check import TCP_PINGS_MAX
 from gossip.types import MemberState, SeqNo
 from gossip.wire.messages import Ack, Ping, PushPull
 from tests.gossip.machines import (
@@ -156,3 +157,33 @@ def test_new_holder_of_a_reaped_name_is_not_checked():
     bench = SwimBench(1)
     bench.put(1, "reaped")
     assert of_type(NodeJoined, bench.receive_state(node(1)._replace(port=1)))
+
+
+def waiting_to_dial():
+    """Return a bench with one more unanswered check than may dial, its last ping and its dials."""
+    numbers = range(1, TCP_PINGS_MAX + 2)
+    bench = SwimBench(len(numbers), probes=False)
+    bench.silent = {*map(address, numbers)}
+    for number in numbers:
+        bench.put(number, "dead")
+    for number in numbers:
+        [(_, ping)] = addressed(Ping, bench.receive(alive(number, 3), address(number)))
+    return bench, ping, of_type(OpenTcpPing, bench.run_for(0.5))
+
+
+@pytest.mark.parametrize("is_answered", [True, False])
+def test_check_above_the_limit_of_tcp_pings_dials_after_the_others_end(is_answered):
+    bench, ping, dials = waiting_to_dial()
+    assert len(dials) == TCP_PINGS_MAX
+    if is_answered:
+        for dial in dials:
+            bench.finish(dial)
+    (last,) = of_type(OpenTcpPing, bench.run_for(0.5))
+    (joined,) = of_type(NodeJoined, bench.finish(last))
+    assert joined.node.name == ping.node
+
+
+def test_late_udp_ack_ends_a_check_that_waits_to_dial():
+    bench, ping, _ = waiting_to_dial()
+    assert of_type(NodeJoined, bench.receive(Ack(ping.seq_no)))
+    assert of_type(OpenTcpPing, bench.run_for(2)) == []
