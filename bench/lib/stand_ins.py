@@ -9,7 +9,7 @@ import socket
 import struct
 import time
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address
 from typing import Self
@@ -18,7 +18,14 @@ from uuid import UUID
 from gossip import Incarnation, MemberName
 from gossip.config import PoolConfig
 from gossip.types import SeqNo
-from gossip.wire import PacketCodec, encode_message, encode_tags
+from gossip.wire import (
+    PacketCodec,
+    Progress,
+    StreamDecoder,
+    StreamEncoder,
+    encode_message,
+    encode_tags,
+)
 from gossip.wire.messages import (
     Ack,
     Alive,
@@ -42,6 +49,7 @@ PORT = 8401
 FIRST_ADDRESS = IPv4Address("127.9.0.1")
 IP_PKTINFO = 8
 """The Linux socket option that reads a datagram's destination, and sets its source."""
+PING_BYTES_MAX = 512
 VERSIONS = bytes([1, 5, 2, 2, 5, 4])
 
 
@@ -75,6 +83,7 @@ class StandIns:
         self._by_address = {host.address.packed: host for host in hosts}
         self._by_name = {host.name: host for host in self._by_address.values()}
         self._codec = PacketCodec(PoolConfig(), None, new_nonce=bytes)
+        self._streams = StreamEncoder(PoolConfig(), None, new_nonce=bytes)
         self._epoch = _wall_ms()
         self._socket = socket.socket(type=socket.SOCK_DGRAM)
 
@@ -82,10 +91,7 @@ class StandIns:
         self._socket.setsockopt(socket.IPPROTO_IP, IP_PKTINFO, 1)
         self._socket.bind(("", PORT))
         asyncio.get_running_loop().add_reader(self._socket, self._receive)
-        # The agent would take a refused connection for a crash.
-        self._listener = await asyncio.start_server(
-            lambda _, writer: writer.close(), port=PORT, backlog=4096
-        )
+        self._listener = await asyncio.start_server(self._serve, port=PORT, backlog=4096)
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -167,6 +173,18 @@ class StandIns:
                         self.start(accused)
                 case UserMessage():
                     self._answer_catalog(host, message.payload, sender)
+
+    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Answer a TCP ping, which follows a lost UDP ping. Close any other connection."""
+        decoder = StreamDecoder(PoolConfig(), None, dialled=False)
+        with closing(writer), suppress(OSError):
+            decoder.feed(await reader.read(PING_BYTES_MAX))
+            while (progress := decoder.advance()) is not Progress.DONE:
+                if progress is Progress.NEED_BYTES:
+                    return
+            ping = decoder.message
+            if isinstance(ping, Ping) and not self._by_name[ping.node].is_silent:
+                writer.writelines(self._streams.encode(Ack(ping.seq_no), dialled=False))
 
     def _answer_catalog(self, host: StandIn, payload: bytes, agent: str) -> None:
         with suppress(DecodeError):  # Serf's messages are user messages too.
