@@ -174,7 +174,7 @@ def waiting_to_dial():
 @pytest.mark.parametrize("is_answered", [True, False])
 def test_check_above_the_limit_of_tcp_pings_dials_after_the_others_end(is_answered):
     bench, ping, dials = waiting_to_dial()
-    assert len(dials) == TCP_PINGS_MAX
+    assert len(dials) == len({dial.stream_id for dial in dials}) == TCP_PINGS_MAX
     if is_answered:
         for dial in dials:
             bench.finish(dial)
