@@ -160,7 +160,10 @@ def test_new_holder_of_a_reaped_name_is_not_checked():
 
 
 def waiting_to_dial():
-    """Return a bench with one more unanswered check than may dial, its last ping and its dials."""
+    """Start `TCP_PINGS_MAX` + 1 rejoin checks, and let their UDP pings time out.
+
+    Return the bench, the UDP ping of the last check, and the TCP pings that were opened.
+    """
     numbers = range(1, TCP_PINGS_MAX + 2)
     bench = SwimBench(len(numbers), probes=False)
     bench.silent = {*map(address, numbers)}
