@@ -117,6 +117,7 @@ def test_one_matching_name_among_several_is_enough() -> None:
     assert all(is_valid_for({"subjectAltName": names}, host) for _, host in names)
 
 
+@pytest.mark.filterwarnings("ignore:check_hostname requires server_hostname")
 def test_host_name_must_match_unless_another_is_allowed_or_nothing_is_verified(tmp_path) -> None:
     ca, context = Issuer(tmp_path, "ca"), ClientContext()
     context.trust_file(str(ca.file))
