@@ -1,7 +1,7 @@
 # Setup, demo clusters and checks. `make cluster`, `make datacenters` and `make test` require only Debian 12
 # or later; the first two also run on macOS. They install a system package only if Python, its venv module,
 # dig or Git is missing, with sudo unless you are root. `make test-extended` installs many more; see
-# docs/testing.md.
+# docs/internals/testing.md.
 
 # Prefer the system Python: its profile-guided build is about 10% faster than most other builds.
 PYTHON ?= $(firstword $(wildcard /usr/bin/python3.11) python3)
@@ -185,11 +185,11 @@ types-macos: $(INSTALLED)  ## Check that the code uses no Linux-only names outsi
 	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
 
 docs: $(INSTALLED)  ## Regenerate the reference pages from the code.
-	$(BIN)/python -m svcmesh.config.reference > docs/configuration.md
-	$(BIN)/python -m svcmesh.agent.limits_reference > docs/limits.md
-	$(BIN)/python -m svcmesh_cli.reference > docs/cli.md
-	$(BIN)/python -m tests.references.endpoints > docs/endpoints.md
-	$(BIN)/python -m tests.references.python_client > docs/python-client-reference.md
+	$(BIN)/python -m svcmesh.config.reference > docs/reference/configuration.md
+	$(BIN)/python -m svcmesh.agent.limits_reference > docs/reference/limits.md
+	$(BIN)/python -m svcmesh_cli.reference > docs/reference/cli.md
+	$(BIN)/python -m tests.references.endpoints > docs/reference/endpoints.md
+	$(BIN)/python -m tests.references.python_client > docs/reference/python-client-reference.md
 
 .PHONY: site
 site: $(VENV)/site  ## Build the manual as a searchable site in build/site.

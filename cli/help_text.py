@@ -15,7 +15,7 @@ from .manual import expand_manual_paths
 
 TEXT_WIDTH: Final = 72
 TABLE_WIDTH: Final = 80
-MORE_ON_SHARED_FLAGS: Final = "  Details: docs/cli.md"
+MORE_ON_SHARED_FLAGS: Final = "  Details: docs/reference/cli.md"
 
 
 def command_help(command: GoCommand, path: str) -> str:

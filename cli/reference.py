@@ -1,4 +1,4 @@
-"""Generates `docs/cli.md` from the help of the commands: `python -m svcmesh_cli.reference`.
+"""Generates `docs/reference/cli.md` from the commands' help: `python -m svcmesh_cli.reference`.
 
 The man page generator in `packaging/` uses the same helpers.
 """
@@ -97,7 +97,7 @@ def _index(title: str, names: Iterable[str]) -> str:
 
 
 def reference() -> str:
-    """Return the CLI reference, `docs/cli.md`, as Markdown."""
+    """Return the CLI reference, `docs/reference/cli.md`, as Markdown."""
     client_rows = _client_rows(command for _, command in walk(ROOT, "svcmesh"))
     parts = [
         INTRODUCTION,

@@ -15,7 +15,7 @@ To try it, run `svcmesh agent -dev`, then `svcmesh members` in another terminal.
 EPILOG: Final = """\
 Flags and examples:  svcmesh <command> -help
 Shell completion:    svcmesh -autocomplete-install
-Tutorial:            docs/tutorial.md"""
+Tutorial:            docs/start/tutorial.md"""
 
 COMMANDS: Final = {
     "Everyday commands": {

@@ -1,7 +1,7 @@
 """A DNS server for a service directory: a sans-I/O responder and an asyncio server around it.
 
 Add nodes and services to a `MemoryDirectory`, and pass it to a `DnsServer`. To serve data from
-elsewhere, implement `Directory`. docs/libraries.md has an example.
+elsewhere, implement `Directory`. docs/integrate/libraries.md has an example.
 """
 
 from contextlib import suppress

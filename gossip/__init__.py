@@ -3,10 +3,10 @@
 Create a `Gossip`, join other members by address, and receive each `Event` in a callback. The
 library implements the memberlist and Serf protocols, so it can share a pool with their agents. It
 runs on any event loop that has `add_reader`. On a `WatchedEventLoop` it measures stalls of its own
-process exactly, without polling. docs/libraries.md has an example.
+process exactly, without polling. docs/integrate/libraries.md has an example.
 
 Numbers in parentheses in this package's comments, such as (8.4), are sections of
-docs/gossip-protocol.md.
+docs/internals/gossip-protocol.md.
 """
 
 from contextlib import suppress

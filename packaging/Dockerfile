@@ -1,4 +1,4 @@
-# An image with the conventions of Consul's: see docs/docker.md. From the repository root:
+# An image with the conventions of Consul's: see docs/integrate/docker.md. From the repository root:
 #
 #   make dist && docker build -f packaging/Dockerfile -t svcmesh .
 

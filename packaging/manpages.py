@@ -28,7 +28,7 @@ The agent's configuration: every file that ends in .hcl or .json.
 The agent's data directory.
 .TP
 .I /usr/share/doc/svcmesh
-The manual. Start with docs/deployment.md."""
+The manual. Start with docs/operate/deployment.md."""
 
 
 def roff(text: str) -> str:

@@ -4,7 +4,7 @@ The core is `catalog` (replication), `services` (registration and health checks)
 (membership), `dns`, `routing` and `diagnostics`. `agent` connects them, using `config`, `net`
 and `lib`. Consul's API needs `api`, `ui`, `queries`, `acl`, `mesh`, `store`, `raft` and
 `telemetry`. An agent runs without `client`, `integrations`, `migration`, `simulate` and `testing`.
-See docs/architecture.md for each package, and for a tour of the core.
+See docs/internals/architecture.md for each package, and for a tour of the core.
 """
 
 from typing import Final

@@ -9,8 +9,8 @@ import pytest
 from svcmesh import __version__
 
 ROOT = Path(__file__).parents[1]
-DIRECTORIES = (".", "bench", "dnsserver", "docs", "examples", "gossip")
-PAGES = [page for name in DIRECTORIES for page in sorted((ROOT / name).glob("*.md"))]
+DIRECTORIES = (".", "bench", "dnsserver", "docs", "docs/*", "examples", "gossip")
+PAGES = [page for name in DIRECTORIES for page in sorted(ROOT.glob(f"{name}/*.md"))]
 
 
 def anchors(page: Path) -> set[str]:
@@ -47,7 +47,7 @@ def test_link_targets_are_installed_with_the_manual() -> None:
 
 
 def test_protocol_sections_cited_in_comments_exist() -> None:
-    protocol = (ROOT / "docs/gossip-protocol.md").read_text()
+    protocol = (ROOT / "docs/internals/gossip-protocol.md").read_text()
     sections = set(re.findall(r"^##+ ([\d.]*\d)", protocol, re.MULTILINE))
     for module in ROOT.glob("gossip/**/*.py"):
         for cited in re.findall(r"\((?:gossip protocol, )?([\d., to-]+)\)[.:]", module.read_text()):
@@ -77,7 +77,7 @@ def test_changelog_has_no_duplicates_and_starts_with_this_version() -> None:
 
 
 def test_files_of_the_tour_of_the_core_exist() -> None:
-    page = (ROOT / "docs/architecture.md").read_text()
+    page = (ROOT / "docs/internals/architecture.md").read_text()
     tour = page.partition("## Read the core in an afternoon")[2].partition("\n## ")[0]
     files = re.findall(r"^\| `(.+?\.py)` \|", tour, re.MULTILINE)
     assert f"These {len(files)} files" in tour
@@ -86,8 +86,13 @@ def test_files_of_the_tour_of_the_core_exist() -> None:
 
 def test_index_lists_every_page() -> None:
     index = (ROOT / "docs/README.md").read_text()
-    unlisted = [page.name for page in ROOT.glob("docs/*.md") if f"({page.name})" not in index]
-    assert unlisted == ["README.md"]
+    unlisted = [page.name for page in ROOT.glob("docs/**/*.md") if f"/{page.name})" not in index]
+    assert unlisted == []
+
+
+def test_page_names_are_unique_because_the_web_ui_omits_folders() -> None:
+    names = [page.name for page in ROOT.glob("docs/**/*.md")]
+    assert len(names) == len(set(names))
 
 
 def test_readme_of_the_examples_lists_every_example() -> None:

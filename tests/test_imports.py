@@ -1,4 +1,4 @@
-"""Check the import rules between packages (docs/architecture.md)."""
+"""Check the import rules between packages (docs/internals/architecture.md)."""
 
 import ast
 import re

@@ -1,4 +1,4 @@
-"""The packages `gossip` and `dnsserver`, used as docs/libraries.md describes."""
+"""The packages `gossip` and `dnsserver`, used as docs/integrate/libraries.md describes."""
 
 import asyncio
 import pydoc
@@ -36,7 +36,7 @@ def wait_for_line(child, pattern):
 @pytest.mark.parametrize("name", ["member.py", "nameserver.py"])
 def test_manual_shows_the_whole_example(name):
     source = (EXAMPLES / name).read_text()
-    assert source in (ROOT / "docs/libraries.md").read_text()
+    assert source in (ROOT / "docs/integrate/libraries.md").read_text()
     assert len(source.splitlines()) <= 25
 
 

@@ -19,7 +19,10 @@ from tests.svcmesh.api.client import all_endpoints
 
 ROOT = Path(__file__).parents[1]
 # cli.md is generated from the commands, and its usage lines contain placeholders.
-PAGES = [ROOT / "README.md", *sorted(set(ROOT.glob("docs/*.md")) - {ROOT / "docs/cli.md"})]
+PAGES = [
+    ROOT / "README.md",
+    *sorted(set(ROOT.glob("docs/**/*.md")) - {ROOT / "docs/reference/cli.md"}),
+]
 ENDPOINTS = [path for _, path in all_endpoints()]
 FENCED = re.compile(r"^ *```(\w*)\n(.*?)^ *```", re.DOTALL | re.MULTILINE)
 every_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
@@ -73,7 +76,7 @@ def test_settings_and_rules_can_be_read(page: Path) -> None:
 
 
 def test_the_scenario_that_explains_all_fields_is_one(tmp_path: Path) -> None:
-    page = (ROOT / "docs/simulator.md").read_text()
+    page = (ROOT / "docs/reference/simulator.md").read_text()
     file = tmp_path / "example.toml"
     file.write_text(page.partition("```toml\n")[2].partition("```")[0])
     assert load(str(file)).faults
@@ -82,7 +85,7 @@ def test_the_scenario_that_explains_all_fields_is_one(tmp_path: Path) -> None:
 def test_every_alert_is_listed_with_its_severity_and_a_first_step() -> None:
     rules = (ROOT / "examples/monitoring/alerts.yml").read_text()
     shipped = re.findall(r"- alert: (\w+).*?labels: \{ severity: (\w+)", rules, re.DOTALL)
-    page = (ROOT / "docs/monitoring.md").read_text()
+    page = (ROOT / "docs/operate/monitoring.md").read_text()
     listed = re.findall(
         r"^\| `(Svcmesh\w+)` \| (\w+) \|[^|]+\|[^|]+\| \S.* \|$", page, re.MULTILINE
     )

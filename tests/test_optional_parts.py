@@ -1,4 +1,4 @@
-"""Check that an agent runs without the packages that `docs/architecture.md` calls optional."""
+"""Check that an agent runs without the packages that `architecture.md` calls optional."""
 
 from pathlib import Path
 from urllib.request import urlopen

@@ -40,8 +40,9 @@ def simulate(
 ) -> int | None:
     """Run the real membership code on a simulated network and clock.
 
-    SCENARIO is a TOML or JSON file (docs/simulator.md), or the name of a built-in scenario. Flags
-    override the scenario's values. The same scenario and seed always give the same result.
+    SCENARIO is a TOML or JSON file (docs/reference/simulator.md), or the name of a built-in
+    scenario. Flags override the scenario's values. The same scenario and seed always give the same
+    result.
 
     Some gossip settings exist only in scenarios. A higher suspicion_max_mult makes an unconfirmed
     suspicion last longer. A higher crash_floor_s gives a restarting process more time before

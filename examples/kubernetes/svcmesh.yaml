@@ -1,4 +1,4 @@
-# Two svcmesh client agents that publish this Kubernetes cluster's Services. See docs/kubernetes.md.
+# Two svcmesh client agents that publish this Kubernetes cluster's Services. See docs/integrate/kubernetes.md.
 # Change the four values that are marked EDIT.
 apiVersion: v1
 kind: Namespace

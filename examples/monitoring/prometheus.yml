@@ -1,4 +1,4 @@
-# Scrapes the servers of one datacenter. docs/monitoring.md explains how to prepare them.
+# Scrapes the servers of one datacenter. docs/operate/monitoring.md explains how to prepare them.
 
 global: { scrape_interval: 15s, evaluation_interval: 15s }
 rule_files: [/etc/prometheus/rules/*.yml]

@@ -1,5 +1,5 @@
 # /etc/svcmesh.d/svcmesh.hcl for client agents, identical on every host. The defaults of all other
-# settings suit most clusters; see docs/configuration.md.
+# settings suit most clusters; see docs/reference/configuration.md.
 
 datacenter = "dc1"
 data_dir   = "/var/lib/svcmesh"
@@ -17,7 +17,7 @@ leave_on_terminate = false
 # The gossip encryption key. It must match the servers' key.
 encrypt = "PASTE THE KEY HERE"
 
-# Encrypt RPC traffic and verify the servers' certificates (docs/tls.md).
+# Encrypt RPC traffic and verify the servers' certificates (docs/operate/tls.md).
 ca_file                = "/etc/svcmesh.d/tls/consul-agent-ca.pem"
 cert_file              = "/etc/svcmesh.d/tls/agent.pem"
 key_file               = "/etc/svcmesh.d/tls/agent-key.pem"
@@ -30,7 +30,7 @@ ui_config {
   enabled = true # for remote access: ssh -L 8500:127.0.0.1:8500 HOST, then open http://127.0.0.1:8500/ui/
 }
 dns_config {
-  enable_truncate = true # lets resolvers fetch all instances over TCP (docs/dns-forwarding.md)
+  enable_truncate = true # lets resolvers fetch all instances over TCP (docs/discovery/dns-forwarding.md)
 }
 
 # To use script checks, also relax the systemd sandbox: see

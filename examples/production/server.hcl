@@ -1,5 +1,5 @@
 # /etc/svcmesh.d/svcmesh.hcl for servers, identical on all three. The defaults of all other settings
-# suit most clusters; see docs/configuration.md.
+# suit most clusters; see docs/reference/configuration.md.
 
 datacenter = "dc1"
 data_dir   = "/var/lib/svcmesh"
@@ -15,7 +15,7 @@ retry_join       = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
 # The gossip encryption key. Generate it once with `svcmesh keygen` and use it on every agent.
 encrypt = "PASTE THE KEY HERE"
 
-# Encrypt RPC traffic and accept only peers with a certificate signed by your CA (docs/tls.md).
+# Encrypt RPC traffic and accept only peers with a certificate signed by your CA (docs/operate/tls.md).
 ca_file                = "/etc/svcmesh.d/tls/consul-agent-ca.pem"
 cert_file              = "/etc/svcmesh.d/tls/agent.pem"
 key_file               = "/etc/svcmesh.d/tls/agent-key.pem"
@@ -29,5 +29,5 @@ ui_config {
   enabled = true # for remote access: ssh -L 8500:127.0.0.1:8500 HOST, then open http://127.0.0.1:8500/ui/
 }
 dns_config {
-  enable_truncate = true # lets resolvers fetch all instances over TCP (docs/dns-forwarding.md)
+  enable_truncate = true # lets resolvers fetch all instances over TCP (docs/discovery/dns-forwarding.md)
 }

@@ -1,5 +1,5 @@
 #!/bin/sh
-# The entry point of the svcmesh image. docs/docker.md describes it, and svcmesh_cli.bundle.container implements it.
+# The entry point of the svcmesh image. docs/integrate/docker.md describes it, and svcmesh_cli.bundle.container implements it.
 
 # See svcmesh/lib/startup_signals.py.
 trap '' HUP

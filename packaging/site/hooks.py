@@ -21,9 +21,9 @@ LINK = re.compile(r"(?<=\]\()(?!https?:)[^)#\s]+")
 README = ROOT / "README.md"
 ASSETS = (ROOT / "svcmesh/ui/files/icon.svg", ROOT / "packaging/site/site.css")
 BUTTONS = """
-[Quickstart](docs/quickstart.md){ .md-button .md-button--primary }
-[Tutorial](docs/tutorial.md){ .md-button }
-[Migrate from Consul](docs/migration.md){ .md-button }
+[Quickstart](docs/start/quickstart.md){ .md-button .md-button--primary }
+[Tutorial](docs/start/tutorial.md){ .md-button }
+[Migrate from Consul](docs/consul/migration.md){ .md-button }
 """
 
 
@@ -40,7 +40,7 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
     """Add the assets, and a page for each linked file or directory outside docs/."""
     for asset in ASSETS:
         files.append(File.generated(config, f"assets/{asset.name}", abs_src_path=str(asset)))
-    pending = [README, *sorted(DOCS.glob("*.md"))]
+    pending = [README, *sorted(DOCS.rglob("*.md"))]
     while pending:
         page = pending.pop()
         for link in LINK.findall(page.read_text()):

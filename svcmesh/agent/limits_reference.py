@@ -1,4 +1,4 @@
-"""Generates `docs/limits.md`, the list of input limits, from the constants in the code.
+"""Generates `docs/reference/limits.md`, the list of input limits, from the constants in the code.
 
 Run it with `python -m svcmesh.agent.limits_reference`. A test checks that the file is up to date.
 """
@@ -147,7 +147,7 @@ agents at once | agents can miss events | `gossip.dropped` |
 | DNS query | {format_size(QUERY_BYTES_MAX)} | FORMERR | `dns.rejected` `oversized` |
 | DNS response over TCP | 64 KiB: 4,000 addresses | random subset | `dns.shortened` |
 | DNS response forwarded by BIND \
-| 100 records of one type, or [BIND's `max-records-per-type`](dns-forwarding.md) \
+| 100 records of one type, or [BIND's `max-records-per-type`](../discovery/dns-forwarding.md) \
 | SERVFAIL from BIND | |
 | Instances of a service in a remote datacenter, over DNS | {INSTANCES_MAX:,} | random subset | |
 | The same, in the result of a prepared query | {ROWS_MAX:,} | subset | |
@@ -156,7 +156,8 @@ agents at once | agents can miss events | `gossip.dropped` |
 | Response to a request with `?dc=` | {format_size(ANSWER_BYTES_MAX)} | 500 | |
 | Response or snapshot from a Consul server during a migration \
 | {format_size(http.CONSUL_RESPONSE_BYTES_MAX)} \
-| 500, or the cutover fails: [migrate with a snapshot](migration.md#migrate-with-a-snapshot) | |
+| 500, or the cutover fails: \
+[migrate with a snapshot](../consul/migration.md#migrate-with-a-snapshot) | |
 | DNS records of a host name that is a service's or node's address | {RECORDS_MAX} of each type \
 | a subset, which varies if the response is cached | |
 | DNS queries in flight to recursors | {RecursorConfig().queries_max} | an old one gets SERVFAIL \
@@ -225,10 +226,10 @@ warns, and names the host and the service that use most.
 
 ## Relaying by servers
 
-Servers relay for [clients behind firewalls](membership.md#firewalls-between-clients). Beyond a
-limit, `doctor` on the server reports it, and `consul_serf_relay_overloaded` is 1. In
-[simulation](../bench/README.md#failure-detection), the time limits still hold for 500 such clients,
-at about 800 packets a second on each of three servers.
+Servers relay for [clients behind firewalls](../discovery/membership.md#firewalls-between-clients).
+Beyond a limit, `doctor` on the server reports it, and `consul_serf_relay_overloaded` is 1. In
+[simulation](../../bench/README.md#failure-detection), the time limits still hold for 500 such
+clients, at about 800 packets a second on each of three servers.
 
 | Item | Limit | If exceeded |
 | --- | --- | --- |
@@ -310,11 +311,11 @@ less the agent's own services \
 | Clients named in all problems together | {messages.FAILING_CLIENTS_MAX:,} \
 | the most recent ones are counted |
 
-[`KnownSince` or `NoReport`](lookups.md#when-unused-can-be-trusted) shows when a limit \
-has affected a registered service.
+[`KnownSince` or `NoReport`](../discovery/lookups.md#when-unused-can-be-trusted) shows when \
+a limit has affected a registered service.
 
 A client whose lookups fail keeps a name's [outage or withdrawal]\
-(monitoring.md#what-counts-as-an-outage) open until it has stopped asking.
+(../operate/monitoring.md#what-counts-as-an-outage) open until it has stopped asking.
 It has stopped after twice its longest pause between lookups plus {demand.REPORT_DELAY_S} s: \
 at least {demand.ASKING_S_MIN} s, and at most {demand.ASKING_S_MAX // 60} minutes.
 A job that runs less often therefore raises no alert. Open blocking queries and xDS streams keep
@@ -342,7 +343,7 @@ to have failed are not waited for, and at most two others for about a second eac
 | A server has just started | It reports an unknown datacenter as unreachable until the other \
 local servers have told it which datacenters exist. If it knew another datacenter before, or its \
 `retry_join_wan` is failing, that lasts until it reaches one |
-| The host loses the agent's [address](restarts.md#which-address-the-agent-chooses), \
+| The host loses the agent's [address](../operate/restarts.md#which-address-the-agent-chooses), \
 whether private, public or IPv6 | If it was on an interface with a default route, the agent waits \
 for an address on that interface, or on another with a default route. It therefore does not \
 switch to a bridge such as `docker0` while its uplink is down |

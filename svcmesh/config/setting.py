@@ -5,7 +5,8 @@
     udp_answer_limit: int = setting("dns_config.udp_answer_limit", INT, 3, doc="Maximum ...")
 
 That one line defines the key in configuration files, the optional flag, a validated attribute of
-the configuration, an entry in `docs/configuration.md`, and whether a reload applies the setting.
+the configuration, an entry in `docs/reference/configuration.md`, and whether a reload applies the
+setting.
 """
 
 from collections.abc import Iterator, Mapping

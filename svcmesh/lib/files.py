@@ -1,7 +1,7 @@
 """Reading whole files with a size limit, so that a wrong path cannot exhaust the memory.
 
 All code that reads a whole file uses this module, and a test enforces that.
-`docs/limits.md` lists the limits.
+`docs/reference/limits.md` lists the limits.
 """
 
 import os

@@ -20,8 +20,8 @@ Both commands take `-back` to roll back. A store rollback exports the current st
 made after the cutover are preserved.
 
 `snapshot` converts between Consul's snapshot format and svcmesh's state. The cutover and the
-rollback use it, as does restoring a Consul snapshot into a new cluster. `docs/migration.md` has
-the procedure for operators.
+rollback use it, as does restoring a Consul snapshot into a new cluster. `docs/consul/migration.md`
+has the procedure for operators.
 
 Only `svcmesh.agent` and `cli` import this package. It plugs into the HTTP API, DNS and xDS through
 protocols that those packages declare.

@@ -1,4 +1,4 @@
-"""Loading of scenarios from TOML or JSON files (`docs/simulator.md`).
+"""Loading of scenarios from TOML or JSON files (`docs/reference/simulator.md`).
 
 Unknown keys are rejected, so that a misspelled setting is not silently ignored.
 """

@@ -90,10 +90,13 @@ class Page:
 
 
 def _manual_page(name: str) -> Response:
-    """Return the Markdown source of a page, which `manual.js` renders, or one of its images."""
+    """Return the Markdown source of a page, which `manual.js` renders, or one of its images.
+
+    A page's address omits its folder, so that it stays valid if the page moves.
+    """
     for directory in MANUAL_DIRECTORIES:
-        paths = *directory.glob("*.md"), *directory.glob("images/*")
-        files = {path.relative_to(directory).as_posix(): path for path in paths}
+        files = {path.name: path for path in directory.rglob("*.md")}
+        files |= {f"images/{path.name}": path for path in directory.glob("images/*")}
         if name in files and "web-ui.md" in files and files[name].suffix in MANUAL_TYPES:
             kind = {"Content-Type": MANUAL_TYPES[files[name].suffix]}
             return Response(files[name].read_bytes(), {**HEADERS, **DOCUMENT_HEADERS, **kind})

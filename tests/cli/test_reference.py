@@ -2,7 +2,7 @@ from pathlib import Path
 
 from cli.reference import reference
 
-PAGE = Path(__file__).parents[2] / "docs" / "cli.md"
+PAGE = Path(__file__).parents[2] / "docs/reference/cli.md"
 
 
 def test_cli_page_is_up_to_date() -> None:

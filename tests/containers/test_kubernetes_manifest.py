@@ -1,4 +1,4 @@
-"""The example manifest on a real Kubernetes node, deployed as docs/kubernetes.md describes."""
+"""The example manifest on a real Kubernetes node, deployed as kubernetes.md describes."""
 
 import json
 import re

@@ -4,7 +4,8 @@ import re
 from pathlib import Path
 from textwrap import dedent
 
-PAGE = Path(__file__).parents[2] / "docs" / "integrations.md"
+PAGES = {page.name: page for page in Path(__file__).parents[2].glob("docs/*/*.md")}
+PAGE = PAGES["integrations.md"]
 FENCED = re.compile(r"^ *```(\w+)\n(.*?)^ *```", re.DOTALL | re.MULTILINE)
 COMMAND = re.compile(r"^\$ ((?:.*\\\n)*.*\n)", re.MULTILINE)
 
@@ -27,14 +28,14 @@ def snippet(heading: str, address: str) -> str:
 
 def block(page: str, text: str) -> str:
     """Return the first code block that contains `text`, from a page such as `acl.md`."""
-    found = [one for one in _blocks(PAGE.with_name(page).read_text()) if text in one]
+    found = [one for one in _blocks(PAGES[page].read_text()) if text in one]
     assert found, f"{page} has no code block with {text}"
     return found[0]
 
 
 def quoted(page: str, command: str) -> str:
     """Return `command`, after checking that the page still shows it."""
-    assert command in " ".join(PAGE.with_name(page).read_text().split()), f"{page}: {command}"
+    assert command in " ".join(PAGES[page].read_text().split()), f"{page}: {command}"
     return command
 
 

@@ -1,4 +1,4 @@
-"""A cluster of containers that run the Debian package, set up as in docs/deployment.md."""
+"""A cluster of containers that run the Debian package, set up as in docs/operate/deployment.md."""
 
 import contextlib
 import json

@@ -32,7 +32,7 @@ from tests.interop.processes import (
 )
 
 ROOT = Path(__file__).parents[2]
-PAGE = ROOT / "docs/rolling-deployments.md"
+PAGE = ROOT / "docs/discovery/rolling-deployments.md"
 CALLER, *HOSTS = (f"127.0.176.{number}" for number in (2, 3, 4))
 SERVERS = ("gunicorn", "uvicorn", "systemd")
 ROUTES = ("haproxy", "nginx", "dns", "picker")

@@ -1,6 +1,6 @@
 """Each way in which a start can fail under systemd, with the packaged unit.
 
-docs/restarts.md#failed-starts says whether the agent is retried, and whether the DNS and
+docs/operate/restarts.md#failed-starts says whether the agent is retried, and whether the DNS and
 HTTP ports close.
 """
 

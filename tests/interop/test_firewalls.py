@@ -1,4 +1,4 @@
-"""Follows "Firewalls between clients" in docs/membership.md, with a namespace for each host."""
+"""Follows "Firewalls between clients" in membership.md, with a namespace for each host."""
 
 import subprocess
 from base64 import b64encode

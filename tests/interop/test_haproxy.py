@@ -12,7 +12,7 @@ from typing import ClassVar
 
 import pytest
 
-from tests.interop.manual import PAGE, snippet, snippets
+from tests.interop.manual import PAGES, snippet, snippets
 from tests.interop.processes import (
     Child,
     Svcmesh,
@@ -137,7 +137,7 @@ def test_haproxy_servers_track_the_instances_of_a_service(
 def test_blue_green_switch_on_shared_hosts_fails_no_request(
     agent: Svcmesh, haproxy: Child, backends: list[Backend]
 ) -> None:
-    (recipe,) = snippets("Blue-green", ADDRESS, PAGE.with_name("routing-recipes.md"))
+    (recipe,) = snippets("Blue-green", ADDRESS, PAGES["routing-recipes.md"])
     prepare, switch = (shlex.split(line, comments=True) for line in recipe.splitlines())
     blue, green = {backends[0].port}, {backends[1].port, backends[2].port}
 

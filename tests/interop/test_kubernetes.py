@@ -225,8 +225,8 @@ class Pod:
 
 
 def manual_command(start: str) -> list[str]:
-    """Return the arguments of the command in docs/kubernetes.md that begins with `start`."""
-    page = (ROOT / "docs/kubernetes.md").read_text().replace("\\\n", "")
+    """Return the arguments of the command in kubernetes.md that begins with `start`."""
+    page = (ROOT / "docs/integrate/kubernetes.md").read_text().replace("\\\n", "")
     found = re.search(rf"\$ svcmesh ({start}[^']*?(?:'[^']*')?)\n", page)
     return shlex.split(found[1], comments=True)
 

@@ -193,7 +193,9 @@ def test_bind_forwards_a_part_of_the_zone(tmp_path: Path) -> None:
     hints.write_text(f". 3600 NS root.\nroot. 3600 A {ADDRESS}\n")
 
     # Use the manual's setting. By default, BIND accepts only 100 records per type.
-    limit = re.search(r"max-records-per-type \d+;", (ROOT / "docs/dns-forwarding.md").read_text())
+    limit = re.search(
+        r"max-records-per-type \d+;", (ROOT / "docs/discovery/dns-forwarding.md").read_text()
+    )
     assert limit is not None
 
     async def main() -> None:
@@ -270,7 +272,9 @@ server:
 
 
 def unbound_of_the_manual(directory: Path, agent_port: int) -> tuple[str, ...]:
-    [recipe] = re.findall(r"# unbound\.conf[^`]*", (ROOT / "docs/dns-forwarding.md").read_text())
+    [recipe] = re.findall(
+        r"# unbound\.conf[^`]*", (ROOT / "docs/discovery/dns-forwarding.md").read_text()
+    )
     recipe = recipe.replace("127.0.0.1@8600", f"{ADDRESS}@{agent_port}")
     return unbound_command(directory, agent_port, recipe)
 

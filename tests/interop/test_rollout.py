@@ -1,4 +1,4 @@
-"""The recipes of docs/rolling-deployments.md lose no request."""
+"""The recipes of docs/discovery/rolling-deployments.md lose no request."""
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack

@@ -31,7 +31,7 @@ def wait_for_canary_share(terminal: Terminal, command: str) -> None:
 def test_tutorial_commands_print_the_documented_output() -> None:
     require_program("dig")
     with closing(Terminal(FOLDER)) as terminal:
-        for step in steps(ROOT / "docs/tutorial.md"):
+        for step in steps(ROOT / "docs/start/tutorial.md"):
             terminal.follow(step)
             if "uniq -c" in step.command:
                 wait_for_canary_share(terminal, step.command)
@@ -43,7 +43,7 @@ def test_quickstart_commands_print_the_documented_output() -> None:
     with closing(Terminal(FOLDER)) as terminal:
         terminal.run("svcmesh agent -dev -node=n1 &> n1.log &")
         terminal.follow(Step("svcmesh members", "..."))
-        for step in steps(ROOT / "docs/quickstart.md"):
+        for step in steps(ROOT / "docs/start/quickstart.md"):
             terminal.follow(step)
 
 
@@ -59,7 +59,7 @@ def test_readme_commands_join_two_datacenters_by_hand() -> None:
 def test_cluster_without_servers_resolves_a_service_of_another_agent() -> None:
     require_program("dig")
     with closing(Terminal(FOLDER)) as terminal:
-        for step in steps(ROOT / "docs/membership.md", "A cluster without servers"):
+        for step in steps(ROOT / "docs/discovery/membership.md", "A cluster without servers"):
             terminal.follow(step)
 
 

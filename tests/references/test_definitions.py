@@ -1,4 +1,4 @@
-"""Compare `docs/service-definitions.md` with the fields that the parsers read."""
+"""Compare `docs/reference/service-definitions.md` with the fields that the parsers read."""
 
 import json
 import re
@@ -14,7 +14,7 @@ from svcmesh.lib.golang.json_fields import JsonFields
 from svcmesh.services.definitions.check_parsing import parse_check_definition
 from svcmesh.services.definitions.services import parse_service_definition
 
-PAGE = (Path(__file__).parents[2] / "docs/service-definitions.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs/reference/service-definitions.md").read_text()
 SERVICE_PART, CHECK_PART, UNUSED_PART = re.split(r"\n## .*\n", PAGE)[1:]
 
 parse_service = partial(parse_service_definition, where="service", strict=True)

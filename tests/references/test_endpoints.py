@@ -4,7 +4,7 @@ from svcmesh.api.common.permissions import AccessCheck
 from tests.references.endpoints import declared_permission, descriptions, reference
 from tests.svcmesh.api.client import all_endpoints
 
-PAGE = Path(__file__).parents[2] / "docs/endpoints.md"
+PAGE = Path(__file__).parents[2] / "docs/reference/endpoints.md"
 ENDPOINTS, DESCRIBED = all_endpoints(), descriptions()
 
 

@@ -3,7 +3,7 @@ from pathlib import Path
 from svcmesh import client
 from tests.references.python_client import FORMER_NAMES, SECTIONS, exceptions, reference
 
-PAGE = Path(__file__).parents[2] / "docs/python-client-reference.md"
+PAGE = Path(__file__).parents[2] / "docs/reference/python-client-reference.md"
 
 
 def test_client_reference_is_up_to_date() -> None:

@@ -36,7 +36,7 @@ VERSION_MIN: Final = 246
 _LISTS: Final = ("DNS", "FallbackDNS", "Domains")
 _TRUE: Final = ("1", "yes", "y", "true", "t", "on")
 _FALSE: Final = ("0", "no", "n", "false", "f", "off")
-_USE_DNSMASQ: Final = "use dnsmasq as described in docs/dns-forwarding.md"
+_USE_DNSMASQ: Final = "use dnsmasq as described in docs/discovery/dns-forwarding.md"
 _MOVE_TO_LINK: Final = f"Move that setting to the network link's configuration, or {_USE_DNSMASQ}"
 
 
@@ -50,7 +50,7 @@ def check(config: AgentConfig) -> None:
     if not is_running() or systemctl("is-active", "--quiet", UNIT).returncode:
         raise CommandError(
             f"-forward-dns needs {UNIT}, which is not running. Omit the flag, and configure "
-            + expand_manual_paths("your resolver as described in docs/dns-forwarding.md.")
+            + expand_manual_paths("your resolver as described in docs/discovery/dns-forwarding.md.")
         )
     if not config.dns_addrs or config.ports.dns <= 0:
         raise CommandError(

@@ -23,7 +23,8 @@ logger = logging.getLogger("acl")
 DESCRIPTION_MAX: Final = 256
 SHARED_KEY: Final = (
     "WAN gossip uses the LAN key, so hosts that join with a client token can take part in the WAN "
-    "pool. To separate the keys, rotate the WAN key with `svcmesh keyring -wan` (docs/security.md)."
+    "pool. To separate the keys, rotate the WAN key with `svcmesh keyring -wan` "
+    "(docs/operate/security.md)."
 )
 
 

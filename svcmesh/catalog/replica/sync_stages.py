@@ -1,6 +1,7 @@
 """The stages through which the local catalog passes while it syncs, and their transitions.
 
-`syncing.py` decides when a transition happens. docs/catalog-replication.md lists the same table.
+`syncing.py` decides when a transition happens. docs/internals/catalog-replication.md lists the same
+table.
 """
 
 from collections.abc import Mapping

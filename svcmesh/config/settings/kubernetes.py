@@ -17,8 +17,8 @@ class KubernetesConfig:
 
     cluster: str = setting("kubernetes.cluster", S, "",
         doc="Name of the Kubernetes cluster, a DNS label that is unique in the datacenter. If set, "
-            "the agent [publishes the cluster's Services](kubernetes.md). Agents with the same "
-            "value back each other up.")
+            "the agent [publishes the cluster's Services](../integrate/kubernetes.md). Agents "
+            "with the same value back each other up.")
     server: str = setting("kubernetes.server", S, None,
         doc="The API server's `https://` URL. Default: from the environment variables "
             "`KUBERNETES_SERVICE_HOST` and `KUBERNETES_SERVICE_PORT`, which every pod has.")

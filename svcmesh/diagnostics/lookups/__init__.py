@@ -1,4 +1,4 @@
-"""Lookup statistics: which clients use which services (`docs/lookups.md`).
+"""Lookup statistics: which clients use which services (`docs/discovery/lookups.md`).
 
 On every agent, `counts.py` counts raw DNS, HTTP and xDS lookups. Once a second, `recorder.py`
 interprets them with `names.py` and adds them to the rows of `table.py`, and `reporter.py` sends the

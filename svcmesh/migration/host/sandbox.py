@@ -49,7 +49,7 @@ def _programs(config: AgentConfig, checks: list[CheckDefinition]) -> Iterator[st
             f"{', '.join(programs)}: programs run as the user svcmesh. They cannot see other "
             "users' processes, /home or the host's /tmp, or use ping, unless you install "
             f"the drop-in {DROP_IN}. Using sudo or writing to other directories needs more "
-            "settings, and new files are private: see docs/packaging.md"
+            "settings, and new files are private: see docs/reference/packaging.md"
         )
     if docker := [
         f'check "{check.id}"' for check in checks if isinstance(check.source, DockerProbe)

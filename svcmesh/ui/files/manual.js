@@ -16,24 +16,26 @@ export const title = (_, values) => /^# (.*)/m.exec(values?.text ?? "")?.[1] ?? 
 export const sources = (context) => ({ text: { at: path`/ui/assets/manual/${pageOf(context)}.md` } });
 
 /** Return the URL of a link's target. The agent serves only the manual, not the files around it. */
-function resolve(dc, target) {
+function resolve(dc, current, target) {
   if (/^(#|https?:)/.test(target)) return target;
-  if (target.startsWith("images/")) return `/ui/assets/manual/${target}`;
-  const [, page, anchor = ""] = /^([\w-]+)\.md(#.*)?$/.exec(target) ?? [];
+  // Every page except the index is in a folder, which its address omits.
+  const inManual = current === INDEX ? target : target.replace(/^\.\.\//, "");
+  if (inManual.startsWith("images/")) return `/ui/assets/manual/${inManual}`;
+  const [, page, anchor = ""] = /^(?:\w+\/)?([\w.-]+)\.md(#.*)?$/.exec(inManual) ?? [];
   return page ? to(dc, "manual", [page]) + anchor : null;
 }
 
-const rendered = memoize((dc, text) =>
+const rendered = memoize((dc, page, text) =>
   h(
     "article.manual",
-    markdown(text, (target) => resolve(dc, target)),
+    markdown(text, (target) => resolve(dc, page, target)),
   ),
 );
 
 export function view(context, { text }) {
   return [
     pageOf(context) !== INDEX && h("p.contents", h("a.up", { href: to(context.dc, "manual") }, "‹ Manual")),
-    rendered(context.dc, text),
+    rendered(context.dc, pageOf(context), text),
   ];
 }
 

@@ -77,7 +77,7 @@ class Inspection:
             if kind.owner(node) != record.owner or kind.storage not in storages:
                 continue
             value = kind.read(node, record.name)
-            # A stopped agent may have the only copy: docs/consistency.md#catalog-consistency
+            # A stopped agent may have the only copy: consistency.md#catalog-consistency
             may_be_behind = kind.storage is Storage.CATALOG and not self._is_whole
             allowed = values.recent if may_be_behind else values.final
             if value not in allowed:
@@ -91,7 +91,7 @@ class Inspection:
             if len(_alive(node, "agent/members")) == len(self._peers(node)):
                 self._records(node, (Storage.AGENT, Storage.CATALOG))
         except UnavailableError:
-            pass  # docs/consistency.md#errors-instead-of-empty-results
+            pass  # docs/concepts/consistency.md#errors-instead-of-empty-results
 
     def _lookups(self, node):
         for lookup in self._state.lookups(node):

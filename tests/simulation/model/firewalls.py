@@ -1,7 +1,7 @@
 """Extends the steps with firewalls between the client agents of dc1.
 
 A firewall is no fault: all invariants stay in force, and `heal` and `check` leave it in place. The
-rules and time limits are those of docs/membership.md#firewalls-between-clients.
+rules and time limits are those of docs/discovery/membership.md#firewalls-between-clients.
 """
 
 import itertools
@@ -58,7 +58,7 @@ class FirewallSteps(ReturnSteps):
             agent.begin("PUT", "agent/service/register", {"Name": SERVICE, "Port": port})
         self._expect("an event", agents, lambda one: one.get(f"event/list?name={event}"))
         self._expect_instances("a registration", ports)
-        # Nothing is omitted with fewer than three agents: docs/membership.md#suspected-nodes
+        # Nothing is omitted with fewer than three agents: membership.md#suspected-nodes
         if departure and len(agents) >= 3:
             self._time_departure(node, departure, ports)
         for agent in agents:

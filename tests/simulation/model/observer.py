@@ -11,7 +11,7 @@ CONVERGENCE_S = 90
 JUMP_ECHO_S = 120
 """To an agent, a clock jump is a stall, which stays in its measurements for this long."""
 RESTORED_SESSION_S = 600
-"""A restored session waits this long for its node: docs/migration.md#migrate-with-a-snapshot"""
+"""A restored session waits this long for its node: migration.md#migrate-with-a-snapshot"""
 WATCHERS_PER_AGENT = 3
 POLL_S_MAX = 5.0
 
@@ -54,7 +54,7 @@ class Observer:
         return None
 
     def _remove_old_names(self, node):
-        # This is the operator's job: docs/cluster-operations.md#remove-a-host
+        # This is the operator's job: docs/operate/cluster-operations.md#remove-a-host
         if self._state.old_names and node.is_running and node.is_listening():
             for name in self._state.old_names.intersection(node.members(FAILED)):
                 node.http("PUT", f"agent/force-leave/{name}")

@@ -1,4 +1,4 @@
-"""The invariant that every real outage is reported: docs/monitoring.md#what-counts-as-an-outage
+"""The invariant that every real outage is reported: monitoring.md#what-counts-as-an-outage
 
 A name that had an answer, is still looked up and now has none, and that the schedule did not
 withdraw, is an outage within a minute on every server that has synced.

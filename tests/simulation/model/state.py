@@ -109,7 +109,7 @@ class State:
             record
             for record in self.values
             if record.kind.dns_suffix
-            # A name with a datacenter has no policy: docs/routing.md#which-callers-follow-a-policy
+            # A name with a datacenter has no policy: routing.md#which-callers-follow-a-policy
             and (record.kind is not KINDS["policy"] or record.datacenter == node.datacenter)
         )
         return list(dict.fromkeys(Lookup(one.kind, one.name, one.datacenter) for one in written))

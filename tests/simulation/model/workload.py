@@ -27,7 +27,7 @@ def outcome_of(response):
     """Return what the response to a write says about its effect."""
     if response.status == 200:
         return Outcome.ACKNOWLEDGED
-    # "`No cluster leader` means that nothing was written": docs/consistency.md#kv-store-guarantees
+    # "`No cluster leader` means that nothing was written": consistency.md#kv-store-guarantees
     if 400 <= response.status < 500 or "No cluster leader" in response.text:
         return Outcome.REJECTED
     return Outcome.UNKNOWN
@@ -84,7 +84,7 @@ class KvClients:
                     request = node.begin("PUT", f"kv/{self._key}?dc=dc1", value.encode())
                 else:
                     # Only this mode tolerates suspended servers:
-                    # docs/consistency.md#consistency-modes-and-stale-reads
+                    # docs/concepts/consistency.md#consistency-modes-and-stale-reads
                     request = node.begin("GET", f"kv/{self._key}?dc=dc1&consistent")
                 self._pending.append((request, node, value, scheduler.now))
 

@@ -1,4 +1,4 @@
-"""docs/consistency.md: a request that is safe to repeat passes a hung server within a second."""
+"""consistency.md: a request that is safe to repeat passes a hung server within a second."""
 
 import errno
 from uuid import uuid4

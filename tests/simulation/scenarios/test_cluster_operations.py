@@ -1,4 +1,4 @@
-"""docs/cluster-operations.md and docs/recovery.md: removing and recovering hosts."""
+"""cluster-operations.md and recovery.md: removing and recovering hosts."""
 
 import json
 from base64 import b64encode

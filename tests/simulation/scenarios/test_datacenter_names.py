@@ -1,4 +1,4 @@
-"""docs/datacenters.md: two clusters that use one datacenter name."""
+"""docs/discovery/datacenters.md: two clusters that use one datacenter name."""
 
 import pytest
 

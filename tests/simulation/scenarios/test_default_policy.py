@@ -1,4 +1,4 @@
-"""docs/acl.md: "The default policy on client agents"."""
+"""docs/operate/acl.md: "The default policy on client agents"."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""docs/limits.md: short-lived hosts do not use up the limit on writers of external records."""
+"""limits.md: short-lived hosts do not use up the limit on writers of external records."""
 
 import pytest
 

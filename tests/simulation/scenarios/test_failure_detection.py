@@ -1,4 +1,4 @@
-"""docs/consistency.md: "Failure detection and leader election" and "An agent that is alone"."""
+"""consistency.md: "Failure detection and leader election" and "An agent that is alone"."""
 
 import pytest
 

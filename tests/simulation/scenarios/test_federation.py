@@ -1,4 +1,4 @@
-"""docs/datacenters.md and docs/acl.md: requests, failover and replication between datacenters."""
+"""datacenters.md and acl.md: requests, failover and replication between datacenters."""
 
 import errno
 from uuid import uuid4

@@ -1,4 +1,4 @@
-"""The procedures of docs/datacenters.md, through the requests that their commands send."""
+"""The procedures of datacenters.md, through the requests that their commands send."""
 
 import pytest
 

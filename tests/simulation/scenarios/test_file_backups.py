@@ -1,4 +1,4 @@
-"""docs/backup-recovery.md: "Restore a file backup"."""
+"""docs/operate/backup-recovery.md: "Restore a file backup"."""
 
 import shutil
 

@@ -1,4 +1,4 @@
-"""docs/membership.md: "Firewalls between clients"."""
+"""docs/discovery/membership.md: "Firewalls between clients"."""
 
 from base64 import b64encode
 

@@ -1,4 +1,4 @@
-"""docs/security.md: rotating the gossip keys of the LAN and WAN pools."""
+"""docs/operate/security.md: rotating the gossip keys of the LAN and WAN pools."""
 
 from base64 import b64encode
 

@@ -1,4 +1,4 @@
-"""docs/consistency.md: servers that keep running, but do not respond to everything."""
+"""docs/concepts/consistency.md: servers that keep running, but do not respond to everything."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""docs/cluster-operations.md: how many servers an agent joins through."""
+"""docs/operate/cluster-operations.md: how many servers an agent joins through."""
 
 import re
 

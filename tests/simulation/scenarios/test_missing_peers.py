@@ -1,4 +1,4 @@
-"""docs/consistency.md: what agents return and accept while servers or peers are missing."""
+"""consistency.md: what agents return and accept while servers or peers are missing."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""docs/cluster-operations.md: which servers are Raft members, and which one leads."""
+"""docs/operate/cluster-operations.md: which servers are Raft members, and which one leads."""
 
 import pytest
 

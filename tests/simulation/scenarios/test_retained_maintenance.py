@@ -1,4 +1,4 @@
-"""docs/services.md: maintenance with an end time outlives a deregistration."""
+"""docs/discovery/services.md: maintenance with an end time outlives a deregistration."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""docs/acl.md: the tokens that a client agent has saved, in the first seconds after its start."""
+"""acl.md: the tokens that a client agent has saved, in the first seconds after its start."""
 
 import pytest
 

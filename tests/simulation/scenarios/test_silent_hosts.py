@@ -1,4 +1,4 @@
-"""docs/membership.md: "Suspected nodes"."""
+"""docs/discovery/membership.md: "Suspected nodes"."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""docs/acl.md: global tokens are deleted everywhere, and local ones stay in their datacenter."""
+"""acl.md: global tokens are deleted everywhere, and local ones stay in their datacenter."""
 
 from uuid import uuid4
 

@@ -1,4 +1,4 @@
-"""docs/datacenters.md: a firewall lets only one local server reach another datacenter."""
+"""docs/discovery/datacenters.md: a firewall lets only one local server reach another datacenter."""
 
 import pytest
 

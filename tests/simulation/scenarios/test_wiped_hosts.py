@@ -1,4 +1,4 @@
-"""docs/consistency.md#unrelated-clusters: a wiped first server returns, and captures no agent."""
+"""consistency.md#unrelated-clusters: a wiped first server returns, and captures no agent."""
 
 import pytest
 

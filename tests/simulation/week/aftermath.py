@@ -6,13 +6,13 @@ from tests.simulation.kernel.network import network
 from tests.simulation.log import logger
 
 WITHDRAWN_S = 700
-"""A client counts as asking for up to 11 minutes: docs/monitoring.md#what-counts-as-an-outage"""
+"""A client counts as asking for up to 11 minutes: monitoring.md#what-counts-as-an-outage"""
 SETTLE_S = 120
 TRAFFIC_WINDOW_S = 20
 TRAFFIC_GROWTH_MAX = 1.25
 
 ACTIONABLE_WARNINGS = (
-    # Both ask for an agent token, which is step 3 of docs/acl.md#enable-acls-in-a-running-cluster
+    # Both ask for an agent token, which is step 3 of acl.md#enable-acls-in-a-running-cluster
     r"set it with `svcmesh acl set-agent-token agent SECRET`",
     r"refused an RPC from the agent .* anonymous token lacks permission 'node:write'",
 )
@@ -36,7 +36,7 @@ def check_traffic(site, idle_rate):
 def check_doctor(site):
     cluster, started_at = site.cluster, site.cluster.now
     # A host that goes down twice without leaving or maintenance is flapping for ten minutes:
-    # docs/web-ui.md#problems
+    # docs/discovery/web-ui.md#problems
     rebooted = tuple(f"flapping {name}:" for name, count in site.reboots.items() if count > 1)
     while problems := [
         f"{text} (on {node})"

@@ -11,7 +11,7 @@ from tests.simulation.week.site import CHECK_INTERVAL_S, DRAIN_S
 
 def deploy(site):
     """Restart every instance under its ID, then once more to roll back."""
-    # docs/rolling-deployments.md
+    # docs/discovery/rolling-deployments.md
     for _ in range(2):
         for instance in site.find("web"):
             site.stop(instance)
@@ -21,7 +21,7 @@ def deploy(site):
 
 
 def canary(site):
-    # docs/routing-recipes.md#a-canary-release-from-0-to-100
+    # docs/discovery/routing-recipes.md#a-canary-release-from-0-to-100
     old = site.deploy("shop", site.clients()[:2])
     site.route("shop", {"canary": 0, "": 100})
     (new,) = site.deploy("shop", [site.rng.choice(site.clients()[:2])], "canary")
@@ -87,7 +87,7 @@ def short_job(site):
 
 def retire_service(site):
     """Retire a service that a forgotten client keeps asking for."""
-    # docs/lookups.md#retire-a-service
+    # docs/discovery/lookups.md#retire-a-service
     instances = site.deploy("legacy", site.clients()[:2])
     site.pause(3, 15)
     for instance in instances:
@@ -102,7 +102,7 @@ def retire_service(site):
 
 def maintain_service(site):
     """Stop an instance while it is in maintenance. It may be the only one."""
-    # docs/services.md#maintenance-mode
+    # docs/discovery/services.md#maintenance-mode
     instance, *_ = site.deploy("db", site.clients()[: site.rng.randint(1, 2)])
     site.pause(3, 15)
     _set_maintenance(instance, "true")

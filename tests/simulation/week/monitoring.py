@@ -87,7 +87,7 @@ class Monitoring:
 
 
 def _is_outage(name, labels, starting):
-    # After a service has answered once, its starting instances are an outage: docs/monitoring.md
+    # After a service has answered once, its starting instances are an outage: monitoring.md
     if name == "consul_service_outage":
         return not any(re.search(f'service="{one}(-sidecar-proxy)?"', labels) for one in starting)
     is_about_services = re.search(r'subject="(service|routing)"', labels)

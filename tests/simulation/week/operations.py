@@ -17,7 +17,7 @@ from tests.simulation.week.site import CHECK_INTERVAL_S, DRAIN_S
 
 def reboot(site):
     """Reboot a host, whose applications stop before its agent and start after it."""
-    # docs/restarts.md#reboot-a-host
+    # docs/operate/restarts.md#reboot-a-host
     node = _choose_host(site)
     running = [one for one in site.find(node=node) if one.serves_since < inf]
     site.stop(*running)
@@ -28,7 +28,7 @@ def reboot(site):
 
 def maintain_host(site):
     """Reboot a host in maintenance mode, whose applications stay registered."""
-    # docs/restarts.md#reboot-a-host
+    # docs/operate/restarts.md#reboot-a-host
     node = _choose_host(site)
     running = [one for one in site.find(node=node) if one.serves_since < inf]
     for one in running:
@@ -64,7 +64,7 @@ def _power_cycle(site, node):
 
 
 def autoscale(site):
-    # docs/cluster-operations.md#node-names-and-autoscaling
+    # docs/operate/cluster-operations.md#node-names-and-autoscaling
     ephemeral = {"leave_on_shutdown": True} if site.cluster.security else {}
     nodes = [_add_host(site, "c", **ephemeral) for _ in range(site.rng.randint(1, 2))]
     site.deploy("web", nodes)
@@ -85,7 +85,7 @@ def autoscale(site):
 
 def restart_agents(site, change=lambda node: None):
     """Restart the servers and then the clients, one at a time, after applying `change` to each."""
-    # docs/upgrading.md#rolling-upgrade
+    # docs/operate/upgrading.md#rolling-upgrade
     nodes = site.rng.sample(site.cluster.nodes, len(site.cluster.nodes))
     for node in sorted(nodes, key=lambda node: not node.is_server):
         change(node)
@@ -97,7 +97,7 @@ def restart_agents(site, change=lambda node: None):
 
 
 def replace_server(site):
-    # docs/cluster-operations.md#add-remove-or-replace-a-server
+    # docs/operate/cluster-operations.md#add-remove-or-replace-a-server
     old = site.rng.choice(site.cluster.servers())
     _add_host(site, "s")
     site.retire(old)
@@ -106,7 +106,7 @@ def replace_server(site):
 
 def add_datacenter(site):
     """Add a datacenter, whose service is looked up from the first, and later retire it."""
-    # docs/datacenters.md
+    # docs/discovery/datacenters.md
     cluster, settings = site.cluster, site.cluster.servers()[0].settings
     if "acl" in settings and not cluster.security:
         return  # ACL replication needs TLS
@@ -115,7 +115,7 @@ def add_datacenter(site):
     (instance,) = site.deploy("web", [client])
     site.names.append("web.service.dc2")
     yield
-    # docs/datacenters.md#retire-a-datacenter
+    # docs/discovery/datacenters.md#retire-a-datacenter
     site.names.remove("web.service.dc2")
     site.scraped.remove(server)
     site.stop(instance)
@@ -143,7 +143,7 @@ def _add_host(site, role, **settings):
 
 
 def rotate_key(site):
-    # docs/security.md#rotate-the-gossip-key
+    # docs/operate/security.md#rotate-the-gossip-key
     cluster = site.cluster
     if "encrypt" not in cluster.servers()[0].settings:
         return
@@ -171,7 +171,7 @@ def _replace_key(site, node, old, query=""):
 
 def rotate_tokens(site):
     """Rotate the token of an agent and that of the applications."""
-    # docs/acl.md#rotate-tokens
+    # docs/operate/acl.md#rotate-tokens
     node = site.rng.choice(site.cluster.agents())
     if "acl" not in node.settings:
         return
@@ -187,7 +187,7 @@ def rotate_tokens(site):
         accessor = node.http("GET", "acl/token/self", token=old).json["AccessorID"]
         secret = node.put(f"acl/token/{accessor}/clone")["SecretID"]
         if len(site.cluster.datacenters) > 1:
-            # Other datacenters get it within a second (docs/acl.md, "ACL replication").
+            # Other datacenters get it within a second (docs/operate/acl.md, "ACL replication").
             site.pause(1, 1)
         install(secret)
         site.pause(1, 3)
@@ -195,13 +195,13 @@ def rotate_tokens(site):
 
 
 def enable_acls(site):
-    # docs/acl.md#enable-acls-in-a-running-cluster
+    # docs/operate/acl.md#enable-acls-in-a-running-cluster
     cluster = site.cluster
     server = cluster.servers()[0]
     if "acl" in server.settings or len(cluster.datacenters) > 1:
         return
     key = _new_key()
-    # docs/security.md#enable-gossip-encryption-in-a-running-cluster
+    # docs/operate/security.md#enable-gossip-encryption-in-a-running-cluster
     for incoming, outgoing in ((False, False), (False, True), (True, True)):
         stage = {"encrypt_verify_incoming": incoming, "encrypt_verify_outgoing": outgoing}
         _restart_with(site, {"encrypt": key, **stage})
@@ -244,7 +244,7 @@ def _new_key():
 
 
 def back_up(site):
-    # docs/backup-recovery.md
+    # docs/operate/backup-recovery.md
     response = site.rng.choice(site.cluster.agents()).http("GET", "snapshot")
     assert response.status == 200, response
 

@@ -13,7 +13,7 @@ from tests.simulation.log import logger
 
 CHECK_INTERVAL_S = 2
 DRAIN_S = 5
-"""Both as in docs/rolling-deployments.md"""
+"""Both as in docs/discovery/rolling-deployments.md"""
 PROPAGATION_S = 1.0
 """How long a change may take to reach the other agents."""
 MESH_SERVICES = ("web", "db")
@@ -91,7 +91,7 @@ class Site:
     def pause(self, least_s, most_s):
         self.cluster.advance(self.rng.uniform(least_s, most_s))
 
-    # Applications, run as by the systemd unit in docs/rolling-deployments.md#other-languages
+    # Applications, run as by the systemd unit in rolling-deployments.md#other-languages
 
     def deploy(self, service, nodes, tag=""):
         """Start an instance on each of `nodes`, and let clients look up the service."""
@@ -121,7 +121,7 @@ class Site:
             for one in instances
             if all(other.serves_since == inf for other in self.find(one.service, tag=one.tag))
             or one.node.datacenter != "dc1"
-            # The very first start is no outage: docs/monitoring.md#what-counts-as-an-outage
+            # The very first start is no outage: docs/operate/monitoring.md#what-counts-as-an-outage
             if one.service in self._started
         ]
         self._started.update(one.service for one in instances)
@@ -199,7 +199,7 @@ class Site:
     def stop_agent(self, node):
         """Send SIGTERM to an agent, and return the instances that leave the cluster with it."""
         del self.available_since[node]
-        # docs/membership.md#stop-restart-or-gracefully-leave
+        # docs/discovery/membership.md#stop-restart-or-gracefully-leave
         leaves = node.settings.get("leave_on_terminate", not node.is_server)
         leaves |= node.settings.get("leave_on_shutdown", False)
         withdrawn = [one for one in self.find(node=node) if leaves and one.serves_since < inf]
@@ -211,7 +211,7 @@ class Site:
         return withdrawn
 
     def start_agent(self, node):
-        """Start an agent, and wait as in docs/upgrading.md#rolling-upgrade"""
+        """Start an agent, and wait as in docs/operate/upgrading.md#rolling-upgrade"""
         node.start()
         self.admit(node)
         if self.cluster.servers(node.datacenter) == [node]:
@@ -224,7 +224,7 @@ class Site:
     def had_no_server(self, since, until):
         """Return whether a datacenter's only server was restarting at any time in a period."""
         # Requests between datacenters need a server on each side:
-        # docs/consistency.md#requests-to-other-datacenters
+        # docs/concepts/consistency.md#requests-to-other-datacenters
         return any(began_at <= until and since <= ended_at for began_at, ended_at in self._wan_gaps)
 
     def wait_for_autopilot(self, datacenter="dc1"):

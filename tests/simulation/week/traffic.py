@@ -49,7 +49,7 @@ class Traffic:
     def _finish(self, lookup):
         """Check the response to a lookup. Return False if it is too early for that."""
         site, request = self._site, lookup.request
-        # Lookups fail on a host whose agent is stopped: docs/upgrading.md#rolling-upgrade
+        # Lookups fail on a host whose agent is stopped: docs/operate/upgrading.md#rolling-upgrade
         if site.available_since.get(lookup.node, inf) > lookup.sent_at:
             request.cancel()
             return True

@@ -42,7 +42,7 @@ DAMAGE = {
 
 
 def documented_files():
-    manual = (Path(__file__).parents[3] / "docs/data-directory.md").read_text()
+    manual = (Path(__file__).parents[3] / "docs/reference/data-directory.md").read_text()
     cells = re.findall(r"^\| (`.*?) \|", manual.partition("\n## ")[0], re.M)
     return {*re.findall(r"`(.*?)`", " ".join(cells).replace("DATACENTER", "dc1"))}
 

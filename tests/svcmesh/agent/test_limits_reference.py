@@ -2,7 +2,7 @@ from pathlib import Path
 
 from svcmesh.agent.limits_reference import PAGE
 
-FILE = Path(__file__).parents[3] / "docs" / "limits.md"
+FILE = Path(__file__).parents[3] / "docs/reference/limits.md"
 
 
 def test_limits_page_is_up_to_date() -> None:

@@ -1,4 +1,4 @@
-"""Guarantees of `docs/security.md` and `docs/acl.md` that the HTTP API enforces."""
+"""Guarantees of `docs/operate/security.md` and `docs/operate/acl.md` that the HTTP API enforces."""
 
 import time
 

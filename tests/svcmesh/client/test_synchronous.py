@@ -205,7 +205,7 @@ def test_a_lock_is_held_for_the_context_and_its_loss_is_raised(
 def test_leader_election_loop_of_the_manual_recovers_from_a_lost_lock(
     agent: AgentThread, client: Client
 ) -> None:
-    page = (Path(__file__).parents[3] / "docs/python-client.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/integrate/python-client.md").read_text()
     names = {"ClientError": ClientError, "ClientClosedError": ClientClosedError}
     names |= {"logging": logging, "time": SimpleNamespace(sleep=lambda _: None)}
     exec(re.search(r"def run_for_leader.*?(?=```)", page, re.DOTALL)[0], names)

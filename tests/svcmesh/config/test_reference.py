@@ -6,7 +6,7 @@ from svcmesh.config.settings.agent import SETTINGS
 from svcmesh.config.sources import read_fragments
 from svcmesh.config.unsupported import UNSUPPORTED
 
-FILE = Path(__file__).parents[3] / "docs" / "configuration.md"
+FILE = Path(__file__).parents[3] / "docs/reference/configuration.md"
 
 
 def test_configuration_page_is_up_to_date() -> None:

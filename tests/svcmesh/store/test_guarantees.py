@@ -1,4 +1,4 @@
-"""The guarantees of `docs/consistency.md`, on each path by which a server reads or writes."""
+"""The guarantees of `consistency.md`, on each path by which a server reads or writes."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Generator

@@ -46,10 +46,10 @@ def test_probe_definition_round_trips_through_json(kind: type[Probe]) -> None:
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_check_type_is_documented(kind: type[Probe]) -> None:
-    manual = Path(__file__).parents[4] / "docs/service-definitions.md"
+    manual = Path(__file__).parents[4] / "docs/reference/service-definitions.md"
     settings = {name.replace("_", "") for name in re.findall(r"`(\w+)`", manual.read_text())}
     assert fields(kind)[0].encode_name.lower() in settings, (
-        "add a row to docs/service-definitions.md"
+        "add a row to docs/reference/service-definitions.md"
     )
 
 
