@@ -93,7 +93,7 @@ class Crowd:
             now=0,
             rng=self.rng,
         )
-        self._shared._relay.tree = self._shared._relay.tree.without_member("shared")
+        self._shared._delivery.tree_relay.tree = self.tree.without_member("shared")
         for number in range(size + vanished):
             self._shared.member_alive(name_of(number), id_of(number), is_peer=number < size, now=0)
             self.apply([self.write(number, _records_of(number, instances))])
@@ -104,7 +104,7 @@ class Crowd:
     @property
     def tree(self) -> BroadcastTree:
         """The broadcast tree of the members, and of the agent once it has joined."""
-        return self._shared._relay.tree
+        return self._shared._delivery.tree_relay.tree
 
     def start_agent(self, cluster: Cluster, name: str) -> CostedNode:
         """Start a client agent that joins the crowd, and wait until it has the catalog."""
