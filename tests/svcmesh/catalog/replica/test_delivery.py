@@ -1,0 +1,62 @@
+"""The table of recipients in the docstring of `Delivery`, checked against a whole replica."""
+
+import pytest
+
+from gossip.swim.hubs.topology import Role
+from svcmesh.catalog.replica.delivery import Delivery
+from svcmesh.catalog.replica.hub_relay import RECAP_DELAY_S
+from svcmesh.catalog.replica.messages import Compare, Pages, Relay, Summaries, SyncPhase
+from tests.svcmesh.catalog.replica.firewalled import CLIENTS, FirewalledAgent
+from tests.svcmesh.catalog.replica.rows import service
+from tests.svcmesh.catalog.replica.scripted import broadcast, page
+
+MESH = [*CLIENTS, "server"]
+
+
+def table_cells():
+    rows = [line.split("|")[1:-1] for line in Delivery.__doc__.splitlines() if "|" in line]
+    assert rows[2:], "the docstring has no table"
+    for row in rows[2:]:
+        role, source, small, large = map(str.strip, row)
+        yield role, source, "small", small
+        yield role, source, "large", large
+
+
+def messages_for(recipients, tree):
+    """Return the type and the peer of each message that a cell of the table stands for."""
+    groups = {
+        "none": (Pages, []),
+        "mesh": (Pages, MESH),
+        "hubs": (Pages, ["server"]),
+        "fan-out": (Pages, ["dmz", "server"]),
+        "recap": (Summaries, CLIENTS),
+        "tree": (Relay, [tree.parent("own")]),
+        "children": (Relay, CLIENTS[-1:]),
+    }
+    chosen = (groups[group] for group in recipients.split(", "))
+    return {(kind, peer) for kind, peers in chosen for peer in peers}
+
+
+def add_record(agent, source):
+    peer = "dmz" if source.endswith("dependent") else "a"
+    new = page(peer, 1, service("web"))
+    if source.endswith("newcomer"):
+        agent.receive(Compare(0, phase=SyncPhase.STARTING), peer=peer)
+    match source.split()[0]:
+        case "written":
+            agent.call("put_own", service("web"))
+        case "direct":
+            agent.receive(broadcast(new), peer=peer)
+        case "tree":
+            agent.receive(Relay(1, 0, 1, (new,)), peer=peer)
+        case "fetched":
+            agent.receive(Pages((new,), is_answer=True), peer=peer)
+
+
+@pytest.mark.parametrize(("role", "source", "size", "recipients"), list(table_cells()))
+def test_role_source_and_pool_size_determine_the_recipients(role, source, size, recipients):
+    agent = FirewalledAgent(Role[role.upper()], is_large=size == "large")
+    add_record(agent, source)
+    agent.run(RECAP_DELAY_S)
+    sent = {(kind, to) for kind in (Pages, Relay, Summaries) for to in agent.recipients(kind)}
+    assert sent == messages_for(recipients, agent.tree)
