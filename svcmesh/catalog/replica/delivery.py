@@ -132,7 +132,7 @@ class Delivery:
         """Handle a member that joined, recovered or changed its role."""
         self._update_tree(name)
         if name in self._topology.dependents:
-            self._hub_relay.note_new_dependent(name, now=now)
+            self._hub_relay.note_new_dependent(self._bindings.node_id(name), now=now)
 
     def note_gone(self, name: str) -> None:
         """Handle a member that failed or left."""

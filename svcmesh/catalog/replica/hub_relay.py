@@ -21,6 +21,7 @@ from typing import Final
 
 from gossip.swim.hubs.fanout import RETAINED_S, UPDATES_MAX, Fanout
 from gossip.swim.hubs.topology import Topology
+from svcmesh.catalog.records import NodeId
 from svcmesh.catalog.replica.broadcast import ENVELOPE_BYTES, pages_for_tree
 from svcmesh.catalog.replica.codec import encoded_bytes
 from svcmesh.catalog.replica.config import ReplicaConfig
@@ -55,8 +56,8 @@ class HubRelay:
         self._peers, self._send, self._broadcast = peers, send, broadcast
         self._room_bytes = config.datagram_bytes_max - ENVELOPE_BYTES
         self._fanout = Fanout(topology, _encoded_bytes, room_bytes=self._room_bytes)
-        self._from_mesh: deque[tuple[float, str, _Update]] = deque(maxlen=UPDATES_MAX)
-        """Recent updates with their times and senders, which may turn out to be dependents."""
+        self._from_mesh: deque[tuple[float, _Update]] = deque(maxlen=UPDATES_MAX)
+        """Recent updates with their times. Their writers may turn out to be dependents."""
         self._recap: dict[tuple[bool, Origin], Page] = {}
         """A page of each log that has changed since the last recap."""
         self._recap_at = inf
@@ -95,14 +96,14 @@ class HubRelay:
                 self._fanout.add(update, now=now)
                 if sender in self._topology.dependents:
                     self._send_to_mesh(update, now)
-                elif sender is not None:
-                    self._from_mesh.append((now, sender, update))
+                else:
+                    self._from_mesh.append((now, update))
 
-    def note_new_dependent(self, name: str, *, now: float) -> None:
-        """Broadcast the updates that the agent `name` sent shortly before it became a dependent."""
+    def note_new_dependent(self, node_id: NodeId, *, now: float) -> None:
+        """Broadcast the updates that an agent wrote shortly before it became a dependent."""
         self._expire(now)
-        for _, sender, update in list(self._from_mesh):
-            if sender == name:
+        for _, update in list(self._from_mesh):
+            if update.origin.node_id == node_id:
                 self._send_to_mesh(update, now)
 
     def _send_recap(self) -> None:

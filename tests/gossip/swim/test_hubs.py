@@ -50,6 +50,15 @@ def test_changes_pass_between_dependents_and_the_broadcast_tree(shape):
     assert not pool.wrongly_omitted
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(1, 5))
+def test_change_in_a_new_dmz_reaches_a_large_idle_pool_before_anti_entropy_does(seed):
+    pool = FirewalledPool(servers=3, clients=70, seed=seed)
+    pool.run_for(3)
+    pool.add_firewall("dmz")
+    assert pool.registration_s(pool.clients[1]) < 3
+
+
 def test_event_leave_and_failure_are_not_lost_while_a_firewall_is_unnoticed():
     pool = FirewalledPool(servers=1, clients=20)
     sender, leaver, dead, *_ = pool.clients
