@@ -107,8 +107,8 @@ class BroadcastQueue:
 
         `known_by` lists members that already know the rumor, such as its subject and its sender.
         """
-        if name is not None and (older := self._by_name.get(name)) is not None:
-            self._remove(older)
+        if name is not None:
+            self.cancel(name)
         if len(self._rumors) >= self._size_max:
             self._remove(self._tiers[max(self._tiers)][0][1])
         self._last_no += 1
@@ -119,6 +119,11 @@ class BroadcastQueue:
             self._by_name[name] = no
         self._insert(no, rumor)
         return no
+
+    def cancel(self, name: str | bytes) -> None:
+        """Remove the queued rumor `name`, if any."""
+        if (no := self._by_name.get(name)) is not None:
+            self._remove(no)
 
     def mark_known(self, name: str | bytes, by: Address) -> None:
         """Record that the member at `by` already knows the queued rumor `name`, if any."""

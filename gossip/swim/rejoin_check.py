@@ -4,6 +4,8 @@ A host whose inbound packets are dropped may still reach other members. It learn
 push/pull that it was declared dead, refutes, and fails the next probes, so it would flap forever.
 Alive messages relayed by a third member are accepted as usual: that member has either received an
 ack or does not implement this check.
+
+A host that has waited for another member's name is checked too, because it may have stopped since.
 """
 
 from collections.abc import Callable
@@ -64,7 +66,8 @@ class RejoinCheck:
         """Start or update a member's check. Return False if too many checks are pending."""
         check = self._pending.get(alive.node)
         if check is not None:
-            if alive.incarnation > check.alive.incarnation:
+            is_pinged = _address(alive) == _address(check.alive)
+            if is_pinged and alive.incarnation > check.alive.incarnation:
                 check.alive = alive
             return True
         if len(self._pending) >= PENDING_CHECKS_MAX:

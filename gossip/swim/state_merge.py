@@ -25,6 +25,7 @@ from msgspec.structs import replace
 
 from gossip.swim import drops, versions
 from gossip.swim.broadcasts import RumorNo
+from gossip.swim.contested_names import Claims, OwnName
 from gossip.swim.context import U32_MAX, SwimContext
 from gossip.swim.corrections import Corrections
 from gossip.swim.delegate import Delegate
@@ -43,12 +44,6 @@ from gossip.types import Address, Incarnation, MemberName, MemberState
 from gossip.wire.codec import encode_message
 from gossip.wire.limits import INCARNATION_MARGIN, META_BYTES_MAX, NAME_BYTES_MAX
 from gossip.wire.messages import Alive, Dead, PushPullNode, Suspect
-
-MOVED_S: Final = 60.0
-"""How long an alive message from a conflicting address is retained.
-
-It is applied if the name becomes free within this time.
-"""
 
 MERGE_BATCH_MAX: Final = 100
 """Changed entries merged per push/pull batch: a few milliseconds of work, including the layers
@@ -88,8 +83,7 @@ class StateMerger:
         self._is_other_host = delegate.is_other_host
         self._packets, self._tcp_pinger, self._emit = packets, tcp_pinger, emit
         self._forwarder, self._on_roles_changed = forwarder, on_roles_changed
-        self._moved: dict[MemberName, tuple[Alive, float]] = {}
-        """Alive messages from a conflicting address, with arrival times, until the name is free."""
+        self.own_name, self._claims = OwnName(context, delegate), Claims()
         self._corrections = Corrections(context, packets, now=now)
         self.rejoin_check = RejoinCheck(
             context, packets=packets, emit=emit, accept=self._handle_proven
@@ -118,8 +112,10 @@ class StateMerger:
         return self._accept_alive(known, self._context.local, now=now)
 
     def leave(self, *, now: float) -> RumorNo | None:
-        """Broadcast a graceful leave. Return the broadcast's number, or None if already left."""
+        """Broadcast a graceful leave. Return the broadcast's number, or None if there is none."""
         self.is_leaving = True
+        if self.own_name.is_held_elsewhere:
+            return None
         me = self._context.local
         return self.handle_dead(Dead(me.incarnation, me.node, me.node), now=now)
 
@@ -167,6 +163,13 @@ class StateMerger:
 
     def _handle_node(self, node: PushPullNode, *, now: float, source: Address | None) -> None:
         state = MemberState(node.state)
+        if node.name == self._context.name:
+            self.own_name.handle_listing(node, source)
+            if self.is_leaving and self.own_name.is_held_elsewhere:
+                # The leave began during the join that has revealed the conflict.
+                self._rumors.cancel(node.name)
+        elif state is not MemberState.ALIVE and self._is_present_elsewhere(node):
+            return
         # Differs from memberlist, which ignores unknown suspect members. If many members restart
         # together, the first one back would otherwise miss the others.
         is_new = state is MemberState.SUSPECT and self._lookup(node.name) is None
@@ -189,6 +192,13 @@ class StateMerger:
                 self.handle_suspect(suspect, now=now, is_hearsay=True)
                 if self._is_failure_from_hub(node, source):
                     self._suspicions.verify_failure(node.name, now=now)
+
+    def _is_present_elsewhere(self, node: PushPullNode) -> bool:
+        """Return True if the name of `node` belongs to a present member at a different address."""
+        entry = self._table.get(node.name)
+        if entry is None or entry.is_gone:
+            return False
+        return (entry.addr, entry.port) != (node.addr, node.port or self._context.local.port)
 
     def _is_failure_from_hub(self, node: PushPullNode, source: Address | None) -> bool:
         """Return True if `source` is a hub, and lists a member's current incarnation as dead."""
@@ -360,6 +370,9 @@ class StateMerger:
         if len(dead.from_node.encode(errors="surrogateescape")) > NAME_BYTES_MAX:
             self._emit(MessageDropped(drops.BAD_NAME, "accuser"))
             return None
+        if source != entry.address and self._claims.is_about_claimant(dead, entry, now=now):
+            self._emit(MessageDropped(drops.OTHER_HOST, dead.node))
+            return None
         self._suspicions.end(dead.node)
         if entry.is_gone:
             if dead.incarnation == entry.incarnation and dead.node != self._context.name:
@@ -372,8 +385,10 @@ class StateMerger:
         if dead.node == self._context.name and not self.is_leaving:
             self._refute(dead.incarnation, source, now=now)
             return None
-        # A member that is declared dead must receive the message so that it can refute.
-        known_by = self._members_at(source, entry.address if has_left else None)
+        # A member that is declared dead must receive the message so that it can refute. So must
+        # one whose leave has an unknown incarnation, which another host may have sent.
+        is_own_leave = has_left and dead.incarnation == entry.incarnation
+        known_by = self._members_at(source, entry.address if is_own_leave else None)
         rumor = self._broadcast(dead, known_by=known_by, now=now)
         self._table.set_incarnation(entry, dead.incarnation)
         self._table.set_state(entry, MemberState.LEFT if has_left else MemberState.DEAD, now=now)
@@ -395,10 +410,16 @@ class StateMerger:
             self._update_role(entry, now)
 
     def _apply_pending_move(self, name: MemberName, *, now: float) -> None:
-        """Retry a recent alive message from a conflicting address, as the name may now be free."""
-        moved, at = self._moved.pop(name, (None, now))
-        if moved is not None and now - at < MOVED_S:
-            self.handle_alive(moved, now=now)
+        """Give a name that is now free to its recent claimant, if that still acks a ping."""
+        entry, claim = self._lookup(name), self._claims.recent(name, now=now)
+        if entry is None or claim is None or not self._may_take_over(entry, claim, now=now):
+            return
+        self._claims.discard(name)
+        if entry.state == MemberState.DEAD and self._is_same_host(entry.meta, claim.meta):
+            # The host has moved, and must not count as failed while it is pinged.
+            self.handle_alive(claim, now=now)
+        else:
+            self.rejoin_check.start(claim, now=now)
 
     def _alive_drop_reason(self, alive: Alive) -> str | None:
         """Return the drop reason for an invalid alive message, or None (8.4 step 2, 14.3)."""
@@ -462,7 +483,7 @@ class StateMerger:
         self._emit(NameConflict(alive.node, entry.address, alive))
         if alive.node == self._context.name:
             return
-        self._moved[alive.node] = (alive, now)
+        self._claims.add(alive, now=now)
         if is_same:
             # The member has moved, unless this is a clone, in which case the original refutes.
             suspect = Suspect(entry.incarnation, entry.name, self._context.name)
@@ -482,6 +503,7 @@ class StateMerger:
         self._table.update(entry, alive)
         if (entry.addr, entry.port) != (alive.addr, alive.port):
             self._table.move(entry, alive.addr, alive.port)
+            self._claims.discard(alive.node)
         rumor = self._broadcast(alive, known_by=self._members_at(source, entry.address), now=now)
         if entry.state != MemberState.ALIVE:
             self._table.set_state(entry, MemberState.ALIVE, now=now)

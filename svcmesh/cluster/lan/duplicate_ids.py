@@ -154,7 +154,7 @@ class DuplicateIds:
             return
         if self._is_saved and not self.is_withdrawing:
             self.is_withdrawing = True
-            self._tasks.spawn(self._withdraw(original, after_s=JOIN_S))
+            self._tasks.spawn(self._withdraw(after_s=JOIN_S))
 
     def _notify(self, other: Identity, members: Sequence[Member]) -> None:
         self._listed = other
@@ -196,24 +196,22 @@ class DuplicateIds:
             FILE,
         )
         self._original = original
-        self._tasks.spawn(self._save_and_withdraw(original))
+        self._tasks.spawn(self._save_and_withdraw())
 
-    async def _save_and_withdraw(self, original: Identity) -> None:
+    async def _save_and_withdraw(self) -> None:
         # Without the file, the agent would join again after its restart.
         self._is_saved = await self._save() and self._disk.data_dir.root is not None
         if self._is_saved:
-            await self._withdraw(original, after_s=0.0)
+            await self._withdraw(after_s=0.0)
 
-    async def _withdraw(self, original: Identity, *, after_s: float) -> None:
+    async def _withdraw(self, *, after_s: float) -> None:
         # This agent may have joined already: through a member that does not know the original, or
         # because it also has the original's name, like a host that moved.
         await asyncio.sleep(after_s)
         self.is_withdrawing = False
         if self._pool.present_count() > 1:
-            # A leave under the original's name would remove the original.
-            if original.name != self._own.name:
-                with suppress(StateError):  # The agent is already leaving.
-                    await self._leave()
+            with suppress(StateError):  # The agent is already leaving.
+                await self._leave()
             self._restart()
 
     async def _save(self) -> bool:

@@ -17,11 +17,11 @@ from gossip.serf.events import (
     MemberUpdated,
 )
 from gossip.swim import drops
+from gossip.swim.contested_names import CLAIM_S
 from gossip.swim.context import U32_MAX
 from gossip.swim.effects import NameConflict, SendPacket, SuspicionConfirmed, SuspicionEnded
 from gossip.swim.events import NodeGone, NodeJoined
 from gossip.swim.piggyback import packet_room_bytes
-from gossip.swim.state_merge import MOVED_S
 from gossip.types import Address, MemberName, MemberState
 from gossip.wire.codec import encode_message
 from gossip.wire.limits import INCARNATION_MARGIN, META_BYTES_MAX, NAME_BYTES_MAX
@@ -186,8 +186,9 @@ class TestNameConflicts:
         bench.run_for(9.5)
         assert of_type(NameConflict, bench.receive(alive(1, 1, at=self.elsewhere)))
         # m1 takes over its name without resending its alive message.
-        found = [*bench.run_for(1), *bench.receive(alive(2, 1, at=self.elsewhere))]
-        joined = [event.member for event in of_type(MemberJoined, found)]
+        bench.run_for(1)
+        bench.receive(alive(2, 1, at=self.elsewhere))
+        joined = [event.member for event in of_type(MemberJoined, bench.effects)[-2:]]
         assert [(member.name, member.address, member.incarnation) for member in joined] == [
             (name(number), self.elsewhere, 1) for number in (1, 2)
         ]
@@ -198,8 +199,8 @@ class TestNameConflicts:
         bench.receive(dead(name(1), 5, "m2"))
         bench.run_for(9.5)
         assert state_of(bench, 1) == DEAD
-        (joined,) = of_type(MemberJoined, bench.run_for(1))
-        assert joined.member.address == self.elsewhere
+        bench.run_for(1)
+        assert of_type(MemberJoined, bench.effects)[-1].member.address == self.elsewhere
 
     def test_a_left_members_name_is_free_at_once_at_any_incarnation(self) -> None:
         bench = Bench(members=3)
@@ -784,10 +785,11 @@ class TestNewAddress:
         bench.receive(alive(1, 1, at=ELSEWHERE))
         assert bench.table.has_address(ELSEWHERE) is is_taken
 
-    @pytest.mark.parametrize(("after_s", "is_taken"), [(MOVED_S - 1, True), (MOVED_S, False)])
+    @pytest.mark.parametrize(("after_s", "is_taken"), [(CLAIM_S - 1, True), (CLAIM_S, False)])
     def test_conflicting_claim_is_applied_if_the_name_becomes_free_soon(self, after_s, is_taken):
         bench = self.bench_with("alive")
         bench.receive(alive(1, 1, at=ELSEWHERE))
         bench.run_for(after_s)
         bench.put(1, "left")
+        bench.run_for(2)
         assert bench.table.has_address(ELSEWHERE) is is_taken

@@ -134,10 +134,8 @@ def test_doctor_reports_the_copy_while_it_runs() -> None:
     virtual.run(main())
 
 
-@pytest.mark.parametrize(("name", "leaves"), [("s1", False), ("copy", True)])
-async def test_copy_that_has_only_met_clients_withdraws(
-    tmp_path: Path, name: str, leaves: bool
-) -> None:
+@pytest.mark.parametrize("name", ["s1", "s2"])
+async def test_copy_that_has_only_met_clients_withdraws(tmp_path: Path, name: str) -> None:
     original, copy = (
         Host("s1", "10.0.0.1"),
         Host(name, "10.0.0.2", GroupCommitter(DataDir(tmp_path))),
@@ -149,7 +147,7 @@ async def test_copy_that_has_only_met_clients_withdraws(
     copy.pool.present_count = lambda: 2
     copy.ids.inspect([original.member])
     await asyncio.wait_for(restarted.wait(), 30)
-    assert copy.leave.called is leaves
+    assert copy.leave.called
     await asyncio.gather(copy.ids.close(), original.ids.close())
     copy.disk.data_dir.close()
 
