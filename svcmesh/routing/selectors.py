@@ -9,7 +9,7 @@ from msgspec import Struct
 from svcmesh.catalog.records import HealthStatus, Locality
 from svcmesh.catalog.view.health import instance_status, is_served
 from svcmesh.catalog.view.maintenance import is_in_maintenance
-from svcmesh.catalog.view.rows import SERF_CHECK_ID, NodeRow, ServiceRow
+from svcmesh.catalog.view.rows import SERF_CHECK_ID, ServiceRow
 from svcmesh.catalog.view.topics import NODES, Topic, address_topic
 from svcmesh.catalog.view.view import CatalogView
 
@@ -116,8 +116,7 @@ def locate_client(view: CatalogView, address: str, agent: Client | None = None) 
     nodes = () if _is_loopback(address) else view.nodes_by_address(address)
     if agent is not None and (not nodes or any(one.key == agent.node for one in nodes)):
         return agent
-    # Every agent must choose the same node if several share the address.
-    node = own if not nodes or own in nodes else min(nodes, key=_agents_first)
+    node = own if not nodes or own in nodes else nodes[0]
     return Client() if node is None else Client(node.key, node.body.locality)
 
 
@@ -125,10 +124,6 @@ def client_topics(view: CatalogView, address: str) -> list[Topic]:
     """Return the catalog topics that the result of `locate_client` depends on."""
     own = view.node(view.node_name(view.local_node_id))
     return [NODES] if own is None else [address_topic(own.body.address), address_topic(address)]
-
-
-def _agents_first(node: NodeRow) -> tuple[bool, str]:
-    return not node.is_own, node.key
 
 
 def _is_loopback(address: str) -> bool:

@@ -20,6 +20,7 @@ from svcmesh.catalog.records import (
     is_maintenance,
 )
 from svcmesh.catalog.view.rows import (
+    SERF_CHECK_ID,
     AddressIndex,
     CheckRow,
     NodeRow,
@@ -150,8 +151,11 @@ class ShownRows:
         return found[0] if len(found) == 1 else None
 
     def nodes_by_address(self, address: str) -> tuple[NodeRow, ...]:
-        """Return the visible nodes that have this default or tagged LAN address."""
-        return self._nodes_by_address.get(address)
+        """Return the visible nodes that have this default or tagged LAN address.
+
+        The address's most likely owner is first. Agents with the same catalog agree on the order.
+        """
+        return tuple(sorted(self._nodes_by_address.get(address), key=_live_agents_first))
 
     def service(self, name: str) -> tuple[ServiceRow, ...]:
         """Return a service's instances, sorted by node name and service ID. Ignores case."""
@@ -431,6 +435,11 @@ class ShownRows:
         self._is_changed = True
         if self._is_watched:
             self._touch(NODES, (Part.NODE, node.key))
+        self._touch_addresses(node)
+
+    def _touch_addresses(self, node: NodeRow) -> None:
+        """Report that `nodes_by_address` may have changed for the addresses of `node`."""
+        if self._is_watched:
             self._touch(*map(address_topic, _node_addresses(node.body)))
         if self._listeners:
             self._touched_nodes[node.key] = None
@@ -472,6 +481,8 @@ class ShownRows:
         else:
             for service in node.services.values():
                 self._touch_service_checks(service)
+            if row.record.id == SERF_CHECK_ID:
+                self._touch_addresses(node)
 
     def _touch_sidecars(self, instance: ServiceRow) -> None:
         """Touch the sidecars beside an instance, because its maintenance applies to them."""
@@ -490,6 +501,10 @@ class ShownRows:
 
 
 _LAN_TAGS: Final = ("lan_ipv4", "lan_ipv6")
+
+
+def _live_agents_first(node: NodeRow) -> tuple[bool, bool, str]:
+    return node.has_failed and not node.is_lost, not node.is_own, node.key
 
 
 def _node_addresses(record: NodeRecord) -> tuple[str, ...]:

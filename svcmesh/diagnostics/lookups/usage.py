@@ -52,8 +52,7 @@ def client_node(view: CatalogView, agent: str, row: Row) -> str:
     if not row.client:
         return agent
     nodes = view.nodes_by_address(row.client)
-    # An external node can have the address of an agent's node.
-    best = min(nodes, key=lambda one: (one.name != agent, not one.is_own), default=None)
+    best = min(nodes, key=lambda one: one.name != agent, default=None)
     return "" if best is None else best.name
 
 
