@@ -132,15 +132,6 @@ def test_crash_is_known_to_an_agent_that_missed_the_broadcast(cluster):
     assert s1.dns("web.service") == ("NOERROR", [80])
 
 
-def test_crash_report_is_removed_after_half_a_minute(cluster):
-    (s1,) = cluster.start("s1")
-    act(cluster, s1, s1, "register a, crash a")
-    cluster.advance(15)
-    assert [one["OutSeconds"] for one in s1.get("agent/history?about=health")["Changes"]] == [None]
-    cluster.advance(20)
-    assert [one["OutSeconds"] for one in s1.get("agent/history?about=health")["Changes"]] == [30]
-
-
 def test_failed_external_instance_that_is_deregistered_is_an_outage(cluster):
     (s1,) = cluster.start("s1")
     instance = {"Node": "db", "Address": "10.9.0.1", "Service": {"Service": "web", "ID": "a"}}

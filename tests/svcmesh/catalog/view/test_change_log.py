@@ -4,7 +4,6 @@ import pytest
 from msgspec.structs import replace
 
 from svcmesh.catalog.records import (
-    CRASH_PREFIX,
     CheckRecord,
     Kind,
     MeshServiceRecord,
@@ -164,15 +163,6 @@ def test_external_node_joins_and_leaves_with_its_record() -> None:
 def test_initial_sync_is_not_reported() -> None:
     changes = RecordChanged(N1, Kind.SERVICE, "web-1", None, WEB), of_check(None, CRITICAL)
     assert reported(log_of(*changes, is_synced=False)) == []
-
-
-def test_crash_report_that_arrives_after_the_deregistration_corrects_it() -> None:
-    report = replace(CRITICAL, id=f"{CRASH_PREFIX}web-1", output="status 1")
-    log = log_of(RecordChanged(N1, Kind.SERVICE, "web-1", WEB, None))
-    assert log.departure("web", None) == Departure(200.0, has_failed=False, seen_utc=200.0)
-    log.note(RecordChanged(N1, Kind.CHECK, report.id, None, report), is_synced=True, now_utc=203.0)
-    assert log.departure("web", None) == Departure(200.0, has_failed=True, seen_utc=200.0)
-    assert reported(log)[0] == "deregistered n1 web after a crash: status 1"
 
 
 @pytest.mark.parametrize(("text", "has_failed"), [("", False), ("automatically", True)])

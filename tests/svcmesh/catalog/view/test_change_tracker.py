@@ -17,7 +17,7 @@ from svcmesh.catalog.replica.changes import (
 from svcmesh.catalog.view.change_entries import LOST_TAGS_MAX
 from svcmesh.catalog.view.change_log import REPLICATION_S, ChangeLog
 from svcmesh.catalog.view.change_tracker import TAG_LETTERS_MAX, ChangeTracker
-from svcmesh.catalog.view.departures import FAILURE_REPORT, REMOVAL_S
+from svcmesh.catalog.view.departures import REMOVAL_S
 from svcmesh.catalog.view.interruptions import Arrival
 from svcmesh.catalog.view.view import NO_NODE
 from svcmesh.routing.definition import parse_policy
@@ -92,8 +92,6 @@ class History:
         ([put(FAILING), delete(FAILING), REMOVAL_S / 2], True, ""),
         ([put(FAILING), delete(FAILING), REMOVAL_S], False, ""),
         ([put(FAILING), delete(FAILING), put(FAILING), REMOVAL_S], True, ""),
-        ([put(CRASH)], True, "after a crash: killed"),
-        ([put(replace(CRASH, name=FAILURE_REPORT))], True, "while killed"),
         ([DOWN, UP], False, ""),
         ([DOWN, LEFT, JOINED], False, ""),
         ([LEFT], False, "when its node left"),
@@ -200,8 +198,7 @@ def test_instance_has_answered_unless_it_was_critical_from_the_start(steps, has_
     [
         ([JOINED, put(replace(WEB, create_index=7)), put(node("a", id="new"))], []),
         ([put(UNRUN), put(replace(UNRUN, notes="new"))], []),
-        ([put(replace(CRASH, name=FAILURE_REPORT))], []),
-        ([put(CRASH), put(replace(FAILING, name=FAILURE_REPORT))], ["health >critical"] * 2),
+        ([put(CRASH), delete(WEB), delete(CRASH)], ["deregistered"]),
         ([delete(WEB), put(WEB), put(FAILING), put(PASSING)], ["deregistered", "registered"]),
         ([put(PASSING), put(replace(PASSING, interval="1s"))], ["redefined"]),
         ([put(check("passing")), put(check("passing", timeout="1s"))], ["node redefined"]),
