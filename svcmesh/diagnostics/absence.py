@@ -203,9 +203,8 @@ def is_outdated(reported: Departure | None, log: ChangeLog, service: str) -> boo
     """
     if reported is None or reported.has_failed:
         return False
-    seen_utc = max(reported.at_utc, reported.seen_utc)  # Release 1.4.0 reports only `at_utc`.
-    return seen_utc > 0 and any(
-        change.what is ChangeKind.REGISTERED and change.at_utc > seen_utc + ROUNDING_S
+    return reported.seen_utc > 0 and any(
+        change.what is ChangeKind.REGISTERED and change.at_utc > reported.seen_utc + ROUNDING_S
         for changes in log.of_service(service)
         for change in changes
     )

@@ -66,7 +66,7 @@ class ExecuteNamedQuery(Rpc[NamedQueryResult], frozen=True):
     """The IP address of the client."""
     limit: int
     is_connect: bool = False
-    """Whether to select mesh endpoints. Servers of 1.5.0 ignore it, as the result's query shows."""
+    """Whether to select mesh endpoints."""
 
 
 def pack_query(record: QueryRecord) -> PackedQuery:

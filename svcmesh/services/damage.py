@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import Final
 
 import msgspec
-from msgspec.structs import astuple, replace
+from msgspec.structs import replace
 
 from svcmesh.lib.disk.checksums import verified, with_checksum
 from svcmesh.lib.disk.data_dir import JOURNAL, DataDir
@@ -105,9 +105,7 @@ class MaintenanceCopy:
         ]
         if current != self._saved:
             self._saved = current
-            # Release 1.4.0 rejects a fourth field, so omit it unless it is needed.
-            rows = [one if one.retained_for else astuple(one)[:3] for one in current]
-            content = with_checksum(msgspec.msgpack.encode(rows)) if rows else None
+            content = with_checksum(msgspec.msgpack.encode(current)) if current else None
             self._committer.save({MAINTENANCE_FILE: content})
 
 

@@ -58,7 +58,7 @@ class Entry(Struct, frozen=True, gc=False):
     failure: str | None = None
     """In an instance's tombstone, how it had failed, or "" if it was removed on request.
 
-    None if its agent has not stated that, or an agent of release 1.5.0 has relayed the tombstone.
+    None if its agent has not stated that, or `without_stated_requests` has cleared it.
     """
 
     def received(self, now: float) -> "Entry":

@@ -46,7 +46,7 @@ class Outcome(Struct, frozen=True, array_like=True):
     code: str = ""
     text: str = ""
     is_confirmed: bool = True
-    """Whether the leader has confirmed the change. Release 1.5.0 does not report that."""
+    """Whether the leader has confirmed the change."""
 
 
 class SubmitCommand(Rpc[bool | None], frozen=True):
@@ -59,7 +59,7 @@ class SubmitCommand(Rpc[bool | None], frozen=True):
     passed: int
     """The number of servers that have already handled the command."""
     wants_confirmation: bool = False
-    """Whether to respond with `Outcome.is_confirmed`. Release 1.5.0 sends and accepts only None."""
+    """Always set, because a server of 1.6.0 otherwise omits `Outcome.is_confirmed`."""
 
 
 class PollCommand(LenientNodeRpc[DispatchedCommand | None], frozen=True):

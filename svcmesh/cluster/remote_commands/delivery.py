@@ -148,7 +148,7 @@ class Delivery:
 
     # -- on a server ----------------------------------------------------------------------------
 
-    async def _handle_send(self, request: SubmitCommand, _: float) -> bool | None:
+    async def _handle_send(self, request: SubmitCommand, _: float) -> bool:
         command = request.command
         try:
             if not request.passed or command.node == self._node_name:
@@ -161,7 +161,7 @@ class Delivery:
                 )
         except RemoteCommandError as error:
             raise error.for_rpc() from error
-        return is_confirmed if request.wants_confirmation else None
+        return is_confirmed
 
     async def _dispatch(self, command: RemoteCommand) -> bool:
         accessor = await self._accessor()

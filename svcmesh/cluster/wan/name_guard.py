@@ -44,7 +44,7 @@ RECONNECT_S: Final = 15.0
 RETRY_S: Final = 5.0
 REPEAT_LOG_S: Final = 300.0
 REFUSAL_NOTICE: Final = b"\x83"
-"""The first byte of the notice, which the datacenter name follows. Release 1.5.0 ignores it."""
+"""The first byte of the notice, which the datacenter name follows."""
 NOTICES_MAX: Final = 64
 """The number of servers that are notified of one refusal."""
 RENAME: Final = (

@@ -3,7 +3,7 @@
 import logging
 from typing import Final
 
-from msgspec import UNSET, Struct, UnsetType, field
+from msgspec import Struct, field
 
 from svcmesh.errors import DecodeError
 from svcmesh.lib.golang.formats import join_host_port
@@ -30,18 +30,18 @@ LogEnd = tuple[int, int]
 
 
 class RaftStatus(Struct, frozen=True, kw_only=True):
-    """A server's Raft state on the wire. Earlier releases omit some of the fields."""
+    """A server's Raft state on the wire."""
 
-    id: str = ""
+    id: str
     has_state: bool
-    term: int = 0
-    leader: str | None = None
-    last_index: int = 0
-    last_term: int = 0
-    applied: int = 0
-    cluster_meta: bytes | None = field(name="charter", default=None)
-    has_peers_file: bool = False
-    peers: list[str] | UnsetType = UNSET
+    term: int
+    leader: str | None
+    last_index: int
+    last_term: int
+    applied: int
+    cluster_meta: bytes = field(name="charter")
+    has_peers_file: bool
+    peers: list[str]
 
 
 class GetRaftStatus(Rpc[RaftStatus], frozen=True):
@@ -62,8 +62,8 @@ class ServerStatus(Struct, frozen=True):
     """The ID of the leader that the server knows, or empty if none."""
     has_peers_file: bool = False
     """Whether the server has an unprocessed `raft/peers.json` file."""
-    peers: list[str] | None = None
-    """The RPC addresses of the Raft members, or None if the server is too old to list them."""
+    peers: list[str] = field(default_factory=list)
+    """The RPC addresses of the Raft members."""
 
     @property
     def state(self) -> ClusterMeta | None:
@@ -93,12 +93,11 @@ async def fetch_status(pool: RpcPool, address: Address) -> ServerStatus | Status
 
 
 def _parse_status_untrusted(status: RaftStatus) -> ServerStatus:
-    packed = status.cluster_meta
     return ServerStatus(
         status.has_state,
-        NO_CLUSTER_META if packed is None else ClusterMeta.decode_untrusted(packed),
+        ClusterMeta.decode_untrusted(status.cluster_meta),
         (status.last_term, status.last_index),
         status.leader or "",
         status.has_peers_file,
-        None if status.peers is UNSET else status.peers,
+        status.peers,
     )

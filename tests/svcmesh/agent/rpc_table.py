@@ -140,7 +140,7 @@ AUTHORIZED_BY_HANDLER = [
     (RenewSession("", 1), just("session", "n1", "write"), b"n1"),
     (SearchRequest(("app",), 5), KEY_READ, b"app/k"),
     (ListGlobalServices(), just("service", "web", "read"), b"web"),
-    (SubmitCommand(RemoteCommand("n1", "maintenance.end"), 0), NODE_WRITE, b"\xc0"),
+    (SubmitCommand(RemoteCommand("n1", "maintenance.end"), 0), NODE_WRITE, b"\xc3"),
     (LeaderRequest(PackedRequest(*POLICIES), 1), just("acl", "", "read"), b"global-management"),
     (PrimaryRequest(*POLICIES), just("acl", "", "read"), b"global-management"),
     (PackedRequest("GET", "/v1/kv/app/k?raw", {}, b"", "n2", ""), KEY_READ, b"hidden"),
@@ -170,7 +170,6 @@ OPEN_TO_ALL = [
     HasAclToken(Join("id", "secret", JoinRole.CLIENT, "n1", "secret")),
     cutover.BeginCutover(CutoverRequest("token"), 1),
     cutover.FollowProgress(("id", 0), 1),
-    wan.Cancel(b"id"),
     wan.OutcomeQuery("dc2", b"id", TICKET),
     # They carry another RPC, which is authorized where it is executed.
     wan.Forward(*TUNNELED),

@@ -19,7 +19,6 @@ from svcmesh.acl.token_cache import ResolveToken
 from svcmesh.acl.token_sync import PollTokens
 from svcmesh.agent.rpc_authorization import authorized_methods
 from svcmesh.cluster.wan import wan_client
-from svcmesh.cluster.wan.messages import Cancel
 from svcmesh.cluster.wan.summaries.listing import ListGlobalServices
 from svcmesh.config import load_config
 from svcmesh.lib.disk.data_dir import DataDir
@@ -31,6 +30,7 @@ from svcmesh.store.forwarding.endpoint import StoreEndpoint
 from svcmesh.store.forwarding.messages import ApplyWrites
 from svcmesh.store.forwarding.operator_messages import RaftOperation
 from svcmesh.store.results import ReadResult
+from svcmesh.store.server.transport import RaftMessage
 from svcmesh.store.state import encode_command
 from svcmesh.store.state.commands import KvSet
 from svcmesh.store.state.machine import StoreState
@@ -228,19 +228,19 @@ POLL = ["n1", 0, 0]
 
 
 def test_calls_and_notifications_are_kept_apart_and_malformed_notifications_are_dropped() -> None:
-    cancel = Mock()
+    received = []
     offers = {
-        **Cancel.handled_by(cancel),
+        **RaftMessage.handled_by(received.append),
         **Ping.handled_by(Mock()),
         **PollTokens.handled_by(Mock()),
     }
     methods = authorized_methods(offers, None)
     assert methods.calls.keys() == {Ping.METHOD, PollTokens.METHOD}
-    assert (methods.servers_only, dict(methods.direct)) == ({Ping.METHOD}, {})
+    assert (methods.servers_only, dict(methods.direct)) == ({Ping.METHOD, RaftMessage.METHOD}, {})
     (notify,) = methods.notifications.values()
-    for body in (7, b"id"):
+    for body in (7, ["s1", []]):
         notify(body)
-    cancel.assert_called_once_with(Cancel(b"id"))
+    assert received == [RaftMessage("s1", [])]
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ from svcmesh.net.rpc import AllowedCallers, Notification, Rpc, RpcError
 from svcmesh.net.rpc.packing import pack
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.store.server.status import GetRaftStatus
-from tests.builders import new_rpc_pool
+from tests.builders import new_rpc_pool, raft_status
 from tests.svcmesh.agent import rpc_table
 from tests.svcmesh.agent.acl_server import ADDRESS, acl_server
 from tests.svcmesh.agent.rpc_table import type_name
@@ -76,7 +76,7 @@ async def test_open_rpc_needs_no_permission(asked) -> None:
 async def test_server_only_rpc_is_not_handled_for_a_client_agent(asked, is_server: bool) -> None:
     server, caller = agent_rpc(SERVER + ACLS, KEY), agent_rpc(SERVER if is_server else "", KEY)
     handler = Mock() if isinstance(asked, Notification) else AsyncMock(return_value=None)
-    status = GetRaftStatus.handled_by(AsyncMock(return_value={"has_state": True}))
+    status = GetRaftStatus.handled_by(AsyncMock(return_value=raft_status()))
     server.create_server({**asked.handled_by(handler), **status}, {}, None)
     address = await server.server.start("127.0.0.1", 0)
     try:

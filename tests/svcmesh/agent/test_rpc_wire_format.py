@@ -61,8 +61,11 @@ def test_request_and_response_match_the_recording(row: dict) -> None:
     assert without_appended_fields(request.body(), row["request"]) == row["request"]
     assert f"{field_names(request)} ".startswith(f"{row['request_fields']} ")
     if row["response"] is not None:
-        response = request.response_untrusted(unpack(row["response"]))
-        assert without_appended_fields(response, row["response"]) == row["response"]
+        recorded = row["response"]
+        if row["method"] == "raft.status":  # Every supported release also sends this key.
+            recorded = pack(unpack(recorded) | {"peers": []}).hex()
+        response = request.response_untrusted(unpack(recorded))
+        assert without_appended_fields(response, recorded) == recorded
         assert f"{field_names(response)} ".startswith(f"{row['response_fields']} ")
 
 

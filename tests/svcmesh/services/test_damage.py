@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from svcmesh.agent.persistent_state import reserve_epoch
-from svcmesh.lib.disk.checksums import verified
+from svcmesh.lib.disk.checksums import with_checksum
 from svcmesh.lib.disk.data_dir import JOURNAL, DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.services import damage
@@ -90,11 +90,11 @@ async def test_copy_of_maintenance_mode_follows_each_change(tmp_path, monkeypatc
         assert not critical(local)
 
 
-async def test_previous_release_can_read_the_copy_of_maintenance_mode(tmp_path):
-    async with agent(tmp_path) as local:
-        await local.set_maintenance("db", "new disk")
-    read = verified(msgspec.msgpack.Decoder(list[tuple[str, str, float]]).decode)
-    assert read((tmp_path / damage.MAINTENANCE_FILE).read_bytes()) == [("db", "new disk", 0)]
+def test_copy_of_maintenance_mode_with_the_short_rows_of_earlier_releases_is_read():
+    data_dir, rows = DataDir(None), msgspec.msgpack.encode([("db", "new disk", 0.0)])
+    data_dir.commit({damage.MAINTENANCE_FILE: with_checksum(rows)})
+    (check,) = damage.protective_checks(data_dir, ())
+    assert (check.service_id, check.notes) == ("db", "new disk")
 
 
 @pytest.mark.parametrize("has_earlier_release_run", [False, True])

@@ -15,6 +15,7 @@ from svcmesh.store.server_connectivity import (
     ConnectivityMonitor,
 )
 from tests import virtual
+from tests.builders import raft_status
 from tests.svcmesh.net.rpc.wire import on_the_wire
 
 SERVERS = [KnownServer(name, name, (name, 8300), 1, ServerLiveness.ALIVE) for name in ("a", "b")]
@@ -28,7 +29,7 @@ class Calls:
     async def call(self, to: tuple[str, int], *_: object, timeout_s: float) -> Any:  # as a server
         if (failure := self.failures.get(to[0])) is not None:
             raise failure
-        return {"has_state": True}
+        return raft_status()
 
 
 def announced_reason(calls: Calls, probes: int, servers: list[KnownServer] = SERVERS) -> str:
@@ -64,7 +65,7 @@ class FailingCalls(Calls):
             if self._why is None:
                 await asyncio.sleep(timeout_s)
             raise self._why or RpcRefusedError("")
-        return {"has_state": True}
+        return raft_status()
 
     async def wait_for_disconnect(self) -> None:
         left_s = self._cut_at - asyncio.get_running_loop().time()

@@ -49,8 +49,8 @@ class Server:
     def poll(self, node="c", last=None):
         return self.start(PollCommand(node, last))
 
-    def submit(self, passed=0, *, wants_confirmation=True):
-        return self.start(SubmitCommand(COMMAND, passed, wants_confirmation))
+    def submit(self, passed=0):
+        return self.start(SubmitCommand(COMMAND, passed, wants_confirmation=True))
 
 
 async def code_of(call):
@@ -64,19 +64,14 @@ def test_client_agent_accepts_no_commands_by_rpc():
 
 
 @virtual_time
-@pytest.mark.parametrize(
-    ("is_confirmed", "is_wanted", "response"),
-    [(True, True, True), (False, True, False), (False, False, None)],
-)
-async def test_command_waits_for_a_poll_and_returns_the_confirmation_if_asked(
-    is_confirmed, is_wanted, response
-):
+@pytest.mark.parametrize("is_confirmed", [True, False])
+async def test_command_waits_for_a_poll_and_returns_the_confirmation(is_confirmed):
     server = Server()
-    submitted = await server.submit(wants_confirmation=is_wanted)
+    submitted = await server.submit()
     await asyncio.sleep(SEARCH_S / 2)
     dispatched = await (await server.poll())
     await server.poll(last=Outcome(dispatched.id, is_confirmed=is_confirmed))
-    assert await submitted is response
+    assert await submitted is is_confirmed
 
 
 @virtual_time

@@ -557,7 +557,6 @@ def test_malformed_request_is_rejected(body: object) -> None:
             with pytest.raises(RpcError) as refused:
                 await world.pool.call(world["x"].address, raw(method, body), timeout_s=5.0)
             assert refused.value.code == "refused"
-        world.pool.notify(world["x"].address, raw(messages.Cancel.METHOD, body))
 
     run(scenario)
 

@@ -11,7 +11,6 @@ import pytest
 from svcmesh.cluster.wan.errors import NoPathError, NotDoneError, UnreachableError
 from svcmesh.cluster.wan.messages import (
     SECONDS_MAX,
-    Cancel,
     Execute,
     Forward,
     Outcome,
@@ -169,17 +168,6 @@ async def test_error_of_a_write_is_its_outcome_but_a_forgotten_write_has_none() 
     query = OutcomeQuery("dc1", b"id", ticket)
     assert await server.handle(query) == Outcome(None, ErrorCode.REFUSED, "denied")
     assert (await outcome_of(Server().handle(query))).code == ErrorCode.FORGOTTEN
-
-
-def test_cancel_message_of_the_previous_release_is_accepted_and_ends_no_other_read():
-    async def scenario():
-        server = Server(method=lambda *_: asyncio.sleep(60, "result"))
-        reading = asyncio.create_task(server.handle(read("dc1")))
-        await asyncio.sleep(1)
-        server.serving.methods[Cancel.METHOD].handler(Cancel(b""))
-        assert await reading == "result"
-
-    virtual.run(scenario())
 
 
 async def test_datacenter_whose_servers_are_all_leaving_is_reported_as_unknown():

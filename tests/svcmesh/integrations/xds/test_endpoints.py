@@ -28,7 +28,6 @@ from svcmesh.catalog.records import (
     HealthStatus,
     Kind,
     MeshServiceRecord,
-    QueryRecord,
     ServiceRecord,
 )
 from svcmesh.catalog.replica.sync_stages import Sync
@@ -41,7 +40,7 @@ from svcmesh.integrations.xds.messages import endpoint, locality
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.queries.execution import QuerySource
 from svcmesh.queries.failover import Requester
-from svcmesh.queries.result_cache import QueryResult, QueryUnavailableError
+from svcmesh.queries.result_cache import QueryUnavailableError
 from tests.builders import new_instances, new_service_endpoints
 from tests.patience import until
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
@@ -268,18 +267,13 @@ def test_query_with_a_datacenter_is_executed_remotely() -> None:
         there.put_own(MeshServiceRecord("p", "p", port=21000, stands_for="db"))
 
         async def named(datacenter: str, name: str, *, client: str, is_connect: bool) -> Any:
-            """Respond like a server of 1.5.0, which ignores `is_connect`."""
-            assert (datacenter, is_connect) == ("dc2", True)
-            return await there.queries.execute(name, QuerySource(address=client))
-
-        async def execute(query: QueryRecord, *, limit: int) -> Any:
-            assert query.datacenters == ("dc2",)
-            found = await there.queries.execute_local(query, QuerySource(), limit=limit)
-            return QueryResult(query, "dc2", found.rows, 1)
+            assert datacenter == "dc2"
+            source = QuerySource(address=client)
+            return await there.queries.execute(name, source, is_connect=is_connect)
 
         here = FakeAgent()
         await here.queries.create({"Name": "near", "Service": {"Service": "other"}})
-        here.queries.failover = SimpleNamespace(execute=execute, execute_named=named)
+        here.queries.failover = SimpleNamespace(execute_named=named)
         subject = following(here.view, queries=here.queries)
         for name, found in (
             ("near.query.dc2", [endpoint("127.0.0.9", 21000, 1)]),

@@ -31,7 +31,7 @@ from svcmesh.store.forwarding.rate import CallRate
 from svcmesh.store.results import NoLeaderError, RateLimitedError, StoreError
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.server.status import GetRaftStatus
-from tests.builders import new_forwarder
+from tests.builders import new_forwarder, raft_status
 from tests.svcmesh.net.rpc.wire import on_the_wire
 
 SERVERS = [
@@ -75,7 +75,7 @@ class Pool:
         self, address: tuple[str, int], method: str, _: object, *, timeout_s: float
     ) -> object:
         if method == GetRaftStatus.METHOD:
-            return {"has_state": True, "leader": "s1"}
+            return raft_status("s1")
         assert 0 < timeout_s <= 10
         outcome = self._next(address)
         if isinstance(outcome, SvcmeshError):

@@ -21,7 +21,7 @@ from svcmesh.store.state.commands import KvSet
 from svcmesh.store.state.entries import decode_forwarded_untrusted
 from svcmesh.store.state.reads import KvGet
 from tests import virtual
-from tests.builders import new_forwarder
+from tests.builders import new_forwarder, raft_status
 from tests.sampling import sampled
 from tests.svcmesh.net.rpc.simulated_pool import SimulatedPool, outcome_of
 
@@ -84,7 +84,7 @@ class Cluster:
 
     async def _handle(self, host: str, method: str, body: Any) -> object:
         if method == GetRaftStatus.METHOD:
-            return {"has_state": True, "leader": self.leader}
+            return raft_status(self.leader)
         while self.leader in self.pool.hung:  # noqa: ASYNC110 -- virtual time
             await asyncio.sleep(0.03)
         if self.leader is None:
