@@ -61,6 +61,8 @@ class LastState(Struct, frozen=True):
     """The boot ID of a probe's result, however the agent stopped. Empty if it is unknown."""
     is_ttl_restored: bool = False
     """Whether a restart has renewed the TTL since its last heartbeat, so `expires_utc` is final."""
+    tag: str = ""
+    """The tag that the check decided. The result says nothing about another tag."""
 
     @property
     def is_from_crash(self) -> bool:

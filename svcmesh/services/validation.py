@@ -3,6 +3,7 @@
 Where Consul rejects the same input, the error text is Consul's.
 """
 
+from collections.abc import Iterable
 from typing import Final
 
 from msgspec import Struct
@@ -11,7 +12,12 @@ from msgspec.structs import replace
 from svcmesh.catalog.replica.bodies import replication_problem
 from svcmesh.errors import ConfigError, ScriptsDisabledError, limit_exceeded
 from svcmesh.services.checks.publishing import PUBLISHED_OUTPUT_CHARS_MAX, check_record
-from svcmesh.services.definitions.checks import SCRIPTS_DISABLED, CheckDefinition, Maintenance
+from svcmesh.services.definitions.checks import (
+    SCRIPTS_DISABLED,
+    CheckDefinition,
+    Maintenance,
+    with_all_tags,
+)
 from svcmesh.services.definitions.services import ServiceDefinition, are_different_services
 
 _LONGEST_OUTPUT: Final = "\U0001f600" * PUBLISHED_OUTPUT_CHARS_MAX
@@ -42,6 +48,16 @@ def validate_service(service: ServiceDefinition, existing: ServiceDefinition | N
             f'Service ID "{service.id}" is taken by the service "{existing.name}" at port '
             f"{existing.record.port}: choose another ID, or deregister that one first"
         )
+
+
+def validate_tags(service: ServiceDefinition, checks: Iterable[CheckDefinition]) -> None:
+    """Raise `ConfigError` if the tags of `checks` can make `service` too large to publish.
+
+    A check replaces an earlier one with the same ID.
+    """
+    largest = with_all_tags(service.record, {check.id: check for check in checks}.values())
+    if largest is not service.record and (problem := replication_problem(largest)) is not None:
+        raise limit_exceeded("record", ConfigError(f"a service with its checks' tags {problem}"))
 
 
 def validate_check(

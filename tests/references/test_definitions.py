@@ -48,6 +48,7 @@ TYPES = {
     "strings_map": "object of strings",
     "string_lists_map": "object of arrays of strings",
     "integer": "int",
+    "integers": "array of ints",
     "boolean": "bool",
     "duration_s": "duration",
     "mapping": "object",

@@ -203,6 +203,10 @@ class JsonFields:
             return absent
         return self._checked(self.raw(key), int, "int", key)
 
+    def integers(self, key: str) -> tuple[int, ...]:
+        """Read a field that is an array of integers."""
+        return tuple(self._checked(item, int, "int", key) for item in self._items(key, "integers"))
+
     def unsigned(self, key: str) -> int:
         """Read an unsigned 64-bit integer field. Return 0 if it is absent."""
         value = self.integer(key)

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import orjson
 from msgspec import Struct
+from msgspec.structs import replace
 
 from svcmesh.catalog.records import CheckRecord, HealthStatus, is_maintenance
 from svcmesh.catalog.view.topics import node_checks_topic, node_topic
@@ -37,6 +38,7 @@ from svcmesh.net.rpc.token_context import ANONYMOUS
 from svcmesh.services.active import ActiveServices
 from svcmesh.services.checks.alias import OtherNodes
 from svcmesh.services.checks.maintenance import retained_for
+from svcmesh.services.checks.tags import with_checked_tags
 from svcmesh.services.definitions.checks import Alias, Maintenance, Ttl
 from svcmesh.services.definitions.services import ServiceDefinition
 
@@ -235,13 +237,20 @@ class CatalogSyncer:
         except ValueError as error:
             raise SvcmeshError(f"{path}: Consul's response is not valid JSON") from error
 
+    def _with_checked_tags(self, service: ServiceDefinition) -> ServiceDefinition:
+        if not (checks := self._agent.running.tag_checks(service)):
+            return service
+        # With a tag override, Consul's catalog would keep the tags of the first registration.
+        record = replace(with_checked_tags(service.record, checks), enable_tag_override=False)
+        return replace(service, record=record)
+
     def _local_state(self) -> LocalState:
         agent, running = self._agent, self._agent.running
         default = agent.default_token() or ANONYMOUS
         configured = agent.config_file_token() or default
         services = {
             replace_surrogates(service_id): Entry(
-                _as_stored(agent.service(service)),
+                _as_stored(agent.service(self._with_checked_tags(service))),
                 service.token
                 or (configured if service_id in running.configured_services else default),
             )

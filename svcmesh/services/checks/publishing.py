@@ -4,6 +4,7 @@ import logging
 from typing import Final
 
 from svcmesh.catalog.records import CheckRecord, HealthStatus
+from svcmesh.catalog.tag_checks import TagResult
 from svcmesh.lib.golang.strings import valid_utf8
 from svcmesh.lib.redaction import redact_text
 from svcmesh.services.checks.maintenance import retained_for
@@ -24,6 +25,9 @@ def check_record(
     check: CheckDefinition, service: ServiceDefinition | None, status: HealthStatus, output: str
 ) -> CheckRecord:
     """Build a check's catalog record, including the name and tags of its service."""
+    if check.tag:
+        output = TagResult(check.tag, status is HealthStatus.PASSING, output).published_output
+        status = HealthStatus.PASSING
     return CheckRecord(
         id=check.id,
         name=check.name,
@@ -42,9 +46,13 @@ def check_record(
 
 
 def log_status(state: CheckState, *, is_expected: bool) -> None:
-    """Log a check's status. A failure is a warning unless it `is_expected`."""
-    level = logging.INFO if is_expected or state.status is HealthStatus.PASSING else logging.WARNING
+    """Log a check's status. A failure is a warning unless it `is_expected` or decides a tag."""
     reason = _first_line(state.output)
+    if tag := state.definition.tag:
+        result = TagResult(tag, state.status is HealthStatus.PASSING, reason)
+        logger.info("check %s: %s", state.definition.id, result.published_output)
+        return
+    level = logging.INFO if is_expected or state.status is HealthStatus.PASSING else logging.WARNING
     logger.log(level, "check %s is now %s: %s", state.definition.id, state.status.value, reason)
 
 

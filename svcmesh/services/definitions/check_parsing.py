@@ -7,6 +7,7 @@ service. As in Consul, a few field names differ between files and requests.
 from typing import Final
 
 from svcmesh.catalog.records import HealthStatus, ServiceRecord
+from svcmesh.catalog.tag_checks import TAG
 from svcmesh.lib.golang.formats import duration_string
 from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields, is_empty
 from svcmesh.lib.golang.strings import valid_utf8
@@ -112,6 +113,7 @@ def check_to_json(
         "FailuresBeforeCritical": definition.failures_before_critical,
         "OutputMaxSize": definition.output_bytes_max,
         "Token": definition.token,
+        "Tag": definition.tag,
         **{key: duration_string(given_s) for key, given_s in durations.items() if given_s},
         **_source_to_json(definition.source),
     }
@@ -163,6 +165,7 @@ def _definition(
         deregister_after_s=max(deregister_s, DEREGISTER_S_MIN) if deregister_s > 0 else 0.0,
         output_bytes_max=fields.integer("OutputMaxSize"),
         token=token,
+        tag=fields.string("Tag"),
         unitless=tuple(key for key in unitless if key in _RAISED),
     )
     # Consul's clients echo these internal fields back.
@@ -190,6 +193,23 @@ def _definition(
         problem = "ID, Name and Notes must be valid UTF-8"
     elif definition.output_bytes_max < 0:
         problem = "MaxOutputMaxSize must be positive"
+    elif definition.tag and (reason := _tag_problem(definition)):
+        problem = reason
     else:
         return definition
     raise fields.error(f"Invalid check: {problem}")
+
+
+def _tag_problem(check: CheckDefinition) -> str:
+    """Return why a check cannot have its `tag`, or "" if it can."""
+    if not TAG.fullmatch(check.tag):
+        return "Tag must be at most 63 letters, digits, dashes or underscores"
+    if not check.service_id:
+        return "Tag requires a service"
+    if isinstance(check.source, Alias):
+        return "Tag cannot be set for Alias checks"
+    if check.deregister_after_s:
+        return "Tag cannot be combined with DeregisterCriticalServiceAfter"
+    if check.status is not HealthStatus.CRITICAL:
+        return "Tag cannot be combined with an initial Status"
+    return ""

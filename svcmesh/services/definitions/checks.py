@@ -1,12 +1,13 @@
 """Health check definitions: the source of the status, the schedule and the thresholds."""
 
 import re
+from collections.abc import Iterable
 from typing import ClassVar, Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from svcmesh.catalog.records import HealthStatus
+from svcmesh.catalog.records import HealthStatus, ServiceRecord
 from svcmesh.lib.golang.formats import format_duration
 from svcmesh.services.probes.kind import Probe
 
@@ -105,6 +106,8 @@ class CheckDefinition(Struct, frozen=True):
     """Secret ID of the ACL token used to register the check in a Consul catalog."""
     unitless: tuple[str, ...] = ()
     """Fields whose duration evidently lacked a unit, and was raised to the field's minimum."""
+    tag: str = ""
+    """If set, the check decides whether its instance has this tag, and does not affect health."""
 
     def without_tokens(self) -> "CheckDefinition":
         return replace(self, token="")
@@ -152,3 +155,9 @@ class CheckDefinition(Struct, frozen=True):
         """The probe that the agent runs, or None for TTL, alias and maintenance checks."""
         source = self.source
         return None if isinstance(source, Ttl | Alias | Maintenance) else source
+
+
+def with_all_tags(record: ServiceRecord, checks: Iterable[CheckDefinition]) -> ServiceRecord:
+    """Return a service's record at its largest: with every tag that `checks` can give it."""
+    added = sorted({check.tag for check in checks if check.tag}.difference(record.tags))
+    return replace(record, tags=(*record.tags, *added)) if added else record

@@ -12,6 +12,8 @@ SINCE: Final = {
     "Locality": (1, 17),
     "Ports": (1, 22),
 }
+_SVCMESH_ONLY: Final = ("PassingStatusCodes", "Tag")
+"""The fields that no Consul version has."""
 _NESTED: Final = ("Checks", "Connect", "SidecarService", "Definition")
 """The fields of a registration that can contain further services and checks."""
 _RELEASE: Final = re.compile(r"v?(\d{1,4})\.(\d{1,4})")
@@ -30,7 +32,9 @@ def too_new_for(version: str, registration: object) -> Iterator[str]:
     """
     actual = f"this is {version}" if version else "its version is unknown"
     for name in dict.fromkeys(_new_fields(registration)):
-        if release_of(version) < SINCE[name]:
+        if name in _SVCMESH_ONLY:
+            yield f"{name} is not supported by Consul"
+        elif release_of(version) < SINCE[name]:
             major, minor = SINCE[name]
             yield f"{name} is not supported before Consul {major}.{minor}, and {actual}"
 
@@ -40,6 +44,6 @@ def _new_fields(value: object) -> Iterator[str]:
         for item in value:
             yield from _new_fields(item)
     elif isinstance(value, Mapping):
-        yield from (name for name in SINCE if value.get(name))
+        yield from (name for name in (*SINCE, *_SVCMESH_ONLY) if value.get(name))
         for name in _NESTED:
             yield from _new_fields(value.get(name))

@@ -24,6 +24,8 @@ class HttpProbe(Struct, frozen=True):
     """If empty, the host of the URL is used."""
     tls_skip_verify: bool = field(default=False, name="TLSSkipVerify")
     disables_redirects: bool = field(default=False, name="DisableRedirects")
+    passing_codes: tuple[int, ...] = field(default=(), name="PassingStatusCodes")
+    """The status codes that pass. If empty, any 2xx code does."""
 
     async def probe(self, context: ProbeContext) -> ProbeResult:
         # That module imports this class for its annotations, so the two import each other.

@@ -76,7 +76,8 @@ class _RedirectChain:
                 response = await _exchange(request, body, probe, context, self._body_until)
             except ProbeError as error:
                 raise ProbeError(f"{failed}: {error}") from error
-            if response.status not in _REDIRECTS or probe.disables_redirects:
+            is_final = probe.disables_redirects or response.status in probe.passing_codes
+            if response.status not in _REDIRECTS or is_final:
                 return _result(probe, response, context.output_bytes_max)
             if not (location := unbracketed(_location(response))):
                 raise ProbeError(f"{failed}: {response.status} response missing Location header")
@@ -121,7 +122,7 @@ def _without(header: Header, names: frozenset[str] | set[str]) -> Header:
 
 def _result(probe: HttpProbe, response: CheckResponse, output_bytes_max: int) -> ProbeResult:
     status = HealthStatus.CRITICAL
-    if 200 <= response.status < 300:
+    if response.status in (probe.passing_codes or range(200, 300)):
         status = HealthStatus.PASSING
     elif response.status == 429:
         status = HealthStatus.WARNING

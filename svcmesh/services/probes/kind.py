@@ -36,8 +36,8 @@ class ProbeContext(NamedTuple):
 class Probe(Protocol):
     """A check type: a frozen `Struct` whose encoded field names match the check definition.
 
-    Fields are strings, booleans, `Texts` or a `Header`. Setting the first field selects the check
-    type. Other fields without a default are then required.
+    Fields are strings, booleans, tuples of integers, `Texts` or a `Header`. Setting the first field
+    selects the check type. Other fields without a default are then required.
     """
 
     TYPE: ClassVar[str]

@@ -38,6 +38,7 @@ _READERS: Final[Mapping[object, Callable[[JsonFields, str], object]]] = {
     str: JsonFields.string,
     bool: lambda given, key: given.boolean(key) if given.is_given(key) else key in DEFAULT_TRUE,
     Texts: JsonFields.strings,
+    tuple[int, ...]: JsonFields.integers,
     Header: lambda given, key: tuple(given.string_lists_map(key).items()),
 }
 
@@ -54,6 +55,10 @@ def read_probes(given: JsonFields) -> list[Probe]:
     # `ScriptArgs` is an alias of `Args`, as in Consul.
     script_args = given.strings("ScriptArgs")
     values["Args"] = values["Args"] or script_args
+    if values["PassingStatusCodes"] and not values["HTTP"]:
+        raise given.error("Invalid check: PassingStatusCodes requires HTTP")
+    if not all(200 <= code <= 599 for code in cast("list[int]", values["PassingStatusCodes"])):
+        raise given.error("Invalid check: PassingStatusCodes must be from 200 to 599")
     found = []
     for kind in KINDS:
         first, *others = _FIELDS[kind]

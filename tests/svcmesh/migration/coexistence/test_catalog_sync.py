@@ -9,8 +9,10 @@ from typing import Any
 import pytest
 from msgspec import structs
 
+from svcmesh.catalog.records import HealthStatus
 from svcmesh.migration.coexistence import catalog_sync as module
 from svcmesh.migration.coexistence.catalog_sync import Agent, CatalogSyncer
+from svcmesh.services.checks.table import CheckState
 from svcmesh.services.definitions.checks import CheckDefinition, Maintenance
 from svcmesh.services.definitions.services import parse_service_definition
 from tests.builders import new_consul_servers
@@ -28,6 +30,7 @@ def agent(*services: dict[str, Any]) -> Agent:
     running = SimpleNamespace(
         services={one.id: one for one in definitions},
         table={},
+        tag_checks=lambda _: [],
         configured_services=set(),
         configured_checks=set(),
     )
@@ -91,6 +94,41 @@ def test_each_service_is_written_with_its_own_or_the_anonymous_token(
             servers.close()
 
     asyncio.run(main())
+
+
+def test_tag_check_decides_the_tag_in_consuls_catalog_despite_a_tag_override() -> None:
+    local = agent(
+        {"name": "db", "enable_tag_override": True, "check": {"ttl": "1m", "tag": "primary"}}
+    )
+    local.running.tag_checks = lambda one: [
+        CheckState(one.checks[0], HealthStatus.PASSING, "", 0, 0)
+    ]
+    local = structs.replace(
+        local,
+        service=lambda one: {
+            "Tags": one.record.tags,
+            "EnableTagOverride": one.record.enable_tag_override,
+        },
+    )
+    written = []
+
+    async def answer(request: FakeRequest) -> FakeResponse:
+        if request.method == "PUT" and (service := json.loads(request.body).get("Service")):
+            written.append((service["Tags"], service["EnableTagOverride"]))
+        return FakeResponse(b"null")
+
+    async def main() -> None:
+        async with consul(answer) as one:
+            servers = new_consul_servers([one.address], Random())
+            running = asyncio.create_task(
+                CatalogSyncer(local, servers, FakeTracker(), Random()).run()
+            )
+            await until(lambda: written)
+            running.cancel()
+            servers.close()
+
+    asyncio.run(main())
+    assert written[0] == (["primary"], False)
 
 
 def test_check_with_invalid_utf_8_id_stays_in_the_catalog(

@@ -305,6 +305,29 @@ def test_redirect_is_the_final_response_if_redirects_are_disabled() -> None:
     run(scenario())
 
 
+@pytest.mark.parametrize(
+    ("code", "listed", "status"),
+    [
+        (401, 401, "passing"),
+        (200, 401, "critical"),
+        (429, 401, "warning"),
+        (429, 429, "passing"),
+        (302, 302, "passing"),
+        (302, 404, "passing"),
+    ],
+)
+def test_only_the_listed_status_codes_pass(code: int, listed: int, status: str) -> None:
+    def answer(request: bytes) -> bytes:
+        return http("404 No") if b"/new" in request else http(f"{code} X", b"", "Location: /new")
+
+    async def scenario() -> None:
+        async with serving(answer) as port:
+            result = await probe(HttpProbe(f"http://127.0.0.1:{port}/", passing_codes=(listed,)))
+            assert result.status == status
+
+    run(scenario())
+
+
 def test_a_certificate_is_verified_unless_that_is_skipped(certificate: ssl.SSLContext) -> None:
     async def scenario() -> None:
         async with serving(lambda _: http("200 OK"), tls=certificate) as port:

@@ -16,6 +16,7 @@ from svcmesh.services.probes.kind import Header, Probe, Texts
 from svcmesh.services.probes.kinds import KINDS, probe_to_json
 
 EXAMPLES = {str: "x", bool: True, Texts: ("a", "b"), Header: (("A", ("b", "c")),)}
+EXAMPLES[tuple[int, ...]] = (200, 401)
 
 
 def test_every_kind_is_in_the_list() -> None:
