@@ -166,6 +166,8 @@ class ServerLink:
             answer = await self._call(offered, needs)
             if answer.missing is not None:
                 catalog.send_records(self._name, answer.missing, by_stream=by_stream)
+                # These pages can depend on later writes, which the server must then ask for too.
+                offered = (offered[0], *catalog.replica.versions.offer(needs.nodes)[1:])
                 continue
             self._confirmed = {_key(one): one.through for one in offered}
             self._server_members = answer.members

@@ -4,12 +4,13 @@ Fields have fixed positions and unknown trailing elements are ignored, so newer 
 fields. Records of unknown kinds are replicated without being decoded (`bodies.py`). Decoders return
 a value or raise `DecodeError`.
 
-Each message has the fields of its class in `messages.py`, with three exceptions:
+Each message has the fields of its class in `messages.py`, with these exceptions:
 
 - An `Origin`, the node ID and epoch of the agent run that wrote some records, is not nested. Its
   two fields are inlined in the enclosing array, with a UUID as 16 bytes.
 - Lists of hashes and of bucket numbers are packed into byte strings.
 - An `Entry` is one flat array, with the fields of its key inlined.
+- The last field of a `Page` or `Want`, `head`, is omitted if it is 0.
 """
 
 from collections.abc import Callable, Iterable
@@ -17,7 +18,7 @@ from typing import Annotated, Any, ClassVar, Final
 
 import msgpack
 from msgspec import Meta, Struct
-from msgspec.structs import astuple
+from msgspec.structs import astuple, replace
 
 from svcmesh.catalog.records import RECORD_BYTES_MAX, NodeId, Number
 from svcmesh.catalog.replica.bodies import decode_body_untrusted, shared_text
@@ -93,6 +94,7 @@ class _PackedPage(Struct, array_like=True):
     through: Number
     is_full: bool
     entries: list[Any]
+    head: Number = 0
 
 
 class _PackedPages(Struct, array_like=True, tag=6):
@@ -224,7 +226,7 @@ def _page(read: _PackedPage) -> Page:
     entries = _decode_entries(read.entries, read.is_external)
     page = Page(
         read.is_external, read.origin, read.base, read.floor, read.after, read.through,
-        read.is_full, entries,
+        read.is_full, entries, read.head,
     )  # fmt: skip
     seqs = [entry.seq for entry in entries]
     if page.after > page.through or (
@@ -281,6 +283,8 @@ def _pack_rows(rows: Iterable[Summary | Want]) -> list[list[Any]]:
 
 def _pack_row(row: Summary | Want | Page) -> list[Any]:
     is_external, origin, *fields = astuple(row)
+    if not isinstance(row, Summary) and not row.head:
+        fields.pop()
     return [is_external, *_pack_origin(origin), *fields]
 
 
@@ -302,9 +306,8 @@ def _pack_pages(pages: Iterable[Page]) -> list[list[Any]]:
 
 def pack_page(page: Page) -> list[object]:
     """Convert a page to nested lists that msgpack can encode."""
-    packed = _pack_row(page)
-    packed[-1] = list(map(_pack_external_entry if page.is_external else _pack_entry, page.entries))
-    return packed
+    entries = list(map(_pack_external_entry if page.is_external else _pack_entry, page.entries))
+    return _pack_row(replace(page, entries=entries))
 
 
 def _pack_entry(entry: Entry) -> list[object]:

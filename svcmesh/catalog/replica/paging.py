@@ -1,5 +1,7 @@
 """Splitting one writer's catalog records into pages, and tracking which pages have arrived."""
 
+from msgspec.structs import replace
+
 from svcmesh.catalog.records import CheckRecord, Kind
 from svcmesh.catalog.replica.entries import Entry
 from svcmesh.catalog.replica.log import Log
@@ -27,9 +29,18 @@ def next_page(
         if following and _belong_together(entries[-1], following[0]):
             entries.pop()
             through = entries[-1].seq
-    return Page(
+    page = Page(
         is_external, log.origin, log.base, log.floor, after, through, is_full, tuple(entries)
     )
+    return with_head(page, log.through)
+
+
+def with_head(page: Page, head: int) -> Page:
+    """Set `Page.head`, if later writes up to `head` may have replaced some of the page's."""
+    has_every_write = len(page.entries) == page.through - page.after
+    if page.is_external or has_every_write or head <= page.needs:
+        return page
+    return replace(page, head=head)
 
 
 def _belong_together(first: Entry, second: Entry) -> bool:
@@ -60,8 +71,12 @@ def loose_pages(log: Log, after: int, budget_bytes: int, *, is_external: bool) -
     return pages
 
 
+def covered_after(page: Page) -> int:
+    """Return the sequence after which `page` has all of its sender's records and tombstones."""
+    # A delta that starts below the sender's floor is missing the purged tombstones.
+    return page.after if page.is_full else max(page.after, page.floor)
+
+
 def advance(log: Log, page: Page) -> None:
     """Record in `log` that no catalog record is missing in the range that `page` fully covers."""
-    # A delta that starts below the sender's floor is missing the purged tombstones.
-    after = page.after if page.is_full else max(page.after, page.floor)
-    log.advance(after, page.through)
+    log.advance(covered_after(page), page.through)

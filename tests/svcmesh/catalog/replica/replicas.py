@@ -128,6 +128,8 @@ class Cluster:
         self.agents: list[Agent] = []
         """Every run of every agent, in start order."""
         self.watchers: list[Watcher] = []
+        self.step_watchers: list[Callable[[Agent, Sequence[CatalogEffect]], None]] = []
+        """Called after all effects of one input, which readers see together."""
         self.mtu_bytes = 65_535
         """Datagrams with a larger payload are lost."""
         self._detection_s = detection_s
@@ -439,6 +441,8 @@ class Cluster:
                     agent.facts.append(effect)
                 case _:
                     pass
+        for step_watcher in self.step_watchers:
+            step_watcher(agent, effects)
         self._arm(agent)
 
     def _count(self, agent: Agent, payload: bytes) -> None:

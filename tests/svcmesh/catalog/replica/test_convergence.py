@@ -5,7 +5,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from svcmesh.catalog.records import HealthStatus, Kind, NodeId
+from svcmesh.catalog.records import CheckRecord, HealthStatus, Kind, NodeId
 from svcmesh.catalog.replica.broadcast import BroadcastMode
 from svcmesh.catalog.replica.changes import SendCatalog
 from svcmesh.catalog.replica.config import ReplicaConfig
@@ -22,6 +22,7 @@ from tests.svcmesh.catalog.replica.equality_checker import EqualityChecker
 from tests.svcmesh.catalog.replica.replicas import Agent, Cluster, scenario
 from tests.svcmesh.catalog.replica.resurrection_checker import ResurrectionChecker
 from tests.svcmesh.catalog.replica.rows import check, node_record, service
+from tests.svcmesh.catalog.replica.transfer_checker import TransferChecker
 
 SEEDS = sampled(range(4), quick=2)
 LOSSY = Link(latency_s_min=0.0005, latency_s_max=0.02, loss=0.1, duplicate=0.05)
@@ -203,6 +204,7 @@ def test_disagreement_is_reported_until_repaired() -> None:
 
 FAULTS = ("partition", "unnoticed", "cut", "restart", "fresh", "leave", "crash", "die")
 FAULTS_AND_AMNESIA = (*FAULTS, "amnesia")
+SMALL_PAGES = ReplicaConfig(page_bytes=512, datagram_bytes_max=500)
 
 
 def churn(
@@ -210,33 +212,31 @@ def churn(
     *,
     agents: int,
     steps: int,
-    config: ReplicaConfig | None = None,
+    config: ReplicaConfig = SMALL_PAGES,
     waits_s: tuple[float, ...] = (0.0, 0.01, 0.5, 2.0),
     faults: tuple[str, ...] = FAULTS,
 ) -> None:
     """Apply random writes and faults, heal the network, and assert convergence."""
     with scenario(seed):
         cluster = Cluster(seed, config=config, link=LOSSY)
-        equality = EqualityChecker(cluster)
+        equality, transfers = EqualityChecker(cluster), TransferChecker(cluster)
         if "amnesia" not in faults:
             # An agent that loses its epoch is behind its old records until a peer reports them.
             ResurrectionChecker(cluster)
         rng = Random(f"{seed} churn")
         for n in range(agents):
             offset_s = rng.choice([0.0, 0.5, -3600.0, 3600.0])
-            cluster.start(f"n{n}", service("web", 1), wall_offset_s=offset_s)
+            transfers.note_writes(cluster.start(f"n{n}", service("web", 1), wall_offset_s=offset_s))
         version = 1
         for _ in range(steps):
             version += 1
             agent = rng.choice(cluster.running)
-            match rng.choice(["put", "put", "put", "delete", "external", "fault", "heal", "wait"]):
-                case "put":
-                    # Some take several pages, some more than a datagram.
-                    padding_bytes = rng.choice([0, 0, 300, 2000])
-                    body = service(rng.choice("abcdef"), version, padding_bytes=padding_bytes)
-                    cluster.put(agent, body)
-                case "delete":
-                    cluster.delete(agent, Kind.SERVICE, rng.choice("abcdef"))
+            match rng.choice([*["write"] * 4, "external", "fault", "heal", "wait"]):
+                case "write":
+                    for _ in range(rng.choice([1, 1, 3, 10])):
+                        version += 1
+                        _write(cluster, rng, agent, version)
+                        transfers.note_writes(agent)
                 case "external":
                     if rng.random() < 0.3:
                         cluster.delete_external(agent, rng.choice("xy"), Kind.SERVICE, "e")
@@ -244,6 +244,7 @@ def churn(
                         cluster.put_external(agent, rng.choice("xy"), service("e", version))
                 case "fault":
                     _fault(cluster, rng, agent, rng.choice(faults))
+                    transfers.note_writes(cluster.running[-1])
                 case "heal":
                     cluster.heal()
                 case other:
@@ -259,6 +260,40 @@ def churn(
             assert len({agent.replica.fingerprint for agent in cluster.running}) == 1
             assert all(agent.replica.agrees for agent in cluster.running)
         assert equality.equal_pairs_seen
+
+
+def _write(cluster: Cluster, rng: Random, agent: Agent, version: int) -> None:
+    """Register, change or deregister an instance or a check, in the order that an agent uses."""
+
+    def put_check(id: str, service_id: str) -> None:
+        status = rng.choice(list(HealthStatus))
+        cluster.put(agent, CheckRecord(id, id, status, str(version), service_id=service_id))
+
+    name = rng.choice("abcdef")
+    checks = [f"{name}1", f"{name}2"]
+    # Some take several pages, some more than a datagram.
+    body = service(name, version, padding_bytes=rng.choice([0, 0, 300, 2000]))
+    if (old := agent.own.get((Kind.SERVICE, name))) is None:
+        put_check(rng.choice(checks), name)
+        cluster.put(agent, replace(body, create_index=version))
+        return
+    match rng.choice(["result", "result", "update", "other check", "node check", "deregister"]):
+        case "result":
+            put_check(rng.choice(checks), name)
+        case "update":
+            cluster.put(agent, replace(body, create_index=old.create_index))
+        case "other check":
+            rng.shuffle(checks)
+            put_check(checks[0], name)
+            cluster.delete(agent, Kind.CHECK, checks[1])
+        case "node check" if rng.random() < 0.5:
+            put_check("node", "")
+        case "node check":
+            cluster.delete(agent, Kind.CHECK, "node")
+        case _:
+            cluster.delete(agent, Kind.SERVICE, name)
+            for id in checks:
+                cluster.delete(agent, Kind.CHECK, id)
 
 
 def _fault(cluster: Cluster, rng: Random, agent: Agent, fault: str) -> None:
@@ -290,7 +325,7 @@ def _fault(cluster: Cluster, rng: Random, agent: Agent, fault: str) -> None:
                 cluster.crash(agent)
 
 
-FORGETFUL = ReplicaConfig(tombstone_s=5.0, page_bytes=1024)
+FORGETFUL = replace(SMALL_PAGES, tombstone_s=5.0)
 LONG_WAITS_S = (0.0, 0.1, 2.0, 15.0)
 
 
@@ -317,6 +352,11 @@ def test_agents_that_lose_their_epochs_converge_on_the_latest_records(seed: int)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_purged_tombstones_cause_no_resurrection_under_faults(seed: int) -> None:
     churn_with_short_tombstones(seed, agents=6, steps=150)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_random_faults_along_the_tree_show_no_part_of_a_transfer(seed: int) -> None:
+    churn(seed, agents=6, steps=100, config=replace(SMALL_PAGES, broadcast_peers_max=2))
 
 
 @pytest.mark.slow

@@ -215,8 +215,6 @@ class NaiveLog:
         page = [e for e in entries if after < e.seq <= through]
         assert log.page(after, sum(e.size_bytes for e in page)) == (page, max(after, through))
         assert [seq for seq in range(SEQ_MAX + 2) if log.has(seq)] == [e.seq for e in entries]
-        for last in range(after + 1, SEQ_MAX + 1):
-            assert log.covers(after, last) is self.covered.issuperset(range(after + 1, last + 1))
         assert log.is_empty is not bool(entries or through)
         assert log.is_new is not bool(entries or self.covered)
 
@@ -272,7 +270,8 @@ def test_copy_is_independent_of_its_original() -> None:
     other.advance(2, 3)
     assert (content(other), other.through) == ({"a": (3, None), "b": (2, None)}, 4)
     assert (content(log), log.tombstones) == ({"a": (1, b"1"), "b": (2, None)}, 1)
-    assert log.covers(3, 4)
+    log.advance(2, 3)
+    assert log.through == 4
 
 
 def test_bodies_leave_out_tombstones_and_records_that_cannot_be_decoded() -> None:

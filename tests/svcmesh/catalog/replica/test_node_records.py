@@ -5,7 +5,6 @@ from random import Random
 import pytest
 
 from svcmesh.catalog.records import Kind, NodeId
-from svcmesh.catalog.replica import node_records
 from svcmesh.catalog.replica.bodies import encode_body
 from svcmesh.catalog.replica.changes import CatalogDropped, NodeRestarted, OwnNode
 from svcmesh.catalog.replica.config import ReplicaConfig
@@ -163,7 +162,7 @@ def test_transfer_postpones_a_purge_up_to_a_bound(deleted, is_postponed):
         copy.apply(*copy.request(writer))
         writer.write(name, is_deleted=True)
         writer.store.forget_deletes(before=lambda _: 1.0)
-    assert (copy.request(writer)[0].after > 0) is is_postponed
+    assert (writer.log.tombstones > 0) is is_postponed
     copy.catch_up(writer)
 
 
@@ -245,7 +244,7 @@ RESTARTING = [*CURRENT, page(0, 2, "a2", epoch=4, base=9)]
         (CURRENT, {"epoch": 2, "through": 3, "loose": 7, "loose_after": 5}, (5, None)),
         (CURRENT, {"epoch": 2, "through": 3, "hash": 0}, None),
         (CURRENT, {"epoch": 2, "through": 3, "hash": 2**64}, (0, FROM_THE_START)),
-        ([*CURRENT, page(5, 6, "c6", epoch=2)], {"epoch": 2, "through": 3, "hash": 2**64}, None),
+        ([*CURRENT, page(5, 6, "b6", epoch=2)], {"epoch": 2, "through": 3, "hash": 2**64}, None),
         (FIRST_FULL, {"epoch": 2, "through": 9}, (3, 6)),
         ([page(0, 6, "a3", floor=6, full=True)], {"through": 9}, (6, None)),
         ([page(0, 1, "a1", floor=6)], {"through": 9}, (0, None)),
@@ -283,7 +282,7 @@ def test_identical_copy_is_not_requested():
 def test_reply_starts_over_if_the_requester_may_have_missed_a_purged_tombstone(
     after, full_floor, expected
 ):
-    copy = Copy(page(0, 5, "a1 b5", floor=3, full=True), page(6, 7, "c7"), page(8, 9, "d9"))
+    copy = Copy(page(0, 5, "a1 b5", floor=3, full=True), page(6, 7, "a7"), page(8, 9, "b9"))
     pages = copy.store.pages(Want(False, Origin(NODE, 1), after, full_floor), 10_000)
     assert [(one.after, one.through, one.is_full) for one in pages] == expected
 
@@ -301,17 +300,17 @@ def test_request_for_another_run_or_an_unknown_node_gets_no_records(origin):
     [
         (page(0, 2, "a1 b2"), False, "a1 e9"),
         (page(8, 9, "e9"), False, "a1 e9"),
-        (page(6, 9, "e9"), False, "a1 e9"),
+        (page(6, 9, "e9"), True, "a1 e9"),
         (page(0, 9, "x9", epoch=0), False, "a1 e9"),
         (page(3, 4), True, "a1 e9"),
         (page(0, 4, "a1 b2 c4"), True, "a1 c4 e9"),
-        (page(5, 6, "c6"), True, "a1 c6 e9"),
-        (page(5, 6, "e6"), False, "a1 e9"),
-        (page(10, 13, "a11 -e12 h13"), True, "a11 h13"),
+        (page(5, 6, "c6"), True, "a1 e9"),
+        (page(5, 6, "e6"), True, "a1 e9"),
+        (page(10, 13, "a11 -e12 h13"), True, "a11"),
     ],
 )
 def test_page_changes_only_records_that_it_has_in_a_newer_version(received, is_new, visible):
-    copy = Copy(page(0, 3, "a1 -b3"), page(8, 9, "e9"))
+    copy = Copy(page(0, 3, "a1 e2 -b3"), page(8, 9, "e9"))
     copy.store.forget_deletes(before=lambda _: 1.0)
     assert (copy.apply(received), copy.visible) == ([is_new], visible)
 
@@ -327,9 +326,10 @@ def test_middle_of_a_full_transfer_is_ignored_without_its_start(stored):
     assert copy.want(9)[1] is None
 
 
-def test_many_out_of_order_records_are_new_and_visible_at_once():
+def test_new_instances_after_a_gap_appear_when_it_closes():
     copy = Copy(page(0, 1, "a1"))
-    assert (copy.apply(page(2, 5, "b3 c4 d5")), copy.visible) == ([True], "a1 b3 c4 d5")
+    assert (copy.apply(page(2, 5, "b3 c4 d5")), copy.visible) == ([True], "a1")
+    assert (copy.apply(page(1, 2)), copy.visible) == ([True], "a1 b3 c4 d5")
 
 
 def test_full_transfer_completes_although_its_first_page_arrives_twice():
@@ -353,25 +353,26 @@ def test_first_copy_is_visible_while_its_full_transfer_continues():
 
 
 def test_refetched_records_replace_the_visible_ones_only_when_they_are_as_recent():
-    copy = Copy(page(0, 4, "a1 b2 c4"), page(7, 8, "-c8"), page(8, 9, "d9"))
+    copy = Copy(page(0, 4, "a1 b2 c4"), page(7, 8, "-c8"), page(8, 9, "a9"))
     copy.apply(page(0, 3, "a1 c3", floor=2, full=True))
-    assert (copy.version, copy.visible) == ((1, 4), "a1 b2 d9")
+    assert (copy.version, copy.visible) == ((1, 4), "a9 b2")
     copy.apply(page(3, 4, "c4", floor=2, full=True))
-    assert (copy.version, copy.visible) == ((1, 4), "a1 d9")
+    assert (copy.version, copy.visible) == ((1, 4), "a9")
     assert not copy.count(NodeRestarted)
 
 
 def test_broadcast_is_visible_during_a_refetch_and_afterward():
-    copy = Copy(page(0, 1, "a1"), page(0, 2, "b2", floor=5, full=True), page(6, 7, "c7", floor=5))
-    assert copy.visible == "a1 c7"
+    copy = Copy(page(0, 2, "a1 b2"), page(0, 2, "b2", floor=5, full=True))
+    copy.apply(page(6, 8, "b7 c8", floor=5))
+    assert copy.visible == "a1 b7"
     copy.apply(page(2, 6, floor=5, full=True))
-    assert copy.visible == "b2 c7"
+    assert copy.visible == "b7 c8"
 
 
 def test_records_of_a_later_run_appear_together_and_replace_all_earlier_ones():
-    copy = Copy(page(0, 7, "a6 b7"), page(8, 9, "c9"))
+    copy = Copy(page(0, 7, "a6 b7"), page(8, 9, "b9"))
     copy.apply(page(1, 2, "d2", epoch=2, base=3), page(0, 1, "a1", epoch=2, base=3))
-    assert (copy.visible, copy.count(NodeRestarted)) == ("a6 b7 c9", 0)
+    assert (copy.visible, copy.count(NodeRestarted)) == ("a6 b9", 0)
     copy.apply(page(2, 3, "e3", epoch=2, base=3))
     assert (copy.visible, copy.count(NodeRestarted)) == ("a1 d2 e3", 1)
 
@@ -416,7 +417,7 @@ def test_record_over_the_limit_is_rejected_but_updates_and_deletes_are_not(text)
     copy = Copy(page(0, 5, text), records_per_origin_max=3)
     assert (copy.visible, copy.version, copy.count(CatalogDropped)) == ("a1 b2 c3", (1, 0), 1)
     copy.apply(page(5, 8, "a6 -b7 e8"))
-    assert copy.visible == "a6 c3 e8"
+    assert copy.visible == "a6 c3"
 
 
 def test_page_is_not_applied_beyond_its_first_rejected_record():
@@ -439,11 +440,9 @@ def test_tombstone_is_retained_from_the_time_of_its_receipt():
         assert copy.store.summary(NODE).floor == floor
 
 
-def test_out_of_order_records_are_limited_but_a_page_that_closes_the_gap_is_not(monkeypatch):
-    monkeypatch.setattr(node_records, "LOOSE_MAX", 2)
-    copy = Copy(page(2, 3, "a3"), page(4, 5, "b5"))
-    assert copy.apply(page(6, 7, "c7"), page(0, 1, "d1")) == [False, True]
-    assert copy.visible == "a3 b5 d1"
+def test_out_of_order_tombstones_are_limited_but_those_of_known_records_are_not():
+    copy = Copy(page(0, 1, "a1"), page(2, 6, "-x3 -y4 -z5 -a6"), tombstones_max=1)
+    assert (copy.visible, copy.store.log(NODE).tombstones) == ("", 3)
 
 
 @pytest.mark.parametrize("release", ["bind", "drop", "expire"])

@@ -97,7 +97,8 @@ def test_survivors_converge_after_a_write_is_lost_with_its_owner(seed: int) -> N
         cluster.run(0.01)
         cluster.crash(owner)
         cluster.run(20.0)
-        assert informed.shown.services("n0") == other.shown.services("n0") == {"a": 2, "c": 2}
+        # The lost write could have been a check of c.
+        assert informed.shown.services("n0") == other.shown.services("n0") == {"a": 2}
         assert_in_silent_agreement(cluster)
 
 
