@@ -33,6 +33,7 @@ def blocked_pairs(shape: str, clients: Sequence[T]) -> Iterator[tuple[T, T]]:
         "zones": lambda a, b: a % 2 != b % 2,
         "dmz": lambda a, b: (a < dmz_size) != (b < dmz_size),
         "one-way": lambda a, b: a % 2 > b % 2,
+        "outbound-only": lambda _a, b: b < dmz_size,
     }[shape]
     for a, b in permutations(range(len(clients)), 2):
         if is_blocked(a, b):

@@ -168,11 +168,21 @@ class Cluster:
             for node in nodes if other not in nodes else ():
                 self.cut(node, other, traffic)
 
-    def set_firewall(self, shape, *, rejects=False):
-        """Separate the clients of dc1, until the shape is `open`. `heal` does not remove this."""
-        logger.info("firewall: %s, rejects: %s", shape, rejects)
+    def set_firewall(self, shape, *, rejects=False, is_stateful=False):
+        """Separate the clients of dc1, until the shape is `open`. `heal` does not remove this.
+
+        A stateful firewall passes replies in the direction that it otherwise blocks.
+        """
+        logger.info("firewall: %s, rejects: %s, stateful: %s", shape, rejects, is_stateful)
         clients = [node.name for node in self.agents() if not node.is_server]
         network.firewall = dict.fromkeys(blocked_pairs(shape, clients), rejects)
+        network.flows = {} if is_stateful else None
+
+    def lose_packets(self, first, second, share):
+        """Lose a share of the UDP and TCP packets between two hosts, in both directions."""
+        logger.info("lose %s of the packets between %s and %s", share, first, second)
+        network.link_loss[first.name, second.name] = share
+        network.link_loss[second.name, first.name] = share
 
     def lose_datagrams(self, share):
         network.udp_loss = share
@@ -181,6 +191,7 @@ class Cluster:
         """Repair the network."""
         logger.info("heal the network")
         network.dropped.clear()
+        network.link_loss.clear()
         network.udp_loss = 0.0
 
     # Time

@@ -11,8 +11,10 @@ JITTER_S = 0.0004
 SYNC_S = 0.0005
 """The average time that a healthy disk needs to make a write durable."""
 
-EVERYTHING, UDP = "everything", "udp"
+EVERYTHING, TCP, UDP = "everything", "tcp", "udp"
 """What a link can drop, apart from the traffic to one port."""
+UDP_FLOW_S, TCP_FLOW_S = 30, 5 * 86400
+"""How long Linux's connection tracking remembers an idle flow."""
 
 
 class Host:
@@ -20,6 +22,8 @@ class Host:
 
     def __init__(self, name, datacenter, ip):
         self.name, self.datacenter, self.ip = name, datacenter, ip
+        self.rule_name = name
+        """The name by which network rules match this host. Two hosts can share their rules."""
         self.vpn_ip = None
         """The address of a second interface, which has the default route but reaches no host."""
         self.clock_offset_s = 0.0
@@ -66,9 +70,13 @@ class Network:
         self.hosts = {}
         """By IP address."""
         self.dropped = {}
-        """For a source and a destination name, a set of ports, `UDP` and `EVERYTHING`."""
+        """For a source and a destination name, a set of ports, protocols and `EVERYTHING`."""
         self.firewall = {}
         """For each blocked source and destination name, whether the firewall rejects or drops."""
+        self.flows = None
+        """When each flow that a stateful firewall tracks expires. None if it is stateless."""
+        self.link_loss = {}
+        """For a source and a destination name, the share of UDP and TCP packets that are lost."""
         self.udp_loss = 0.0
         """The share of datagrams between hosts that are lost."""
         self.in_flight_count = 0
@@ -77,26 +85,54 @@ class Network:
         self.digest = 0
         """A hash of the time and destination of all packets so far, to compare two runs."""
 
-    def route(self, source, source_ip, ip, port, protocol=None):
-        """Return the host that a packet from the host `source` reaches, or None if it is lost."""
+    def route(self, source, source_ip, ip, port, protocol=None, flow=()):
+        """Return the host that a packet from the host `source` reaches, or None if it is lost.
+
+        `flow` has the socket addresses of both ends, in any order.
+        """
         if source.has_address(ip):
             return source
         self.routed_count += 1
         target = self.hosts.get(ip)
         if target is None or not (target.is_up and source.is_up) or source_ip != source.ip:
             return None
-        if (source.name, target.name) in self.firewall:
+        link = source.rule_name, target.rule_name
+        if self.firewall and not self._passes_firewall(link, protocol, flow):
             return None
-        dropped = self.dropped.get((source.name, target.name))
+        dropped = self.dropped.get(link)
         if dropped and not dropped.isdisjoint((EVERYTHING, port, protocol)):
             return None
         if protocol == UDP and self.udp_loss and source.rng.random() < self.udp_loss:
             return None
+        if link in self.link_loss and source.rng.random() < self.link_loss[link]:
+            return None
         return target
+
+    def _passes_firewall(self, link, protocol, flow):
+        if self.flows is None:
+            return link not in self.firewall
+        key = frozenset(flow)
+        if link in self.firewall and self.flows.get(key, 0) <= scheduler.now:
+            return False
+        self.flows[key] = scheduler.now + (TCP_FLOW_S if protocol == TCP else UDP_FLOW_S)
+        return True
+
+    def is_cut(self, first, second):
+        """Return whether all packets between two hosts are dropped, in at least one direction."""
+        return any(EVERYTHING in self.dropped.get(link, ()) for link in _links(first, second))
+
+    def is_open(self, first, second):
+        """Return whether all packets between two hosts arrive."""
+        return not self.udp_loss and not any(
+            link in rules
+            for link in _links(first, second)
+            for rules in (self.dropped, self.firewall, self.link_loss)
+        )
 
     def is_rejected(self, source, ip):
         """Return whether a firewall answers the packets to `ip` as if the port were closed."""
-        return ip in self.hosts and self.firewall.get((source.name, self.hosts[ip].name), False)
+        target = self.hosts.get(ip)
+        return bool(target and self.firewall.get((source.rule_name, target.rule_name)))
 
     def delay_s(self, source, target):
         if source is target:
@@ -113,6 +149,10 @@ class Network:
     def _arrive(self, deliver, args):
         self.in_flight_count -= 1
         deliver(*args)
+
+
+def _links(first, second):
+    return (first.rule_name, second.rule_name), (second.rule_name, first.rule_name)
 
 
 network = Network()

@@ -12,7 +12,7 @@ import termios
 from collections import deque
 from socket import AF_INET, IPPROTO_IP, IPPROTO_TCP, SOCK_DGRAM, SOCK_STREAM, SOL_SOCKET
 
-from tests.simulation.kernel.network import LAN_DELAY_S, UDP, network
+from tests.simulation.kernel.network import LAN_DELAY_S, TCP, UDP, network
 from tests.simulation.kernel.scheduler import scheduler
 
 FIRST_FD = 1_000_000
@@ -157,7 +157,7 @@ class UdpSocket(Socket):
         if not self.local:
             self.bind(("0.0.0.0", 0))
         source = self._source_ip(address[0]), self.local[1]
-        if target := network.route(self.host, source[0], *address, UDP):
+        if target := network.route(self.host, source[0], *address, UDP, (source, address)):
             arrives_at = scheduler.now + network.delay_s(self.host, target)
             network.send(arrives_at, address, self._deliver, target, bytes(data), source, address)
         elif network.is_rejected(self.host, address[0]):
@@ -171,7 +171,7 @@ class UdpSocket(Socket):
             if len(receiver.received) < QUEUED_DATAGRAMS_MAX:
                 receiver.received.append((data, source))
                 receiver._notify()
-        elif network.route(target, address[0], source[0], 0):
+        elif network.route(target, address[0], source[0], 0, None, (source, address)):
             self._report_refusal(address)
 
     def _report_refusal(self, address):
@@ -295,8 +295,9 @@ class TcpSocket(Socket):
     def _find_path(self):
         """Return the host that packets reach, or None, and whether its replies come back."""
         here, there, port = self.local[0], self.remote[0], self._server_port
-        target = network.route(self.host, here, there, port)
-        return target, target and network.route(target, there, here, port) is self.host
+        flow = self.local, self.remote
+        target = network.route(self.host, here, there, port, TCP, flow)
+        return target, target and network.route(target, there, here, port, TCP, flow) is self.host
 
     def _send_syn(self, retries):
         if self._is_gone():
