@@ -9,6 +9,9 @@ A schedule is a line of steps, such as `cluster s1 c1; write key c1 a 1; kill s1
     steps         Runs each step
     soak          Schedules of many days, and their additional steps
     returns       The steps for hosts without join addresses, or from another cluster
+    firewalls     The steps and time limits for firewalls between clients
+    partitions    The steps and invariants for gradual partitions, zones and lost servers
+    reuse         The steps and invariants for duplicate names and reused addresses
     state         What has happened so far, and which results that permits
     observer      Applies the next three while time passes
     workload      Clients that run in the background

@@ -21,9 +21,11 @@ class FirewallSteps(ReturnSteps):
         self._had_firewall = False
         """Whether there was a firewall at any time since the last `check`."""
 
-    def firewall(self, shape, action="drop"):
+    def firewall(self, shape, action="drop", mode="stateless"):
         """Replace the firewall with one that will `drop` or `reject`. The shape `open` has none."""
-        self._cluster.set_firewall(shape, rejects=action == "reject")
+        self._cluster.set_firewall(
+            shape, rejects=action == "reject", is_stateful=mode == "stateful"
+        )
         self._had_firewall |= bool(network.firewall)
         self._state.last_event_at = self._cluster.now
         self._excuse_clients_without_servers()

@@ -5,6 +5,7 @@ from random import Random
 
 from tests.faults.firewalls import SHAPES
 from tests.simulation.model.events import EVENTS, ROLES
+from tests.simulation.model.probes import DETECTION_S
 from tests.simulation.model.records import KINDS
 
 CLUSTERS = (
@@ -19,6 +20,13 @@ CLUSTERS = (
 FIREWALL_CLUSTERS = ("s1 c1 c2 c3 c4", "s1 s2 s3 c1 c2 c3 c4", "s1 s2 s3 c1 c2 c3 t1")
 FIREWALL_EVERY = 3
 """The seeds that are multiples of this have changing firewalls between their clients."""
+RACK_CLUSTERS = (
+    "s1 c1 c2 c3 c4 c5 c6",
+    "s1 c1 c2 c3 c4 c5 c6 c7 c8",
+    "s1 s2 s3 c1 c2 c3 c4 c5 c6",
+)
+RACK_EVERY = 6
+"""One in this many seeds has two racks of clients, and one round that begins with a partition."""
 WAITS_S = (0.01, 0.3, 1, 3, 8, 20, 45)
 ROUNDS = 3
 INIT_SHARE = 0.25
@@ -41,7 +49,7 @@ def matrix_schedule(event, role, *, is_secure):
         write all NODE/OTHER d 6; delete all NODE/OTHER e;
         wait {event.lasts_s}; {event.end}; check
     """
-    return "; ".join(_expand(template, node, other, hosts.split()))
+    return "; ".join(expand(template, node, other, hosts.split()))
 
 
 def random_schedule(seed):
@@ -52,7 +60,9 @@ def random_schedule(seed):
     """
     rng, numbers = Random(seed), itertools.count(1)
     has_firewalls = seed % FIREWALL_EVERY == 0
-    hosts = rng.choice(FIREWALL_CLUSTERS if has_firewalls else CLUSTERS).split()
+    has_racks = seed % RACK_EVERY == 1
+    clusters = FIREWALL_CLUSTERS if has_firewalls else RACK_CLUSTERS if has_racks else CLUSTERS
+    hosts = rng.choice(clusters).split()
     settings = "init" if rng.random() < INIT_SHARE else rng.choice(("stay", ""))
     events = rng.sample(list(EVENTS.values()), rng.randint(2, 5))
     kinds = rng.sample(list(KINDS), 4)
@@ -65,7 +75,7 @@ def random_schedule(seed):
         if not has_firewalls:
             return
         if rng.random() < change_share:
-            yield f"firewall {rng.choice(('open', *SHAPES))} {rng.choice(('drop', 'reject'))}"
+            yield "firewall open" if rng.random() < 0.2 else random_firewall(rng)
             yield wait()
         client = rng.choice([host for host in hosts if host[0] == "c"])
         yield f"promise {client} {rng.choice(('', '', 'leave', 'kill', 'power_off'))}".strip()
@@ -79,16 +89,24 @@ def random_schedule(seed):
     service = f"service {hosts[seed % len(hosts)]} b"
     steps += [f"write {service} 800", f"delete {service}", f"write {service} 801"]
     steps += ["settle", "ask", "save s1", "take_image c1", "take_image s1"]
-    for _ in range(ROUNDS):
+    # These openings replace rounds, so that all seeds cost about the same.
+    rounds = ROUNDS
+    if has_racks:
+        steps += ["wait 12", *random_partition(rng, hosts)]
+        rounds = 1
+    elif has_firewalls and rng.random() < 0.3:
+        steps += [random_firewall(rng), *random_server_outage(rng, hosts), "check", "ask"]
+        rounds = 1
+    for _ in range(rounds):
         steps += firewall_steps(0.9)
         endings, favored = [], hosts + [rng.choice(hosts)] * 2
         for event in rng.choices(events, k=rng.choice((1, 1, 2, 3, 5))):
             node = rng.choice(favored)
             other = rng.choice([host for host in hosts if host != node])
-            steps += [*_expand(event.begin, node, other, hosts), wait()]
+            steps += [*expand(event.begin, node, other, hosts), wait()]
             steps += [change(rng.choice(favored)) for _ in range(rng.randint(0, 4))]
             steps += firewall_steps(0.2)
-            endings.append(_expand(event.end, node, other, hosts))
+            endings.append(expand(event.end, node, other, hosts))
             if rng.random() < 0.5:
                 steps += [*endings.pop(rng.randrange(len(endings))), wait()]
         checks = ["check running", "watch", "check"] if rng.random() < 0.3 else ["watch", "check"]
@@ -96,7 +114,46 @@ def random_schedule(seed):
     return "; ".join(steps)
 
 
-def _expand(template, node, other, hosts):
+def random_firewall(rng):
+    """Return a step that sets a firewall. Tracking connections matters only for one-way rules."""
+    action = rng.choice(("drop", "reject"))
+    if rng.random() < 0.4:
+        return f"firewall {rng.choice(('one-way', 'outbound-only'))} {action} stateful"
+    return f"firewall {rng.choice(SHAPES)} {action}"
+
+
+def random_partition(rng, hosts):
+    """Return steps that cut off a rack or separate two zones, after which a client dies."""
+    clients = [host for host in hosts if host[0] == "c"]
+    rack = sorted(rng.sample(clients, len(clients) // 2))
+    if rng.random() < 0.25:
+        steps = [f"cut_zones {rng.choice(('0 1', '0 2', '1 2'))}", "wait 3", "wait 8", "wait 8"]
+    else:
+        loss = rng.choice(("clients", "clients", "clients", "servers", 30, 50, 70))
+        steps = [
+            f"degrade_uplink {loss} {' '.join(rack)}",
+            f"wait {rng.choice((1, 3, 8, 19, 19, 55))}",
+            f"cut_uplink {' '.join(rack)}",
+            f"wait {rng.choice((3, 30, 30, 30))}",
+        ]
+    return [*steps, *_random_death(rng, rack)]
+
+
+def random_server_outage(rng, hosts):
+    """Return steps in which all servers fail and return, behind a new or established firewall."""
+    steps = [f"wait {rng.choice((8, 91, 91))}"]
+    steps += [f"lose_servers {rng.choice(('stop', 'kill', 'power_off'))}", "wait 8", "wait 19"]
+    if rng.random() < 0.5:
+        steps += _random_death(rng, [host for host in hosts if host[0] == "c"])
+    return [*steps, "start_servers", "wait 3"]
+
+
+def _random_death(rng, hosts):
+    return [f"{rng.choice(('kill', 'power_off'))} {rng.choice(hosts)}", f"wait {DETECTION_S}"]
+
+
+def expand(template, node, other, hosts):
+    """Return the steps of a template from `EVENTS`, with the names of these hosts."""
     steps = []
     template = template.replace("VALUE", str(900 + hosts.index(node)))
     for step in template.replace("NODE", node).replace("OTHER", other).split(";"):
