@@ -12,6 +12,7 @@ from typing import NamedTuple
 import click
 
 from tests.simulation.cluster import Cluster
+from tests.simulation.comparison.command import compare
 from tests.simulation.isolation import TEST_CPU_S_MAX, run_forked
 from tests.simulation.kernel.network import network
 from tests.simulation.kernel.scheduler import scheduler
@@ -83,6 +84,9 @@ def simulate(schedule, seed, *, prints_log=False, cpu_s_max=TEST_CPU_S_MAX):
 @click.group()
 def main():
     """Run whole agents in simulation. The exit code is 1 if an invariant is violated."""
+
+
+main.add_command(compare)
 
 
 @main.command()

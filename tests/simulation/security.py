@@ -6,6 +6,7 @@ from functools import partial
 from uuid import uuid4
 
 from svcmesh.acl.records import ANONYMOUS
+from svcmesh.config.settings.acl import AclConfig
 from svcmesh.net.tls.cluster_ca import create_cluster_ca
 
 PRIMARY = "dc1"
@@ -59,7 +60,9 @@ class Security:
 
     def _settings(self, node, agent_token):
         acl = {"enabled": True, "default_policy": "deny", "enable_token_persistence": True}
-        acl["restrict_envoy_config"] = True
+        # `compare` also runs earlier commits, which reject the settings that they do not have.
+        if hasattr(AclConfig, "restrict_envoy_config"):
+            acl["restrict_envoy_config"] = True
         acl["tokens"] = {"agent": agent_token}
         settings = {
             "primary_datacenter": PRIMARY,

@@ -231,7 +231,9 @@ def _patch_agent(modules):
         "boot_id": lambda: str(scheduler.process.host.boot_count),
     }
     missing = replacements.keys() - {name for module in modules for name in vars(module)}
-    assert not missing, f"the agent no longer has these names: {missing}"
+    # `compare` also runs earlier commits, which lack the newest names.
+    is_this_checkout = Path(modules[0].__file__).parents[1] == Path(__file__).parents[3]
+    assert not (missing and is_this_checkout), f"the agent no longer has these names: {missing}"
     for module in modules:
         for name, value in list(vars(module).items()):
             if name in replacements:

@@ -1,0 +1,10 @@
+"""Compares the DNS answers of two versions of the agent under the same faults.
+
+    schedules   Builds short schedules from the model's faults, and runs them on a fixed timetable
+    scoring     Counts wrong answers, without the model's exemptions
+    versions    Scores schedules with the agent of a commit, and saves the scores
+    worker      The process in which one version runs
+    command     Lists the schedules that got worse
+
+Both versions run on the simulated kernel of the working tree.
+"""

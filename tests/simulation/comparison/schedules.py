@@ -1,0 +1,104 @@
+"""Builds the schedules of a comparison, and runs them on a timetable that no agent affects."""
+
+import itertools
+from random import Random
+
+from tests.simulation.comparison.scoring import Scorer, web_service
+from tests.simulation.model import schedules
+from tests.simulation.model.events import EVENTS
+from tests.simulation.model.reuse import ReuseSteps
+from tests.simulation.model.runner import run_step, split_steps
+from tests.simulation.model.state import State
+
+STEP_S = {
+    **dict.fromkeys(("block", "cut", "cut_uplink", "cut_zones", "degrade_uplink", "firewall"), 0),
+    **dict.fromkeys(("heal", "lose", "move", "swap", "rename", "clock", "disk", "damage"), 0),
+    **dict.fromkeys(("kill", "power_off", "pause", "suspend", "resume", "wipe", "reload"), 0),
+    **dict.fromkeys(("deploy", "write", "wait"), 0),
+    **dict.fromkeys(("start", "start_servers", "duplicate", "force_leave"), 1),
+    **dict.fromkeys(("stop", "leave", "restart", "lose_servers"), 5),
+    **dict.fromkeys(("end_duplicate", "reuse_address"), 6),
+}
+"""The steps that a comparison can use, and their durations. `wait` takes its argument instead."""
+WAITS_S = (1, 3, 8, 20, 45)
+WARM_UP_S, RECOVERY_S = 15, 25
+
+
+def random_schedule(seed):
+    """Return a schedule with a firewall, a partition or neither, other events, and a recovery."""
+    rng = Random(seed)
+    if seed % 3 == 0:
+        hosts = rng.choice(schedules.FIREWALL_CLUSTERS).split()
+        steps = [schedules.random_firewall(rng), f"wait {rng.choice((1, 3, 8))}"]
+        if rng.random() < 0.4:
+            steps += schedules.random_server_outage(rng, hosts)
+        else:
+            steps += _random_events(rng, hosts)
+    elif seed % 3 == 1:
+        hosts = rng.choice(schedules.RACK_CLUSTERS).split()
+        steps = [*schedules.random_partition(rng, hosts), "heal"]
+    else:
+        hosts = rng.choice(schedules.CLUSTERS).split()
+        steps = _random_events(rng, hosts)
+    schedule = [f"cluster {' '.join(hosts)} {rng.choice(('init', 'stay', '', ''))}".strip()]
+    for step in [*steps, f"wait {RECOVERY_S}"]:
+        if step.startswith("wait") and rng.random() < 0.3:
+            schedule.append(f"deploy {rng.choice(hosts)}")
+        schedule.append(step)
+    return "; ".join(schedule)
+
+
+def _random_events(rng, hosts):
+    events = [event for event in EVENTS.values() if _has_fixed_duration(event)]
+    steps, endings = [], []
+    for event in rng.sample(events, rng.randint(1, 3)):
+        node, other = rng.sample(hosts, 2)
+        steps += [*schedules.expand(event.begin, node, other, hosts), f"wait {rng.choice(WAITS_S)}"]
+        endings += schedules.expand(event.end, node, other, hosts)
+    return steps + endings
+
+
+def _has_fixed_duration(event):
+    return all(name in STEP_S for name, *_ in split_steps(f"{event.begin}; {event.end}"))
+
+
+def score_schedule(cluster, schedule):
+    """Run a schedule, and return its seconds with each kind of wrong answer.
+
+    If a step exceeds its duration, the steps after it catch up with the timetable.
+    """
+    first, *lines = split_steps(schedule)
+    durations_s = [int(words[0]) if name == "wait" else STEP_S[name] for name, *words in lines]
+    steps = _ScoredSteps(State(cluster, []))
+    run_step(steps, cluster, *first)
+    cluster.advance(WARM_UP_S)
+    scorer, due_at = Scorer(cluster, sum(durations_s)), cluster.now
+    for line, duration_s in zip(lines, durations_s, strict=True):
+        run_step(steps, cluster, *line)
+        due_at += duration_s
+        cluster.advance(max(0, due_at - cluster.now))
+    return scorer.score
+
+
+class _ScoredSteps(ReuseSteps):
+    """The model's steps without its clients, which wait for responses."""
+
+    def __init__(self, state):
+        super().__init__(state)
+        self._web_ports = itertools.count(3000)
+
+    def deploy(self, node):
+        """Replace the host's instance with one on another port."""
+        if node.is_running:
+            web_service(node)["port"] = next(self._web_ports)
+            node.reload()
+
+    def restart(self, node):
+        self.stop(node)
+        self.start(node)
+
+    def write(self, *_):
+        """Do nothing, because the model's records are not scored."""
+
+    def wait(self, duration_s):
+        """Do nothing, because `score_schedule` lets the time pass."""

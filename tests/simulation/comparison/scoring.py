@@ -1,0 +1,64 @@
+"""Counts the seconds in which an agent's DNS answers are wrong, summed over the agents.
+
+An answer is compared only with the state of the hosts and the network. No time is allowed for
+noticing a change, so a score means something only beside that of another version.
+"""
+
+from tests.simulation.clients import Query
+from tests.simulation.kernel.network import network
+from tests.simulation.kernel.scheduler import scheduler
+
+ERRORS = ("missing", "dead", "unreachable", "failed")
+"""These are counted apart, so that one that lasts through a fault does not hide the others."""
+RESPONSE_S = 0.5
+"""A lookup that takes longer has failed."""
+
+
+def web_service(node):
+    """Return the definition of the host's instance, whose port no other instance has."""
+    return node.settings["services"][0]
+
+
+class Scorer:
+    """Looks up the service `web` of each datacenter on each running agent, once a second."""
+
+    def __init__(self, cluster, duration_s):
+        self.score = dict.fromkeys(ERRORS, 0)
+        self._cluster = cluster
+        for second in range(duration_s):
+            # Steps run at whole seconds.
+            scheduler.after(second + 0.25, self._look_up)
+
+    def _look_up(self):
+        for agent in self._cluster.nodes:
+            if agent.is_running:
+                queries = {
+                    datacenter: Query(agent, f"web.service.{datacenter}.consul", "SRV")
+                    for datacenter in self._cluster.datacenters
+                }
+                scheduler.after(RESPONSE_S, self._count, agent, queries)
+
+    def _count(self, agent, queries):
+        errors = set()
+        for datacenter, query in queries.items():
+            answer = query.wait() if query.is_done() else query.cancel()
+            errors.update(_errors_in(answer, agent, self._cluster.agents(datacenter)))
+        for error in errors if agent.is_running else ():
+            self.score[error] += 1
+
+
+def _errors_in(answer, agent, hosts):
+    if not answer or answer.code not in ("NOERROR", "NXDOMAIN"):
+        yield "failed"
+        return
+    live = {web_service(host)["port"]: host for host in hosts if host.is_up and not host.is_stopped}
+    if not live.keys() >= set(answer.values):
+        yield "dead"
+    for port, host in live.items():
+        # Firewalls and rules for single ports block the agents' traffic, but not the service's.
+        if network.is_cut(agent, host):
+            if port in answer.values:
+                yield "unreachable"
+        # The instance of a paused agent may or may not work, so either answer is right.
+        elif host.is_running and port not in answer.values:
+            yield "missing"
