@@ -1,4 +1,4 @@
-"""Lets a server answer HTTP lookups until a client agent first serves its own catalog.
+"""Lets a synced server answer HTTP lookups until this agent first serves its own catalog.
 
 Syncing a large catalog takes many seconds. `dns/startup.py` does the same for DNS.
 
@@ -43,6 +43,9 @@ PATHS: Final = frozenset(
     }
 )
 
+STARTUP_HEADER: Final = "X-Svcmesh-Startup-Read"
+"""Makes a server refuse a forwarded lookup if its catalog may be incomplete. 1.6.0 ignores it."""
+
 IN_FLIGHT_MAX: Final = 32
 """The number of distinct lookups that are sent to servers at a time. Others wait for their turn."""
 RETRY_S_MIN: Final = 0.05
@@ -53,7 +56,9 @@ def can_ask_server(call: Call) -> bool:
     """Return whether a server may answer this request in place of the local catalog."""
     agent = call.components
     return (
-        not (agent.readiness.has_served or agent.config.server)
+        not agent.readiness.has_served
+        # Servers that start together must not pass a request around.
+        and call.origin is None
         and not (agent.upstream and agent.upstream.is_authoritative)
         and call.route.path in PATHS
         and "routed" not in call.params
@@ -109,7 +114,11 @@ class StartupReads:
 async def _ask_servers(call: Call) -> Response:
     """Send the request, without blocking, to any server that filters as this agent would."""
     agent, packed = call.components, pack_request(call, b"")
-    packed = replace(packed, target=without_parameter(packed.target, "index"))
+    packed = replace(
+        packed,
+        target=without_parameter(packed.target, "index"),
+        headers={**packed.headers, STARTUP_HEADER: "true"},
+    )
     request = Forward(
         agent.view.datacenter, packed.METHOD, packed.body(), id=b"", is_write=False, waits_s=0.0
     )

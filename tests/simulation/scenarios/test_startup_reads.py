@@ -1,9 +1,11 @@
-"""A server answers the HTTP lookups of a client agent that has not finished its first sync."""
+"""A server answers the HTTP lookups of an agent that has not finished its first sync."""
 
 import pytest
 
+from svcmesh.api import HttpApi
 from svcmesh.api.common import startup_reads
 from svcmesh.catalog.replica.anti_entropy import AntiEntropy
+from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.catalog.replica.syncing import SyncState
 from tests.simulation.cluster import RPC
 
@@ -220,3 +222,52 @@ def test_new_host_resolves_tokens_before_its_catalog_has_synced(cluster, monkeyp
     s1.resume()
     assert (ports(lookup.wait(2)), key.wait(1).status) == ([80], 404)
     assert c1.dns("web.service").values == [80]
+
+
+@pytest.mark.parametrize("secure", [False, pytest.param(True, marks=slow)])
+def test_starting_servers_answer_only_through_a_synced_server(cluster, monkeypatch, secure):
+    s1, s2, s3 = cluster.start("s1 s2 s3", secure=secure)
+    s1.register("web", 80)
+    s2.register("web", 81, Check=None)
+    narrow = s1.put("acl/token", {})["SecretID"] if secure else ""
+    cluster.elect(s1)
+    stall_syncs(monkeypatch)
+    for server in s2, s3:
+        before = server.http("GET", WEB).index
+        restart(server)
+        early = server.begin("GET", WEB).wait(2)
+        assert (ports(early), early.index > before) == ([80, 81], True)
+        assert ports(server.http("GET", WEB, token=narrow)) == ([] if secure else [80, 81])
+        assert not is_synced(server)
+    for server in s2, s3:
+        cluster.cut(s1, server, RPC)
+    lookups = [one.begin("GET", path) for one in (s2, s3) for path in (WEB, "catalog/service/db")]
+    assert [one.wait(20).status for one in lookups] == [500] * 4
+
+
+@slow
+@pytest.mark.parametrize("name", ["s3", "c1"])
+def test_server_with_a_partial_catalog_does_not_answer(cluster, monkeypatch, name):
+    agents, create = {}, HttpApi.__init__
+
+    def remember(api, agent, **options):
+        agents[agent.config.node_name] = agent
+        create(api, agent, **options)
+
+    monkeypatch.setattr(HttpApi, "__init__", remember)
+    s1, s2, s3, _ = cluster.start("s1 s2 s3 c1")
+    s2.register("web", 80, Check=None)
+    cluster.elect(s1)
+    stall_syncs(monkeypatch)
+    starting = cluster[name]
+    for server in {s1, s3} - {starting}:
+        cluster.cut(starting, server, RPC)
+    restart(starting)
+    readiness = agents["s2"].readiness
+    readiness.state = readiness.state._replace(sync=Sync.PARTIAL)
+    monkeypatch.setattr(readiness, "_decide", lambda: None)
+    lookup = starting.begin("GET", WEB)
+    cluster.advance(4)
+    assert not lookup.is_done()
+    cluster.heal()
+    assert ports(lookup.wait(5)) == [80]

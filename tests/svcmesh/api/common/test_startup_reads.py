@@ -1,4 +1,4 @@
-"""Which lookups a server answers for a client agent whose catalog has not synced yet."""
+"""Which lookups a server answers for an agent whose catalog has not synced yet."""
 
 import asyncio
 from types import SimpleNamespace
@@ -14,7 +14,7 @@ from svcmesh.cluster.lan.tags import ALLOW_TAG, ENFORCED_TAG
 from svcmesh.store.results import NoLeaderError
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
 from tests.svcmesh.api.direct import DirectApi, now
-from tests.svcmesh.api.fakes import DEFAULT_CONFIG, config, member
+from tests.svcmesh.api.fakes import config, member
 from tests.virtual import in_virtual_time
 
 CLIENT = config(server=False)
@@ -54,7 +54,6 @@ class Starting(DirectApi):
     [
         pytest.param(f"{WEB}?routed", lambda _: None, id="routed"),
         pytest.param("/v1/coordinate/nodes", lambda _: None, id="not a lookup"),
-        pytest.param(WEB, lambda agent: setattr(agent, "config", DEFAULT_CONFIG), id="server"),
         pytest.param(
             WEB,
             lambda agent: setattr(agent, "upstream", SimpleNamespace(is_authoritative=True)),
@@ -72,6 +71,12 @@ async def test_read_that_a_server_may_not_answer_waits_for_the_sync(path, prepar
     api = Starting()
     prepare(api.agent)
     assert ((await api.get(path)).text, now(), api.asked) == (NOT_SYNCED, WAIT_S, [])
+
+
+@in_virtual_time
+async def test_forwarded_lookup_is_not_forwarded_again():
+    api = Starting()
+    assert ((await api.get(WEB, origin="s2")).text, now(), api.asked) == (NOT_SYNCED, 0, [])
 
 
 @in_virtual_time
