@@ -49,7 +49,7 @@ from svcmesh.net.http.states import (
     ReceiveState,
     ResponseState,
 )
-from svcmesh.net.http.writing import format_response_head
+from svcmesh.net.http.writing import HeadFormatter, format_response_head
 
 logger = logging.getLogger("http")
 
@@ -89,8 +89,7 @@ class ServerContext:
         self.on_get = on_get
         self.handle, self.fast_path, self.limiter = handle, fast_path, limiter
         self.slow_path_headers, self.hosts, self.has_tokens = slow_path_headers, hosts, has_tokens
-        self._headers = {name.lower(): (name, value) for name, value in headers.items()}
-        """Headers added to every response, by lowercase name."""
+        self.heads = HeadFormatter(headers)
         self.now = 0.0
         self.date = b""
         self.logs_requests = False
@@ -101,12 +100,6 @@ class ServerContext:
         self.connections: set[Connection] = set()
         self.is_draining = False
         """Whether each connection closes after its next response."""
-
-    def with_headers(self, own: Mapping[str, str]) -> dict[str, str]:
-        """Add the server's headers to `own`. They replace equal names, regardless of case."""
-        merged = {name: value for name, value in own.items() if name.lower() not in self._headers}
-        merged.update(self._headers.values())
-        return merged
 
 
 class Connection(asyncio.Protocol):
@@ -497,7 +490,7 @@ class Connection(asyncio.Protocol):
         is_chunked = size_bytes is None and not request.is_http10
         request.keeps_alive &= is_chunked or size_bytes is not None
         headers = stream.headers | ({"Transfer-Encoding": "chunked"} if is_chunked else {})
-        head = format_response_head(200, self._shared.with_headers(headers), size_bytes)
+        head = self._shared.heads.format(200, headers, size_bytes)
         self._transport.write(self._complete_head(request, head) + b"\r\n")
         async with aclosing(stream.chunks) as pieces:
             async for piece in pieces:
@@ -518,8 +511,8 @@ class Connection(asyncio.Protocol):
             await asyncio.sleep(0)
 
     def _make_head(self, response: Response) -> bytes:
-        headers = self._shared.with_headers(response.headers)
-        response.head = format_response_head(response.status, headers, len(response.body))
+        heads = self._shared.heads
+        response.head = heads.format(response.status, response.headers, len(response.body))
         return response.head
 
     def _complete_head(self, request: Request, head: bytes) -> bytes:

@@ -16,6 +16,7 @@ COMPRESS_BYTES_MIN: Final = 1024
 COPY_BYTES_MAX: Final = 64 * 1024
 GZIP: Final = zlib.MAX_WBITS | 16
 """zlib's `wbits` for the gzip format. This avoids the slow import of the `gzip` module."""
+_SMALL_WINDOW_BITS: Final = 13
 
 BASE_HEADERS: Final = {"Server": "svcmesh", "Vary": "Accept-Encoding"}
 JSON_HEADERS: Final = {**BASE_HEADERS, "Content-Type": "application/json"}
@@ -60,7 +61,11 @@ def error_response(error: SvcmeshError) -> Response:
 
 def compress(body: bytes) -> bytes:
     """Compress with gzip at the fastest level. The output is deterministic."""
-    return zlib.compress(body, level=1, wbits=GZIP)
+    if len(body) > 1 << _SMALL_WINDOW_BITS:
+        return zlib.compress(body, level=1, wbits=GZIP)
+    # Setting up zlib's default 256 KiB of tables takes longer than compressing a small body.
+    compressor = zlib.compressobj(level=1, wbits=_SMALL_WINDOW_BITS | 16, memLevel=4)
+    return compressor.compress(body) + compressor.flush()
 
 
 def replace_surrogates(text: str) -> str:

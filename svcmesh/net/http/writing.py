@@ -5,6 +5,8 @@ from collections.abc import Mapping
 from http import HTTPStatus
 from typing import Final
 
+from svcmesh.lib.loop.bounded_dict import bounded_cache
+
 _STATUS_LINES: Final = {
     status.value: f"HTTP/1.1 {status.value} {status.phrase}\r\n" for status in HTTPStatus
 }
@@ -32,3 +34,37 @@ def format_response_head(status: int, headers: Mapping[str, str], size_bytes: in
         fields += "X-Consul-Query-Backend: blocking-query\r\n"
     length = "" if size_bytes is None else f"Content-Length: {size_bytes}\r\n"
     return f"{_STATUS_LINES[status]}{fields}{length}".encode("utf-8", "replace")
+
+
+class HeadFormatter:
+    """Serializes response heads, with the headers that a server adds to all of them.
+
+    Few combinations of header names occur, so each is converted to a `%` template once.
+    """
+
+    def __init__(self, added: Mapping[str, str]) -> None:
+        """The `added` headers replace a response's headers of the same name, in any case."""
+        self._added = {name.lower(): (name, value) for name, value in added.items()}
+        self._template = bounded_cache(256)(self._make_template)
+
+    def format(self, status: int, headers: Mapping[str, str], size_bytes: int | None) -> bytes:
+        """Return the result of `format_response_head` for `headers` and the added headers."""
+        template, values = self._template(status, *headers), headers.values()
+        if template and size_bytes is not None and "".join(values).isprintable():
+            return (template % (*values, size_bytes)).encode()
+        return format_response_head(status, self._merge(headers), size_bytes)
+
+    def _merge(self, headers: Mapping[str, str]) -> dict[str, str]:
+        merged = {name: value for name, value in headers.items() if name.lower() not in self._added}
+        merged.update(self._added.values())
+        return merged
+
+    def _make_template(self, status: int, *names: str) -> str | None:
+        """Return a head with a placeholder for each value in `names`, and for the body's size.
+
+        Return None if an added header replaces one of `names`, or the fixed text contains `%`.
+        """
+        if any(name.lower() in self._added for name in names):
+            return None
+        head = format_response_head(status, self._merge(dict.fromkeys(names, "%s")), None).decode()
+        return head + "Content-Length: %d\r\n" if head.count("%") == len(names) else None
