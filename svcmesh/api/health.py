@@ -9,7 +9,7 @@ from svcmesh.api.common.authorization import result_filter_of
 from svcmesh.api.common.blocking import Read
 from svcmesh.api.common.central_config import add_instance_list
 from svcmesh.api.common.endpoints import Endpoints
-from svcmesh.api.common.instances import instances
+from svcmesh.api.common.instances import InstanceQuery, instance_filter
 from svcmesh.api.common.parameters import all_of, flag, near, node_meta, row_filter
 from svcmesh.api.common.permissions import CATALOG, KNOWN, ONE_NODE, ONE_SERVICE
 from svcmesh.api.common.readiness import doubt_of
@@ -42,28 +42,27 @@ def add_routes(endpoints: Endpoints) -> None:
 
 def service(call: Call) -> Read:
     """List a service's instances with their nodes and checks. `?passing` keeps healthy ones."""
-    return _instances(call, call.rest)
+    return instance_query(call).read(call, call.rest)
 
 
 def connect(call: Call) -> Read:
     """List a service's mesh-capable instances with checks. `?passing` keeps healthy ones."""
-    return _instances(call, CONNECT + call.rest)
+    return instance_query(call).read(call, CONNECT + call.rest)
 
 
-def _instances(call: Call, name: str) -> Read:
+def instance_query(call: Call) -> InstanceQuery:
+    """Parse the parameters of a list of instances with their checks."""
     also = None
     if call.params:
         # Clients drop the critical instances of a routed list, which must not leave them with none.
         is_usable_only = flag(call, "usable") or (flag(call, "routed") and doubt_of(call))
         also = is_passing if flag(call, "passing") else _is_usable if is_usable_only else None
-    return instances(
-        call,
-        name,
-        (service_topic(name), service_checks_topic(name)),
-        health_json,
-        selectors.HEALTH,
-        also=also,
-    )
+    matches = all_of(also, instance_filter(call, selectors.HEALTH))
+    return InstanceQuery(_topics, health_json, matches)
+
+
+def _topics(service: str) -> tuple[Topic, ...]:
+    return service_topic(service), service_checks_topic(service)
 
 
 def _is_usable(row: ServiceRow) -> bool:

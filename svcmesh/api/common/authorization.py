@@ -126,15 +126,16 @@ class RequestAuth:
         if self._permission.check is not None:
             self._permission.check(call)
         if self._permission.resources:
-            call.request.visibility = self._visibility_key(call, token)
-            if (unseen := self._missing_read_access(call, token)) is not None:
+            unseen = self._missing_read_access(call, token)
+            call.request.visibility = self._visibility_key(token, unseen)
+            if unseen is not None:
                 record_hidden(call, unseen)
 
-    def _visibility_key(self, call: Call, token: ResolvedToken) -> Hashable:
+    def _visibility_key(self, token: ResolvedToken, unseen: RequiredAccess | None) -> Hashable:
         key = visibility_key(token, self.gives_token, self._permission)
         # Use a separate key for hidden objects, so that another token's cached response does not
         # keep the denial from being recorded.
-        return key if self._missing_read_access(call, token) is None else (key, token.accessor)
+        return key if unseen is None else (key, token.accessor)
 
     def _missing_read_access(self, call: Call, token: ResolvedToken) -> RequiredAccess | None:
         return self._permission.hidden_target and self._permission.hidden_target(
@@ -146,10 +147,10 @@ class RequestAuth:
         token = self.resolver.known(self.secret, of_agent=call.route.path.startswith(AGENT_PATHS))
         if token is None:
             return False
-        return (
-            token.authorizer is self.token.authorizer
-            or self._visibility_key(call, token) == call.request.visibility
-        )
+        if token.authorizer is self.token.authorizer:
+            return True
+        unseen = self._missing_read_access(call, token)
+        return self._visibility_key(token, unseen) == call.request.visibility
 
     async def resolve(self, call: Call) -> None:
         """Resolve the request's token, querying a server if necessary, and authorize it.

@@ -67,8 +67,9 @@ def _catalog_lookup(resource: Resource, name: Callable[[Call], str]) -> Permissi
     """Return the permission for a filtered read of one named service or node."""
 
     def unseen(call: Call, authorizer: Authorizer) -> RequiredAccess | None:
-        need = RequiredAccess(resource, READ, name(call))
-        return None if authorizer.reads_all(resource) or authorizer.allows(*need) else need
+        if authorizer.reads_all(resource) or authorizer.allows(resource, READ, name(call)):
+            return None
+        return RequiredAccess(resource, READ, name(call))
 
     return checked_by_handler(Resource.NODE, Resource.SERVICE, hidden_target=unseen)
 
