@@ -1,17 +1,14 @@
 """Rendering of catalog rows and service definitions in Consul's exact JSON format."""
 
-from collections.abc import Mapping
-from ipaddress import IPv4Address, ip_address
-from itertools import chain
 from operator import attrgetter
 from typing import Final
 
 import orjson
 
+from dnsserver.addresses import pack_address
 from svcmesh.catalog.records import CheckRecord, MeshServiceRecord, NodeRecord, ServiceRecord
 from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
 from svcmesh.config import AgentConfig
-from svcmesh.lib.loop.bounded_dict import bounded_cache
 from svcmesh.services.definitions.optional_fields import locality_json, optional_json
 from svcmesh.services.definitions.services import ServiceDefinition, with_default_locality
 
@@ -33,8 +30,8 @@ def node_json(node: NodeRow) -> Json:
         "Node": node.name,
         "Address": record.address,
         "Datacenter": record.datacenter,
-        "TaggedAddresses": _or_null(record, "tagged_addresses", record.tagged_addresses),
-        "Meta": _or_null(record, "meta", record.meta),
+        "TaggedAddresses": record.tagged_addresses or _empty(record, "tagged_addresses"),
+        "Meta": record.meta or _empty(record, "meta"),
         "CreateIndex": node.create_index,
         "ModifyIndex": node.modify_index,
     }
@@ -46,54 +43,59 @@ def node_json(node: NodeRow) -> Json:
 def catalog_service_json(row: ServiceRow) -> Json:
     """Render a service instance with its node, as in `/v1/catalog/service/:name`."""
     node, record = row.node, row.record
-    body = node.body
+    body, tagged = node.body, row_addresses(row)
+    proxy, connect = _proxy_and_connect(record)
     value: Json = {
         "ID": node.id,
         "Node": node.name,
         "Address": body.address,
         "Datacenter": body.datacenter,
-        "TaggedAddresses": _or_null(body, "tagged_addresses", body.tagged_addresses),
-        "NodeMeta": _or_null(body, "meta", body.meta),
-        "ServiceKind": record.kind if isinstance(record, MeshServiceRecord) else "",
+        "TaggedAddresses": body.tagged_addresses or _empty(body, "tagged_addresses"),
+        "NodeMeta": body.meta or _empty(body, "meta"),
+        "ServiceKind": record.kind if type(record) is MeshServiceRecord else "",
         "ServiceID": record.id,
         "ServiceName": record.name,
         "ServiceTags": record.tags,
         "ServiceAddress": record.address,
+        "ServiceTaggedAddresses": tagged,
+        "ServiceWeights": _weights(record),
+        "ServiceMeta": record.meta,
+        "ServicePort": record.port,
+        **optional_json(record, "Service"),
+        "ServiceEnableTagOverride": record.enable_tag_override,
+        "ServiceProxy": proxy,
+        "ServiceConnect": connect,
+        "CreateIndex": row.reported_create_index,
+        "ModifyIndex": row.modify_index,
     }
-    if tagged := row_addresses(row):
-        value["ServiceTaggedAddresses"] = tagged
-    value["ServiceWeights"] = _weights(record)
-    value["ServiceMeta"] = record.meta
-    value["ServicePort"] = record.port
-    value |= optional_json(record, "Service")
-    value["ServiceEnableTagOverride"] = record.enable_tag_override
-    value["ServiceProxy"], value["ServiceConnect"] = _proxy_and_connect(record)
-    value["CreateIndex"] = row.reported_create_index
-    value["ModifyIndex"] = row.modify_index
+    if not tagged:
+        del value["ServiceTaggedAddresses"]
     return value
 
 
 def node_service_json(row: ServiceRow) -> Json:
     """Render a service instance without its node, as in `/v1/catalog/node/:name`."""
-    record = row.record
-    value: Json = _kind(record)
-    value |= {
+    record, tagged = row.record, row_addresses(row)
+    proxy, connect = _proxy_and_connect(record)
+    value: Json = {
         "ID": record.id,
         "Service": record.name,
         "Tags": record.tags,
         "Address": record.address,
+        "TaggedAddresses": tagged,
+        "Meta": record.meta or _empty(record, "meta"),
+        "Port": record.port,
+        **optional_json(record),
+        "Weights": _weights(record),
+        "EnableTagOverride": record.enable_tag_override,
+        "Proxy": proxy,
+        "Connect": connect,
+        "CreateIndex": row.reported_create_index,
+        "ModifyIndex": row.modify_index,
     }
-    if tagged := row_addresses(row):
-        value["TaggedAddresses"] = tagged
-    value["Meta"] = _or_null(record, "meta", record.meta)
-    value["Port"] = record.port
-    value |= optional_json(record)
-    value["Weights"] = _weights(record)
-    value["EnableTagOverride"] = record.enable_tag_override
-    value["Proxy"], value["Connect"] = _proxy_and_connect(record)
-    value["CreateIndex"] = row.reported_create_index
-    value["ModifyIndex"] = row.modify_index
-    return value
+    if not tagged:
+        del value["TaggedAddresses"]
+    return _kind(record) | value if type(record) is MeshServiceRecord else value
 
 
 def check_json(row: CheckRow) -> Json:
@@ -101,7 +103,7 @@ def check_json(row: CheckRow) -> Json:
     record = row.record
     definition = orjson.Fragment(record.definition) if record.definition else {}
     value = _check(row.node.name, record, definition, (row.create_index, row.modify_index))
-    if not row.node.is_own and (record.interval or record.timeout):
+    if (record.interval or record.timeout) and not row.node.is_own:
         value["Interval"], value["Timeout"] = record.interval, record.timeout
     return value
 
@@ -111,19 +113,18 @@ def health_json(row: ServiceRow) -> Json:
     return {
         "Node": node_json(row.node),
         "Service": node_service_json(row),
-        "Checks": [check_json(check) for check in chain(row.node.node_checks, row.checks)],
+        "Checks": [*map(check_json, row.all_checks())],
     }
 
 
 def selected_json(row: ServiceRow) -> Json:
     """Render an instance for a prepared query. As in Consul, empty tags and checks are null."""
-    checks = chain(row.node.node_checks, row.checks)
     return {
         "Node": node_json(row.node),
         "Service": {**node_service_json(row), "Tags": row.record.tags or None},
         "Checks": [
             {**check_json(check), "ServiceTags": check.record.service_tags or None}
-            for check in checks
+            for check in row.all_checks()
         ]
         or None,
     }
@@ -172,7 +173,7 @@ def _kind(record: ServiceRecord) -> Json:
 
 def _proxy_and_connect(record: ServiceRecord) -> tuple[object, Json]:
     """Return the values of an instance's `Proxy` and `Connect` fields."""
-    if not isinstance(record, MeshServiceRecord):
+    if type(record) is not MeshServiceRecord:
         return NO_PROXY, {}
     proxy = orjson.Fragment(record.proxy) if record.proxy else NO_PROXY
     return proxy, {"Native": True} if record.is_native else {}
@@ -196,11 +197,9 @@ def _check(node: str, record: CheckRecord, definition: object, indexes: tuple[in
     }
 
 
-def _or_null(
-    record: NodeRecord | ServiceRecord, name: str, given: Mapping[str, str]
-) -> Mapping[str, str] | None:
-    """Return the map `given`, or None if the field `name` was never set, as Consul does."""
-    return given if given or name in (record.given_empty or ()) else None
+def _empty(record: NodeRecord | ServiceRecord, name: str) -> Json | None:
+    """Render the empty map in the field `name`. As in Consul, it is null if it was never set."""
+    return {} if name in (record.given_empty or ()) else None
 
 
 def _weights(record: ServiceRecord) -> Json:
@@ -210,9 +209,9 @@ def _weights(record: ServiceRecord) -> Json:
 def row_addresses(row: ServiceRow) -> Json:
     """Render the tagged addresses of a service instance, keyed by tag."""
     record = row.record
-    if row.node.is_own:
-        return agent_addresses(record) if record.address or record.tagged_addresses else {}
-    return _addresses(record)
+    if not (record.address or record.tagged_addresses):
+        return {}
+    return agent_addresses(record) if row.node.is_own else _addresses(record)
 
 
 def agent_addresses(record: ServiceRecord) -> Json:
@@ -236,9 +235,8 @@ def _addresses(record: ServiceRecord) -> Json:
     }
 
 
-@bounded_cache(1024)
 def _family(address: str) -> str:
-    try:
-        return "ipv4" if isinstance(ip_address(address), IPv4Address) else "ipv6"
-    except ValueError:
-        return ""
+    """Return "ipv4" or "ipv6", or "" for a host name. An IPv6 address may have a zone."""
+    if ":" in address:
+        return "ipv6" if pack_address(address.partition("%")[0]) else ""
+    return "ipv4" if pack_address(address) else ""

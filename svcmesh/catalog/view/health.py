@@ -1,13 +1,13 @@
 """Health and selection of service instances and nodes, by Consul's rules."""
 
 from collections.abc import Mapping
-from itertools import chain
 from typing import Final
 
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.catalog.view.rows import NodeRow, ServiceRow
 
 _KNOWN_STATUSES: Final = frozenset(HealthStatus)
+_PASSING: Final = HealthStatus.PASSING.value
 
 
 def instance_status(row: ServiceRow) -> HealthStatus | None:
@@ -15,7 +15,7 @@ def instance_status(row: ServiceRow) -> HealthStatus | None:
 
     Returns None if no check is critical but an external check has a nonstandard status.
     """
-    statuses = {check.record.status for check in chain(row.node.node_checks, row.checks)}
+    statuses = {check.record.status for check in row.all_checks()}
     if HealthStatus.CRITICAL in statuses:
         return HealthStatus.CRITICAL
     if not statuses <= _KNOWN_STATUSES:
@@ -25,10 +25,10 @@ def instance_status(row: ServiceRow) -> HealthStatus | None:
 
 def is_passing(row: ServiceRow) -> bool:
     """Return whether every check of the instance and of its node is passing."""
-    return all(
-        check.record.status == HealthStatus.PASSING
-        for check in chain(row.node.node_checks, row.checks)
-    )
+    for check in row.all_checks():  # noqa: SIM110 -- `all` with a generator is much slower
+        if check.record.status != _PASSING:
+            return False
+    return True
 
 
 def is_served(status: str | None, *, only_passing: bool) -> bool:
@@ -38,10 +38,7 @@ def is_served(status: str | None, *, only_passing: bool) -> bool:
 
 def has_tags(row: ServiceRow, tags: tuple[str, ...]) -> bool:
     """Return whether the instance has all of `tags`, which must be lowercase."""
-    if not tags:
-        return True
-    own = [tag.lower() for tag in row.record.tags]
-    return all(tag in own for tag in tags)
+    return not tags or {*map(str.lower, row.record.tags)}.issuperset(tags)
 
 
 def has_node_meta(node: NodeRow, wanted: Mapping[str, str]) -> bool:

@@ -7,6 +7,7 @@ the affected rows and topics with it, and wakes their watches on commit.
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from operator import attrgetter
 from typing import Final
 
 from msgspec.structs import replace
@@ -45,6 +46,12 @@ from svcmesh.catalog.view.topics import (
 
 ID_LETTERS_MIN: Final = 2
 """Minimum length of a node ID prefix in a lookup."""
+
+_SERVICE_INDEXES: Final[Mapping[Part, Callable[[ServiceGroup], int]]] = {
+    Part.SERVICE: attrgetter("rows_index"),
+    Part.SERVICE_CHECKS: attrgetter("checks_index"),
+    Part.SERVICE_SUSPECTS: attrgetter("suspects_index"),
+}
 
 RowsListener = Callable[[Iterable[ServiceRow], Iterable[str]], None]
 """Called after a change with the affected instances (added, removed, modified, or with changed
@@ -213,20 +220,15 @@ class ShownRows:
         return max(map(self._topic_index, topics))
 
     def _topic_index(self, topic: Topic) -> int:
+        if (index_of := _SERVICE_INDEXES.get(topic.part)) is not None:
+            group = self._groups.get(topic.key)
+            return self._services_gone_index if group is None else index_of(group)
         match topic.part:
             case Part.NODE | Part.NODE_CHECKS:
                 node = self._nodes.get(topic.key)
                 if node is None:
                     return self._nodes_gone_index
                 return node.rows_index if topic.part is Part.NODE else node.checks_index
-            case Part.SERVICE | Part.SERVICE_CHECKS:
-                group = self._groups.get(topic.key)
-                if group is None:
-                    return self._services_gone_index
-                return group.rows_index if topic.part is Part.SERVICE else group.checks_index
-            case Part.SERVICE_SUSPECTS:
-                group = self._groups.get(topic.key)
-                return self._services_gone_index if group is None else group.suspects_index
             case Part.ADDRESS:
                 return self._indexes[Part.NODES]
             case Part.POLICY:
