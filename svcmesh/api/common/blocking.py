@@ -3,7 +3,7 @@
 An endpoint declares the topics that its response depends on and how to build the response.
 Responses go into a bounded cache and are reused while the index of their topics is unchanged.
 Queries that differ only in their blocking parameters share an entry. A large response is built once
-for all concurrent requests.
+for all concurrent requests. A list of instances is cached only if it is watched or read again.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ from svcmesh.lib.loop.time_slicing import run_sliced, try_run_inline
 from svcmesh.net.http.blocking import BlockingQueries, Waiter
 from svcmesh.net.http.cache import CachedResponse, QueryKey, ResponseCache, Topics, query_key_of
 from svcmesh.net.http.encoding import JSON_HEADERS
-from svcmesh.net.http.lists import RowJsonCache, Steps, encode
+from svcmesh.net.http.lists import RowJsonCache, Rows, Steps, encode
 from svcmesh.net.http.messages import HandlerResult, Response, await_result
 from svcmesh.net.http.responses import (
     COMPRESS_INLINE_BYTES_MAX,
@@ -185,6 +185,11 @@ class ReadService:
                 return cached.response
             if (in_flight := self._large_builds.find((cache_key, built_at_index))) is not None:
                 return in_flight
+        value, store = read.build(), self._cache.put
+        fragments: RowJsonCache | None = self.fragments
+        if isinstance(value, Rows) and value.is_cacheable and not options.index:
+            fragments = self.fragments.if_repeated(read.topics, len(value.rows))
+            store = self._cache.put_if_repeated
 
         def respond(body: bytes, more: Mapping[str, str]) -> Response:
             headers = {
@@ -195,10 +200,10 @@ class ReadService:
             }
             response = Response(body, headers)
             if cache_key is not None:
-                self._cache.put(cache_key, CachedResponse(topics, built_at_index, response))
+                store(cache_key, CachedResponse(topics, built_at_index, response))
             return response
 
-        steps = encode(read.build(), pretty="pretty" in call.params, fragments=self.fragments)
+        steps = encode(value, pretty="pretty" in call.params, fragments=fragments)
         if (doubt := doubt_of(call, is_diagnostic=read.is_diagnostic)) is not None:
             steps = _unless_empty(steps, doubt, call)
         body = try_run_inline(steps)

@@ -10,8 +10,8 @@ from typing import Any, Final, Protocol
 
 from msgspec import Struct
 
-from svcmesh.lib.loop.bounded_dict import text_size
 from svcmesh.net.http.messages import Request, Response, split_query
+from svcmesh.net.http.repeats import RepeatFilter
 
 CACHE_BYTES_MAX: Final = 8 * 1024 * 1024
 BODY_BYTES_MAX: Final = 512 * 1024
@@ -64,6 +64,7 @@ class ResponseCache:
         self._source = source
         self._entries: OrderedDict[QueryKey, CachedResponse] = OrderedDict()
         self._size_bytes = 0
+        self._repeats = RepeatFilter(CACHE_BYTES_MAX)
 
     def get(self, dependency: QueryKey) -> CachedResponse | None:
         """Return the cached response for a query, or None if it is missing or out of date."""
@@ -103,6 +104,12 @@ class ResponseCache:
         while self._size_bytes > CACHE_BYTES_MAX:
             self._drop(next(iter(self._entries)))
 
+    def put_if_repeated(self, key: QueryKey, entry: CachedResponse) -> None:
+        """Cache a response like `put`, but only if the same query was also made recently."""
+        size_bytes = len(entry.response.body)
+        if size_bytes <= BODY_BYTES_MAX and self._repeats.note(key, size_bytes + OVERHEAD_BYTES):
+            self.put(key, entry)
+
     def _drop(self, key: QueryKey) -> None:
         entry = self._entries.pop(key, None)
         if entry is not None:
@@ -110,7 +117,8 @@ class ResponseCache:
 
 
 def _size_of(key: QueryKey, entry: CachedResponse) -> int:
-    return len(entry.response.body) + len(key[0]) + text_size(entry.topics) + OVERHEAD_BYTES
+    # Each topic can hold a name from the request target.
+    return len(entry.response.body) + len(key[0]) * (1 + len(entry.topics)) + OVERHEAD_BYTES
 
 
 def query_key_of(request: Request) -> QueryKey:

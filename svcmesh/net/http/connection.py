@@ -67,6 +67,9 @@ _CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 FastPathLookup = Callable[[FastPathKey], Response | None]
 """Returns the cached response to a GET request, or None if there is no current one."""
 
+FastPathBuilder = Callable[[FastPathKey, str], Response | None]
+"""Builds the response to a GET request from a client address, or returns None to decline."""
+
 GetObserver = Callable[[str, str], None]
 """Receives the target and the client's address of each GET request, once, when it arrives."""
 
@@ -85,8 +88,9 @@ class ServerContext:
         *,
         has_tokens: bool,
         on_get: GetObserver,
+        build_fast: FastPathBuilder | None,
     ) -> None:
-        self.on_get = on_get
+        self.on_get, self.build_fast = on_get, build_fast
         self.handle, self.fast_path, self.limiter = handle, fast_path, limiter
         self.slow_path_headers, self.hosts, self.has_tokens = slow_path_headers, hosts, has_tokens
         self.heads = HeadFormatter(headers)
@@ -341,7 +345,7 @@ class Connection(asyncio.Protocol):
     # -- responses --------------------------------------------------------------------------
 
     def _try_fast_path(self, key: FastPathKey) -> bool:
-        """Write the cached response to a GET, if there is one. Return True if it was written.
+        """Write the response to a GET if it is cached or quick to build. Return True if written.
 
         Nothing is written while the connection is busy or every request is being logged.
         """
@@ -354,11 +358,25 @@ class Connection(asyncio.Protocol):
         ):
             return False
         response = shared.fast_path(key)
+        # A response without a head was cached for another agent, so its URL may be blocked here.
         if response is None or not response.head:
-            return False
+            response = self._build_fast(key)
+            if response is None:
+                return False
         self._transport.write(b"".join((response.head, shared.date, b"\r\n", response.body)))
         shared.on_get(key[0], self._client or "")
         return True
+
+    def _build_fast(self, key: FastPathKey) -> Response | None:
+        """Build a response with its head, as one of the current batch of pipelined requests."""
+        build = self._shared.build_fast
+        if build is None or not self._batch_remaining:
+            return None
+        response = build(key, self._client or "")
+        if response is not None:
+            self._batch_remaining -= 1
+            self._make_head(response)
+        return response
 
     def _enqueue(self, request: Request) -> None:
         if self.response_state is ResponseState.OVER:

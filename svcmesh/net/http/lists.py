@@ -3,7 +3,7 @@
 See `lib/loop/time_slicing.py`. `RowJsonCache` caches the JSON of catalog rows across responses.
 """
 
-from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from collections.abc import Callable, Generator, Hashable, Iterable, Mapping, Sequence
 from functools import partial
 from io import BytesIO
 from itertools import chain
@@ -12,9 +12,12 @@ from typing import Any, Final
 from msgspec import Struct, field
 
 from svcmesh.net.http.encoding import json_bytes, prettify
+from svcmesh.net.http.repeats import RepeatFilter
 
 FRAGMENTS_BYTES_MAX: Final = 24 * 1024 * 1024
 FRAGMENT_OVERHEAD_BYTES: Final = 200
+ROW_BYTES_MIN: Final = 512
+"""A low estimate of the space that one cached row takes."""
 
 ROWS_PER_STEP: Final = 4
 
@@ -71,6 +74,12 @@ class RowJsonCache:
         self._bytes_max = bytes_max
         self._size_bytes = 0
         self._rendered: dict[Render, _Rendered] = {}
+        self._repeats = RepeatFilter(bytes_max)
+
+    def if_repeated(self, source: Hashable, row_count: int) -> "RowJsonCache | None":
+        """Record a read of the list `source`. Return this cache if it was also read recently."""
+        is_repeated = row_count > 0 and self._repeats.note(source, row_count * ROW_BYTES_MIN)
+        return self if is_repeated else None
 
     def encoder_for(self, render: Render) -> Callable[[Any], bytes]:
         """Return a caching function that encodes a row as JSON using `render`."""
@@ -132,6 +141,13 @@ def encode_short(value: object, *, pretty: bool = False, is_exact: bool = False)
     """Encode a plain value as JSON in one step. It must not be `Rows` or `IncrementalJson`."""
     body = json_bytes(value, is_exact=is_exact)
     return prettify(body) if pretty else body
+
+
+def encode_few(rows: Iterable[Any], render: Render, fragments: RowJsonCache | None) -> bytes:
+    """Encode a few rows as a JSON array in one step."""
+    if fragments is None:
+        return json_bytes([*map(render, rows)])
+    return b"[%s]" % b",".join(map(fragments.encoder_for(render), rows))
 
 
 def _encode_rows(

@@ -17,7 +17,13 @@ from svcmesh.lib.loop.accepting import accept_queued, start_accepting, stop_acce
 from svcmesh.lib.loop.ticks import next_tick_at
 from svcmesh.lib.loop.time_slicing import TimeSlicer
 from svcmesh.lib.system import has_peer_closed
-from svcmesh.net.http.connection import Connection, FastPathLookup, GetObserver, ServerContext
+from svcmesh.net.http.connection import (
+    Connection,
+    FastPathBuilder,
+    FastPathLookup,
+    GetObserver,
+    ServerContext,
+)
 from svcmesh.net.http.limits import (
     BACKLOG,
     LAST_REQUEST_S,
@@ -59,6 +65,7 @@ class HttpServer:
         tls: ssl.SSLContext | None = None,
         handshake_timeout_s: float | None = None,
         on_get: GetObserver = lambda _target, _client: None,
+        build_fast: FastPathBuilder | None = None,
     ) -> None:
         """Create the server without listening yet.
 
@@ -75,6 +82,7 @@ class HttpServer:
             tls: The context for addresses that serve TLS.
             handshake_timeout_s: The timeout of TLS handshakes.
             on_get: Observes every GET request, including those on the fast path.
+            build_fast: May build the response to a simple GET for which `fast_path` has none.
         """
         self._shared = ServerContext(
             handle,
@@ -85,6 +93,7 @@ class HttpServer:
             headers,
             has_tokens=has_tokens,
             on_get=on_get,
+            build_fast=build_fast,
         )
         self._connect = partial(Connection, self._shared)
         self._unix_sockets = unix_sockets

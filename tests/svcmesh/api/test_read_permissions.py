@@ -14,6 +14,7 @@ import aiohttp
 import pytest
 
 from svcmesh.api.common.forwarded_messages import PackedRequest
+from svcmesh.api.fast_lookups import FastLookups
 from svcmesh.net.http import dispatch
 from svcmesh.net.http.routing import split_target
 from svcmesh.store.state.commands import KvSet
@@ -116,7 +117,9 @@ class Crawler:
         return dict.fromkeys([route, *(found.values() or [route + NAME])])
 
     async def _parameters(self, url):
-        await self.get(extended(url, "unknown"))
+        # An unknown parameter keeps the requests on the regular path, which records the names.
+        url = extended(url, "unknown")
+        await self.get(url)
         found = {}
         # One parameter can lead the handler to look up others.
         while names := sorted(self._looked_up[url.partition("?")[0]] - found.keys()):
@@ -148,6 +151,14 @@ def is_leak(url, reply):
 
 @pytest.mark.slow
 async def test_no_pair_of_parameters_reveals_an_unreadable_object(monkeypatch):
+    fast_tokens, respond = set(), FastLookups.respond
+
+    def respond_and_record(lookups, key, client):
+        if (response := respond(lookups, key, client)) is not None and NAME in key[0]:
+            fast_tokens.add(key[2])
+        return response
+
+    monkeypatch.setattr(FastLookups, "respond", respond_and_record)
     async with crawling(monkeypatch) as crawler:
         tokens = [await crawler.server.create_token(rules) for rules in ("", READS_OTHERS)]
         shown, tried, leaks = set(), set(), {}
@@ -157,12 +168,15 @@ async def test_no_pair_of_parameters_reveals_an_unreadable_object(monkeypatch):
             for url in [base, *(extended(base, *choice) for choice in choices)]:
                 # This fills the caches, and shows whether the URL has anything to reveal.
                 reply = await crawler.get(url)
+                if url.startswith(("/v1/catalog/", "/v1/health/")) and is_leak(url, reply):
+                    await crawler.get(url)  # Instances are cached only on their second read.
                 shown |= {kind for kind, _ in markers_in(reply.body)}
                 for token in tokens if is_leak(url, reply) else ():
                     if is_leak(url, narrow := await crawler.get(url, token)):
                         leaks.setdefault(base, f"{url}: {narrow.body}")
         assert not leaks, "\n".join(leaks.values())
         assert shown == set(KINDS)
+        assert fast_tokens == {ROOT, *tokens}
         assert tried >= {"revision", "separator", "index", "dc", "filter", "passing"}
         assert crawler.server.agent.parts.http.counters()["hot_answers"] > 0
 

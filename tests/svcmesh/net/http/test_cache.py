@@ -11,8 +11,8 @@ from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.net.http.wire import Wire, head_lines, run
 
 WEB = b"GET /v1/health/service/web HTTP/1.1\r\nHost: localhost\r\n\r\n"
-REPEATS = 3
-"""The first response is built, the second is cached, and the third also skips the parser."""
+REPEATS = 4
+"""The first two responses are built. The others are cached, and also skip the parser."""
 
 
 def test_response_is_cached_until_the_catalog_changes() -> None:
@@ -126,7 +126,8 @@ def test_body_that_equals_the_previous_input_is_not_treated_as_a_request() -> No
     both = WEB + head % len(WEB + head % 100)
 
     async def scenario(wire: Wire) -> None:
-        await wire.exchange(WEB)
+        for _ in range(2):
+            await wire.exchange(WEB)
         assert (await wire.exchange(both))[0].startswith(b"HTTP/1.1 200 ")
         # The second copy is the body of the PUT that the first copy ended with.
         assert (await wire.exchange(both))[0].startswith(b"HTTP/1.1 405 ")
@@ -142,7 +143,7 @@ def test_body_that_equals_the_previous_input_is_not_treated_as_a_request() -> No
 @pytest.mark.parametrize("name", ["traceparent", "X-Request-Id", "User-Agent"])
 def test_irrelevant_headers_do_not_prevent_cache_hits(name: str) -> None:
     async def scenario(wire: Wire) -> None:
-        for number in range(5):
+        for number in range(6):
             await wire.exchange(WEB.replace(b"Host", b"%s: %d\r\nHost" % (name.encode(), number)))
         assert wire.fast_path_hits == 4
 

@@ -59,6 +59,7 @@ class Walk:
             {},
             has_tokens=False,
             on_get=lambda *_: None,
+            build_fast=None,
         )
         self.connection = Connection(shared)
         self.connection.connection_made(self.wire)
