@@ -73,10 +73,8 @@ def save_archive(client: Client, name: str) -> int:
     """
     unverified = Path(name + UNVERIFIED)
     try:
-        with replacing_file(Path(name), temporary=unverified) as file:
+        with replacing_file(Path(name), temporary=unverified, verify=_verify_download) as file:
             index = client.download(PATH, file)
-            file.seek(0)
-            _verify_download(file)
     except ApiError as error:
         raise CommandError(f"Error saving snapshot: {error}") from None
     except OSError as error:
@@ -88,12 +86,13 @@ def save_archive(client: Client, name: str) -> int:
     return index
 
 
-def _verify_download(file: IO[bytes]) -> None:
+def _verify_download(path: Path) -> None:
     # Lazy import: other commands do not need it.
     from svcmesh.store.forwarding.archive import ArchiveError, verify_archive_untrusted
 
     try:
-        verify_archive_untrusted(file)
+        with path.open("rb") as file:
+            verify_archive_untrusted(file)
     except (ArchiveError, OSError) as error:
         raise CommandError(f"Error verifying snapshot file: {error}") from None
 

@@ -166,3 +166,15 @@ def test_short_writes_are_continued(path, monkeypatch):
     with path.open("wb") as file:
         write_all(file.fileno(), b"content")
     assert path.read_bytes() == b"content"
+
+
+def test_new_file_is_write_only_and_is_closed_before_it_is_verified(path):
+    seen = []
+
+    def verify(temporary):
+        seen.extend((file.closed, temporary.read_bytes(), path.read_bytes()))
+
+    with durable.replacing_file(path, verify=verify) as file:
+        assert not file.readable()
+        file.write(b"new")
+    assert seen == [True, b"new", b"old"]
