@@ -83,7 +83,7 @@ class DnsConfig:
     a_record_limit: int = 0
     """Maximum address records in a service response, over UDP or TCP. 0 means no limit."""
     enable_truncate: bool = False
-    """Whether to set the TC flag when records are omitted from a service response."""
+    """Whether to set the TC flag when records are omitted from a service response over UDP."""
     enable_additional_node_meta_txt: bool = True
     """Whether to add node metadata as TXT records to the additional section."""
     soa: SoaConfig = field(default_factory=SoaConfig)

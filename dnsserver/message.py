@@ -36,6 +36,8 @@ UDP_BYTES_DEFAULT: Final = 512
 UDP_BYTES_MAX: Final = 65507
 """The largest UDP payload of an IPv4 datagram."""
 TCP_BYTES_MAX: Final = 65535
+RESOLVER_RESERVE_BYTES: Final = 512
+"""Room in a TCP response for what a forwarding resolver adds, such as a cookie or padding."""
 SMALL_UNCOMPRESSED_BYTES_MAX: Final = 505
 """A shortened 512-byte response stays within this size even if a forwarder decompresses it."""
 
@@ -105,7 +107,7 @@ class SizeLimit(Struct, frozen=True):
 def _size_limit_for(edns: Edns | None, config: DnsConfig, *, is_tcp: bool) -> SizeLimit:
     """Return the response size limit for a query's transport and EDNS0 payload size."""
     if is_tcp:
-        return SizeLimit(TCP_BYTES_MAX, None)
+        return SizeLimit(TCP_BYTES_MAX - RESOLVER_RESERVE_BYTES, None)
     offered = UDP_BYTES_DEFAULT if edns is None else edns.udp_bytes
     if offered <= UDP_BYTES_DEFAULT:
         return SizeLimit(UDP_BYTES_DEFAULT, config.small_answers_max)
@@ -272,7 +274,8 @@ class ResponseTemplate:
         flags = self._flags | answer.rcode
         if answer.is_authoritative:
             flags |= AA
-        if sets_tc:
+        # Resolvers discard a TCP response with TC, because they have no larger transport to try.
+        if sets_tc and not self.is_tcp:
             flags |= TC
         additional += self.edns is not None
         return _HEAD.pack(flags, 1, answers, authority, additional)

@@ -38,6 +38,7 @@ from dnsserver.config import RecursorConfig
 from dnsserver.counters import DnsCounters
 from dnsserver.message import (
     QUESTION_END_BYTES,
+    TCP_BYTES_MAX,
     UDP_BYTES_DEFAULT,
     DnsAnswer,
     encode_upstream_query,
@@ -240,7 +241,9 @@ class Recursors:
 
         If it exceeds the client's size limit, its records are removed and TC is set.
         """
-        query, packet, bytes_max = pending.query, pending.packet, pending.room.bytes_max
+        query, packet = pending.query, pending.packet
+        # A recursor's response cannot be shortened, so it may fill a whole TCP message.
+        bytes_max = TCP_BYTES_MAX if pending.is_tcp else pending.room.bytes_max
         if (question := query.question.lower()) in self._loop_probes:
             self._loop_probes[question] = True
             return None

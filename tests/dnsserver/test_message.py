@@ -149,3 +149,19 @@ def test_rotation_reuses_a_bounded_number_of_recent_responses():
     late = set(islice(rotate_responses(count(), 3, Random(1)), 5000, 5000 + 2 * ROTATION_MAX))
     assert ROTATION_MAX <= len(late) <= ROTATION_MAX + 2
     assert min(late) > ROTATION_MAX
+
+
+@pytest.mark.parametrize(
+    ("type_", "instances", "address"),
+    [
+        ("AAAA", 2400, "fd00::{}"),
+        ("ANY", 2400, "fd00::{}"),
+        ("SRV", 1200, "fd00::{}"),
+        ("SRV", 1000, "x" * 50 + "{}.example"),
+    ],
+)
+def test_shortened_tcp_response_has_no_tc_and_leaves_room_for_a_resolver(type_, instances, address):
+    seen = client_for(instances, address).ask(WEB, type_, is_tcp=True)
+    assert "tc" not in seen.flags
+    assert 0 < len(seen.answer) < instances
+    assert seen.size <= 65535 - 512

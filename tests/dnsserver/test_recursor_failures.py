@@ -214,3 +214,10 @@ async def test_host_name_fails_if_it_has_no_address_and_a_lookup_was_incomplete(
     network.tcp = silent
     seen = await network.ask("db.service.consul", type_)
     assert (seen.rcode, len(seen.answer)) == expected
+
+
+@in_virtual_time
+async def test_forwarded_tcp_response_may_exceed_the_size_limit_of_own_responses(monkeypatch):
+    network = Network(monkeypatch, EXAMPLE)
+    seen = decode(await network.forward(query(WWW), bytes_max=len(query(WWW)), is_tcp=True))
+    assert (len(seen.answer), "tc" in seen.flags) == (1, False)

@@ -34,6 +34,7 @@ def directory() -> FakeDirectory:
     found.add_instance(first, "web", 80, tags=("blue",), weight=7)
     found.add_instance(second, "web", 81, address="fd00::2")
     found.add_many("many", 120)
+    found.add_many("huge", 2000)
     return found
 
 
@@ -217,6 +218,9 @@ zone "service.svcmesh" {{
             async with program(path, "-g", "-c", str(config)):
                 await wait_for_dig(r"10\.0\.0\.1", resolver, "web.service.svcmesh")
                 await wait_for_dig("ANSWER: 120", resolver, "many.service.svcmesh")
+                await wait_for_dig(
+                    r"ANSWER: \d{3}", resolver, "huge.service.svcmesh", "SRV", "+tcp"
+                )
                 await wait_for_dig("status: NOERROR", resolver, "web.service.svcmesh", "MX")
                 await wait_for_dig("status: NXDOMAIN", resolver, "no.service.svcmesh")
 
@@ -326,6 +330,9 @@ def test_dnsmasq_forwards_the_zone() -> None:
                 pattern = r"SRV\s+1 7 80 n1\.node"
                 await wait_for_dig(pattern, RESOLVER, "web.service.svcmesh", "SRV")
                 await wait_for_dig("ANSWER: 120", RESOLVER, "many.service.svcmesh")
+                await wait_for_dig(
+                    r"ANSWER: \d{3}", RESOLVER, "huge.service.svcmesh", "SRV", "+tcp"
+                )
 
     asyncio.run(main())
 
