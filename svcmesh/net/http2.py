@@ -16,5 +16,8 @@ class Http2State(h2.connection.H2Connection):
         if not config.client_side:
             self.MAX_CLOSED_STREAMS = 128  # A client could fill the default, which takes 10 MB.
         super().__init__(config)
-        ignore = self._receive_unknown_frame
-        self._frame_dispatch_table = defaultdict(lambda: ignore, self._frame_dispatch_table)
+        # Both names are private, so a later release of h2 may lack them.
+        ignore = getattr(self, "_receive_unknown_frame", None)
+        handlers = getattr(self, "_frame_dispatch_table", None)
+        if ignore is not None and isinstance(handlers, dict):
+            self._frame_dispatch_table = defaultdict(lambda: ignore, handlers)

@@ -1,4 +1,7 @@
+import inspect
+import runpy
 from pathlib import Path
+from types import ModuleType
 
 import h2.config
 import h2.events
@@ -18,6 +21,19 @@ def test_connection_continues_after_a_frame_of_any_extension(is_client):
     preface = b"" if is_client else b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
     extensions = b"".join(frame(kind, b"\0\2ab") for kind in range(11, 256))
     events = connection.receive_data(preface + frame(4) + extensions + frame(6, bytes(8)))
+    assert isinstance(events[-1], h2.events.PingReceived)
+
+
+@pytest.mark.parametrize("name", ["_receive_unknown_frame", "_frame_dispatch_table"])
+def test_connection_works_with_an_h2_that_has_renamed_a_private_name(name, monkeypatch):
+    renamed = ModuleType("h2.connection")
+    renamed.__package__ = "h2"
+    exec(inspect.getsource(h2.connection).replace(name, "_renamed"), vars(renamed))
+    monkeypatch.setattr(h2, "connection", renamed)
+    state = runpy.run_path(inspect.getfile(Http2State))["Http2State"]
+    connection = state(h2.config.H2Configuration(client_side=True))
+    connection.initiate_connection()
+    events = connection.receive_data(frame(4) + frame(6, bytes(8)))
     assert isinstance(events[-1], h2.events.PingReceived)
 
 
