@@ -207,6 +207,8 @@ class RequestReader:
         self._has_head = self._is_dispatched = False
         self._head_bytes = 0
         request.is_http10 = parser.get_http_version() != "1.1"
+        if request.is_http10 and "keep-alive" not in fields.get("connection", "").lower():
+            request.keeps_alive = False  # The parser also accepts `Proxy-Connection`.
         if not request.is_ordinary:
             self._apply_connection_headers(fields, request)
         request.is_plain = (
@@ -216,7 +218,7 @@ class RequestReader:
 
     def _apply_connection_headers(self, fields: Mapping[str, str], request: Request) -> None:
         """Apply the Expect and Upgrade headers."""
-        if "expect" in fields:
+        if "expect" in fields and not request.is_http10:  # RFC 9110, section 10.1.1
             request.expects_continue = fields["expect"].lower() == "100-continue"
         if "upgrade" in fields and self._parser.should_upgrade():
             for name in ("content-length", "transfer-encoding"):

@@ -166,7 +166,11 @@ def test_head_response_has_content_length_but_no_body() -> None:
 
 @pytest.mark.parametrize(
     ("field", "says"),
-    [(b"Connection: keep-alive", b"Connection: keep-alive"), (b"X: y", b"Connection: close")],
+    [
+        (b"Connection: keep-alive", b"Connection: keep-alive"),
+        (b"X: y", b"Connection: close"),
+        (b"Proxy-Connection: keep-alive", b"Connection: close"),
+    ],
 )
 def test_http_1_0_response_has_a_connection_header(field: bytes, says: bytes) -> None:
     async def scenario(peer: Peer) -> None:
