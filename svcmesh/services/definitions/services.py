@@ -44,7 +44,7 @@ NUMBER_MAX: Final = 65535
 DNS_LABEL_BYTES_MAX: Final = 63
 
 _META_KEY: Final = re.compile(r"[A-Za-z0-9_-]+")
-_DNS_LABEL: Final = re.compile(r"[A-Za-z0-9-]+")
+_DNS_LABEL: Final = re.compile(r"[A-Za-z0-9-][A-Za-z0-9_-]*")
 _HOST_NAME: Final = re.compile(r"(?:[\w-]+\.)*[\d-]*[^\W\d][\w-]*\.?")
 _ANY_ADDRESSES: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 -- rejected, not bound
 
