@@ -58,14 +58,14 @@ NEWEST_PYTHON := 3.14
 NEWEST := $(CURDIR)/.venv-$(NEWEST_PYTHON)
 
 test-newest-python: $(NEWEST)/conda/bin/python  ## Run the quick tests with the newest Python and packages. Needs micromamba.
-	@$(MAKE) --no-print-directory quick VENV=$(NEWEST) PYTHON=$< PINS=
+	@$(MAKE) --no-print-directory quick VENV=$(NEWEST) PYTHON=$< PINS= QUICK_OPTIONS='-o filterwarnings=error'
 
 $(NEWEST)/conda/bin/python:
 	@$(CONDA_CREATE) --root-prefix $(NEWEST)/conda-cache --prefix $(NEWEST)/conda python=$(NEWEST_PYTHON)
 	@rm -rf $(NEWEST)/conda-cache
 
 quick: $(INSTALLED) git  ## Run the quick tests.
-	$(BIN)/python -m tests.parallel -rfEs --ignore tests/interop
+	$(BIN)/python -m tests.parallel -rfEs --ignore tests/interop $(QUICK_OPTIONS)
 
 # The test files that use a marker. Collecting all the others would cost each worker half a minute.
 FILES_MARKED = $$(grep -rl --include='test_*.py' 'mark\.$(1)' tests | sort)
@@ -249,7 +249,8 @@ programs: $(INSTALLED)  ## Install the third-party programs that the interop tes
 # Each entry is a program and the packages to install if it is missing.
 DEBIAN_PROGRAMS := chromium:chromium,chromium-sandbox,fonts-liberation curl:curl dig:bind9-dnsutils dnsmasq:dnsmasq-base \
 	haproxy:haproxy host:bind9-host ip:iproute2 iptables:iptables kdig:knot-dnsutils named:bind9 nft:nftables \
-	nginx:nginx-light npm:npm openssl:openssl promtool:prometheus serf:serf systemd-analyze:systemd unbound:unbound
+	nginx:nginx-light npm:npm openssl:openssl promtool:prometheus rclone:rclone fusermount:fuse3 serf:serf \
+	systemd-analyze:systemd unbound:unbound
 
 debian-programs:
 	@packages=$$(for entry in $(DEBIAN_PROGRAMS); do \

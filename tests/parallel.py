@@ -36,13 +36,17 @@ COMPLETE = (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED, pytest.ExitCode.NO
 class Controller:
     """The plugin of the main process, which prints the workers' reports."""
 
-    def __init__(self, connections):
+    def __init__(self, connections, import_warnings):
+        self._import_warnings = import_warnings
         self.current_files = dict.fromkeys(connections, "its startup")
         """The file that each unfinished worker has claimed last."""
         self._done_count = self._test_count = 0
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_collection(self):
+        # The source was imported before pytest had read its warning filters.
+        for warning in self._import_warnings:
+            warnings.warn_explicit(warning.message, None, warning.filename, warning.lineno)
         return True
 
     @pytest.hookimpl(tryfirst=True)
@@ -70,6 +74,11 @@ class Controller:
                 self._done_count += 1
                 for data in reports:
                     self._print(session, data, self._done_count / file_count)
+            case "warning", text, filename, line, details:
+                warning = warnings.WarningMessage(text, Warning, filename, line)
+                session.config.hook.pytest_warning_recorded.call_historic(
+                    kwargs={"warning_message": warning, **details}
+                )
             case "finished":
                 del self.current_files[connection]
             case _:
@@ -138,6 +147,13 @@ class Worker:
     def pytest_runtest_logreport(self, report):
         self._reports.append(report)
 
+    def pytest_warning_recorded(self, warning_message, when, nodeid, location):
+        warning = warning_message
+        details = {"when": when, "nodeid": nodeid, "location": location}
+        self._connection.send(
+            ("warning", repr(warning.message), warning.filename, warning.lineno, details)
+        )
+
     def pytest_internalerror(self, excrepr):
         print(excrepr, file=sys.__stderr__)  # standard output is discarded
 
@@ -187,7 +203,7 @@ def main():
     # The quick tests need no public CA. Loading them doubles the time that aiohttp takes to import,
     # in each process that a test starts.
     os.environ["SSL_CERT_FILE"] = os.devnull
-    with freezing_new_objects(), warnings.catch_warnings(action="error"):
+    with freezing_new_objects(), warnings.catch_warnings(record=True, action="always") as caught:
         import_source()
         importlib.import_module("hypothesis.stateful")
     workers = {}
@@ -199,7 +215,7 @@ def main():
             return work(other_end)
         other_end.close()
         workers[connection] = pid
-    controller = Controller(workers)
+    controller = Controller(workers, caught)
     try:
         return pytest.main([*PLUGIN_OPTIONS, *sys.argv[1:]], plugins=[controller])
     finally:

@@ -26,13 +26,13 @@ def test_deselected(): ...
 """
 
 
-def run_tests(directory: Path, source: str) -> subprocess.CompletedProcess[str]:
+def run_tests(directory: Path, source: str, *options) -> subprocess.CompletedProcess[str]:
     """Run seven files of three passing tests each, and one file that contains `source`."""
     for number in range(7):
         (directory / f"test_{number}.py").write_text(PASSING)
     (directory / "test_3_special.py").write_text(source)
     return subprocess.run(
-        [sys.executable, "-m", "tests.parallel", "-m", "not skip"],
+        [sys.executable, "-m", "tests.parallel", "-m", "not skip", *options],
         cwd=directory,
         env=os.environ | {"PYTHONPATH": str(ROOT), "PYTEST_ADDOPTS": ""},
         capture_output=True,
@@ -83,6 +83,23 @@ def test_resource_that_the_last_test_of_a_file_leaks_fails_the_run(tmp_path):
     done = run_tests(tmp_path, source)
     assert done.returncode == 1
     assert "unclosed file" in done.stdout + done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("category", "options", "status"),
+    [
+        ("DeprecationWarning", (), 0),
+        ("DeprecationWarning", ("-o", "filterwarnings=error"), 1),
+        ("RuntimeWarning", (), 1),
+    ],
+)
+def test_only_deprecations_are_reported_without_failing(tmp_path, category, options, status):
+    (tmp_path / "pyproject.toml").write_text((ROOT / "pyproject.toml").read_text())
+    source = f"import warnings\ndef test_warns(): warnings.warn('old'.upper(), {category})"
+    done = run_tests(tmp_path, source, ".", *options)
+    assert done.returncode == status, done.stdout
+    assert re.search(f"{category}.*OLD", done.stdout)
 
 
 @pytest.mark.parametrize(

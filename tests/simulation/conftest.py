@@ -3,6 +3,7 @@
 import os
 import sys
 import tempfile
+import warnings
 from contextlib import closing
 from pathlib import Path
 
@@ -42,7 +43,9 @@ def cluster(request):
 def pytest_pyfunc_call(pyfuncitem):
     if isolation.is_simulating or "cluster" not in pyfuncitem.funcargs:
         return None
-    outcome, reason, sections = pyfuncitem.funcargs["cluster"].run(pyfuncitem.nodeid)
+    outcome, reason, sections, deprecations = pyfuncitem.funcargs["cluster"].run(pyfuncitem.nodeid)
+    for text, filename, line in deprecations:  # Any other warning has failed the test.
+        warnings.warn_explicit(text, DeprecationWarning, filename, line)
     for _, text in sections:
         pyfuncitem.add_report_section("call", "simulation", text)
     if outcome == "skipped":

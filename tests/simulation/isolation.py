@@ -72,6 +72,7 @@ class RemotePytest:
         options = [
             *("-m", "", "--runxfail", "--capture=sys", "-p", "no:logging"),
             *("-p", "no:cacheprovider", f"--tb={config.option.tbstyle}"),
+            *("-o", "filterwarnings=" + "\n".join(config.getini("filterwarnings"))),
             *(f"--basetemp={directory}", f"--confcutdir={package}", package),
         ]
         self._process = subprocess.Popen(
@@ -85,7 +86,7 @@ class RemotePytest:
         )
 
     def run(self, node_id):
-        """Return a test's outcome, the reason unless it passed, and the sections of its report."""
+        """Return a test's outcome, the reason unless it passed, report sections and warnings."""
         print(node_id, file=self._process.stdin, flush=True)
         response = self._process.stdout.readline()
         assert response, "the simulation's pytest process exited: see the captured stderr"
@@ -100,7 +101,7 @@ class _Server:
 
     def __init__(self, requests, responses):
         self._requests, self._responses = requests, responses
-        self._reports = []
+        self._reports, self._warnings = [], []
 
     def pytest_runtestloop(self, session):
         items = {item.nodeid: item for item in session.items}
@@ -108,12 +109,16 @@ class _Server:
             try:
                 result = run_forked(self._run, items[node_id])
             except ChildProcessError as error:
-                result = "failed", str(error), []
+                result = "failed", str(error), [], []
             print(json.dumps(result), file=self._responses, flush=True)
         os._exit(0)
 
     def pytest_runtest_logreport(self, report):
         self._reports.append(report)
+
+    def pytest_warning_recorded(self, warning_message):
+        warning = warning_message
+        self._warnings.append((str(warning.message), warning.filename, warning.lineno))
 
     def pytest_internalerror(self, excrepr):
         print(excrepr, file=sys.__stderr__)
@@ -122,7 +127,7 @@ class _Server:
         item.ihook.pytest_runtest_protocol(item=item, nextitem=None)
         last = self._reports[-1]
         report = next((report for report in self._reports if not report.passed), last)
-        return report.outcome, report.longreprtext, last.sections
+        return report.outcome, report.longreprtext, last.sections, self._warnings
 
 
 def serve():

@@ -84,6 +84,6 @@ def test_fixture_gives_each_xdist_worker_its_own_agent(
         "    with svcmesh.client.Client() as client:\n"
         "        assert client.kv.put('k', 'v', cas=0)\n"
     )
-    command = [sys.executable, "-m", "pytest", "-n2", "-Werror"]
+    command = [sys.executable, "-m", "pytest", "-n2", "-Werror", "-Wdefault::DeprecationWarning"]
     result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
     assert "2 passed" in result.stdout, result.stdout
