@@ -29,7 +29,8 @@ command, is an argument. As in Consul, so is a word in the place of a value or s
 CLIENT_FLAGS: Final = """\
 ## Client flags
 
-These flags control the connection to an agent. Each command lists the ones that it accepts."""
+These flags control the connection to an agent. A command that contacts an agent accepts all of
+them, unless its section says otherwise."""
 
 
 def subcommands(group: LazyGroup) -> Iterator[tuple[str, click.Command]]:
@@ -67,14 +68,15 @@ def _table(rows: Iterable[str]) -> str:
     return "\n".join(["| Flag | Description |", "| --- | --- |", *rows])
 
 
-def _client_rows(commands: Iterable[GoCommand]) -> list[str]:
-    """Return the table rows of the connection flags that several commands share."""
-    shared = (flag for command in commands for flag in command.sections().get(HTTP_OPTIONS, ()))
-    return [row for row, count in Counter(map(_row, shared)).items() if count > 1]
+def _client_rows(commands: Iterable[GoCommand]) -> dict[str, str]:
+    """Map the table row of each connection flag that several commands share to the flag's name."""
+    flags = [flag for command in commands for flag in command.sections().get(HTTP_OPTIONS, ())]
+    counts = Counter(map(_row, flags))
+    return {_row(flag): flag.names[0] for flag in flags if counts[_row(flag)] > 1}
 
 
-def _describe(path: str, command: GoCommand, client_rows: list[str]) -> Iterator[str]:
-    """Yield the paragraphs for one command, naming its client flags without describing them."""
+def _describe(path: str, command: GoCommand, client_rows: dict[str, str]) -> Iterator[str]:
+    """Yield the paragraphs for one command, with a link in place of its client flags."""
     yield f"Usage: `{command.usage(path)}`"
     yield _markdown(inspect.cleandoc(command.help or ""))
     if example := example_of(path):
@@ -87,8 +89,11 @@ def _describe(path: str, command: GoCommand, client_rows: list[str]) -> Iterator
         if len(sections) > 1:
             yield f"**{title}**"
         yield _table(map(_row, flags))
-    if shared := [f"`-{flag.names[0]}`" for flag in connection if flag not in own]:
-        yield f"[Client flags](#client-flags): {', '.join(shared)}."
+    if len(own) < len(connection):
+        accepted = {flag.names[0] for flags in command.sections().values() for flag in flags}
+        missing = [f"`-{name}`" for name in client_rows.values() if name not in accepted]
+        exceptions = f", except {', '.join(missing)}" if missing else ""
+        yield f"Accepts the [client flags](#client-flags){exceptions}."
 
 
 def _index(title: str, names: Iterable[str]) -> str:

@@ -13,7 +13,12 @@ def test_nested_command_has_a_section_with_its_flags() -> None:
     section = reference().partition("\n### acl token create\n")[2].partition("\n#")[0]
     assert "Usage: `svcmesh acl token create [options]" in section
     assert "| `-policy-name=" in section
-    assert "`-http-addr`" in section
+    assert "Accepts the [client flags](#client-flags)." in section
+
+
+def test_command_names_the_client_flags_that_it_lacks() -> None:
+    section = reference().partition("\n## join\n")[2].partition("\n#")[0]
+    assert "(#client-flags), except `-datacenter`, `-namespace`, `-stale`." in section
 
 
 def test_client_flags_are_described_once() -> None:
