@@ -12,6 +12,7 @@ from dnsserver.recursion import WAITING_MAX
 from dnsserver.recursor_reply import RECORDS_MAX
 from gossip.config import SerfConfig
 from gossip.serf import message_handler
+from gossip.serf.removals import REMOVALS_MAX
 from gossip.swim import relayed_pings
 from gossip.swim.hubs import fanout
 from gossip.swim.hubs.topology import DEPENDENTS_MAX
@@ -33,6 +34,7 @@ from svcmesh.catalog.records import (
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.external.store import WRITERS_FACTOR
 from svcmesh.catalog.view.change_log import CHANGES_MAX, DETAILED
+from svcmesh.cluster.lan.failed_members import FAILED_MAX
 from svcmesh.diagnostics.history.log_file import FILE_BYTES_MAX as HISTORY_BYTES_MAX
 from svcmesh.diagnostics.history.recorder import RETENTION_S, WRITE_S
 from svcmesh.diagnostics.lookups import collector, counts, demand, messages, table
@@ -143,9 +145,17 @@ as many literal characters, or 100 dots. `\\pL` alone has more | "expression too
 | User event | {SerfConfig().event_bytes_max} bytes encoded: about 400 of payload | 500 | `event` |
 | Burst of user events | {SerfConfig().event_buffer}, or {EVENTS_PER_SLOT_MAX} from different \
 agents at once | agents can miss events | `gossip.dropped` |
+| Failed hosts that an agent saves, or copies from other agents | {FAILED_MAX:,} \
+| the oldest are omitted | |
+| Removed hosts that an agent remembers | {REMOVALS_MAX:,} | the oldest are forgotten | |
 | Incoming gossip connections | {STREAMS_MAX} | connection closed | `gossip.dropped` |
 | DNS query | {format_size(QUERY_BYTES_MAX)} | FORMERR | `dns.rejected` `oversized` |
-| DNS response over TCP | 64 KiB: 4,000 addresses | random subset | `dns.shortened` |
+| DNS response over TCP | 64 KiB: 4,000 addresses, or about 730 SRV records with node names of \
+17 characters | random subset, without the TC flag | `dns.shortened` |
+| DNS response read by c-ares 1.34, as in Node.js | 700 SRV records work, but 850 do not \
+| the lookup fails | |
+| DNS response forwarded by systemd-resolved 252 | 500 SRV records can time out on a busy host \
+| a full response costs it seconds of CPU time | |
 | DNS response forwarded by BIND \
 | 100 records of one type, or [BIND's `max-records-per-type`](../discovery/dns-forwarding.md) \
 | SERVFAIL from BIND | |
@@ -209,7 +219,8 @@ or `{EXTERNAL.setting}` | 400 | `catalog-size` |
 | {HOST.records_max + MAINTENANCE_RESERVE:,} \
 | checks are published in place of services, and `doctor` on that host lists the rest | |
 | External records | {EXTERNAL.records_max:,} | 400 | `catalog-records` |
-| Agent runs that have written external records | {ReplicaConfig().external_origins_max:,}; \
+| Agent starts that were followed by a write of external records \
+| {ReplicaConfig().external_origins_max:,}; \
 {WRITERS_FACTOR * ReplicaConfig().external_origins_max:,} for changes and deletions | 400. \
 From {CLIENT_WRITERS_MAX:,}, further clients pass such writes to the leader, \
 and see them a moment later | |
@@ -227,9 +238,7 @@ warns, and names the host and the service that use most.
 ## Relaying by servers
 
 Servers relay for [clients behind firewalls](../discovery/membership.md#firewalls-between-clients).
-Beyond a limit, `doctor` on the server reports it, and `consul_serf_relay_overloaded` is 1. In
-[simulation](../../bench/README.md#failure-detection), the time limits still hold for 500 such
-clients, at about 800 packets a second on each of three servers.
+Beyond a limit, `doctor` on the server reports it, and `consul_serf_relay_overloaded` is 1.
 
 | Item | Limit | If exceeded |
 | --- | --- | --- |
