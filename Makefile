@@ -1,6 +1,6 @@
-# Setup, demo clusters and checks. `make cluster`, `make datacenters` and `make test` require only Debian 12
-# or later; the first two also run on macOS. They install a system package only if Python, its venv module,
-# dig or Git is missing, with sudo unless you are root. `make test-extended` installs many more; see
+# Setup, demo clusters and checks. `make cluster`, `make datacenters`, `make partition` and `make test` require only
+# Debian 12 or later; the first two also run on macOS. They install a system package only if Python, its venv module,
+# dig, ip or Git is missing, with sudo unless you are root. `make test-extended` installs many more; see
 # docs/internals/testing.md.
 
 # Prefer the system Python: its profile-guided build is about 10% faster than most other builds.
@@ -32,13 +32,16 @@ APT_INSTALL := $(shell [ "$$(id -u)" = 0 ] || echo sudo) .ci/install
 # List failed and skipped tests, with the reasons.
 PYTEST := $(BIN)/pytest -rfEs
 
-.PHONY: help cluster datacenters test test-core test-extended test-newest-python quick slow interop simulations nightly mutate lint types types-examples types-macos docs
+.PHONY: help cluster datacenters partition test test-core test-extended test-newest-python quick slow interop simulations nightly mutate lint types types-examples types-macos docs
 
 cluster: $(PROGRAM) dig  ## Start three agents on 127.0.0.2-4 and print commands to try.
 	$(BIN)/python examples/start.py local-cluster
 
 datacenters: $(PROGRAM) dig  ## Start two datacenters of three servers each and print commands to try.
 	$(BIN)/python examples/start.py multi-dc
+
+partition: $(PROGRAM) dig ip  ## Show that discovery survives the loss of its server and a network partition.
+	@$(BIN)/python examples/partition.py
 
 help:  ## List the targets.
 	@awk -F ':.*  ## ' '/^[a-z0-9-]+:.*  ## / { printf "%-19s %s\n", $$1, $$2 }' Makefile
@@ -119,6 +122,13 @@ $(CONTAINER_TOOLS)/kubernetes/bin/kubectl:
 	@$(CONDA_CREATE) --quiet --root-prefix $(CONTAINER_TOOLS)/cache --prefix $(CONTAINER_TOOLS)/kubernetes \
 		kubernetes-server=1.34.3 kubernetes-client=1.34.3 etcd=3.4.16
 	@rm -rf $(CONTAINER_TOOLS)/cache
+
+.PHONY: test-debian
+test-debian: export PATH := $(PATH):/usr/sbin
+test-debian:  ## Run the README's commands in a fresh, updated Debian 12, as root and as an ordinary user. Needs root.
+	@$(MAKE) --no-print-directory debian-programs DEBIAN_PROGRAMS=debootstrap:debootstrap
+	tests/platforms/fresh_debian.sh root
+	tests/platforms/fresh_debian.sh user
 
 .PHONY: rehearsal
 rehearsal: export PATH := $(PATH):/usr/sbin
@@ -235,6 +245,11 @@ $(INSTALLED): pyproject.toml $(PINS)
 dig:
 	@command -v dig >/dev/null || \
 		{ echo "dig is missing. Installing the Debian package bind9-dnsutils."; $(APT_INSTALL) bind9-dnsutils; }
+
+.PHONY: ip
+ip:
+	@[ "$$(uname)" != Linux ] || PATH=$$PATH:/usr/sbin command -v ip >/dev/null || \
+		{ echo "ip is missing. Installing the Debian package iproute2."; $(APT_INSTALL) iproute2; }
 
 # Some quick tests read earlier releases from the history.
 .PHONY: git
