@@ -3,9 +3,9 @@
 See Kulkarni et al., "Logical Physical Clocks and Consistent Snapshots" (2014). A timestamp is one
 integer, milliseconds << 16 | counter, so timestamps compare directly.
 
-No timestamp is rejected. An agent whose clock is hours ahead therefore wins every conflict until
-the other agents' timestamps catch up. It logs a warning if its clock differs from its peers'
-median.
+No timestamp is rejected, but the clock does not follow one that is far in the future. One host's
+wrong time would otherwise stop all agents' timestamps from measuring time, long after its
+correction. Such a timestamp affects only the writes that replace its record (`store.py`).
 """
 
 from svcmesh.lib.loop.bounded_dict import BoundedDict
@@ -13,22 +13,35 @@ from svcmesh.lib.loop.bounded_dict import BoundedDict
 COUNTER_BITS = 16
 READING_MAX = 2**63 - 1
 PEERS_MAX = 64
+AHEAD_MS_MAX = 60_000
+
+
+def plausible_max(wall_ms: int) -> int:
+    """Return the highest timestamp that the clock follows at the wall-clock time `wall_ms`."""
+    return (wall_ms + AHEAD_MS_MAX) << COUNTER_BITS
 
 
 class HybridClock:
-    """A hybrid logical clock whose timestamps exceed all it has issued or received."""
+    """A hybrid logical clock that stays within `AHEAD_MS_MAX` of the wall clock."""
 
     def __init__(self) -> None:
-        self._last = 0
+        self._issued = 0
+        self.highest = 0
+        """The highest timestamp issued or received, however far ahead that is."""
 
     def tick(self, *, wall_ms: int) -> int:
-        """Advance the clock and return the timestamp for a new write."""
-        self._last = min(max(wall_ms << COUNTER_BITS, self._last + 1), READING_MAX)
-        return self._last
+        """Return the timestamp for a new write. It exceeds `highest`, if that is plausible."""
+        limit = plausible_max(wall_ms)
+        last = self.highest if self.highest < limit else self._issued
+        following = last + 1 if last < limit else 0
+        self._issued = min(max(wall_ms << COUNTER_BITS, following), READING_MAX)
+        self.witness(self._issued)
+        return self._issued
 
     def witness(self, reading: int) -> None:
-        """Advance the clock to a peer's timestamp, however far ahead that is."""
-        self._last = min(max(self._last, reading), READING_MAX - 1)
+        """Record the timestamp of a record that was stored."""
+        if reading > self.highest:
+            self.highest = min(reading, READING_MAX - 1)
 
 
 class PeerClocks:

@@ -6,6 +6,7 @@ superseded entry is removed from its writer's `Log`, so only winners are stored.
 
 from bisect import bisect_left, insort
 from collections.abc import Iterator, Sequence
+from math import inf
 from typing import NamedTuple
 
 from svcmesh.catalog.records import Body, NodeId
@@ -176,7 +177,7 @@ class ExternalSpace:
         return value
 
     def forget_deletes(
-        self, *, before: float, keep_max: int, total_max: int
+        self, *, before: float, keep_max: int, total_max: int, clock_max: float = inf
     ) -> list[tuple[Origin, RecordKey]]:
         """Purge tombstones received before `before`, and those over `keep_max` per writer.
 
@@ -191,7 +192,7 @@ class ExternalSpace:
             (log.origin, entry.key)
             for log in self.logs.values()
             if log.tombstones
-            for entry in log.forget_deletes(before=before, keep_max=keep_max)
+            for entry in log.forget_deletes(before=before, keep_max=keep_max, clock_max=clock_max)
         ]
         self.tombstones -= len(forgotten)
         return forgotten

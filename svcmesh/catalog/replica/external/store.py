@@ -9,13 +9,13 @@ version of the entry's log; otherwise that side has deleted it.
 """
 
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
-from functools import lru_cache
+from functools import lru_cache, partial
 from math import inf
 
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from svcmesh.catalog.records import KINDS, Body, NodeId
+from svcmesh.catalog.records import KINDS, Body, CheckRecord, Kind, NodeId
 from svcmesh.catalog.replica.changes import (
     CatalogDropped,
     CatalogEffect,
@@ -159,8 +159,26 @@ class ExternalStore:
         return self._space.live()
 
     def read_clock(self, *, wall_ms: int) -> int:
-        """Return a hybrid clock timestamp above all those issued or received so far."""
+        """Advance the hybrid logical clock and return its timestamp."""
         return self._clock.tick(wall_ms=wall_ms)
+
+    @property
+    def highest_clock(self) -> int:
+        """The highest timestamp issued or received so far."""
+        return self._clock.highest
+
+    def _next_clock(self, key: RecordKey, body: Body | None, *, wall_ms: int) -> int:
+        """Return the timestamp for a write, which must also win over those from the future."""
+        clock = self._clock.tick(wall_ms=wall_ms)
+        if clock >= self._clock.highest:
+            return clock
+        # A record that is older than the deletion of its node or service would be deleted too.
+        rivals = [self.stamp(key), self.deletion(RecordKey(key.node, Kind.NODE, ""))]
+        if isinstance(body, CheckRecord) and body.service_id:
+            rivals.append(self.deletion(RecordKey(key.node, Kind.SERVICE, body.service_id)))
+        clock = min(max([clock, *(rival.clock + 1 for rival in rivals if rival)]), READING_MAX)
+        self._clock.witness(clock)
+        return clock
 
     def write(
         self,
@@ -180,19 +198,19 @@ class ExternalStore:
             CatalogFullError: There would be too many records or writers. Nothing is changed.
         """
         return self._write(
-            origin, records, lambda: self._clock.tick(wall_ms=wall_ms), spaced, now=now
+            origin, records, partial(self._next_clock, wall_ms=wall_ms), spaced, now=now
         )
 
     def write_at(self, origin: Origin, record: WrittenRecord, clock: int, *, now: float) -> None:
         """Like `write`, but with the timestamp `clock`, so that any later write wins."""
-        self._write(origin, [record], lambda: min(clock, READING_MAX), (), now=now)
+        self._write(origin, [record], lambda *_: min(clock, READING_MAX), (), now=now)
         self._clock.witness(clock)
 
     def _write(
         self,
         origin: Origin,
         records: Sequence[WrittenRecord],
-        next_clock: Callable[[], int],
+        next_clock: Callable[[RecordKey, Body | None], int],
         spaced: Container[RecordKey],
         *,
         now: float,
@@ -205,7 +223,7 @@ class ExternalStore:
         seq = log.through
         for key, raw, body in records:
             seq += 2 if key in spaced else 1
-            entries.append(Entry(key, seq, raw, body, next_clock(), received_at=now))
+            entries.append(Entry(key, seq, raw, body, next_clock(key, body), received_at=now))
         if not self._extend(log, entries):
             for entry in entries:
                 self._put(log, entry)
@@ -234,18 +252,22 @@ class ExternalStore:
             if space.tombstones == tombstones:
                 raise CatalogFullError(records_max)
 
-    def forget_deletes(self, *, before: float) -> None:
+    def forget_deletes(self, *, before: float, clock_max: float = inf) -> None:
         """Purge tombstones received before `before`, and those over the limit.
 
-        A full transfer to a peer can postpone this (`transfers.py`).
+        A full transfer to a peer can postpone this (`transfers.py`). A tombstone with a timestamp
+        above `clock_max` does not expire: a new write would lose to it on peers that still have it.
         """
         if not self._outgoing.postpone_purge(self._space):
-            self._purge(before=before)
+            self._purge(before=before, clock_max=clock_max)
 
-    def _purge(self, *, before: float) -> None:
+    def _purge(self, *, before: float, clock_max: float = inf) -> None:
         config = self._config
         forgotten = self._space.forget_deletes(
-            before=before, keep_max=config.tombstones_max, total_max=config.external_records_max
+            before=before,
+            keep_max=config.tombstones_max,
+            total_max=config.external_records_max,
+            clock_max=clock_max,
         )
         if forgotten:
             self._outgoing.invalidate()

@@ -340,3 +340,15 @@ def test_node_name_does_not_count_toward_the_size_of_a_record() -> None:
     cluster.put_external(cluster.agents[0], "db", largest)
     cluster.run(1.0)
     assert shown_by_all(cluster) == {"sql": 1}
+
+
+def test_write_wins_over_an_old_tombstone_from_the_future_that_a_peer_received_later() -> None:
+    cluster = Cluster(1, config=ReplicaConfig(tombstone_s=30))
+    writer, wrong = cluster.start("n0"), cluster.start("n1", wall_offset_s=86_400)
+    cluster.delete_external(wrong, "db", Kind.SERVICE, "e")
+    cluster.run(28)
+    late = cluster.start("n2")
+    cluster.run(20)
+    cluster.put_external(writer, "db", service("e"))
+    cluster.run(0.1)
+    assert late.shown.services(EXTERNAL) == {"e": 1}

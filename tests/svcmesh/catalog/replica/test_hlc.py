@@ -18,13 +18,13 @@ def test_timestamp_is_milliseconds_and_a_counter() -> None:
 @given(
     st.lists(
         st.one_of(
-            st.tuples(st.just("tick"), st.integers(0, 2**45)),
-            st.tuples(st.just("witness"), st.integers(0, 2**62)),
+            st.tuples(st.just("tick"), st.integers(MS, MS + 59_000)),
+            st.tuples(st.just("witness"), st.integers(0, (MS + 59_000) * 65536)),
         ),
         max_size=30,
     )
 )
-def test_timestamps_exceed_all_issued_and_witnessed(steps: list[tuple[str, int]]) -> None:
+def test_timestamps_exceed_all_earlier_ones_within_a_minute(steps: list[tuple[str, int]]) -> None:
     clock, highest = HybridClock(), -1
     for what, value in steps:
         if what == "tick":
@@ -35,6 +35,14 @@ def test_timestamps_exceed_all_issued_and_witnessed(steps: list[tuple[str, int]]
         else:
             clock.witness(value)
             highest = max(highest, value)
+
+
+def test_clock_follows_neither_a_peer_nor_its_own_past_into_the_future() -> None:
+    clock = HybridClock()
+    clock.witness((MS + 61_000) * 65536)
+    assert [clock.tick(wall_ms=MS) - MS * 65536 for _ in range(2)] == [0, 1]
+    clock.tick(wall_ms=2 * MS)
+    assert clock.tick(wall_ms=MS + 1) == (MS + 1) * 65536
 
 
 def test_clock_does_not_overflow_after_the_maximum_timestamp() -> None:
@@ -66,7 +74,7 @@ def test_drift_uses_the_median_of_each_peers_latest_sample() -> None:
 def test_timestamp_after_the_maximum_one_is_still_the_maximum() -> None:
     clock = HybridClock()
     clock.witness(READING_MAX + 1)
-    assert [clock.tick(wall_ms=MS) for _ in range(2)] == [READING_MAX] * 2
+    assert [clock.tick(wall_ms=2**48) for _ in range(2)] == [READING_MAX] * 2
 
 
 def test_forgotten_peer_does_not_count_toward_drift() -> None:

@@ -231,7 +231,7 @@ def test_overlapping_page_is_new_only_in_part_and_does_not_restore_a_purged_reco
     first, overlapping = (page("a", 0, through, is_external=is_external) for through in (1, 3))
     deletion = tombstone(2, "s1", node=first.entries[0].key.node)
     state.store(first, replace(first, after=1, through=2, entries=(deletion,)))
-    state.purge(now=DAY_S + 1)
+    state.purge(now=DAY_S + 1, wall_ms=2**42)
     assert state.store(first, overlapping, overlapping) == [overlapping]
     log = state.external.log(origin("a")) if is_external else state.own.log("a")
     assert ([entry.key.id for entry in log.entries()], log.floor) == (["s3"], 2)
@@ -240,7 +240,7 @@ def test_overlapping_page_is_new_only_in_part_and_does_not_restore_a_purged_reco
 def test_purge_drops_the_records_of_nodes_that_never_became_members():
     state = LocalState()
     state.store(page("a", 0, 1), page("unknown", 0, 1))
-    state.purge(now=61.0)
+    state.purge(now=61.0, wall_ms=2**42)
     assert [state.own.log(node) is None for node in ("a", "unknown")] == [False, True]
 
 
@@ -252,5 +252,5 @@ def test_only_the_tombstones_of_other_agents_nodes_are_purged_after_ten_minutes(
     state.own.write(state.own_log, tombstone(1, "s1"))
     logs = state.own.log("a"), state.own_log, state.external.log(origin("a"))
     for now, kept in (599, [1, 1, 1]), (601, [0, 1, 1]), (DAY_S, [0, 1, 1]), (DAY_S + 1, [0, 0, 0]):
-        state.purge(now=now)
+        state.purge(now=now, wall_ms=2**42)
         assert [log.tombstones for log in logs] == kept
