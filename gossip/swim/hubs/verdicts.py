@@ -1,7 +1,8 @@
 """Delays a dead message about an unsuspected member, so that the member can refute it.
 
 A member that is cut off declares its peers dead, and may still gossip those messages when it
-reconnects. The peers never received the suspicions, and hubs would spread the mistake at once.
+reconnects. The peers never received the suspicions, so they have had no chance to refute them.
+If the application names no hubs, dead messages apply at once, as in memberlist.
 """
 
 from collections.abc import Callable
@@ -9,6 +10,7 @@ from functools import partial
 
 from gossip.swim.context import SwimContext
 from gossip.swim.piggyback import PacketBuilder
+from gossip.swim.relays import choose_hubs
 from gossip.types import MemberName, MemberState
 from gossip.wire.messages import Dead, Suspect
 
@@ -33,20 +35,16 @@ class DelayedVerdicts:
             self._held[dead.node] = dead
             return True
         is_unexpected = entry.state is MemberState.ALIVE and dead.node != context.name
-        if not (is_unexpected and (self._topology.dependents or self._is_hub(dead.from_node))):
+        if not is_unexpected or self._topology.role_of is None:
             return False
         self._held[dead.node] = dead
         suspect = Suspect(dead.incarnation, dead.node, dead.from_node)
-        for to in [entry] if self._topology.has_path(entry.name) else self._topology.own_hubs():
+        hubs = [] if self._topology.has_path(entry.name) else choose_hubs(context, entry)
+        for to in hubs or [entry]:
             self._packets.send_exactly(to, suspect)
         apply_at = now + context.config.swim.probe_timeout_s
         context.deadlines.call_at(apply_at, partial(self._release, dead.node))
         return True
-
-    def _is_hub(self, name: MemberName) -> bool:
-        """Return whether a member is a hub, including one that has been declared dead."""
-        entry = self._context.table.get(name) or self._context.tombstones.get(name)
-        return entry is not None and self._topology.declares_hub(entry.meta)
 
     def _release(self, name: MemberName, now: float) -> None:
         # After a refutation, the message has an old incarnation and is ignored.

@@ -22,13 +22,14 @@ from tests.gossip.swim.hubs.bench import HubBench, recipients
         ("o Hoo", "alive", "m1", [2]),
         ("o Hod", "alive", "m3", [2]),
         ("o Hdo", "alive", "m3", [1]),
-        ("o Hoo", "alive", "m3", []),
-        ("o Hoo", "alive", "unknown", []),
+        ("o Hoo", "alive", "m3", [2]),
+        ("o Hoo", "alive", "unknown", [2]),
+        ("o odo", "alive", "m3", [2]),
         ("o Hod", "alive", "m2", []),
         ("o Hod", "suspect", "m1", []),
     ],
 )
-def test_unexpected_death_is_delayed_if_a_firewall_may_explain_it(roles, state, accuser, warned):
+def test_death_is_delayed_unless_it_is_a_leave_or_was_suspected(roles, state, accuser, warned):
     bench = HubBench(roles)
     bench.put(2, state)
     assert recipients(Suspect, bench.receive(dead("m2", 1, accuser))) == warned
@@ -39,10 +40,9 @@ def test_unexpected_death_is_delayed_if_a_firewall_may_explain_it(roles, state, 
 @pytest.mark.parametrize(("incarnation", "state"), [(1, "alive"), (2, "dead")])
 def test_delayed_death_is_refuted_unless_a_newer_one_has_replaced_it(incarnation, state):
     bench = HubBench("o Ho")
-    bench.put(1, "reaped")
     for message in dead("m2", 1, "m1"), alive(2, 2), dead("m2", incarnation, "m1"):
         bench.receive(message)
-    assert of_type(NodeGone, bench.effects)[-1].node.name == "m1"
+    assert not of_type(NodeGone, bench.effects)
     bench.run_for(1)
     assert bench.state(2) == state
 
