@@ -316,7 +316,7 @@ class QueryResponder:
         self._send_via_hubs(query, encoded)
 
     def _send_via_hubs(self, query: IncomingQuery, encoded: bytes) -> None:
-        """Also send the response through two hubs if a firewall is known.
+        """Also send the response through the hubs if a firewall is known.
 
         Otherwise one hub gets a copy, because a new firewall may be unnoticed. A large pool omits
         that copy, since all members respond at once.
@@ -324,9 +324,10 @@ class QueryResponder:
         topology, asker = self._topology, query.source_node
         if topology.is_hub or topology.is_hub_name(asker):
             return
-        hubs = topology.own_hubs()
-        if topology.has_path(asker):
-            hubs = hubs[:1] if self._members.present_count <= HUB_COPY_MEMBERS_MAX else []
+        hubs = list(topology.hubs.values())
+        if hubs and topology.has_path(asker):
+            is_small = self._members.present_count <= HUB_COPY_MEMBERS_MAX
+            hubs = [self._rng.choice(hubs)] if is_small else []
         relay = Relay(query.asker.packed, query.asker.port, asker, encoded)
         for hub in hubs:
             self._emit(SendPacket(hub.address, (encode_message(UserMessage(encode_serf(relay))),)))

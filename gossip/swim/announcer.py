@@ -60,10 +60,10 @@ class Announcer:
 
     def _queue(self, about: MemberName, *messages: Alive | Suspect, now: float) -> None:
         topology = self._context.topology
-        # Dependents get the messages from their hubs (`hubs/forwarding.py`).
-        dependents = topology.dependents
-        count = self._context.table.present - len(dependents)
-        if topology.is_hub and dependents and not self._hub_budget.try_acquire(count, now=now):
+        # These dependents get the messages from the hubs (`hubs/forwarding.py`).
+        served = set(filter(topology.is_bridged, topology.dependents))
+        count = self._context.table.present - len(served)
+        if topology.is_hub and served and not self._hub_budget.try_acquire(count, now=now):
             topology.overloaded_at = now
             return
         parts, skipped = tuple(map(encode_message, messages)), (about, self._context.name)
@@ -72,7 +72,7 @@ class Announcer:
             for entry in list(self._context.table)
             if entry.state is MemberState.ALIVE
             and entry.name not in skipped
-            and entry.name not in dependents
+            and entry.name not in served
         )
         if not self._timer.is_armed:
             self._context.deadlines.arm(self._timer, now, self._send_batch)

@@ -154,7 +154,9 @@ class Prober:
             if not (entry.is_gone or self._merger.is_confirmed(entry.name)):
                 return entry
         topology = self._context.topology
-        if topology.is_dependent and self._context.last_contact.is_isolated(now):
+        if topology.is_dependent and (
+            not topology.has_hub or self._context.last_contact.is_isolated(now)
+        ):
             # Hubs ping their dependents, so silence suggests that the hubs have failed. Probe one,
             # because a firewall may block other members' reports of that failure.
             return next(iter(topology.hubs.values()), None)

@@ -33,13 +33,14 @@ def ping_indirectly(
     If there are several, one is the relay that `note_ack` remembered. Return the relays that
     will send a nack if the target does not respond.
     """
-    config, local = context.config.swim, context.local
+    config, local, topology = context.config.swim, context.local, context.topology
 
     def may_relay(entry: MemberEntry) -> bool:
         return (
             entry.state == MemberState.ALIVE
             and entry.name not in (local.node, target.name)
-            and context.topology.has_path(entry.name)
+            and (topology.presumes_path(entry.name) or entry.name in topology.direct)
+            and (topology.has_hub or entry.name not in topology.hubs)
         )
 
     relays = context.table.sample(min(count, config.indirect_count), may_relay)

@@ -114,7 +114,7 @@ class RingMonitor:
             self._deadlines.arm(self._timer, first_tick_at, self._tick)
 
     def examine(self, dependent: MemberEntry, *, now: float) -> None:
-        """Probe a dependent that has not answered this hub's ping, as if it were a successor."""
+        """Probe a member that has not answered `DependentWatch`, as if it were a successor."""
         if len(self._probes) >= PROBES_MAX:
             self._context.topology.overloaded_at = now
         elif self._is_active and not dependent.is_gone and self._should_probe(dependent, now):
@@ -193,7 +193,7 @@ class RingMonitor:
         in_mesh = [entry for entry in successors if entry.name not in topology.dependents]
         if topology.is_dependent or 2 * len(in_mesh) > len(successors):
             return in_mesh
-        return self._table.successors_except(topology.dependents)
+        return self._table.successors_where(lambda entry: entry.name not in topology.dependents)
 
     def _tick(self, now: float) -> None:
         context, due_at, interval_s = self._context, self._timer.at, self._config.probe_interval_s
@@ -202,7 +202,9 @@ class RingMonitor:
             return
         successors = self._successors()
         if self._reported:
-            self._reported &= {entry.name for entry in successors}.union(context.topology.served())
+            topology = context.topology
+            watched = topology.served(), topology.direct, topology.missing
+            self._reported &= {entry.name for entry in successors}.union(*watched)
         if successors:
             self._tcp_pinger.check_reachability(successors[0], now=now)
             self._unprobed = iter(successors)

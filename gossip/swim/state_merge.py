@@ -68,7 +68,7 @@ class StateMerger:
         hub_pinger: HubPinger,
         paths: PathTester,
         forwarder: RumorForwarder,
-        on_roles_changed: Callable[[float], None],
+        update_role: Callable[[MemberEntry, float], None],
         emit: Emit,
         now: float,
     ) -> None:
@@ -82,8 +82,8 @@ class StateMerger:
         self._admit, self._is_same_host = delegate.admit, delegate.is_same_host
         self._is_other_host = delegate.is_other_host
         self._packets, self._tcp_pinger, self._emit = packets, tcp_pinger, emit
-        self._forwarder, self._on_roles_changed = forwarder, on_roles_changed
         self.own_name, self._claims = OwnName(context, delegate), Claims()
+        self._forwarder, self._update_role = forwarder, update_role
         self._corrections = Corrections(context, packets, now=now)
         self.rejoin_check = RejoinCheck(
             context, packets=packets, emit=emit, accept=self._handle_proven
@@ -514,10 +514,6 @@ class StateMerger:
         elif (entry.meta, entry.address) != before:
             self._emit(NodeUpdated(entry.as_node()))
         return rumor
-
-    def _update_role(self, entry: MemberEntry, now: float) -> None:
-        if self._context.topology.update(entry):
-            self._on_roles_changed(now)
 
     def _record(
         self, step: Step, message: Suspect | Dead, *, now: float, is_hearsay: bool = False

@@ -29,7 +29,7 @@ from gossip.swim.history import Step
 from gossip.swim.hubs.paths import PathTester
 from gossip.swim.hubs.pings import HubAnswer, HubPinger
 from gossip.swim.piggyback import PacketBuilder
-from gossip.swim.relays import HUBS_ASKED_MAX
+from gossip.swim.relays import HUBS_ASKED_MAX, choose_hubs
 from gossip.swim.suspicion import Suspicion, confirmations_wanted, suspicion_s_min
 from gossip.swim.table import MemberEntry
 from gossip.swim.tcp_ping import TcpPinger
@@ -280,7 +280,7 @@ class SuspicionTracker:
         The hubs' dead message usually arrives in the first interval. Otherwise the suspicion is
         repeated to them, and they correct it if it was refuted. Time without a hub does not count.
         """
-        hubs, entry = self._topology.own_hubs(), case.entry
+        hubs, entry = choose_hubs(self._context, case.entry), case.entry
         for hub in hubs if case.overtime_count else ():
             self._packets.send_exactly(hub, Suspect(entry.incarnation, entry.name, case.accuser))
         case.overtime_count += bool(hubs)
@@ -340,10 +340,10 @@ class SuspicionTracker:
         def expire(now: float) -> None:
             # Beyond Lifeguard: ignore confirmations while isolated, as no refutation could arrive.
             is_unfair = self._config.fair_hearing and self._last_contact.is_isolated(now)
-            has_path = self._topology.has_path(case.entry.name)
+            may_suspect = self._topology.may_suspect(case.entry.name)
             if is_unfair and at < case.suspicion.latest_at:
                 self._arm_timeout(case, case.suspicion.latest_at)
-            elif not has_path and case.overtime_count < OVERTIME_INTERVALS:
+            elif not may_suspect and case.overtime_count < OVERTIME_INTERVALS:
                 self._await_hubs(case, now=now)
             else:
                 self._declare_dead(case.entry, refused=False, now=now)

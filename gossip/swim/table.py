@@ -4,10 +4,11 @@
 """
 
 from bisect import bisect_left
-from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import lru_cache
 from heapq import nsmallest
+from math import inf
 from operator import attrgetter
 from random import Random
 from typing import Final
@@ -48,6 +49,12 @@ class MemberEntry:
     address: Address = field(init=False)
     _cached_node: PushPullNode | None = None
     """Cached result of `as_node`, which every push/pull calls for every member."""
+    tcp_reached_at: float = -inf
+    """When a TCP ping outside a probe last succeeded at this address."""
+    in_mesh_since: float = inf
+    """Since when the member is present and not a dependent, or infinity (`hubs/outage.py`)."""
+    presumed_open_at: float = -inf
+    """When the member and the local one last ended a long time in which neither was a dependent."""
 
     def __post_init__(self) -> None:
         self.address = address_of(self.addr, self.port)
@@ -69,6 +76,7 @@ class MemberEntry:
     def move(self, addr: bytes, port: int) -> None:
         self.addr, self.port = addr, port
         self.tcp_reached = False
+        self.tcp_reached_at = self.presumed_open_at = -inf
         self.address = Address.from_packed(addr, port)
 
     def agrees_with(self, node: PushPullNode) -> bool:
@@ -251,14 +259,18 @@ class MemberTable:
         Unlike the probe order, the hash ring is the same on every member.
         """
         if self._successors is None:
-            self._successors = self.successors_except(())
+            self._successors = self.successors_where(lambda _entry: True)
         return self._successors
 
-    def successors_except(self, skipped: Container[str]) -> list[MemberEntry]:
-        """Return the successors on a hash ring without the `skipped` names. This is not cached."""
+    def successors_where(
+        self, eligible: Callable[[MemberEntry], bool], count: int = SUCCESSORS_MAX
+    ) -> list[MemberEntry]:
+        """Return the next `count` eligible members on the hash ring. This may scan the table."""
+        cached = list(filter(eligible, self._successors or ()))
+        if len(cached) >= count:
+            return cached[:count]
         others = (e for e in self._ring if e.state not in GONE and e.name != self._own_name)
-        kept = (entry for entry in others if entry.name not in skipped)
-        return nsmallest(SUCCESSORS_MAX, kept, key=self._hash_order)
+        return nsmallest(count, filter(eligible, others), key=self._hash_order)
 
     def sample(self, count: int, eligible: Callable[[MemberEntry], bool]) -> list[MemberEntry]:
         """Choose up to `count` different eligible members at random."""

@@ -101,7 +101,7 @@ class TcpPinger:
         if dial is None:
             return
         if ack.seq_no == dial.seq_no and dial.entry.address == dial.address:
-            dial.entry.tcp_reached = True
+            dial.entry.tcp_reached, dial.entry.tcp_reached_at = True, now
         dial.then(False, now)
 
     def first_contact(self, stream_id: int) -> MemberEntry | None:

@@ -29,7 +29,7 @@ from gossip.swim.deadlines import Deadline
 from gossip.swim.effects import OpenTcpPing
 from gossip.swim.events import DependenceChanged, Emit
 from gossip.swim.hubs.pings import HubAnswer, HubPinger
-from gossip.swim.hubs.topology import INBOUND, REPORTERS, cause_for
+from gossip.swim.hubs.topology import INBOUND, REPORTERS, UNSERVED, cause_for
 from gossip.swim.piggyback import PacketBuilder
 from gossip.swim.table import MemberEntry
 from gossip.swim.tcp_ping import TIMEOUT
@@ -83,7 +83,7 @@ class PathTester:
         """Return whether a timeout or a refused connection is evidence that `target` has failed."""
         if self._is_in_doubt:
             return self._topology.is_hub_name(target.name)
-        return self._topology.has_path(target.name)
+        return self._topology.may_suspect(target.name)
 
     def check(self, target: MemberEntry, *, is_tcp: bool = False, now: float) -> None:
         """Test the path to a member that has not responded, unless another test is running."""
@@ -96,6 +96,7 @@ class PathTester:
 
         Until the tests end, the local member accuses no member other than a hub.
         """
+        self._topology.direct.pop(target.name, None)
         if self._may_become_dependent and not self._is_in_doubt and self._is_required(target):
             self._is_in_doubt = True
             self._untested.appendleft(_Path(target, is_tcp=False))
@@ -104,15 +105,20 @@ class PathTester:
 
     def note_late_ack(self, target: MemberEntry, source: Address, *, now: float) -> None:
         """Test the path to a probed member if its ack has come through a relay at `source`."""
-        if any(hub.address == source for hub in self._topology.hubs.values()):
+        topology = self._topology
+        if any(hub.address == source for hub in topology.hubs.values()):
             self.note_reached_by_hub(target, now=now)
         elif source != target.address:
+            if target.name in topology.hubs and topology.is_dependent and not topology.has_hub:
+                self._emit(DependenceChanged(UNSERVED))
             self.check(target, now=now)
 
     def handle_roles_changed(self, *, now: float) -> None:
         if self._may_become_dependent and self._is_reported(self._context.name):
             self._emit(DependenceChanged(INBOUND))
             self._schedule_review(SETTLE_INTERVALS, now)
+        if self._may_become_dependent and self._topology.dependents:
+            self._verify_reports(now)
         if self._review_timer.is_armed or self._topology.is_hub or not self._topology.hubs:
             return
         if not self._has_reviewed:
@@ -134,6 +140,13 @@ class PathTester:
     def _may_become_dependent(self) -> bool:
         topology = self._topology
         return bool(topology.hubs) and not (topology.is_hub or topology.is_dependent)
+
+    def _verify_reports(self, now: float) -> None:
+        """Test the nearest successors that have a reporter, so that they soon have enough."""
+        topology = self._topology
+        for entry in self._context.table.successors()[: 2 * REPORTERS]:
+            if entry.name not in topology.dependents and topology.reporters(entry.name):
+                self.check(entry, is_tcp=self._config.tcp_pings, now=now)
 
     def _is_required(self, entry: MemberEntry) -> bool:
         topology, name = self._topology, entry.name
@@ -165,6 +178,9 @@ class PathTester:
         is_tcp = self._blocked is not None and self._blocked.is_tcp
         self._untested = deque(_Path(entry, is_tcp) for entry in sample)
         if self._blocked is not None:
+            if not is_tcp and self._config.tcp_pings:
+                # A stateful firewall lets UDP in for a while after its host has sent a datagram.
+                self._untested.appendleft(_Path(self._blocked.target, is_tcp=True))
             self._untested.appendleft(self._blocked)
         if self._test is None:
             self._test_next(now)
@@ -179,7 +195,7 @@ class PathTester:
         self._end_tests()
         if self._topology.is_dependent:
             if self._is_reported(self._context.name):
-                self._emit(DependenceChanged(INBOUND))
+                self._declare(INBOUND)
                 self._schedule_review(REVIEW_INTERVALS, now)
                 return
             self._emit(DependenceChanged(None))
@@ -223,8 +239,14 @@ class PathTester:
         self._schedule_review(REVIEW_INTERVALS * self._context.rng.uniform(0.5, 1.5), now)
         # Among many dependents, replacing one unreachable member with another is not worth a rumor.
         cause = self._topology.causes.get(self._context.name)
-        if cause in (None, INBOUND) or not self._are_half_dependents:
-            self._emit(DependenceChanged(cause_for(path.target.name)))
+        if cause in (None, INBOUND, UNSERVED) or not self._are_half_dependents:
+            self._declare(cause_for(path.target.name))
+
+    def _declare(self, cause: str) -> None:
+        """Declare a cause, unless the present one is `UNSERVED` and is still true."""
+        topology = self._topology
+        if not (topology.are_hubs_silent and topology.causes.get(self._context.name) == UNSERVED):
+            self._emit(DependenceChanged(cause))
 
     def _end_tests(self) -> None:
         self._test, self._is_in_doubt = None, False

@@ -60,7 +60,7 @@ def test_own_event_goes_to_the_hubs_at_once():
 
 
 @pytest.mark.parametrize(
-    ("roles", "copies"), [("o oHH", 1), ("o oHHo", 0), ("o dHHH", 2), ("d HH", 0), ("H dH", 0)]
+    ("roles", "copies"), [("o oHH", 1), ("o oHHo", 0), ("o dHHH", 3), ("d HH", 0), ("H dH", 0)]
 )
 def test_hubs_get_copies_of_a_response_that_a_firewall_may_block(monkeypatch, roles, copies):
     monkeypatch.setattr(queries, "HUB_COPY_MEMBERS_MAX", 4)

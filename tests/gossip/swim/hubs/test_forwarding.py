@@ -99,7 +99,8 @@ def test_oversized_update_goes_alone_and_former_recipients_get_nothing():
 
 
 @pytest.mark.parametrize(
-    ("roles", "told"), [("H ood", [2, 2]), ("o ood", [2, 2, 2]), ("H oo", [2, 2, 2])]
+    ("roles", "told"),
+    [("H ood", [2, 2]), ("o oHd", [2, 2, 2]), ("o od", [2, 2, 2]), ("H oo", [2, 2, 2])],
 )
 def test_announcements_skip_dependents_and_have_a_budget_on_their_hub(monkeypatch, roles, told):
     monkeypatch.setattr(announcer, "HUB_DATAGRAMS_BURST", 6)

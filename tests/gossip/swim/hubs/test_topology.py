@@ -67,14 +67,11 @@ def test_hub_is_not_remembered_as_a_useful_relay():
     assert bench.context.useful_relay == "m1"
 
 
-def test_two_hubs_share_each_dependent_and_take_over_from_a_restarting_one():
-    bench = HubBench("H HH" + "d" * 12)
-    assert 4 < len(bench.topology.served()) < 12
-    bench.set_role(1, "R")
+def test_every_hub_serves_every_dependent():
+    bench = HubBench("H HHHH" + "d" * 12)
     assert len(bench.topology.served()) == 12
     bench.set_role(0, "d")
     assert bench.topology.served() == []
-    assert [len(HubBench("d" + "H" * n).topology.own_hubs()) for n in range(4)] == [0, 1, 2, 2]
 
 
 @pytest.mark.parametrize(
