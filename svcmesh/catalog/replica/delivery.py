@@ -10,7 +10,8 @@ from random import Random
 
 from gossip.swim.hubs.topology import Topology
 from svcmesh.catalog.records import NodeId
-from svcmesh.catalog.replica.broadcast import BroadcastMode, rumor_targets
+from svcmesh.catalog.replica.broadcast import ENVELOPE_BYTES, BroadcastMode, rumor_targets
+from svcmesh.catalog.replica.codec import encoded_bytes
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.hub_relay import HubRelay
 from svcmesh.catalog.replica.identity import Bindings
@@ -50,6 +51,11 @@ class Delivery:
     - children: this agent's children in that tree.
     - fan-out: the dependents that this hub serves, and the other hubs, if the pool has dependents.
     - recap: the ordinary agents, which are sent only the version, a second later.
+
+    That assumes that a hub serves every dependent. A dependent that no hub serves writes as an
+    ordinary agent does, and also to the hubs. It stays out of the tree, where its blocked paths
+    would delay other agents. Instead, the few agents that watch it pass it every new page
+    (`Topology.neighbors`). In a small pool, it is also part of the mesh.
     """
 
     def __init__(
@@ -169,10 +175,17 @@ class Delivery:
         """Send this agent's own writes, or the announcement of those that are too large."""
         self._hub_relay.note_written(rumor, now=now)
         self._broadcast(rumor, now)
+        if self._uses_tree:
+            hubs = self._topology.hubs if self.is_dependent else {}
+            if peers := [*hubs, *self._neighbors()]:
+                self._send(peers, rumor)
 
     def forward(self, sender: str | None, new_pages: Sequence[Page], *, now: float) -> None:
-        """On a server, pass on new records from the peer `sender` or, if that is None, the tree."""
+        """Pass on new records from the peer `sender` or, if that is None, the tree."""
         self._hub_relay.note_received(sender, new_pages, now=now)
+        neighbors = [name for name in self._neighbors() if name != sender]
+        if neighbors and new_pages and self._fits_datagram(new_pages):
+            self._send(neighbors, Pages(tuple(new_pages), is_answer=False))
 
     def broadcast_for_newcomer(
         self, peer: str, peer_id: NodeId, fetched: Sequence[Page], *, now: float
@@ -187,7 +200,17 @@ class Delivery:
 
     @property
     def _uses_tree(self) -> bool:
-        return self.mode is BroadcastMode.TREE and not self._topology.is_dependent
+        return self.mode is BroadcastMode.TREE and not self._topology.is_served(self._name)
+
+    def _neighbors(self) -> list[str]:
+        return [one.name for one in self._topology.neighbors if self._bindings.is_peer(one.name)]
+
+    def _fits_datagram(self, pages: Sequence[Page]) -> bool:
+        """Return whether `pages` are changes that fit in one datagram, and not a full transfer."""
+        room_bytes = self._config.datagram_bytes_max - ENVELOPE_BYTES
+        return not any(page.is_full for page in pages) and (
+            sum(map(encoded_bytes, pages)) <= room_bytes
+        )
 
     def _broadcast(self, message: Pages | Summaries, now: float) -> None:
         if self._uses_tree and isinstance(message, Pages):
@@ -199,8 +222,8 @@ class Delivery:
     def _direct_peers(self) -> Sequence[str]:
         """Return the peers that a broadcast outside the tree is meant for."""
         peers, topology = self._bindings.peers, self._topology
-        if topology.is_dependent and topology.hubs:
+        if topology.is_served(self._name):
             return list(topology.hubs)
-        if topology.dependents and (topology.hubs or topology.is_hub):
-            return [peer for peer in peers if peer not in topology.dependents]
+        if topology.dependents and not topology.is_dependent:
+            return [peer for peer in peers if not topology.is_served(peer)]
         return peers
