@@ -117,7 +117,7 @@ async def doctor(call: Call) -> Response:
         "Problems": [format_problem(problem) for problem in problems[:PROBLEMS_SHOWN]],
         "Details": details,
         "ProblemCount": len(problems),
-        "Notes": dependence_notes(report.dependents, acl_filter),
+        "Notes": dependence_notes(report.dependents, components.config.node_name, acl_filter),
         "LoopLagMs": _ms(report.own.loop_lag_s),
         "ClockDriftMs": _ms(report.own.clock_drift_s),
         "HealthScore": report.own.health_score,

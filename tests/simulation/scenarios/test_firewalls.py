@@ -61,7 +61,8 @@ def test_doctor_warns_of_a_client_that_cannot_reach_one_server(cluster, port):
     cluster.advance(10)
     for node in (c1, s2) if port == GOSSIP else (c1,):
         found = [(one["Severity"], one["Text"]) for one in node.get("agent/doctor")["Details"]]
-        assert found == [("warning", f"c1 cannot reach the server s2 on port {port}")]
+        text = "c1 cannot reach the server s2" if node is c1 else "the server s2 cannot reach c1"
+        assert found == [("warning", f"{text} on port {port}")]
 
     cluster.isolate(c1)
     cluster.advance(60)
