@@ -16,12 +16,14 @@ from gossip.serf.events import (
 )
 from gossip.serf.lamport import LamportTimes
 from gossip.serf.removals import Removals
+from gossip.swim.hubs.topology import Topology
 from gossip.types import Address, Peer
 from svcmesh.cluster.lan.lan import LanPool
 from svcmesh.cluster.lan.peers import LAN_FILES, PoolState, SavedPeers, pack_peers
 from svcmesh.config import load_config
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
+from tests.svcmesh.cluster.scripted_catalog import ScriptedCatalog
 
 ALIVE, FAILED, LEFT = MemberStatus.ALIVE, MemberStatus.FAILED, MemberStatus.LEFT
 
@@ -47,6 +49,7 @@ class ScriptedGossip:
         self.admit, self.admit_pool = hooks["admit"], hooks["admit_pool"]
         self.table = {name: Member(name, advertise, tags, ALIVE, 1, bytes(6))}
         self.dialed = dict(known_peers)
+        self.topology = Topology(name)
         self.reconciler = SimpleNamespace(removals=Removals(), is_in_use=False)
 
     def __getattr__(self, name):
@@ -150,14 +153,19 @@ def pool_state(data_dir, files):
 
 
 class LanAgent:
-    """The LAN pool of the agent `me`, with a mock catalog. `files` is its data directory."""
+    """The LAN pool of the agent `me`, with its catalog. `files` is its data directory."""
 
     def __init__(self, files=None, **settings):
         self.config, self.disk = config_with(**settings), GroupCommitter(DataDir(None))
         self.disk.data_dir.commit(files or {})
         self.state = pool_state(self.disk.data_dir, LAN_FILES)
-        replica = Mock(awaited_servers=(), is_ready=True, is_partial=True)
-        self.catalog, self.events = Mock(cluster_ids=("a",), replica=replica), Mock()
+        self.catalog = ScriptedCatalog(
+            expects_peers=bool(self.config.retry_join or self.state.known_peers),
+            known=self.state.former_names,
+            servers=sorted(self.state.servers),
+            is_server=self.config.server,
+        )
+        self.events = Mock()
         self.lan = LanPool(self.config, self.disk, "id-me", self.state, restart=Mock())
         self.pool = self.lan.pool
 

@@ -5,6 +5,9 @@ from unittest.mock import call
 
 import pytest
 
+from svcmesh.catalog.readiness import Doubt
+from svcmesh.catalog.replica.config import ReplicaConfig
+from svcmesh.catalog.replica.messages import Compare, SyncPhase
 from svcmesh.cluster.lan.former_peers import MOVED_S, RANDOM_PEER_S
 from svcmesh.cluster.lan.peers import LAN_FILES
 from tests.svcmesh.cluster.scripted_gossip import (
@@ -17,18 +20,13 @@ from tests.svcmesh.cluster.scripted_gossip import (
 )
 from tests.svcmesh.dns.test_startup import virtual_time
 
+SILENT_S = ReplicaConfig().silent_s
+
 
 async def restarted(*, has_left=False, servers="s"):
-    """Start an agent that knew the server `s` and the client `c`."""
+    """Start a client agent that knew the server `s` and the client `c`."""
     saved = peers_file("s", "c", servers=servers, has_left=has_left)
-    return await LanAgent({LAN_FILES.peers: saved}).start()
-
-
-async def report_sync(agent, **progress):
-    agent.catalog.replica.configure_mock(**progress)
-    (listener,) = agent.catalog.readiness.listen.call_args.args
-    listener()
-    await asyncio.sleep(0)
+    return await LanAgent({LAN_FILES.peers: saved}, server=False).start()
 
 
 @virtual_time
@@ -49,18 +47,19 @@ async def test_server_is_remembered_until_it_leaves_or_changes_its_role(member, 
     agent = await restarted()
     agent.gossip.see(member)
     assert (agent.state.servers, agent.lan.missing_servers()) == (set(servers), set(missing))
-    assert agent.catalog.forget_server.called is (not servers)
+    assert agent.catalog.replica.awaited_servers == (("s",) if servers else ())
 
 
 @virtual_time
 @pytest.mark.parametrize("has_left", [False, True])
 async def test_catalog_waits_until_every_former_peer_is_force_left(has_left):
     agent = await restarted(has_left=has_left)
+    await asyncio.sleep(SILENT_S + 1)
     agent.pool.force_leave("s", prune=False)
     assert agent.pool.missing_peers() == ["c"]
-    agent.catalog.expect_no_peers.assert_not_called()
+    assert agent.catalog.readiness.doubt is Doubt.PARTIAL
     agent.pool.force_leave("c", prune=False)
-    agent.catalog.expect_no_peers.assert_called_once()
+    assert agent.catalog.readiness.doubt is None
 
 
 @virtual_time
@@ -73,33 +72,45 @@ async def test_force_leave_does_not_forget_a_server_that_stays_alive():
 
 @virtual_time
 @pytest.mark.parametrize(
-    ("peers", "is_partial", "ends"), [("c", True, True), ("", True, False), ("c", False, False)]
+    ("seen", "doubt"), [([client("c"), client("c", LEFT)], None), ([], Doubt.PARTIAL)]
 )
-async def test_new_agent_stops_waiting_for_a_catalog_only_after_meeting_a_peer(
-    peers, is_partial, ends
-):
-    agent = await LanAgent().start()
-    agent.gossip.see(*map(client, peers))
-    await report_sync(agent, is_partial=is_partial)
-    assert agent.catalog.expect_no_peers.called is ends
+async def test_new_agent_stops_waiting_for_a_catalog_only_after_meeting_a_peer(seen, doubt):
+    agent = await LanAgent(retry_join=("c",)).start()
+    agent.gossip.see(*seen)
+    await asyncio.sleep(SILENT_S + 1)
+    assert agent.catalog.readiness.doubt is doubt
+
+
+@virtual_time
+async def test_force_leave_of_every_former_peer_does_not_end_the_first_wait_for_a_sync():
+    agent = await restarted()
+    for name in "sc":
+        agent.pool.force_leave(name, prune=False)
+    assert agent.catalog.readiness.doubt is Doubt.SYNCING
 
 
 @virtual_time
 @pytest.mark.parametrize(
-    ("progress", "missing"),
-    [
-        ({"is_partial": False}, ""),
-        ({"is_partial": False, "is_ready": False}, "cs"),
-        ({"is_partial": True, "awaited_servers": ["t"]}, "cst"),
-    ],
+    ("servers", "peer_phase", "missing"),
+    [("s", SyncPhase.READY, ""), ("s", None, "cs"), ("", SyncPhase.PARTIAL, "cst")],
 )
 async def test_peers_from_before_a_leave_are_missing_until_the_catalog_is_complete(
-    progress, missing
+    servers, peer_phase, missing
 ):
-    agent = await restarted(has_left=True)
-    agent.state.note_change.reset_mock()
-    await report_sync(agent, **progress)
+    agent = await restarted(has_left=True, servers=servers)
+    agent.catalog.peer_phase = peer_phase
+    agent.gossip.see(client("new"))
+    agent.catalog.hear("new", Compare(0, phase=SyncPhase.PARTIAL, awaited_servers=("t",)))
+    await asyncio.sleep(SILENT_S)
     assert agent.pool.missing_peers() == list(missing)
+
+
+@virtual_time
+async def test_remembered_peers_are_saved_after_the_sync():
+    agent = await restarted(has_left=True)
+    agent.gossip.see(client("new"))
+    agent.state.note_change.reset_mock()
+    await asyncio.sleep(1)
     agent.state.note_change.assert_called()
 
 
@@ -132,6 +143,5 @@ async def test_pending_work_does_not_fail_after_the_agent_has_left(caplog):
     agent = await restarted()
     agent.gossip.see(server("new", store="1:b"))
     await agent.pool.leave()
-    await report_sync(agent, is_partial=False)
     await asyncio.sleep(2 * MOVED_S)
     assert "ERROR" not in caplog.text

@@ -1,7 +1,7 @@
 """What the LAN pool passes on from gossip, and which members it admits."""
 
 import asyncio
-from unittest.mock import Mock, call
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -22,12 +22,15 @@ from gossip.swim.effects import NameConflict
 from gossip.types import Address
 from gossip.wire.messages import Alive
 from gossip.wire.serf_values import encode_tags
+from svcmesh.catalog.readiness import Doubt
+from svcmesh.catalog.view.rows import SERF_CHECK_ID
 from svcmesh.cluster.lan.duplicate_ids import FILE, PREFIX, Identity
 from svcmesh.cluster.lan.failed_members import FailedMembersSnapshot, pack_failed_members
 from svcmesh.cluster.lan.joining import STILL_SEARCHING
 from svcmesh.cluster.lan.lan import READMISSION_PREFIX
 from svcmesh.cluster.lan.member_sync.messages import MEMBER_SYNC_PREFIX
 from svcmesh.cluster.lan.peers import LAN_FILES
+from tests.svcmesh.cluster.scripted_catalog import records_of
 from tests.svcmesh.cluster.scripted_gossip import (
     FAILED,
     LEFT,
@@ -39,15 +42,16 @@ from tests.svcmesh.cluster.scripted_gossip import (
 from tests.svcmesh.dns.test_startup import virtual_time
 
 ELSEWHERE = Address("10.0.0.7", 8301)
-FAILED_AND_GONE = [call.member_failed("a"), call.member_gone("a")]
 
 
-def alive(*, is_peer=True, is_away=False, boot_epoch=0):
-    return [call.member_alive("a", "id-a", is_peer=is_peer, is_away=is_away, boot_epoch=boot_epoch)]
-
-
-def member_calls(catalog):
-    return [one for one in catalog.method_calls if "member" in one[0]]
+def node_health(catalog):
+    """Let the peer `s` supply some hosts' records, and return the status of those that appear."""
+    hosts = "a", "serf", "far"
+    catalog.add_host("s")
+    for host in hosts:
+        catalog.hear("s", records_of(host))
+    nodes = filter(None, map(catalog.view.node, hosts))
+    return {node.name: node.checks[SERF_CHECK_ID].record.status for node in nodes}
 
 
 def conflict(name, meta=b""):
@@ -58,28 +62,56 @@ def conflict(name, meta=b""):
 
 @virtual_time
 @pytest.mark.parametrize(
-    ("event", "expected"),
+    ("event", "health", "peers"),
     [
-        (MemberJoined(client("a")), alive()),
-        (MemberJoined(client("a", svcmesh=None)), alive(is_peer=False)),
-        (MemberUpdated(client("a", away="10", boot="5")), alive(is_away=True, boot_epoch=5)),
-        (MemberJoined(client("a", id=None)), []),
-        (MemberJoined(client("a", dc="dc2")), []),
-        (MemberFailed(client("a")), [call.member_failed("a")]),
-        (MemberFailed(client("a"), is_copied=True), [call.add_failed_member("a", "id-a")]),
-        (MemberFailed(client("a", id=None), is_copied=True), []),
-        (MemberFailed(client("a", dc="dc2"), is_copied=True), []),
-        (MemberLeft(client("a")), [call.member_gone("a")]),
-        (MemberLeft(client("a"), is_graceful=False), FAILED_AND_GONE),
-        (MemberReaped(client("a")), FAILED_AND_GONE),
+        (MemberJoined(client("a")), {"a": "passing"}, ["a"]),
+        (MemberJoined(client("a", svcmesh=None)), {"a": "passing"}, []),
+        (MemberJoined(client("a", id=None)), {}, []),
+        (MemberJoined(client("a", dc="dc2")), {}, []),
+        (MemberFailed(client("a")), {}, []),
+        (MemberFailed(client("a"), is_copied=True), {"a": "critical"}, []),
+        (MemberFailed(client("a", id=None), is_copied=True), {}, []),
+        (MemberFailed(client("a", dc="dc2"), is_copied=True), {}, []),
     ],
 )
-async def test_member_event_reaches_the_catalog_and_the_listeners(event, expected):
+async def test_new_member_reaches_the_listeners_and_then_the_catalog(event, health, peers):
     agent, heard = await LanAgent().start(), []
-    agent.lan.on_member_event = heard.append
+    agent.lan.on_member_event = lambda seen: heard.append((seen, node_health(agent.catalog)))
     agent.lan.listen(lambda: heard.append("change"))
     agent.gossip.emit(event)
-    assert (member_calls(agent.catalog), heard) == (expected, [event, "change"])
+    assert heard == [(event, {}), "change"]
+    assert (node_health(agent.catalog), agent.catalog.replica.peers.keys()) == (
+        health,
+        {"s", *peers},
+    )
+
+
+@virtual_time
+@pytest.mark.parametrize(
+    ("event", "health", "has_failed"),
+    [
+        (MemberUpdated(client("a", boot="5")), {"a": "critical"}, None),
+        (MemberFailed(client("a")), {"a": "critical"}, None),
+        (MemberLeft(client("a")), {}, False),
+        (MemberLeft(client("a"), is_graceful=False), {}, True),
+        (MemberReaped(client("a")), {}, True),
+    ],
+)
+async def test_only_a_graceful_leave_withdraws_a_members_instances(event, health, has_failed):
+    agent = await LanAgent().start()
+    agent.catalog.add_host("a")
+    await asyncio.sleep(1)
+    agent.gossip.emit(event)
+    departure = agent.catalog.change_log.departure("web", None)
+    assert (node_health(agent.catalog), departure and departure.has_failed) == (health, has_failed)
+
+
+@virtual_time
+@pytest.mark.parametrize(("away", "holder"), [(None, "a"), ("10", "renamed")])
+async def test_only_a_restarting_member_passes_its_node_id_to_another_name(away, holder):
+    agent = await LanAgent().start()
+    agent.gossip.see(client("a", away=away), client("renamed", id="id-a"))
+    assert agent.catalog.view.node_name("id-a") == holder
 
 
 @virtual_time
@@ -87,10 +119,7 @@ async def test_agents_that_had_failed_before_a_restart_are_failed_in_the_catalog
     failed = client("a", FAILED), client("serf", FAILED, id=None), client("far", FAILED, dc="dc2")
     saved = pack_failed_members(FailedMembersSnapshot([(one, 0.0) for one in failed]))
     agent = await LanAgent({LAN_FILES.fallen: saved}).start()
-    assert member_calls(agent.catalog) == [
-        call.member_alive("a", "id-a", is_peer=False),
-        call.member_failed("a"),
-    ]
+    assert node_health(agent.catalog) == {"a": "critical"}
     agent.state.note_change.assert_called()
 
 
@@ -120,10 +149,10 @@ async def test_each_kind_of_message_has_exactly_one_receiver(event, receiver):
 async def test_server_listeners_and_the_catalog_hear_only_of_changes_to_servers():
     agent, listener = await LanAgent().start(), Mock()
     agent.lan.listen_for_servers(listener)
-    agent.gossip.see(client("c"), server("s", store="1:a"))
+    agent.gossip.see(client("c"), server("s", store="1:b:a"))
     await asyncio.sleep(0)
     listener.assert_called_once()
-    agent.catalog.note_cluster.assert_called_once_with(("a",), has_servers=True)
+    assert agent.catalog.cluster_ids == ("b", "a")
 
 
 @virtual_time
@@ -240,9 +269,9 @@ async def test_agent_with_former_peers_moves_at_once_only_by_an_explicit_join(fo
 @virtual_time
 @pytest.mark.parametrize("former", [[], ["s1"]])
 async def test_agent_that_joins_only_itself_expects_no_peers_unless_it_had_some(former):
-    agent = await LanAgent({LAN_FILES.peers: peers_file(*former)}).start()
+    agent = await LanAgent({LAN_FILES.peers: peers_file(*former)}, retry_join=("itself",)).start()
     await agent.lan.joiner.join(["itself"], is_start=True)
-    assert agent.catalog.expect_no_peers.called is (not former)
+    assert agent.catalog.readiness.doubt is (Doubt.SYNCING if former else None)
 
 
 @virtual_time
@@ -263,9 +292,10 @@ async def test_closing_stops_gossip_and_all_background_work():
     agent.lan.joiner.keep_trying(["a"], interval_s=30, attempts_max=0, on_exhausted=pytest.fail)
     agent.gossip.admit([client("twin", id="id-me")])
     agent.gossip.admit_pool([server("s", store="1:a")], False)
+    agent.gossip.see(server("t", store="1:a", host="10.0.0.2"))
     await agent.lan.close()
     assert asyncio.all_tasks() == {asyncio.current_task()}
     agent.gossip.close.assert_awaited_once()
-    agent.catalog.reset_mock()
+    agent.catalog.cluster_ids = ()
     await asyncio.sleep(60)
-    assert agent.catalog.method_calls == []
+    assert agent.catalog.cluster_ids == ()

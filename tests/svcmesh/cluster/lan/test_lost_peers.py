@@ -2,8 +2,6 @@
 
 import asyncio
 from dataclasses import replace
-from functools import partial
-from types import SimpleNamespace
 from unittest.mock import Mock, call
 
 import pytest
@@ -16,10 +14,12 @@ from gossip.serf.events import (
     MemberReaped,
     MemberStatus,
 )
-from svcmesh.catalog.readiness import Doubt, Readiness
-from svcmesh.catalog.replica.sync_stages import Sync
+from svcmesh.catalog.readiness import Doubt
+from svcmesh.catalog.replica.config import ReplicaConfig
+from svcmesh.catalog.replica.messages import SyncPhase
 from svcmesh.cluster.lan.lost_peers import REJOIN_S, LostPeers
 from tests.gossip.machines import Bench, alive, dead, name, of_type
+from tests.svcmesh.cluster.scripted_catalog import ScriptedCatalog
 from tests.svcmesh.cluster.scripted_gossip import (
     FAILED,
     LEFT,
@@ -28,25 +28,35 @@ from tests.svcmesh.cluster.scripted_gossip import (
 from tests.svcmesh.dns.test_startup import virtual_time
 
 STEP_S = 0.25
+HOSTS = [name(number) for number in range(1, 10)]
+SILENT_S = ReplicaConfig().silent_s
+
+
+def complete_catalog():
+    """Return a catalog that has the records of `HOSTS`, and expects no messages from them."""
+    catalog = ScriptedCatalog()
+    for host in HOSTS:
+        catalog.add_host(host)
+        catalog.member_alive(host, f"id-{host}", is_peer=False)
+    catalog.expect_no_peers(any_more=True)
+    return catalog
 
 
 class Agent:
-    """An agent with the peers m1 to mN. It stands in for the pool, its gossip and the view."""
+    """An agent with the peers m1 to mN. It stands in for the pool and its gossip."""
 
     def __init__(self, peers: int) -> None:
         self.bench = Bench(members=peers, swim=replace(lan(), tcp_pings=False))
         self.machine, self.gossip = self.bench.machine, self
-        self.readiness, self.is_leader = Readiness(Sync.COMPLETE), False
-        self.lost: set[str] = set()
+        self.is_leader = False
         self.doubts_at_failures: list[Doubt | None] = []
         self.bench.effects.clear()
         self.restart()
 
-    def restart(self) -> None:
-        self.replica = SimpleNamespace(heard_at=0.0, is_isolated=False, is_partial=False)
-        catalog = SimpleNamespace(readiness=self.readiness, view=self, replica=self.replica)
-        catalog.note_peers = partial(self.readiness.note_peers, heard_at=0.0)
-        self.monitor = LostPeers(self, catalog, lambda: self.is_leader)
+    def restart(self, catalog=None) -> None:
+        self.catalog = catalog or complete_catalog()
+        self.readiness = self.catalog.readiness
+        self.monitor = LostPeers(self, self.catalog, lambda: self.is_leader)
         self.monitor.start()
 
     @property
@@ -68,8 +78,16 @@ class Agent:
     def present_count(self) -> int:
         return sum(one.status is MemberStatus.ALIVE for one in self.machine.members())
 
-    def mark_lost(self, member: str, *, is_lost: bool) -> None:
-        (self.lost.add if is_lost else self.lost.remove)(member)
+    @property
+    def lost(self) -> set[str]:
+        return {host for host in HOSTS if self.catalog.view.node(host).is_lost}
+
+    async def silence_catalog(self) -> None:
+        """Sync the catalog with a peer, which then sends no more catalog messages."""
+        self.catalog.add_host("m1")
+        await asyncio.sleep(1)
+        self.catalog.peer_phase = None
+        await asyncio.sleep(2 * SILENT_S)
 
     def receive(self, message) -> None:
         self.bench.receive(message)
@@ -135,7 +153,6 @@ async def test_only_a_failure_without_a_confirmed_crash_counts(
     agent.receive(structs.replace(dead(name(1), 1, reporter), refused=is_refused))
     agent.receive(dead(name(2), 1, "m2"))
     assert agent.readiness.doubt is doubt
-    agent.readiness = Readiness(Sync.COMPLETE)
     agent.restart()
     assert agent.readiness.doubt is doubt
 
@@ -145,7 +162,7 @@ async def test_leader_is_never_alone() -> None:
     agent = Agent(1)
     agent.is_leader = True
     await agent.cut_off()
-    agent.readiness.change(Sync.COMPLETE, is_isolated=True)
+    await agent.silence_catalog()
     assert (agent.doubts_at_failures, agent.lost, agent.readiness.is_whole) == ([None], set(), True)
     agent.is_leader = False
     await agent.run_for(1)
@@ -193,8 +210,7 @@ async def test_agent_waits_briefly_for_the_other_lost_peers_after_one_returns(
 @virtual_time
 async def test_silence_isolates_a_server_only_while_it_is_not_the_leader() -> None:
     agent = Agent(0)
-    agent.replica.is_isolated = True
-    agent.readiness.change(Sync.COMPLETE, is_isolated=True)
+    await agent.silence_catalog()
     for is_leader in (True, False):
         agent.is_leader = is_leader
         await agent.run_for(1)
@@ -244,15 +260,24 @@ async def test_lost_peers_are_dialed_and_awaited_again_after_each_outage():
 
 
 @virtual_time
-@pytest.mark.parametrize(
-    ("is_partial", "is_closed", "is_checked"),
-    [(True, False, True), (True, True, False), (False, False, False)],
-)
-async def test_leadership_is_polled_while_the_catalog_is_partial(is_partial, is_closed, is_checked):
-    catalog, is_leader = Mock(replica=Mock(is_isolated=False, is_partial=is_partial)), Mock()
-    monitor = LostPeers(Agent(0), catalog, is_leader)
-    monitor.start()
+@pytest.mark.parametrize(("is_closed", "doubt"), [(False, None), (True, Doubt.PARTIAL)])
+async def test_partial_catalog_is_served_soon_after_an_election(is_closed, doubt):
+    agent = Agent(0)
+    agent.restart(ScriptedCatalog(expects_peers=True))
+    agent.catalog.peer_phase = SyncPhase.PARTIAL
+    agent.catalog.add_host("m1")
+    await asyncio.sleep(5)
+    assert (agent.readiness.doubt, agent.readiness.is_isolated) == (Doubt.PARTIAL, False)
     if is_closed:
-        monitor.close()
+        agent.monitor.close()
+    agent.is_leader = True
     await asyncio.sleep(1)
-    assert (is_leader.call_count > 1) is is_checked
+    assert agent.readiness.doubt is doubt
+
+
+@virtual_time
+async def test_leadership_is_not_polled_while_nothing_is_missing():
+    agent, statuses = Agent(0), []
+    agent.catalog.on_cluster_status = statuses.append
+    await asyncio.sleep(5)
+    assert statuses == []

@@ -3,7 +3,6 @@
 import asyncio
 from random import Random
 from types import SimpleNamespace
-from unittest.mock import ANY, AsyncMock
 
 import pytest
 
@@ -15,6 +14,8 @@ from gossip.serf.removals import Cause, Removal
 from gossip.types import MemberState
 from gossip.wire.messages import PushPullNode
 from gossip.wire.serf_values import encode_tags
+from svcmesh.catalog.replica.messages import Wants
+from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.cluster.lan.failed_members import FAILED_MAX
 from svcmesh.cluster.lan.member_sync.differences import SYNCS_MAX, LastingDifferences
 from svcmesh.cluster.lan.member_sync.messages import (
@@ -29,7 +30,15 @@ from svcmesh.cluster.lan.member_sync.messages import (
     decode_untrusted,
     encode,
 )
-from svcmesh.cluster.lan.member_sync.sync import INTERVAL_S, PAUSE_S, SYNCS_PER_S_MAX, MemberSync
+from svcmesh.cluster.lan.member_sync.sync import (
+    INTERVAL_S,
+    PAUSE_S,
+    RECORDS_S,
+    SYNCS_PER_S_MAX,
+    MemberSync,
+)
+from tests.svcmesh.catalog.replica.local_states import summary
+from tests.svcmesh.cluster.scripted_catalog import records_of
 from tests.svcmesh.cluster.scripted_gossip import (
     FAILED,
     LanAgent,
@@ -61,12 +70,13 @@ class Agent(LanAgent):
         self.gossip.see(*members)
         self.gossip.stats = lambda: {"members": failed_count + 2, "failed": failed_count, "left": 0}
         self.own_reports, self.peer_reports, self.sent, self.differs = [], [], [], differs
+        self.peer_versions = ()
         self.reconciler = self.gossip.reconciler
         self.reconciler.reports = lambda *_, now: self.own_reports
         self.reconciler.digest = SimpleNamespace(
             total=1, hashes=(1,), listing=lambda _: {}, differing=lambda peer: [0] * (peer != (1,))
         )
-        self.catalog.wait_for_records, self.catalog.replica.versions.of_nodes = AsyncMock(), tuple
+        await asyncio.sleep(1)  # The catalog syncs.
         self.sync = MemberSync(self.config, self.lan, self.catalog)
         self.sync.channel.call = self._respond
         return self
@@ -76,13 +86,18 @@ class Agent(LanAgent):
         if kind is Hashes:
             return Hashes((2,) if self.differs else None)
         return (
-            Fetched(self.peer_reports, ("version",), {}, Interest(1, 60))
+            Fetched(self.peer_reports, self.peer_versions, {}, Interest(1, 60))
             if kind is Fetched
             else Accepted()
         )
 
     def requests(self, kind):
         return [request for _, request in self.sent if isinstance(request, kind)]
+
+    def requested_records(self):
+        """Return each peer that the catalog has asked for records, and their node ID."""
+        requests = ((peer, sent) for peer, sent in self.catalog.sent if isinstance(sent, Wants))
+        return {(peer, one.origin.node_id) for peer, sent in requests for one in sent.wants}
 
     def receive(self, request):
         replies, payload = [], encode(Envelope("s", "id-s", 1, request))
@@ -113,11 +128,10 @@ async def test_peer_is_a_live_server_that_supports_syncs_or_else_a_client(member
 @virtual_time
 async def test_syncs_start_when_the_catalog_is_ready_and_requested_ones_are_paced():
     agent = await Agent().start()
-    agent.catalog.is_ready = False
+    agent.catalog.readiness.change(Sync.SYNCING)
     await agent.run_for(1)
     assert agent.sent == []
-    agent.catalog.is_ready = True
-    agent.catalog.readiness.listen.call_args.args[0]()
+    agent.catalog.readiness.change(Sync.COMPLETE)
     for count in 1, 2, 2:
         await asyncio.sleep(0.6 * PAUSE_S)
         assert len(agent.requests(Compare)) == count
@@ -151,7 +165,7 @@ async def test_equal_lists_need_no_fetch_except_for_a_servers_first(is_server):
 
 
 @virtual_time
-async def test_fetched_reports_are_applied_in_batches_and_their_records_are_awaited():
+async def test_fetched_reports_are_applied_in_batches():
     agent, steps = await Agent().start(), []
 
     def apply(batch, source):
@@ -161,14 +175,25 @@ async def test_fetched_reports_are_applied_in_batches_and_their_records_are_awai
     agent.gossip.apply_reports, agent.peer_reports = apply, [REMOVED] * (BATCH_MAX + 1)
     await agent.sync.sync("s")
     assert steps == [BATCH_MAX, "other work", 1, "other work"]
-    agent.catalog.fetch_records.assert_called_once_with("s", ("version",))
-    agent.catalog.wait_for_records.assert_awaited_once_with(("version",), (), ANY)
+
+
+@virtual_time
+async def test_sync_requests_the_records_of_fetched_hosts_and_waits_for_them():
+    agent = await Agent().start()
+    agent.catalog.add_failed_member("c", "id-c")
+    agent.peer_versions = (summary("id-c", epoch=1),)
+    asyncio.get_running_loop().call_later(RECORDS_S / 2, agent.catalog.hear, "s", records_of("c"))
+    await agent.sync.sync("s")
+    assert agent.requested_records() == {("s", "id-c")}
+    assert "web" in agent.catalog.view.node("c").services
 
 
 @virtual_time
 async def test_offer_omits_live_hosts_invalid_names_and_servers_of_a_lost_cluster():
     lost = server("lost", FAILED, store="1:b")
     agent = await Agent().start([PEER, lost])
+    for name in "c", "t", "alive":
+        agent.catalog.add_host(name)
     offered = [
         REMOVED,
         *(HostFailed(node(one), 0) for one in (client("c"), server("t", store="1:a"))),
@@ -176,7 +201,9 @@ async def test_offer_omits_live_hosts_invalid_names_and_servers_of_a_lost_cluste
     omitted = [HostFailed(node(one), 0) for one in (lost, client("\udcff", id="x"))]
     agent.own_reports = [*offered, *omitted, HostAlive(node(client("alive")))]
     await agent.sync.sync("s")
-    assert agent.requests(Offer) == [Offer(offered, ("id-c", "id-t"))]
+    (offer,) = agent.requests(Offer)
+    assert offer.reports == offered
+    assert [one.origin.node_id for one in offer.versions] == ["id-c", "id-t"]
 
 
 @virtual_time
@@ -185,9 +212,10 @@ async def test_responding_agent_compares_its_list_and_applies_an_offer():
     agent.reconciler.digest.hashes = hashes = tuple(range(64))
     assert [agent.receive(Compare(total)).buckets for total in (1, 2)] == [None, hashes]
     assert agent.reconciler.is_in_use
-    assert agent.receive(Offer([REMOVED], ())) == Accepted()
+    agent.catalog.add_failed_member("c", "id-c")
+    assert agent.receive(Offer([REMOVED], (summary("id-c"),))) == Accepted()
     agent.gossip.apply_reports.assert_called_once_with([REMOVED], source=PEER.address)
-    agent.catalog.fetch_records.assert_called_once_with("s", ())
+    assert agent.requested_records() == {("s", "id-c")}
 
 
 @virtual_time

@@ -17,6 +17,7 @@ from gossip.serf.events import (
 from gossip.swim.drops import TCP_PING_ONLY
 from gossip.swim.effects import MessageDropped
 from gossip.types import Address
+from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.cluster.lan.duplicate_ids import FILE, Identity
 from svcmesh.cluster.lan.peers import WAN_FILES
 from svcmesh.cluster.lan.tags import StoreTag
@@ -65,7 +66,6 @@ class Server(LanAgent):
 
     def __init__(self, files=None, **settings):
         super().__init__(files, **settings)
-        self.catalog.view.nodes = tuple
         self.calls = Mock(round_trip_s=lambda *_: 0.0, call=AsyncMock(side_effect=RpcTimeoutError))
         self.wan_state = pool_state(self.disk.data_dir, WAN_FILES)
         self.wan = WanPool(
@@ -179,7 +179,8 @@ async def test_starting_server_waits_briefly_for_an_expected_datacenter(
 )
 async def test_list_of_datacenters_waits_for_the_other_live_svcmesh_servers(other, is_learning):
     agent = await Server(knowing("x.dc2")).start_wan(wan_server("x.dc2"))
-    agent.catalog.readiness.is_ready = False
+    agent.catalog.readiness.change(Sync.SYNCING)
+    agent.catalog.peer_phase = None
     agent.gossip.see(other)
     await agent.wan.places()
     assert (agent.wan.is_learning, now() > 0) == (is_learning, is_learning)
