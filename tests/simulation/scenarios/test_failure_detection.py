@@ -1,7 +1,10 @@
 """consistency.md: "Failure detection and leader election" and "An agent that is alone"."""
 
+from unittest.mock import AsyncMock
+
 import pytest
 
+from svcmesh.cluster.lan.member_sync.sync import MemberSync
 from tests.simulation.clients import SERVFAIL
 from tests.simulation.cluster import GOSSIP
 from tests.simulation.node import FAILED
@@ -46,7 +49,8 @@ def test_acknowledged_write_survives_a_crash_of_the_leader(cluster, secure):
 
 
 @pytest.mark.slow
-def test_agent_redials_the_peer_that_it_lost_as_soon_as_another_one_answers(cluster):
+def test_agent_redials_the_peer_that_it_lost_as_soon_as_another_one_answers(cluster, monkeypatch):
+    monkeypatch.setattr(MemberSync, "run", AsyncMock())  # It would also find the peer.
     s1, c1, c2 = cluster.start("s1 c1 c2")
     for host in s1, c2:
         host.register(host.name, 80)
