@@ -35,6 +35,8 @@ def kill_with_instance(cluster, node):
 def start_without_reads(cluster, name):
     """`cluster.start` reads during the first sync, which then also repairs the member list."""
     (node,) = cluster.add(name)
+    if cluster.security:
+        cluster.security.enroll(node)
     node.start()
     cluster.advance(2)
     return node
@@ -241,7 +243,7 @@ def test_removing_an_unlisted_dead_host_needs_permission_for_its_exact_name(
     s1.put("acl/policy", {"Name": "other", "Rules": 'node "C1" { policy = "write" }'})
     token = s1.put("acl/token", {"Policies": [{"Name": "other"}]})["SecretID"]
     kill_with_instance(cluster, c1)
-    (c2,) = cluster.start("c2")
+    c2 = start_without_reads(cluster, "c2")
     assert c2.members(FAILED) == []
     assert c2.http("PUT", "catalog/deregister", {"Node": "C1"}, token=token).status == 403
     assert c2.members(FAILED) == hosts(s1) == ["c1"]

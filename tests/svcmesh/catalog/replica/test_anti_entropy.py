@@ -125,11 +125,6 @@ class Agent:
             self.now = self.requests.deadline_at
             self.requests.handle_timer(now=self.now)
 
-    def compare_in_vain(self, buckets=ALL_BUCKETS) -> None:
-        """Run a round in which the hashes differ, but there is nothing to fetch."""
-        self.find_difference()
-        self.receive_summaries(buckets=buckets)
-
 
 def wants(*requests: Want) -> list[Wants]:
     return [Wants(requests)]
@@ -156,12 +151,12 @@ def test_only_a_complete_catalog_offers_to_compare_without_failed_members(is_syn
     ("is_syncing", "fingerprint", "ignored", "live", "reply", "is_match"),
     [
         (False, "total", None, None, "same", True),
-        (False, "other", "total", None, "same", False),
+        (False, "other", "total", None, "all buckets", False),
         (False, "other", None, None, "all buckets", False),
         (False, "live", None, None, "all buckets", False),
         (False, "other", "live", None, "all buckets", False),
         (False, "other", None, "live", "same live members", True),
-        (False, "other", "live", "other", "same live members", False),
+        (False, "other", "live", "other", "live buckets", False),
         (False, "other", None, "other", "live buckets", False),
         (True, "total", None, None, "same", True),
         (True, "other", None, "live", "all buckets", False),
@@ -193,17 +188,6 @@ def test_agreement_proves_a_match_only_as_of_the_start_of_the_round():
     agent.now = 2.0
     agent.receive(Same())
     assert agent.protocol.matched_at == 1.0
-
-
-def test_agreement_that_may_hide_an_ignored_difference_leaves_the_last_match_unchanged():
-    agent = Agent()
-    agent.receive(Compare(agent.state.digest.total))
-    agent.compare_in_vain()
-    agent.compare_in_vain()
-    agent.now = 1.0
-    agent.start_round()
-    agent.receive(Same())
-    assert agent.protocol.matched_at == 0.0
 
 
 def test_equal_hashes_prove_no_match_while_records_are_withheld():
@@ -355,15 +339,22 @@ def test_summary_of_another_run_of_the_local_node_is_an_epoch_conflict():
     assert agent.state.claimed_epoch == EPOCH + 1
 
 
-def test_difference_is_ignored_after_two_whole_rounds_that_found_nothing_to_fetch():
-    agent = with_failed_member()
-    for _ in range(2):
-        agent.compare_in_vain(ALL_BUCKETS[1:])
-    agent.compare_in_vain()
-    agent.receive_summaries()  # a duplicate
-    assert agent.start_round().settled == ()
-    agent.compare_in_vain()
-    assert agent.start_round().settled == (sum(agent.buckets().hashes) & HASH_MASK,)
+@pytest.mark.parametrize(
+    ("differing", "compared", "agrees"),
+    [
+        pytest.param("c", "c", True, id="its bucket is equal"),
+        pytest.param("bc", "bc", True, id="neither side lists it"),
+        pytest.param("bc", "c", False, id="its bucket was not compared"),
+    ],
+)
+def test_difference_is_forgotten_although_the_hashes_still_differ(differing, compared, agrees):
+    agent = Agent()
+    agent.find_difference()
+    agent.receive_summaries(summary("b"), buckets=[bucket("b")])
+    assert agent.agrees() is False
+    agent.find_difference(list(map(bucket, differing)))
+    agent.receive_summaries(buckets=map(bucket, compared))
+    assert agent.agrees() is agrees
 
 
 @pytest.mark.parametrize(

@@ -1,13 +1,19 @@
 """Tracking of differences and lag, with constructed summaries and with simulated agents."""
 
 from svcmesh.catalog.records import NodeId
-from svcmesh.catalog.replica.digest import Item
+from svcmesh.catalog.replica.digest import Item, bucket_of
 from svcmesh.catalog.replica.entries import Origin
 from svcmesh.catalog.replica.external.store import CONTENT
 from svcmesh.catalog.replica.messages import Summary
-from svcmesh.catalog.replica.peer_consistency import ConsistencyTracker, Difference, Version
+from svcmesh.catalog.replica.peer_consistency import (
+    ConsistencyTracker,
+    Difference,
+    Version,
+    item_of,
+)
 from svcmesh.simulate.network import Link
 from tests.svcmesh.catalog.replica.convergence_checker import converge
+from tests.svcmesh.catalog.replica.local_states import ALL_BUCKETS
 from tests.svcmesh.catalog.replica.replicas import Cluster
 from tests.svcmesh.catalog.replica.rows import service
 
@@ -21,9 +27,9 @@ def have(through: int, *, epoch: int = 1, hash: int = 0) -> Summary:
 def compared(
     subject: ConsistencyTracker, ours: Summary | None, theirs: Summary | None, now: float
 ) -> None:
-    subject.note_different("peer", 1, now=now)
+    subject.note_different("peer", [bucket_of(item_of(ours or theirs))], now=now)
     mine, other = ([one] if one is not None else [] for one in (ours, theirs))
-    subject.note_versions("peer", mine, other, now=now)
+    subject.note_versions("peer", ALL_BUCKETS, mine, other, now=now)
 
 
 def difference(subject: ConsistencyTracker) -> Difference:
@@ -120,9 +126,9 @@ def test_old_disagreement_is_forgotten_but_an_agreement_is_not() -> None:
 
 def test_differences_per_peer_are_bounded() -> None:
     subject = ConsistencyTracker()
-    subject.note_different("peer", 1, now=1.0)
+    subject.note_different("peer", [bucket_of(N1)], now=1.0)
     theirs = [Summary(False, Origin(NodeId(f"n{n}"), 1), 1, 0, 1, 0) for n in range(1000)]
-    subject.note_versions("peer", [], theirs, now=1.0)
+    subject.note_versions("peer", ALL_BUCKETS, [], theirs, now=1.0)
     assert len(subject.peers["peer"].differences) == 64
 
 
@@ -183,7 +189,7 @@ def test_external_writes_that_have_arrived_since_a_comparison_are_no_lag() -> No
             ]
             for through in (step + 1, step + 2)
         )
-        subject.note_versions("peer", ours, theirs, now=float(step))
+        subject.note_versions("peer", ALL_BUCKETS, ours, theirs, now=float(step))
     assert subject.lag_s(lambda *_: False, now=20.0) == 0.0
     assert difference(subject).lasted_s == 0.0
 
@@ -191,12 +197,12 @@ def test_external_writes_that_have_arrived_since_a_comparison_are_no_lag() -> No
 def test_disagreement_lasts_from_its_first_comparison_until_no_difference_is_left() -> None:
     subject = ConsistencyTracker()
     subject.note_same("peer", now=1.0)
-    subject.note_different("peer", 3, now=2.0)
+    subject.note_different("peer", range(3), now=2.0)
     assert not subject.peers["peer"].agrees
-    subject.note_versions("peer", [have(1)], [have(2)], now=3.0)
+    subject.note_versions("peer", ALL_BUCKETS, [have(1)], [have(2)], now=3.0)
     peer = subject.peers["peer"]
     assert (peer.agrees, peer.since_at, peer.differing_buckets) == (False, 2.0, 3)
-    subject.note_versions("peer", [have(2)], [have(2)], now=4.0)
+    subject.note_versions("peer", ALL_BUCKETS, [have(2)], [have(2)], now=4.0)
     assert (subject.peers["peer"].agrees, subject.peers["peer"].since_at) == (True, 4.0)
     subject.forget("peer")
     assert not subject.peers
@@ -205,7 +211,7 @@ def test_disagreement_lasts_from_its_first_comparison_until_no_difference_is_lef
 def test_lag_is_that_of_the_peer_whose_version_has_been_missing_longest() -> None:
     subject = ConsistencyTracker()
     for peer, now in (("first", 1.0), ("second", 5.0)):
-        subject.note_versions(peer, [have(1)], [have(2)], now=now)
+        subject.note_versions(peer, ALL_BUCKETS, [have(1)], [have(2)], now=now)
     assert subject.lag_s(always, now=10.0) == 9.0
 
 
@@ -219,7 +225,7 @@ def test_lag_starts_again_when_the_other_side_is_behind() -> None:
 def test_each_run_of_an_external_writer_is_compared_separately() -> None:
     subject = ConsistencyTracker()
     first, second = (Summary(True, Origin(NodeId("n1"), epoch), 1, 0, 0, 0) for epoch in (1, 2))
-    subject.note_versions("peer", [second], [first, second], now=1.0)
+    subject.note_versions("peer", ALL_BUCKETS, [second], [first, second], now=1.0)
     assert difference(subject).item == Item(True, "n1", 1)
 
 
